@@ -34,3 +34,40 @@ bool kw_arg_int(const struct kw_arg *arg, long long *out) {
     *out = strtoll(text, &end, 10);
     return errno != ERANGE && end == text + arg->len;
 }
+
+bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out) {
+    uint64_t sum = 0;
+    if (!arg.data || arg.len == 0 || arg.len > 20) return false;
+    for (size_t i = 0; i < arg.len; i++) {
+        unsigned digit = (unsigned)(unsigned char)arg.data[i] - '0';
+        if (digit > 9 || __builtin_mul_overflow(sum, 10, &sum) || __builtin_add_overflow(sum, digit, &sum))
+            return false;
+    }
+    *out = sum;
+    return sum <= max;
+}
+
+struct kw_arg kw_arg_cut(struct kw_arg *rest, char separator) {
+    const char *end = rest->len > 0 ? memchr(rest->data, separator, rest->len) : NULL;
+    struct kw_arg part = {rest->data, end ? (size_t)(end - rest->data) : rest->len};
+    size_t used = part.len + (end != NULL);
+    if (used > 0) *rest = (struct kw_arg){rest->data + used, rest->len - used};
+    return part;
+}
+
+int kw_hex_digit(char c) {
+    if (c >= '0' && c <= '9') return c - '0';
+    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
+    return c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1;
+}
+
+size_t kw_unescape(const char *at, size_t len, char *out) {
+    static const char letters[] = "nrtba", controls[] = "\n\r\t\b\a";
+    if (len >= 3 && at[0] == 'x' && kw_hex_digit(at[1]) >= 0 && kw_hex_digit(at[2]) >= 0) {
+        *out = (char)(kw_hex_digit(at[1]) * 16 + kw_hex_digit(at[2]));
+        return 3;
+    }
+    const char *letter = memchr(letters, at[0], sizeof(letters) - 1);
+    *out = *(letter ? &controls[letter - letters] : at);
+    return 1;
+}

@@ -43,5 +43,28 @@ bool kw_arg_is(const struct kw_arg *arg, const char *word);
 bool kw_arg_is_option(const struct kw_arg *arg, const char *word);
 /* Parses the argument as an integer, by Redis's rules. False when it is not one. */
 bool kw_arg_int(const struct kw_arg *arg, long long *out);
+/* Parses up to 20 decimal digits and nothing else. Returns false if that fails, or if the number exceeds `max`. */
+bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out);
+
+/* These two compare bytes, so case matters. */
+static inline bool kw_starts_with(const char *bytes, size_t len, const char *prefix) {
+    return len >= strlen(prefix) && memcmp(bytes, prefix, strlen(prefix)) == 0;
+}
+
+static inline bool kw_arg_equals(struct kw_arg arg, const char *text) {
+    return arg.len == strlen(text) && memcmp(arg.data, text, arg.len) == 0;
+}
+
+/* Returns the bytes of `*rest` before the first `separator`, or all of them, and advances past that separator. */
+struct kw_arg kw_arg_cut(struct kw_arg *rest, char separator);
+
+/* Returns the value of a hexadecimal digit in either case, or -1. */
+int kw_hex_digit(char c);
+
+/*
+ * Decodes the escape sequence that follows a backslash inside double quotes, as Redis's sdssplitargs does. `len` is the
+ * number of bytes at `at`, at least 1. Returns how many of them it has consumed.
+ */
+size_t kw_unescape(const char *at, size_t len, char *out);
 
 #endif

@@ -1,10 +1,13 @@
-/* Makes a function of each column of the error table. */
+/* Texts for error codes. See error.h. */
 #include "base/error.h"
+
+#include <stdarg.h>
+#include <stdio.h>
 
 const char *kw_error_text(int code) {
     switch (code) {
     case KW_OK: return "ok";
-#define X(name, retry, ran, text)                                                                                      \
+#define X(name, text)                                                                                                  \
     case KW_E##name: return text;
         KW_ERROR_MAP(X)
 #undef X
@@ -12,22 +15,10 @@ const char *kw_error_text(int code) {
     }
 }
 
-bool kw_error_retryable(int code) {
-    switch (code) {
-#define X(name, retry, ran, text)                                                                                      \
-    case KW_E##name: return retry;
-        KW_ERROR_MAP(X)
-#undef X
-    default: return false;
-    }
-}
-
-bool kw_error_may_have_run(int code) {
-    switch (code) {
-#define X(name, retry, ran, text)                                                                                      \
-    case KW_E##name: return ran;
-        KW_ERROR_MAP(X)
-#undef X
-    default: return false;
-    }
+int kw_error_explain(int code, char *why, size_t why_size, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    vsnprintf(why, why_size, fmt, args);
+    va_end(args);
+    return code;
 }

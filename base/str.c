@@ -157,10 +157,6 @@ void kw_str_resp_null_array(struct kw_str *str, int resp) {
     kw_str_append_text(str, resp >= 3 ? "_\r\n" : "*-1\r\n");
 }
 
-void kw_str_resp_bool(struct kw_str *str, int resp, int value) {
-    kw_str_append_text(str, resp >= 3 ? (value ? "#t\r\n" : "#f\r\n") : (value ? ":1\r\n" : ":0\r\n"));
-}
-
 void kw_str_resp_double(struct kw_str *str, int resp, double value) {
     char text[40];
     /* As Redis 7.0 prints it: up to 17 digits, without trailing zeros. */

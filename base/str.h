@@ -41,14 +41,13 @@ void kw_str_resp_error(struct kw_str *str, const char *fmt, ...) KW_PRINTF(2, 3)
 
 /*
  * These append for a client that speaks RESP version `resp` (2 or 3). RESP2 has no such types: a map becomes a flat
- * array, a boolean 1 or 0, a double its text.
+ * array, and a double its text.
  */
 void kw_str_resp_map(struct kw_str *str, int resp, size_t pairs);
 void kw_str_resp_set(struct kw_str *str, int resp, size_t count);
 void kw_str_resp_push(struct kw_str *str, int resp, size_t count);
 void kw_str_resp_null(struct kw_str *str, int resp);       /* RESP2: a nil bulk string */
 void kw_str_resp_null_array(struct kw_str *str, int resp); /* RESP2: a nil array */
-void kw_str_resp_bool(struct kw_str *str, int resp, int value);
 void kw_str_resp_double(struct kw_str *str, int resp, double value);
 /* Text for people (INFO, CLIENT LIST): in RESP3 a verbatim string of type "txt". */
 void kw_str_resp_verbatim(struct kw_str *str, int resp, const void *bytes, size_t len);

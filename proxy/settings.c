@@ -27,15 +27,14 @@ static const char *const client_classes[] = {"normal", "replica", "pubsub", NULL
 
 static int valid_prefix(const char *value, char *why, size_t why_size) {
     if (strlen(value) <= 256 && !value[strcspn(value, "\t\r\n")]) return 0;
-    snprintf(why, why_size, "argument must be a space-separated list of prefixes, at most 256 bytes in total");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "argument must be a space-separated list of prefixes, at most 256 bytes in total");
 }
 
 /* The user name goes to the node as one word of ACL SETUSER. */
 static int valid_username(const char *value, char *why, size_t why_size) {
     if (!value[strcspn(value, " \t\r\n")]) return 0;
-    snprintf(why, why_size, "a username must not contain whitespace");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "a username must not contain whitespace");
 }
 
 static int valid_family(const char *value, char *why, size_t why_size) {
@@ -48,8 +47,7 @@ static int valid_family(const char *value, char *why, size_t why_size) {
 static int valid_spread(const char *value, char *why, size_t why_size) {
     unsigned databases;
     if (kw_space_parse_spread(value, &databases)) return 0;
-    snprintf(why, why_size, "argument must be a list of databases from 1 to 15");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a list of databases from 1 to 15");
 }
 
 static uint64_t memory_of_process(void) {
@@ -70,8 +68,8 @@ static long long share_bytes(const char *value) {
 }
 static int valid_share(const char *value, char *why, size_t why_size) {
     if (share_bytes(value) >= 0) return 0;
-    snprintf(why, why_size, "argument must be a size, or a percentage of memory from 0%% to 100%%");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "argument must be a size, or a percentage of memory from 0%% to 100%%");
 }
 
 #define S struct kw_settings
@@ -156,10 +154,10 @@ const size_t kw_settings_row_count = KW_ARRAY_LEN(kw_settings_rows);
 int kw_settings_check_usernames(const struct kw_settings *settings, char *why, size_t why_size) {
     const char *name = settings->client_username;
     if (!name[0] || (strcmp(name, "default") != 0 && strcmp(name, settings->cluster_username) != 0)) return 0;
-    snprintf(why, why_size,
-             "'cluster-client-username' must differ from 'cluster-username' and from 'default', because the proxy "
-             "removes that user's administrative permissions on the Redis nodes");
-    return KW_EINVALID;
+    return kw_error_explain(
+        KW_EINVALID, why, why_size,
+        "'cluster-client-username' must differ from 'cluster-username' and from 'default', because the proxy "
+        "removes that user's administrative permissions on the Redis nodes");
 }
 
 int kw_settings_judge(const struct kw_arg *pairs, size_t count, struct kw_config_error *err) {

@@ -21,14 +21,12 @@ static int valid_name(const char *value, char *why, size_t why_size) {
     bool ok = len >= 1 && len <= 64;
     for (size_t i = 0; i < len; i++) ok = ok && value[i] > ' ' && value[i] <= '~';
     if (ok) return 0;
-    snprintf(why, why_size, "must be 1 to 64 printable characters without spaces");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "must be 1 to 64 printable characters without spaces");
 }
 
 static int valid_secret(const char *value, char *why, size_t why_size) {
     if (!value[0] || strlen(value) >= SECRET_MIN) return 0;
-    snprintf(why, why_size, "must be at least %d characters long", SECRET_MIN);
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "must be at least %d characters long", SECRET_MIN);
 }
 
 #define S struct kw_meta_settings
@@ -102,11 +100,11 @@ static int judge_secret(const struct kw_meta_settings *settings, char *why, size
     struct kw_bind_host at;
     while (!settings->secret[0] && kw_bind_next(&cursor, &at)) {
         if (is_loopback(at.host, at.len)) continue;
-        snprintf(why, why_size,
-                 "'secret' is not set, but 'bind' includes the non-loopback address %.*s. Set the same secret of at "
-                 "least %d characters on all metadata nodes and proxies, or bind only to loopback addresses.",
-                 (int)at.len, at.host, SECRET_MIN);
-        return KW_EINVALID;
+        return kw_error_explain(
+            KW_EINVALID, why, why_size,
+            "'secret' is not set, but 'bind' includes the non-loopback address %.*s. Set the same secret of at "
+            "least %d characters on all metadata nodes and proxies, or bind only to loopback addresses.",
+            (int)at.len, at.host, SECRET_MIN);
     }
     return 0;
 }
@@ -123,30 +121,28 @@ static int judge_peers(const struct kw_meta_settings *settings, struct kw_meta_i
     char reason[256] = "";
     if (!settings->peers[0]) {
         if (settings->join) return 0;
-        snprintf(why, why_size,
-                 "'peers' is not set. List all initial members, including this node (peers %lld=HOST:%lld ...), or set "
-                 "'join yes' to add this node to a running service.",
-                 settings->id, settings->port);
-        return KW_EINVALID;
+        return kw_error_explain(
+            KW_EINVALID, why, why_size,
+            "'peers' is not set. List all initial members, including this node (peers %lld=HOST:%lld ...), or set "
+            "'join yes' to add this node to a running service.",
+            settings->id, settings->port);
     }
     int count = kw_meta_peers_parse(out->peers, settings->peers, reason, sizeof(reason));
-    if (count < 0) {
-        snprintf(why, why_size, "Invalid 'peers' value '%.200s': %s.", settings->peers, reason);
-        return KW_EINVALID;
-    }
+    if (count < 0)
+        return kw_error_explain(KW_EINVALID, why, why_size, "Invalid 'peers' value '%.200s': %s.", settings->peers,
+                                reason);
     out->peer_count = (unsigned)count;
     if (own_entry(out, (uint64_t)settings->id) || settings->join) return 0;
-    snprintf(why, why_size,
-             "'peers' does not include this node (ID %lld). Use the same complete list on all initial members.",
-             settings->id);
-    return KW_EINVALID;
+    return kw_error_explain(
+        KW_EINVALID, why, why_size,
+        "'peers' does not include this node (ID %lld). Use the same complete list on all initial members.",
+        settings->id);
 }
 
 static int judge_ports(const struct kw_meta_settings *settings, char *why, size_t why_size) {
     if (settings->port != settings->tls.port) return 0;
-    snprintf(why, why_size, "'port' and 'tls-port' are both %lld. %s", settings->port,
-             settings->port ? "Use different ports, or set 'port 0'." : "Set at least one of them.");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "'port' and 'tls-port' are both %lld. %s", settings->port,
+                            settings->port ? "Use different ports, or set 'port 0'." : "Set at least one of them.");
 }
 
 /* A member has one address for clients. Of two ports it is the one in `peers`, else tls-replication decides. */
@@ -171,27 +167,24 @@ static int judge_address(const struct kw_meta_settings *settings, struct kw_meta
     }
     if (own && !settings->announce[0]) {
         if (own->address.port != (unsigned)port ||
-            (settings->raft_port && own->address.raft_port != (unsigned)settings->raft_port)) {
-            snprintf(why, why_size,
-                     "'peers' lists ports %u and %u for this node, but 'port' and 'raft-port' are %lld and %lld. Make "
-                     "them match, or set 'announce'.",
-                     (unsigned)own->address.port, (unsigned)own->address.raft_port, port, raft_port);
-            return KW_EINVALID;
-        }
+            (settings->raft_port && own->address.raft_port != (unsigned)settings->raft_port))
+            return kw_error_explain(
+                KW_EINVALID, why, why_size,
+                "'peers' lists ports %u and %u for this node, but 'port' and 'raft-port' are %lld and %lld. Make "
+                "them match, or set 'announce'.",
+                (unsigned)own->address.port, (unsigned)own->address.raft_port, port, raft_port);
         out->address = own->address;
         return 0;
     }
     const char *cursor = settings->bind;
     struct kw_bind_host at = {settings->announce, strlen(settings->announce), false};
-    if (!settings->announce[0] && !kw_bind_next(&cursor, &at)) {
-        snprintf(why, why_size, "'bind' is empty. Set at least one address.");
-        return KW_EINVALID;
-    }
+    if (!settings->announce[0] && !kw_bind_next(&cursor, &at))
+        return kw_error_explain(KW_EINVALID, why, why_size, "'bind' is empty. Set at least one address.");
     if (kw_bind_everywhere(at.host, at.len) || at.len > KW_META_HOST_MAX) {
-        snprintf(why, why_size,
-                 "Other nodes cannot connect to %.*s, the first 'bind' address. Set 'announce' to this node's address.",
-                 (int)(at.len > 80 ? 80 : at.len), at.host);
-        return KW_EINVALID;
+        return kw_error_explain(
+            KW_EINVALID, why, why_size,
+            "Other nodes cannot connect to %.*s, the first 'bind' address. Set 'announce' to this node's address.",
+            (int)(at.len > 80 ? 80 : at.len), at.host);
     }
     memcpy(out->address.host, at.host, at.len);
     out->address.host[at.len] = '\0';
@@ -202,9 +195,9 @@ static int judge_address(const struct kw_meta_settings *settings, struct kw_meta
 
 static int judge_times(const struct kw_meta_settings *settings, char *why, size_t why_size) {
     if (settings->election_timeout_ms >= 2 * settings->heartbeat_ms) return 0;
-    snprintf(why, why_size, "'election-timeout' (%lldms) must be at least twice 'heartbeat' (%lldms).",
-             settings->election_timeout_ms, settings->heartbeat_ms);
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "'election-timeout' (%lldms) must be at least twice 'heartbeat' (%lldms).",
+                            settings->election_timeout_ms, settings->heartbeat_ms);
 }
 
 int kw_meta_settings_judge(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,

@@ -3,7 +3,6 @@
  * behind it is treated like a line of a file. So the command line wins. Arguments are taken literally, because the
  * shell has already handled the quotes. Errors are those of files, but name the option in place of file and line.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -71,9 +70,9 @@ static int take_option(struct kw_config *cfg, char *const *argv, int count, stru
     int rc = kw_config_words_split(&head, option, strlen(option));
     if (rc == KW_ENOMEM) return kw_config_fail_nomem(err);
     if (rc || head.count == 0) {
-        kw_config_fail(err, rc ? "%s: unbalanced quotes in '--%.*s'" : "%s: missing directive name after '--'", where,
-                       (int)(name_len < 64 ? name_len : 64), option);
-        rc = KW_EINVALID;
+        rc = kw_config_fail(err, KW_EINVALID,
+                            rc ? "%s: unbalanced quotes in '--%.*s'" : "%s: missing directive name after '--'", where,
+                            (int)(name_len < 64 ? name_len : 64), option);
     } else {
         rc = take_words(cfg, head.word, head.count, values, value_count, err);
     }
@@ -100,10 +99,10 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
     if (rc == 0 && from_stdin) rc = kw_config_load_stdin(cfg, err);
     while (rc == 0 && i < end) {
         if (!is_option(argv[i])) {
-            kw_config_fail(
-                err, "%s: unexpected argument '%.64s' (pass the configuration file first, then --directive value ...)",
+            return kw_config_fail(
+                err, KW_EINVALID,
+                "%s: unexpected argument '%.64s' (pass the configuration file first, then --directive value ...)",
                 where, argv[i]);
-            return KW_EINVALID;
         }
         int count = option_extent(cfg, end, argv, i);
         rc = take_option(cfg, argv + i, count, err);

@@ -17,8 +17,8 @@
 
 /* ---- errors ---- */
 
-void kw_config_fail(struct kw_config_error *err, const char *fmt, ...) {
-    if (!err) return;
+int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...) {
+    if (!err) return code;
     va_list args;
     va_start(args, fmt);
     int n = vsnprintf(err->text, sizeof(err->text), fmt, args);
@@ -27,11 +27,11 @@ void kw_config_fail(struct kw_config_error *err, const char *fmt, ...) {
     for (char *c = err->text; *c; c++) {
         if ((unsigned char)*c < ' ' || *c == 0x7f) *c = '?';
     }
+    return code;
 }
 
 int kw_config_fail_nomem(struct kw_config_error *err) {
-    kw_config_fail(err, "%s", kw_error_text(KW_ENOMEM));
-    return KW_ENOMEM;
+    return kw_config_fail(err, KW_ENOMEM, "%s", kw_error_text(KW_ENOMEM));
 }
 
 /* ---- life ---- */
@@ -74,25 +74,18 @@ struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row
     if (!cfg) return NULL;
     cfg->given = kw_calloc_try(row_count, sizeof(*cfg->given));
     cfg->outvotes = kw_calloc_try(row_count, sizeof(*cfg->outvotes));
-    if (!cfg->given || !cfg->outvotes) goto err_after_cfg;
+    int rc = cfg->given && cfg->outvotes ? 0 : KW_ENOMEM;
     cfg->rows = rows;
     cfg->settings = settings;
     cfg->checking = checking;
-    for (size_t i = 0; i < row_count; i++) {
+    for (size_t i = 0; i < row_count && rc == 0; i++) {
         cfg->row_count = i + 1; /* kw_config_free looks at so many rows */
         check_row(cfg, &rows[i]);
         memset((char *)settings + rows[i].offset, 0, kw_config_field_size(&rows[i]));
-        if (set_default(cfg, &rows[i])) goto err_after_rows;
+        rc = set_default(cfg, &rows[i]);
     }
-    return cfg;
-
-err_after_rows:
+    if (rc == 0) return cfg;
     kw_config_free(cfg);
-    return NULL;
-err_after_cfg:
-    kw_free(cfg->given);
-    kw_free(cfg->outvotes);
-    kw_free(cfg);
     return NULL;
 }
 

@@ -158,12 +158,6 @@ typedef void kw_config_visit(void *ctx, const char *name, const char *value);
 int kw_config_get(const struct kw_config *cfg, const struct kw_arg *patterns, size_t pattern_count,
                   kw_config_visit *visit, void *ctx);
 
-/*
- * Visits the directives that differ from their defaults: for the log at start and for bug reports. Otherwise like
- * kw_config_get.
- */
-int kw_config_dump(const struct kw_config *cfg, kw_config_visit *visit, void *ctx);
-
 /* The row of a directive, ignoring case; NULL when there is none. */
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len);
 

@@ -58,13 +58,9 @@ static void show_words(const struct kw_config_row *row, const struct kw_arg *wor
 static int refuse_unknown(const struct kw_config *cfg, const char *where, const char *prefix, const struct kw_arg *name,
                           struct kw_config_error *err) {
     const char *near = kw_config_suggest(cfg, name->data, name->len);
-    if (near) {
-        kw_config_fail(err, "%s: unknown directive '%s%.64s'; did you mean '%s%s'?", where, prefix, name->data, prefix,
-                       near);
-    } else {
-        kw_config_fail(err, "%s: unknown directive '%s%.64s'", where, prefix, name->data);
-    }
-    return KW_EUNKNOWN;
+    if (!near) return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'", where, prefix, name->data);
+    return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'; did you mean '%s%s'?", where, prefix,
+                          name->data, prefix, near);
 }
 
 int kw_config_take(struct kw_config *cfg, const char *where, const char *option_prefix, const struct kw_arg *words,
@@ -80,8 +76,8 @@ int kw_config_take(struct kw_config *cfg, const char *where, const char *option_
     int rc = kw_config_value_parse(row, words + 1, count - 1, base, !cfg->checking, &value, why, sizeof(why));
     if (rc) {
         show_words(row, words + 1, count - 1, shown, sizeof(shown));
-        kw_config_fail(err, "%s: invalid value '%s' for '%s%s': %s", where, shown, option_prefix, row->name, why);
-        return rc;
+        return kw_config_fail(err, rc, "%s: invalid value '%s' for '%s%s': %s", where, shown, option_prefix, row->name,
+                              why);
     }
     kw_config_value_swap(cfg, row, &value);
     kw_config_value_deinit(row, &value);
@@ -94,25 +90,19 @@ int kw_config_take(struct kw_config *cfg, const char *where, const char *option_
 
 static int include_one(struct kw_config *cfg, const struct source *source, const char *where, const char *path,
                        struct kw_config_error *err) {
-    if (source->depth + 1 > KW_CONFIG_INCLUDE_DEPTH_MAX) {
-        kw_config_fail(err, "%s: cannot include '%.100s': files are nested more than %d deep", where, path,
-                       KW_CONFIG_INCLUDE_DEPTH_MAX);
-        return KW_ELIMIT;
-    }
+    if (source->depth + 1 > KW_CONFIG_INCLUDE_DEPTH_MAX)
+        return kw_config_fail(err, KW_ELIMIT, "%s: cannot include '%.100s': files are nested more than %d deep", where,
+                              path, KW_CONFIG_INCLUDE_DEPTH_MAX);
     if (*source->files >= KW_CONFIG_INCLUDE_FILES_MAX) {
-        kw_config_fail(err, "%s: cannot include '%.100s': more than %d files are included", where, path,
-                       KW_CONFIG_INCLUDE_FILES_MAX);
-        return KW_ELIMIT;
+        return kw_config_fail(err, KW_ELIMIT, "%s: cannot include '%.100s': more than %d files are included", where,
+                              path, KW_CONFIG_INCLUDE_FILES_MAX);
     }
     struct stat id;
-    if (stat(path, &id) != 0) {
-        kw_config_fail(err, "%s: cannot include '%.100s': %s", where, path, strerror(errno));
-        return KW_EIO;
-    }
+    if (stat(path, &id) != 0)
+        return kw_config_fail(err, KW_EIO, "%s: cannot include '%.100s': %s", where, path, strerror(errno));
     for (const struct source *s = source; s; s = s->from) {
         if (!s->path || s->id.st_dev != id.st_dev || s->id.st_ino != id.st_ino) continue;
-        kw_config_fail(err, "%s: cannot include '%.100s': the file includes itself", where, path);
-        return KW_EINVALID;
+        return kw_config_fail(err, KW_EINVALID, "%s: cannot include '%.100s': the file includes itself", where, path);
     }
     return load_path(cfg, path, source, source->files, err);
 }
@@ -131,10 +121,9 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
     glob_t found;
     int rc = glob(pattern, 0, NULL, &found);
     if (rc == GLOB_NOMATCH) return 0; /* an empty conf.d is no error, as in Redis */
-    if (rc) {
-        kw_config_fail(err, "%s: cannot include '%.100s': the pattern cannot be expanded", where, pattern);
-        return rc == GLOB_NOSPACE ? KW_ENOMEM : KW_EIO;
-    }
+    if (rc)
+        return kw_config_fail(err, rc == GLOB_NOSPACE ? KW_ENOMEM : KW_EIO,
+                              "%s: cannot include '%.100s': the pattern cannot be expanded", where, pattern);
     for (size_t i = 0; i < found.gl_pathc && rc == 0; i++) {
         rc = include_one(cfg, source, where, found.gl_pathv[i], err);
     }
@@ -144,13 +133,9 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
 
 static int include(struct kw_config *cfg, const struct source *source, const char *where, const struct kw_arg *words,
                    size_t count, struct kw_config_error *err) {
-    if (!source->may_include) {
-        kw_config_fail(err, "%s: 'include' is not allowed here", where);
-        return KW_EINVALID;
-    }
+    if (!source->may_include) return kw_config_fail(err, KW_EINVALID, "%s: 'include' is not allowed here", where);
     if (count != 2 || words[1].len == 0 || memchr(words[1].data, '\0', words[1].len)) {
-        kw_config_fail(err, "%s: 'include' requires exactly one path", where);
-        return KW_EINVALID;
+        return kw_config_fail(err, KW_EINVALID, "%s: 'include' requires exactly one path", where);
     }
     char *path = resolve(source, words[1].data);
     if (!path) return kw_config_fail_nomem(err);
@@ -170,16 +155,14 @@ static int load_line(struct kw_config *cfg, const struct source *source, const c
         len--;
     }
     if (len == 0 || *line == '#') return 0;
-    if (len > KW_CONFIG_LINE_MAX) {
-        kw_config_fail(err, "%s: line longer than %zu bytes", where, KW_CONFIG_LINE_MAX);
-        return KW_ELIMIT;
-    }
+    if (len > KW_CONFIG_LINE_MAX)
+        return kw_config_fail(err, KW_ELIMIT, "%s: line longer than %zu bytes", where, KW_CONFIG_LINE_MAX);
     struct kw_config_words words;
     int rc = kw_config_words_split(&words, line, len);
     if (rc == KW_ENOMEM) {
         kw_config_fail_nomem(err);
     } else if (rc) {
-        kw_config_fail(err, "%s: unbalanced quotes, or no space after a closing quote", where);
+        kw_config_fail(err, rc, "%s: unbalanced quotes, or no space after a closing quote", where);
     } else if (words.count > 0 && strcasecmp(words.word[0].data, "include") == 0) {
         rc = include(cfg, source, where, words.word, words.count, err);
     } else if (words.count > 0) {
@@ -194,10 +177,8 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
     const char *cursor = text, *end = text + text_len, *line;
     size_t len, number = 0;
     int rc = 0;
-    if (text_len > KW_CONFIG_FILE_MAX) {
-        kw_config_fail(err, "%.200s: larger than %zu bytes", source->name, KW_CONFIG_FILE_MAX);
-        return KW_ELIMIT;
-    }
+    if (text_len > KW_CONFIG_FILE_MAX)
+        return kw_config_fail(err, KW_ELIMIT, "%.200s: larger than %zu bytes", source->name, KW_CONFIG_FILE_MAX);
     if (text_len >= 3 && memcmp(text, "\xef\xbb\xbf", 3) == 0) cursor += 3; /* some editors write a byte order mark */
     while (rc == 0 && kw_config_line_next(&cursor, end, &line, &len)) {
         char where[WHERE_MAX];
@@ -210,21 +191,19 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
 int kw_config_slurp(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
     struct kw_config_text all = {0};
     char chunk[16 * 1024];
-    for (ssize_t n = sizeof(chunk); n == sizeof(chunk);) {
+    int rc = 0;
+    for (ssize_t n = sizeof(chunk); rc == 0 && n == sizeof(chunk);) {
         n = kw_file_read_fd(fd, chunk, sizeof(chunk));
-        if (n < 0) {
-            kw_config_fail(err, "cannot read '%.200s': %s", name, strerror(errno));
-            kw_config_text_deinit(&all);
-            return KW_EIO;
-        }
-        kw_config_text_append(&all, chunk, (size_t)n);
-        if (all.len > KW_CONFIG_FILE_MAX) {
-            kw_config_fail(err, "'%.200s' is larger than %zu bytes", name, KW_CONFIG_FILE_MAX);
-            kw_config_text_deinit(&all);
-            return KW_ELIMIT;
-        }
+        if (n < 0) rc = kw_config_fail(err, KW_EIO, "cannot read '%.200s': %s", name, strerror(errno));
+        if (n > 0) kw_config_text_append(&all, chunk, (size_t)n);
+        if (all.len > KW_CONFIG_FILE_MAX)
+            rc = kw_config_fail(err, KW_ELIMIT, "'%.200s' is larger than %zu bytes", name, KW_CONFIG_FILE_MAX);
     }
     explicit_bzero(chunk, sizeof(chunk));
+    if (rc) {
+        kw_config_text_deinit(&all);
+        return rc;
+    }
     *len = all.len;
     *data = kw_config_text_take(&all);
     return *data ? 0 : kw_config_fail_nomem(err);
@@ -236,7 +215,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
     source.depth = from ? from->depth + 1 : 0;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &source.id) != 0) {
-        kw_config_fail(err, "cannot open configuration file '%.200s': %s", path, strerror(errno));
+        kw_config_fail(err, KW_EIO, "cannot open configuration file '%.200s': %s", path, strerror(errno));
         if (fd >= 0) close(fd);
         return KW_EIO;
     }
@@ -259,10 +238,7 @@ int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_confi
     int rc = load_path(cfg, path, NULL, &files, err);
     if (rc) return rc;
     char *absolute = realpath(path, NULL);
-    if (!absolute) {
-        kw_config_fail(err, "cannot resolve '%.200s': %s", path, strerror(errno));
-        return KW_EIO;
-    }
+    if (!absolute) return kw_config_fail(err, KW_EIO, "cannot resolve '%.200s': %s", path, strerror(errno));
     kw_free(cfg->path);
     cfg->path = kw_strdup(absolute);
     free(absolute); /* realpath() allocates with malloc() */

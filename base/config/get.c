@@ -1,7 +1,4 @@
-/*
- * Gives the settings back as text: CONFIG GET by pattern, and the dump of what differs from the defaults. Of a secret
- * it tells only whether it is set.
- */
+/* CONFIG GET: returns the settings that match a pattern as text. For a secret, it shows only whether it is set. */
 #include <string.h>
 
 #include "base/alloc.h"
@@ -37,31 +34,4 @@ int kw_config_get(const struct kw_config *cfg, const struct kw_arg *patterns, si
         if (wanted(&cfg->rows[i], patterns, pattern_count)) rc = visit_row(cfg, &cfg->rows[i], visit, ctx);
     }
     return rc;
-}
-
-static int is_default(const struct kw_config *cfg, const struct kw_config_row *row, bool *yes) {
-    char why[KW_CONFIG_WHY_MAX];
-    struct kw_config_value fallback, now = kw_config_value_peek(cfg, row);
-    if (row->type == KW_CONFIG_TABLE && row->value[0] == '\0') {
-        *yes = now.text[0] == '\0';
-        return 0;
-    }
-    int rc = kw_config_value_parse_text(row, row->value, strlen(row->value), "", false, &fallback, why, sizeof(why));
-    if (rc) return rc;
-    *yes = kw_config_value_same(row, &fallback, &now);
-    kw_config_value_deinit(row, &fallback);
-    return 0;
-}
-
-int kw_config_dump(const struct kw_config *cfg, kw_config_visit *visit, void *ctx) {
-    for (size_t i = 0; i < cfg->row_count; i++) {
-        const struct kw_config_row *row = &cfg->rows[i];
-        bool same;
-        int rc = is_default(cfg, row, &same);
-        if (rc == 0 && !same) {
-            rc = visit_row(cfg, row, visit, ctx);
-        }
-        if (rc) return rc;
-    }
-    return 0;
 }

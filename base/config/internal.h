@@ -38,8 +38,8 @@ struct kw_config_value {
 
 /* Like kw_config_new, but returns NULL when memory is exhausted. With `checking`, `validate` is not called. */
 struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row_count, void *settings, bool checking);
-/* Control characters become '?'. */
-KW_PRINTF(2, 3) void kw_config_fail(struct kw_config_error *err, const char *fmt, ...);
+/* Sets the error text, in which control characters become '?', and returns `code`. */
+KW_PRINTF(3, 4) int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...);
 int kw_config_fail_nomem(struct kw_config_error *err); /* returns KW_ENOMEM */
 /* The directive whose name is most like a misspelt one; NULL when none is. */
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len);

@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
-#include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
 

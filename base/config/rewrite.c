@@ -8,7 +8,6 @@
  * This fails when memory is exhausted, when the old file is not valid any more, or when the result exceeds the limits
  * of a file. Nothing has been written by then.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -42,9 +41,8 @@ static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, s
     int rc = rw->path ? kw_config_load_text_at(scratch->cfg, rw->path, rw->path, text, rw->out.len, &why)
                       : kw_config_load_text(scratch->cfg, "rewritten", text, rw->out.len, &why);
     if (rc == 0) return 0;
-    kw_config_fail(err, "cannot rewrite the configuration file: %s", why.text);
     kw_config_scratch_deinit(scratch);
-    return rc;
+    return kw_config_fail(err, rc, "cannot rewrite the configuration file: %s", why.text);
 }
 
 static bool holds(const struct rewrite *rw, const struct kw_config *other, const struct kw_config_row *row) {
@@ -336,15 +334,15 @@ static int rewrite_round(struct rewrite *rw, const char *old, size_t old_len, bo
 
     rc = scratch_load(&scratch, rw, err);
     if (rc) return rc;
-    *done = true;
     for (size_t i = 0; i < rw->cfg->row_count; i++) {
         if (holds(rw, scratch.cfg, &rw->cfg->rows[i])) continue;
-        kw_config_fail(err, "cannot rewrite the configuration file: the value of '%s' would not be preserved",
-                       rw->cfg->rows[i].name);
-        *done = false;
+        rc = kw_config_fail(err, KW_EINVALID,
+                            "cannot rewrite the configuration file: the value of '%s' would not be preserved",
+                            rw->cfg->rows[i].name);
     }
     kw_config_scratch_deinit(&scratch);
-    return *done ? 0 : KW_EINVALID;
+    *done = rc == 0;
+    return rc;
 }
 
 int kw_config_rewrite_text(struct kw_config *cfg, const char *path, const char *old, size_t old_len, char **out,

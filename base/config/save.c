@@ -18,8 +18,7 @@ static int save(const char *path, struct stat *like, bool holds_secret, const ch
     /* The old file may have been readable by others because it had no secrets yet. */
     if (like && holds_secret) like->st_mode &= ~(mode_t)S_IRWXO;
     int rc = kw_file_replace(AT_FDCWD, path, data, len, &(struct kw_file_options){.like = like, .failed_step = &step});
-    if (rc) kw_config_fail(err, "cannot %s '%.200s': %s", step, path, strerror(errno));
-    return rc;
+    return rc ? kw_config_fail(err, rc, "cannot %s '%.200s': %s", step, path, strerror(errno)) : 0;
 }
 
 /* Reads the old file. When there is none yet, *exists is false and the text is "". *data is own. */
@@ -34,16 +33,13 @@ static int read_old(const char *path, bool *exists, struct stat *like, char **da
         return *data ? 0 : kw_config_fail_nomem(err);
     }
     if (fd < 0 || fstat(fd, like) != 0) {
-        kw_config_fail(err, "cannot open '%.200s': %s", path, strerror(errno));
+        kw_config_fail(err, KW_EIO, "cannot open '%.200s': %s", path, strerror(errno));
         if (fd >= 0) close(fd);
         return KW_EIO;
     }
-    int rc = KW_EINVALID;
-    if (S_ISREG(like->st_mode)) {
-        rc = kw_config_slurp(fd, path, data, len, err);
-    } else {
-        kw_config_fail(err, "cannot rewrite '%.200s': not a regular file", path);
-    }
+    int rc = S_ISREG(like->st_mode)
+                 ? kw_config_slurp(fd, path, data, len, err)
+                 : kw_config_fail(err, KW_EINVALID, "cannot rewrite '%.200s': not a regular file", path);
     close(fd);
     return rc;
 }
@@ -75,10 +71,7 @@ static int rewrite_file(struct kw_config *cfg, const char *path, struct kw_confi
 
 int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_error *err) {
     if (!path) path = cfg->path;
-    if (!path) {
-        kw_config_fail(err, "The server is running without a config file");
-        return KW_EINVALID;
-    }
+    if (!path) return kw_config_fail(err, KW_EINVALID, "The server is running without a config file");
     char *real = realpath(path, NULL); /* a symbolic link stays: the file that it leads to is replaced */
     int rc = rewrite_file(cfg, real ? real : path, err);
     free(real); /* realpath() allocates with malloc() */
@@ -87,11 +80,10 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
 
 int kw_config_save_secret(const char *path, const char *data, size_t len, struct kw_config_error *err) {
     struct stat like;
-    if (len > KW_CONFIG_FILE_MAX) {
-        kw_config_fail(err, "cannot rewrite '%.200s': the result would exceed the size limit for configuration files",
-                       path);
-        return KW_ELIMIT;
-    }
+    if (len > KW_CONFIG_FILE_MAX)
+        return kw_config_fail(err, KW_ELIMIT,
+                              "cannot rewrite '%.200s': the result would exceed the size limit for configuration files",
+                              path);
     char *real = realpath(path, NULL);
     int rc = save(real ? real : path, stat(path, &like) == 0 ? &like : NULL, true, data, len, err);
     free(real);

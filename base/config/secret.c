@@ -8,7 +8,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/config/internal.h"
 
 enum { NAME_BYTES = 80 };

@@ -19,16 +19,14 @@ struct change {
 };
 
 static int refuse(struct kw_config_error *err, const struct kw_config_row *row, int rc, const char *why) {
-    kw_config_fail(err, "CONFIG SET failed (possibly related to argument '%s') - %s", row->name, why);
-    return rc;
+    return kw_config_fail(err, rc, "CONFIG SET failed (possibly related to argument '%s') - %s", row->name, why);
 }
 
 static int refuse_unknown(const struct kw_config *cfg, const struct kw_arg *name, struct kw_config_error *err) {
     const char *near = kw_config_suggest(cfg, name->data, name->len);
-    kw_config_fail(err, "Unknown option or number of arguments for CONFIG SET - '%.*s'%s%s%s",
-                   (int)(name->len < 128 ? name->len : 128), name->data, near ? "; did you mean '" : "",
-                   near ? near : "", near ? "'?" : "");
-    return KW_EUNKNOWN;
+    return kw_config_fail(err, KW_EUNKNOWN, "Unknown option or number of arguments for CONFIG SET - '%.*s'%s%s%s",
+                          (int)(name->len < 128 ? name->len : 128), name->data, near ? "; did you mean '" : "",
+                          near ? near : "", near ? "'?" : "");
 }
 
 /* Makes changes[at] from a name and a value. The changes before it are complete. */
@@ -103,10 +101,9 @@ static int apply_all(struct kw_config *cfg, struct change *changes, size_t count
 int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count,
                        struct kw_config_error *err) {
     size_t count = arg_count / 2, staged = 0;
-    if (count == 0 || arg_count % 2 != 0) {
-        kw_config_fail(err, "wrong number of arguments for CONFIG SET: expected name and value pairs");
-        return KW_EINVALID;
-    }
+    if (count == 0 || arg_count % 2 != 0)
+        return kw_config_fail(err, KW_EINVALID,
+                              "wrong number of arguments for CONFIG SET: expected name and value pairs");
     struct change *changes = kw_calloc_try(count, sizeof(*changes));
     if (!changes) return kw_config_fail_nomem(err);
     int rc = 0;

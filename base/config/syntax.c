@@ -83,25 +83,6 @@ void kw_config_text_word(struct kw_config_text *text, const char *word, size_t l
     kw_config_text_append(text, "\"", 1);
 }
 
-static int hex_digit(char c) {
-    if (c >= '0' && c <= '9') return c - '0';
-    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-    return -1;
-}
-
-/* Decodes the escape behind a backslash inside "...". Returns how many bytes it takes. */
-static size_t unescape(const char *at, const char *end, char *c) {
-    static const char letters[] = "nrtba", named[] = "\n\r\t\b\a";
-    if (end - at >= 3 && at[0] == 'x' && hex_digit(at[1]) >= 0 && hex_digit(at[2]) >= 0) {
-        *c = (char)(hex_digit(at[1]) * 16 + hex_digit(at[2]));
-        return 3;
-    }
-    const char *letter = at[0] ? strchr(letters, at[0]) : NULL;
-    *c = letter ? named[letter - letters] : at[0];
-    return 1;
-}
-
 static bool is_space(char c) {
     return isspace((unsigned char)c) != 0;
 }
@@ -132,7 +113,7 @@ static bool take_word(const char **at, const char *end, char **out) {
             p++;
             break;
         } else if (*p == '\\' && quote == '"' && p + 1 < end) {
-            p += unescape(p + 1, end, o++);
+            p += kw_unescape(p + 1, (size_t)(end - p - 1), o++);
         } else if (*p == '\\' && quote == '\'' && p + 1 < end && p[1] == '\'') {
             *o++ = *++p;
         } else {

@@ -103,10 +103,9 @@ static int merge(const struct kw_config_row *row, const char *table, const char 
     const char *line, *cursor = table, *end = table + strlen(table);
     size_t len, entry_len = strlen(entry), entries = 0;
     bool placed = false;
-    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(table, entry, entry_len, &len)) {
-        snprintf(why, why_size, "Duplicate %s found: it can be defined only once", row->name);
-        return KW_EINVALID;
-    }
+    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(table, entry, entry_len, &len))
+        return kw_error_explain(KW_EINVALID, why, why_size, "Duplicate %s found: it can be defined only once",
+                                row->name);
     while (kw_config_line_next(&cursor, end, &line, &len)) {
         bool replaces = same_key(line, len, entry, entry_len);
         if (!placed && (replaces || goes_before(row, entry, entry_len, line, len))) {
@@ -118,8 +117,7 @@ static int merge(const struct kw_config_row *row, const char *table, const char 
     if (!placed) append_line(&text, entry, entry_len, &entries);
     if (entries > KW_CONFIG_TABLE_ENTRIES_MAX) {
         kw_config_text_deinit(&text);
-        snprintf(why, why_size, "more than %d entries", KW_CONFIG_TABLE_ENTRIES_MAX);
-        return KW_ELIMIT;
+        return kw_error_explain(KW_ELIMIT, why, why_size, "more than %d entries", KW_CONFIG_TABLE_ENTRIES_MAX);
     }
     *out = kw_config_text_take(&text);
     return *out ? 0 : KW_ENOMEM;
@@ -139,8 +137,8 @@ static int append_word(const struct kw_config_row *row, char letter, const struc
             return 0;
         }
         kw_config_names_join(row->names, ", ", names, sizeof(names));
-        snprintf(why, why_size, "'%.40s' must be one of the following: %s", word->data, names);
-        return KW_EINVALID;
+        return kw_error_explain(KW_EINVALID, why, why_size, "'%.40s' must be one of the following: %s", word->data,
+                                names);
     case 'b':
         ok = kw_config_parse_bytes(word->data, word->len, &value);
         if (!ok) snprintf(why, why_size, "'%.40s' must be a memory value (such as 100, 64kb, 1gb)", word->data);
@@ -180,10 +178,9 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
                           bool hooks, char **out, char *why, size_t why_size) {
     bool clear = count == 1 && words[0].len == 0 && !kw_config_table_keyed(row);
     size_t width = row->shape ? strlen(row->shape) : count;
-    if (!clear && count % width != 0) {
-        snprintf(why, why_size, "wrong number of arguments: expected %zu per entry, got %zu", width, count);
-        return KW_EINVALID;
-    }
+    if (!clear && count % width != 0)
+        return kw_error_explain(KW_EINVALID, why, why_size,
+                                "wrong number of arguments: expected %zu per entry, got %zu", width, count);
     struct kw_config_text copy = {0};
     kw_config_text_puts(&copy, clear ? "" : base);
     char *table = kw_config_text_take(&copy);

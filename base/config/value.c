@@ -163,23 +163,20 @@ static int parse_number(const struct kw_config_row *row, const struct kw_arg *wo
     kw_config_range(row, &min, &max);
     int base = row->flags & KW_CONFIG_OCTAL ? 8 : 10;
     if (row->type == KW_CONFIG_BYTES) {
-        if (!kw_config_parse_bytes(word->data, word->len, number)) {
-            snprintf(why, why_size, "argument must be a memory value (such as 100, 64kb, 1gb)");
-            return KW_EINVALID;
-        }
+        if (!kw_config_parse_bytes(word->data, word->len, number))
+            return kw_error_explain(KW_EINVALID, why, why_size,
+                                    "argument must be a memory value (such as 100, 64kb, 1gb)");
     } else if (!kw_config_parse_int(word->data, word->len, base, number)) {
-        snprintf(why, why_size,
-                 base == 8 ? "argument couldn't be parsed as an octal number (%llo to %llo)"
-                           : "argument couldn't be parsed into an integer (%lld to %lld)",
-                 min, max);
-        return KW_EINVALID;
+        return kw_error_explain(KW_EINVALID, why, why_size,
+                                base == 8 ? "argument couldn't be parsed as an octal number (%llo to %llo)"
+                                          : "argument couldn't be parsed into an integer (%lld to %lld)",
+                                min, max);
     }
     if (*number >= min && *number <= max) return 0;
-    snprintf(why, why_size,
-             base == 8 ? "argument must be between %llo and %llo inclusive%s%s"
-                       : "argument must be between %lld and %lld inclusive%s%s",
-             min, max, row->unit ? ", " : "", row->unit ? row->unit : "");
-    return KW_ERANGE;
+    return kw_error_explain(KW_ERANGE, why, why_size,
+                            base == 8 ? "argument must be between %llo and %llo inclusive%s%s"
+                                      : "argument must be between %lld and %lld inclusive%s%s",
+                            min, max, row->unit ? ", " : "", row->unit ? row->unit : "");
 }
 
 static int parse_name(const struct kw_config_row *row, const struct kw_arg *word, long long *number, char *why,
@@ -188,15 +185,13 @@ static int parse_name(const struct kw_config_row *row, const struct kw_arg *word
     if (*number >= 0) return 0;
     char names[256];
     kw_config_names_join(row->names, ", ", names, sizeof(names));
-    snprintf(why, why_size, "argument(s) must be one of the following: %s", names);
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "argument(s) must be one of the following: %s", names);
 }
 
 static int parse_bool(const struct kw_arg *word, long long *number, char *why, size_t why_size) {
     *number = strcasecmp(word->data, "yes") == 0;
     if (*number || strcasecmp(word->data, "no") == 0) return 0;
-    snprintf(why, why_size, "argument must be 'yes' or 'no'");
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "argument must be 'yes' or 'no'");
 }
 
 static int parse_scalar(const struct kw_config_row *row, const struct kw_arg *word, struct kw_config_value *value,
@@ -218,30 +213,24 @@ static int parse_scalar(const struct kw_config_row *row, const struct kw_arg *wo
 static int check_words(const struct kw_arg *words, size_t count, char *why, size_t why_size) {
     size_t total = 0;
     for (size_t i = 0; i < count; i++) {
-        if (memchr(words[i].data, '\0', words[i].len)) {
-            snprintf(why, why_size, "argument must not contain a NUL byte");
-            return KW_EINVALID;
-        }
+        if (memchr(words[i].data, '\0', words[i].len))
+            return kw_error_explain(KW_EINVALID, why, why_size, "argument must not contain a NUL byte");
         total += words[i].len + 1;
     }
     if (total <= KW_CONFIG_VALUE_MAX) return 0;
-    snprintf(why, why_size, "argument is longer than %zu bytes", KW_CONFIG_VALUE_MAX);
-    return KW_ELIMIT;
+    return kw_error_explain(KW_ELIMIT, why, why_size, "argument is longer than %zu bytes", KW_CONFIG_VALUE_MAX);
 }
 
 static int check_arity(const struct kw_config_row *row, const struct kw_arg *words, size_t count, char *why,
                        size_t why_size) {
     bool one = row->type != KW_CONFIG_LIST && row->type != KW_CONFIG_TABLE;
     if (count == 1 || (count > 1 && !one)) return 0;
-    if (count == 0) {
-        snprintf(why, why_size, "wrong number of arguments: a value is required");
-        return KW_EINVALID;
-    }
+    if (count == 0)
+        return kw_error_explain(KW_EINVALID, why, why_size, "wrong number of arguments: a value is required");
     bool comment = words[1].len > 0 && words[1].data[0] == '#';
-    snprintf(why, why_size, "wrong number of arguments: expected 1, got %zu%s", count,
-             comment ? " (put comments on their own line)"
-                     : (row->type == KW_CONFIG_STRING ? " (quote values that contain spaces)" : ""));
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "wrong number of arguments: expected 1, got %zu%s", count,
+                            comment ? " (put comments on their own line)"
+                                    : (row->type == KW_CONFIG_STRING ? " (quote values that contain spaces)" : ""));
 }
 
 int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *words, size_t count, const char *base,
@@ -257,11 +246,10 @@ int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *
     if (row->type == KW_CONFIG_TABLE) {
         return kw_config_table_parse(row, words, count, base, hooks, &value->text, why, why_size);
     }
-    if (kw_config_is_secret(row) && strcmp(words[0].data, KW_SECRET_SHOWN) == 0) {
-        snprintf(why, why_size, "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
-                 KW_SECRET_SHOWN);
-        return KW_EINVALID;
-    }
+    if (kw_config_is_secret(row) && strcmp(words[0].data, KW_SECRET_SHOWN) == 0)
+        return kw_error_explain(KW_EINVALID, why, why_size,
+                                "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
+                                KW_SECRET_SHOWN);
     rc = parse_scalar(row, &words[0], value, why, why_size);
     if (rc == 0 && hooks && row->validate) {
         rc = row->validate(words[0].data, why, why_size);
@@ -305,10 +293,8 @@ int kw_config_value_parse_text(const struct kw_config_row *row, const char *text
                                bool hooks, struct kw_config_value *value, char *why, size_t why_size) {
     *value = (struct kw_config_value){0};
     snprintf(why, why_size, "%s", kw_error_text(KW_ENOMEM));
-    if (memchr(text, '\0', len)) {
-        snprintf(why, why_size, "argument must not contain a NUL byte");
-        return KW_EINVALID;
-    }
+    if (memchr(text, '\0', len))
+        return kw_error_explain(KW_EINVALID, why, why_size, "argument must not contain a NUL byte");
     if (row->type == KW_CONFIG_TABLE) return parse_table_text(row, text, len, base, hooks, value, why, why_size);
     char *copy = kw_malloc_try(len + 1); /* a command's arguments are not NUL-terminated */
     if (!copy) return KW_ENOMEM;

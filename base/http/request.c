@@ -4,20 +4,12 @@
 #include <arpa/inet.h>
 #include <openssl/evp.h>
 #include <stdio.h>
-#include <string.h>
 
-/* Moves what stands before the first `separator` from `rest` to `front`. False, and no change, when there is none. */
+/* Like kw_arg_cut, but returns false if there is no `separator`. */
 static bool split(struct kw_arg *rest, char separator, struct kw_arg *front) {
-    const char *at = rest->len ? memchr(rest->data, separator, rest->len) : NULL;
-    if (!at) return false;
-    *front = (struct kw_arg){rest->data, (size_t)(at - rest->data)};
-    *rest = (struct kw_arg){at + 1, rest->len - front->len - 1};
-    return true;
-}
-
-static struct kw_arg up_to(struct kw_arg text, char separator) {
-    struct kw_arg front;
-    return split(&text, separator, &front) ? front : text;
+    size_t len = rest->len;
+    *front = kw_arg_cut(rest, separator);
+    return front->len < len;
 }
 
 static bool is_blank(char c) {
@@ -41,7 +33,7 @@ static enum kw_http_status take_request_line(struct kw_http_request *request, st
     if (!split(&line, ' ', &method) || !split(&line, ' ', &target)) return KW_HTTP_BAD_REQUEST;
     if (!kw_arg_is(&line, "http/1.1") && !kw_arg_is(&line, "http/1.0")) return KW_HTTP_BAD_REQUEST;
     request->head_only = kw_arg_is(&method, "head");
-    request->path = up_to(target, '?');
+    request->path = kw_arg_cut(&target, '?');
     return request->head_only || kw_arg_is(&method, "get") ? KW_HTTP_OK : KW_HTTP_BAD_METHOD;
 }
 
@@ -79,7 +71,7 @@ bool kw_http_login(const struct kw_http_request *request, struct kw_http_login *
 }
 
 bool kw_http_host_is_named(const struct kw_http_request *request) {
-    struct kw_arg host = up_to(request->host, ':');
+    struct kw_arg authority = request->host, host = kw_arg_cut(&authority, ':');
     char text[INET_ADDRSTRLEN];
     struct in_addr address;
     if (host.len == 0 || host.data[0] == '[' || kw_arg_is(&host, "localhost")) return false;

@@ -23,14 +23,10 @@ struct opening {
     size_t why_size;
 };
 
-static bool is(const char *host, size_t len, const char *text) {
-    return len == strlen(text) && memcmp(host, text, len) == 0;
-}
-
 bool kw_bind_everywhere(const char *host, size_t len) {
     static const char *const names[] = {"*", "::*", "0.0.0.0", "::"};
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-        if (is(host, len, names[i])) return true;
+        if (kw_arg_equals((struct kw_arg){host, len}, names[i])) return true;
     }
     return false;
 }
@@ -67,8 +63,8 @@ static bool machine_lacks(int err) {
 }
 
 static int refuse(const struct opening *o, const struct kw_bind_host *word, int err) {
-    snprintf(o->why, o->why_size, "cannot listen on %.*s:%u: %s", (int)word->len, word->host, o->port, strerror(-err));
-    return KW_EIO;
+    return kw_error_explain(KW_EIO, o->why, o->why_size, "cannot listen on %.*s:%u: %s", (int)word->len, word->host,
+                            o->port, strerror(-err));
 }
 
 /*
@@ -94,10 +90,8 @@ static int open_all(struct opening *o, const struct kw_bind_host *word, const st
             any = true;
             continue;
         }
-        if (o->count == KW_BIND_MAX) {
-            snprintf(o->why, o->why_size, "'bind' has more than %d addresses", KW_BIND_MAX);
-            return KW_EINVALID;
-        }
+        if (o->count == KW_BIND_MAX)
+            return kw_error_explain(KW_EINVALID, o->why, o->why_size, "'bind' has more than %d addresses", KW_BIND_MAX);
         int fd = listen_on(at, o->backlog);
         if (fd >= 0) {
             o->fds[o->count++] = fd;
@@ -113,21 +107,18 @@ static int open_all(struct opening *o, const struct kw_bind_host *word, const st
 
 static int open_word(struct opening *o, const struct kw_bind_host *word) {
     char name[NAME_SIZE], service[16];
-    if (word->len >= sizeof(name)) {
-        snprintf(o->why, o->why_size, "'bind' address '%.40s...' is too long for a host name", word->host);
-        return KW_EINVALID;
-    }
+    if (word->len >= sizeof(name))
+        return kw_error_explain(KW_EINVALID, o->why, o->why_size,
+                                "'bind' address '%.40s...' is too long for a host name", word->host);
     snprintf(name, sizeof(name), "%.*s", (int)word->len, word->host);
     snprintf(service, sizeof(service), "%u", o->port);
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found;
-    if (is(word->host, word->len, "*")) hints.ai_family = AF_INET;
-    if (is(word->host, word->len, "::*")) hints.ai_family = AF_INET6;
+    if (strcmp(name, "*") == 0) hints.ai_family = AF_INET;
+    if (strcmp(name, "::*") == 0) hints.ai_family = AF_INET6;
     int err = getaddrinfo(hints.ai_family == AF_UNSPEC ? name : NULL, service, &hints, &found);
-    if (err) {
-        snprintf(o->why, o->why_size, "cannot resolve 'bind' address '%.*s': %s", (int)word->len, word->host,
-                 gai_strerror(err));
-        return KW_EINVALID;
-    }
+    if (err)
+        return kw_error_explain(KW_EINVALID, o->why, o->why_size, "cannot resolve 'bind' address '%.*s': %s",
+                                (int)word->len, word->host, gai_strerror(err));
     err = open_all(o, word, found);
     freeaddrinfo(found);
     return err;

@@ -2,7 +2,6 @@
 #include "base/net/descriptors.h"
 
 #include <limits.h>
-#include <stdio.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
@@ -59,7 +58,7 @@ struct kw_descriptors kw_descriptors_fit(long long wanted, long long reserve) {
 int kw_descriptors_judge(long long wanted, long long reserve, char *why, size_t why_size) {
     struct kw_descriptors got = kw_descriptors_ask(wanted, reserve);
     if (got.clients >= wanted) return 0;
-    snprintf(why, why_size, "The operating system is not able to handle the specified number of clients, try with %lld",
-             got.clients);
-    return KW_ELIMIT;
+    return kw_error_explain(KW_ELIMIT, why, why_size,
+                            "The operating system is not able to handle the specified number of clients, try with %lld",
+                            got.clients);
 }

@@ -6,8 +6,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
-
 enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP, STATE_UNWRAP };
 
 static const uint64_t PENDING_MAX = 1ULL << 40;

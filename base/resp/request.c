@@ -76,32 +76,12 @@ static const char invalid_crlf[] = "invalid CRLF in request";
 
 /* The rules of Redis's string2ll: the only sign is '-', and there are no leading zeros or blanks. */
 static bool parse_number(const char *text, size_t len, long long *out) {
-    bool negative = false;
-    size_t i = 0;
-    if (len == 0 || len > 20) return false;
-    if (len == 1 && text[0] == '0') {
-        *out = 0;
-        return true;
-    }
-    if (text[0] == '-') {
-        negative = true;
-        i = 1;
-    }
-    if (i == len || text[i] < '1' || text[i] > '9') return false;
-    unsigned long long value = 0;
-    for (; i < len; i++) {
-        if (text[i] < '0' || text[i] > '9') return false;
-        unsigned digit = (unsigned)(text[i] - '0');
-        if (value > (ULLONG_MAX - digit) / 10) return false;
-        value = value * 10 + digit;
-    }
-    if (negative) {
-        if (value > (unsigned long long)LLONG_MAX + 1) return false;
-        *out = (long long)(0 - value);
-    } else {
-        if (value > LLONG_MAX) return false;
-        *out = (long long)value;
-    }
+    bool negative = len > 0 && text[0] == '-';
+    struct kw_arg digits = {text + negative, len - negative};
+    uint64_t value;
+    if (!kw_arg_uint(digits, (uint64_t)LLONG_MAX + negative, &value) || (digits.data[0] == '0' && len > 1))
+        return false;
+    *out = (long long)(negative ? 0 - value : value);
     return true;
 }
 
@@ -216,33 +196,6 @@ static enum kw_request_result step_big(struct kw_request_parse *p, const struct 
     return KW_REQUEST_COMPLETE;
 }
 
-static int hex_value(char c) {
-    if (c >= '0' && c <= '9') return c - '0';
-    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-    return -1;
-}
-
-/*
- * The character that an escape in double quotes stands for. line[*i] is behind the backslash; *i moves to the end of
- * the escape.
- */
-static char unescape(const char *line, size_t len, size_t *i) {
-    if (line[*i] == 'x' && *i + 2 < len && hex_value(line[*i + 1]) >= 0 && hex_value(line[*i + 2]) >= 0) {
-        int value = hex_value(line[*i + 1]) * 16 + hex_value(line[*i + 2]);
-        *i += 2;
-        return (char)value;
-    }
-    switch (line[*i]) {
-    case 'n': return '\n';
-    case 'r': return '\r';
-    case 't': return '\t';
-    case 'b': return '\b';
-    case 'a': return '\a';
-    default: return line[*i];
-    }
-}
-
 /*
  * Appends one word of an inline command, from line[*i] on, to p->unquoted, by the rules of sdssplitargs. False when
  * quotes are not balanced.
@@ -253,8 +206,7 @@ static bool inline_word(struct kw_request_parse *p, const char *line, size_t len
         if (*i >= len || line[*i] == '\0') return quote == 0;
         char c = line[*i];
         if (quote == '"' && c == '\\' && *i + 1 < len) {
-            (*i)++;
-            p->unquoted[p->unquoted_len++] = unescape(line, len, i);
+            *i += kw_unescape(line + *i + 1, len - *i - 1, &p->unquoted[p->unquoted_len++]);
         } else if (quote == '\'' && c == '\\' && *i + 1 < len && line[*i + 1] == '\'') {
             (*i)++;
             p->unquoted[p->unquoted_len++] = '\'';

@@ -78,10 +78,7 @@ static int load(char *why, size_t why_size) {
     struct loaded fresh = {.verify_host = settings->verify_host,
                            .handshake_timeout_ms = (uint64_t)settings->handshake_timeout_ms};
     const char *lacking = lack(settings);
-    if (lacking) {
-        snprintf(why, why_size, "%s", lacking);
-        return KW_EINVALID;
-    }
+    if (lacking) return kw_error_explain(KW_EINVALID, why, why_size, "%s", lacking);
     if (tls.uses.accepts) {
         fresh.server = kw_tls_context_server(settings, why, why_size);
         if (!fresh.server) return KW_EINVALID;

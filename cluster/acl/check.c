@@ -9,7 +9,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
 

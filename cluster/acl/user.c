@@ -6,7 +6,6 @@
 #include <openssl/crypto.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/random.h"
 #include "cluster/acl/describe.h"
@@ -16,15 +15,8 @@ static const char sanitize[] = "sanitize-payload", skip_sanitize[] = "skip-sanit
 struct kw_arg *kw_acl_split(const char *text, size_t len, size_t *count) {
     *count = 1;
     for (size_t i = 0; i < len; i++) *count += text[i] == ' ';
-    struct kw_arg *words = kw_calloc(*count, sizeof(*words)), *word = words;
-    word->data = text;
-    for (size_t i = 0; i < len; i++) {
-        if (text[i] == ' ') {
-            (++word)->data = text + i + 1;
-        } else {
-            word->len++;
-        }
-    }
+    struct kw_arg *words = kw_calloc(*count, sizeof(*words)), rest = {text, len};
+    for (size_t i = 0; i < *count; i++) words[i] = kw_arg_cut(&rest, ' ');
     return words;
 }
 

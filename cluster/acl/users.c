@@ -112,7 +112,7 @@ struct reader {
 static void read_words(struct reader *reader, const struct kw_arg *words, size_t count) {
     const struct kw_arg *name = &words[1];
     struct kw_acl_fault fault;
-    if (count < 2 || words[0].len != 4 || memcmp(words[0].data, "user", 4) != 0) {
+    if (count < 2 || !kw_arg_equals(words[0], "user")) {
         kw_str_printf(reader->errors, "%s:%u should start with user keyword followed by the username. ", reader->source,
                       reader->line);
     } else if (kw_acl_has_blank(name->data, name->len)) {
@@ -145,11 +145,9 @@ struct kw_users *kw_users_parse(const struct kw_arg *text, const char *source, c
     struct kw_users *users = kw_users_ref(kw_calloc(1, sizeof(*users)));
     struct reader reader = {users, context, source, 0, errors};
     kw_str_clear(errors);
-    for (size_t at = 0; at < text->len && errors->len < ERRORS_MAX;) {
-        const char *end = memchr(text->data + at, '\n', text->len - at);
-        if (!end) end = text->data + text->len;
-        read_line(&reader, text->data + at, end);
-        at = (size_t)(end - text->data) + 1;
+    for (struct kw_arg rest = *text; rest.len > 0 && errors->len < ERRORS_MAX;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        read_line(&reader, line.data, line.data + line.len);
     }
     if (errors->len) {
         kw_users_unref(users);

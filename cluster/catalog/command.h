@@ -335,12 +335,6 @@ bool kw_command_is_accepted(const struct kw_command *cmd);
 /* Replies to COMMAND and all its subcommands, with HELP and errors. argv[0] is "command". */
 void kw_command_reply(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
 
-void kw_command_reply_all(struct kw_str *out, int resp);   /* COMMAND */
-void kw_command_reply_count(struct kw_str *out, int resp); /* COMMAND COUNT */
-
-/* COMMAND INFO. No names: all commands. An unknown name gives nil. */
-void kw_command_reply_info(struct kw_str *out, int resp, const struct kw_arg *names, size_t count);
-
 /* COMMAND DOCS. No names: all commands. Unknown names are left out. */
 void kw_command_reply_docs(struct kw_str *out, int resp, const struct kw_arg *names, size_t count);
 
@@ -348,7 +342,6 @@ void kw_command_reply_docs(struct kw_str *out, int resp, const struct kw_arg *na
 void kw_command_reply_list(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
 
 /* COMMAND GETKEYS and GETKEYSANDFLAGS. `argv` is the command whose keys are wanted. */
-void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
-void kw_command_reply_getkeys_and_flags(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
+void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc, bool with_flags);
 
 #endif

@@ -88,7 +88,7 @@ static void put_args(struct kw_str *out, int resp, const struct arg *first, size
                             !!arg->flags + nested);
         kw_put_text_field(out, "name", arg->name);
         kw_put_text_field(out, "type", arg_type_names[arg->type]);
-        if (arg->key_spec >= 0) kw_put_int_field(out, "key_spec_index", arg->key_spec);
+        if (arg->key_spec >= 0) kw_str_resp_named_int(out, "key_spec_index", arg->key_spec);
         kw_put_text_field(out, "token", arg->token);
         kw_put_text_field(out, "since", arg->since);
         kw_put_text_field(out, "deprecated_since", arg->deprecated_since);

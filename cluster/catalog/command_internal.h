@@ -83,9 +83,8 @@ bool kw_command_is_reported(const struct kw_command *cmd);
 void kw_put_bits(struct kw_str *out, int resp, uint64_t bits, const char *const *names, unsigned count,
                  const char *sigil);
 
-/* Write a key and its value in a map. A NULL text is left out with its key. */
+/* Writes a key and its value in a map. A NULL text is left out with its key. */
 void kw_put_text_field(struct kw_str *out, const char *key, const char *text);
-void kw_put_int_field(struct kw_str *out, const char *key, int value);
 
 /*
  * Iterates over the commands that COMMAND shows: the subcommands of `parent`, or all others when it is NULL. Starts at

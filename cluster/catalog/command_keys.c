@@ -9,7 +9,6 @@
  */
 #include <limits.h>
 #include <stdlib.h>
-#include <strings.h>
 
 #include "base/alloc.h"
 #include "base/error.h"

@@ -6,7 +6,6 @@
  * that add commands share a mutex. Entries are never freed, so their number is limited (KW_COMMAND_LEARNED_MAX), and so
  * are their texts, which a node chose.
  */
-#include <hiredis/hiredis.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <strings.h>
@@ -15,6 +14,7 @@
 #include "base/error.h"
 #include "cluster/catalog/command_internal.h"
 #include "cluster/catalog/declared.h"
+#include "cluster/redis_reply.h"
 
 enum {
     INDEX_BITS = 13,
@@ -260,14 +260,6 @@ int kw_command_learn(const struct kw_command_learned *what) {
 
 /* ---- Reading a node's reply. */
 
-static bool is_text(const redisReply *reply) {
-    return reply && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS);
-}
-
-static bool is_array(const redisReply *reply) {
-    return reply && reply->type == REDIS_REPLY_ARRAY;
-}
-
 static int int_of(const redisReply *reply) {
     if (!reply || reply->type != REDIS_REPLY_INTEGER) return 0;
     /* learned_ok() refuses this value. */
@@ -275,16 +267,12 @@ static int int_of(const redisReply *reply) {
     return (int)reply->integer;
 }
 
-static bool text_is(const redisReply *reply, const char *text) {
-    return is_text(reply) && reply->len == strlen(text) && memcmp(reply->str, text, reply->len) == 0;
-}
-
 /* The bits of the names in a list. Unknown names are ignored. */
 static uint64_t bits_of(const redisReply *list, const char *const *names, unsigned count) {
     uint64_t bits = 0;
-    for (size_t i = 0; is_array(list) && i < list->elements; i++) {
+    for (size_t i = 0; kw_redis_is(list, REDIS_REPLY_ARRAY) && i < list->elements; i++) {
         for (unsigned n = 0; n < count; n++) {
-            if (names[n] && text_is(list->element[i], names[n])) bits |= 1ULL << n;
+            if (names[n] && kw_redis_text_is(list->element[i], names[n])) bits |= 1ULL << n;
         }
     }
     return bits;
@@ -306,9 +294,9 @@ static int learn_category(const char *name, size_t len) {
 /* The bits of a list such as "@read", "@array". */
 static uint64_t categories_of(const redisReply *list) {
     uint64_t bits = 0;
-    for (size_t i = 0; is_array(list) && i < list->elements; i++) {
+    for (size_t i = 0; kw_redis_is(list, REDIS_REPLY_ARRAY) && i < list->elements; i++) {
         const redisReply *word = list->element[i];
-        if (!is_text(word) || word->str[0] != '@' || !name_ok(word->str + 1, word->len - 1)) continue;
+        if (!kw_redis_text(word) || word->str[0] != '@' || !name_ok(word->str + 1, word->len - 1)) continue;
         int bit = learn_category(word->str + 1, word->len - 1);
         if (bit >= 0) bits |= 1ULL << bit;
     }
@@ -320,44 +308,32 @@ static const char *const command_flag_names[] = {KW_COMMAND_FLAG_MAP(X)};
 static const char *const key_flag_names[] = {KW_KEY_FLAG_MAP(X)};
 #undef X
 
-/* The value of `key` in a map, which RESP2 sends as a flat array; NULL when it is missing. */
-static const redisReply *field(const redisReply *map, const char *key) {
-    for (size_t i = 0; is_array(map) && i + 1 < map->elements; i += 2) {
-        if (text_is(map->element[i], key)) return map->element[i + 1];
-    }
-    return NULL;
-}
-
-static const char *text_of(const redisReply *reply) {
-    return is_text(reply) ? reply->str : NULL;
-}
-
 /* Reads a key spec. A part that it does not understand stays "unknown", and no keys are found by it. */
 static struct kw_key_spec spec_of(const redisReply *map) {
-    const redisReply *begin = field(map, "begin_search"), *start = field(begin, "spec");
-    const redisReply *find = field(map, "find_keys"), *how = field(find, "spec");
+    const redisReply *begin = kw_redis_map_get(map, "begin_search"), *start = kw_redis_map_get(begin, "spec");
+    const redisReply *find = kw_redis_map_get(map, "find_keys"), *how = kw_redis_map_get(find, "spec");
     struct kw_key_spec spec = {
-        .flags = (unsigned)bits_of(field(map, "flags"), key_flag_names, KW_ARRAY_LEN(key_flag_names)),
-        .notes = text_of(field(map, "notes")),
+        .flags = (unsigned)bits_of(kw_redis_map_get(map, "flags"), key_flag_names, KW_ARRAY_LEN(key_flag_names)),
+        .notes = kw_redis_text(kw_redis_map_get(map, "notes")),
     };
-    if (text_is(field(begin, "type"), "index")) {
+    if (kw_redis_text_is(kw_redis_map_get(begin, "type"), "index")) {
         spec.begin = KW_BEGIN_INDEX;
-        spec.begin_at = int_of(field(start, "index"));
-    } else if (text_is(field(begin, "type"), "keyword")) {
+        spec.begin_at = int_of(kw_redis_map_get(start, "index"));
+    } else if (kw_redis_text_is(kw_redis_map_get(begin, "type"), "keyword")) {
         spec.begin = KW_BEGIN_KEYWORD;
-        spec.begin_at = int_of(field(start, "startfrom"));
-        spec.keyword = text_of(field(start, "keyword"));
+        spec.begin_at = int_of(kw_redis_map_get(start, "startfrom"));
+        spec.keyword = kw_redis_text(kw_redis_map_get(start, "keyword"));
     }
-    if (text_is(field(find, "type"), "range")) {
+    if (kw_redis_text_is(kw_redis_map_get(find, "type"), "range")) {
         spec.find = KW_FIND_RANGE;
-        spec.range.last = int_of(field(how, "lastkey"));
-        spec.range.step = int_of(field(how, "keystep"));
-        spec.range.limit = int_of(field(how, "limit"));
-    } else if (text_is(field(find, "type"), "keynum")) {
+        spec.range.last = int_of(kw_redis_map_get(how, "lastkey"));
+        spec.range.step = int_of(kw_redis_map_get(how, "keystep"));
+        spec.range.limit = int_of(kw_redis_map_get(how, "limit"));
+    } else if (kw_redis_text_is(kw_redis_map_get(find, "type"), "keynum")) {
         spec.find = KW_FIND_KEYNUM;
-        spec.keynum.count_at = int_of(field(how, "keynumidx"));
-        spec.keynum.first = int_of(field(how, "firstkey"));
-        spec.keynum.step = int_of(field(how, "keystep"));
+        spec.keynum.count_at = int_of(kw_redis_map_get(how, "keynumidx"));
+        spec.keynum.first = int_of(kw_redis_map_get(how, "firstkey"));
+        spec.keynum.step = int_of(kw_redis_map_get(how, "keystep"));
     }
     return spec;
 }
@@ -379,16 +355,18 @@ static int learn_entry(const redisReply *entry) {
         .tips = tips,
     };
     if (n > 6) what.acl_categories = categories_of(entry->element[6]);
-    for (size_t i = 0; n > 7 && is_array(entry->element[7]) && i < entry->element[7]->elements && i < LIST_MAX; i++) {
-        if (is_text(entry->element[7]->element[i])) tips[what.tip_count++] = entry->element[7]->element[i]->str;
+    for (size_t i = 0;
+         n > 7 && kw_redis_is(entry->element[7], REDIS_REPLY_ARRAY) && i < entry->element[7]->elements && i < LIST_MAX;
+         i++) {
+        if (kw_redis_text(entry->element[7]->element[i])) tips[what.tip_count++] = entry->element[7]->element[i]->str;
     }
-    if (n > 8 && is_array(entry->element[8])) {
+    if (n > 8 && kw_redis_is(entry->element[8], REDIS_REPLY_ARRAY)) {
         if (entry->element[8]->elements > LIST_MAX) return KW_EINVALID;
         for (size_t i = 0; i < entry->element[8]->elements; i++) {
             specs[what.key_spec_count++] = spec_of(entry->element[8]->element[i]);
         }
     }
-    what.container = n > 9 && is_array(entry->element[9]) && entry->element[9]->elements > 0;
+    what.container = n > 9 && kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY) && entry->element[9]->elements > 0;
     return kw_command_learn(&what);
 }
 
@@ -397,11 +375,11 @@ static int learn_entry(const redisReply *entry) {
  * ends the walk.
  */
 static int walk_entry(const redisReply *entry, int depth, int *added) {
-    if (!is_array(entry) || entry->elements < 6 || !is_text(entry->element[0])) return 0;
+    if (!kw_redis_is(entry, REDIS_REPLY_ARRAY) || entry->elements < 6 || !kw_redis_text(entry->element[0])) return 0;
     int result = learn_entry(entry);
     if (result == KW_ENOMEM || result == KW_ELIMIT) return result;
     if (result > 0) ++*added;
-    if (depth > 0 || entry->elements < 10 || !is_array(entry->element[9])) return 0;
+    if (depth > 0 || entry->elements < 10 || !kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY)) return 0;
     const redisReply *subs = entry->element[9];
     for (size_t i = 0; i < subs->elements && i < SUBCOMMANDS_MAX; i++) {
         int failed = walk_entry(subs->element[i], depth + 1, added);
@@ -411,7 +389,7 @@ static int walk_entry(const redisReply *entry, int depth, int *added) {
 }
 
 int kw_command_learn_reply(const struct redisReply *reply) {
-    if (!is_array(reply)) return KW_EPROTOCOL;
+    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) return KW_EPROTOCOL;
     int added = 0;
     for (size_t i = 0; i < reply->elements; i++) {
         int failed = walk_entry(reply->element[i], 0, &added);

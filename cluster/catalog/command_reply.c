@@ -3,7 +3,6 @@
  * come in the order of the table; a server's order is that of its hash table. Learned commands are included.
  */
 #include <stdatomic.h>
-#include <strings.h>
 
 #include "base/arg.h"
 #include "base/error.h"
@@ -37,11 +36,6 @@ void kw_put_text_field(struct kw_str *out, const char *key, const char *text) {
     if (!text) return;
     kw_str_resp_text(out, key);
     kw_str_resp_text(out, text);
-}
-
-void kw_put_int_field(struct kw_str *out, const char *key, int value) {
-    kw_str_resp_text(out, key);
-    kw_str_resp_int(out, value);
 }
 
 /* ---- Iterating over the commands. */
@@ -80,11 +74,11 @@ static void put_begin_search(struct kw_str *out, int resp, const struct kw_key_s
     kw_str_resp_text(out, "spec");
     if (spec->begin == KW_BEGIN_INDEX) {
         kw_str_resp_map(out, resp, 1);
-        kw_put_int_field(out, "index", spec->begin_at);
+        kw_str_resp_named_int(out, "index", spec->begin_at);
     } else if (spec->begin == KW_BEGIN_KEYWORD) {
         kw_str_resp_map(out, resp, 2);
         kw_put_text_field(out, "keyword", spec->keyword);
-        kw_put_int_field(out, "startfrom", spec->begin_at);
+        kw_str_resp_named_int(out, "startfrom", spec->begin_at);
     } else {
         kw_str_resp_map(out, resp, 0);
     }
@@ -99,7 +93,8 @@ static void put_find_keys(struct kw_str *out, int resp, const struct kw_key_spec
     kw_put_text_field(out, "type", types[spec->find]);
     kw_str_resp_text(out, "spec");
     kw_str_resp_map(out, resp, spec->find == KW_FIND_UNKNOWN ? 0 : 3);
-    for (int i = 0; i < 3 && fields[spec->find][i]; i++) kw_put_int_field(out, fields[spec->find][i], spec->numbers[i]);
+    for (int i = 0; i < 3 && fields[spec->find][i]; i++)
+        kw_str_resp_named_int(out, fields[spec->find][i], spec->numbers[i]);
 }
 
 static void put_key_specs(struct kw_str *out, int resp, const struct kw_command *cmd) {
@@ -142,25 +137,13 @@ static void put_info(struct kw_str *out, int resp, const struct kw_command *cmd)
     for (unsigned at = 0; (sub = kw_command_next_shown(cmd, &at));) put_info(out, resp, sub);
 }
 
-void kw_command_reply_all(struct kw_str *out, int resp) {
-    kw_str_resp_array(out, kw_command_count_shown(NULL));
+/* Without names, describes all commands. An unknown name gives a null. */
+static void reply_info(struct kw_str *out, int resp, const struct kw_arg *names, size_t count) {
     const struct kw_command *cmd;
-    for (unsigned at = 0; (cmd = kw_command_next_shown(NULL, &at));) put_info(out, resp, cmd);
-}
-
-void kw_command_reply_count(struct kw_str *out, int resp) {
-    (void)resp;
-    kw_str_resp_int(out, (long long)kw_command_count_shown(NULL));
-}
-
-void kw_command_reply_info(struct kw_str *out, int resp, const struct kw_arg *names, size_t count) {
-    if (count == 0) {
-        kw_command_reply_all(out, resp);
-        return;
-    }
-    kw_str_resp_array(out, count);
+    kw_str_resp_array(out, count ? count : kw_command_count_shown(NULL));
+    for (unsigned at = 0; count == 0 && (cmd = kw_command_next_shown(NULL, &at));) put_info(out, resp, cmd);
     for (size_t i = 0; i < count; i++) {
-        const struct kw_command *cmd = kw_command_find_shown(&names[i]);
+        cmd = kw_command_find_shown(&names[i]);
         if (cmd)
             put_info(out, resp, cmd);
         else
@@ -240,7 +223,7 @@ static void put_keys(struct kw_str *out, int resp, const struct kw_arg *argv, co
     }
 }
 
-static void reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc, bool with_flags) {
+void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc, bool with_flags) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     if (cmd && cmd->container && argc > 1) cmd = NULL; /* the container does not have this subcommand */
     const char *wrong = getkeys_error(cmd, argc);
@@ -261,14 +244,6 @@ static void reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *arg
     }
     kw_key_positions_deinit(&keys);
     kw_key_positions_deinit(&flags);
-}
-
-void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc) {
-    reply_getkeys(out, resp, argv, argc, false);
-}
-
-void kw_command_reply_getkeys_and_flags(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc) {
-    reply_getkeys(out, resp, argv, argc, true);
 }
 
 /* ---- COMMAND with any subcommand. */
@@ -303,7 +278,7 @@ static void reply_help(struct kw_str *out) {
 
 void kw_command_reply(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc) {
     if (argc < 2) {
-        kw_command_reply_all(out, resp);
+        reply_info(out, resp, NULL, 0);
         return;
     }
     const struct kw_command *sub = kw_command_resolve(argv, argc);
@@ -315,17 +290,15 @@ void kw_command_reply(struct kw_str *out, int resp, const struct kw_arg *argv, s
     } else if (!kw_command_arity_ok(sub, argc)) {
         kw_str_resp_error(out, "ERR wrong number of arguments for '%s' command", sub->name);
     } else if (kw_arg_is(word, "count")) {
-        kw_command_reply_count(out, resp);
+        kw_str_resp_int(out, (long long)kw_command_count_shown(NULL));
     } else if (kw_arg_is(word, "info")) {
-        kw_command_reply_info(out, resp, rest, rest_count);
+        reply_info(out, resp, rest, rest_count);
     } else if (kw_arg_is(word, "docs")) {
         kw_command_reply_docs(out, resp, rest, rest_count);
     } else if (kw_arg_is(word, "list")) {
         kw_command_reply_list(out, resp, rest, rest_count);
-    } else if (kw_arg_is(word, "getkeys")) {
-        kw_command_reply_getkeys(out, resp, rest, rest_count);
-    } else if (kw_arg_is(word, "getkeysandflags")) {
-        kw_command_reply_getkeys_and_flags(out, resp, rest, rest_count);
+    } else if (kw_arg_is(word, "getkeys") || kw_arg_is(word, "getkeysandflags")) {
+        kw_command_reply_getkeys(out, resp, rest, rest_count, kw_arg_is(word, "getkeysandflags"));
     } else {
         reply_help(out);
     }

@@ -8,8 +8,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
-
 /*
  * Whether the key specs give the positions of all keys. Where a module finds keys with its own function (movable keys,
  * variable flags), only its node knows them.

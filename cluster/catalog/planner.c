@@ -128,9 +128,7 @@ static void plan_cross_slot(struct kw_planner *planner, const struct kw_command 
             kw_planner_arity_error(&planner->error, cmd);
             break;
         }
-        if (group_by_slot(planner, argv, plan) == 0) return;
-        kw_str_resp_error(&planner->error, "ERR out of memory");
-        break;
+        __attribute__((fallthrough));
     case KW_SERVE_SPLIT_GET:
     case KW_SERVE_SPLIT_SUM:
         if (group_by_slot(planner, argv, plan) == 0) return;
@@ -179,13 +177,8 @@ static bool is_help(const struct kw_command *cmd) {
 
 /* The slot number in an argument. -1 when it is not one; a node will refuse it then. */
 static int slot_argument(const struct kw_arg *arg) {
-    int slot = 0;
-    if (!arg->data || arg->len == 0 || arg->len > 5) return -1;
-    for (size_t i = 0; i < arg->len; i++) {
-        if (arg->data[i] < '0' || arg->data[i] > '9') return -1;
-        slot = slot * 10 + (arg->data[i] - '0');
-    }
-    return slot < KW_SLOT_COUNT ? slot : -1;
+    uint64_t slot;
+    return arg->len <= 5 && kw_arg_uint(*arg, KW_SLOT_COUNT - 1, &slot) ? (int)slot : -1;
 }
 
 /*

@@ -5,8 +5,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
-
 static const char *const steps[KW_FAILOVER_STEPS] = {
     [KW_FAILOVER_FENCE] = "fence",
     [KW_FAILOVER_PROMOTE] = "promote",

@@ -15,7 +15,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/failover/witness.h"
 
 enum {

@@ -9,10 +9,6 @@
 
 /* ---- Lists. */
 
-static bool is_named(const struct kw_family *family, const struct kw_arg *name) {
-    return strlen(family->name) == name->len && memcmp(family->name, name->data, name->len) == 0;
-}
-
 /* Appends the line of a family that a client has sent. */
 static void put_line(struct kw_str *lines, const struct kw_arg *words, size_t count) {
     if (lines->len) kw_str_append(lines, "\n", 1);
@@ -27,7 +23,7 @@ struct kw_families *kw_families_edit(const struct kw_families *families, const s
     struct kw_str lines = {0};
     bool known = false;
     for (size_t i = 0; i < families->count; i++) {
-        bool same = is_named(&families->list[i], &words[0]);
+        bool same = kw_arg_equals(words[0], families->list[i].name);
         known |= same;
         if (!same) kw_family_put_line(&lines, &families->list[i]);
         if (same && count > 1) put_line(&lines, words, count);

@@ -196,10 +196,9 @@ static int add(void *ctx, const struct kw_arg *words, size_t count) {
     struct kw_families *families = ctx;
     struct kw_family family = {0};
     const char *wrong = read_words(families, &family, words, count);
-    if (wrong) {
-        snprintf(families->why, families->why_size, "family '%.64s': %s", count ? words[0].data : "", wrong);
-        return KW_EINVALID;
-    }
+    if (wrong)
+        return kw_error_explain(KW_EINVALID, families->why, families->why_size, "family '%.64s': %s",
+                                count ? words[0].data : "", wrong);
     family.name = kw_strdup(words[0].data);
     families->list = kw_realloc(families->list, (families->count + 1) * sizeof(family));
     families->list[families->count++] = family;

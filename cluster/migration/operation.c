@@ -98,10 +98,7 @@ static const char *word_end(const char *at, const char *end) {
 
 static bool parse_step(struct kw_move_op *op, const char *at, const char *end) {
     unsigned step = 0;
-    while (step < KW_MOVE_STEPS &&
-           !(strlen(steps[step]) == (size_t)(end - at) && memcmp(steps[step], at, (size_t)(end - at)) == 0)) {
-        step++;
-    }
+    while (step < KW_MOVE_STEPS && !kw_arg_equals((struct kw_arg){at, (size_t)(end - at)}, steps[step])) step++;
     op->step = (enum kw_move_step)step;
     return step < KW_MOVE_STEPS;
 }

@@ -16,8 +16,6 @@
  */
 #include "cluster/migration/plan.h"
 
-#include "base/base.h"
-
 enum { LOOK_AGAIN_MS = 100 };
 
 static void say(struct kw_move_next *next, enum kw_move_action action) {

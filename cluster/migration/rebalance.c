@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "cluster/keyspace/namespace.h"
 
 static bool has_database(unsigned slot) {

@@ -7,13 +7,13 @@
  */
 #include "cluster/topology/access.h"
 
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/secret.h"
+#include "cluster/redis_reply.h"
 
 /* The rows that the code below refers to. */
 enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET };
@@ -93,13 +93,9 @@ static void send_next(struct check *check, kw_control_link_reply_fn *fn, int arg
     if (kw_control_link_command(check->link, fn, check, argc, argv, NULL) != 0) finish(check, false);
 }
 
-static bool is_error(const redisReply *reply, const char *prefix) {
-    return reply && reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, prefix, strlen(prefix)) == 0;
-}
-
 /* Marks the row as denied if the reply says so, and returns whether it did. */
 static bool record_denial(struct check *check, const redisReply *reply, unsigned row) {
-    bool denied = is_error(reply, "NOPERM") || is_error(reply, "ERR unknown");
+    bool denied = kw_redis_is_error(reply, "NOPERM") || kw_redis_is_error(reply, "ERR unknown");
     if (denied) check->access.denied |= UINT64_C(1) << row;
     return denied;
 }
@@ -125,13 +121,14 @@ static void on_stale_data(void *ctx, const redisReply *reply) {
     bool found = reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[1]->str;
     if (found && strcmp(reply->element[1]->str, "no") == 0)
         record_script_error(ctx, "during a failover, unless you set 'replica-serve-stale-data yes'");
-    finish(ctx, reply && !is_error(reply, "BUSY "));
+    finish(ctx, reply && !kw_redis_is_error(reply, "BUSY "));
 }
 
 static void on_script(void *ctx, const redisReply *reply) {
     struct check *check = ctx;
     bool listed = reply && reply->type == REDIS_REPLY_ARRAY;
-    bool retry = !reply || is_error(reply, "BUSY ") || is_error(reply, "LOADING ") || is_error(reply, "NOAUTH ");
+    bool retry = !reply || kw_redis_is_error(reply, "BUSY ") || kw_redis_is_error(reply, "LOADING ") ||
+                 kw_redis_is_error(reply, "NOAUTH ");
     if (!listed && !retry) {
         /* Whatever the reason, a node that cannot run this script cannot run the one that promotes it. */
         if (!record_denial(check, reply, ROW_SCRIPT))
@@ -165,13 +162,13 @@ static void send_script(struct check *check) {
 /* A node that rejects the credentials but needs no password serves a new connection as the default user. */
 static void on_default_auth(void *ctx, const redisReply *reply) {
     struct check *check = ctx;
-    if (!is_error(reply, "WRONGPASS")) check->access.login_error[0] = '\0';
+    if (!kw_redis_is_error(reply, "WRONGPASS")) check->access.login_error[0] = '\0';
     send_script(check);
 }
 
 static void on_auth(void *ctx, const redisReply *reply) {
     struct check *check = ctx;
-    if (!is_error(reply, "WRONGPASS")) {
+    if (!kw_redis_is_error(reply, "WRONGPASS")) {
         send_script(check);
         return;
     }

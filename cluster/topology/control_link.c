@@ -12,11 +12,11 @@
  */
 #include "cluster/topology/control_link.h"
 
-#include <hiredis/hiredis.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -29,6 +29,7 @@
 #include "base/net/stream.h"
 #include "base/secret.h"
 #include "base/str.h"
+#include "cluster/redis_reply.h"
 
 enum {
     BACKOFF_MIN_MS = 50,
@@ -49,7 +50,7 @@ enum state { WAITING, DIALLING, GREETING, UP, CLOSED };
 
 /* A command whose reply has not come. */
 struct pending {
-    struct pending *next;
+    STAILQ_ENTRY(pending) entry;
     kw_control_link_reply_fn *fn;
     void *ctx;
     uint64_t deadline_ms;
@@ -71,9 +72,9 @@ struct kw_control_link {
     char *host;
     enum state state;
     uv_timer_t timer;
-    struct kw_dial *dial; /* only while DIALLING */
-    struct conn *conn;    /* only while GREETING and UP */
-    struct pending *head, **tail;
+    struct kw_dial *dial;           /* only while DIALLING */
+    struct conn *conn;              /* only while GREETING and UP */
+    STAILQ_HEAD(, pending) pending; /* own; oldest first */
     unsigned pending_count;
     struct kw_str gathered; /* own; commands that were not written yet */
     bool gathers;
@@ -98,18 +99,16 @@ static void on_conn_closed(struct kw_stream *stream) {
     kw_free(conn);
 }
 
-static void conn_abandon(struct kw_control_link *link) {
+/* Drops the connection, or the attempt to make one. */
+static void disconnect(struct kw_control_link *link) {
     struct conn *conn = link->conn;
+    if (link->dial) kw_dial_cancel(link->dial);
+    link->dial = NULL;
     if (!conn) return;
     link->conn = NULL;
     conn->link = NULL;
     kw_str_clear(&link->gathered);
     kw_stream_close(&conn->stream);
-}
-
-static void dial_abandon(struct kw_control_link *link) {
-    if (link->dial) kw_dial_cancel(link->dial);
-    link->dial = NULL;
 }
 
 /* hiredis allocates as many elements as an array's header says, so limit what a peer may ask for. */
@@ -143,34 +142,46 @@ static struct conn *conn_new(struct kw_control_link *link) {
 
 /* ---- commands without a reply yet ---- */
 
+/* Passes on the reply, which is NULL if the link was lost, and frees the command. */
+static void complete(struct pending *command, const redisReply *reply) {
+    if (command->fn) command->fn(command->ctx, reply);
+    kw_free(command);
+}
+
+static void deliver(struct kw_control_link *link, const redisReply *reply) {
+    struct pending *oldest = STAILQ_FIRST(&link->pending);
+    STAILQ_REMOVE_HEAD(&link->pending, entry);
+    link->pending_count--;
+    complete(oldest, reply);
+}
+
+/* Detaches the list first, because a callback may close the link. */
 static void pending_fail_all(struct kw_control_link *link) {
-    struct pending *p = link->head;
-    link->head = NULL;
-    link->tail = &link->head;
+    struct pending *command = STAILQ_FIRST(&link->pending);
+    STAILQ_INIT(&link->pending);
     link->pending_count = 0;
-    while (p) {
-        struct pending *next = p->next;
-        p->fn(p->ctx, NULL);
-        kw_free(p);
-        p = next;
+    for (struct pending *next; command; command = next) {
+        next = STAILQ_NEXT(command, entry);
+        complete(command, NULL);
     }
 }
 
 /* While the link is UP, the timer is the deadline of the oldest command. */
 static void arm_deadline(struct kw_control_link *link) {
+    const struct pending *oldest = STAILQ_FIRST(&link->pending);
     if (link->state != UP) return;
-    if (!link->head) {
+    if (!oldest) {
         uv_timer_stop(&link->timer);
         return;
     }
     uint64_t now = kw_clock_ms();
-    uint64_t wait = link->head->deadline_ms > now ? link->head->deadline_ms - now : 0;
-    if (link->head->overdue) wait = SECOND_LOOK_MS;
+    uint64_t wait = oldest->deadline_ms > now ? oldest->deadline_ms - now : 0;
+    if (oldest->overdue) wait = SECOND_LOOK_MS;
     uv_timer_start(&link->timer, on_timer, wait, 0);
 }
 
 static void check_deadline(struct kw_control_link *link) {
-    struct pending *oldest = link->head;
+    struct pending *oldest = STAILQ_FIRST(&link->pending);
     if (oldest && kw_clock_ms() >= oldest->deadline_ms) {
         if (oldest->overdue) {
             link_fail(link, KW_ETIMEOUT, "no reply within %ums", link->opts.command_timeout_ms);
@@ -195,24 +206,11 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
     }
     free(bytes);
     if (err != 0) return KW_EUNREACHABLE;
-    struct pending *p = kw_calloc(1, sizeof(*p));
-    p->fn = fn;
-    p->ctx = ctx;
-    p->deadline_ms = kw_clock_ms() + link->opts.command_timeout_ms;
-    *link->tail = p;
-    link->tail = &p->next;
-    link->pending_count++;
-    if (link->head == p) arm_deadline(link);
+    struct pending *p = kw_malloc(sizeof(*p));
+    *p = (struct pending){.fn = fn, .ctx = ctx, .deadline_ms = kw_clock_ms() + link->opts.command_timeout_ms};
+    STAILQ_INSERT_TAIL(&link->pending, p, entry);
+    if (link->pending_count++ == 0) arm_deadline(link);
     return 0;
-}
-
-static void deliver(struct kw_control_link *link, const redisReply *reply) {
-    struct pending *p = link->head;
-    link->head = p->next;
-    if (!link->head) link->tail = &link->head;
-    link->pending_count--;
-    p->fn(p->ctx, reply);
-    kw_free(p);
 }
 
 /* ---- reading ---- */
@@ -227,22 +225,19 @@ static void read_replies(struct conn *conn) {
         }
         if (!reply) break;
         conn->unparsed = conn->reader->len - conn->reader->pos;
-        if (conn->link->head) {
+        const char *text = ((redisReply *)reply)->str;
+        if (conn->link->pending_count > 0) {
             deliver(conn->link, reply);
-            freeReplyObject(reply);
         } else {
-            const redisReply *stray = reply;
-            link_fail(conn->link, KW_EPROTOCOL, "unexpected reply: %.80s", stray->str ? stray->str : "not a string");
-            freeReplyObject(reply);
-            return;
+            link_fail(conn->link, KW_EPROTOCOL, "unexpected reply: %.80s", text ? text : "not a string");
         }
+        freeReplyObject(reply);
     }
-    if (conn->link) {
-        if (conn->unparsed > conn->link->opts.reply_max) {
-            link_fail(conn->link, KW_ELIMIT, "reply larger than %zu bytes", conn->link->opts.reply_max);
-        } else {
-            arm_deadline(conn->link);
-        }
+    if (!conn->link) return;
+    if (conn->unparsed > conn->link->opts.reply_max) {
+        link_fail(conn->link, KW_ELIMIT, "reply larger than %zu bytes", conn->link->opts.reply_max);
+    } else {
+        arm_deadline(conn->link);
     }
 }
 
@@ -285,13 +280,10 @@ static void on_auth(void *ctx, const redisReply *reply) {
              reply->str);
 }
 
-/* Whether this error means that the node will not serve the connection. */
-static bool keeps_out(const char *error) {
-    static const char *const begins[] = {"NOAUTH", "DENIED", "ERR max number of clients"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(begins); i++) {
-        if (strncmp(error, begins[i], strlen(begins[i])) == 0) return true;
-    }
-    return false;
+/* Whether this reply means that the node will not serve the connection. */
+static bool keeps_out(const redisReply *reply) {
+    return kw_redis_is_error(reply, "NOAUTH") || kw_redis_is_error(reply, "DENIED") ||
+           kw_redis_is_error(reply, "ERR max number of clients");
 }
 
 /* Any other reply shows that the node is alive; it may still be loading. */
@@ -299,7 +291,7 @@ static void on_ping(void *ctx, const redisReply *reply) {
     static struct kw_log_limit limit;
     struct kw_control_link *link = ctx;
     if (!reply) return;
-    if (reply->type == REDIS_REPLY_ERROR && !link->opts.any_reply && keeps_out(reply->str)) {
+    if (!link->opts.any_reply && keeps_out(reply)) {
         link_fail(link, KW_EUNREACHABLE, "%s", link->refusal[0] ? link->refusal : reply->str);
         return;
     }
@@ -320,17 +312,10 @@ static int authenticate(struct kw_control_link *link) {
     const struct kw_control_link_auth *auth = link->opts.auth;
     link->refusal[0] = '\0';
     if (auth) link->auth_generation = auth->generation;
-    if (auth && auth->password && auth->password[0]) {
-        const char *argv[3] = {"AUTH", auth->password, NULL};
-        int argc = 2;
-        if (auth->user && auth->user[0]) {
-            argv[1] = auth->user;
-            argv[2] = auth->password;
-            argc = 3;
-        }
-        return send_command(link, on_auth, link, argc, argv, NULL);
-    }
-    return 0;
+    if (!auth || !auth->password || !auth->password[0]) return 0;
+    bool has_user = auth->user && auth->user[0];
+    const char *argv[] = {"AUTH", has_user ? auth->user : auth->password, auth->password};
+    return send_command(link, on_auth, link, has_user ? 3 : 2, argv, NULL);
 }
 
 static int greet(struct kw_control_link *link) {
@@ -388,8 +373,7 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
         link->failure = link->peer_replied && err != KW_ETIMEOUT ? KW_LINK_REJECTED : KW_LINK_NO_REPLY;
     }
     link->state = WAITING;
-    conn_abandon(link);
-    dial_abandon(link);
+    disconnect(link);
     uv_timer_start(&link->timer, on_timer, kw_backoff_next(&link->backoff, kw_clock_us()), 0);
     pending_fail_all(link);
     if (link->state == WAITING) link->opts.on_down(link->opts.ctx, err, why, was_up);
@@ -421,7 +405,7 @@ struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_con
     if (link->opts.connect_timeout_ms == 0) link->opts.connect_timeout_ms = CONNECT_TIMEOUT_MS;
     if (link->opts.command_timeout_ms == 0) link->opts.command_timeout_ms = COMMAND_TIMEOUT_MS;
     if (link->opts.reply_max == 0) link->opts.reply_max = REPLY_MAX;
-    link->tail = &link->head;
+    STAILQ_INIT(&link->pending);
     link->backoff = (struct kw_backoff){.first_ms = BACKOFF_MIN_MS, .last_ms = BACKOFF_MAX_MS};
     link->state = WAITING;
     int rc = uv_timer_init(loop, &link->timer);
@@ -481,7 +465,6 @@ void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ct
     uv_timer_stop(&link->timer);
     /* Before the socket: libuv runs close callbacks in reverse order. */
     uv_close((uv_handle_t *)&link->timer, on_timer_closed);
-    conn_abandon(link);
-    dial_abandon(link);
+    disconnect(link);
     pending_fail_all(link);
 }

@@ -61,8 +61,8 @@ struct kw_control_link_options {
 struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_control_link_options *opts);
 
 /*
- * Sends a command. 0: `fn` runs exactly once, later. KW_EUNREACHABLE (the
- * link is not up), KW_ELIMIT (too many under way), KW_ENOMEM: it never runs.
+ * Sends a command. Returns 0, and `fn` (which may be NULL) runs exactly once, later. It never runs after
+ * KW_EUNREACHABLE (the link is not up), KW_ELIMIT (too many commands are in flight) or KW_ENOMEM.
  */
 int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx, int argc,
                             const char **argv, const size_t *argv_len);

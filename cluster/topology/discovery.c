@@ -43,6 +43,12 @@ static void on_round(uv_timer_t *timer);
 static void on_merge(uv_timer_t *timer);
 static void schedule_merge(struct kw_discovery *d);
 
+/* Starts a timer from the current time instead of the loop's cached time. */
+static void start_timer(uv_timer_t *timer, uv_timer_cb callback, uint64_t delay_ms) {
+    uv_update_time(timer->loop);
+    uv_timer_start(timer, callback, delay_ms, 0);
+}
+
 /* ---- peers ---- */
 
 static struct kw_disc_peer *find_peer(const struct kw_discovery *d, const char *host, unsigned port) {
@@ -52,8 +58,9 @@ static struct kw_disc_peer *find_peer(const struct kw_discovery *d, const char *
     return NULL;
 }
 
+/* Does nothing if there already is a peer with this address. */
 static void add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
-    if (d->peer_count >= PEERS_MAX) return;
+    if (d->peer_count >= PEERS_MAX || find_peer(d, host, port)) return;
     if (d->peer_count == d->peer_cap) {
         d->peer_cap = d->peer_cap ? d->peer_cap * 2 : 16;
         d->peers = kw_realloc((void *)d->peers, d->peer_cap * sizeof(struct kw_disc_peer *));
@@ -77,9 +84,7 @@ static unsigned count_views(const struct kw_discovery *d) {
 
 /* Adds the seeds as peers. While no node answers, they are tried as well as the nodes of the topology. */
 static void ensure_seeds(struct kw_discovery *d) {
-    for (int i = 0; i < d->seed_count; i++) {
-        if (!find_peer(d, d->seeds[i].host, d->seeds[i].port)) add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
-    }
+    for (int i = 0; i < d->seed_count; i++) add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
 }
 
 /* Does the same for the nodes of a hint, which may not be in the topology. */
@@ -87,7 +92,7 @@ static void ensure_hinted(struct kw_discovery *d) {
     const char *host;
     unsigned port;
     for (unsigned i = 0; kw_disc_hint_node(d->hint, i, &host, &port); i++) {
-        if (host && !find_peer(d, host, port)) add_peer(d, host, port, false);
+        if (host) add_peer(d, host, port, false);
     }
 }
 
@@ -106,10 +111,8 @@ static void sync_peers(struct kw_discovery *d, bool connect) {
     uint64_t now = kw_clock_ms();
     unsigned views = count_views(d);
 
-    for (unsigned i = 0; connect && i < topo->node_count; i++) {
-        const struct kw_topo_node *node = &topo->nodes[i];
-        if (!find_peer(d, node->host, node->port)) add_peer(d, node->host, node->port, false);
-    }
+    for (unsigned i = 0; connect && i < topo->node_count; i++)
+        add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
     for (unsigned i = 0; i < d->peer_count;) {
         struct kw_disc_peer *peer = d->peers[i];
         bool named = kw_topology_find_addr(topo, peer->host, peer->port) >= 0;
@@ -139,8 +142,7 @@ static void schedule_round(struct kw_discovery *d) {
     if (in_trouble(d) && period > TROUBLED_MS) period = TROUBLED_MS;
     if (d->soon && period > SOON_MS) period = SOON_MS;
     uint64_t due = d->round_began_ms + period, now = kw_clock_ms();
-    uv_update_time(d->loop);
-    uv_timer_start(&d->round_timer, on_round, due > now ? due - now : 0, 0);
+    start_timer(&d->round_timer, on_round, due > now ? due - now : 0);
 }
 
 /*
@@ -179,8 +181,7 @@ static void on_round(uv_timer_t *timer) {
 static void schedule_merge(struct kw_discovery *d) {
     uint64_t delay = d->waiting == 0 ? SETTLE_MS : GRACE_MS;
     if (uv_is_active((uv_handle_t *)&d->merge_timer) && uv_timer_get_due_in(&d->merge_timer) <= delay) return;
-    uv_update_time(d->loop);
-    uv_timer_start(&d->merge_timer, on_merge, delay, 0);
+    start_timer(&d->merge_timer, on_merge, delay);
 }
 
 /* Stores the lowest server version among the nodes of the topology: all of them understand it. */
@@ -315,15 +316,11 @@ static void publish(struct kw_discovery *d, struct kw_topology *topo) {
 static bool first_map_ready(struct kw_discovery *d, const struct kw_topology *topo) {
     uint64_t now = kw_clock_ms();
     if (d->first_news_ms == 0) d->first_news_ms = now;
-    for (unsigned i = 0; i < topo->node_count; i++) {
-        const struct kw_topo_node *node = &topo->nodes[i];
-        if (!find_peer(d, node->host, node->port)) add_peer(d, node->host, node->port, false);
-    }
+    for (unsigned i = 0; i < topo->node_count; i++) add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
     bool decided = true;
     for (unsigned i = 0; i < d->peer_count; i++) decided = decided && d->peers[i]->decided;
     if (decided || now - d->first_news_ms >= FIRST_MAP_MS) return true;
-    uv_update_time(d->loop);
-    uv_timer_start(&d->merge_timer, on_merge, d->first_news_ms + FIRST_MAP_MS - now, 0);
+    start_timer(&d->merge_timer, on_merge, d->first_news_ms + FIRST_MAP_MS - now);
     return false;
 }
 
@@ -363,10 +360,6 @@ void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed) {
     if (d->news) schedule_merge(d);
 }
 
-void kw_disc_peer_lost(struct kw_disc_peer *peer) {
-    kw_discovery_refresh_soon(peer->d);
-}
-
 void kw_disc_peer_refused(struct kw_disc_peer *peer) {
     struct kw_discovery *d = peer->d;
     if (!d->opts.on_stranded || d->current || d->hint) return;
@@ -377,7 +370,7 @@ void kw_disc_peer_refused(struct kw_disc_peer *peer) {
     d->opts.on_stranded(d->opts.ctx);
 }
 
-static void discovery_release(struct kw_discovery *d) {
+void kw_disc_release(struct kw_discovery *d) {
     KW_ASSERT(d->open_handles > 0);
     if (--d->open_handles > 0 || !d->closing) return;
     void (*closed)(void *ctx) = d->closed;
@@ -390,10 +383,6 @@ static void discovery_release(struct kw_discovery *d) {
     kw_free((void *)d->peers);
     kw_free(d);
     if (closed) closed(ctx);
-}
-
-void kw_disc_peer_closed(struct kw_discovery *d) {
-    discovery_release(d);
 }
 
 /* ---- public functions ---- */
@@ -449,8 +438,7 @@ void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view) {
     kw_disc_hint_free(d->hint);
     d->hint = view ? kw_disc_hint_new(view) : NULL;
     d->news = true;
-    uv_update_time(d->loop);
-    uv_timer_start(&d->merge_timer, on_merge, 0, 0);
+    start_timer(&d->merge_timer, on_merge, 0);
     kw_discovery_refresh_soon(d);
 }
 
@@ -460,8 +448,7 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, vo
     d->leaving = leaving;
     d->fence_done = done;
     d->fence_ctx = ctx;
-    uv_update_time(d->loop);
-    uv_timer_start(&d->merge_timer, on_merge, 0, 0);
+    start_timer(&d->merge_timer, on_merge, 0);
 }
 
 void kw_discovery_need_majority(struct kw_discovery *d, bool on) {
@@ -469,8 +456,7 @@ void kw_discovery_need_majority(struct kw_discovery *d, bool on) {
     d->majority = on;
     d->majority_ms = kw_clock_ms();
     d->news = true;
-    uv_update_time(d->loop);
-    uv_timer_start(&d->merge_timer, on_merge, 0, 0);
+    start_timer(&d->merge_timer, on_merge, 0);
 }
 
 void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char *password) {
@@ -502,7 +488,7 @@ void kw_discovery_set_refresh(struct kw_discovery *d, unsigned refresh_ms) {
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
-    discovery_release(handle->data);
+    kw_disc_release(handle->data);
 }
 
 void kw_discovery_close(struct kw_discovery *d, void (*closed)(void *ctx), void *ctx) {

@@ -72,19 +72,17 @@ struct kw_discovery {
 
 /* Makes a peer and connects it. */
 struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed);
-/* Closes it. kw_disc_peer_closed() runs later, from the loop. */
+/* Closes it. kw_disc_release() runs later, from the loop. */
 void kw_disc_peer_close(struct kw_disc_peer *peer);
 /* Sends CLUSTER NODES, unless a reply is still to come or the link is down. */
 void kw_disc_peer_ask(struct kw_disc_peer *peer);
 
 /* The peer has answered, or its link has failed. `changed`: the topology may have to change. */
 void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed);
-/* The peer has lost its link. */
-void kw_disc_peer_lost(struct kw_disc_peer *peer);
 /* The peer has turned out not to be a Redis node. */
 void kw_disc_peer_refused(struct kw_disc_peer *peer);
-/* The peer's memory is freed. */
-void kw_disc_peer_closed(struct kw_discovery *d);
+/* Reports that a peer or a timer has closed. The last one frees a discovery that is closing. */
+void kw_disc_release(struct kw_discovery *d);
 
 /* Takes ownership of `view`. */
 struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view);

@@ -255,14 +255,13 @@ static void on_up(void *ctx) {
     (void)kw_control_link_command(peer->link, on_metadata, peer, 2, metadata, NULL);
 }
 
-static void on_down(void *ctx, int err, const char *why, bool was_up) {
+static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {
     struct kw_disc_peer *peer = ctx;
-    (void)err;
     complain(peer, was_up ? "Connection lost" : "Cannot connect", why);
     peer->decided = true;
     bool changed = set_view(peer, NULL);
     kw_disc_peer_done(peer, changed || was_up);
-    if (was_up) kw_disc_peer_lost(peer);
+    if (was_up) kw_discovery_refresh_soon(peer->d);
 }
 
 struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
@@ -289,7 +288,7 @@ static void on_link_closed(void *ctx) {
     struct kw_discovery *d = peer->d;
     kw_topo_view_free(peer->view);
     kw_free(peer);
-    kw_disc_peer_closed(d);
+    kw_disc_release(d);
 }
 
 void kw_disc_peer_close(struct kw_disc_peer *peer) {

@@ -12,7 +12,6 @@
 #include "cluster/topology/node_config.h"
 
 #include <ctype.h>
-#include <hiredis/hiredis.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -20,8 +19,10 @@
 #include <strings.h>
 
 #include "base/base.h"
+#include "base/config/config.h"
 #include "base/glob.h"
 #include "base/secret.h"
+#include "cluster/redis_reply.h"
 
 #define MARKER_SETTING "ignore-warnings"
 #define MARKER_PREFIX  "keyway:run="
@@ -57,10 +58,7 @@ void kw_node_config_query(const char *argv[KW_NODE_CONFIG_QUERY_ARGS]) {
 
 /* Returns NULL if the server does not have the setting. */
 static const char *current_value(const redisReply *config, const char *name) {
-    for (size_t i = 0; i + 1 < config->elements; i += 2) {
-        if (config->element[i]->str && strcmp(config->element[i]->str, name) == 0) return config->element[i + 1]->str;
-    }
-    return NULL;
+    return kw_redis_text(kw_redis_map_get(config, name));
 }
 
 static const char *find_marker(const redisReply *config) {
@@ -177,8 +175,7 @@ void kw_node_config_plan_deinit(struct kw_node_config_plan *plan) {
 /* ---- stored settings */
 
 bool kw_node_config_is_progress_key(const void *key, size_t len) {
-    size_t prefix_len = strlen(KW_NODE_PROGRESS_PREFIX);
-    return len >= prefix_len && memcmp(key, KW_NODE_PROGRESS_PREFIX, prefix_len) == 0;
+    return kw_starts_with(key, len, KW_NODE_PROGRESS_PREFIX);
 }
 
 /* Copies the next character or alias of a name. Returns how many bytes it consumed. */
@@ -246,27 +243,10 @@ static uint64_t event_classes(const char *flags) {
     return mask;
 }
 
-/* Parses a size such as "512mb". Returns false if the text is not one. */
-static bool parse_bytes(const char *text, unsigned long long *bytes) {
-    static const struct {
-        const char *suffix;
-        unsigned long long factor;
-    } units[] = {{"", 1},        {"b", 1},           {"k", 1000},       {"kb", 1ULL << 10},
-                 {"m", 1000000}, {"mb", 1ULL << 20}, {"g", 1000000000}, {"gb", 1ULL << 30}};
-    char *suffix;
-    unsigned long long number = strtoull(text, &suffix, 10);
-    for (size_t i = 0; suffix != text && i < KW_ARRAY_LEN(units); i++) {
-        if (strcasecmp(suffix, units[i].suffix) != 0) continue;
-        *bytes = number * units[i].factor;
-        return true;
-    }
-    return false;
-}
-
 bool kw_node_config_matches(const char *name, const char *stored, const char *reported) {
-    unsigned long long stored_bytes, reported_bytes;
+    long long stored_bytes, reported_bytes;
     if (strcmp(name, "notify-keyspace-events") == 0) return event_classes(stored) == event_classes(reported);
     if (strcasecmp(stored, reported) == 0) return true;
-    return parse_bytes(stored, &stored_bytes) && parse_bytes(reported, &reported_bytes) &&
-           stored_bytes == reported_bytes;
+    return kw_config_parse_bytes(stored, strlen(stored), &stored_bytes) &&
+           kw_config_parse_bytes(reported, strlen(reported), &reported_bytes) && stored_bytes == reported_bytes;
 }

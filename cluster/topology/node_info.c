@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/arg.h"
 #include "base/base.h"
 #include "cluster/topology/lock_module.h"
 
@@ -60,22 +61,15 @@ static void take(struct kw_node_info *out, const struct field *field, const char
 }
 
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
-    const char *end = text + len;
     *out = (struct kw_node_info){.link_down_s = -1};
-    for (const char *line = text, *next; line < end; line = next) {
-        const char *stop = memchr(line, '\n', (size_t)(end - line));
-        next = stop ? stop + 1 : end;
-        if (!stop) stop = end;
-        if (stop > line && stop[-1] == '\r') stop--;
-        size_t module_len = strlen(KW_MODULE_INFO_LINE);
-        if ((size_t)(stop - line) >= module_len && memcmp(line, KW_MODULE_INFO_LINE, module_len) == 0)
-            out->has_module = true;
-        const char *colon = memchr(line, ':', (size_t)(stop - line));
-        for (size_t i = 0; colon && i < KW_ARRAY_LEN(fields); i++) {
-            size_t name = strlen(fields[i].name);
-            if ((size_t)(colon - line) != name || memcmp(line, fields[i].name, name) != 0) continue;
+    for (struct kw_arg rest = {text, len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
+        out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
+        struct kw_arg value = line, name = kw_arg_cut(&value, ':');
+        for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
-            if (!second) take(out, &fields[i], colon + 1, (size_t)(stop - colon) - 1);
+            if (!second && kw_arg_equals(name, fields[i].name)) take(out, &fields[i], value.data, value.len);
         }
     }
     return out->role[0] != '\0';

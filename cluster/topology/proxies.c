@@ -6,11 +6,9 @@
 
 #include <arpa/inet.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/config/config.h"
 #include "base/digest.h"
 #include "base/error.h"

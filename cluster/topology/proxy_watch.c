@@ -17,7 +17,6 @@
 enum { ASK_MS = 1000, ABSENT_MS = 3000 };
 
 struct peer {
-    struct kw_proxy_watch *watch; /* borrowed; not used any more when the peer is being closed */
     struct kw_control_link *link; /* own */
     struct kw_control_link_auth auth;
     char *password; /* own */
@@ -40,27 +39,20 @@ struct kw_proxy_watch {
 
 /* ---- one proxy ---- */
 
-static void on_reply(void *ctx, const struct redisReply *reply) {
-    (void)ctx;
-    (void)reply; /* a missing reply ends the link */
-}
-
 static void on_up(void *ctx) {
     static const char *name[] = {"CLIENT", "SETNAME", "keyway-proxy-watch"}; /* shown in that proxy's CLIENT LIST */
     struct peer *peer = ctx;
-    (void)kw_control_link_command(peer->link, on_reply, peer, KW_ARRAY_LEN(name), name, NULL);
+    (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(name), name, NULL);
 }
 
-static void on_down(void *ctx, int err, const char *why, bool was_up) {
+static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {
     struct peer *peer = ctx;
-    (void)err;
     if (was_up) peer->seen_ms = kw_clock_ms();
     snprintf(peer->why, sizeof(peer->why), "%s", why);
 }
 
 static struct peer *peer_new(struct kw_proxy_watch *watch, const struct kw_proxy *proxy, const char *password) {
     struct peer *peer = kw_calloc(1, sizeof(*peer));
-    peer->watch = watch;
     peer->password = kw_strdup(password);
     peer->auth.password = peer->password;
     peer->port = proxy->port;
@@ -123,7 +115,7 @@ static void on_timer(uv_timer_t *timer) {
         bool absent = !up && now - peer->seen_ms > ABSENT_MS;
         if (up) {
             peer->seen_ms = now;
-            (void)kw_control_link_command(peer->link, on_reply, peer, 1, ping, NULL);
+            (void)kw_control_link_command(peer->link, NULL, NULL, 1, ping, NULL);
         }
         if (absent == peer->absent && !(absent && sees_again)) continue;
         peer->absent = absent;

@@ -6,21 +6,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
+#include "base/arg.h"
 #include "base/error.h"
 
 static const char separators[] = ", \t\r\n";
-
-static bool parse_port(const char *at, size_t len, unsigned *port) {
-    unsigned sum = 0;
-    if (len == 0 || len > 5) return false;
-    for (size_t i = 0; i < len; i++) {
-        if (at[i] < '0' || at[i] > '9') return false;
-        sum = sum * 10 + (unsigned)(at[i] - '0');
-    }
-    *port = sum;
-    return sum >= 1 && sum <= 65535;
-}
 
 static bool host_valid(const char *host, size_t len, bool bracketed) {
     if (len == 0 || len > KW_SEED_HOST_MAX) return false;
@@ -40,9 +29,12 @@ static bool parse_one(const char *at, size_t len, struct kw_seed *seed) {
     bool bracketed = host_len >= 2 && at[0] == '[' && at[host_len - 1] == ']';
     const char *host = bracketed ? at + 1 : at;
     if (bracketed) host_len -= 2;
-    if (!host_valid(host, host_len, bracketed) || !parse_port(colon + 1, len - (size_t)(colon - at) - 1, &seed->port)) {
+    struct kw_arg digits = {colon + 1, len - (size_t)(colon - at) - 1};
+    uint64_t port;
+    if (!host_valid(host, host_len, bracketed) || digits.len > 5 || !kw_arg_uint(digits, UINT16_MAX, &port) ||
+        port == 0)
         return false;
-    }
+    seed->port = (unsigned)port;
     memcpy(seed->host, host, host_len);
     seed->host[host_len] = '\0';
     return true;

@@ -2,31 +2,15 @@
 #include "cluster/topology/server_profile.h"
 
 #include <ctype.h>
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/str.h"
-
-static bool is_text(const redisReply *reply) {
-    return reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS;
-}
-
-static bool text_is(const redisReply *reply, const char *text) {
-    return is_text(reply) && strcmp(reply->str, text) == 0;
-}
-
-/* The value behind a name in a flat list of pairs; NULL when it is missing. */
-static const redisReply *value_of(const redisReply *pairs, const char *name) {
-    for (size_t i = 0; i + 1 < pairs->elements; i += 2) {
-        if (text_is(pairs->element[i], name)) return pairs->element[i + 1];
-    }
-    return NULL;
-}
+#include "cluster/redis_reply.h"
 
 static void take_text(char *to, size_t size, const redisReply *pairs, const char *name) {
-    const redisReply *value = value_of(pairs, name);
-    snprintf(to, size, "%s", value && is_text(value) ? value->str : "");
+    const redisReply *value = kw_redis_map_get(pairs, name);
+    snprintf(to, size, "%s", kw_redis_text(value) ? value->str : "");
 }
 
 /* ---- HELLO */
@@ -39,15 +23,15 @@ static void put_value(struct kw_str *out, const redisReply *value) {
         kw_str_resp_array(out, value->elements);
         for (size_t i = 0; i < value->elements; i++) {
             const redisReply *item = value->element[i];
-            kw_str_resp_text(out, is_text(item) ? item->str : "");
+            kw_str_resp_text(out, kw_redis_text(item) ? item->str : "");
         }
     } else {
-        kw_str_resp_text(out, is_text(value) ? value->str : "");
+        kw_str_resp_text(out, kw_redis_text(value) ? value->str : "");
     }
 }
 
 static bool is_keyway(const redisReply *module) {
-    return module->type == REDIS_REPLY_ARRAY && text_is(value_of(module, "name"), "keyway");
+    return module->type == REDIS_REPLY_ARRAY && kw_redis_text_is(kw_redis_map_get(module, "name"), "keyway");
 }
 
 /* Stores the list of modules, without Keyway's own. Each module is a map in RESP3, and a flat list in RESP2. */
@@ -72,11 +56,12 @@ static void take_modules(char *to, const redisReply *modules, int resp) {
 }
 
 bool kw_server_profile_take_hello(struct kw_server_profile *profile, const redisReply *reply) {
-    if (reply->type != REDIS_REPLY_ARRAY || !value_of(reply, "server") || !value_of(reply, "version")) return false;
+    if (reply->type != REDIS_REPLY_ARRAY || !kw_redis_map_get(reply, "server") || !kw_redis_map_get(reply, "version"))
+        return false;
     take_text(profile->name, sizeof(profile->name), reply, "server");
     take_text(profile->version, sizeof(profile->version), reply, "version");
     take_text(profile->availability_zone, sizeof(profile->availability_zone), reply, "availability_zone");
-    const redisReply *modules = value_of(reply, "modules");
+    const redisReply *modules = kw_redis_map_get(reply, "modules");
     if (modules && modules->type == REDIS_REPLY_ARRAY) {
         take_modules(profile->modules[0], modules, 2);
         take_modules(profile->modules[1], modules, 3);
@@ -100,7 +85,7 @@ static bool is_number(const char *text, size_t len) {
 bool kw_server_profile_take_client(struct kw_server_profile *profile, const redisReply *reply) {
     char fields[KW_PROFILE_FIELDS_MAX];
     size_t used = 0;
-    if (!is_text(reply) || strncmp(reply->str, "id=", 3) != 0) return false;
+    if (!kw_redis_text(reply) || strncmp(reply->str, "id=", 3) != 0) return false;
     for (const char *at = reply->str; *at && *at != '\n';) {
         size_t word = strcspn(at, " \n"), name = strcspn(at, "= \n");
         if (name >= word || used + name + 4 > sizeof(fields)) return false;

@@ -132,19 +132,13 @@ int kw_topology_replica(const struct kw_topology *topo, unsigned primary_index, 
     return nth < node->replica_count ? topo->replicas[node->replica_first + nth] : -1;
 }
 
+static int compare_id(const void *id, const void *node) {
+    return strcmp(id, ((const struct kw_topo_node *)node)->id);
+}
+
 int kw_topology_find_id(const struct kw_topology *topo, const char *id) {
-    unsigned low = 0, high = topo->node_count;
-    while (low < high) {
-        unsigned mid = low + (high - low) / 2;
-        int order = strcmp(topo->nodes[mid].id, id);
-        if (order == 0) return (int)mid;
-        if (order < 0) {
-            low = mid + 1;
-        } else {
-            high = mid;
-        }
-    }
-    return -1;
+    const struct kw_topo_node *node = bsearch(id, topo->nodes, topo->node_count, sizeof(*node), compare_id);
+    return node ? (int)(node - topo->nodes) : -1;
 }
 
 int kw_topology_find_addr(const struct kw_topology *topo, const char *host, unsigned port) {

@@ -12,145 +12,111 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/arg.h"
 #include "base/error.h"
 #include "cluster/topology/topology_internal.h"
 
-/* A range of bytes in the reply. */
-struct span {
-    const char *at;
-    size_t len;
-};
-
-/*
- * Returns the part of `rest` before the next `mark`, and moves `rest` behind that mark. Without a mark it returns all.
- */
-static struct span cut(struct span *rest, char mark) {
-    const char *end = rest->len > 0 ? memchr(rest->at, mark, rest->len) : NULL;
-    struct span part = {rest->at, end ? (size_t)(end - rest->at) : rest->len};
-    size_t used = end ? part.len + 1 : part.len;
-    rest->at += used;
-    rest->len -= used;
-    return part;
+/* The last `mark` in the bytes, or NULL. */
+static const char *find_last(struct kw_arg s, char mark) {
+    return s.len > 0 ? memrchr(s.data, mark, s.len) : NULL;
 }
 
-static bool span_is(struct span s, const char *text) {
-    return s.len == strlen(text) && memcmp(s.at, text, s.len) == 0;
-}
-
-/* The last `mark` in a span, or NULL. */
-static const char *find_last(struct span s, char mark) {
-    return s.len > 0 ? memrchr(s.at, mark, s.len) : NULL;
-}
-
-/* Parses a decimal number of at most `max`. False for anything else. */
-static bool span_number(struct span s, uint64_t max, uint64_t *value) {
-    uint64_t sum = 0;
-    if (s.len == 0 || s.len > 20) return false;
-    for (size_t i = 0; i < s.len; i++) {
-        unsigned digit = (unsigned)(unsigned char)s.at[i] - '0';
-        if (digit > 9 || sum > (UINT64_MAX - digit) / 10) return false;
-        sum = sum * 10 + digit;
-    }
-    *value = sum;
-    return sum <= max;
-}
-
-static bool span_id(struct span s, char id[KW_TOPO_ID_LEN + 1]) {
+static bool parse_id(struct kw_arg s, char id[KW_TOPO_ID_LEN + 1]) {
     if (s.len != KW_TOPO_ID_LEN) return false;
     for (size_t i = 0; i < s.len; i++) {
-        char c = s.at[i];
+        char c = s.data[i];
         if (!((c >= '0' && c <= '9') || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z'))) return false;
     }
-    memcpy(id, s.at, s.len);
+    memcpy(id, s.data, s.len);
     id[s.len] = '\0';
     return true;
 }
 
-static bool span_host(struct span s, char host[KW_TOPO_HOST_MAX + 1]) {
+static bool parse_host(struct kw_arg s, char host[KW_TOPO_HOST_MAX + 1]) {
     if (s.len > KW_TOPO_HOST_MAX) return false;
     for (size_t i = 0; i < s.len; i++) {
-        if (s.at[i] <= ' ' || s.at[i] > '~') return false;
+        if (s.data[i] <= ' ' || s.data[i] > '~') return false;
     }
-    memcpy(host, s.at, s.len);
+    memcpy(host, s.data, s.len);
     host[s.len] = '\0';
     return true;
 }
 
 /* Valkey reports 40 hexadecimal digits instead of the IP address of a Redis 8 node. They must never be logged. */
-static bool is_unusable_host(struct span host) {
+static bool is_unusable_host(struct kw_arg host) {
     enum { DIGITS = 40 };
     if (host.len < DIGITS) return false;
     for (size_t i = 0; i < DIGITS; i++) {
-        if (!isxdigit((unsigned char)host.at[i])) return false;
+        if (!isxdigit((unsigned char)host.data[i])) return false;
     }
-    return memchr(host.at, '.', host.len) == NULL;
+    return memchr(host.data, '.', host.len) == NULL;
 }
 
 /* Parses ip:port@cport[,hostname][,name=value...]. The ip may be empty, or IPv6 without brackets. */
-static bool parse_address(struct span field, struct kw_topo_view_node *node) {
-    struct span address = cut(&field, ',');
-    struct span hostname = cut(&field, ',');
+static bool parse_address(struct kw_arg field, struct kw_topo_view_node *node) {
+    struct kw_arg address = kw_arg_cut(&field, ',');
+    struct kw_arg hostname = kw_arg_cut(&field, ',');
     const char *bus = find_last(address, '@');
-    if (bus) address.len = (size_t)(bus - address.at);
+    if (bus) address.len = (size_t)(bus - address.data);
 
     const char *colon = find_last(address, ':');
     if (!colon) return false;
-    struct span host = {address.at, (size_t)(colon - address.at)};
-    struct span port = {colon + 1, address.len - host.len - 1};
+    struct kw_arg host = {address.data, (size_t)(colon - address.data)};
+    struct kw_arg port = {colon + 1, address.len - host.len - 1};
     uint64_t number;
     node->unusable_address = is_unusable_host(host);
     if (node->unusable_address) host.len = 0;
-    if (!span_number(port, UINT16_MAX, &number) || !span_host(host, node->host)) return false;
+    if (!kw_arg_uint(port, UINT16_MAX, &number) || !parse_host(host, node->host)) return false;
     node->port = (unsigned)number;
-    if (hostname.len == 0 || memchr(hostname.at, '=', hostname.len)) return true;
-    if (node->host[0] == '\0' && !span_host(hostname, node->host)) return false;
-    return span_host(hostname, node->name);
+    if (hostname.len == 0 || memchr(hostname.data, '=', hostname.len)) return true;
+    if (node->host[0] == '\0' && !parse_host(hostname, node->host)) return false;
+    return parse_host(hostname, node->name);
 }
 
 struct flags {
     bool myself, handshake, noaddr, primary, replica, fail, nofailover;
 };
 
-static struct flags parse_flags(struct span field) {
+static struct flags parse_flags(struct kw_arg field) {
     struct flags f = {0};
     while (field.len > 0) {
-        struct span flag = cut(&field, ',');
-        f.myself = f.myself || span_is(flag, "myself");
-        f.handshake = f.handshake || span_is(flag, "handshake");
-        f.noaddr = f.noaddr || span_is(flag, "noaddr");
-        f.primary = f.primary || span_is(flag, "master") || span_is(flag, "primary");
-        f.replica = f.replica || span_is(flag, "slave") || span_is(flag, "replica");
-        f.fail = f.fail || span_is(flag, "fail");
-        f.nofailover = f.nofailover || span_is(flag, "nofailover");
+        struct kw_arg flag = kw_arg_cut(&field, ',');
+        f.myself = f.myself || kw_arg_equals(flag, "myself");
+        f.handshake = f.handshake || kw_arg_equals(flag, "handshake");
+        f.noaddr = f.noaddr || kw_arg_equals(flag, "noaddr");
+        f.primary = f.primary || kw_arg_equals(flag, "master") || kw_arg_equals(flag, "primary");
+        f.replica = f.replica || kw_arg_equals(flag, "slave") || kw_arg_equals(flag, "replica");
+        f.fail = f.fail || kw_arg_equals(flag, "fail");
+        f.nofailover = f.nofailover || kw_arg_equals(flag, "nofailover");
     }
     return f;
 }
 
 /* [slot->-id] is migrating, [slot-<-id] is importing. Anything else in brackets is ignored. */
-static bool parse_open_slot(struct kw_topo_view *view, struct span token) {
-    struct span inner = {token.at + 1, token.len - 1};
-    struct span slot = cut(&inner, '-');
+static bool parse_open_slot(struct kw_topo_view *view, struct kw_arg token) {
+    struct kw_arg inner = {token.data + 1, token.len - 1};
+    struct kw_arg slot = kw_arg_cut(&inner, '-');
     uint64_t number;
-    if (!span_number(slot, KW_SLOT_COUNT - 1, &number)) return false;
-    if (inner.len > 0 && (inner.at[0] == '>' || inner.at[0] == '<')) {
+    if (!kw_arg_uint(slot, KW_SLOT_COUNT - 1, &number)) return false;
+    if (inner.len > 0 && (inner.data[0] == '>' || inner.data[0] == '<')) {
         view->open_slots[number / 64] |= UINT64_C(1) << (number % 64);
     }
     return true;
 }
 
-static bool parse_slots(struct kw_topo_view *view, struct span rest, unsigned index) {
+static bool parse_slots(struct kw_topo_view *view, struct kw_arg rest, unsigned index) {
     while (rest.len > 0) {
-        struct span token = cut(&rest, ' ');
+        struct kw_arg token = kw_arg_cut(&rest, ' ');
         if (token.len == 0) continue;
-        if (token.at[0] == '[') {
+        if (token.data[0] == '[') {
             if (!parse_open_slot(view, token)) return false;
             continue;
         }
-        bool range = memchr(token.at, '-', token.len) != NULL;
+        bool range = memchr(token.data, '-', token.len) != NULL;
         uint64_t first, last;
-        if (!span_number(cut(&token, '-'), KW_SLOT_COUNT - 1, &first)) return false;
+        if (!kw_arg_uint(kw_arg_cut(&token, '-'), KW_SLOT_COUNT - 1, &first)) return false;
         last = first;
-        if (range && (!span_number(token, KW_SLOT_COUNT - 1, &last) || last < first)) return false;
+        if (range && (!kw_arg_uint(token, KW_SLOT_COUNT - 1, &last) || last < first)) return false;
         if (!view->nodes[index].primary) continue; /* it owns none, whatever it says: it would count as a shard */
         for (uint64_t slot = first; slot <= last; slot++) {
             if (view->owner[slot] >= 0) return false; /* a view cannot have two owners for a slot */
@@ -162,23 +128,23 @@ static bool parse_slots(struct kw_topo_view *view, struct span rest, unsigned in
     return true;
 }
 
-static int parse_line(struct kw_topo_view *view, struct span line, bool *seen_self) {
+static int parse_line(struct kw_topo_view *view, struct kw_arg line, bool *seen_self) {
     struct kw_topo_view_node *node = &view->nodes[view->node_count];
-    struct span id = cut(&line, ' '), address = cut(&line, ' '), flag_field = cut(&line, ' '),
-                primary = cut(&line, ' ');
-    cut(&line, ' '); /* ping sent */
-    cut(&line, ' '); /* pong received */
-    struct span epoch = cut(&line, ' '), link = cut(&line, ' ');
+    struct kw_arg id = kw_arg_cut(&line, ' '), address = kw_arg_cut(&line, ' '), flag_field = kw_arg_cut(&line, ' '),
+                  primary = kw_arg_cut(&line, ' ');
+    kw_arg_cut(&line, ' '); /* ping sent */
+    kw_arg_cut(&line, ' '); /* pong received */
+    struct kw_arg epoch = kw_arg_cut(&line, ' '), link = kw_arg_cut(&line, ' ');
 
     memset(node, 0, sizeof(*node));
-    if (link.len == 0 || !span_id(id, node->id) || !parse_address(address, node) ||
-        !span_number(epoch, UINT64_MAX, &node->epoch)) {
+    if (link.len == 0 || !parse_id(id, node->id) || !parse_address(address, node) ||
+        !kw_arg_uint(epoch, UINT64_MAX, &node->epoch)) {
         return KW_EPROTOCOL;
     }
     struct flags flags = parse_flags(flag_field);
     if (flags.handshake && !flags.myself) return 0; /* a node in handshake has a temporary id */
     if (flags.primary && flags.replica) return KW_EPROTOCOL;
-    if (!span_is(primary, "-") && !span_id(primary, node->primary_id)) return KW_EPROTOCOL;
+    if (!kw_arg_equals(primary, "-") && !parse_id(primary, node->primary_id)) return KW_EPROTOCOL;
     node->primary = !flags.replica;
     if (node->primary) node->primary_id[0] = '\0';
     node->fail = flags.fail;
@@ -211,11 +177,11 @@ static void repair_self_host(struct kw_topo_view *view, const char *from_host) {
     }
 }
 
-static int parse_text(struct kw_topo_view *view, struct span text) {
+static int parse_text(struct kw_topo_view *view, struct kw_arg text) {
     bool seen_self = false;
     while (text.len > 0) {
-        struct span line = cut(&text, '\n');
-        if (line.len > 0 && line.at[line.len - 1] == '\r') line.len--;
+        struct kw_arg line = kw_arg_cut(&text, '\n');
+        if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
         if (line.len == 0) continue;
         int rc = parse_line(view, line, &seen_self);
         if (rc != 0) return rc;
@@ -235,7 +201,7 @@ int kw_topo_view_parse(struct kw_topo_view **out, const char *text, size_t len, 
     if (!view->nodes) goto err_after_view;
     memset(view->owner, 0xff, sizeof(view->owner));
 
-    rc = parse_text(view, (struct span){text, len});
+    rc = parse_text(view, (struct kw_arg){text, len});
     if (rc != 0) goto err_after_view;
     repair_self_host(view, from_host);
     *out = view;

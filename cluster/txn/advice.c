@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 enum { ROWS = 32, WORD_MAX = 48, EXAMPLE_MAX = 100 };
 

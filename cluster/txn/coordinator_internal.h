@@ -5,8 +5,6 @@
 #ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 #define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 
-#include <string.h>
-
 #include "cluster/migration/slot_set.h"
 #include "cluster/txn/coordinator.h"
 

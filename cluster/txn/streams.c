@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/txn/coordinator.h"
 

@@ -30,17 +30,11 @@ bool kw_api_int(const struct kw_arg *arg, long long *out) {
     return true;
 }
 
-static int hex_digit(char c) {
-    if (c >= '0' && c <= '9') return c - '0';
-    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-    return c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1;
-}
-
 bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]) {
     unsigned char any = 0;
     if (arg->len != (size_t)KW_REQUEST_ID_SIZE * 2) return false;
     for (size_t i = 0; i < KW_REQUEST_ID_SIZE; i++) {
-        int high = hex_digit(arg->data[i * 2]), low = hex_digit(arg->data[i * 2 + 1]);
+        int high = kw_hex_digit(arg->data[i * 2]), low = kw_hex_digit(arg->data[i * 2 + 1]);
         if (high < 0 || low < 0) return false;
         out[i] = (unsigned char)(high << 4 | low);
         any |= out[i];

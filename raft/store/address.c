@@ -17,8 +17,7 @@ static const char separators[] = ", \t\r\n";
 
 static int refuse(char *why, size_t why_size, const char *text, size_t len, const char *reason) {
     int shown = (int)(len > QUOTED_MAX ? QUOTED_MAX : len);
-    snprintf(why, why_size, "'%.*s': %s", shown, text, reason);
-    return KW_EINVALID;
+    return kw_error_explain(KW_EINVALID, why, why_size, "'%.*s': %s", shown, text, reason);
 }
 
 static bool host_char(char c, bool bracketed) {

@@ -108,7 +108,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
 
     kw_command_by_full_name((const char *)data, size);
     struct kw_str out = {0};
-    kw_command_reply_getkeys_and_flags(&out, 2, argv, argc);
+    kw_command_reply_getkeys(&out, 2, argv, argc, true);
     kw_command_reply_list(&out, 2, argv + 1, argc - 1);
     kw_str_deinit(&out);
     return 0;

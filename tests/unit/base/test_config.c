@@ -611,9 +611,6 @@ static void test_secret(void **state) {
     assert_int_equal(load(f, "requirepass hunter2\ntimeout 3"), 0);
     assert_string_equal(f->set.password, "hunter2");
     assert_string_equal(get(f, "requirepass"), "(redacted)");
-    char seen[512] = "";
-    assert_int_equal(kw_config_dump(f->cfg, append_name, seen), 0);
-    assert_string_equal(seen, "timeout=3 requirepass=(redacted) ");
     assert_load_fails(
         f, "requirepass hunter2 hunter3", KW_EINVALID,
         "k.conf:1: invalid value '(redacted)' for 'requirepass': wrong number of arguments: expected 1, got 2");
@@ -871,8 +868,6 @@ static void test_memory_fails_at_run_time(void **state) {
     struct kw_arg all = {"*", 1};
     kw_alloc_fail_nth(2);
     assert_int_equal(kw_config_get(f->cfg, &all, 1, append_name, seen), KW_ENOMEM);
-    kw_alloc_fail_nth(2);
-    assert_int_equal(kw_config_dump(f->cfg, append_name, seen), KW_ENOMEM);
 }
 
 static void test_memory_fails_while_rewriting(void **state) {

@@ -84,8 +84,8 @@ static void test_resp_pieces(void **state KW_UNUSED) {
 /* Each piece for RESP2 and for RESP3, as Redis 7.0 writes it for either. */
 static void test_resp3_types_and_what_resp2_has_in_their_place(void **state KW_UNUSED) {
     static const char *const want[] = {
-        [2] = "*4\r\n*3\r\n*2\r\n$-1\r\n*-1\r\n:1\r\n:0\r\n$3\r\n1.5\r\n$4\r\na\r\nb\r\n*0\r\n*0\r\n",
-        [3] = "%2\r\n~3\r\n>2\r\n_\r\n_\r\n#t\r\n#f\r\n,1.5\r\n=8\r\ntxt:a\r\nb\r\n%0\r\n~0\r\n",
+        [2] = "*4\r\n*3\r\n*2\r\n$-1\r\n*-1\r\n$3\r\n1.5\r\n$4\r\na\r\nb\r\n*0\r\n*0\r\n",
+        [3] = "%2\r\n~3\r\n>2\r\n_\r\n_\r\n,1.5\r\n=8\r\ntxt:a\r\nb\r\n%0\r\n~0\r\n",
     };
     for (int resp = 2; resp <= 3; resp++) {
         struct kw_str str = {0};
@@ -94,8 +94,6 @@ static void test_resp3_types_and_what_resp2_has_in_their_place(void **state KW_U
         kw_str_resp_push(&str, resp, 2);
         kw_str_resp_null(&str, resp);
         kw_str_resp_null_array(&str, resp);
-        kw_str_resp_bool(&str, resp, 7); /* anything but 0 is true */
-        kw_str_resp_bool(&str, resp, 0);
         kw_str_resp_double(&str, resp, 1.5);
         kw_str_resp_verbatim(&str, resp, "a\r\nb", 4);
         kw_str_resp_map(&str, resp, 0);
@@ -140,7 +138,7 @@ static void test_a_map_is_one_reply_in_either_protocol(void **state KW_UNUSED) {
         kw_str_resp_verbatim(&str, resp, "", 0);
         kw_str_resp_null(&str, resp);
         kw_str_resp_null_array(&str, resp);
-        kw_str_resp_bool(&str, resp, 1);
+        kw_str_resp_int(&str, 1);
         kw_str_resp_double(&str, resp, 2.25);
         struct kw_reply_scan scan = {0};
         size_t used = 0;
@@ -157,32 +155,20 @@ static void test_an_error_cannot_break_the_framing(void **state KW_UNUSED) {
     assert_str(&str, "+OK\r\n-ERR a  +forged  b \r\n");
 }
 
-static void test_error_columns(void **state KW_UNUSED) {
+static void test_error_codes(void **state KW_UNUSED) {
     assert_int_equal(KW_OK, 0);
     assert_string_equal(kw_error_text(0), "ok");
     assert_string_equal(kw_error_text(KW_ENOMEM), "out of memory");
     assert_string_equal(kw_error_text(1), "unknown error");
     assert_string_equal(kw_error_text(-1000), "unknown error");
-    assert_false(kw_error_retryable(-1000) || kw_error_may_have_run(-1000));
-    assert_false(kw_error_retryable(0) || kw_error_may_have_run(0));
-    static const struct {
-        int code;
-        bool retry, ran;
-    } rows[] = {
-#define X(name, retry, ran, text) {KW_E##name, retry, ran},
+    static const int codes[] = {
+#define X(name, text) KW_E##name,
         KW_ERROR_MAP(X)
 #undef X
     };
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        assert_int_equal(rows[i].code, -(int)(i + 1)); /* dense: a code is also a place in a table */
-        assert_int_equal(kw_error_retryable(rows[i].code), rows[i].retry);
-        assert_int_equal(kw_error_may_have_run(rows[i].code), rows[i].ran);
-        assert_string_not_equal(kw_error_text(rows[i].code), "unknown error");
-    }
-    /* Only these leave a client in doubt. */
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        bool doubt = rows[i].code == KW_ELINKLOST || rows[i].code == KW_ETIMEOUT || rows[i].code == KW_EINDOUBT;
-        assert_int_equal(kw_error_may_have_run(rows[i].code), doubt);
+    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
+        assert_int_equal(codes[i], -(int)(i + 1)); /* dense: a code is also a place in a table */
+        assert_string_not_equal(kw_error_text(codes[i]), "unknown error");
     }
 }
 
@@ -279,7 +265,7 @@ int main(void) {
         cmocka_unit_test(test_resp3_doubles),
         cmocka_unit_test(test_a_map_is_one_reply_in_either_protocol),
         cmocka_unit_test(test_an_error_cannot_break_the_framing),
-        cmocka_unit_test(test_error_columns),
+        cmocka_unit_test(test_error_codes),
         cmocka_unit_test(test_log_writes_one_clean_line_an_event),
         cmocka_unit_test(test_a_log_that_cannot_be_opened_keeps_the_old_one),
         cmocka_unit_test(test_limited_lines_are_counted),
