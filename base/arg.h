@@ -46,11 +46,7 @@ bool kw_arg_int(const struct kw_arg *arg, long long *out);
 /* Parses up to 20 decimal digits and nothing else. Returns false if that fails, or if the number exceeds `max`. */
 bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out);
 
-/* These two compare bytes, so case matters. */
-static inline bool kw_starts_with(const char *bytes, size_t len, const char *prefix) {
-    return len >= strlen(prefix) && memcmp(bytes, prefix, strlen(prefix)) == 0;
-}
-
+/* Like kw_arg_is, but case matters. */
 static inline bool kw_arg_equals(struct kw_arg arg, const char *text) {
     return arg.len == strlen(text) && memcmp(arg.data, text, arg.len) == 0;
 }
