@@ -63,8 +63,7 @@ static void answer_here(struct kw_worker *worker, struct kw_request *req, bool e
     }
     kw_request_reply_text(worker, req, reply.data, reply.len);
     kw_str_deinit(&reply);
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
+    kw_request_end(worker, req);
 }
 
 /* False when the link has no client id yet, or the command has not been sent completely. */

@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "base/resp/reader.h"
 #include "base/resp/request.h"
 #include "base/str.h"
 #include "proxy/core/blocked_order.h"
@@ -141,6 +142,10 @@ void kw_request_keys_deinit(struct kw_request_keys *parsed) {
     kw_key_positions_deinit(&parsed->keys);
 }
 
+struct kw_node *kw_request_node(const struct kw_worker *worker, const struct kw_request *req) {
+    return req->target || req->slot < 0 ? req->target : kw_worker_owner(worker, (unsigned)req->slot);
+}
+
 uint64_t kw_request_timeout_us(const struct kw_worker *worker) {
     return kw_server_limits(worker->server)->request_timeout_us;
 }
@@ -149,6 +154,11 @@ char *kw_request_copy_reply(const struct kw_request *req) {
     char *text = kw_malloc(req->reply.bytes + 1);
     text[kw_outq_peek(&req->reply, text, req->reply.bytes)] = '\0';
     return text;
+}
+
+bool kw_request_has_error(const struct kw_request *req, const char *code) {
+    char head[32];
+    return kw_resp_is_error(head, kw_outq_peek(&req->reply, head, sizeof(head)), code);
 }
 
 void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req) {

@@ -249,6 +249,9 @@ struct kw_request_keys {
 bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req);
 void kw_request_keys_deinit(struct kw_request_keys *parsed);
 
+/* Returns the request's target, or else the owner of its slot, or NULL. */
+struct kw_node *kw_request_node(const struct kw_worker *worker, const struct kw_request *req);
+
 /* Returns the `request-timeout` setting. */
 uint64_t kw_request_timeout_us(const struct kw_worker *worker);
 
@@ -261,6 +264,8 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 
 /* Returns a NUL-terminated copy of the reply, which the caller frees. */
 char *kw_request_copy_reply(const struct kw_request *req);
+/* Returns true if the reply is an error with this code, which must be shorter than 30 bytes. */
+bool kw_request_has_error(const struct kw_request *req, const char *code);
 /* Drops the reply that the request has kept so far. */
 void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req);
 /* Replaces the reply by this text. */

@@ -9,17 +9,15 @@
  */
 #include "proxy/request/abandoned.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/log.h"
-#include "base/resp/request.h"
+#include "base/resp/command.h"
+#include "base/resp/cursor.h"
 #include "base/str.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/group.h"
 #include "proxy/request/requeue.h"
 #include "proxy/upstream/upstream.h"
 
@@ -86,46 +84,24 @@ bool kw_abandoned_replace(struct kw_link *link, struct kw_request *ghost, const 
 /* The strings and numbers of a reply, without the arrays around them. An array of *count (own). */
 static struct kw_arg *scalars(const char *text, size_t len, size_t *count) {
     struct kw_arg *found = NULL;
-    const char *at = text, *end = text + len;
-    *count = 0;
-    while (at < end) {
-        char type = *at;
-        const char *lf = memchr(at, '\n', (size_t)(end - at));
-        if (!lf) break;
-        struct kw_arg word = {at + 1, (size_t)(lf - at) - 2};
-        long long number = kw_signed_digits(at + 1, lf);
-        at = lf + 1;
-        if (type == '$') {
-            if (number < 0 || end - at < number + 2) break;
-            word = (struct kw_arg){at, (size_t)number};
-            at += number + 2;
-        } else if (type != ',' && type != ':') {
-            if (type != '*') break; /* an error, or null */
-            continue;
-        }
+    struct kw_resp_cursor cursor = {text, text + len};
+    struct kw_resp_item item;
+    while (kw_resp_next(&cursor, &item)) {
+        if (item.type == '*') continue;
+        if (item.null || !strchr("$,:", item.type)) break;
         found = kw_realloc(found, (*count + 1) * sizeof(*found));
-        found[(*count)++] = word;
+        found[(*count)++] = item.at;
     }
     return found;
 }
 
 /* Whether BLMPOP takes from the right end. */
 static bool from_right(const struct kw_request *req) {
-    if (!req->frame.chunk) return false;
-    struct kw_request_parse parse;
-    kw_request_parse_init(&parse);
-    const char *base = req->frame.chunk->data + req->frame.off;
-    bool right = false;
-    if (kw_request_parse(&parse, &kw_request_unlimited, base, req->frame.len) == KW_REQUEST_COMPLETE &&
-        parse.argc > 3) {
-        struct kw_arg number = {base + parse.args[2].off, parse.args[2].len};
-        long long keys;
-        if (kw_arg_int(&number, &keys) && keys > 0 && keys < (long long)parse.argc - 3) {
-            const struct kw_request_arg *where = &parse.args[keys + 3];
-            right = where->len == 5 && strncasecmp(base + where->off, "right", 5) == 0;
-        }
-    }
-    kw_request_parse_deinit(&parse);
+    struct kw_arg *argv;
+    long long keys, argc = (long long)kw_request_args(req, &argv);
+    bool right =
+        argc > 3 && kw_arg_int(&argv[2], &keys) && keys > 0 && keys < argc - 3 && kw_arg_is(&argv[keys + 3], "right");
+    kw_free(argv);
     return right;
 }
 
@@ -143,9 +119,7 @@ static const char *opposite(const struct kw_request *req) {
 static void put_back(struct kw_worker *worker, const struct kw_request *req, const struct kw_arg *words, size_t count) {
     enum kw_taken taken = req->cmd->serving->taken;
     struct kw_str text = {0};
-    kw_str_resp_array(&text, count + 1);
-    kw_str_resp_text(&text, opposite(req));
-    kw_str_resp_bulk(&text, words[0].data, words[0].len);
+    kw_resp_command_start(&text, count - 1, "%s %.*s", opposite(req), KW_ARG(words[0]));
     for (size_t i = 1; i < count; i++) {
         size_t from = i;
         if (taken == KW_TAKEN_ELEMENTS) from = count - i;            /* the last one taken goes back first */
@@ -170,11 +144,9 @@ void kw_abandoned_answered(struct kw_link *link, struct kw_request *req) {
 }
 
 void kw_abandoned_return(struct kw_worker *worker, const struct kw_request *req) {
-    size_t len = req->reply.bytes, count = 0;
-    char *text = kw_malloc(len + 1);
-    kw_outq_peek(&req->reply, text, len);
-    text[len] = '\0';
-    struct kw_arg *words = scalars(text, len, &count);
+    size_t count = 0;
+    char *text = kw_request_copy_reply(req);
+    struct kw_arg *words = scalars(text, req->reply.bytes, &count);
     bool pairs = req->cmd->serving->taken == KW_TAKEN_MEMBERS;
     if (count > 1 && (!pairs || count % 2 == 1)) put_back(worker, req, words, count);
     kw_free(words);

@@ -1,15 +1,12 @@
 /* See blocking.h. A command that is sent again gets a new frame, with what is left of its timeout. */
 #include "proxy/request/blocking.h"
 
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command.h"
-#include "base/resp/request.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"

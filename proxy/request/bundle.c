@@ -2,9 +2,7 @@
 #include "proxy/request/bundle.h"
 
 #include <stdio.h>
-#include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
@@ -13,12 +11,11 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/locked.h"
-#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_load.h"
-#include "proxy/upstream/upstream.h"
 
 enum {
     MOST = 64,
@@ -91,7 +88,7 @@ static void hold(struct kw_worker *worker, struct kw_request *req) {
     enum { PAUSE_MOST_US = 10 * 1000 };
     uint64_t waited_us = kw_worker_now_us(worker) - req->start_us;
     bool database = req->space && kw_space_is_whole(kw_space_of(req->space));
-    if (!database && waited_us > kw_server_limits(worker->server)->request_timeout_us / 2) req->guard = KW_GUARD_NONE;
+    if (!database && waited_us > kw_request_timeout_us(worker) / 2) req->guard = KW_GUARD_NONE;
     kw_request_reply_error(worker, req,
                            "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The script did not run.",
                            req->slot);

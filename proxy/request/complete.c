@@ -4,14 +4,13 @@
  */
 #include "proxy/request/complete.h"
 
-#include "base/error.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/group.h"
 #include "proxy/request/script_count.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
@@ -62,9 +61,9 @@ void kw_request_complete(struct kw_worker *worker, struct kw_request *req) {
     if (pipeline->queue_head == req) kw_request_emit_ready(pipeline);
 }
 
-void kw_request_give_up(struct kw_request *req) {
+void kw_request_end(struct kw_worker *worker, struct kw_request *req) {
     kw_dispatch_forget(req);
-    kw_request_move(req, KW_REQ_DONE);
+    kw_request_complete(worker, req);
 }
 
 /* Updates the average size of the client's replies, which limits how many requests it has in flight. */

@@ -17,8 +17,8 @@ void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req);
  */
 void kw_request_complete(struct kw_worker *worker, struct kw_request *req);
 
-/* Ends a request that gets no reply. Its client is about to be closed, which frees it. */
-void kw_request_give_up(struct kw_request *req);
+/* Like kw_request_complete(), for a request that is still in pipeline->active. */
+void kw_request_end(struct kw_worker *worker, struct kw_request *req);
 
 /* Sends what can leave: finished requests at the head of the queue. */
 void kw_request_emit_ready(struct kw_pipeline *pipeline);

@@ -5,7 +5,6 @@
 #include "proxy/request/durable.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
@@ -22,8 +21,7 @@
 enum { SETTLED_US = 1000 * 1000, WHY_SHOWN = 160 };
 
 static bool writes(const struct kw_request *req) {
-    return !(req->flags & KW_REQF_READONLY) && !kw_request_is_message(req) &&
-           req->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE);
+    return kw_request_is_write(req) && req->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE);
 }
 
 void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, unsigned replicas) {
@@ -81,13 +79,8 @@ bool kw_durable_is_settled(const struct kw_worker *worker) {
     return true;
 }
 
-static const struct kw_node *node_of(const struct kw_worker *worker, const struct kw_request *req) {
-    if (req->target || req->slot < 0) return req->target;
-    return kw_worker_owner(worker, (unsigned)req->slot);
-}
-
 bool kw_durable_refuses(struct kw_worker *worker, const struct kw_request *req) {
-    const struct kw_node *node = node_of(worker, req);
+    const struct kw_node *node = kw_request_node(worker, req);
     /* A node that a redirect has named may be a replica in the topology still: what follows it is not known yet. */
     return node && node->serves_slots && !node->failed && is_short(req, node) &&
            kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US;
@@ -105,7 +98,7 @@ static bool replicas_are_late(const struct kw_node *node) {
 }
 
 bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req) {
-    const struct kw_node *node = node_of(worker, req);
+    const struct kw_node *node = kw_request_node(worker, req);
     if (!node || node->failed) return false;
     if (is_short(req, node)) {
         kw_request_reply_error(
@@ -130,14 +123,12 @@ bool kw_durable_reply_refused(struct kw_worker *worker, struct kw_request *req) 
 /* ---- writes that the node has answered */
 
 bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req) {
-    static const char *const rejections[] = {"-OOM ",  "-NOPERM ",  "-NOAUTH ",   "-NOREPLICAS ", "-MISCONF ",
-                                             "-BUSY ", "-LOADING ", "-NOSCRIPT ", "-EXECABORT ",  "-UNBLOCKED "};
-    char text[16] = "";
+    static const char *const rejections[] = {"OOM",  "NOPERM",  "NOAUTH",   "NOREPLICAS", "MISCONF",
+                                             "BUSY", "LOADING", "NOSCRIPT", "EXECABORT",  "UNBLOCKED"};
     if (req->reply_type != '-') return true;
     if (link->streaming == req) return false; /* the node has not even received the whole command */
-    kw_outq_peek(&req->reply, text, sizeof(text) - 1);
     for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
-        if (strncmp(text, rejections[i], strlen(rejections[i])) == 0) return false;
+        if (kw_request_has_error(req, rejections[i])) return false;
     }
     return true;
 }
@@ -177,11 +168,6 @@ static void show_taken(struct kw_request *req) {
     }
 }
 
-static void finish(struct kw_link *link, struct kw_request *req) {
-    if (req->flags & KW_REQF_EXCLUSIVE && !link->closing) kw_exclusive_finished(link, req);
-    kw_request_complete(link->worker, req);
-}
-
 void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt) {
     struct kw_worker *worker = link->worker;
     struct kw_request *req;
@@ -200,7 +186,8 @@ void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt)
         } else {
             show_taken(req);
         }
-        finish(link, req);
+        if (req->flags & KW_REQF_EXCLUSIVE && !link->closing) kw_exclusive_finished(link, req);
+        kw_request_complete(worker, req);
     }
 }
 

@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/request.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -17,16 +16,6 @@ enum { NODE_BITS = 40, MARK_BITS = 13 };
 /* Never 0, which is for cursors without a mark. */
 static uint64_t mark_of(const struct kw_link *link) {
     return 1 + link->run % ((1U << MARK_BITS) - 1);
-}
-
-/* The client's cursor: the third word of its command. It can be written to, as the command has left. */
-static char *find_cursor(const struct kw_request *req, size_t *len) {
-    const struct kw_seg *first = req->frame.rest.head;
-    char *frame = req->frame.chunk ? req->frame.chunk->data + req->frame.off : first->chunk->data + first->off;
-    struct kw_arg word;
-    if (!kw_request_word(frame, req->frame.chunk ? req->frame.len : first->len, 2, &word)) return NULL;
-    *len = word.len;
-    return frame + (word.data - frame);
 }
 
 static void replace_head(struct kw_worker *worker, struct kw_request *req, size_t old_len, uint64_t cursor) {
@@ -48,14 +37,13 @@ bool kw_element_cursor_take(struct kw_link *link, struct kw_request *req) {
     int used = 0;
     head[kw_outq_peek(&req->reply, head, sizeof(head) - 1)] = '\0';
     if (sscanf(head, "*2\r\n$%*u\r\n%llu\r\n%n", &next, &used) != 1 || used == 0) return true;
-    size_t len;
-    char *cursor = find_cursor(req, &len);
-    uint64_t number = cursor ? kw_digits(cursor, cursor + len) : 0;
+    struct kw_arg cursor, frame = kw_frame_head(&req->frame);
+    bool found = kw_request_word(frame.data, frame.len, 2, &cursor);
+    uint64_t number = found ? kw_digits(cursor.data, cursor.data + cursor.len) : 0;
     uint64_t given = number == SIZE_MAX ? 0 : number >> NODE_BITS;
     if (given && given != mark_of(link)) {
-        memset(cursor, '0', len);
-        req->pipeline->held_bytes -= req->reply.bytes;
-        kw_outq_clear(&req->reply, worker->pool);
+        memset((char *)cursor.data, '0', cursor.len); /* the frame is writable, because it has been sent */
+        kw_request_clear_reply(worker, req);
         return false;
     }
     if (next && next >> NODE_BITS == 0) replace_head(worker, req, (size_t)used, mark_of(link) << NODE_BITS | next);

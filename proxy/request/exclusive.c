@@ -6,21 +6,18 @@
  */
 #include "proxy/request/exclusive.h"
 
-#include <string.h>
-
 #include "base/base.h"
 #include "base/error.h"
 #include "base/resp/command.h"
-#include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/redirect.h"
 #include "proxy/request/route.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -45,8 +42,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNU
         if (parked) return;
         kw_exclusive_finished(link, req);
         kw_upload_forget(req);
-        kw_dispatch_forget(req);
-        kw_request_complete(link->worker, req);
+        kw_request_end(link->worker, req);
         return;
     }
     if (kw_link_send_asking(link, req)) {
@@ -137,26 +133,18 @@ void kw_exclusive_finished(struct kw_link *link, struct kw_request *req) {
     }
 }
 
-void kw_upload_lost(struct kw_worker *worker, struct kw_request *req, const char *addr, const char *why, bool ran) {
-    if (!half_sent(req) && !ran && upload_of(req)) {
+void kw_upload_lost(struct kw_link *link, struct kw_request *req, const char *why) {
+    if (!half_sent(req) && upload_of(req)) {
         upload_of(req)->open = false;
         kw_dispatch_park(req, 0);
         return;
     }
     kw_upload_forget(req);
-    if (ran) {
-        kw_request_reply_error(worker, req,
-                               "INDOUBT The connection to node %s was lost (%s) after the command was sent. The "
-                               "command may or may not have run.",
-                               addr, why);
-    } else {
-        kw_request_reply_error(
-            worker, req,
-            "TRYAGAIN The connection to node %s was lost (%s) while sending a large value. The command did not run.",
-            addr, why);
-    }
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
+    kw_request_reply_error(
+        link->worker, req,
+        "TRYAGAIN The connection to node %s was lost (%s) while sending a large value. The command did not run.",
+        link->node->addr, why);
+    kw_request_end(link->worker, req);
 }
 
 bool kw_upload_ready(const struct kw_pipeline *pipeline) {

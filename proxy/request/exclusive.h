@@ -29,8 +29,8 @@ void kw_exclusive_finished(struct kw_link *link, struct kw_request *req);
 /* The request is over: what still comes of its frame is dropped. */
 void kw_upload_forget(struct kw_request *req);
 
-/* The link of a streamed request is lost; `ran`: the node may have run the command. */
-void kw_upload_lost(struct kw_worker *worker, struct kw_request *req, const char *addr, const char *why, bool ran);
+/* The link of a streamed request was lost before the node had received the entire command. */
+void kw_upload_lost(struct kw_link *link, struct kw_request *req, const char *why);
 
 /* Passes on bytes of the streamed frame. False: the request is over, drop the rest. */
 struct kw_chunk;

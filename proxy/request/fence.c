@@ -4,19 +4,21 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "base/resp/request.h"
 #include "cluster/slot.h"
 #include "lua/rewrite/fence.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -38,8 +40,7 @@ void kw_fence_record_name(struct kw_str *out, const struct kw_arg *lock, unsigne
 
 static void append_gate(struct kw_str *out, const struct kw_arg argv[GATE_ARGC]) {
     kw_str_append_text(out, multi);
-    kw_str_resp_array(out, GATE_ARGC);
-    for (size_t i = 0; i < GATE_ARGC; i++) kw_str_resp_bulk(out, argv[i].data, argv[i].len);
+    kw_resp_command_argv(out, argv, GATE_ARGC);
 }
 
 void kw_fence_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token) {
@@ -52,17 +53,13 @@ void kw_fence_begin_frames(struct kw_str *out, const struct kw_arg *record, cons
 }
 
 static struct gate read_gate(const struct kw_request *req) {
-    struct gate gate;
-    struct kw_request_parse parse;
     KW_ASSERT(req->frame.chunk && req->frame.rest.bytes == 0);
-    const char *base = req->frame.chunk->data + req->frame.off + strlen(multi);
-    size_t len = req->frame.len - strlen(multi);
-    kw_request_parse_init(&parse);
-    bool complete = kw_request_parse(&parse, &kw_request_unlimited, base, len) == KW_REQUEST_COMPLETE;
-    KW_ASSERT(complete && parse.argc == GATE_ARGC);
-    for (size_t i = 0; i < GATE_ARGC; i++) gate.argv[i] = (struct kw_arg){base + parse.args[i].off, parse.args[i].len};
-    gate.rest = (struct kw_arg){base + parse.frame_len, len - parse.frame_len};
-    kw_request_parse_deinit(&parse);
+    struct kw_arg *argv = NULL, frame = kw_frame_chunk(&req->frame);
+    struct gate gate = {.rest = {frame.data + strlen(multi), frame.len - strlen(multi)}};
+    size_t argc = kw_next_words(&gate.rest, &argv);
+    KW_ASSERT(argc == GATE_ARGC);
+    memcpy(gate.argv, argv, sizeof(gate.argv));
+    kw_free(argv);
     return gate;
 }
 
@@ -102,11 +99,6 @@ static bool write_holders(struct kw_worker *worker, struct kw_request *req, cons
     return written;
 }
 
-static void fail_parked(struct kw_worker *worker, struct kw_request *req) {
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
-}
-
 static bool on_holders(void *ctx, const char *reply, size_t len) {
     struct kw_request *req = ctx;
     struct kw_worker *worker = req->pipeline->worker;
@@ -117,13 +109,13 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
         return true;
     }
     if (reply[0] == '$') reply_stale(worker, req);
-    if (len > 4 && memcmp(reply, "-ERR", 4) == 0) {
+    if (kw_resp_is_error(reply, len, "ERR")) {
         kw_request_reply_error(worker, req,
                                "ERR The metadata service cannot verify fencing tokens (%.*s). The command did not run. "
                                "Upgrade the metadata nodes.",
                                (int)(len - 3), reply + 1);
     }
-    fail_parked(worker, req);
+    kw_request_end(worker, req);
     return true;
 }
 
@@ -138,7 +130,7 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
         .argv = argv,
         .argc = KW_ARRAY_LEN(argv),
         .resp = 2,
-        .timeout_ms = (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000),
+        .timeout_ms = (unsigned)(kw_request_timeout_us(worker) / 1000),
         .fn = on_holders,
         .ctx = req,
     };
@@ -149,7 +141,7 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
     if (leader) {
         req->fence_query = kw_leader_ask(leader, &ask);
     } else {
-        fail_parked(worker, req);
+        kw_request_end(worker, req);
     }
 }
 
@@ -178,7 +170,7 @@ static void begin_verification(struct kw_link *link, struct kw_request *req, str
     if (write_gate(worker, req, &gate)) {
         query_holders(worker, req);
     } else {
-        fail_parked(worker, req);
+        kw_request_end(worker, req);
     }
 }
 

@@ -11,9 +11,7 @@
 
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "base/log.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
@@ -21,9 +19,8 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/send.h"
+#include "proxy/request/active.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/upstream.h"
 
 enum {
     WAIT_US = 1000 * 1000,
@@ -61,6 +58,14 @@ static void begin(struct kw_node *node) {
     }
 }
 
+static bool is_checking(const struct kw_node *node) {
+    return node->functions.pending && kw_worker_now_us(node->worker) - node->functions.begun_us < WAIT_US;
+}
+
+static bool was_just_checked(const struct kw_node *node) {
+    return node->functions.judged_us && kw_worker_now_us(node->worker) - node->functions.judged_us < BELIEVED_US;
+}
+
 /* ---- the calls that wait */
 
 static bool waits_for(const struct kw_request *req, const struct kw_node *node) {
@@ -93,11 +98,8 @@ bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
     bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
                           !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
     if (!calls_function || !node || !node->serves_slots) return false;
-    uint64_t now_us = kw_worker_now_us(link->worker);
-    const struct kw_node_functions *functions = &node->functions;
-    bool under_way = functions->pending && now_us - functions->begun_us < WAIT_US;
-    if (!under_way) {
-        if (functions->judged_us && now_us - functions->judged_us < BELIEVED_US) return false;
+    if (!is_checking(node)) {
+        if (was_just_checked(node)) return false;
         begin(node);
         if (!node->functions.pending) return false;
     }
@@ -106,11 +108,9 @@ bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
 }
 
 bool kw_functions_ready(struct kw_node *node) {
-    const struct kw_node_functions *functions = &node->functions;
-    uint64_t now_us = kw_worker_now_us(node->worker);
-    if (functions->complete || (functions->judged_us && now_us - functions->judged_us < BELIEVED_US)) return true;
-    if (!functions->pending || now_us - functions->begun_us >= WAIT_US) begin(node);
-    return !functions->pending;
+    if (node->functions.complete || was_just_checked(node)) return true;
+    if (!is_checking(node)) begin(node);
+    return !node->functions.pending;
 }
 
 /* ---- the nodes' answers */

@@ -6,26 +6,18 @@
 
 #include <string.h>
 
-#include "base/alloc.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/send.h"
 
 enum { WHY_MAX = 400 };
-
-/* "-INDOUBT" tells more than any refusal: something may have been done. */
-static bool is_indoubt(const struct kw_request *part) {
-    char head[9];
-    return kw_outq_peek(&part->reply, head, 9) == 9 && memcmp(head, "-INDOUBT ", 9) == 0;
-}
 
 static struct kw_request *failed_part(const struct kw_group *group) {
     struct kw_request *failed = group->cause;
     for (uint32_t i = 0; i < group->part_count; i++) {
         struct kw_request *part = group->parts[i];
         if (part->reply_type != '-') continue;
-        if (is_indoubt(part)) return part;
+        if (kw_request_has_error(part, "INDOUBT")) return part; /* it outranks any rejection: something may have run */
         if (!failed) failed = part;
     }
     return failed;
@@ -54,16 +46,8 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
     }
     char *claim = strstr(why, " The command did not run.");
     if (claim) *claim = '\0';
-    struct kw_pipeline *pipeline = parent->pipeline;
-    parent->pipeline = NULL; /* the caller counts the bytes */
     kw_request_reply_error(worker, parent, "INDOUBT The command ran on only some shards. Another shard failed with: %s",
                            why + 1);
-    parent->pipeline = pipeline;
-}
-
-static void account(struct kw_request *parent, const struct kw_group *group) {
-    if (!parent->pipeline) return;
-    for (uint32_t i = 0; i < group->part_count; i++) parent->pipeline->held_bytes -= group->parts[i]->reply.bytes;
 }
 
 /* A blocking part has failed, and so has the whole: the next tick is to end the others, as if they were late. */
@@ -82,19 +66,16 @@ void kw_group_part_done(struct kw_worker *worker, struct kw_request *part) {
     KW_ASSERT(group->pending > 0);
     if (KW_UNLIKELY(part->flags & KW_REQF_UNBOUNDED && part->reply_type == '-')) end_blocking(group, part);
     if (--group->pending > 0) return;
-    account(parent, group);
-    for (uint32_t i = 0; i < group->part_count; i++) group->parts[i]->pipeline = NULL;
-    struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
-    bool complete = true;
-    if (failed) {
-        fail_parent(worker, parent, failed);
-    } else {
-        /* The merge does not count the reply's bytes; they are added below. */
-        struct kw_pipeline *pipeline = parent->pipeline;
-        parent->pipeline = NULL;
-        complete = group->merge(worker, parent);
-        parent->pipeline = pipeline;
+    struct kw_pipeline *pipeline = parent->pipeline;
+    for (uint32_t i = 0; i < group->part_count; i++) {
+        if (pipeline) pipeline->held_bytes -= group->parts[i]->reply.bytes;
+        group->parts[i]->pipeline = NULL;
     }
+    struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
+    parent->pipeline = NULL; /* so that the reply's bytes are counted only once, below */
+    if (failed) fail_parent(worker, parent, failed);
+    bool complete = failed || group->merge(worker, parent);
+    parent->pipeline = pipeline;
     if (!complete) return;
     if (parent->pipeline) parent->pipeline->held_bytes += parent->reply.bytes;
     kw_request_complete(worker, parent);

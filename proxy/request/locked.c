@@ -1,18 +1,15 @@
 /* See locked.h. A rejection is routine: it is not logged, not counted as a node error, and no reason to poll nodes. */
 #include "proxy/request/locked.h"
 
-#include <string.h>
-
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -26,10 +23,6 @@ enum {
 };
 
 static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
-
-static uint64_t request_timeout_us(const struct kw_worker *worker) {
-    return kw_server_limits(worker->server)->request_timeout_us;
-}
 
 /* ---- Sending */
 
@@ -93,7 +86,7 @@ bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req)
     if (KW_LIKELY(kw_blocked_order_is_empty()) || !kw_blocking_is(req)) return false;
     /* Giving up the position is better than timing out because older clients are evicted again and again. */
     uint64_t now_us = kw_worker_now_us(worker);
-    if (now_us - req->start_us >= request_timeout_us(worker) / 2 || (req->until_us && now_us >= req->until_us))
+    if (now_us - req->start_us >= kw_request_timeout_us(worker) / 2 || (req->until_us && now_us >= req->until_us))
         return false;
     join_blocked_order(req);
     if (kw_blocked_order_is_next(req)) return false;
@@ -103,12 +96,8 @@ bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req)
 
 /* ---- Rejections */
 
-static bool is_eviction(const char *text, size_t len) {
-    return len >= strlen(evicted) && memcmp(text, evicted, strlen(evicted)) == 0;
-}
-
 bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
-    if (is_eviction(text, len)) {
+    if (kw_starts_with(text, len, evicted)) {
         return kw_key_locks_enforced(&link->locks) && kw_blocking_is(req) && !req->unblock_requested &&
                !(req->flags & KW_REQF_CLOSE);
     }
@@ -163,14 +152,15 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
         return false;
     }
     join_blocked_order(req);
-    uint64_t delay_us = is_eviction(text, len) ? note_eviction(req, now_us) : note_rejection(link, req, now_us);
+    uint64_t delay_us =
+        kw_starts_with(text, len, evicted) ? note_eviction(req, now_us) : note_rejection(link, req, now_us);
     req->rejected = true;
     req->pipeline->retry_window = 1;
     if (req->guard) req->guard = KW_GUARD_WANTED;
     kw_locked_reply_timeout(worker, req);
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     /* After the deadline, the request stays parked until kw_dispatch_expire() answers it. */
-    bool late = req->lock_waits && now_us - req->start_us >= request_timeout_us(worker);
-    kw_dispatch_park(req, late ? request_timeout_us(worker) : delay_us);
+    bool late = req->lock_waits && now_us - req->start_us >= kw_request_timeout_us(worker);
+    kw_dispatch_park(req, late ? kw_request_timeout_us(worker) : delay_us);
     return true;
 }

@@ -4,20 +4,16 @@
  * takes time in proportion to the reply.
  */
 #include <stdint.h>
-#include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
-#include "proxy/settings.h"
 
-static void set_text(struct kw_worker *worker, struct kw_request *parent, const struct kw_str *text) {
-    kw_request_reply_text(worker, parent, text->data, text->len);
+static void set_header(struct kw_worker *worker, struct kw_request *parent, char type, uint64_t number) {
+    char line[KW_RESP_HEADER_MAX];
+    kw_request_reply_text(worker, parent, line, kw_resp_header(line, type, number));
 }
 
 static bool fail(struct kw_worker *worker, struct kw_request *parent, const char *why) {
@@ -33,9 +29,7 @@ static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (kw_take_header(worker, &group->parts[i]->reply, '*') < 0) return fail(worker, parent, unexpected);
     }
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_array(&worker->scratch, group->key_count);
-    set_text(worker, parent, &worker->scratch);
+    set_header(worker, parent, '*', group->key_count);
     for (uint32_t i = 0; i < group->key_count; i++) {
         struct kw_outq *from = &group->parts[group->key_part[i]]->reply;
         size_t len = kw_element_bytes(from);
@@ -45,22 +39,8 @@ static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
-static bool merge_sum(struct kw_worker *worker, struct kw_request *parent) {
-    long long sum = 0;
-    for (uint32_t i = 0; i < parent->group->part_count; i++) {
-        long long value = kw_take_header(worker, &parent->group->parts[i]->reply, ':');
-        if (value < 0) return fail(worker, parent, unexpected);
-        sum += value;
-    }
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_int(&worker->scratch, sum);
-    set_text(worker, parent, &worker->scratch);
-    return true;
-}
-
 /* All parts have succeeded with the same reply. */
-static bool merge_first(struct kw_worker *worker, struct kw_request *parent) {
-    (void)worker;
+static bool merge_first(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     struct kw_request *first = parent->group->parts[0];
     kw_outq_splice(&parent->reply, &first->reply);
     parent->reply_type = first->reply_type;
@@ -78,34 +58,37 @@ static bool merge_concat(struct kw_worker *worker, struct kw_request *parent) {
             count = (long long)kw_names_show(worker, &group->parts[i]->reply, (size_t)count, group->context);
         total += count;
     }
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_array(&worker->scratch, (size_t)total);
-    set_text(worker, parent, &worker->scratch);
+    set_header(worker, parent, '*', (size_t)total);
     for (uint32_t i = 0; i < group->part_count; i++) kw_outq_splice(&parent->reply, &group->parts[i]->reply);
     return true;
 }
 
-/* The largest of the numbers, or the smallest. */
-static bool merge_extreme(struct kw_worker *worker, struct kw_request *parent, bool largest) {
-    long long extreme = 0;
+static bool merge_numbers(struct kw_worker *worker, struct kw_request *parent, enum kw_merge how) {
+    long long result = 0;
     for (uint32_t i = 0; i < parent->group->part_count; i++) {
         long long value = kw_take_header(worker, &parent->group->parts[i]->reply, ':');
         if (value < 0) return fail(worker, parent, unexpected);
-        if (i == 0 || (largest ? value > extreme : value < extreme)) extreme = value;
+        if (how == KW_MERGE_SUM) {
+            result += value;
+        } else if (i == 0 || (how == KW_MERGE_MOST ? value > result : value < result)) {
+            result = value;
+        }
     }
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_int(&worker->scratch, extreme);
-    set_text(worker, parent, &worker->scratch);
+    set_header(worker, parent, ':', (uint64_t)result);
     return true;
+}
+
+static bool merge_sum(struct kw_worker *worker, struct kw_request *parent) {
+    return merge_numbers(worker, parent, KW_MERGE_SUM);
 }
 
 /* LASTSAVE: everything is as safe as where the last save is longest ago. */
 static bool merge_least(struct kw_worker *worker, struct kw_request *parent) {
-    return merge_extreme(worker, parent, false);
+    return merge_numbers(worker, parent, KW_MERGE_LEAST);
 }
 
 static bool merge_most(struct kw_worker *worker, struct kw_request *parent) {
-    return merge_extreme(worker, parent, true);
+    return merge_numbers(worker, parent, KW_MERGE_MOST);
 }
 
 kw_merge_fn kw_merge_for(const struct kw_command *cmd, enum kw_serve serve) {

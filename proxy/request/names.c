@@ -9,7 +9,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/digest.h"
-#include "base/error.h"
 #include "base/glob.h"
 #include "base/resp/request.h"
 #include "cluster/keyspace/namespace.h"
@@ -212,12 +211,10 @@ static void match_names(struct pass *pass, const struct kw_arg *pattern) {
         kw_free(own);
     }
     struct kw_outq names = pass->to;
-    struct kw_str header = {0};
+    char header[KW_RESP_HEADER_MAX];
     pass->to = before;
-    kw_str_resp_array(&header, left);
-    put(pass, header.data, header.len);
+    put(pass, header, kw_resp_header(header, '*', left));
     kw_outq_splice(&pass->to, &names);
-    kw_str_deinit(&header);
 }
 
 /* The pattern behind the last MATCH; NULL: there is none. */
@@ -261,27 +258,6 @@ static void map_reply(struct pass *pass, const struct kw_command *cmd, const str
     }
 }
 
-/* The commands that the node got, one after the other. */
-struct sent {
-    struct kw_request_parse parse;
-    const char *at;
-    size_t left;
-    struct kw_arg *words; /* own */
-};
-
-static bool sent_next(struct sent *sent) {
-    kw_request_parse_reset(&sent->parse);
-    if (kw_request_parse(&sent->parse, &kw_request_unlimited, sent->at, sent->left) != KW_REQUEST_COMPLETE)
-        return false;
-    sent->words = kw_realloc(sent->words, (sent->parse.argc + 1) * sizeof(*sent->words));
-    for (uint32_t i = 0; i < sent->parse.argc; i++) {
-        sent->words[i] = (struct kw_arg){sent->at + sent->parse.args[i].off, sent->parse.args[i].len};
-    }
-    sent->at += sent->parse.frame_len;
-    sent->left -= sent->parse.frame_len;
-    return true;
-}
-
 /* Returns the space of the command's first key, or `fallback` if it has none. NULL means that names are not mapped. */
 static const struct kw_space *space_of_command(const struct kw_command *cmd, const struct kw_arg *words, size_t count,
                                                const struct kw_space *fallback) {
@@ -311,34 +287,38 @@ static void map_queued_reply(struct pass *pass, const struct kw_command *cmd, co
 }
 
 /* EXEC: an element for each command between MULTI and EXEC. */
-static void map_transaction(struct pass *pass, struct sent *sent) {
+static void map_transaction(struct pass *pass, struct kw_arg sent) {
+    struct kw_arg *argv = NULL;
     long long count = move_header(pass);
-    bool known = sent_next(sent);
+    (void)kw_next_words(&sent, &argv); /* MULTI */
     for (long long i = 0; i < count && !pass->failed; i++) {
-        known = known && sent_next(sent);
-        size_t first = known ? kw_fence_wrapped_command(sent->words, sent->parse.argc) : 0;
-        size_t argc = first ? sent->parse.argc - first - 1 : sent->parse.argc;
-        map_queued_reply(pass, known ? kw_command_resolve(sent->words + first, argc) : NULL, sent->words + first, argc);
+        size_t argc = kw_next_words(&sent, &argv);
+        size_t first = argc ? kw_fence_wrapped_command(argv, argc) : 0;
+        if (first) argc -= first + 1;
+        map_queued_reply(pass, argc ? kw_command_resolve(argv + first, argc) : NULL, argv + first, argc);
     }
+    kw_free(argv);
 }
 
 static void map_all(struct pass *pass, const struct kw_request *req) {
-    struct sent sent = {.at = req->frame.chunk ? req->frame.chunk->data + req->frame.off : "", .left = req->frame.len};
-    kw_request_parse_init(&sent.parse);
+    struct kw_arg *argv = NULL, sent = kw_frame_chunk(&req->frame);
+    size_t argc;
     if (req->skip_total > 0) {
-        map_transaction(pass, &sent);
+        map_transaction(pass, sent);
     } else if (kw_name_rule(req->cmd) != KW_NAMES_SCRIPT && kw_name_rule_replies(kw_name_rule(req->cmd))) {
         map_reply(pass, req->cmd, NULL, 0);
-    } else if (sent_next(&sent)) {
-        map_reply(pass, kw_command_resolve(sent.words, sent.parse.argc), sent.words, sent.parse.argc);
+    } else if ((argc = kw_next_words(&sent, &argv))) {
+        map_reply(pass, kw_command_resolve(argv, argc), argv, argc);
     } else {
         move_element(pass);
     }
-    kw_request_parse_deinit(&sent.parse);
-    kw_free(sent.words);
+    kw_free(argv);
 }
 
-static void count_bytes(struct kw_request *req, size_t before) {
+/* Makes the mapped bytes the request's reply, which had `before` bytes. */
+static void replace_reply(struct kw_request *req, struct pass *pass, size_t before) {
+    kw_outq_clear(&req->reply, pass->worker->pool);
+    kw_outq_splice(&req->reply, &pass->to);
     if (req->pipeline) req->pipeline->held_bytes += req->reply.bytes - before;
 }
 
@@ -347,24 +327,19 @@ bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
     map_all(&pass, req);
-    kw_outq_clear(&req->reply, worker->pool);
-    kw_outq_splice(&req->reply, &pass.to);
-    count_bytes(req, before);
+    replace_reply(req, &pass, before);
     return !pass.failed;
 }
 
 void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
-    struct sent sent = {.at = req->frame.chunk ? req->frame.chunk->data + req->frame.off : "", .left = req->frame.len};
+    struct kw_arg *argv = NULL, sent = kw_frame_chunk(&req->frame);
     if (kw_element_bytes(&req->reply) != before) return;
-    kw_request_parse_init(&sent.parse);
-    bool script = req->flags & KW_REQF_SCRIPT && sent_next(&sent);
-    map_error(&pass, sent.words, script ? sent.parse.argc : 0);
-    kw_request_parse_deinit(&sent.parse);
-    kw_free(sent.words);
-    kw_outq_splice(&req->reply, &pass.to);
-    count_bytes(req, before);
+    size_t argc = req->flags & KW_REQF_SCRIPT ? kw_next_words(&sent, &argv) : 0;
+    map_error(&pass, argv, argc);
+    kw_free(argv);
+    replace_reply(req, &pass, before);
 }
 
 void kw_names_clean(unsigned space, const struct kw_str *error, struct kw_str *out) {

@@ -6,19 +6,16 @@
 
 #include <string.h>
 
-#include "base/base.h"
-#include "base/resp/request.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
     return worker->pass.stamp[slot] == worker->pass.generation;
 }
 
-static void new_generation(struct kw_worker *worker) {
+void kw_order_begin(struct kw_worker *worker) {
     if (++worker->pass.generation == 0) {
         memset(worker->pass.stamp, 0, sizeof(worker->pass.stamp));
         worker->pass.generation = 1;
@@ -38,7 +35,7 @@ static void note_group(struct kw_worker *worker, const struct kw_request *req) {
 
 void kw_order_mark_later(struct kw_pipeline *pipeline) {
     struct kw_worker *worker = pipeline->worker;
-    new_generation(worker);
+    kw_order_begin(worker);
     for (struct kw_request *req = pipeline->active_tail; req; req = req->active_prev) {
         if (req->slot < 0) continue;
         if (req->state == KW_REQ_INFLIGHT) {
@@ -49,15 +46,15 @@ void kw_order_mark_later(struct kw_pipeline *pipeline) {
     }
 }
 
-void kw_order_begin(struct kw_worker *worker) {
-    new_generation(worker);
-}
-
-void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *req) {
+static void note_seen(struct kw_worker *worker, const struct kw_request *req) {
     note_group(worker, req);
     if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass.barrier = true;
     worker->pass.seen = req;
     worker->pass.write |= kw_request_is_write(req);
+}
+
+void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *req) {
+    note_seen(worker, req);
     if (req->slot < 0) return;
     int slot = req->slot;
     if (!stamped(worker, slot)) {
@@ -76,10 +73,7 @@ void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *r
 }
 
 void kw_order_note_waiting(struct kw_worker *worker, const struct kw_request *req) {
-    note_group(worker, req);
-    if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE)) worker->pass.barrier = true;
-    worker->pass.seen = req;
-    worker->pass.write |= kw_request_is_write(req);
+    note_seen(worker, req);
     if (req->slot < 0) return;
     worker->pass.stamp[req->slot] = worker->pass.generation;
     worker->pass.blocked[req->slot] = KW_PASS_BLOCKED;
@@ -104,42 +98,21 @@ bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, s
     return true;
 }
 
-/* The keys of a request whose bytes were kept in one piece. False when they cannot be told. */
-static bool keys_of(const struct kw_request *req, struct kw_request_parse *parse, struct kw_arg *argv, size_t max,
-                    struct kw_key_positions *keys) {
-    if (!req->frame.chunk || req->frame.rest.bytes) return false;
-    const char *base = req->frame.chunk->data + req->frame.off;
-    if (kw_request_parse(parse, &kw_request_unlimited, base, req->frame.len) != KW_REQUEST_COMPLETE ||
-        parse->argc > max)
-        return false;
-    for (uint32_t i = 0; i < parse->argc; i++) {
-        argv[i] = (struct kw_arg){base + parse->args[i].off, parse->args[i].len};
-    }
-    return kw_command_keys(req->cmd, argv, parse->argc, keys) > 0;
-}
-
 /* True when both name a common key, or when that cannot be told. */
 static bool share_key(const struct kw_request *a, const struct kw_request *b) {
-    enum { ARGS = 64 };
-    struct kw_request_parse parse[2];
-    struct kw_arg argv[2][ARGS];
-    struct kw_key_positions keys[2];
-    for (int i = 0; i < 2; i++) {
-        kw_request_parse_init(&parse[i]);
-        kw_key_positions_init(&keys[i]);
-    }
-    bool shared = !keys_of(a, &parse[0], argv[0], ARGS, &keys[0]) || !keys_of(b, &parse[1], argv[1], ARGS, &keys[1]);
-    for (unsigned i = 0; !shared && i < keys[0].count; i++) {
-        const struct kw_arg *x = &argv[0][keys[0].pos[i]];
-        for (unsigned k = 0; !shared && k < keys[1].count; k++) {
-            const struct kw_arg *y = &argv[1][keys[1].pos[k]];
+    enum { COMPARED_ARGS_MAX = 64 };
+    struct kw_request_keys first, second;
+    bool shared = !kw_request_keys_init(&first, a) || first.argc > COMPARED_ARGS_MAX;
+    shared |= !kw_request_keys_init(&second, b) || second.argc > COMPARED_ARGS_MAX;
+    for (unsigned i = 0; !shared && i < first.keys.count; i++) {
+        const struct kw_arg *x = &first.argv[first.keys.pos[i]];
+        for (unsigned k = 0; !shared && k < second.keys.count; k++) {
+            const struct kw_arg *y = &second.argv[second.keys.pos[k]];
             shared = x->len == y->len && memcmp(x->data, y->data, x->len) == 0;
         }
     }
-    for (int i = 0; i < 2; i++) {
-        kw_request_parse_deinit(&parse[i]);
-        kw_key_positions_deinit(&keys[i]);
-    }
+    kw_request_keys_deinit(&first);
+    kw_request_keys_deinit(&second);
     return shared;
 }
 

@@ -7,21 +7,23 @@
  */
 #include "proxy/request/redirect.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/base.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/calls.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/functions.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/script_noperm.h"
-#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
@@ -77,8 +79,7 @@ static const struct refusal refusals[] = {
 
 static const struct refusal *find_refusal(const char *text, size_t len) {
     for (size_t i = 0; i < KW_ARRAY_LEN(refusals); i++) {
-        size_t n = strlen(refusals[i].begins);
-        if (len >= n && memcmp(text, refusals[i].begins, n) == 0) return &refusals[i];
+        if (kw_starts_with(text, len, refusals[i].begins)) return &refusals[i];
     }
     return NULL;
 }
@@ -87,10 +88,7 @@ static const struct refusal *find_refusal(const char *text, size_t len) {
 static struct kw_node *named_node(struct kw_link *link, const struct kw_request *req, const char *text, size_t len,
                                   bool *valid) {
     char line[400];
-    if (len >= sizeof(line)) len = sizeof(line) - 1;
-    memcpy(line, text, len);
-    line[len] = '\0';
-    line[strcspn(line, "\r\n")] = '\0';
+    snprintf(line, sizeof(line), "%.*s", (int)kw_resp_line_len(text, len), text);
     char *slot_text = strchr(line, ' ');
     char *addr = slot_text ? strchr(slot_text + 1, ' ') : NULL;
     /* A node never redirects a script without keys, so that error is the script's own. */
@@ -105,13 +103,6 @@ static struct kw_node *named_node(struct kw_link *link, const struct kw_request 
         return kw_node_find(link->worker, full, (size_t)n);
     }
     return kw_node_find(link->worker, addr, strlen(addr));
-}
-
-/* A part of a broadcast keeps its node. Any other request finds its node anew each time. */
-static void retarget(struct kw_request *req, struct kw_node *node, bool ask) {
-    if (req->flags & KW_REQF_ANY_SLOT) return;
-    req->target = ask ? node : NULL;
-    req->ask = ask;
 }
 
 static uint64_t backoff_us(const struct kw_request *req, unsigned delay_ms) {
@@ -147,7 +138,11 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
     bool ask = row->action == ACT_ASK && node && alone && !needs_whole_slot(req);
     if (req->guard) req->guard = KW_GUARD_WANTED;
     if (row->action == ACT_ASK && !ask) delay_ms = 5;
-    retarget(req, ask ? node : NULL, ask);
+    /* A part of a broadcast keeps its node. Any other request finds its node anew each time. */
+    if (!(req->flags & KW_REQF_ANY_SLOT)) {
+        req->target = ask ? node : NULL;
+        req->ask = ask;
+    }
     if (row->action == ACT_MOVED && node && req->slot >= 0) {
         kw_slots_moved(worker, (unsigned)req->slot, node);
     } else if ((row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) && req->slot >= 0) {
@@ -157,7 +152,7 @@ static bool refused(struct kw_link *link, struct kw_request *req, const struct r
     worker->stats.redirects++;
     if (req->attempts < UINT8_MAX) req->attempts++;
     if (req->flags & KW_REQF_UNBOUNDED) {
-        kw_blocking_left_node(req, kw_worker_now_us(worker), kw_server_limits(worker->server)->request_timeout_us);
+        kw_blocking_left_node(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
     }
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     kw_dispatch_park(req, backoff_us(req, delay_ms));
@@ -190,10 +185,9 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     const struct refusal *row = find_refusal(text, len);
     if (KW_LIKELY(!row)) return false;
     if (row->action == ACT_FORGET_SCRIPT) {
-        if (req->frame.chunk && !req->frame.rest.bytes) {
-            kw_scripts_forget_call(link->worker->server->scripts, req->frame.chunk->data + req->frame.off,
-                                   req->frame.len);
-        }
+        struct kw_arg frame = kw_frame_chunk(&req->frame);
+        if (frame.len && !req->frame.rest.bytes)
+            kw_scripts_forget_call(link->worker->server->scripts, frame.data, frame.len);
         return false;
     }
     if (row->action == ACT_DENIED) {

@@ -5,8 +5,8 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
+#include "proxy/request/active.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -77,15 +77,8 @@ void kw_release_all(struct kw_pipeline *pipeline) {
     kw_watch_release(pipeline);
 }
 
-static bool is_active(const struct kw_request *req) {
-    return req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT;
-}
-
-static void forget_parts(struct kw_group *group) {
-    for (uint32_t i = 0; i < group->part_count; i++) {
-        struct kw_request *part = group->parts[i];
-        if (part && is_active(part)) kw_dispatch_forget(part);
-    }
+static void forget_if_active(struct kw_request *req) {
+    if (req && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_dispatch_forget(req);
 }
 
 void kw_release_last(struct kw_pipeline *pipeline) {
@@ -93,11 +86,8 @@ void kw_release_last(struct kw_pipeline *pipeline) {
     pipeline->queue_tail = NULL;
     for (; *at != last; at = &(*at)->queue_next) pipeline->queue_tail = *at;
     *at = NULL;
-    if (last->group) {
-        forget_parts(last->group);
-    } else if (is_active(last)) {
-        kw_dispatch_forget(last);
-    }
+    for (uint32_t i = 0; last->group && i < last->group->part_count; i++) forget_if_active(last->group->parts[i]);
+    if (!last->group) forget_if_active(last);
     pipeline->inflight--;
     pipeline->held_bytes -= last->reply.bytes;
     pipeline->hold = false;

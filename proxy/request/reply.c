@@ -12,12 +12,13 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "base/error.h"
+#include "base/resp/reader.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
+#include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
@@ -28,7 +29,6 @@
 #include "proxy/request/names.h"
 #include "proxy/request/order.h"
 #include "proxy/request/redirect.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -81,14 +81,10 @@ static void finish(struct kw_link *link, struct kw_request *req) {
  * the words that Redis has for a transaction that cannot begin. `text` begins with the reason.
  */
 static void reply_aborted(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
-    const char *end = memchr(text, '\r', len);
-    const char *why = len > 0 && text[0] == '-' ? text + 1 : text;
-    size_t why_len = (size_t)((end ? end : text + len) - why);
-    if (why_len > 4 && memcmp(why, "ERR ", 4) == 0) {
-        why += 4;
-        why_len -= 4;
-    }
-    kw_request_reply_error(worker, req, "EXECABORT Transaction discarded because of: %.*s", (int)why_len, why);
+    size_t end = kw_resp_line_len(text, len);
+    size_t start = end > 5 && kw_starts_with(text, end, "-ERR ") ? 5 : kw_starts_with(text, end, "-");
+    kw_request_reply_error(worker, req, "EXECABORT Transaction discarded because of: %.*s", (int)(end - start),
+                           text + start);
 }
 
 /*
@@ -96,8 +92,7 @@ static void reply_aborted(struct kw_worker *worker, struct kw_request *req, cons
  * closed without a reply.
  */
 static void end_if_unblocked(struct kw_request *req, const char *text, size_t len) {
-    static const char unblocked[] = "-UNBLOCKED client unblocked";
-    if (len < sizeof(unblocked) || memcmp(text, unblocked, sizeof(unblocked) - 1) != 0) return;
+    if (!kw_starts_with(text, len, "-UNBLOCKED client unblocked")) return;
     struct kw_request *whole = req->parent ? req->parent : req;
     whole->flags |= KW_REQF_SILENT | KW_REQF_CLOSE;
 }
@@ -110,15 +105,10 @@ static void error_done(struct kw_link *link, const char *text, size_t len) {
     if (!again || !kw_node_busy_means(text, len)) kw_node_errors_note(link->node, text, len);
     if (again) {
         /* Two errors were kept of a transaction; neither is its reply. */
-        if (req->flags & KW_REQF_QUEUE_ERROR) {
-            req->pipeline->held_bytes -= req->reply.bytes;
-            kw_outq_clear(&req->reply, link->worker->pool);
-        }
+        if (req->flags & KW_REQF_QUEUE_ERROR) kw_request_clear_reply(link->worker, req);
         return;
     }
-    if (req->flags & KW_REQF_QUEUE_ERROR) {
-        reply_aborted(link->worker, req, text, len);
-    }
+    if (req->flags & KW_REQF_QUEUE_ERROR) reply_aborted(link->worker, req, text, len);
     if (KW_UNLIKELY(req->space)) kw_names_map_error(link->worker, req);
     finish(link, req);
 }
@@ -288,15 +278,6 @@ bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len)
     return true;
 }
 
-static void fail_in_doubt(struct kw_worker *worker, struct kw_request *req, const char *addr, const char *why) {
-    kw_request_reply_error(worker, req,
-                           "INDOUBT The connection to node %s was lost (%s) after the command was sent. The command "
-                           "may or may not have run.",
-                           addr, why);
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
-}
-
 /*
  * Answers a request whose link was lost, or has it sent again. A blocking command had most likely taken nothing yet.
  * So it goes on waiting at the new primary, and its client does not notice the failover.
@@ -310,20 +291,25 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
         kw_request_free(worker, req);
         return;
     }
-    struct kw_pipeline *pipeline = req->pipeline;
     if (req->flags & KW_REQF_REPLYING) {
         /* Half of the reply has left, so the client cannot get an error: it is closed. */
-        kw_request_give_up(req);
-        kw_pipeline_client.close(pipeline);
+        kw_dispatch_forget(req);
+        kw_request_move(req, KW_REQ_DONE);
+        kw_pipeline_client.close(req->pipeline);
         return;
     }
-    pipeline->held_bytes -= req->reply.bytes;
-    kw_outq_clear(&req->reply, worker->pool);
+    kw_request_clear_reply(worker, req);
     req->reply_type = 0;
-    if (req->flags & KW_REQF_STREAMED) {
-        kw_upload_lost(worker, req, link->node->addr, why, ran);
-    } else if (ran && !(req->flags & KW_REQF_READONLY) && !kw_blocking_is(req)) {
-        fail_in_doubt(worker, req, link->node->addr, why);
+    bool streamed = req->flags & KW_REQF_STREAMED;
+    if (streamed && !ran) {
+        kw_upload_lost(link, req, why);
+    } else if (ran && (streamed || (!(req->flags & KW_REQF_READONLY) && !kw_blocking_is(req)))) {
+        kw_upload_forget(req);
+        kw_request_reply_error(worker, req,
+                               "INDOUBT The connection to node %s was lost (%s) after the command was sent. The "
+                               "command may or may not have run.",
+                               link->node->addr, why);
+        kw_request_end(worker, req);
     } else if (kw_watch_is_exec(req)) {
         kw_watch_exec_failed(worker, req);
     } else {
@@ -335,22 +321,18 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
     }
 }
 
-static uint64_t request_timeout_us(const struct kw_worker *worker) {
-    return kw_server_limits(worker->server)->request_timeout_us;
-}
-
 void kw_reply_link_lost(struct kw_link *link, const char *why) {
     uint64_t sent = kw_link_sent_offset(link);
     struct kw_request *probing = link->streaming;
     if (probing && kw_link_awaits(link, probing)) probing = NULL;
     struct kw_request *req = link->head;
     if (req && req->flags & KW_REQF_UNBOUNDED && link->connected) {
-        kw_blocking_left_node(req, kw_worker_now_us(link->worker), request_timeout_us(link->worker));
+        kw_blocking_left_node(req, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
     }
     link->head = link->tail = NULL;
     link->streaming = NULL;
     kw_durable_lost(link, why);
-    if (probing) kw_upload_lost(link->worker, probing, link->node->addr, why, false);
+    if (probing) kw_upload_lost(link, probing, why);
     while (req) {
         struct kw_request *next = req->link_next;
         req->link_next = NULL;
@@ -400,8 +382,7 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
             link->node->addr);
     }
     req->pipeline->gave_up_ms = kw_worker_mark_ms(worker);
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
+    kw_request_end(worker, req);
     return stays;
 }
 

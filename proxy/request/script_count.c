@@ -6,9 +6,9 @@
 
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "base/resp/request.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
@@ -37,16 +37,12 @@ static void log_slow_cross_slot(const struct kw_script_use *use, uint64_t us) {
 
 /* The first key that a script was given, as the application calls it. Its data is NULL: there is none, or no frame. */
 static struct kw_arg first_key(const struct kw_request *req, char *room, size_t size) {
-    struct kw_request_parse parse;
-    struct kw_arg key = {NULL, 0};
-    kw_request_parse_init(&parse);
-    const char *base = req->frame.chunk ? req->frame.chunk->data + req->frame.off : NULL;
-    if (base && kw_request_parse(&parse, &kw_request_unlimited, base, req->frame.len) == KW_REQUEST_COMPLETE &&
-        parse.argc > 3 && parse.args[3].len <= size) {
-        key = kw_families_restore(kw_space_families(), base + parse.args[3].off, parse.args[3].len, room);
+    struct kw_arg *argv, key = {NULL, 0};
+    if (kw_request_args(req, &argv) > 3 && argv[3].len <= size) {
+        key = kw_families_restore(kw_space_families(), argv[3].data, argv[3].len, room);
         if (key.data && key.data != room) key.data = memcpy(room, key.data, key.len);
     }
-    kw_request_parse_deinit(&parse);
+    kw_free(argv);
     return key;
 }
 

@@ -6,10 +6,10 @@
  */
 #include "proxy/request/script_noperm.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/digest.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
@@ -75,9 +75,7 @@ static const struct kw_command *look_into_script(struct kw_worker *worker, const
 void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
     char error[LINE_BYTES], name[96] = "an administrative command";
     if (kw_rights_is_error(text, len)) return; /* by the rights of its caller */
-    if (len >= sizeof(error)) len = sizeof(error) - 1;
-    memcpy(error, text, len);
-    error[len] = '\0';
+    snprintf(error, sizeof(error), "%.*s", (int)len, text);
     const char *where = strstr(error, " on @"), *colon = where ? strchr(where, ':') : NULL;
     long number = colon ? strtol(colon + 1, NULL, 10) : 0;
     const char *quoted = strstr(error, "to run the '");

@@ -7,11 +7,7 @@
  */
 #include "proxy/request/send.h"
 
-#include <string.h>
-
-#include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -20,7 +16,6 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/request/group.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/order.h"
 #include "proxy/request/route.h"
@@ -28,28 +23,6 @@
 #include "proxy/upstream/upstream.h"
 
 enum { NODE_RETRY_US = 10 * 1000, PAUSE_FIRST_MS = 5, PAUSE_LAST_MS = 100, GAVE_UP_LATELY_MS = 1000 };
-
-/* Counts a command with several keys: later requests of its slot may have to wait for it. */
-static void note_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int by) {
-    pipeline->multikey += (uint32_t)by;
-    if (req->slot < 0) return;
-    struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
-    use->all += (uint32_t)by;
-    if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)by;
-}
-
-static void active_append(struct kw_pipeline *pipeline, struct kw_request *req) {
-    if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, 1);
-    pipeline->writes += kw_request_is_write(req);
-    req->active_prev = pipeline->active_tail;
-    req->active_next = NULL;
-    if (pipeline->active_tail) {
-        pipeline->active_tail->active_next = req;
-    } else {
-        pipeline->active_head = req;
-    }
-    pipeline->active_tail = req;
-}
 
 /*
  * Numbers a request that has just become active. Returns false if the client has no other active request for its slot.
@@ -61,94 +34,6 @@ static bool note_arrival(struct kw_pipeline *pipeline, struct kw_request *req) {
     uint32_t previous = *last, arrival = ++worker->dispatch.arrivals;
     *last = req->arrival = arrival;
     return req->active_prev && arrival - previous <= arrival - pipeline->active_head->arrival;
-}
-
-static void irregular_set(struct kw_pipeline *pipeline, bool on) {
-    struct kw_worker *worker = pipeline->worker;
-    if ((pipeline->irregular_at > 0) == on) return;
-    if (on) {
-        if (worker->dispatch.irregular_count == worker->dispatch.irregular_cap) {
-            worker->dispatch.irregular_cap = worker->dispatch.irregular_cap ? worker->dispatch.irregular_cap * 2 : 16;
-            worker->dispatch.irregular = kw_realloc(
-                worker->dispatch.irregular, worker->dispatch.irregular_cap * sizeof(*worker->dispatch.irregular));
-        }
-        worker->dispatch.irregular[worker->dispatch.irregular_count++] = pipeline;
-        pipeline->irregular_at = worker->dispatch.irregular_count;
-        kw_worker_arm_retry(worker);
-        return;
-    }
-    /* The last pipeline takes the free place. So whoever walks over the array begins at its end. */
-    struct kw_pipeline *last = worker->dispatch.irregular[--worker->dispatch.irregular_count];
-    worker->dispatch.irregular[pipeline->irregular_at - 1] = last;
-    last->irregular_at = pipeline->irregular_at;
-    pipeline->irregular_at = 0;
-}
-
-void kw_dispatch_forget(struct kw_request *req) {
-    struct kw_pipeline *pipeline = req->pipeline;
-    if (!pipeline) return;
-    if (req->state == KW_REQ_PARKED && --pipeline->parked == 0) irregular_set(pipeline, false);
-    if (req->active_prev) {
-        req->active_prev->active_next = req->active_next;
-    } else {
-        pipeline->active_head = req->active_next;
-    }
-    if (req->active_next) {
-        req->active_next->active_prev = req->active_prev;
-    } else {
-        pipeline->active_tail = req->active_prev;
-    }
-    req->active_prev = req->active_next = NULL;
-    if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, -1);
-    pipeline->writes -= kw_request_is_write(req);
-    if (pipeline->parked > 0) kw_dispatch_later(pipeline);
-}
-
-void kw_dispatch_unpark(struct kw_request *req) {
-    struct kw_pipeline *pipeline = req->pipeline;
-    if (--pipeline->parked == 0) irregular_set(pipeline, false);
-    kw_request_move(req, KW_REQ_INFLIGHT);
-}
-
-void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
-    struct kw_pipeline *pipeline = req->pipeline;
-    kw_request_move(req, KW_REQ_PARKED);
-    req->link = NULL;
-    req->retry_us = delay_us ? kw_worker_now_us(pipeline->worker) + delay_us : 0;
-    pipeline->parked++;
-    irregular_set(pipeline, true);
-    kw_dispatch_later(pipeline);
-}
-
-void kw_dispatch_drop(struct kw_pipeline *pipeline) {
-    irregular_set(pipeline, false);
-    for (struct kw_request *req = pipeline->active_head; req && pipeline->multikey > 0; req = req->active_next) {
-        if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, -1);
-    }
-    pipeline->parked = 0;
-    pipeline->multikey = 0;
-    pipeline->writes = 0;
-}
-
-void kw_dispatch_later(struct kw_pipeline *pipeline) {
-    pipeline->needs_pass = true;
-    kw_pipeline_wake(pipeline);
-}
-
-void kw_dispatch_retry_now(struct kw_pipeline *pipeline) {
-    for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
-        if (req->state == KW_REQ_PARKED) req->retry_us = 0;
-    }
-    kw_dispatch_later(pipeline);
-}
-
-void kw_dispatch_retry_all(struct kw_worker *worker) {
-    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++)
-        kw_dispatch_retry_now(worker->dispatch.irregular[at]);
-}
-
-bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
-    return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
 
 /*
@@ -185,11 +70,49 @@ static bool may_go_at_once(struct kw_pipeline *pipeline, const struct kw_request
 /* Out of memory: the request ends here, nothing has run. */
 static void fail_memory(struct kw_worker *worker, struct kw_request *req) {
     kw_request_reply_error(worker, req, "ERR out of memory");
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
+    kw_request_end(worker, req);
 }
 
-static void expire_request(struct kw_worker *worker, struct kw_request *req);
+/* Answers why no node was found in time. Of a read it does not matter whether it ran. */
+static void reply_unserved(struct kw_worker *worker, struct kw_request *req) {
+    const struct kw_node *node = kw_request_node(worker, req);
+    if (!worker->topology && kw_server_is_stranded(worker->server)) {
+        kw_request_reply_error(
+            worker, req, "CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node. See the keyway-proxy log.");
+    } else if (!worker->topology) {
+        kw_request_reply_error(worker, req, "CLUSTERDOWN No cluster node has responded yet");
+    } else if (!node) {
+        kw_request_reply_error(worker, req, "CLUSTERDOWN Hash slot %d is not served by any node", (int)req->slot);
+    } else if (kw_locked_recently(node)) {
+        kw_locked_reply_timeout(worker, req);
+    } else if (node->busy.since_us) {
+        kw_request_reply_error(worker, req, "%s", node->busy.text);
+    } else {
+        kw_request_reply_error(worker, req,
+                               "CLUSTERDOWN Node %s did not become available within 'request-timeout' (%s).%s",
+                               node->addr, node->last_error[0] ? node->last_error : "no response",
+                               req->flags & KW_REQF_DOUBT ? "" : " The command did not run.");
+    }
+}
+
+static void expire_request(struct kw_worker *worker, struct kw_request *req) {
+    if (req->flags & KW_REQF_DOUBT && !(req->flags & KW_REQF_READONLY)) {
+        kw_request_reply_error(worker, req,
+                               "INDOUBT The node was lost while the command was blocked, and no replacement became "
+                               "available within 'request-timeout'. The command may or may not have run.");
+    } else if (req->flags & KW_REQF_DURABLE && kw_durable_reply_refused(worker, req)) {
+        /* The reply says which replicas are missing, rather than what a node refused before. */
+    } else if (req->reply.bytes == 0) {
+        reply_unserved(worker, req);
+    } else if (kw_request_has_error(req, "ASK") || kw_request_has_error(req, "MOVED")) {
+        kw_request_reply_error(worker, req,
+                               "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run.",
+                               req->slot);
+    }
+    req->pipeline->gave_up_ms = kw_worker_mark_ms(worker);
+    if (req->flags & KW_REQF_STREAMED) kw_upload_forget(req);
+    kw_request_end(worker, req);
+}
 
 /*
  * Whether a new request is to time out at once, because it has waited for request-timeout behind others to a dead
@@ -217,7 +140,7 @@ static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *li
 
 void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_worker *worker = pipeline->worker;
-    active_append(pipeline, req);
+    kw_dispatch_append(pipeline, req);
     bool follows = note_arrival(pipeline, req);
     struct kw_link *company = KW_UNLIKELY(kw_durable_matters(worker)) ? kw_durable_begin(pipeline, req) : NULL;
     if (KW_LIKELY(may_go_at_once(pipeline, req))) {
@@ -296,8 +219,7 @@ static void pass(struct kw_pipeline *pipeline) {
         if (req->state != KW_REQ_PARKED) continue;
         if (req->overtaken) {
             /* The client gets the node's refusal: to run the request now would reverse the order. */
-            kw_dispatch_forget(req);
-            kw_request_complete(worker, req);
+            kw_request_end(worker, req);
             if (pipeline->closing) return;
             continue;
         }
@@ -330,55 +252,6 @@ void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) 
                    (which == KW_RUN_DUE && (int32_t)(kw_worker_now_ms(worker) - pipeline->pass_due_ms) >= 0);
         if (due || pipeline->needs_pass) pass(pipeline);
     }
-}
-
-/* Answers why no node was found in time. Of a read it does not matter whether it ran. */
-static void reply_unserved(struct kw_worker *worker, struct kw_request *req) {
-    struct kw_node *node =
-        req->target ? req->target : (req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL);
-    if (!worker->topology && kw_server_is_stranded(worker->server)) {
-        kw_request_reply_error(
-            worker, req, "CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node. See the keyway-proxy log.");
-    } else if (!worker->topology) {
-        kw_request_reply_error(worker, req, "CLUSTERDOWN No cluster node has responded yet");
-    } else if (!node) {
-        kw_request_reply_error(worker, req, "CLUSTERDOWN Hash slot %d is not served by any node", (int)req->slot);
-    } else if (kw_locked_recently(node)) {
-        kw_locked_reply_timeout(worker, req);
-    } else if (node->busy.since_us) {
-        kw_request_reply_error(worker, req, "%s", node->busy.text);
-    } else {
-        kw_request_reply_error(worker, req,
-                               "CLUSTERDOWN Node %s did not become available within 'request-timeout' (%s).%s",
-                               node->addr, node->last_error[0] ? node->last_error : "no response",
-                               req->flags & KW_REQF_DOUBT ? "" : " The command did not run.");
-    }
-}
-
-static bool was_redirected(const struct kw_request *req) {
-    char head[8] = "";
-    kw_outq_peek(&req->reply, head, sizeof(head) - 1);
-    return strncmp(head, "-ASK ", 5) == 0 || strcmp(head, "-MOVED ") == 0;
-}
-
-static void expire_request(struct kw_worker *worker, struct kw_request *req) {
-    if (req->flags & KW_REQF_DOUBT && !(req->flags & KW_REQF_READONLY)) {
-        kw_request_reply_error(worker, req,
-                               "INDOUBT The node was lost while the command was blocked, and no replacement became "
-                               "available within 'request-timeout'. The command may or may not have run.");
-    } else if (req->flags & KW_REQF_DURABLE && kw_durable_reply_refused(worker, req)) {
-        /* The reply says which replicas are missing, rather than what a node refused before. */
-    } else if (req->reply.bytes == 0) {
-        reply_unserved(worker, req);
-    } else if (was_redirected(req)) {
-        kw_request_reply_error(worker, req,
-                               "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run.",
-                               req->slot);
-    }
-    req->pipeline->gave_up_ms = kw_worker_mark_ms(worker);
-    if (req->flags & KW_REQF_STREAMED) kw_upload_forget(req);
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
 }
 
 void kw_dispatch_expire(struct kw_worker *worker) {

@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/send.h"
 #include "proxy/upstream/upstream.h"

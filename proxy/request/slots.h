@@ -5,11 +5,7 @@
 #ifndef KW_PROXY_REQUEST_SLOTS_H
 #define KW_PROXY_REQUEST_SLOTS_H
 
-#include <stdbool.h>
-
-struct kw_node;
-struct kw_topology;
-struct kw_worker;
+#include "proxy/core/worker.h"
 
 /* What is to be called when slots or nodes have changed. The table is in proxy/callbacks.c. */
 struct kw_topology_listener {
@@ -26,6 +22,9 @@ void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *nod
 void kw_slots_open(struct kw_worker *worker, unsigned slot);
 /* Forgets marks of open slots that no topology has confirmed for a while. */
 void kw_slots_expire_open(struct kw_worker *worker);
-bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot);
+
+static inline bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
+    return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
+}
 
 #endif

@@ -5,11 +5,9 @@
  */
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/client_user.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
@@ -41,20 +39,26 @@ static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_reque
     return part;
 }
 
-/* Sends a part whose bytes are in `text`. False when memory is gone. */
-static bool send_part(struct kw_pipeline *pipeline, struct kw_request *part, const struct kw_str *text) {
-    if (text->len < KW_REF_MIN) {
-        kw_dispatch_new(pipeline, part, text->data, text->len);
-        return true;
+static void fail_part(struct kw_pipeline *pipeline, struct kw_request *part) {
+    kw_request_reply_error(pipeline->worker, part, "ERR out of memory");
+    kw_request_complete(pipeline->worker, part);
+}
+
+/* Sends a part that consists of part->frame.rest, followed by `bytes`. */
+static void send_part(struct kw_pipeline *pipeline, struct kw_request *part, const char *bytes, size_t len) {
+    struct kw_pool *pool = pipeline->worker->pool;
+    struct kw_frame *frame = &part->frame;
+    if (!frame->rest.bytes && len < KW_REF_MIN) {
+        kw_dispatch_new(pipeline, part, bytes, len);
+    } else if (!frame->rest.bytes && (frame->chunk = kw_chunk_new_try(pool, len))) {
+        memcpy(frame->chunk->data, bytes, len);
+        frame->len = frame->chunk->len = len;
+        kw_dispatch_new(pipeline, part, NULL, 0);
+    } else if (frame->rest.bytes && kw_outq_copy_try(&frame->rest, pool, bytes, len, len)) {
+        kw_dispatch_new(pipeline, part, NULL, 0);
+    } else {
+        fail_part(pipeline, part);
     }
-    struct kw_chunk *chunk = kw_chunk_new_try(pipeline->worker->pool, text->len);
-    if (!chunk) return false;
-    memcpy(chunk->data, text->data, text->len);
-    chunk->len = text->len;
-    part->frame.chunk = chunk;
-    part->frame.len = text->len;
-    kw_dispatch_new(pipeline, part, NULL, 0);
-    return true;
 }
 
 /* Adds a large value to a part by reference, behind the text so far. */
@@ -63,19 +67,6 @@ static bool add_big(struct kw_worker *worker, struct kw_request *part, struct kw
     kw_str_clear(text);
     kw_outq_splice(&part->frame.rest, big);
     return true;
-}
-
-static bool send_pairs(struct kw_pipeline *pipeline, struct kw_request *part, struct kw_str *text) {
-    struct kw_worker *worker = pipeline->worker;
-    if (part->frame.rest.bytes == 0) return send_part(pipeline, part, text);
-    if (!kw_outq_copy_try(&part->frame.rest, worker->pool, text->data, text->len, text->len)) return false;
-    kw_dispatch_new(pipeline, part, NULL, 0);
-    return true;
-}
-
-static void fail_part(struct kw_pipeline *pipeline, struct kw_request *part) {
-    kw_request_reply_error(pipeline->worker, part, "ERR out of memory");
-    kw_request_complete(pipeline->worker, part);
 }
 
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
@@ -114,7 +105,11 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
         }
         if (spec->key_count > 1) part->flags |= KW_REQF_MULTIKEY;
         /* The last part may complete the parent: neither is touched after this. */
-        if (!ok || !send_pairs(pipeline, part, &text)) fail_part(pipeline, part);
+        if (ok) {
+            send_part(pipeline, part, text.data, text.len);
+        } else {
+            fail_part(pipeline, part);
+        }
     }
     kw_str_deinit(&worker->scratch);
     worker->scratch = text;
@@ -137,7 +132,7 @@ static uint32_t count_meant(const struct kw_worker *worker, const struct kw_broa
 
 static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *parent, uint32_t index,
                            struct kw_node *node, const struct kw_broadcast_options *options) {
-    uint64_t timeout_us = kw_server_limits(pipeline->worker->server)->request_timeout_us;
+    uint64_t timeout_us = kw_request_timeout_us(pipeline->worker);
     struct kw_request *part = part_new(pipeline, parent, index, options->by_slot ? options->slot : -1);
     /* For KW_TO_ANY_SHARD the node is chosen when the part is sent, so that one that is down is passed over. */
     part->target = options->to == KW_TO_ANY_SHARD ? NULL : node;
@@ -187,12 +182,10 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
     for (struct kw_node *node = worker->nodes; node && index < count; node = node->next) {
         if (is_meant(node, options)) broadcast_part(pipeline, parent, index++, node, options);
     }
+    /* The caller's frame may be in worker->scratch or in the context, which a part that fails at once can change. */
     struct kw_str text = {0};
     kw_str_append(&text, frame, len);
-    for (uint32_t i = 0; i < count; i++) {
-        struct kw_request *part = group->parts[i];
-        if (!send_part(pipeline, part, &text)) fail_part(pipeline, part);
-    }
+    for (uint32_t i = 0; i < count; i++) send_part(pipeline, group->parts[i], text.data, text.len);
     kw_str_deinit(&text);
 }
 
@@ -233,8 +226,5 @@ void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
     broadcast_part(pipeline, parent, 0, options->only, options);
     struct kw_request *part = group->parts[0];
     part->start_us += kw_worker_now_us(pipeline->worker) - parent->start_us;
-    struct kw_str text = {0};
-    kw_str_append(&text, frame, len);
-    if (!send_part(pipeline, part, &text)) fail_part(pipeline, part);
-    kw_str_deinit(&text);
+    send_part(pipeline, part, frame, len);
 }

@@ -6,7 +6,6 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch_set.h"
 #include "proxy/upstream/upstream.h"
 
@@ -124,6 +123,5 @@ void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req) {
 void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req) {
     if (req->pipeline) detach(req->pipeline);
     kw_watch_reply_nil(worker, req);
-    kw_dispatch_forget(req);
-    kw_request_complete(worker, req);
+    kw_request_end(worker, req);
 }

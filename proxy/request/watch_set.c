@@ -7,7 +7,6 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "cluster/slot.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"

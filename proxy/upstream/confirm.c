@@ -4,11 +4,9 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "base/str.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -38,7 +36,7 @@ void kw_confirm_due(struct kw_link *link, uint64_t since_us, unsigned replicas) 
 }
 
 static uint64_t timeout_ms(const struct kw_link *link, uint64_t now_us) {
-    uint64_t all_us = kw_server_limits(link->worker->server)->request_timeout_us;
+    uint64_t all_us = kw_request_timeout_us(link->worker);
     uint64_t spent_us = now_us > link->confirm.due_us ? now_us - link->confirm.due_us : 0;
     uint64_t left_us = spent_us < all_us ? all_us - spent_us : 0;
     return (left_us > all_us / LEAST_PART ? left_us : all_us / LEAST_PART) / 1000;
@@ -81,7 +79,7 @@ static enum result read_offsets(struct kw_link *link, const char *text, const ch
         return PENDING;
     }
     while (next_number(&text, end, "state=online,offset=", &offset)) *count += offset >= confirm->offset;
-    uint64_t limit_ms = kw_server_limits(link->worker->server)->request_timeout_us / 1000 / POLL_GROWTH / POLL_GROWTH;
+    uint64_t limit_ms = kw_request_timeout_us(link->worker) / 1000 / POLL_GROWTH / POLL_GROWTH;
     if (*count < confirm->wanted && confirm->answered && confirm->poll_ms < limit_ms) return poll_again(link);
     confirm->poll_ms = 0;
     return COUNTED;

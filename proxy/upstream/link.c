@@ -187,15 +187,9 @@ int kw_link_speak(struct kw_link *link, int resp) {
     return err;
 }
 
-static const struct {
-    bool resp3, readonly, tells_id;
-} handshakes[] = {
-    [KW_LINK_SHARED] = {false, false, false},  [KW_LINK_REPLICA] = {false, true, false},
-    [KW_LINK_SHARED3] = {true, false, false},  [KW_LINK_REPLICA3] = {true, true, false},
-    [KW_LINK_ADMIN] = {false, false, false},   [KW_LINK_ADMIN3] = {true, false, false},
-    [KW_LINK_DURABLE] = {false, false, false}, [KW_LINK_DURABLE3] = {true, false, false},
-    [KW_LINK_TXN] = {false, false, false},     [KW_LINK_TXN3] = {true, false, false},
-    [KW_LINK_PRIVATE] = {false, false, true},  [KW_LINK_PUSH] = {true, false, true},
+static const bool speaks_resp3[] = {
+    [KW_LINK_SHARED3] = true,  [KW_LINK_REPLICA3] = true, [KW_LINK_ADMIN3] = true,
+    [KW_LINK_DURABLE3] = true, [KW_LINK_TXN3] = true,     [KW_LINK_PUSH] = true,
 };
 
 static void on_client_id(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
@@ -208,11 +202,12 @@ static void on_client_id(struct kw_link *link, struct kw_request *req, const cha
 /* Without memory for these first bytes of a link nothing works any more, so errors are not looked at. */
 static void queue_handshake(struct kw_link *link) {
     static const struct kw_reply_handler id_handler = {.reply = on_client_id, .is_setup = true};
+    bool readonly = link->kind == KW_LINK_REPLICA || link->kind == KW_LINK_REPLICA3;
     kw_login_new(link);
-    if (handshakes[link->kind].resp3) kw_link_speak(link, 3);
-    if (handshakes[link->kind].readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");
-    if (handshakes[link->kind].tells_id) kw_link_send_command(link, &id_handler, "CLIENT ID");
-    if (handshakes[link->kind].readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
+    if (speaks_resp3[link->kind]) kw_link_speak(link, 3);
+    if (readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");
+    if (link->kind >= KW_LINK_SHARED_KINDS) kw_link_send_command(link, &id_handler, "CLIENT ID");
+    if (readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
         link->locks.module = KW_MODULE_ABSENT;
     } else {
         kw_key_locks_probe(link);

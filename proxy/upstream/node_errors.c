@@ -2,7 +2,6 @@
 #include "proxy/upstream/node_errors.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "base/warning.h"

@@ -6,7 +6,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/upstream.h"
 
 enum { ASK_US = 1000 * 1000, STALE_US = 3 * ASK_US };
 

@@ -5,8 +5,6 @@
  */
 #include "proxy/upstream/script_kill.h"
 
-#include <string.h>
-
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/reader.h"

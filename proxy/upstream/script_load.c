@@ -1,9 +1,6 @@
 /* See script_load.h. */
 #include "proxy/upstream/script_load.h"
 
-#include <string.h>
-
-#include "base/alloc.h"
 #include "base/base.h"
 #include "base/digest.h"
 #include "base/resp/command.h"
@@ -74,18 +71,14 @@ static void ensure_call(void *context, const struct kw_arg *sha1) {
 }
 
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
-    if (!bytes) {
-        struct kw_arg head = kw_frame_head(&req->frame);
-        if (!head.data) return;
-        bytes = head.data;
-        len = head.len;
-    }
+    struct kw_arg head = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
+    if (!head.data) return;
     struct kw_arg sha1;
     if (req->skip_total > 0) {
         /* A transaction: the scripts that its own commands bring along are known by now. */
         struct calls calls = {link, kw_scripts_moment(link->worker->server->scripts)};
-        kw_script_each_digest(bytes, len, ensure_call, &calls);
-    } else if (kw_request_word(bytes, len, 1, &sha1)) {
+        kw_script_each_digest(head.data, head.len, ensure_call, &calls);
+    } else if (kw_request_word(head.data, head.len, 1, &sha1)) {
         ensure(link, sha1.data, sha1.len, req->moment);
     }
 }

@@ -9,7 +9,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
@@ -244,12 +243,11 @@ void kw_link_retire(struct kw_link *link) {
 /* Takes the link from the shared ones: new requests use others. */
 static void leave_shared(struct kw_link *link) {
     struct kw_node *node = link->node;
-    for (int kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) {
-        for (unsigned i = 0; i < node->link_count[kind]; i++) {
-            if (node->links[kind][i] != link) continue;
-            node->links[kind][i] = node->links[kind][--node->link_count[kind]];
-            node->links[kind][node->link_count[kind]] = NULL;
-        }
+    enum kw_link_kind kind = link->kind;
+    for (unsigned i = 0; kind < KW_LINK_SHARED_KINDS && i < node->link_count[kind]; i++) {
+        if (node->links[kind][i] != link) continue;
+        node->links[kind][i] = node->links[kind][--node->link_count[kind]];
+        node->links[kind][node->link_count[kind]] = NULL;
     }
     node->worker->routes.seq++;
 }
@@ -318,7 +316,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
 
 void kw_upstream_tick(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
-    uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
+    uint64_t timeout_us = kw_request_timeout_us(worker);
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         struct kw_link *next;
         for (struct kw_link *link = node->all; link; link = next) {

@@ -19,6 +19,7 @@
 #include "base/resp/reply.h"
 #include "base/str.h"
 #include "lua/registry/sent_scripts.h"
+#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/upstream/confirm.h"
 #include "proxy/upstream/handshakes.h"
@@ -205,6 +206,11 @@ void kw_node_close_links(struct kw_node *node, const char *why);
  * (node->last_error says why).
  */
 struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id);
+/* Like kw_link_pick(), for a client's request. Picks the kind that speaks the request's protocol. */
+static inline struct kw_link *kw_link_for(struct kw_node *node, const struct kw_request *req, enum kw_link_kind resp2,
+                                          enum kw_link_kind resp3) {
+    return kw_link_pick(node, req->flags & KW_REQF_RESP3 ? resp3 : resp2, req->pipeline->id);
+}
 /* A private link, idle or new, that speaks `resp`; the caller is its only user until kw_link_put_private. */
 struct kw_link *kw_link_get_private(struct kw_node *node, int resp);
 void kw_link_put_private(struct kw_link *link);

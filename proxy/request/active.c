@@ -1,0 +1,113 @@
+/* See active.h. */
+#include "proxy/request/active.h"
+
+#include "base/alloc.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
+
+/* Counts a command with several keys: later requests of its slot may have to wait for it. */
+static void note_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int by) {
+    pipeline->multikey += (uint32_t)by;
+    if (req->slot < 0) return;
+    struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
+    use->all += (uint32_t)by;
+    if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)by;
+}
+
+void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
+    if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, 1);
+    pipeline->writes += kw_request_is_write(req);
+    req->active_prev = pipeline->active_tail;
+    req->active_next = NULL;
+    if (pipeline->active_tail) {
+        pipeline->active_tail->active_next = req;
+    } else {
+        pipeline->active_head = req;
+    }
+    pipeline->active_tail = req;
+}
+
+static void irregular_set(struct kw_pipeline *pipeline, bool on) {
+    struct kw_worker *worker = pipeline->worker;
+    if ((pipeline->irregular_at > 0) == on) return;
+    if (on) {
+        if (worker->dispatch.irregular_count == worker->dispatch.irregular_cap) {
+            worker->dispatch.irregular_cap = worker->dispatch.irregular_cap ? worker->dispatch.irregular_cap * 2 : 16;
+            worker->dispatch.irregular = kw_realloc(
+                worker->dispatch.irregular, worker->dispatch.irregular_cap * sizeof(*worker->dispatch.irregular));
+        }
+        worker->dispatch.irregular[worker->dispatch.irregular_count++] = pipeline;
+        pipeline->irregular_at = worker->dispatch.irregular_count;
+        kw_worker_arm_retry(worker);
+        return;
+    }
+    /* The last pipeline takes the free place. So whoever walks over the array begins at its end. */
+    struct kw_pipeline *last = worker->dispatch.irregular[--worker->dispatch.irregular_count];
+    worker->dispatch.irregular[pipeline->irregular_at - 1] = last;
+    last->irregular_at = pipeline->irregular_at;
+    pipeline->irregular_at = 0;
+}
+
+/* Asks for a pass at the end of this loop iteration. */
+static void request_pass(struct kw_pipeline *pipeline) {
+    pipeline->needs_pass = true;
+    kw_pipeline_wake(pipeline);
+}
+
+void kw_dispatch_forget(struct kw_request *req) {
+    struct kw_pipeline *pipeline = req->pipeline;
+    if (!pipeline) return;
+    if (req->state == KW_REQ_PARKED && --pipeline->parked == 0) irregular_set(pipeline, false);
+    if (req->active_prev) {
+        req->active_prev->active_next = req->active_next;
+    } else {
+        pipeline->active_head = req->active_next;
+    }
+    if (req->active_next) {
+        req->active_next->active_prev = req->active_prev;
+    } else {
+        pipeline->active_tail = req->active_prev;
+    }
+    req->active_prev = req->active_next = NULL;
+    if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, -1);
+    pipeline->writes -= kw_request_is_write(req);
+    if (pipeline->parked > 0) request_pass(pipeline);
+}
+
+void kw_dispatch_unpark(struct kw_request *req) {
+    struct kw_pipeline *pipeline = req->pipeline;
+    if (--pipeline->parked == 0) irregular_set(pipeline, false);
+    kw_request_move(req, KW_REQ_INFLIGHT);
+}
+
+void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
+    struct kw_pipeline *pipeline = req->pipeline;
+    kw_request_move(req, KW_REQ_PARKED);
+    req->link = NULL;
+    req->retry_us = delay_us ? kw_worker_now_us(pipeline->worker) + delay_us : 0;
+    pipeline->parked++;
+    irregular_set(pipeline, true);
+    request_pass(pipeline);
+}
+
+void kw_dispatch_drop(struct kw_pipeline *pipeline) {
+    irregular_set(pipeline, false);
+    for (struct kw_request *req = pipeline->active_head; req && pipeline->multikey > 0; req = req->active_next) {
+        if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, -1);
+    }
+    pipeline->parked = 0;
+    pipeline->multikey = 0;
+    pipeline->writes = 0;
+}
+
+void kw_dispatch_retry_now(struct kw_pipeline *pipeline) {
+    for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
+        if (req->state == KW_REQ_PARKED) req->retry_us = 0;
+    }
+    request_pass(pipeline);
+}
+
+void kw_dispatch_retry_all(struct kw_worker *worker) {
+    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++)
+        kw_dispatch_retry_now(worker->dispatch.irregular[at]);
+}

@@ -1,0 +1,48 @@
+/* See replica_reads.h. */
+#include "proxy/request/replica_reads.h"
+
+#include "proxy/upstream/upstream.h"
+
+/* A node that refused a connection is tried again when its pause is over, like any other. */
+static bool usable(const struct kw_node *node) {
+    return !node->failed && (node->failures == 0 || kw_worker_now_us(node->worker) >= node->connect_not_before_us);
+}
+
+/* The nearest replica; NULL when none is known to be nearer than the primary. */
+static struct kw_node *pick_nearest(struct kw_node *primary) {
+    struct kw_node *best = NULL;
+    uint64_t best_us = UINT64_MAX, us;
+    if (usable(primary) && kw_rtt_known(primary, &us)) best_us = us;
+    for (unsigned i = 0; i < primary->replica_count; i++) {
+        struct kw_node *node = primary->replicas[i];
+        if (!usable(node) || !kw_rtt_known(node, &us) || us >= best_us) continue;
+        best = node;
+        best_us = us;
+    }
+    return best;
+}
+
+/*
+ * The replica that a read of this primary goes to; NULL when none will do. Replicas take turns, but the calls of one
+ * HSCAN all need the same, by whichever proxy they come: its cursor is good at one process only.
+ */
+static struct kw_node *pick_replica(struct kw_node *primary, int read_from, const struct kw_request *req) {
+    bool stays = req->flags & KW_REQF_RUN;
+    if (read_from == KW_READ_NEAREST && !stays) return pick_nearest(primary);
+    for (unsigned i = 0; i < primary->replica_count; i++) {
+        unsigned at = ((stays ? (unsigned)req->slot : primary->link_turn) + i) % primary->replica_count;
+        struct kw_node *node = primary->replicas[at];
+        if (!usable(node)) continue;
+        if (!stays) primary->link_turn = at + 1;
+        return node;
+    }
+    return NULL;
+}
+
+struct kw_link *kw_replica_read_link(struct kw_node *primary, const struct kw_request *req) {
+    int read_from = kw_server_limits(primary->worker->server)->read_from;
+    struct kw_node *replica = pick_replica(primary, read_from, req);
+    struct kw_link *link = replica ? kw_link_for(replica, req, KW_LINK_REPLICA, KW_LINK_REPLICA3) : NULL;
+    if (link || (read_from == KW_READ_REPLICA && primary->replica_count > 0)) return link;
+    return kw_link_for(primary, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+}
