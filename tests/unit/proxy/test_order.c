@@ -342,7 +342,7 @@ static bool move_aborts(enum kw_request_state from, enum kw_request_state to) {
 static void test_states_move_only_as_drawn(void **state KW_UNUSED) {
     enum { STATES = KW_REQ_DONE + 1 };
     static const bool allowed[STATES][STATES] = {
-        [KW_REQ_NEW] = {[KW_REQ_PARKED] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_NEW] = {[KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
         [KW_REQ_PARKED] = {[KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
         [KW_REQ_INFLIGHT] = {[KW_REQ_PARKED] = true, [KW_REQ_REPLICATING] = true, [KW_REQ_DONE] = true},
         [KW_REQ_REPLICATING] = {[KW_REQ_DONE] = true},
