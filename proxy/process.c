@@ -32,7 +32,6 @@
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
-#include "proxy/clients/pause.h"
 #include "proxy/core/client_limit.h"
 #include "proxy/core/history.h"
 #include "proxy/core/server.h"
@@ -63,9 +62,6 @@ struct kw_process {
     bool late;                           /* the topology has not come in time */
     struct kw_families_work *families;   /* own */
     struct kw_fingerprint *fingerprint;  /* own; NULL: the metadata service decides, or no shard is known yet */
-    char address[80];
-    char run_id[41];
-    char executable[512];
     bool stopping;
     _Atomic bool workers_done;
 };
@@ -303,25 +299,22 @@ static long long announced_port(const struct kw_settings *settings) {
     return settings->tls.port && (settings->tls.replication || !settings->port) ? settings->tls.port : settings->port;
 }
 
-static void fill_identity(struct kw_process *process) {
-    kw_random_hex(process->run_id, sizeof(process->run_id));
-    ssize_t len = readlink("/proc/self/exe", process->executable, sizeof(process->executable) - 1);
-    process->executable[len > 0 ? len : 0] = '\0';
-    const char *cursor = process->settings->bind;
-    struct kw_bind_host at = {"", 0, false};
-    kw_bind_next(&cursor, &at);
-    snprintf(process->address, sizeof(process->address), "%.*s:%lld", (int)at.len, at.len ? at.host : "",
-             announced_port(process->settings));
-    process->server.address = process->address;
-    process->server.facts = (struct kw_server_facts){
-        .run_id = process->run_id,
-        .executable = process->executable,
-        .config_file = kw_config_path(process->server.cfg) ? kw_config_path(process->server.cfg) : "",
-        .bind = process->settings->bind,
-        .port = (unsigned)process->settings->port,
-        .tls_port = (unsigned)process->settings->tls.port,
+static void fill_identity(struct kw_server *server, const struct kw_settings *settings) {
+    server->facts = (struct kw_server_facts){
+        .config_file = kw_config_path(server->cfg) ? kw_config_path(server->cfg) : "",
+        .bind = settings->bind,
+        .port = (unsigned)settings->port,
+        .tls_port = (unsigned)settings->tls.port,
         .started_ms = kw_clock_ms(),
     };
+    kw_random_hex(server->facts.run_id, sizeof(server->facts.run_id));
+    ssize_t len = readlink("/proc/self/exe", server->facts.executable, sizeof(server->facts.executable) - 1);
+    server->facts.executable[len > 0 ? len : 0] = '\0';
+    const char *cursor = settings->bind;
+    struct kw_bind_host at = {"", 0, false};
+    kw_bind_next(&cursor, &at);
+    snprintf(server->address, sizeof(server->address), "%.*s:%lld", (int)at.len, at.len ? at.host : "",
+             announced_port(settings));
 }
 
 static unsigned worker_count(const struct kw_settings *settings) {
@@ -378,7 +371,7 @@ static int start_discovery(struct kw_process *process) {
         .refresh_ms = (unsigned)settings->topology_refresh_ms,
         .connect_timeout_ms = (unsigned)settings->connect_timeout_ms,
         .command_timeout_ms = 1000,
-        .own_id = process->run_id,
+        .own_id = process->server.facts.run_id,
         .on_stranded = on_stranded,
         .on_topology = on_topology,
         .learn = learn_commands,
@@ -401,8 +394,8 @@ static int start_follow(struct kw_process *process) {
     struct kw_follow_options options = {
         .nodes = settings->meta_nodes,
         .secret = settings->meta_secret,
-        .id = process->run_id,
-        .address = process->address,
+        .id = process->server.facts.run_id,
+        .address = process->server.address,
         .workers = worker_count(settings),
         .has_seeds = seeds(process) != NULL,
         .discovery = process->discovery,
@@ -443,14 +436,14 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     process->server.scripts = kw_scripts_new();
     process->server.advice = kw_advice_new();
     process->server.history = kw_history_new(kw_clock_us());
-    kw_pause_init(&process->server.alert);
+    uv_mutex_init(&process->server.alert.lock);
     process->server.receivers = kw_receivers_new();
     atomic_init(&process->server.next_client_id, 1);
     uv_loop_init(&process->loop);
     uv_mutex_init(&process->server.mailbox.lock);
     uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_wakeup);
     process->server.mailbox.wakeup.data = process;
-    fill_identity(process);
+    fill_identity(&process->server, settings);
     unsigned databases;
     if (kw_space_parse_spread(settings->databases_spread, &databases)) kw_space_spread(databases);
     process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
@@ -487,9 +480,10 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     uv_timer_start(&process->open_late, on_open_late, OPEN_LATE_MS, 0);
     kw_notify("READY=1\nSTATUS=Waiting for the cluster topology");
     const char *nodes = seeds(process);
-    kw_log(KW_LOG_NOTICE, "keyway-proxy %s is listening on %s with %u worker%s%s%s%s%s", KW_VERSION, process->address,
-           process->server.worker_count, process->server.worker_count == 1 ? "" : "s", nodes ? "; cluster-nodes " : "",
-           nodes ? nodes : "", settings->meta_nodes[0] ? "; meta-nodes " : "", settings->meta_nodes);
+    kw_log(KW_LOG_NOTICE, "keyway-proxy %s is listening on %s with %u worker%s%s%s%s%s", KW_VERSION,
+           process->server.address, process->server.worker_count, process->server.worker_count == 1 ? "" : "s",
+           nodes ? "; cluster-nodes " : "", nodes ? nodes : "", settings->meta_nodes[0] ? "; meta-nodes " : "",
+           settings->meta_nodes);
     if (settings->cluster_port)
         kw_log(KW_LOG_NOTICE, "Listening for cluster clients on port %lld.", settings->cluster_port);
     if (settings->tls.port) kw_log(KW_LOG_NOTICE, "Listening for TLS clients on port %lld.", settings->tls.port);
@@ -504,7 +498,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_status_free(process->status);
     kw_history_free(process->server.history);
     kw_advice_free(process->server.advice);
-    kw_pause_deinit(&process->server.alert);
+    uv_mutex_destroy(&process->server.alert.lock);
     kw_receivers_free(process->server.receivers);
     kw_limits_free(atomic_load(&process->server.limits));
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_deinit(&process->server.workers[i]);

@@ -28,14 +28,6 @@
 
 enum { SHA1_HEX = 40 };
 
-void kw_pause_init(struct kw_alert *alert) {
-    uv_mutex_init(&alert->lock);
-}
-
-void kw_pause_deinit(struct kw_alert *alert) {
-    uv_mutex_destroy(&alert->lock);
-}
-
 static uint64_t left_us(const struct kw_alert *alert) {
     uint64_t end_us = atomic_load(&alert->pause_end_us);
     uint64_t now_us = kw_clock_us();

@@ -18,9 +18,6 @@ struct kw_server;
 struct kw_session;
 struct kw_worker;
 
-void kw_pause_init(struct kw_alert *alert);
-void kw_pause_deinit(struct kw_alert *alert);
-
 /*
  * Starts a pause. All workers obey it when this returns. If another pause is still active, the later end and the
  * stricter kind apply. Any thread.

@@ -10,12 +10,6 @@
 
 struct kw_worker;
 
-/* `run` is called on the receiving thread and takes ownership of the message. `worker` is NULL on the main thread. */
-struct kw_message {
-    struct kw_message *next;
-    void (*run)(struct kw_worker *worker, struct kw_message *message);
-};
-
 /* A function that runs on another thread. `worker` is NULL on the main thread. */
 typedef void kw_thread_fn(struct kw_worker *worker, void *ctx);
 
@@ -26,10 +20,7 @@ struct kw_mailbox {
     bool closed;
 };
 
-/* Queues the message and takes ownership. Returns false, leaving it with the caller, if the mailbox is closed. */
-bool kw_mailbox_post(struct kw_mailbox *mailbox, struct kw_message *message);
-
-/* Like kw_mailbox_post(), but allocates a message that calls `fn`. */
+/* Queues a call of `fn`. Returns false, and never calls it, if the mailbox is closed. Any thread. */
 bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx);
 
 /* Runs the queued messages, passing `worker` to each. Owner's thread. */

@@ -24,8 +24,8 @@ struct kw_receivers;
 
 /* What INFO says of the process. */
 struct kw_server_facts {
-    const char *run_id;
-    const char *executable;
+    char run_id[41];
+    char executable[512];
     const char *config_file;               /* "": none */
     const char *bind;                      /* addresses with blanks between them */
     unsigned port, tls_port, metrics_port; /* 0: none */
@@ -52,7 +52,7 @@ struct kw_server {
     uv_mutex_t users_lock;
     struct kw_client_limit client_limit;
     struct kw_server_facts facts;
-    const char *address;        /* host:port by which clients reach the proxy; borrowed */
+    char address[80];           /* host:port by which clients reach the proxy */
     uint64_t drain_deadline_us; /* monotonic; set before the workers are told to drain */
     _Atomic uint64_t next_client_id;
     _Atomic uint64_t rejected_connections; /* refused because of maxclients */

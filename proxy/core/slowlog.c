@@ -137,39 +137,7 @@ static size_t first_arg(const struct kw_request *req) {
     return req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
 }
 
-/* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
-static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
-    const struct kw_command *cmd = req->cmd;
-    const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
-    size_t argc, len;
-    if (!read_count(&at, end, '*', &argc)) return 0;
-    for (size_t i = 0; i < first_arg(req); i++, argc--) {
-        if (!read_count(&at, end, '$', &len)) return 0;
-        at += len + 2;
-    }
-    size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
-    struct kw_arg before = {NULL, 0};
-    /* Every command that takes a secret has one of these marks. For all others the search is skipped. */
-    bool may_have = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
-    for (size_t i = 0; i < shown; i++) {
-        if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
-        if (may_have && secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &before, i);
-        if (secret > 0) {
-            secret--;
-            keep(words, KW_SECRET_SHOWN, sizeof(KW_SECRET_SHOWN) - 1, ARG_BYTES_MAX);
-        } else if (i == 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
-            struct kw_arg text = kw_rights_behind_line(&(struct kw_arg){at, len});
-            keep(words, text.data, text.len, ARG_BYTES_MAX);
-        } else {
-            keep(words, at, len, ARG_BYTES_MAX);
-        }
-        before = (struct kw_arg){at, len};
-        at += len + 2;
-    }
-    return argc;
-}
-
-/* Adds the arguments that are shown, with secrets redacted. */
+/* Adds the arguments that are shown, with secrets redacted unless `cmd` is NULL. */
 static void keep_argv(struct kw_str *words, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
     for (size_t i = 0; i < shown; i++) {
@@ -183,24 +151,40 @@ static void keep_argv(struct kw_str *words, const struct kw_command *cmd, const 
     }
 }
 
+/* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
+static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
+    const struct kw_command *cmd = req->cmd;
+    const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
+    size_t argc, len;
+    if (!read_count(&at, end, '*', &argc)) return 0;
+    for (size_t i = 0; i < first_arg(req); i++, argc--) {
+        if (!read_count(&at, end, '$', &len)) return 0;
+        at += len + 2;
+    }
+    struct kw_arg argv[ARGS_MAX];
+    size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc;
+    for (size_t i = 0; i < shown; i++, at += len + 2) {
+        if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
+        argv[i] = (struct kw_arg){at, len};
+    }
+    if (shown > 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) argv[1] = kw_rights_behind_line(&argv[1]);
+    /* Every command that takes a secret has one of these marks. For all others the search is skipped. */
+    bool may_have_secret = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
+    keep_argv(words, may_have_secret ? cmd : NULL, argv, argc);
+    return argc;
+}
+
 /* Like keep_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
 static size_t keep_own_args(struct kw_str *words, const struct kw_request *req, struct kw_arg *frames) {
-    struct kw_request_parse parse;
+    struct kw_arg *argv = NULL;
+    size_t argc = kw_next_words(frames, &argv);
+    if (argc == 0) return 0;
     struct kw_own_words own;
-    size_t argc = 0;
-    kw_request_parse_init(&parse);
-    if (kw_request_parse(&parse, &kw_request_unlimited, frames->data, frames->len) == KW_REQUEST_COMPLETE) {
-        struct kw_arg *argv = kw_calloc(parse.argc, sizeof(*argv));
-        for (uint32_t i = 0; i < parse.argc; i++)
-            argv[i] = (struct kw_arg){frames->data + parse.args[i].off, parse.args[i].len};
-        kw_own_words_init(&own, req->space, argv + first_arg(req), parse.argc - first_arg(req));
-        argc = own.argc;
-        keep_argv(words, kw_command_resolve(own.argv, argc), own.argv, argc);
-        kw_own_words_deinit(&own);
-        kw_free(argv);
-        *frames = (struct kw_arg){frames->data + parse.frame_len, frames->len - parse.frame_len};
-    }
-    kw_request_parse_deinit(&parse);
+    kw_own_words_init(&own, req->space, argv + first_arg(req), argc - first_arg(req));
+    argc = own.argc;
+    keep_argv(words, kw_command_resolve(own.argv, argc), own.argv, argc);
+    kw_own_words_deinit(&own);
+    kw_free(argv);
     return argc;
 }
 

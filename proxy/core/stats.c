@@ -81,32 +81,12 @@ void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from) {
         row->failed += add->failed;
     }
     for (unsigned i = 0; i < KW_STATS_FAMILIES; i++) kw_histogram_add(&sum->times[i], &from->times[i]);
-    sum->error_replies += from->error_replies;
     for (unsigned i = 0; i < from->error_count; i++) {
         count_error(sum, from->errors[i].name, strlen(from->errors[i].name), from->errors[i].count);
     }
-    sum->requests += from->requests;
-    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) sum->in_database[i] += from->in_database[i];
-    sum->connections += from->connections;
-    sum->redirects += from->redirects;
-    sum->output_limit_closed += from->output_limit_closed;
-    sum->logins_denied += from->logins_denied;
-    sum->commands_denied += from->commands_denied;
-    sum->keys_denied += from->keys_denied;
-    sum->channels_denied += from->channels_denied;
-    sum->limits_denied += from->limits_denied;
-    sum->bytes_in += from->bytes_in;
-    sum->bytes_out += from->bytes_out;
-    sum->clients += from->clients;
-    sum->blocked += from->blocked;
-    sum->inflight += from->inflight;
-    sum->parked += from->parked;
-    sum->tracking += from->tracking;
-    sum->subscribed += from->subscribed;
-    sum->watching += from->watching;
-    sum->links += from->links;
-    sum->link_bytes += from->link_bytes;
-    sum->pool_bytes += from->pool_bytes;
+    for (size_t at = offsetof(struct kw_stats, error_replies); at < sizeof(*sum); at += sizeof(uint64_t)) {
+        *(uint64_t *)((char *)sum + at) += *(const uint64_t *)((const char *)from + at);
+    }
 }
 
 void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out) {

@@ -50,7 +50,8 @@ struct kw_stats {
     unsigned error_count;
     struct kw_histogram times[KW_STATS_FAMILIES]; /* without commands that may block */
     struct kw_traffic in_history;                 /* what kw_history_take has seen */
-    uint64_t error_replies;                       /* of all errors together */
+    /* Every field from here on must be a uint64_t: kw_stats_add() sums them in a loop. */
+    uint64_t error_replies; /* of all errors together */
     uint64_t requests;
     uint64_t in_database[KW_DATABASES_MAX]; /* those of clients in database 1, 2...; all others are of database 0 */
     uint64_t connections;

@@ -23,10 +23,6 @@ bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
     return true;
 }
 
-void kw_worker_arm_retry(struct kw_worker *worker) {
-    worker->dispatch.retry_wanted = true;
-}
-
 void kw_pipeline_wake(struct kw_pipeline *pipeline) {
     if (pipeline->dirty) return;
     pipeline->dirty = true;

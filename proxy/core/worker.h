@@ -142,14 +142,6 @@ struct kw_worker {
     struct kw_stats stats;
 };
 
-/*
- * Runs message->run soon on the worker's thread. Any thread; takes ownership. False when the worker has ended: the
- * caller keeps the message.
- */
-static inline bool kw_worker_post(struct kw_worker *worker, struct kw_message *message) {
-    return kw_mailbox_post(&worker->mailbox, message);
-}
-
 /* Makes the loop run another iteration without waiting for I/O. Use it after queuing output from a timer. */
 static inline void kw_worker_wake(struct kw_worker *worker) {
     uv_async_send(&worker->mailbox.wakeup);
@@ -193,6 +185,8 @@ struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker);
 bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc);
 
 /* Makes sure that the retry timer runs while there are parked requests. */
-void kw_worker_arm_retry(struct kw_worker *worker);
+static inline void kw_worker_arm_retry(struct kw_worker *worker) {
+    worker->dispatch.retry_wanted = true;
+}
 
 #endif

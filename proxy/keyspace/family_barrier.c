@@ -76,21 +76,9 @@ static bool names_moving_key(const struct kw_names_change *change, const struct 
 }
 
 bool kw_names_change_concerns(const struct kw_names_change *change, const char *frames, size_t len) {
-    struct kw_request_parse parse;
-    struct kw_arg *argv = NULL;
+    struct kw_arg rest = {frames, len}, *argv = NULL;
     bool found = false;
-    kw_request_parse_init(&parse);
-    while (!found && len > 0 && kw_request_parse(&parse, &kw_request_unlimited, frames, len) == KW_REQUEST_COMPLETE) {
-        argv = kw_realloc(argv, (parse.argc + 1) * sizeof(*argv));
-        for (uint32_t i = 0; i < parse.argc; i++) {
-            argv[i] = (struct kw_arg){frames + parse.args[i].off, parse.args[i].len};
-        }
-        found = names_moving_key(change, argv, parse.argc);
-        frames += parse.frame_len;
-        len -= parse.frame_len;
-        kw_request_parse_reset(&parse);
-    }
-    kw_request_parse_deinit(&parse);
+    for (size_t argc; !found && (argc = kw_next_words(&rest, &argv));) found = names_moving_key(change, argv, argc);
     kw_free(argv);
     return found;
 }

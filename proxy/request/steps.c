@@ -5,8 +5,8 @@
 #include "proxy/core/request.h"
 #include "proxy/request/visit.h"
 
-static void go_on(struct kw_worker *worker, struct kw_message *message) {
-    struct kw_steps *steps = KW_CONTAINER_OF(message, struct kw_steps, message);
+static void go_on(struct kw_worker *worker, void *ctx) {
+    struct kw_steps *steps = ctx;
     struct kw_request *parent = steps->parent;
     kw_request_end_async(worker, parent);
     if (parent->pipeline) {
@@ -19,13 +19,12 @@ static void go_on(struct kw_worker *worker, struct kw_message *message) {
 bool kw_steps_leave(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_steps *steps = parent->group->context;
     steps->parent = parent;
-    steps->message.run = go_on;
     kw_request_begin_async(worker, parent);
     return false;
 }
 
 void kw_steps_return(struct kw_worker *home, struct kw_steps *steps) {
-    bool posted = kw_worker_post(home, &steps->message);
+    bool posted = kw_mailbox_call(&home->mailbox, go_on, steps);
     KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
 }
 

@@ -14,7 +14,6 @@ struct kw_request;
 
 /* The first field of the context of such a broadcast. */
 struct kw_steps {
-    struct kw_message message;
     struct kw_request *parent; /* borrowed */
     /* Starts the next step with kw_broadcast_more(), or completes the parent. The client is still there. */
     void (*next)(struct kw_worker *worker, struct kw_request *parent);

@@ -16,7 +16,6 @@
 #include "proxy/tracking/tracking.h"
 
 struct note {
-    struct kw_message message;
     struct kw_worker *home;
     uint64_t from; /* client id of the sender */
     uint64_t to;
@@ -84,34 +83,32 @@ static void hand_on(struct kw_session *target, const struct note *note) {
     kw_str_deinit(&text);
 }
 
-static void come_back(struct kw_worker *worker, struct kw_message *message) {
-    struct note *note = KW_CONTAINER_OF(message, struct note, message);
+static void come_back(struct kw_worker *worker, void *ctx) {
+    struct note *note = ctx;
     struct kw_session *session = session_by_id(worker, note->from);
     if (session) note->gone(session);
     kw_free(note);
 }
 
-static void arrive(struct kw_worker *worker, struct kw_message *message) {
-    struct note *note = KW_CONTAINER_OF(message, struct note, message);
+static void arrive(struct kw_worker *worker, void *ctx) {
+    struct note *note = ctx;
     struct kw_session *target = target_by_id(worker, note->to);
     if (target) {
         hand_on(target, note);
         kw_free(note);
         return;
     }
-    note->message.run = come_back;
-    if (!kw_worker_post(note->home, &note->message)) kw_free(note);
+    if (!kw_mailbox_call(&note->home->mailbox, come_back, note)) kw_free(note);
 }
 
 void kw_tracking_forward(struct kw_session *from, unsigned worker, uint64_t id, const char *frame, size_t len,
                          void (*gone)(void *session)) {
     struct note *note = kw_calloc(1, sizeof(*note) + len);
-    note->message.run = arrive;
     note->home = from->worker;
     note->from = from->pipeline.id;
     note->to = id;
     note->gone = gone;
     note->len = len;
     memcpy(note->frame, frame, len);
-    if (!kw_worker_post(&from->worker->server->workers[worker], &note->message)) kw_free(note);
+    if (!kw_mailbox_call(&from->worker->server->workers[worker].mailbox, arrive, note)) kw_free(note);
 }

@@ -18,7 +18,6 @@ enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS
 struct sweep {
     struct kw_own_call own;
     struct kw_txn_engine *engine;
-    struct kw_message message;
     uint16_t slots[MAX_SAMPLED_SLOTS];
     size_t slot_count;
 };
@@ -37,8 +36,8 @@ static void on_holders(struct kw_own_call *own, char *text, size_t len) {
     kw_free(sweep);
 }
 
-static void sample_locks(struct kw_worker *worker, struct kw_message *message) {
-    struct sweep *sweep = KW_CONTAINER_OF(message, struct sweep, message);
+static void sample_locks(struct kw_worker *worker, void *ctx) {
+    struct sweep *sweep = ctx;
     struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
     struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
     struct kw_txn_call call = {0};
@@ -59,8 +58,8 @@ static void on_slots(struct kw_own_call *own, char *text, size_t len) {
         if (i >= first) sweep->slots[sweep->slot_count++] = slot;
     }
     kw_free(text);
-    sweep->message.run = sample_locks;
-    if (sweep->slot_count == 0 || !kw_worker_post(sweep->engine->worker, &sweep->message)) kw_free(sweep);
+    if (sweep->slot_count == 0 || !kw_mailbox_call(&sweep->engine->worker->mailbox, sample_locks, sweep))
+        kw_free(sweep);
 }
 
 /* Such a node would answer -BUSY, and 'script-kill-after' would take that reply for progress. */

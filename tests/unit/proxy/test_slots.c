@@ -19,13 +19,16 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
+#include "proxy/tracking/tracking.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;
+static struct kw_tracking_state tracking;
 
 static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
     worker->pubsub = kw_pubsub_new(worker);
+    worker->tracking = &tracking;
     worker->routes.node_table_size = 16;
     worker->routes.node_table = kw_calloc(worker->routes.node_table_size, sizeof(struct kw_node *));
     return 0;
