@@ -16,11 +16,10 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/settings.h"
 
 #define LIBRARY KW_NAMES_LIBRARY
-
-static const char head[] = "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n--";
 
 struct shard {
     struct kw_fingerprint *check;
@@ -29,7 +28,8 @@ struct shard {
 };
 
 struct kw_fingerprint {
-    struct kw_str code;        /* own; `head`, and the settings on the same line */
+    struct kw_str code;        /* own; the library, with the settings in a comment at its end */
+    size_t settings_at;        /* their offset in `code` */
     bool writes;               /* they are not the default ones, and not written yet */
     unsigned waiting;          /* answers to come */
     void (*agreed)(void *ctx); /* NULL: the check has ended */
@@ -93,8 +93,8 @@ static void on_loaded(void *ctx, const redisReply *reply) {
     answered(((struct shard *)ctx)->check);
 }
 
-static const char *settings_in(const char *code) {
-    return strlen(code) >= sizeof(head) ? code + sizeof(head) : "defaults";
+static const char *settings_in(const struct kw_fingerprint *check, const char *code) {
+    return strlen(code) > check->settings_at ? code + check->settings_at + 1 : "defaults";
 }
 
 /* Returns how much of `settings` to log: at most 300 bytes, without the final semicolon. */
@@ -108,7 +108,7 @@ static void on_listed(void *ctx, const redisReply *reply) {
     const redisReply *library = reply && reply->elements == 1 ? reply->element[0] : NULL;
     const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
     if (code && strcmp(code, check->code.data) != 0) {
-        const char *own = settings_in(check->code.data), *recorded = settings_in(code);
+        const char *own = settings_in(check, check->code.data), *recorded = settings_in(check, code);
         kw_log(KW_LOG_WARNING,
                "Exiting: this proxy's key family and database settings differ from those recorded on the shards, so "
                "clients would see different keys. This proxy has [%.*s] and the shards have [%.*s]. Correct the "
@@ -138,9 +138,11 @@ struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_top
     check->ctx = ctx;
     check->auth.user = check->user = kw_strdup(settings->cluster_username);
     check->auth.password = check->password = kw_strdup(settings->cluster_password);
-    kw_str_append_text(&check->code, head);
+    kw_lua_append_state_library(&check->code, LIBRARY, LIBRARY);
+    kw_str_append_text(&check->code, "\n--");
+    check->settings_at = check->code.len;
     print_settings(&check->code, settings);
-    check->writes = check->code.len >= sizeof(head);
+    check->writes = check->code.len > check->settings_at;
     for (unsigned i = 0; i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
         if (node->slot_count == 0) continue;

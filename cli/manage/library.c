@@ -16,6 +16,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "lua/library/library.h"
+#include "lua/scripts/embedded.h"
 
 enum { TIMEOUT_MS = 10000, DEFAULT_PORT = 7379 };
 enum { OPT_HOST = KW_CLI_ARGS_LAST + 1, OPT_PORT };
@@ -32,7 +33,7 @@ struct request {
 };
 
 bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
-    return kw_cli_link_succeeds(proxy, error, error_size, "FUNCTION LOAD REPLACE %s", kw_library_text);
+    return kw_cli_link_succeeds(proxy, error, error_size, "FUNCTION LOAD REPLACE %s", kw_lua_library);
 }
 
 static redisContext *proxy_open(const struct request *request) {
@@ -67,7 +68,7 @@ static bool functions_print(redisContext *proxy) {
 static int list(redisContext *proxy) {
     redisReply *found = kw_cli_link_command(proxy, "FUNCTION LIST LIBRARYNAME " KW_LIBRARY_NAME " WITHCODE");
     const redisReply *library = kw_cli_list_at(found, 0);
-    bool same = strcmp(kw_cli_map_text(library, "library_code"), kw_library_text) == 0;
+    bool same = strcmp(kw_cli_map_text(library, "library_code"), kw_lua_library) == 0;
     int code = KW_EXIT_FAILED;
     if (found == NULL || found->type == REDIS_REPLY_ERROR)
         kw_report_error("Cannot list the functions: %s", found != NULL ? found->str : proxy->errstr);
@@ -134,7 +135,7 @@ int kw_cli_command_library(int argc, char **argv) {
         return KW_EXIT_USAGE;
     }
     if (request.action->run == NULL) {
-        (void)fputs(kw_library_text, stdout);
+        (void)fputs(kw_lua_library, stdout);
         return KW_EXIT_OK;
     }
     redisContext *proxy = proxy_open(&request);

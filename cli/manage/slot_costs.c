@@ -16,19 +16,9 @@
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "lua/scripts/embedded.h"
 
 enum { BATCH = 64, LOOK_MS = 3000, IDLE_PERCENT = 1, SECOND_US = 1000000 };
-
-/* ARGV: how many keys are weighed, 0 where they are only counted; slots. */
-static const char script[] =
-    "local most, out = tonumber(ARGV[1]), {}\n"
-    "for i = 2, #ARGV do\n"
-    "  local count, bytes, keys = redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i]), 0, {}\n"
-    "  if count > 0 and most > 0 then keys = redis.call('CLUSTER', 'GETKEYSINSLOT', ARGV[i], most) end\n"
-    "  for _, key in ipairs(keys) do bytes = bytes + (redis.call('MEMORY', 'USAGE', key) or 0) end\n"
-    "  out[#out + 1] = #keys > 0 and math.floor(bytes / #keys * count) or count\n"
-    "end\n"
-    "return out";
 
 struct batch {
     unsigned at, count;
@@ -37,7 +27,7 @@ struct batch {
 
 static bool batch_send(struct kw_cli_fleet *fleet, unsigned shard, struct batch *batch, const char *weighed) {
     char numbers[BATCH][8];
-    const char *argv[BATCH + 4] = {"EVAL", script, "0", weighed};
+    const char *argv[BATCH + 4] = {"EVAL", kw_lua_checks_slot_costs, "0", weighed};
     struct kw_cli_fleet_node *node = &fleet->nodes[fleet->primaries[shard]];
     batch->count = 0;
     for (; batch->at < KW_SLOT_COUNT && batch->count < BATCH; batch->at++) {

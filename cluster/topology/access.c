@@ -14,6 +14,7 @@
 #include "base/base.h"
 #include "base/secret.h"
 #include "cluster/redis_reply.h"
+#include "lua/scripts/embedded.h"
 
 /* The rows that the code below refers to. */
 enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET };
@@ -65,17 +66,6 @@ static const struct {
     {"EXEC", "", KW_CAN_MIGRATE},
 };
 _Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_access.denied has one bit per command");
-
-/* ARGV[1] has one command per line. Returns the zero-based numbers of the denied or unknown ones. */
-static const char script[] = "local denied, row = {}, 0\n"
-                             "for line in ARGV[1]:gmatch('[^\\n]+') do\n"
-                             "  local words = {}\n"
-                             "  for word in line:gmatch('%S+') do words[#words + 1] = word end\n"
-                             "  local known, allowed = pcall(redis.acl_check_cmd, unpack(words))\n"
-                             "  if not (known and allowed) then denied[#denied + 1] = row end\n"
-                             "  row = row + 1\n"
-                             "end\n"
-                             "return denied";
 
 struct check {
     struct kw_control_link *link;
@@ -154,7 +144,7 @@ static void send_script(struct check *check) {
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         kw_str_printf(&lines, "%s %s\n", commands[i].name, commands[i].arguments);
     }
-    const char *argv[] = {"EVAL_RO", script, "0", lines.data};
+    const char *argv[] = {"EVAL_RO", kw_lua_checks_denied_commands, "0", lines.data};
     send_next(check, on_script, KW_ARRAY_LEN(argv), argv);
     kw_str_deinit(&lines);
 }

@@ -7,15 +7,14 @@
 #include "base/alloc.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
+#include "lua/scripts/embedded.h"
 
 enum { TAG_TABLE_SLOTS = 128 };
 
-static const char no_embedded_script[] = "local EMBEDDED = { specs = {} }\n";
-
 static const char *const bodies[KW_TXN_SCRIPT_COUNT] = {
-    [KW_TXN_SCRIPT_CONTROL] = kw_lua_control,
-    [KW_TXN_SCRIPT_BATCH] = kw_lua_batch,
-    [KW_TXN_SCRIPT_HOPS] = kw_lua_hops,
+    [KW_TXN_SCRIPT_CONTROL] = kw_lua_txn_control,
+    [KW_TXN_SCRIPT_BATCH] = kw_lua_txn_batch,
+    [KW_TXN_SCRIPT_HOPS] = kw_lua_txn_hops,
 };
 
 static struct kw_txn_script scripts[KW_TXN_SCRIPT_COUNT];
@@ -36,25 +35,24 @@ void kw_txn_script_release(struct kw_txn_script *script) {
     kw_free(script);
 }
 
-static void append_constants(struct kw_str *out) {
-    kw_str_append_text(out, "local SLOT_TAGS = '");
+/* Fills in the values of lua/scripts/txn/constants.lua. */
+static void append_script(struct kw_str *out, const char *body) {
+    const char *rest = kw_lua_append_until(out, body, "PROXY_SLOT_TAGS");
     for (unsigned i = 0; i < 2 * TAG_TABLE_SLOTS; i++) {
         unsigned slot = i < TAG_TABLE_SLOTS ? i : (i - TAG_TABLE_SLOTS) * TAG_TABLE_SLOTS;
         kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
     }
-    kw_str_append_text(out, "'\nlocal DATABASE_PREFIXES = '");
+    rest = kw_lua_append_until(out, rest, "PROXY_DATABASE_PREFIXES");
     for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
         kw_str_append(out, kw_space_of(database)->tag, kw_space_of(database)->tag_len);
     }
-    kw_str_append_text(out, "'\n");
+    kw_str_append_text(out, rest);
 }
 
 static void build_scripts(void) {
     for (size_t kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
         struct kw_str *text = &scripts[kind].text;
-        if (kind == KW_TXN_SCRIPT_HOPS) kw_str_append_text(text, no_embedded_script);
-        append_constants(text);
-        kw_str_append_text(text, bodies[kind]);
+        append_script(text, bodies[kind]);
         kw_sha1_hex(text->data, text->len, scripts[kind].sha1);
     }
 }
@@ -66,5 +64,6 @@ const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind) {
 
 struct kw_arg kw_txn_runtime(void) {
     const struct kw_str *text = &kw_txn_script(KW_TXN_SCRIPT_HOPS)->text;
-    return (struct kw_arg){text->data + strlen(no_embedded_script), text->len - strlen(no_embedded_script)};
+    size_t first_line = strcspn(text->data, "\n");
+    return (struct kw_arg){text->data + first_line, text->len - first_line};
 }

@@ -34,7 +34,4 @@ const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind);
 /* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/registry/profile.c supplies. */
 struct kw_arg kw_txn_runtime(void);
 
-/* The assembled and minified files. */
-extern const char kw_lua_resp3[], kw_lua_control[], kw_lua_batch[], kw_lua_hops[];
-
 #endif

@@ -1,64 +1,64 @@
-#!lua name=keyway
--- Keyway's library of functions: the files of lua/library/ in one text, by their names, so that this one is the first.
--- docs/develop/functions.md is for those who call it.
---
--- Rules for each function: it touches only the keys that it is given, so that it runs wherever their slot is; time comes
--- from the server; what is kept for a while has an expiry. A node replicates the writes, not the call, so a replica does
--- not need the same clock.
-
--- Every whole number up to here is exact in Lua, in JavaScript and as the score of a sorted set.
-local MOST = 2 ^ 53 - 1
+-- Every integer up to this one is exact in Lua, in JavaScript, and as the score of a sorted set.
+local MAX_INTEGER = 2 ^ 53 - 1
 
 local usages = {}
 
-local function refuse(why)
-  return redis.error_reply('ERR ' .. why)
+local function error_reply(message)
+  return redis.error_reply('ERR ' .. message)
 end
 
--- "window_ms:1 [cost:0]" as a list of parameters, and how many of them are needed. A number is the least that the argument
--- may be, "any" stands for any whole number; an argument without either is a text. "..." takes all that follows.
-local function parse(spec)
-  local params, needed = {}, 0
+-- Parses a spec such as "window_ms:1 [cost:0]". Returns the list of parameters and the number of required ones.
+-- A number after the colon is the argument's minimum, and "any" allows any integer. Other arguments are strings.
+-- "..." accepts any further arguments.
+local function parse_spec(spec)
+  local params, required = {}, 0
   for word in spec:gmatch('%S+') do
-    local name, least = word:match('([%w_.]+):?(%w*)')
+    local name, minimum = word:match('([%w_.]+):?(%w*)')
     if name == '...' then
-      params.rest = true
+      params.is_variadic = true
     else
-      params[#params + 1] = { name = name, least = least == 'any' and -MOST or tonumber(least) }
-      if word:sub(1, 1) ~= '[' then needed = #params end
-    end
-  end
-  return params, needed
-end
-
-local function number(text, least)
-  local value = text:match('^%-?%d+$') and tonumber(text)
-  return value and value >= least and value <= MOST and value or nil
-end
-
--- Registers a function. `keys` names its keys, `args` the arguments (see parse); both are checked before `run` is called with
--- the list of keys and the arguments, numbers as such. `flag` is one of Redis's function flags.
-local function define(name, keys, args, run, flag)
-  local params, needed -- taken apart at the first call: while a library is loaded it has no functions but redis's own
-  local _, key_count = keys:gsub('%S+', '')
-  local usage = ('FCALL %s %d %s %s'):format(name, key_count, keys, (args:gsub(':%w+', ''))):gsub('%s+$', '')
-  usages[#usages + 1] = usage
-
-  local function call(given_keys, given)
-    if not params then params, needed = parse(args) end
-    if #given_keys ~= key_count or #given < needed or #given > #params and not params.rest then
-      return refuse('Wrong number of keys or arguments. Usage: ' .. usage)
-    end
-    for i, param in ipairs(params) do
-      if param.least and given[i] then
-        local value = number(given[i], param.least)
-        if not value then
-          return refuse(("Argument '%s' must be an integer from %.0f to %.0f. Usage: %s"):format(param.name, param.least, MOST, usage))
-        end
-        given[i] = value
+      params[#params + 1] = { name = name, minimum = minimum == 'any' and -MAX_INTEGER or tonumber(minimum) }
+      if word:sub(1, 1) ~= '[' then
+        required = #params
       end
     end
-    return run(given_keys, unpack(given, 1, math.max(#given, #params)))
+  end
+  return params, required
+end
+
+local function parse_integer(text, minimum)
+  local value = text:match('^%-?%d+$') and tonumber(text)
+  return value and value >= minimum and value <= MAX_INTEGER and value or nil
+end
+
+-- Registers a function. `key_names` names its keys, and `spec` describes its arguments (see parse_spec). Each call is
+-- validated before `run` gets the list of keys and the arguments, with integers converted to numbers. `flag` is an optional
+-- Redis function flag.
+local function define(name, key_names, spec, run, flag)
+  -- The spec is parsed on the first call, because global functions are unavailable while the library is being loaded.
+  local params, required
+  local _, key_count = key_names:gsub('%S+', '')
+  local usage = ('FCALL %s %d %s %s'):format(name, key_count, key_names, (spec:gsub(':%w+', ''))):gsub('%s+$', '')
+  usages[#usages + 1] = usage
+
+  local function call(given_keys, args)
+    if not params then
+      params, required = parse_spec(spec)
+    end
+    if #given_keys ~= key_count or #args < required or #args > #params and not params.is_variadic then
+      return error_reply('Wrong number of keys or arguments. Usage: ' .. usage)
+    end
+    for i, param in ipairs(params) do
+      if param.minimum and args[i] then
+        local value = parse_integer(args[i], param.minimum)
+        if not value then
+          return error_reply(("Argument '%s' must be an integer from %.0f to %.0f. Usage: %s")
+            :format(param.name, param.minimum, MAX_INTEGER, usage))
+        end
+        args[i] = value
+      end
+    end
+    return run(given_keys, unpack(args, 1, math.max(#args, #params)))
   end
 
   redis.register_function({ function_name = name, callback = call, flags = { flag } })

@@ -5,6 +5,7 @@
 #include <strings.h>
 
 #include "base/base.h"
+#include "lua/scripts/embedded.h"
 
 enum { FUNCTIONS_MAX = 128 };
 
@@ -14,7 +15,7 @@ static size_t name_count;
 
 __attribute__((constructor)) static void fill(void) {
     static const char define[] = "\ndefine('";
-    for (const char *at = kw_library_text; (at = strstr(at, define));) {
+    for (const char *at = kw_lua_library; (at = strstr(at, define));) {
         at += sizeof(define) - 1;
         KW_ASSERT(name_count < FUNCTIONS_MAX);
         names[name_count++] = (struct kw_arg){at, strcspn(at, "'")};

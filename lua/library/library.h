@@ -1,6 +1,6 @@
 /*
  * The bundled library of Redis functions (lua/library/): leaderboards, limiters, jobs, stock, guards.
- * docs/develop/functions.md has them. The text is what FUNCTION LOAD takes.
+ * docs/develop/functions.md has them. Its text is kw_lua_library.
  */
 #ifndef KW_LUA_LIBRARY_LIBRARY_H
 #define KW_LUA_LIBRARY_LIBRARY_H
@@ -14,8 +14,6 @@
 /* Libraries in which proxies keep state on the shards. See proxy/acl/mark.h and proxy/fingerprint.h. */
 #define KW_USERS_LIBRARY "keyway_users"
 #define KW_NAMES_LIBRARY "keyway_names"
-
-extern const char kw_library_text[];
 
 /* Whether the library has a function of this name, in any case, as nodes find it. Any thread. */
 bool kw_library_has(const struct kw_arg *name);

@@ -9,6 +9,7 @@
 #include "base/digest.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/analysis.h"
+#include "lua/scripts/embedded.h"
 
 struct function {
     const redisReply *name, *flags, *code; /* borrowed from the list */
@@ -82,20 +83,19 @@ unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg 
     return row ? row->reach : 0;
 }
 
-/* Names of functions have nothing but letters, digits and underscores. */
+/* Fills in lua/scripts/wrappers/function.lua. */
 static void write_script(const struct function *row, struct kw_str *out) {
     const char *body = (const char *)memchr(row->code->str, '\n', row->code->len) + 1;
     kw_str_append_text(out, "#!lua");
     for (size_t i = 0; i < row->flags->elements && row->flags->element[i]->str; i++) {
         kw_str_printf(out, "%s%s", i ? "," : " flags=", row->flags->element[i]->str);
     }
-    kw_str_printf(out,
-                  "\nlocal kw_called local redis=setmetatable({register_function=function(n,f) "
-                  "if type(n)=='table' then n,f=n.function_name,n.callback end if n=='%s' then kw_called=f end end},"
-                  "{__index=redis}) local server=redis;(function() ",
-                  row->name->str);
+    kw_str_append_text(out, "\n");
+    const char *rest = kw_lua_append_until(out, kw_lua_wrappers_function, "PROXY_FUNCTION_NAME");
+    kw_lua_append_string(out, row->name->str, row->name->len);
+    rest = kw_lua_append_until(out, rest, "PROXY_LIBRARY_CODE()");
     kw_str_append(out, body, row->code->len - (size_t)(body - row->code->str));
-    kw_str_append_text(out, "\nend)() return kw_called(KEYS,ARGV)");
+    kw_str_printf(out, "\n%s", rest);
 }
 
 const char *kw_functions_script(struct kw_functions *functions, const struct kw_arg *name, struct kw_scripts *scripts) {

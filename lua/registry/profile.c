@@ -12,6 +12,7 @@
 #include "lua/rewrite/analysis.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/tokens.h"
+#include "lua/scripts/embedded.h"
 
 enum { MAX_BYTES = 32 * 1024 * 1024, PROBATION_RUNS = 8 };
 
@@ -20,9 +21,6 @@ enum { MAX_BYTES = 32 * 1024 * 1024, PROBATION_RUNS = 8 };
 enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
 
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
-
-/* SHADOWED_GLOBALS in scripts/txn/guards.lua. */
-static const char parameters[] = "redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load,getfenv";
 
 void kw_script_profiles_deinit(struct kw_script_profiles *profiles) {
     struct kw_table_node *next;
@@ -100,18 +98,6 @@ struct kw_script_profile *kw_script_profile_of_text(struct kw_script_profiles *p
     return profile;
 }
 
-static void append_quoted(struct kw_str *out, const char *text, size_t len) {
-    kw_str_append(out, "\"", 1);
-    for (size_t i = 0; i < len; i++) {
-        if (text[i] == '"' || text[i] == '\\' || (unsigned char)text[i] < ' ') {
-            kw_str_printf(out, "\\%03u", (unsigned char)text[i]);
-        } else {
-            kw_str_append(out, &text[i], 1);
-        }
-    }
-    kw_str_append(out, "\"", 1);
-}
-
 /* Appends a table field in the format of scripts/txn/keyspecs.lua, unless the node has to be asked. */
 static void append_key_spec(struct kw_str *out, const struct kw_command *cmd, const struct kw_lua_token *name) {
     char field[80];
@@ -149,7 +135,7 @@ static bool needs_guards(const struct kw_str *source) {
     return false;
 }
 
-/* The script comes first, so that it keeps its line numbers and cannot see the runtime's variables. */
+/* Fills in lua/scripts/txn/embedded.lua, and appends the runtime. */
 static void build_runtime(struct kw_script_profile *profile) {
     const struct kw_str *source = &profile->source;
     profile->runtime = kw_txn_script_new();
@@ -160,12 +146,19 @@ static void build_runtime(struct kw_script_profile *profile) {
     size_t body = kw_script_behind_shebang(source->data, source->len);
     kw_str_append_text(&specs, "{");
     for (const struct kw_command *cmd; (cmd = next_command(&scan, &token));) append_key_spec(&specs, cmd, &token);
-    kw_str_printf(text, "local EMBEDDED={main=function(%s,...) %s", parameters, body ? "\n" : "");
+    const char *rest = kw_lua_append_until(text, kw_lua_txn_embedded, "PROXY_CODE()");
+    kw_str_append_text(text, body ? "\n" : " ");
     kw_str_append(text, source->data + body, source->len - body);
-    kw_str_printf(text, "\nend,sha1='%s',specs=%s},needs_guards=%s,source=", profile->sha1, specs.data,
-                  needs_guards(source) ? "true" : "false");
-    append_quoted(text, source->data, source->len);
-    kw_str_append_text(text, "}\n");
+    kw_str_append_text(text, "\n");
+    rest = kw_lua_append_until(text, rest, "PROXY_SHA1");
+    kw_lua_append_string(text, profile->sha1, KW_SHA1_HEX);
+    rest = kw_lua_append_until(text, rest, "PROXY_SPECS");
+    kw_str_printf(text, "%s}", specs.data);
+    rest = kw_lua_append_until(text, rest, "PROXY_NEEDS_GUARDS");
+    kw_str_append_text(text, needs_guards(source) ? "true" : "false");
+    rest = kw_lua_append_until(text, rest, "PROXY_SOURCE");
+    kw_lua_append_string(text, source->data, source->len);
+    kw_str_append_text(text, rest);
     kw_str_append(text, runtime.data, runtime.len);
     kw_str_deinit(&specs);
 }

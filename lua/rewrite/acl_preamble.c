@@ -1,4 +1,4 @@
-/* See acl_preamble.h. This writes the arguments of rights.lua, which explains their form. */
+/* See acl_preamble.h. This writes the arguments of acl_preamble.lua, which explains their form. */
 #include "lua/rewrite/acl_preamble.h"
 
 #include <ctype.h>
@@ -12,6 +12,7 @@
 #include "lua/rewrite/node_guard.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/tokens.h"
+#include "lua/scripts/embedded.h"
 
 enum { ZERO = 'M', NUMBER_MAX = 12 }; /* a number of an entry is a letter */
 
@@ -22,22 +23,6 @@ static const char *const harmless[] = {
     "LOG_WARNING", "REPL_ALL",       "REPL_AOF",           "REPL_NONE",     "REPL_REPLICA",      "REPL_SLAVE",
     "SERVER_NAME", "VALKEY_VERSION", "VALKEY_VERSION_NUM", "REDIS_VERSION", "REDIS_VERSION_NUM",
 };
-
-/* Each has a `local` of its own, by which keyspace_preamble.c knows that the global one is not meant. */
-static const char hidden[] = " local server=redis local _G local load local loadstring local getfenv local setfenv;";
-
-static void put_string(struct kw_str *out, const char *text, size_t len) {
-    kw_str_append(out, "'", 1);
-    for (size_t i = 0; i < len; i++) {
-        unsigned char c = (unsigned char)text[i];
-        if (c >= ' ' && c <= '~' && c != '\'' && c != '\\') {
-            kw_str_append(out, &c, 1);
-        } else {
-            kw_str_printf(out, "\\%03u", c);
-        }
-    }
-    kw_str_append(out, "'", 1);
-}
 
 /* ---- patterns */
 
@@ -76,7 +61,7 @@ static void put_lua_pattern(struct kw_str *out, const char *glob, size_t len) {
         }
     }
     kw_str_append_text(&pattern, "$");
-    put_string(out, pattern.data, pattern.len);
+    kw_lua_append_string(out, pattern.data, pattern.len);
     kw_str_deinit(&pattern);
 }
 
@@ -87,7 +72,7 @@ static void put_patterns(struct kw_str *out, const struct kw_acl_list *patterns,
         size_t plain = strcspn(glob->text, "*?[\\");
         kw_str_printf(out, "%u,", glob->value);
         if (plain == glob->len || strcmp(glob->text + plain, "*") == 0) {
-            put_string(out, glob->text, plain);
+            kw_lua_append_string(out, glob->text, plain);
             kw_str_printf(out, ",%zu,", plain + (plain == glob->len));
         } else {
             put_lua_pattern(out, glob->text, glob->len);
@@ -173,7 +158,7 @@ static void put_entry(const struct entries *to, const char *name, const struct k
                       const struct kw_arg *first, bool has_parts) {
     if (to->in_table) {
         kw_str_append_text(to->out, "[");
-        put_string(to->out, name, strlen(name));
+        kw_lua_append_string(to->out, name, strlen(name));
         kw_str_append_text(to->out, "]='");
     } else {
         kw_str_printf(to->out, "%s ", name);
@@ -238,20 +223,12 @@ static void put_commands(struct kw_str *out, const struct kw_user *user, unsigne
         if (named[id] || !plain) put_command(&to, kw_command_by_id(id));
     }
     kw_str_append_text(out, "},");
-    put_string(out, lines.data, lines.len);
+    kw_lua_append_string(out, lines.data, lines.len);
     kw_str_deinit(&lines);
     kw_free(named);
 }
 
 /* ---- the line */
-
-static void put_code(struct kw_str *out) {
-    for (const char *at = kw_rights_text; *at; at += strspn(at, " \n")) {
-        size_t len = strcspn(at, "\n");
-        if (strncmp(at, "--", 2) != 0) kw_str_printf(out, "%.*s ", (int)len, at);
-        at += len;
-    }
-}
 
 void kw_rights_add_line(const struct kw_user *user, unsigned database, const struct kw_arg *script,
                         struct kw_str *out) {
@@ -259,23 +236,21 @@ void kw_rights_add_line(const struct kw_user *user, unsigned database, const str
     struct kw_arg body = {script->data + from, script->len - from};
     kw_str_append(out, script->data, from);
     if (body.len == 0) return;
-    kw_str_append_text(out, "local redis=(");
-    put_code(out);
-    kw_str_append_text(out, ")(redis,{");
+    const char *rest = kw_lua_append_until(out, kw_lua_acl_preamble, "PROXY_HARMLESS_FIELDS");
     for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++) {
         const char *name = harmless[i];
         if (memmem(body.data, body.len, name, strlen(name))) kw_str_printf(out, "%s=redis.%s,", name, name);
     }
-    kw_str_append_text(out, "},{");
+    rest = kw_lua_append_until(out, rest, "PROXY_SELECTORS");
     for (size_t i = 0; i < user->selector_count; i++) put_selector(out, &user->selectors[i], database);
-    kw_str_append_text(out, "},");
+    rest = kw_lua_append_until(out, rest, "PROXY_ENTRIES");
     put_commands(out, user, database, &body);
-    kw_str_printf(out, ")%s", hidden);
+    kw_str_printf(out, "%s %s", rest, kw_lua_acl_shadows);
     kw_str_append(out, body.data, body.len);
 }
 
 struct kw_arg kw_rights_behind_line(const struct kw_arg *text) {
-    static const char *const ends[] = {hidden, KW_NODE_GUARD_END};
+    static const char *const ends[] = {kw_lua_acl_shadows, KW_NODE_GUARD_END};
     size_t from = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(ends) && from == 0; i++) {
         const char *found = memmem(text->data, text->len, ends[i], strlen(ends[i]));

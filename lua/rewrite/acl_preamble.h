@@ -1,7 +1,7 @@
 /*
  * The line that holds a script to the rights of its caller, on nodes that know nothing of Keyway's users. It replaces
- * `redis` by a table whose call() and pcall() check each command first (rights.lua), and hides every name that leads to
- * the global variables. The script follows in the same block, so no text can leave the scope of these names.
+ * `redis` by a table whose call() and pcall() check each command first (acl_preamble.lua), and hides every name that
+ * leads to the global variables. The script follows in the same block, so no text can leave the scope of these names.
  *
  * The text of the script is read only to keep the line short. Where that reading is misled, a command is refused that
  * could have run; none runs unchecked. docs/decisions/0017-script-rights.md has the reasons. Any thread.
@@ -12,8 +12,6 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/acl/check.h"
-
-extern const char kw_rights_text[]; /* rights.lua */
 
 /* Appends the script with the line in front. It depends on user->rights, on the commands that are known, and, if the
  * user has database rules, on the selected `database`. */

@@ -23,20 +23,7 @@ const char *kw_served_script(const struct kw_command *cmd);
  */
 size_t kw_served_words(const struct kw_arg *argv, size_t argc);
 
-/*
- * For database 0, or one that is spread, at each shard. They leave out the other databases. kw_served_put_0() appends
- * the call for the database with these names, NULL for 0, with `count` more words.
- */
-extern const char kw_served_dbsize_0[];    /* the number of keys */
-extern const char kw_served_randomkey_0[]; /* that number, and a key or nil */
-
-extern const char kw_served_sizes_0[]; /* the number of all keys, and those of database 1, 2... */
-
-/* The scripts in lua/scripts/database/, which describe their arguments and replies. */
-extern const char kw_served_copy[], kw_served_copy_step[], kw_served_flush_shard[], kw_served_dbsize[],
-    kw_served_flushdb[], kw_served_info[], kw_served_keys[], kw_served_randomkey[], kw_served_scan[];
-
-/* Appends a call of lua/scripts/database/info.lua for these sections of INFO. Any thread. */
+/* Appends a call of lua/scripts/shard/info.lua for these sections of INFO. Any thread. */
 void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count);
 
 struct kw_space;
@@ -47,9 +34,13 @@ void kw_served_put_sort(const struct kw_space *space, struct kw_str *out);
 /* Returns true if the options of this FLUSHDB command are valid. */
 bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc);
 
-/* Appends a call of lua/scripts/database/flush_shard.lua for database `own`, or NULL for 0. The first cursor is "0". */
+/* Appends a call of lua/scripts/shard/flushdb.lua for database `own`, or NULL for 0. The first cursor is "0". */
 void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor);
 
+/*
+ * Appends a call of a script that includes lua/scripts/shard/databases.lua, for database `own` or NULL for 0, followed
+ * by `count` more arguments.
+ */
 void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
                      size_t count);
 

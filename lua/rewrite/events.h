@@ -11,14 +11,11 @@
  *   hold           A MIGRATE is about to restore keys on this node. Other clients' commands can run in between.
  *   release KEYS   The MIGRATE has finished. KEYS are the keys that it restored, each as LENGTH:NAME.
  *
- * proxy/pubsub/event_filter.h describes the receiving side.
+ * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.
  */
 #ifndef KW_LUA_REWRITE_EVENTS_H
 #define KW_LUA_REWRITE_EVENTS_H
 
 #define KW_EVENTS_CHANNEL "__keyway__:events"
-
-/* The text of events.lua, to put at the start of a script. It defines publish_marker() and with_marker(). */
-extern const char kw_events_text[];
 
 #endif

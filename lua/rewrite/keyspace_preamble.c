@@ -14,6 +14,7 @@
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/tokens.h"
+#include "lua/scripts/embedded.h"
 
 enum { MAX_NAMED_COMMANDS = 64 };
 
@@ -292,7 +293,7 @@ static bool analyze(struct line *line) {
         if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(line, &before, &scan, &uses_key);
         for (size_t i = 0; i < KW_ARRAY_LEN(escapes); i++) {
             if (shadowed[i] || !kw_lua_is(&token, escapes[i])) continue;
-            /* A declaration without a value in the outermost block always shadows the global, as in acl_preamble.c. */
+            /* A declaration without a value in the outermost block always shadows the global, as in acl_shadows.lua. */
             struct kw_lua_scan ahead = scan;
             shadowed[i] = depth == 0 && kw_lua_is(&before, "local") && !take(&ahead, "=") && !take(&ahead, ",");
             if (!shadowed[i]) line->sections |= SECTION_GLOBALS;
@@ -420,13 +421,13 @@ static void put_value(struct line *line, const struct kw_arg *name, struct kw_st
     }
 }
 
-/* Appends the line and the script's body. See cmake/minify_lua.cmake for the format of the template. */
+/* Appends the line and the script's body. See minify() in cmake/lua.cmake for the format of the template. */
 static void put_script(struct line *line, struct kw_str *out) {
     unsigned skipped_depth = 0;
     if (line->sections & SECTION_PUBLISH || (line->sections & SECTION_DATABASE && line->space->families))
         line->sections |= SECTION_GLOB;
     kw_str_append_text(out, line_start);
-    for (const char *at = kw_mapped_line_template; *at; at += strspn(at, "\n")) {
+    for (const char *at = kw_lua_keyspace_preamble; *at; at += strspn(at, "\n")) {
         struct kw_arg piece = {at, strcspn(at, "\n")};
         if (strncmp(at, "#if ", 4) == 0) {
             if (skipped_depth || !holds(line, (struct kw_arg){at + 4, piece.len - 4})) skipped_depth++;
@@ -466,8 +467,7 @@ enum kw_script_fit kw_script_add_line(const char *text, size_t len, const struct
 }
 
 void kw_script_put_sort(const struct kw_space *space, struct kw_str *out) {
-    static const char body[] = "return redis.pcall(#ARGV[1]==4 and 'sort' or 'sort_ro',unpack(ARGV,2))";
-    struct line line = line_for(space, body, sizeof(body) - 1);
+    struct line line = line_for(space, kw_lua_keyspace_sort_command, strlen(kw_lua_keyspace_sort_command));
     line.sections |= SECTION_SERVED | SECTION_API | SECTION_COMMANDS | SECTION_OPTIONS | SECTION_SORT;
     put_script(&line, out);
 }

@@ -2,7 +2,7 @@
  * The line of Lua that lets a script use the client's key names in databases 1 to 15 and in key families. Nodes store
  * such keys under other names (see cluster/keyspace/namespace.h), and a script can compute names that it did not
  * declare. The line therefore restores the client's names in KEYS, and replaces `redis` by a table whose call() and
- * pcall() translate the names in each command and its reply. Its source is scripts/keyspace/line.lua.
+ * pcall() translate the names in each command and its reply. Its source is scripts/keyspace/preamble.lua.
  *
  * The line is put in front of the script's first line, so line numbers do not change. It depends only on the kind of
  * database, so one text serves all databases of a kind. It expects this in addition to the client's arguments:
@@ -23,8 +23,6 @@
 #include "base/str.h"
 
 struct kw_space;
-
-extern const char kw_mapped_line_template[]; /* scripts/keyspace/line.lua, minified */
 
 #define KW_SCRIPT_SUBSCRIBERS "\0\0keyway:subscribers "
 

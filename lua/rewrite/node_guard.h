@@ -13,8 +13,6 @@
 /* Ends the guard in a script's text. */
 #define KW_NODE_GUARD_END " --[[end of node guard]];"
 
-extern const char kw_node_guard_text[]; /* node_guard.lua, minified */
-
 /* Appends the script with the guard at the start of its first line of code, so that line numbers do not change. */
 void kw_node_guard_add(const struct kw_arg *script, struct kw_str *out);
 

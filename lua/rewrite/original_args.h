@@ -22,4 +22,10 @@ struct kw_own_words {
 void kw_own_words_init(struct kw_own_words *own, unsigned space, const struct kw_arg *argv, size_t argc);
 void kw_own_words_deinit(struct kw_own_words *own);
 
+/*
+ * If `argv` is an EVAL that wraps a FENCED command (lua/scripts/fence/), returns the index at which that command
+ * starts. It ends before the last argument. Otherwise returns 0.
+ */
+size_t kw_fence_wrapped_command(const struct kw_arg *argv, size_t argc);
+
 #endif

@@ -7,12 +7,10 @@
 #include "base/base.h"
 #include "cluster/slot.h"
 #include "cluster/topology/lock_module.h"
-
-/* MEMORY USAGE takes a key, but does not count as a keyspace miss or publish a keyspace event. */
-static const char script[] = "redis.call('PING') redis.call('MEMORY', 'USAGE', KEYS[1]) return 1";
+#include "lua/scripts/embedded.h"
 
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot) {
-    *probe = (struct kw_script_probe){.argv = {"EVAL", script, "1", probe->key}};
+    *probe = (struct kw_script_probe){.argv = {"EVAL", kw_lua_checks_probe, "1", probe->key}};
     snprintf(probe->key, sizeof(probe->key), "keyway:probe:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
 }
 

@@ -1,135 +1,255 @@
--- Makes the `redis` of a script whose caller may not do everything: see acl_preamble.h. It becomes one line, without the lines that
--- are comments. Nothing here may hand out R, or call what the script could have replaced, such as a method of a string.
+-- Replaces `redis` with a table that enforces the caller's ACL. See lua/rewrite/acl_preamble.h.
 --
--- R: the node's `redis`. own: the new one. selectors: {patterns of keys, of channels, access to all keys} each.
--- A pattern is three values: its access (1 read, 2 write, 3 both), a text, and how many bytes of a name must be that text;
--- false where the text is a pattern of Lua.
--- Those of keys also have `databases`: the words in the tags of cluster/keyspace/namespace.h.
--- named, listed: the entries of commands, in a table and in lines. An entry is + or - for each selector, and then five bytes for
--- each place of names: its kind, its access, three numbers around M. A | in front: there may be one for the first argument.
+-- This is a security boundary. The code must never expose `native`, and never call anything that the script could have
+-- replaced, such as a method of a string. A node creates every function again on each run, so there are few of them.
 --
--- The metadata service runs it too, for the lock prefix. There is no string.find: what needs it is refused.
-function(R,own,selectors,named,listed)
-  local type,select,unpack,tonumber,min=type,select,unpack,tonumber,math.min
-  local byte,sub,lower,format,find=string.byte,string.sub,string.lower,string.format,string.find
-  local function entry(c)
-    if named[c] or not find or find(c,'%s') then return named[c] end
-    local _,to=find(listed,'\n'..c..' ',1,true)
-    named[c]=to and sub(listed,to+1,find(listed,'\n',to,true)-1)
-    return named[c]
+-- The metadata service also runs this code, for scripts on the lock prefix. It has no string.find, so any check that
+-- needs `find` denies the command there. The name appears in Lua's errors about invalid arguments.
+--#keep find
+-- luacheck: ignore 211/redis
+--
+-- native          The server's `redis` table.
+-- api             The new table. It already has the harmless fields that the script mentions.
+-- selectors       For each ACL selector: { key patterns, channel patterns, access to all keys }.
+-- entries         The entries of the commands that the script names, by command.
+-- other_entries   The entries of the other commands, as lines "NAME ENTRY".
+--
+-- An access is 1 (read), 2 (write) or 3 (both). A list of patterns has three values per pattern: its access, a text, and
+-- how many bytes of a name must equal that text, or false if the text is a Lua pattern. The field `databases` of the key
+-- patterns lists the words in the prefixes of the numbered databases (see cluster/keyspace/namespace.h).
+--
+-- An entry has "+" or "-" for each selector, followed by five bytes for each place that has keys or channels: its kind,
+-- the access it needs, and three numbers that are encoded as offsets from "M". A leading "|" means that the subcommand or
+-- first argument may have an entry of its own.
+--
+-- The proxy fills in the arguments at the end. PROXY_ENTRIES stands for the last two.
+local redis = (function(native, api, selectors, entries, other_entries)
+  local type, select, unpack, tonumber, min = type, select, unpack, tonumber, math.min
+  local byte, sub, lower, format, find = string.byte, string.sub, string.lower, string.format, string.find
+
+  local function entry_of(command)
+    if entries[command] or not find or find(command, '%s') then
+      return entries[command]
+    end
+    local _, name_end = find(other_entries, '\n' .. command .. ' ', 1, true)
+    entries[command] = name_end and sub(other_entries, name_end + 1, find(other_entries, '\n', name_end, true) - 1)
+    return entries[command]
   end
-  -- Where from a[i] to a[j] the first name is that no pattern allows. A number is passed on as the text that was checked.
-  local function refused(p,need,a,i,j,step)
-    for at=i,j or i,step or 1 do
-      local k,good=a[at]
-      if type(k)=='number' then k=format('%.17g',k) a[at]=k end
-      if type(k)=='string' then
-        for m=1,#p,3 do
-          if need==0 or p[m]==3 or p[m]==need then
-            if p[m+2] then good=sub(k,1,p[m+2])==p[m+1] else good=find and k~='' and find(k,p[m+1]) end
-            if good then break end
+
+  -- Returns the position of the first name in a range of `args` that no pattern allows, or nil. Access 0 is for channels.
+  local function first_denied(patterns, access, args, first, last, step)
+    for position = first, last or first, step or 1 do
+      local name, allowed = args[position]
+      -- Replace a number with the text that is checked, so that the server cannot format it differently.
+      if type(name) == 'number' then
+        name = format('%.17g', name)
+        args[position] = name
+      end
+      if type(name) == 'string' then
+        for i = 1, #patterns, 3 do
+          if access == 0 or patterns[i] == 3 or patterns[i] == access then
+            if patterns[i + 2] then
+              allowed = sub(name, 1, patterns[i + 2]) == patterns[i + 1]
+            else
+              allowed = find and name ~= '' and find(name, patterns[i + 1])
+            end
+            if allowed then
+              break
+            end
           end
         end
-        if not good then return at end
-        -- No pattern allows the stored names of other databases, or Keyway's own keys. They begin with {, < or k.
-        local b=find and p.databases and byte(k)
-        if b==123 or b==60 then
-          local _,_,word=find(k,'^.(db%w+)[}>]')
-          if word and find(p.databases,word..' ',1,true) then return at end
-        elseif b==107 and (find(k,'^keyway:{') or find(k,'^keyway:fence:{')) then return at end
-      end
-    end
-  end
-  -- An option, as the node compares it: up to a NUL.
-  local function is(w,option)
-    return type(w)=='string' and lower(sub(w,1,#option))==option and (byte(w,#option+1) or 0)==0
-  end
-  -- Why one selector refuses the names of a command, and where: see `reasons` below; 4 is a pattern of SORT.
-  local function judge(s,e,a,n)
-    local p=s[1]
-    for at=#selectors+1,#e,5 do
-      local kind,k=sub(e,at,at)
-      local need,x,y,z=byte(e,at+1,at+4)
-      need,x,y,z=need-48,x-76,y-77,z-77
-      -- a range, keys behind their number, SET, BITFIELD, a channel, GEORADIUS, XREAD, SORT, COPY's DB, anything
-      if kind=='r' then k=refused(p,need,a,x,y<0 and n+1+y or x+y,z)
-      elseif kind=='n' then k=refused(p,need,a,x+y,min(n,x+y+((tonumber(a[x]) or 0)-1)*z),z)
-      elseif kind=='s' then
-        for i=4,n do if is(a[i],'get') then need=3 end end
-        k=refused(p,need,a,2)
-      elseif kind=='b' then
-        for i=3,n do if is(a[i],'set') or is(a[i],'incrby') then need=3 end end
-        k=refused(p,need,a,2)
-      elseif kind=='c' then
-        k=refused(s[2],0,a,2)
-        if k then return 3,k end
-      elseif kind=='g' then
-        for i=6,n do if is(a[i],'store') or is(a[i],'storedist') then k=k or refused(p,need,a,i+1) end end
-      elseif kind=='x' then
-        while x<n and not is(a[x],'streams') do x=x+(is(a[x],'group') and 3 or 1) end
-        k=refused(p,need,a,x+1,x+(n-x)/2)
-      elseif kind=='o' then
-        while x<n do
-          local by,get,store=is(a[x],'by'),is(a[x],'get'),is(a[x],'store')
-          if store then k=k or refused(p,need,a,x+1) end
-          if s[3]%2==0 and (get or by and find(a[x+1],'*',1,true)) then return 4,x end
-          if s[3]%2==1 and (by or get) then k=k or refused(p,1,a,x+1) end
-          x=x+((by or get or store) and 2 or 1)
+        if not allowed then
+          return position
         end
-      elseif kind=='d' then
-        for i=x,n do if is(a[i],'db') then k=i end end
-      elseif s[3]~=3 then k=0 end
-      if k then return 2,k end
-    end
-  end
-  -- Nothing: the command is allowed. Else the error, and whether it is that the command is unknown.
-  local function check(a,n)
-    local c=type(a[1])=='string' and lower(a[1]) or ''
-    local e,worst,where=entry(c),1
-    if e and byte(e)==124 then
-      local whole=c..'|'..((type(a[2])=='string' or type(a[2])=='number') and lower(a[2]) or '')
-      if e=='|' then c=whole end
-      e=entry(whole) or e~='|' and sub(e,2)
-    end
-    if not e then return 'ERR Unknown Redis command called from script',true end
-    for i=1,#selectors do
-      if byte(e,i)==43 then
-        local why,at=judge(selectors[i],e,a,n)
-        if not why then return end
-        if why>worst or why==worst and at>where then worst,where=why,at end
+        -- No pattern allows the stored names of other databases, or Keyway's own keys.
+        local first_byte = find and patterns.databases and byte(name)
+        if first_byte == 123 or first_byte == 60 then -- "{" or "<"
+          local _, _, database = find(name, '^.(db%w+)[}>]')
+          if database and find(patterns.databases, database .. ' ', 1, true) then
+            return position
+          end
+        elseif first_byte == 107 and (find(name, '^keyway:{') or find(name, '^keyway:fence:{')) then -- "k"
+          return position
+        end
       end
     end
-    if worst==4 then
-      return 'ERR '..(is(a[where],'by') and 'BY' or 'GET')..' option of SORT denied due to insufficient ACL permissions.'
+  end
+
+  -- Compares an argument with the name of an option as the server does, which stops at a NUL byte.
+  local function is_option(arg, option)
+    return type(arg) == 'string' and lower(sub(arg, 1, #option)) == option and (byte(arg, #option + 1) or 0) == 0
+  end
+
+  -- Checks the options of SORT from `position` on. Returns what check_selector() does.
+  local function check_sort(selector, access, args, argc, position)
+    local denied
+    while position < argc do
+      local arg = args[position]
+      local is_by, is_get, is_store = is_option(arg, 'by'), is_option(arg, 'get'), is_option(arg, 'store')
+      if is_store then
+        denied = denied or first_denied(selector[1], access, args, position + 1)
+      end
+      -- A pattern can name any key, so it requires read access to all of them.
+      if selector[3] % 2 == 0 and (is_get or is_by and find(args[position + 1], '*', 1, true)) then
+        return 4, position
+      end
+      if selector[3] % 2 == 1 and (is_by or is_get) then
+        denied = denied or first_denied(selector[1], 1, args, position + 1)
+      end
+      position = position + ((is_by or is_get or is_store) and 2 or 1)
     end
-    local reasons={'run this command or subcommand','access at least one of the keys mentioned in the command arguments',
-      'publish to the channel mentioned in the command'}
-    -- For ACL LOG; in hexadecimal digits, because an error cannot have every byte.
-    local name,note=where and (a[where] or '*') or c,''
-    for i=1,min(#name,200) do note=note..format('%02x',byte(name,i)) end
-    return "ERR The user executing the script can't "..reasons[worst]..' (denied: '..note..')'
+    return denied and 2, denied
   end
+
+  -- Returns nothing if the selector allows the command's keys and channels. Otherwise, returns the reason and the position
+  -- of the argument. The reasons are 2 (key), 3 (channel) and 4 (pattern of SORT).
+  local function check_selector(selector, entry, args, argc)
+    local key_patterns = selector[1]
+    for place = #selectors + 1, #entry, 5 do
+      local kind, denied = sub(entry, place, place)
+      local access, first, offset, step = byte(entry, place + 1, place + 4)
+      access, first, offset, step = access - 48, first - 76, offset - 77, step - 77 -- `first` becomes an index into `args`
+      if kind == 'r' then -- a range of keys; a negative offset counts from the end
+        denied = first_denied(key_patterns, access, args, first, offset < 0 and argc + 1 + offset or first + offset, step)
+      elseif kind == 'n' then -- keys that follow their number
+        local last = min(argc, first + offset + ((tonumber(args[first]) or 0) - 1) * step)
+        denied = first_denied(key_patterns, access, args, first + offset, last, step)
+      elseif kind == 's' then -- SET, which also reads if it has GET
+        for i = 4, argc do
+          if is_option(args[i], 'get') then
+            access = 3
+          end
+        end
+        denied = first_denied(key_patterns, access, args, 2)
+      elseif kind == 'b' then -- BITFIELD, which may also write
+        for i = 3, argc do
+          if is_option(args[i], 'set') or is_option(args[i], 'incrby') then
+            access = 3
+          end
+        end
+        denied = first_denied(key_patterns, access, args, 2)
+      elseif kind == 'c' then -- a channel
+        denied = first_denied(selector[2], 0, args, 2)
+        if denied then
+          return 3, denied
+        end
+      elseif kind == 'g' then -- the destination of GEORADIUS
+        for i = 6, argc do
+          if is_option(args[i], 'store') or is_option(args[i], 'storedist') then
+            denied = denied or first_denied(key_patterns, access, args, i + 1)
+          end
+        end
+      elseif kind == 'x' then -- the streams of XREAD
+        while first < argc and not is_option(args[first], 'streams') do
+          first = first + (is_option(args[first], 'group') and 3 or 1)
+        end
+        denied = first_denied(key_patterns, access, args, first + 1, first + (argc - first) / 2)
+      elseif kind == 'o' then -- the options of SORT
+        local reason, position = check_sort(selector, access, args, argc, first)
+        if reason then
+          return reason, position
+        end
+      elseif kind == 'd' then -- the DB option of COPY, for a user with database rules
+        for i = first, argc do
+          if is_option(args[i], 'db') then
+            denied = i
+          end
+        end
+      elseif selector[3] ~= 3 then -- keys at unknown positions require full access to all keys
+        denied = 0
+      end
+      if denied then
+        return 2, denied
+      end
+    end
+  end
+
+  -- Returns the error message for a reason of check_selector(), or for reason 1, which is a denied command.
+  local function denial_message(reason, command, args, position)
+    if reason == 4 then
+      local option = is_option(args[position], 'by') and 'BY' or 'GET'
+      return 'ERR ' .. option .. ' option of SORT denied due to insufficient ACL permissions.'
+    end
+    local actions = {
+      'run this command or subcommand',
+      'access at least one of the keys mentioned in the command arguments',
+      'publish to the channel mentioned in the command',
+    }
+    -- The proxy moves this note to ACL LOG. It is in hexadecimal because an error cannot contain every byte.
+    local name, note = position and (args[position] or '*') or command, ''
+    for i = 1, min(#name, 200) do
+      note = note .. format('%02x', byte(name, i))
+    end
+    return "ERR The user executing the script can't " .. actions[reason] .. ' (denied: ' .. note .. ')'
+  end
+
+  -- Returns nothing if the command is allowed. Otherwise, returns the error message, and true if the command is unknown.
+  local function check_command(args, argc)
+    local command = type(args[1]) == 'string' and lower(args[1]) or ''
+    local entry = entry_of(command)
+    if entry and byte(entry) == 124 then -- "|"
+      local full_name = command .. '|' .. ((type(args[2]) == 'string' or type(args[2]) == 'number') and lower(args[2]) or '')
+      if entry == '|' then
+        command = full_name
+      end
+      entry = entry_of(full_name) or entry ~= '|' and sub(entry, 2)
+    end
+    if not entry then
+      return 'ERR Unknown Redis command called from script', true
+    end
+    -- Like the server, report the denial of the selector that got furthest.
+    local best_reason, best_position = 1
+    for i = 1, #selectors do
+      if byte(entry, i) == 43 then -- "+"
+        local reason, position = check_selector(selectors[i], entry, args, argc)
+        if not reason then
+          return
+        end
+        if reason > best_reason or reason == best_reason and position > best_position then
+          best_reason, best_position = reason, position
+        end
+      end
+    end
+    return denial_message(best_reason, command, args, best_position)
+  end
+
   local function try(...)
-    local a={...}
-    -- The metadata service's select() takes no large numbers.
-    local n=find and select('#',...) or #a
-    local why=n>0 and check(a,n)
-    if why then return {err=why} end
-    return R.pcall(unpack(a,1,n))
+    local args = { ... }
+    -- The metadata service's select() does not accept many arguments.
+    local argc = find and select('#', ...) or #args
+    local message = argc > 0 and check_command(args, argc)
+    if message then
+      return { err = message }
+    end
+    return native.pcall(unpack(args, 1, argc))
   end
-  own.pcall=try
-  function own.call(...)
-    local r=try(...)
-    if type(r)~='table' or not r.err then return r end
-    if not find then error(r) end
-    -- The node writes this line's number into the error. That of the caller is wanted.
-    local _,_,line=find(select(2,pcall(error,'',3)),':(%d+):')
-    error(setmetatable(r,{__newindex=function(t,k,v) rawset(t,k,k=='line' and line or v) end}))
+
+  api.pcall = try
+
+  function api.call(...)
+    local reply = try(...)
+    if type(reply) ~= 'table' or not reply.err then
+      return reply
+    end
+    if not find then
+      error(reply)
+    end
+    -- The server adds the line that raises the error. Substitute the caller's.
+    local _, _, line = find(select(2, pcall(error, '', 3)), ':(%d+):')
+    error(setmetatable(reply, {
+      __newindex = function(failure, field, value)
+        rawset(failure, field, field == 'line' and line or value)
+      end,
+    }))
   end
-  function own.acl_check_cmd(...)
-    local why,unknown=check({...},select('#',...))
-    if unknown then error({err='ERR Invalid command passed to redis.acl_check_cmd()'}) end
-    return not why
+
+  function api.acl_check_cmd(...)
+    local message, is_unknown = check_command({ ... }, select('#', ...))
+    if is_unknown then
+      error({ err = 'ERR Invalid command passed to redis.acl_check_cmd()' })
+    end
+    return not message
   end
-  return own
-end
+
+  return api
+end)(redis, { PROXY_HARMLESS_FIELDS }, { PROXY_SELECTORS }, PROXY_ENTRIES)

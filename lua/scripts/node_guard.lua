@@ -1,5 +1,6 @@
 -- Returns a `redis` table that rejects commands which would act on a whole node, and the module's commands. A node holds
--- a part of every database, and Keyway's own keys. These lines are joined into one, so comments need their own lines.
+-- a part of every database, and Keyway's own keys. See lua/rewrite/node_guard.h.
+-- luacheck: ignore 211/server
 local redis = (function(native)
   local node_commands = { dbsize = true, flushall = true, flushdb = true, keys = true, randomkey = true, scan = true }
   local type, lower, sub, native_pcall = type, string.lower, string.sub, native.pcall

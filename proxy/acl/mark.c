@@ -13,6 +13,7 @@
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
 #include "lua/library/library.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/settings.h"
 
 #define LIBRARY KW_USERS_LIBRARY
@@ -21,17 +22,13 @@ enum { RENAMED_AGAIN_MS = 200 };
 
 enum task { NOTHING, READ, WRITE, REMOVE };
 
-#define CODE(function) "#!lua name=" LIBRARY "\nredis.register_function('" function "', function() end)"
-
-static char code[128] = CODE(LIBRARY);
-
-static struct {
+static const struct {
     int argc;
     const char *argv[4];
     unsigned again_ms;
 } tasks[] = {
     [READ] = {4, {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY}, 200},
-    [WRITE] = {4, {"FUNCTION", "LOAD", "REPLACE", code}, 10000},
+    [WRITE] = {4, {"FUNCTION", "LOAD", "REPLACE"}, 10000}, /* followed by `code` */
     [REMOVE] = {3, {"FUNCTION", "DELETE", LIBRARY}, 2000},
 };
 
@@ -46,6 +43,7 @@ struct kw_users_mark {
     const struct kw_settings *settings; /* borrowed */
     struct kw_topology *topology;       /* own reference; NULL: no shard is known */
     enum task task;
+    struct kw_str code; /* own; the library that WRITE loads */
     void (*fn)(void *ctx, bool marked);
     void *ctx;
     /* The round. */
@@ -66,8 +64,11 @@ static void end_round(struct kw_users_mark *mark) {
 }
 
 /* A library needs a function, and all libraries share one namespace for them. Nobody can take a random name first. */
-static void rename_function(void) {
-    snprintf(code, sizeof(code), CODE(LIBRARY "_%016" PRIx64), kw_random_u64());
+static void rename_function(struct kw_users_mark *mark) {
+    char name[64];
+    snprintf(name, sizeof(name), LIBRARY "_%016" PRIx64, kw_random_u64());
+    kw_str_clear(&mark->code);
+    kw_lua_append_state_library(&mark->code, LIBRARY, name);
 }
 
 static void on_reply(void *ctx, const redisReply *reply) {
@@ -86,7 +87,7 @@ static void on_reply(void *ctx, const redisReply *reply) {
         mark->task = NOTHING;
         mark->fn(mark->ctx, mark->found);
     } else if (mark->task == WRITE && mark->name_taken) {
-        rename_function();
+        rename_function(mark);
         uv_timer_start(&mark->timer, on_timer, RENAMED_AGAIN_MS, 0);
     } else if (mark->task == WRITE || mark->missed) {
         uv_timer_start(&mark->timer, on_timer, tasks[mark->task].again_ms, 0);
@@ -98,9 +99,9 @@ static void on_up(void *ctx) {
     struct kw_users_mark *mark = shard->mark;
     if (shard->asked) return;
     shard->asked = true;
-    if (kw_control_link_command(shard->link, on_reply, mark, tasks[mark->task].argc, tasks[mark->task].argv, NULL)) {
-        on_reply(mark, NULL);
-    }
+    const char *const *fixed = tasks[mark->task].argv;
+    const char *argv[] = {fixed[0], fixed[1], fixed[2], mark->task == WRITE ? mark->code.data : fixed[3]};
+    if (kw_control_link_command(shard->link, on_reply, mark, tasks[mark->task].argc, argv, NULL)) on_reply(mark, NULL);
 }
 
 static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
@@ -164,6 +165,7 @@ void kw_users_mark_read(struct kw_users_mark *mark, void (*fn)(void *ctx, bool m
 struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings) {
     struct kw_users_mark *mark = kw_calloc(1, sizeof(*mark));
     mark->settings = settings;
+    kw_lua_append_state_library(&mark->code, LIBRARY, LIBRARY);
     uv_timer_init(loop, &mark->timer);
     mark->timer.data = mark;
     return mark;
@@ -173,6 +175,7 @@ static void on_closed(uv_handle_t *timer) {
     struct kw_users_mark *mark = timer->data;
     free_round(mark);
     kw_topology_unref(mark->topology);
+    kw_str_deinit(&mark->code);
     kw_free(mark);
 }
 

@@ -13,6 +13,7 @@
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/analysis.h"
 #include "lua/rewrite/node_guard.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/acl/access.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -128,9 +129,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
     if (function) sha1 = kw_functions_script(session->worker->scripts.functions, word, scripts);
     if (sha1) sha1 = digest_with_line(session, sha1, NULL);
     /* The error comes by a script, so that it has its place in a transaction, and wrong arguments are told first. */
-    kw_str_append_text(out, sha1       ? sha1
-                            : function ? "return {err='ERR Function not found'}"
-                                       : "return {err='NOSCRIPT No matching script. Please use EVAL.'}");
+    kw_str_append_text(out, sha1 ? sha1 : function ? kw_lua_wrappers_no_function : kw_lua_wrappers_no_script);
     return !sha1;
 }
 

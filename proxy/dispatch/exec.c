@@ -11,6 +11,7 @@
 #include "cluster/keyspace/rules.h"
 #include "lua/registry/calls.h"
 #include "lua/rewrite/analysis.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/acl/access.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
@@ -152,7 +153,7 @@ static void append_frame(struct kw_str *to, const struct kw_command *cmd, const 
 static void append_error(struct kw_str *to, const struct kw_str *error) {
     kw_str_resp_array(to, 4);
     kw_str_resp_text(to, "EVAL");
-    kw_str_resp_text(to, "return {err=ARGV[1]}");
+    kw_str_resp_text(to, kw_lua_wrappers_error);
     kw_str_resp_text(to, "0");
     kw_str_resp_bulk(to, error->data + 1, error->len - 3); /* without "-" and CRLF */
 }

@@ -18,6 +18,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/keyspace/reserved.h"
@@ -49,15 +50,12 @@ static void copy_free(void *context) {
     kw_free(copy);
 }
 
-static const char read_script[] = "local v=redis.call('DUMP',KEYS[1]) if not v then return false end "
-                                  "return {v,redis.call('PEXPIRETIME',KEYS[1]),redis.sha1hex(v)}";
-
 static void put_read(struct copy *copy) {
     copy->step = READ;
     kw_str_clear(&copy->frame);
     kw_str_resp_array(&copy->frame, 4);
     kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, read_script);
+    kw_str_resp_text(&copy->frame, kw_lua_database_copy_read);
     kw_str_resp_text(&copy->frame, "1");
     kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
 }
@@ -69,7 +67,7 @@ static void put_write(struct copy *copy, const redisReply *value, long long expi
     kw_str_clear(&copy->frame);
     kw_str_resp_array(&copy->frame, (copy->moves ? 8U : 9U) + copy->replace);
     kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, kw_served_copy_step);
+    kw_str_resp_text(&copy->frame, kw_lua_database_copy_step);
     kw_str_resp_text(&copy->frame, copy->moves ? "1" : "2");
     kw_str_resp_bulk(&copy->frame, copy->to.data, copy->to.len);
     if (!copy->moves) {
@@ -90,7 +88,7 @@ static void put_delete(struct copy *copy) {
     kw_str_clear(&copy->frame);
     kw_str_resp_array(&copy->frame, 6);
     kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, kw_served_copy_step);
+    kw_str_resp_text(&copy->frame, kw_lua_database_copy_step);
     kw_str_resp_text(&copy->frame, "1");
     kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
     kw_str_resp_text(&copy->frame, "move_from");
@@ -262,7 +260,7 @@ bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *ar
     slots[1] = kw_slot_of_key(copy.to.data, copy.to.len);
     kw_str_resp_array(call, 5 + argc);
     kw_str_resp_text(call, "EVAL");
-    kw_str_resp_text(call, kw_served_copy);
+    kw_str_resp_text(call, kw_lua_database_copy);
     kw_str_resp_text(call, "2");
     kw_str_resp_bulk(call, copy.from.data, copy.from.len);
     kw_str_resp_bulk(call, copy.to.data, copy.to.len);

@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/request/complete.h"
@@ -48,7 +49,7 @@ static void put_call(struct flush *flush, struct kw_worker *worker, struct kw_st
     }
     kw_str_resp_array(frame, 4);
     kw_str_resp_text(frame, "EVAL");
-    kw_str_resp_text(frame, kw_served_flushdb);
+    kw_str_resp_text(frame, kw_lua_database_flushdb);
     kw_str_resp_text(frame, "1");
     kw_str_resp_bulk(frame, space->tag, space->tag_len);
     options->by_slot = true;
@@ -171,7 +172,7 @@ static bool sized(struct kw_worker *worker, struct kw_request *parent) {
 void kw_cmd_keyway_databases(struct kw_command_call *call) {
     struct kw_broadcast_options options = {.merge = sized, .plain = true};
     struct kw_str frame = {0};
-    kw_served_put_0(&frame, kw_served_sizes_0, NULL, NULL, 0);
+    kw_served_put_0(&frame, kw_lua_shard_sizes, NULL, NULL, 0);
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
@@ -189,7 +190,7 @@ bool kw_database_serves(struct kw_session *session, const struct kw_command *cmd
     if (strcmp(cmd->name, "dbsize") != 0) return false;
     struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS)};
     struct kw_str frame = {0};
-    kw_served_put_0(&frame, kw_served_dbsize_0, kw_space_of(session->pipeline.space), NULL, 0);
+    kw_served_put_0(&frame, kw_lua_shard_dbsize, kw_space_of(session->pipeline.space), NULL, 0);
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
     return true;

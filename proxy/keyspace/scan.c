@@ -16,6 +16,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
@@ -355,20 +356,15 @@ static bool merge_random(struct kw_worker *worker, struct kw_request *parent) {
 }
 
 void kw_cmd_randomkey(struct kw_command_call *call) {
-    /* Keyway's own keys are not for clients: kw_space_is_own(). */
-    static const char script[] = "local key for i=1,100 do key=redis.call('randomkey') "
-                                 "if not key or string.sub(key,1,8)~='keyway:{' and "
-                                 "string.sub(key,1,14)~='" KW_FENCE_PREFIX "' then break end end "
-                                 "return {redis.call('dbsize'), key}";
     struct kw_names_wanted *wanted = kw_calloc(1, sizeof(*wanted));
     struct kw_str frame = {0};
     wanted->space = call->session->pipeline.space;
     if (kw_server_limits(call->session->worker->server)->databases > 1) {
-        kw_served_put_0(&frame, kw_served_randomkey_0, kw_space_of(wanted->space), NULL, 0);
+        kw_served_put_0(&frame, kw_lua_shard_randomkey, kw_space_of(wanted->space), NULL, 0);
     } else {
         kw_str_resp_array(&frame, 3);
         kw_str_resp_text(&frame, "EVAL");
-        kw_str_resp_text(&frame, script);
+        kw_str_resp_text(&frame, kw_lua_shard_randomkey_single);
         kw_str_resp_text(&frame, "0");
     }
     struct kw_broadcast_options options = {.merge = merge_random, .context = wanted, .free_context = kw_free};

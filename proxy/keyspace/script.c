@@ -12,6 +12,7 @@
 #include "lua/registry/mapper.h"
 #include "lua/registry/stats.h"
 #include "lua/rewrite/analysis.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/mapping.h"
@@ -25,7 +26,7 @@ static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
     bool whole = kw_space_is_whole(mapping->space), keyless = !whole && kw_arg_is(&mapping->argv[2], "0");
     kw_str_resp_array(&text, keyless ? 4 : 5);
     kw_str_resp_text(&text, "EVAL");
-    kw_str_resp_text(&text, "return {err=ARGV[1]}");
+    kw_str_resp_text(&text, kw_lua_wrappers_error);
     kw_str_resp_text(&text, keyless ? "0" : "1");
     if (whole)
         kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);

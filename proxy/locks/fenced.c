@@ -11,8 +11,8 @@
 #include "lua/registry/calls.h"
 #include "lua/registry/functions.h"
 #include "lua/registry/scripts.h"
-#include "lua/rewrite/fence.h"
 #include "lua/rewrite/shebang.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -61,8 +61,8 @@ static void append_command(struct rewrite *rewrite, const struct kw_command *cmd
     (void)kw_command_keys(cmd, argv, argc, &positions); /* they were found before, for the slot */
     struct kw_arg *keys = kw_calloc(positions.count + 1, sizeof(*keys));
     for (unsigned i = 0; i < positions.count; i++) keys[i] = argv[positions.pos[i]];
-    enum kw_fence_script script = rewrite->session->pipeline.resp3 ? KW_FENCE_COMMAND_RESP3 : KW_FENCE_COMMAND_RESP2;
-    append_eval(rewrite, kw_fence_script(script), keys, positions.count, argv, argc);
+    const char *script = rewrite->session->pipeline.resp3 ? kw_lua_fence_command_resp3 : kw_lua_fence_command_resp2;
+    append_eval(rewrite, (struct kw_arg){script, strlen(script)}, keys, positions.count, argv, argc);
     kw_free(keys);
     kw_key_positions_deinit(&positions);
 }
@@ -75,11 +75,11 @@ static void find_script(struct kw_worker *worker, const struct kw_command *cmd, 
         kw_str_append(text, name->data, name->len);
     } else if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) {
         if (!kw_scripts_find(scripts, name->data, name->len, kw_scripts_moment(scripts), text))
-            kw_str_append_text(text, "return {err='NOSCRIPT No matching script. Please use EVAL.'}");
+            kw_str_append_text(text, kw_lua_wrappers_no_script);
     } else {
         const char *sha1 = kw_functions_script(worker->scripts.functions, name, scripts);
         if (!sha1 || !kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(scripts), text))
-            kw_str_append_text(text, "return {err='ERR Function not found'}");
+            kw_str_append_text(text, kw_lua_wrappers_no_function);
     }
 }
 
@@ -87,14 +87,13 @@ static void find_script(struct kw_worker *worker, const struct kw_command *cmd, 
 static void append_script(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc) {
     struct kw_str text = {0}, checked = {0};
-    struct kw_arg check = kw_fence_script(KW_FENCE_CHECK);
     long long key_count = 0;
     (void)kw_arg_int(&argv[2], &key_count);
     kw_str_append(&text, "", 0);
     find_script(rewrite->session->worker, cmd, &argv[1], &text);
     size_t body = kw_script_behind_shebang(text.data, text.len);
     kw_str_append(&checked, text.data, body);
-    kw_str_append(&checked, check.data, check.len);
+    kw_str_printf(&checked, "%s ", kw_lua_fence_check);
     kw_str_append(&checked, text.data + body, text.len - body);
     append_eval(rewrite, (struct kw_arg){checked.data, checked.len}, argv + 3, (size_t)key_count, argv + 3 + key_count,
                 argc - 3 - (size_t)key_count);

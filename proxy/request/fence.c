@@ -10,7 +10,7 @@
 #include "base/resp/reader.h"
 #include "base/resp/request.h"
 #include "cluster/slot.h"
-#include "lua/rewrite/fence.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -47,7 +47,10 @@ void kw_fence_begin_frames(struct kw_str *out, const struct kw_arg *record, cons
     char seed[24];
     size_t seed_len = (size_t)snprintf(seed, sizeof(seed), "%llu", (unsigned long long)uv_hrtime());
     const struct kw_arg argv[GATE_ARGC] = {
-        {"EVAL", 4}, kw_fence_script(KW_FENCE_GATE), {"1", 1}, *record, *token, {seed, seed_len}, {"", 0}, {"", 0},
+        {"EVAL", 4}, {kw_lua_fence_gate, strlen(kw_lua_fence_gate)},
+        {"1", 1},    *record,
+        *token,      {seed, seed_len},
+        {"", 0},     {"", 0},
     };
     append_gate(out, argv);
 }

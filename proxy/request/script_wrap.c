@@ -4,9 +4,7 @@
 #include <stdio.h>
 
 #include "base/base.h"
-
-/* An error comes back as the command's own, without the script's name behind it. */
-static const char script[] = "return redis.pcall(unpack(ARGV))";
+#include "lua/scripts/embedded.h"
 
 bool kw_script_wrap_wanted(const struct kw_command *cmd) {
     return cmd->traits & KW_TRAIT_SCRIPT_WRAP;
@@ -20,7 +18,7 @@ void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, con
     snprintf(count, sizeof(count), "%u", keys.count);
     kw_str_resp_array(out, 3 + keys.count + argc);
     kw_str_resp_text(out, "EVAL");
-    kw_str_resp_text(out, script);
+    kw_str_resp_text(out, kw_lua_wrappers_command);
     kw_str_resp_text(out, count);
     for (unsigned i = 0; i < keys.count; i++) kw_str_resp_bulk(out, argv[keys.pos[i]].data, argv[keys.pos[i]].len);
     for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(out, argv[i].data, argv[i].len);

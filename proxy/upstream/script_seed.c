@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "base/hash.h"
 #include "base/random.h"
-#include "lua/rewrite/seed.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
@@ -21,7 +21,7 @@ static uint64_t node_hash(const struct kw_node *node) {
 /* If the node rejects the command, kw_internal_check_reply() clears link->seeded. */
 static void send_seed(struct kw_link *link) {
     int seed = (int)(kw_random_u64() & INT32_MAX);
-    link->seeded = kw_link_send_command(link, NULL, "EVAL_RO %s 0 %d", kw_seed_text, seed) == 0;
+    link->seeded = kw_link_send_command(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
 }
 
 static void reseed_node(struct kw_worker *worker, uint64_t hash) {

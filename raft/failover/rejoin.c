@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "cluster/topology/lock_module.h"
+#include "lua/scripts/embedded.h"
 #include "raft/leader/expiry.h"
 
 enum { EXPIRE_MS = 500 };
@@ -45,34 +46,13 @@ static void send_attempt(struct kw_prober *prober, struct kw_tender *tender, con
 }
 
 void kw_rejoin(struct kw_prober *prober, struct kw_tender *tender, const struct kw_map *map, unsigned index) {
-    /*
-     * Only a primary without keys may become a replica. These keys are of slots that have been others' for a while.
-     *
-     * Its offset does not show that they are gone. If the successor has all up to there (ARGV 3 and 4), it would be
-     * sent only what came later, and pass for a whole copy. So first the offset has to grow: by a FLUSHALL of its own,
-     * or by the next PING to its replicas, which are not to be emptied.
-     */
-    static const char script[] =
-        KW_EXPIRY_CHECK "local own = redis.call('CLUSTER', 'NODES'):match('[^\\n]*myself[^\\n]*')\n"
-                        "if not own:find('master') or own:match('connected.*'):find(' %d') then\n"
-                        "  return redis.error_reply('ERR it is no primary without slots')\n"
-                        "end\n"
-                        "local info = redis.call('INFO', 'replication', 'modules')\n"
-                        /* The module rejects FLUSHALL while the node has locks, and these are stale. */
-                        "if info:find('" KW_MODULE_INFO_LINE "') then redis.pcall('KW.ENTER') end\n"
-                        "local history, offset = info:match('master_replid:(%x+).*master_repl_offset:(%d+)')\n"
-                        "if history == ARGV[3] and tonumber(offset) < tonumber(ARGV[4]) then\n"
-                        "  return info:find('connected_slaves:0') and redis.call('FLUSHALL')\n"
-                        "end\n"
-                        "redis.call('FLUSHALL')\n"
-                        "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
     const struct kw_map_node *node = &map->nodes[index], *primary = &map->nodes[node->primary_index];
     const struct kw_probe *probe = kw_prober_find(prober, node->id);
     const struct kw_node_info *successor = &kw_prober_find(prober, primary->id)->info;
     char expiry[24], offset[24];
     snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
-    const char *argv[] = {"EVAL", script, "0", expiry, primary->id, successor->replid2, offset};
+    const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset};
     static struct kw_log_limit limit; /* it may refuse for a while */
     kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
                    node->host, node->port, primary->host, primary->port);
@@ -89,12 +69,11 @@ bool kw_rejoin_has_copy(const struct kw_prober *prober, const struct kw_map *map
 
 void kw_rejoin_turn(struct kw_prober *prober, struct kw_tender *tender, const struct kw_map *map, unsigned index,
                     unsigned primary) {
-    static const char script[] = KW_EXPIRY_CHECK "return redis.call('CLUSTER', 'REPLICATE', ARGV[2])";
     static struct kw_log_limit limit;
     const struct kw_map_node *node = &map->nodes[index], *home = &map->nodes[primary];
     const struct kw_probe *probe = kw_prober_find(prober, node->id);
     char expiry[24];
-    const char *argv[] = {"EVAL", script, "0", expiry, home->id};
+    const char *argv[] = {"EVAL", kw_lua_failover_replicate, "0", expiry, home->id};
     if (!probe || probe->health != KW_HEALTH_UP || !is_primary(kw_prober_find(prober, home->id))) return;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
     kw_log_limited(&limit, KW_LOG_NOTICE,

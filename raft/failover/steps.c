@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "lua/scripts/embedded.h"
 #include "raft/failover/internal.h"
 #include "raft/failover/takeover.h"
 #include "raft/leader/expiry.h"
@@ -137,7 +138,7 @@ static void on_answer(void *ctx, const redisReply *reply) {
 static bool send_bump(struct kw_failover *failover, const char *id) {
     const struct kw_probe *probe = kw_prober_find(failover->prober, id);
     char expiry[24];
-    const char *script = KW_EXPIRY_BUMP, *argv[] = {"EVAL_RO", script, "0", expiry}; /* also while writes are paused */
+    const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
     if (!probe) return false;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
     return kw_prober_command(failover->prober, id, on_answer, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;

@@ -1,6 +1,7 @@
 /*
  * Commands that must not take effect late. A command may wait in the socket of a frozen node, or on the way, until the
- * cluster has changed. So it is sent in a script that compares the node's own clock with the time given here.
+ * cluster has changed. So it is sent in a script that compares the node's own clock with the time given here. See
+ * lua/scripts/deadline.lua.
  */
 #ifndef KW_RAFT_LEADER_EXPIRY_H
 #define KW_RAFT_LEADER_EXPIRY_H
@@ -15,16 +16,5 @@ static inline long long kw_expiry_us(const struct kw_probe *probe, unsigned ms) 
     if (!probe->info.time_us) return INT64_MAX;
     return probe->info.time_us + (long long)(kw_clock_ms() - probe->told_ms + ms) * 1000;
 }
-
-/* The beginning of a script that has this time as its first argument. */
-#define KW_EXPIRY_CHECK                                                                                                \
-    "local now = redis.call('TIME')\n"                                                                                 \
-    "if now[1] * 1000000 + now[2] > tonumber(ARGV[1]) then return redis.error_reply('ERR too late') end\n"
-
-/*
- * Whatever raises a node's epoch has to expire. A primary that was frozen and replaced would else outbid its successor
- * when it wakes up, and get its slots back with the data of the past.
- */
-#define KW_EXPIRY_BUMP KW_EXPIRY_CHECK "return redis.call('CLUSTER', 'BUMPEPOCH')"
 
 #endif

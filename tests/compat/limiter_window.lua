@@ -1,12 +1,12 @@
--- Sliding window that allows at most `limit` hits in the last `window_ms`.
--- KEYS[1]: a sorted set. ARGV: now_ms, window_ms, limit, id.
--- Returns {allowed (0 or 1), hits in the window}.
-local now, window, limit = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
-redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now - window)
+-- A sliding-window rate limiter, as an application would write it. KEYS[1] is a sorted set.
+-- ARGV: the time and the window in milliseconds, the limit, and a unique request ID.
+-- Returns 1 if the call is allowed or else 0, and the number of requests in the window.
+local now_ms, window_ms, limit = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now_ms - window_ms)
 local hits = redis.call('ZCARD', KEYS[1])
 if hits >= limit then
-    return {0, hits}
+  return { 0, hits }
 end
-redis.call('ZADD', KEYS[1], now, ARGV[4])
-redis.call('PEXPIRE', KEYS[1], window)
-return {1, hits + 1}
+redis.call('ZADD', KEYS[1], now_ms, ARGV[4])
+redis.call('PEXPIRE', KEYS[1], window_ms)
+return { 1, hits + 1 }

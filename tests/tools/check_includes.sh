@@ -14,7 +14,7 @@ base/config
 base/tls
 base/net base/metrics base/daemon
 base/http
-base/status
+base/status lua/scripts
 cluster
 cluster/catalog cluster/topology
 cluster/keyspace

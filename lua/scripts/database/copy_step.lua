@@ -1,4 +1,5 @@
 -- A write of MOVE or COPY where cross-slot transactions are unavailable. ARGV[1] is the event that clients receive.
+--#include ../events
 
 -- KEYS are the destination and a temporary key. The other arguments are those of RESTORE.
 if ARGV[1] == 'copy_to' then

@@ -1,5 +1,9 @@
+--keyway
 -- FLUSHDB. Inside MULTI, ARGV is the command, and the entire database is deleted. Without arguments, the script deletes
 -- one batch, and returns '1' if keys may remain.
+--#include slot
+--#include ../events
+
 local limit = ARGV[1] and ALL or 10000
 local names = stored_names(limit)
 if #names == 0 and slot_size > limit then

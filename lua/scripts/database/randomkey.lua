@@ -1,4 +1,7 @@
--- RANDOMKEY.
+--keyway
+-- RANDOMKEY. EXISTS skips the keys that have expired.
+--#include slot
+
 local names = stored_names(10000)
 if #names == 0 then
   names = stored_names(ALL)

@@ -1,4 +1,7 @@
+--keyway
 -- SCAN. ARGV is the command. The proxy applies MATCH.
+--#include slot
+
 local NODE_CURSORS = 2 ^ 52 -- cursors from this value on contain a cursor of the node's own SCAN
 local count, wanted_type = 10, nil
 if #ARGV[2] > 20 or not string.find(ARGV[2], '^%d*$') then

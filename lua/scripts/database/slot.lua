@@ -1,7 +1,7 @@
---keyway
 -- The start of each script that lists a numbered database. The last key is the database's prefix.
+-- luacheck: ignore 211/slot_size
 local prefix = KEYS[#KEYS]
-local ALL = 2147483647
+local ALL = 2147483647 -- a limit that includes every key
 
 -- In a cross-slot transaction, a call without keys runs on the shard of the previous call. This call selects the
 -- database's shard, and does not count as a keyspace miss.
@@ -24,4 +24,3 @@ local function stored_names(limit)
   end
   return names
 end
-

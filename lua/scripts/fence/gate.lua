@@ -2,6 +2,8 @@
 --
 -- `seed` makes a new nonce unique. `holders` is empty, or it is what the metadata service replied after the proxy saw
 -- `seen_nonce` in the record: "floor highest token token ... ".
+--#include record
+
 local key = KEYS[1]
 local token, seed, seen_nonce, holders = unpack(ARGV)
 
@@ -15,7 +17,7 @@ end
 
 local function is_stale(view, candidate)
   local number = tonumber(candidate)
-  return number < tonumber(view.floor) or (number <= tonumber(view.highest) and not lists(view.tokens, candidate))
+  return number < tonumber(view.floor) or (number <= tonumber(view.highest) and not contains_token(view.tokens, candidate))
 end
 
 local function larger(a, b)
@@ -44,7 +46,7 @@ if record and redis.call('PTTL', key) < MARGIN_MS then
   redis.pcall('DEL', key)
   record = read_record(key)
 end
-if lists(record, token) then
+if contains_token(record, token) then
   return { ok = 'OK' }
 end
 
@@ -62,7 +64,7 @@ if nonce == seen_nonce and holders ~= '' then
   view = merge(view, new_view(string.match(holders, '^(%d+) (%d+)(.*)$')))
   -- Each version has its own expiry time, so that an earlier value fails the checksum if it is written back.
   local written = write_record(nonce, view, expires_at - 1)
-  if written.err or lists(view.tokens, token) then
+  if written.err or contains_token(view.tokens, token) then
     return written
   end
 end

@@ -1,9 +1,7 @@
--- The fence record of one lock in one slot: a cache of what the metadata service said about the lock's holders.
+-- The fence record of one lock in one slot: a cache of the lock's holders according to the metadata service.
 --
 -- It is the string "checksum:nonce:floor:highest: token token ... ". Only the listed tokens are accepted. A token is
 -- known to be stale if it is below `floor`, or if it is at most `highest` and not listed.
---
--- The files in this directory are joined into one line (see fence.c), so comments must be on lines of their own.
 
 local node_id = redis.pcall('CLUSTER', 'MYID')
 if type(node_id) ~= 'string' then
@@ -30,6 +28,6 @@ local function read_record(key)
   end
 end
 
-local function lists(text, token)
+local function contains_token(text, token)
   return text and string.find(text, ' ' .. token .. ' ', 1, true)
 end

@@ -1,4 +1,4 @@
--- Returns the function that runs the commands that line.lua does not handle itself.
+-- Returns the function that runs the commands that preamble.lua does not handle itself.
 --
 -- A spec is the name of a handler, which may be empty, followed by the places of the keys. A place is
 -- " rFIRST,LAST,STEP" for a range, where a negative LAST counts from the end, or " nCOUNT,FIRST,STEP" for keys whose

@@ -23,15 +23,10 @@ local _G, loadstring, load = (function()
     return chunk(redis, redis, globals, globals.loadstring, globals.load)
   end
 
+  --#include ../read_source
+
   function globals.load(reader, chunk_name)
-    local pieces = {}
-    for piece in reader do
-      if piece == '' then
-        break
-      end
-      pieces[#pieces + 1] = piece
-    end
-    return globals.loadstring(table.concat(pieces), chunk_name or '=(load)')
+    return globals.loadstring(read_source(reader), chunk_name or '=(load)')
   end
 
   return setmetatable(globals, { __index = _G, __newindex = _G, __metatable = false }), globals.loadstring, globals.load

@@ -1,8 +1,11 @@
 -- The line in front of a client's script that translates key names. See lua/rewrite/keyspace_preamble.h.
 --
--- The build minifies this file to one line. For each script, lua/rewrite/keyspace_preamble.c then selects the "#if" sections that the
--- script can need and fills in the PROXY_ values. A node creates every function again on each run, so only the common
--- call is set up in advance: a command with one key that the script names. commands.lua handles the rest on demand.
+-- The build minifies this file to one line. For each script, the proxy then selects the "#if" sections that the script
+-- can need and fills in the PROXY_ values. A node creates every function again on each run, so only the common call is
+-- set up in advance: a command with one key that the script names. commands.lua handles the rest on demand.
+--
+-- The sections for different kinds of databases define the same names.
+-- luacheck: ignore 211 311 411 431, globals KEYS ARGV
 
 local redis = (function()
   -- `specs` maps command names to true (one key, in the first argument), false (no keys), 'all' (only keys), or a

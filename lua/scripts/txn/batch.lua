@@ -1,6 +1,7 @@
 -- The steps of a batch, which is a transaction whose commands each use one slot. No command depends on another shard's
 -- replies, so a batch needs no journal.
 
+--#include constants
 --#include locks
 --#include commit
 --#include parse_frame

@@ -1,5 +1,6 @@
 -- The steps that take and release locks, and through records.lua, all other steps that run no commands.
 
+--#include constants
 --#include locks
 
 local steps = {}

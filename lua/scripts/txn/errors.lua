@@ -18,7 +18,8 @@ end
 
 local function script_error(failure, script)
   local line = failure.caller_line or failure.command and guess_line(script.source, failure.command) or failure.line or 1
-  local function_name = match(script.source, "^#![^\n]*\nlocal kw_called .- if n=='([%w_]+)'") -- see lua/registry/functions.c
+  -- Recognizes the minified text of wrappers/function.lua.
+  local function_name = match(script.source, "^#![^\n]*\nlocal kw_called .- if %w+=='([%w_]+)'")
   local chunk = function_name and 'user_function:' or 'user_script:'
   local origin = (redis.VALKEY_VERSION_NUM or 0) >= 0x90100 and '' or (function_name or script.sha1) .. ', '
   local message = string.gsub(tostring(failure.err or 'ERR unknown error'), 'user_script:', chunk, 1)

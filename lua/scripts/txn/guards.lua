@@ -1,7 +1,7 @@
 -- Replaces the globals through which a script could catch its suspension, make different calls when it is replayed, or
 -- reach the server's own `redis` table.
 
--- The names that a script gets as parameters instead of as globals. lua/registry/profile.c and direct.lua have the same list.
+-- The names that a script gets as parameters instead of as globals. embedded.lua and direct.lua have the same list.
 local SHADOWED_GLOBALS = 'redis,server,KEYS,ARGV,pcall,xpcall,math,coroutine,_G,loadstring,load,getfenv'
 
 -- A script must not catch its own suspension.
@@ -66,6 +66,8 @@ local function compile_with_arguments(source, chunk_name, get_globals)
   return chunk and chunk(), message
 end
 
+--#include ../read_source
+
 -- Returns a function that returns the values of SHADOWED_GLOBALS.
 local function create_globals(api, keys, args)
   local random, get_globals = create_math_table(), nil
@@ -79,14 +81,7 @@ local function create_globals(api, keys, args)
   end
 
   local function guarded_load(reader, chunk_name)
-    local pieces = {}
-    for piece in reader do
-      if piece == '' then
-        break
-      end
-      pieces[#pieces + 1] = piece
-    end
-    return compile_with_arguments(table.concat(pieces), chunk_name or '=(load)', get_globals)
+    return compile_with_arguments(read_source(reader), chunk_name or '=(load)', get_globals)
   end
 
   local coroutines = read_only_view({ resume = guarded_resume }, coroutine)

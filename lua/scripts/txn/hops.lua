@@ -2,8 +2,12 @@
 --
 -- A node keeps nothing between two calls of a script, so Lua creates each function again whenever execution reaches its
 -- definition. That costs more than the rest of a typical step. Parts that are not always needed are therefore included at
--- the place where they are used. cmake/assemble_lua.cmake expands the #include lines.
+-- the place where they are used.
 
+-- This must be the first line of code, because embedded.lua replaces it.
+local EMBEDDED = { specs = {} }
+
+--#include constants
 --#include direct
 --#include locks
 --#include commit

@@ -1,4 +1,4 @@
--- Returns the slot with the given number. SLOT_TAGS has the tags of the slots 0 to 127, and then of every 128th slot.
+-- Returns the slot with the given number. CRC16 is linear, so its tag is the XOR of three tags from SLOT_TAGS.
 local function slot_with_number(number)
   local low = number % 128
   local tag = bit.bxor(

@@ -1,11 +1,15 @@
+--keyway
 -- One step of FLUSHDB in database 0 or in a distributed database. Takes a SCAN cursor, and returns the next one.
-local cursor = ARGV[last + 2]
-if own == '' and type(redis.pcall('CLUSTER', 'KEYSLOT', '')) == 'number' and exact() and others() == 0 then
+--#include databases
+--#include ../events
+
+local cursor = ARGV[LAST_DATABASE + 2]
+if selected_prefix == '' and type(redis.pcall('CLUSTER', 'KEYSLOT', '')) == 'number' and can_count_exactly() and size_of_numbered() == 0 then
   redis.call('FLUSHDB', 'ASYNC')
   return '0'
 end
 
--- A step that meets a lock fails, and the proxy repeats it. It first reserves the slot for 20 ms, with the priority
+-- A step that encounters a lock fails, and the proxy repeats it. It first reserves the slot for 20 ms, with the priority
 -- that the module gives to FLUSHALL, so that a slot that always has some lock cannot starve it.
 local function unlink(key)
   local reply = redis.pcall('UNLINK', key)
@@ -23,7 +27,7 @@ return with_marker('mute', function()
     local page = redis.call('SCAN', cursor, 'COUNT', 1000)
     cursor = page[1]
     for _, key in ipairs(page[2]) do
-      local failure = mine(key) and unlink(key)
+      local failure = is_selected(key) and unlink(key)
       if failure then
         return failure
       end

@@ -1,0 +1,41 @@
+/*
+ * The Lua scripts that run on the nodes, as string constants. kw_lua_a_b is built from lua/scripts/a/b.lua, which
+ * describes the script's arguments and reply. table.cmake lists the same scripts. Any thread.
+ */
+#ifndef KW_LUA_SCRIPTS_EMBEDDED_H
+#define KW_LUA_SCRIPTS_EMBEDDED_H
+
+#include "base/str.h"
+
+extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
+    kw_lua_state_library[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
+extern const char kw_lua_checks_denied_commands[], kw_lua_checks_probe[], kw_lua_checks_slot_costs[];
+extern const char kw_lua_database_copy[], kw_lua_database_copy_read[], kw_lua_database_copy_step[],
+    kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_keys[], kw_lua_database_randomkey[],
+    kw_lua_database_scan[];
+extern const char kw_lua_shard_dbsize[], kw_lua_shard_flushdb[], kw_lua_shard_info[], kw_lua_shard_randomkey[],
+    kw_lua_shard_randomkey_single[], kw_lua_shard_sizes[];
+extern const char kw_lua_failover_bump_epoch[], kw_lua_failover_rejoin[], kw_lua_failover_replicate[],
+    kw_lua_failover_takeover[];
+extern const char kw_lua_fence_check[], kw_lua_fence_command_resp2[], kw_lua_fence_command_resp3[], kw_lua_fence_gate[];
+extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_migration_empty[],
+    kw_lua_migration_enter[], kw_lua_migration_fix_expiry[], kw_lua_migration_mark[], kw_lua_migration_marker[],
+    kw_lua_migration_measure[], kw_lua_migration_repair[], kw_lua_migration_send[], kw_lua_migration_take[],
+    kw_lua_migration_touch[];
+extern const char kw_lua_txn_batch[], kw_lua_txn_control[], kw_lua_txn_hops[], kw_lua_txn_embedded[];
+extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
+    kw_lua_wrappers_no_function[], kw_lua_wrappers_no_script[];
+
+/*
+ * Appends `script` up to `placeholder`, which must occur in it, and returns the text after the placeholder. The caller
+ * appends the value next, and finally the rest of the text.
+ */
+const char *kw_lua_append_until(struct kw_str *out, const char *script, const char *placeholder);
+
+/* Appends any bytes as a Lua string literal on one line. */
+void kw_lua_append_string(struct kw_str *out, const char *text, size_t len);
+
+/* Appends a function library whose only content is an empty function with this name (see state_library.lua). */
+void kw_lua_append_state_library(struct kw_str *out, const char *library, const char *function);
+
+#endif

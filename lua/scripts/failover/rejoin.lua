@@ -1,0 +1,26 @@
+-- Makes a former primary a replica of its successor.
+-- ARGV: deadline, the successor's ID, its previous replication ID, and the offset at which that history ended.
+--
+-- Only a primary without keys can become a replica. This node's keys belong to slots that it no longer owns.
+--#include ../deadline
+
+local own_line = redis.call('CLUSTER', 'NODES'):match('[^\n]*myself[^\n]*')
+if not own_line:find('master') or own_line:match('connected.*'):find(' %d') then
+  return redis.error_reply('ERR it is no primary without slots')
+end
+
+-- The module rejects FLUSHALL while the node has locks, but these locks are stale.
+local info = redis.call('INFO', 'replication', 'modules')
+if info:find('module:name=keyway,') then
+  redis.pcall('KW.ENTER')
+end
+
+-- If the successor has this node's entire history, it would allow a partial resynchronization, and the emptied node would
+-- pass for a full copy. The offset must first grow past the successor's, through a FLUSHALL. A node with replicas must
+-- not empty them, so it waits for its next replication PING instead. The caller tries again.
+local replication_id, offset = info:match('master_replid:(%x+).*master_repl_offset:(%d+)')
+if replication_id == ARGV[3] and tonumber(offset) < tonumber(ARGV[4]) then
+  return info:find('connected_slaves:0') and redis.call('FLUSHALL')
+end
+redis.call('FLUSHALL')
+return redis.call('CLUSTER', 'REPLICATE', ARGV[2])

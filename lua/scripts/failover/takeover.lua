@@ -1,0 +1,94 @@
+-- Promotes a replica, and corrects its slots if its view of the cluster is stale. Returns the number of slots that had to
+-- be added, or the reply of CLUSTER FAILOVER if there were none.
+--
+-- ARGV[1]  deadline
+-- ARGV[2]  the run ID that the node must still have
+-- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress
+-- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES": the highest known epoch, the shard's slots, and the slots of other shards
+--#include ../deadline
+
+if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then
+  return redis.error_reply('ERR restarted')
+end
+local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')
+local known_epoch, expected_count, expected_slots, other_slots = ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*)$')
+local OWN_SLOTS = 'myself[^\n]*connected([^\n]*)'
+
+local function for_each_slot(ranges, visit)
+  for first, last in ranges:gmatch('[ ,](%d+)%-?(%d*)') do
+    for slot = tonumber(first), tonumber(last) or tonumber(first) do
+      visit(slot)
+    end
+  end
+end
+
+-- Unassigns the slots that the promotion would take from other shards. A replica may run DELSLOTS, but not SETSLOT.
+local function forget_foreign_slots()
+  for slot in string.gmatch(step == 'claim' and window or '', '%d+') do
+    redis.pcall('CLUSTER', 'DELSLOTS', slot)
+  end
+  local nodes, claimed = '\n' .. redis.call('CLUSTER', 'NODES'), {}
+  local function claim(slot)
+    claimed[slot] = true
+  end
+  local primary = nodes:match('myself,slave%S* (%x+)') or '-'
+  local epoch, slots = nodes:match('\n' .. primary .. ' [^\n]- (%d+) %a*connected([^\n]*)')
+  if epoch and tonumber(epoch) <= tonumber(known_epoch) then
+    for_each_slot(slots, claim)
+  end
+  for_each_slot(nodes:match(OWN_SLOTS) or '', claim)
+  for_each_slot(next(claimed) and other_slots or '', function(slot)
+    if claimed[slot] then
+      redis.pcall('CLUSTER', 'DELSLOTS', slot)
+    end
+  end)
+end
+
+-- Takes the expected slots that the promotion missed, unless their owner has a newer epoch. Returns their number.
+local function add_missing_slots()
+  local nodes, settled, own_count, added = redis.call('CLUSTER', 'NODES'), {}, 0, 0
+  for_each_slot(nodes:match(OWN_SLOTS), function(slot)
+    settled[slot] = true
+    own_count = own_count + 1
+  end)
+  if own_count >= tonumber(expected_count) then
+    return 0
+  end
+  for epoch, slots in nodes:gmatch(' (%d+) %a*connected([^\n]*)') do
+    if tonumber(epoch) > tonumber(known_epoch) then
+      for_each_slot(slots, function(slot)
+        settled[slot] = true
+      end)
+    end
+  end
+  for_each_slot(expected_slots, function(slot)
+    if not settled[slot] then
+      redis.pcall('CLUSTER', 'DELSLOTS', slot)
+      if not redis.pcall('CLUSTER', 'ADDSLOTS', slot).err then
+        added = added + 1
+      end
+    end
+  end)
+  return added
+end
+
+-- Marks the window as migrating again, unless it has a lock. In that case, this node still has all of the window's keys,
+-- and the lock holder may need any of its slots.
+local function reopen_window()
+  local locked = false
+  for slot in string.gmatch(window, '%d+') do
+    local failure = redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', target).err
+    locked = locked or failure and failure:find('LOCKED')
+  end
+  for slot in string.gmatch(locked and window or '', '%d+') do
+    redis.pcall('CLUSTER', 'SETSLOT', slot, 'STABLE')
+  end
+end
+
+forget_foreign_slots()
+local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
+local added = add_missing_slots()
+if step == 'open' then
+  reopen_window()
+end
+return added > 0 and added or reply

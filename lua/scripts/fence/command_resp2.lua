@@ -1,0 +1,3 @@
+-- Runs the command in ARGV if the fencing token is valid.
+--#include check
+--#include ../wrappers/command

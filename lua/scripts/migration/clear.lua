@@ -1,0 +1,13 @@
+-- On the source: returns the number of keys left in the window, and deletes the backup if there are none.
+-- ARGV: deadline, the backup's name, then the slots.
+--#include prologue
+
+local has_backup = redis.pcall('EXISTS', ARGV[2]) == 1
+local remaining = has_backup and -1 or 0
+for i = 3, #ARGV do
+  remaining = remaining + redis.call('CLUSTER', 'COUNTKEYSINSLOT', ARGV[i])
+end
+if has_backup and remaining == 0 then
+  redis.call('DEL', ARGV[2])
+end
+return remaining

@@ -1,0 +1,34 @@
+-- On the source: marks the window's slots as migrating, unless one of them has transaction locks.
+-- ARGV: deadline, the target's ID or "" to only check, then the number and the hash tag of each slot.
+-- Returns three lists of slots: those with locks, those with locks that are already marked, and the other marked ones.
+--#include prologue
+
+local target, slots = ARGV[2], {}
+for i = 3, #ARGV, 2 do
+  slots[#slots + 1] = ARGV[i]
+end
+-- The reservation keeps new transactions out of the window, so that a busy slot cannot starve the migration.
+redis.pcall('KW.ENTER', 1, 100, unpack(slots))
+
+-- In a slot that is already marked, a command on a missing key fails.
+local locked, stuck, marked = {}, {}, {}
+for i = 3, #ARGV, 2 do
+  local slot, prefix = tonumber(ARGV[i]), 'keyway:{' .. ARGV[i + 1]
+  local found = redis.pcall('EXISTS', prefix .. '}locks')
+  if found == 1 or type(found) == 'table' and found.err:find('LOCKED') then
+    locked[#locked + 1] = slot
+    local missing = redis.pcall('EXISTS', prefix .. '}tmp:0')
+    if type(missing) == 'table' and not missing.err:find('LOCKED') then
+      stuck[#stuck + 1] = slot
+    end
+  elseif type(found) == 'table' then
+    marked[#marked + 1] = slot
+  end
+end
+
+if #locked == 0 and target ~= '' then
+  for _, slot in ipairs(slots) do
+    redis.call('CLUSTER', 'SETSLOT', slot, 'MIGRATING', target)
+  end
+end
+return { locked, stuck, marked }
