@@ -24,6 +24,10 @@
 /* Expands a struct kw_arg or kw_str, which must be shorter than 2 GiB, to the two values of "%.*s". */
 #define KW_ARG(arg) (int)(arg).len, (arg).data
 
+/* Frames for the per-request path, where formatting would be wasteful. */
+#define KW_RESP_MULTI "*1\r\n$5\r\nMULTI\r\n"
+#define KW_RESP_EXEC  "*1\r\n$4\r\nEXEC\r\n"
+
 /* Appends one command. */
 void kw_resp_command(struct kw_str *out, const char *format, ...) KW_PRINTF(2, 3);
 

@@ -68,7 +68,7 @@ enum kw_request_flag {
     KW_REQF_ABANDONED = 1 << 19, /* its client left while it blocked: see abandoned.h */
     KW_REQF_DOUBT = 1 << 20,     /* it was sent and its link was lost: it may have run */
     KW_REQF_ADMIN = 1 << 21,     /* goes by a link of the configured user: see upstream/login.h */
-    KW_REQF_RUN = 1 << 22,       /* what it means depends on the node's process: see upstream/node_run.h */
+    KW_REQF_RUN = 1 << 22,       /* what it means depends on the node's process: see upstream/node_run.c */
     KW_REQF_WATCH = 1 << 23,     /* WATCH, or EXEC behind it: goes by the link that watches */
     KW_REQF_PUBLISH = 1 << 24,   /* its reply counts receivers: see publish.h */
     KW_REQF_DURABLE = 1 << 25,   /* a write that replicas must have: see request/durable.h */

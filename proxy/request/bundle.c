@@ -2,8 +2,10 @@
 #include "proxy/request/bundle.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "base/error.h"
+#include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
@@ -123,7 +125,6 @@ static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const
 
 /* Whoever watches over long scripts sees the opener, while one of the bundle runs. */
 static struct kw_request *begin(struct kw_link *link, struct kw_request *const *members, unsigned count) {
-    static const char multi[] = "*1\r\n$5\r\nMULTI\r\n";
     static const struct kw_reply_handler handler = {.reply = on_exec_reply, .opens_bundle = true};
     uint32_t script = 0;
     bool guarded = false, watching = false;
@@ -134,7 +135,7 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
     }
     if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_locked_reserve(link, members[0])) return NULL;
     if (kw_locked_is_possible(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;
-    if (kw_link_send_internal(link, &handler, multi, sizeof(multi) - 1)) return NULL;
+    if (kw_link_send_internal(link, &handler, KW_RESP_MULTI, strlen(KW_RESP_MULTI))) return NULL;
     struct kw_request *opener = link->tail;
     opener->flags |= script;
     opener->part_index = count;
@@ -146,7 +147,6 @@ static struct kw_request *begin(struct kw_link *link, struct kw_request *const *
 }
 
 bool kw_bundle_send(struct kw_link *link, struct kw_request *first) {
-    static const char exec[] = "*1\r\n$4\r\nEXEC\r\n";
     struct kw_request *members[MOST];
     struct kw_pipeline *pipeline = first->pipeline;
     if (first->slot < 0 || pipeline->tracking) return false;
@@ -164,7 +164,7 @@ bool kw_bundle_send(struct kw_link *link, struct kw_request *first) {
     if (!opener) return false;
     while (sent < count && send_member(link, members[sent]) == 0) sent++;
     if (sent < count || (opener->guard && send_guard(link, first->slot)) ||
-        kw_link_send_unanswered(link, exec, sizeof(exec) - 1)) {
+        kw_link_send_unanswered(link, KW_RESP_EXEC, strlen(KW_RESP_EXEC))) {
         /* Without EXEC nothing runs. What is on the link is parked again when that is lost. */
         if (sent < count) kw_dispatch_park(members[sent], 0);
         kw_link_close(link, "out of memory");

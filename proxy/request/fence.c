@@ -25,8 +25,6 @@
 enum { GATE_RECORD = 3, GATE_TOKEN, GATE_SEED, GATE_NONCE, GATE_HOLDERS, GATE_ARGC };
 enum { VERDICT_MAX = 400 };
 
-static const char multi[] = "*1\r\n$5\r\nMULTI\r\n";
-
 /* The call of the gate in a request's frame, and what follows it. Borrowed from the frame. */
 struct gate {
     struct kw_arg argv[GATE_ARGC];
@@ -39,7 +37,7 @@ void kw_fence_record_name(struct kw_str *out, const struct kw_arg *lock, unsigne
 }
 
 static void append_gate(struct kw_str *out, const struct kw_arg argv[GATE_ARGC]) {
-    kw_str_append_text(out, multi);
+    kw_str_append_text(out, KW_RESP_MULTI);
     kw_resp_command_argv(out, argv, GATE_ARGC);
 }
 
@@ -58,7 +56,7 @@ void kw_fence_begin_frames(struct kw_str *out, const struct kw_arg *record, cons
 static struct gate read_gate(const struct kw_request *req) {
     KW_ASSERT(req->frame.chunk && req->frame.rest.bytes == 0);
     struct kw_arg *argv = NULL, frame = kw_frame_chunk(&req->frame);
-    struct gate gate = {.rest = {frame.data + strlen(multi), frame.len - strlen(multi)}};
+    struct gate gate = {.rest = {frame.data + strlen(KW_RESP_MULTI), frame.len - strlen(KW_RESP_MULTI)}};
     size_t argc = kw_next_words(&gate.rest, &argv);
     KW_ASSERT(argc == GATE_ARGC);
     memcpy(gate.argv, argv, sizeof(gate.argv));
@@ -153,8 +151,7 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
  * known when the client retries after the nil reply.
  */
 static void keep_only_gate(struct kw_request *req, struct gate *gate) {
-    static const char exec[] = "*1\r\n$4\r\nEXEC\r\n";
-    gate->rest = (struct kw_arg){exec, sizeof(exec) - 1};
+    gate->rest = (struct kw_arg){KW_RESP_EXEC, strlen(KW_RESP_EXEC)};
     req->flags &= ~(uint32_t)(KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_EVALSHA);
     req->skip_total = 2;
     req->fence = KW_FENCED_GATE_ONLY;

@@ -23,7 +23,6 @@
 #include "proxy/request/exclusive.h"
 #include "proxy/request/functions.h"
 #include "proxy/request/locked.h"
-#include "proxy/request/script_noperm.h"
 #include "proxy/request/slots.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"

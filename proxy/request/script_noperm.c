@@ -1,11 +1,11 @@
 /*
- * See script_noperm.h. Valkey and newer Redis name the command: "... to run the
+ * Explains which command a script called that the restricted user (upstream/login.h) may not run.
+ *
+ * Valkey and newer Redis name the command: "... to run the
  * 'cluster|reset' command script: <sha1>, on @user_script:3." Redis 7.0 names
  * the script and the line only. The command is then the first one called on
  * that line that is not allowed.
  */
-#include "proxy/request/script_noperm.h"
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +18,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/redirect.h"
 
 enum { WORDS = 2, LINE_BYTES = 512 };
 

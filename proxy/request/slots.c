@@ -68,7 +68,10 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
     }
 }
 
-static void refresh_any_open(struct kw_worker *worker) {
+/* Resets the migrating slots to those in the topology. */
+static void reset_open_slots(struct kw_worker *worker) {
+    if (worker->topology)
+        memcpy(worker->routes.open_slots, worker->topology->open_slots, sizeof(worker->routes.open_slots));
     worker->routes.any_open = false;
     for (size_t i = 0; i < KW_ARRAY_LEN(worker->routes.open_slots); i++)
         worker->routes.any_open |= worker->routes.open_slots[i] != 0;
@@ -95,8 +98,7 @@ void kw_slots_topology(struct kw_worker *worker, struct kw_topology *topology) {
     for (int slot = 0; slot < KW_SLOT_COUNT && worker->routes.home_slot < 0; slot++) {
         if (worker->routes.owner[slot]) worker->routes.home_slot = slot;
     }
-    memcpy(worker->routes.open_slots, topology->open_slots, sizeof(worker->routes.open_slots));
-    refresh_any_open(worker);
+    reset_open_slots(worker);
     worker->routes.seq++;
     kw_free(by_index);
     kw_topology_listener.changed(worker);
@@ -123,7 +125,5 @@ void kw_slots_open(struct kw_worker *worker, unsigned slot) {
 void kw_slots_expire_open(struct kw_worker *worker) {
     if (!worker->routes.open_until_us || kw_worker_now_us(worker) < worker->routes.open_until_us) return;
     worker->routes.open_until_us = 0;
-    if (worker->topology)
-        memcpy(worker->routes.open_slots, worker->topology->open_slots, sizeof(worker->routes.open_slots));
-    refresh_any_open(worker);
+    reset_open_slots(worker);
 }

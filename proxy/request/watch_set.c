@@ -158,12 +158,11 @@ bool kw_watch_set_has_changed(const struct kw_watch_set *set) {
 }
 
 void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx) {
-    static const char multi[] = "*1\r\n$5\r\nMULTI\r\n", exec[] = "*1\r\n$4\r\nEXEC\r\n";
     set->changed = kw_watch_set_has_changed(set);
     set->validated = !set->changed;
     for (struct member *member = set->members; member && set->validated; member = member->next) {
-        send_command(member, multi, sizeof(multi) - 1);
-        send_command(member, exec, sizeof(exec) - 1);
+        send_command(member, KW_RESP_MULTI, strlen(KW_RESP_MULTI));
+        send_command(member, KW_RESP_EXEC, strlen(KW_RESP_EXEC));
     }
     kw_watch_set_wait(set, fn, ctx);
 }

@@ -16,7 +16,6 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/node_run.h"
 #include "proxy/upstream/script_load.h"
 #include "proxy/upstream/script_seed.h"
 

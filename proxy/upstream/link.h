@@ -34,4 +34,13 @@ bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req);
 /* How many bytes of all that was queued on the link may have reached the node. */
 uint64_t kw_link_sent_offset(const struct kw_link *link);
 
+/* Kills the link's script or function if it exceeds `script-kill-after` and has not written. Call on every tick. */
+void kw_script_kill_late(struct kw_link *link, uint64_t now_us);
+
+/*
+ * Queries the node's run_id, once per link. It is in link->run before the next request is answered; 0 there means that
+ * the node was busy. Returns 0 or KW_ENOMEM.
+ */
+int kw_node_run_ask(struct kw_link *link);
+
 #endif

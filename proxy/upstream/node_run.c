@@ -1,12 +1,13 @@
-/* See node_run.h. */
-#include "proxy/upstream/node_run.h"
-
+/*
+ * Identifies the process behind a link. A SCAN cursor is valid only in the process that returned it, and a restarted
+ * node keeps its address and ID but has a new run_id.
+ */
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/resp/reader.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 enum { DIGITS = 8, UNTOLD = 1 };
 

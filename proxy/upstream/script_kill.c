@@ -1,10 +1,10 @@
 /*
- * See script_kill.h. SCRIPT KILL ends whatever script runs at the node. That is the first one on a link, or one of
+ * Implements `script-kill-after`.
+ *
+ * SCRIPT KILL ends whatever script runs at the node. That is the first one on a link, or one of
  * another client that it waits for. So the node must have been silent, or busy, for as long as the limit says: then
  * either has run for that long.
  */
-#include "proxy/upstream/script_kill.h"
-
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/reader.h"

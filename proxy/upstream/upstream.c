@@ -12,7 +12,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/script_kill.h"
 
 enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, HELD_US = 200 * 1000, NO_ROOM_US = 50 * 1000 };
 enum { PRIVATE_IDLE_MAX_TLS = 256 }; /* there a new link costs a handshake */

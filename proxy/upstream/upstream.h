@@ -141,11 +141,11 @@ struct kw_link {
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's own */
-    uint64_t killed_us;                /* sent_us of the last script that was to be ended: see script_kill.h */
+    uint64_t killed_us;                /* sent_us of the last script that was to be ended: see script_kill.c */
     struct kw_script_set scripts;      /* scripts that the node has got by this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID of this connection at its node; 0: not known (yet) */
-    uint32_t run;                      /* names the node's process; 0: not known (yet). See node_run.h */
+    uint32_t run;                      /* names the node's process; 0: not known (yet). See node_run.c */
     uint64_t connect_deadline_us;
     struct kw_handshake_turn turn;
     uint64_t last_read_us;
