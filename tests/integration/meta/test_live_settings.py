@@ -11,8 +11,7 @@ from harness import wait_until
 from meta_harness import MetaCluster, pairs
 
 
-@pytest.mark.core
-class LiveSettings(harness.ProxyTest):
+class LiveSettingsTest(harness.ProxyTest):
     PRIMARIES = 1
 
     @classmethod
@@ -44,6 +43,9 @@ class LiveSettings(harness.ProxyTest):
         found = at("KEYWAY", "CONFIG", "GET", name) if at else self.client().ok("KEYWAY", "CONFIG", "GET", name)
         return pairs(found[1]) if found else None
 
+
+@pytest.mark.core
+class LiveSettings(LiveSettingsTest):
     def test_rejects_invalid_settings(self):
         c = self.client()
         for args, error in (
@@ -88,6 +90,11 @@ class LiveSettings(harness.ProxyTest):
             m.ok("KEYWAY", "PUT", "config", "nosuch", "1")
         wait_until(lambda: "Unknown option" in str(self.setting_status("nosuch", self.meta.nodes[0])["missing"]), 10, "the proxy's error")
         self.assertEqual(self.setting_status("nosuch")["applied"], [])
+
+
+@pytest.mark.core
+class DatabaseCount(LiveSettingsTest):
+    """Uses its own metadata service, because the proxies that exit stay registered."""
 
     def test_database_count_must_match_cluster(self):
         """A proxy whose database count differs from the cluster's does not start. Running proxies continue."""
