@@ -12,14 +12,11 @@
 #include "base/alloc.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
-#include "cli/lib/info.h"
+#include "cli/lib/json.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/lib/table.h"
+#include "cli/lib/screen.h"
 #include "cluster/topology/lock_module.h"
-
-static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS};
 
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
     return kw_cli_reply_text(doctor->infos[node]);
@@ -27,8 +24,7 @@ const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node
 
 static void proxies_look(struct kw_cli_doctor *doctor, const redisReply *proxies) {
     doctor->proxies = (unsigned)kw_cli_list_len(proxies);
-    for (size_t i = 0; i < kw_cli_list_len(proxies); i++) {
-        const redisReply *proxy = kw_cli_list_at(proxies, i);
+    KW_CLI_FOREACH (proxy, proxies) {
         const char *version = kw_cli_map_text(proxy, "version");
         if (strcmp(version, KW_VERSION) != 0)
             kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_cli_map_text(proxy, "address"), version, NULL);
@@ -39,12 +35,12 @@ static void proxies_look(struct kw_cli_doctor *doctor, const redisReply *proxies
 static void service_look(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
     struct kw_str line = {0};
-    if (doctor->fleet.meta == NULL) {
+    if (doctor->fleet->meta == NULL) {
         kw_cli_doctor_unseen(doctor,
                              "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
         return;
     }
-    kw_cli_status_read_service(&status, doctor->fleet.meta, &doctor->fleet.target->meta);
+    kw_cli_status_read_service(&status, doctor->fleet->meta);
     for (const char *at = status.reasons.len > 0 ? status.reasons.data : ""; *at != '\0'; at += *at == '\n') {
         kw_str_clear(&line);
         kw_str_append(&line, at, strcspn(at, "\n"));
@@ -59,10 +55,9 @@ static void service_look(struct kw_cli_doctor *doctor) {
 }
 
 static void silent_look(struct kw_cli_doctor *doctor) {
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
-        const struct kw_cli_fleet_node *node = &doctor->fleet.nodes[i];
-        const redisReply *info = doctor->infos[i];
-        const char *why = info != NULL && info->type == REDIS_REPLY_ERROR ? info->str : node->error;
+    for (unsigned i = 0; i < doctor->fleet->count; i++) {
+        const struct kw_cli_fleet_node *node = &doctor->fleet->nodes[i];
+        const char *why = kw_cli_reply_error(doctor->infos[i], node->error);
         if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
         kw_cli_doctor_add(doctor, KW_FAULT_NO_ANSWER, node->at->addr, why, NULL);
     }
@@ -70,9 +65,9 @@ static void silent_look(struct kw_cli_doctor *doctor) {
 
 /* Counts the slots that are unassigned, or whose primary is loading or does not respond. An error is a response. */
 static unsigned count_unavailable_slots(const struct kw_cli_doctor *doctor) {
-    unsigned count = KW_SLOT_COUNT - doctor->fleet.topology->owned_slots;
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
-        const struct kw_cli_fleet_node *node = &doctor->fleet.nodes[i];
+    unsigned count = KW_SLOT_COUNT - doctor->fleet->topology->owned_slots;
+    for (unsigned i = 0; i < doctor->fleet->count; i++) {
+        const struct kw_cli_fleet_node *node = &doctor->fleet->nodes[i];
         bool responds = doctor->infos[i] != NULL || strstr(node->error, "WRONGPASS") || strstr(node->error, "NOAUTH");
         if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1")) count += node->at->slot_count;
     }
@@ -82,7 +77,7 @@ static unsigned count_unavailable_slots(const struct kw_cli_doctor *doctor) {
 /* The metadata service's count is preferred, because this host may be the one that cannot reach a node. */
 static void check_availability(struct kw_cli_doctor *doctor) {
     char text[96];
-    if (doctor->fleet.meta == NULL) doctor->unavailable_slots = count_unavailable_slots(doctor);
+    if (doctor->fleet->meta == NULL) doctor->unavailable_slots = count_unavailable_slots(doctor);
     if (doctor->unavailable_slots == 0) return;
     (void)snprintf(text, sizeof(text), "The cluster is DOWN: %u of %d slots are unavailable.",
                    doctor->unavailable_slots, KW_SLOT_COUNT);
@@ -91,18 +86,17 @@ static void check_availability(struct kw_cli_doctor *doctor) {
 
 static void check_module(struct kw_cli_doctor *doctor) {
     enum kw_cli_fault fault = doctor->cross_slot_writes ? KW_FAULT_MODULE_MISSING : KW_FAULT_MODULE_ADVISED;
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
+    for (unsigned i = 0; i < doctor->fleet->count; i++) {
         const char *info = kw_cli_doctor_info(doctor, i);
         if (info[0] != '\0' && !kw_module_is_listed(info))
-            kw_cli_doctor_add(doctor, fault, doctor->fleet.nodes[i].at->addr, NULL, NULL);
+            kw_cli_doctor_add(doctor, fault, doctor->fleet->nodes[i].at->addr, NULL, NULL);
     }
 }
 
 static void look(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = &doctor->fleet;
-    doctor->infos = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*doctor->infos));
+    struct kw_cli_fleet *fleet = doctor->fleet;
+    doctor->infos = kw_cli_fleet_ask(fleet, "INFO");
     doctor->samples = kw_calloc(fleet->count + 1, sizeof(*doctor->samples));
-    kw_cli_fleet_ask(fleet, "INFO", doctor->infos);
     silent_look(doctor);
     service_look(doctor);
     check_availability(doctor);
@@ -116,49 +110,38 @@ static void look(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_sort(doctor);
 }
 
-static void tell(const struct kw_cli_doctor *doctor) {
-    struct kw_str out = {0};
-    unsigned columns;
-    unsigned rows;
-    kw_cli_grid_terminal(&columns, &rows);
-    if (doctor->fleet.target->json)
-        kw_cli_doctor_json(doctor, &out);
-    else
-        kw_cli_doctor_print(doctor, columns, &out);
-    (void)fputs(out.data, stdout);
-    kw_str_deinit(&out);
-}
-
 static void doctor_free(struct kw_cli_doctor *doctor) {
-    if (doctor->infos != NULL) kw_cli_fleet_free(&doctor->fleet, doctor->infos);
+    kw_cli_fleet_free(doctor->fleet, doctor->infos);
     for (size_t i = 0; i < doctor->count; i++) {
         kw_free(doctor->list[i].subject);
         kw_free(doctor->list[i].detail);
         kw_free(doctor->list[i].command);
     }
-    kw_free((void *)doctor->infos);
     kw_free(doctor->samples);
     kw_free(doctor->list);
     kw_str_deinit(&doctor->unseen);
-    kw_cli_fleet_close(&doctor->fleet);
 }
 
-int kw_cli_command_doctor(int argc, char **argv) {
-    struct kw_cli_fleet_target target = {0};
-    struct kw_cli_doctor doctor = {0};
-    struct kw_cli_args args = {
-        .argc = argc, .argv = argv, .command = "doctor", .options = options, .option_count = KW_ARRAY_LEN(options)};
-    int id, code = KW_EXIT_FAILED;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (!kw_cli_fleet_target_take(&target, id, args.value)) return KW_EXIT_USAGE;
-    }
-    if (kw_cli_fleet_open(&doctor.fleet, &target, "doctor")) {
-        look(&doctor);
-        tell(&doctor);
-        code = kw_cli_doctor_grave(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
-        if (doctor.unavailable_slots > 0) code = KW_EXIT_DOWN;
-    }
+static int run(struct kw_cli_context *cli) {
+    struct kw_cli_doctor doctor = {.fleet = &cli->fleet};
+    struct kw_str out = {0};
+    look(&doctor);
+    if (cli->json)
+        kw_cli_json_print(kw_cli_doctor_json(&doctor));
+    else
+        kw_cli_doctor_print(&doctor, kw_cli_screen_width(), &out);
+    kw_cli_output(&out);
+    int code = kw_cli_doctor_grave(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
     doctor_free(&doctor);
-    return code;
+    return doctor.unavailable_slots > 0 ? KW_EXIT_DOWN : code;
 }
+
+static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS, {0}};
+
+const struct kw_cli_command kw_cli_command_doctor = {
+    .name = "doctor",
+    .run = run,
+    .options = options,
+    .needs = KW_CLI_FLEET,
+    KW_CLI_FLEET_ARGS,
+};

@@ -5,6 +5,8 @@
 #ifndef KW_CLI_DOCTOR_DOCTOR_H
 #define KW_CLI_DOCTOR_DOCTOR_H
 
+#include <jansson.h>
+
 #include "base/base.h"
 #include "base/str.h"
 #include "cli/lib/node_pool.h"
@@ -64,7 +66,7 @@ struct kw_cli_doctor_sample {
 };
 
 struct kw_cli_doctor {
-    struct kw_cli_fleet fleet;
+    struct kw_cli_fleet *fleet;           /* ref */
     redisReply **infos;                   /* own; INFO of each node, NULL where there is none */
     struct kw_cli_doctor_sample *samples; /* own; of each node */
     struct kw_cli_finding *list;          /* own */
@@ -101,6 +103,6 @@ void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);
 /* How many faults are more than advice. */
 unsigned kw_cli_doctor_grave(const struct kw_cli_doctor *doctor);
 void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out);
-void kw_cli_doctor_json(const struct kw_cli_doctor *doctor, struct kw_str *out);
+json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor); /* returns a new reference */
 
 #endif

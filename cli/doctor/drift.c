@@ -13,14 +13,11 @@
 enum { SAFE_SYNC_DELAY_S = 5 };
 
 static void check_setting(struct kw_cli_doctor *doctor, const char *name, const char *stored) {
-    struct kw_cli_fleet *fleet = &doctor->fleet;
+    struct kw_cli_fleet *fleet = doctor->fleet;
     struct kw_str detail = {0};
+    redisReply **replies = kw_cli_fleet_ask(fleet, "CONFIG GET %s", name);
     for (unsigned i = 0; i < fleet->count; i++) {
-        if (fleet->nodes[i].link != NULL) (void)redisAppendCommand(fleet->nodes[i].link, "CONFIG GET %s", name);
-        kw_cli_fleet_flush(&fleet->nodes[i]);
-    }
-    for (unsigned i = 0; i < fleet->count; i++) {
-        redisReply *reply = fleet->nodes[i].link != NULL ? kw_cli_fleet_reply(&fleet->nodes[i]) : NULL;
+        const redisReply *reply = replies[i];
         if (reply == NULL) continue;
         const char *actual = kw_cli_reply_text(kw_cli_list_at(reply, 1));
         if (kw_cli_list_len(reply) != 2) {
@@ -31,14 +28,14 @@ static void check_setting(struct kw_cli_doctor *doctor, const char *name, const 
             kw_str_printf(&detail, "%s is '%s' instead of '%s'", name, actual, stored);
             kw_cli_doctor_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail.data, "CONFIG SET %s '%s'", name, stored);
         }
-        freeReplyObject(reply);
     }
+    kw_cli_fleet_free(fleet, replies);
     kw_str_deinit(&detail);
 }
 
 void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor) {
-    if (doctor->fleet.meta == NULL) return;
-    redisReply *stored = kw_cli_meta_ask(doctor->fleet.meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
+    if (doctor->fleet->meta == NULL) return;
+    redisReply *stored = kw_cli_meta_ask(doctor->fleet->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
     if (stored == NULL) {
         kw_cli_doctor_unseen(doctor, "Stored Redis settings, because the metadata service did not return them.");
         return;
@@ -69,16 +66,11 @@ static bool ends_delay_early(const char *name, const char *value) {
 }
 
 void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = &doctor->fleet;
+    struct kw_cli_fleet *fleet = doctor->fleet;
     if (fleet->meta == NULL || !uses_durable(fleet->meta)) return;
+    redisReply **replies = kw_cli_fleet_ask(fleet, "CONFIG GET repl-diskless-sync*");
     for (unsigned i = 0; i < fleet->count; i++) {
-        if (fleet->nodes[i].link != NULL)
-            (void)redisAppendCommand(fleet->nodes[i].link, "CONFIG GET repl-diskless-sync*");
-        kw_cli_fleet_flush(&fleet->nodes[i]);
-    }
-    for (unsigned i = 0; i < fleet->count; i++) {
-        redisReply *reply = fleet->nodes[i].link != NULL ? kw_cli_fleet_reply(&fleet->nodes[i]) : NULL;
-        if (reply == NULL) continue;
+        const redisReply *reply = replies[i];
         bool early = false;
         for (size_t at = 0; at + 1 < kw_cli_list_len(reply); at += 2) {
             early |= ends_delay_early(kw_cli_reply_text(reply->element[at]), kw_cli_reply_text(reply->element[at + 1]));
@@ -89,8 +81,8 @@ void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
                 "CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay %d repl-diskless-sync-max-replicas 0",
                 SAFE_SYNC_DELAY_S);
         }
-        freeReplyObject(reply);
     }
+    kw_cli_fleet_free(fleet, replies);
 }
 
 static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_fleet_node *node, unsigned slot) {
@@ -106,7 +98,7 @@ static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_fleet_node
 }
 
 void kw_cli_doctor_check_scripts(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = &doctor->fleet;
+    struct kw_cli_fleet *fleet = doctor->fleet;
     bool *checked = kw_calloc(fleet->count + 1, sizeof(*checked));
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = fleet->topology->owner[slot];

@@ -2,13 +2,11 @@
  * A sample of the keys of each shard: very large ones, and those that should have a TTL. Which keys are locks or
  * counters of limiters is guessed by the words in their names.
  */
-#include <stdio.h>
 #include <string.h>
 #include <strings.h>
 
 #include "base/base.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/info.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/text.h"
@@ -36,7 +34,7 @@ static bool has_word(const redisReply *name, const char *const *list, size_t cou
 /* The command is told for a key whose name a shell takes as it is. */
 static void missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const struct kw_cli_key *key,
                         const char *shown) {
-    const struct kw_topo_node *at = doctor->fleet.nodes[key->node].at;
+    const struct kw_topo_node *at = doctor->fleet->nodes[key->node].at;
     bool plain = strpbrk(shown, "'\\ ") == NULL && strlen(shown) == key->name->len;
     if (plain)
         kw_cli_doctor_add(doctor, fault, shown, NULL, "redis-cli -h %s -p %u EXPIRE '%s' 60", at->host, at->port,
@@ -76,8 +74,8 @@ void kw_cli_doctor_look_at_keys(struct kw_cli_doctor *doctor) {
         .see = see,
         .ctx = doctor,
     };
-    const struct kw_cli_fleet *fleet = &doctor->fleet;
+    const struct kw_cli_fleet *fleet = doctor->fleet;
     for (unsigned i = 0; i < fleet->shard_count; i++)
         doctor->keys += kw_cli_info_keys(kw_cli_doctor_info(doctor, fleet->primaries[i]));
-    doctor->sampled = kw_cli_keys_go(&doctor->fleet, fleet->primaries, fleet->shard_count, &walk);
+    doctor->sampled = kw_cli_keys_go(doctor->fleet, fleet->primaries, fleet->shard_count, &walk);
 }

@@ -9,7 +9,6 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/info.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/text.h"
 #include "cluster/topology/node_info.h"
@@ -36,7 +35,7 @@ static bool says(const struct kw_cli_doctor *doctor, unsigned node, const char *
 /* ---- disks */
 
 static void saving_judge(struct kw_cli_doctor *doctor, unsigned node, const redisReply *save) {
-    const struct kw_cli_fleet_node *at = &doctor->fleet.nodes[node];
+    const struct kw_cli_fleet_node *at = &doctor->fleet->nodes[node];
     const char *points = kw_cli_reply_text(kw_cli_list_at(save, 1));
     if (says(doctor, node, "rdb_last_bgsave_status", "err"))
         kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "snapshot", "BGSAVE");
@@ -55,8 +54,8 @@ static void saving_judge(struct kw_cli_doctor *doctor, unsigned node, const redi
 static unsigned long long machine_used(const struct kw_cli_doctor *doctor, unsigned node, unsigned *others) {
     unsigned long long used = 0;
     *others = 0;
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
-        if (strcmp(doctor->fleet.nodes[i].at->host, doctor->fleet.nodes[node].at->host) != 0) continue;
+    for (unsigned i = 0; i < doctor->fleet->count; i++) {
+        if (strcmp(doctor->fleet->nodes[i].at->host, doctor->fleet->nodes[node].at->host) != 0) continue;
         used += (unsigned long long)number(doctor, i, "used_memory_rss");
         *others += i != node;
     }
@@ -65,7 +64,7 @@ static unsigned long long machine_used(const struct kw_cli_doctor *doctor, unsig
 
 static bool is_first_there(const struct kw_cli_doctor *doctor, unsigned node) {
     for (unsigned i = 0; i < node; i++) {
-        if (strcmp(doctor->fleet.nodes[i].at->host, doctor->fleet.nodes[node].at->host) == 0) return false;
+        if (strcmp(doctor->fleet->nodes[i].at->host, doctor->fleet->nodes[node].at->host) == 0) return false;
     }
     return true;
 }
@@ -78,16 +77,14 @@ static void machine_judge(struct kw_cli_doctor *doctor, unsigned node) {
     double percent = kw_cli_amount_percent(used, has);
     if (!is_first_there(doctor, node) || percent < MACHINE_FULL_PERCENT) return;
     (void)snprintf(detail, sizeof(detail), "Redis uses %.0f%% of %s", percent, kw_cli_amount_bytes(size, has));
-    kw_cli_doctor_add(doctor, KW_FAULT_MACHINE_FULL, doctor->fleet.nodes[node].at->host, detail, NULL);
+    kw_cli_doctor_add(doctor, KW_FAULT_MACHINE_FULL, doctor->fleet->nodes[node].at->host, detail, NULL);
 }
 
 static void eviction_judge(struct kw_cli_doctor *doctor, unsigned node) {
     char detail[TEXT_SIZE], policy[32];
-    const char *info = kw_cli_doctor_info(doctor, node), *at = strstr(info, "maxmemory_policy:");
     const struct kw_cli_doctor_sample *sample = &doctor->samples[node];
-    if (at == NULL || says(doctor, node, "maxmemory_policy", "noeviction")) return;
-    at += strlen("maxmemory_policy:");
-    (void)snprintf(policy, sizeof(policy), "%.*s", (int)strcspn(at, "\r\n"), at);
+    kw_cli_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
+    if (policy[0] == '\0' || strcmp(policy, "noeviction") == 0) return;
     (void)snprintf(detail, sizeof(detail), "%s, %lld evicted so far", policy, number(doctor, node, "evicted_keys"));
     bool takes_all = strncmp(policy, "allkeys", 7) == 0;
     bool work = sample->expire > 0 || (takes_all && sample->work > 0);
@@ -130,7 +127,7 @@ static void process_judge(struct kw_cli_doctor *doctor, unsigned node, const red
     /* `yes`: the process keeps them away by itself. */
     if (strcmp(kw_cli_reply_text(kw_cli_list_at(huge_pages, 1)), "no") == 0)
         kw_cli_doctor_add(
-            doctor, KW_FAULT_HUGE_PAGES, doctor->fleet.nodes[node].at->addr, NULL,
+            doctor, KW_FAULT_HUGE_PAGES, doctor->fleet->nodes[node].at->addr, NULL,
             "echo never > /sys/kernel/mm/transparent_hugepage/enabled   # on that host; then restart Redis");
 }
 
@@ -149,9 +146,7 @@ static int by_time(const void *a, const void *b) {
 /* Half of the time that the question took is what cannot be known. */
 static bool clock_read(struct kw_cli_fleet_node *node, struct clock *clock) {
     long long begun_us = (long long)kw_clock_wall_us();
-    if (node->link == NULL) return false;
-    (void)redisAppendCommand(node->link, "TIME");
-    redisReply *time = kw_cli_fleet_reply(node);
+    redisReply *time = kw_cli_fleet_command(node, "TIME");
     long long ended_us = (long long)kw_clock_wall_us();
     bool good = kw_cli_list_len(time) == 2;
     if (good) {
@@ -160,16 +155,16 @@ static bool clock_read(struct kw_cli_fleet_node *node, struct clock *clock) {
         clock->unsure_us = (ended_us - begun_us) / 2;
         clock->ahead_us = there_us - begun_us - clock->unsure_us;
     }
-    if (time != NULL) freeReplyObject(time);
+    freeReplyObject(time);
     return good;
 }
 
 static void clocks_judge(struct kw_cli_doctor *doctor) {
-    struct clock *clocks = kw_calloc(doctor->fleet.count + 1, sizeof(*clocks));
+    struct clock *clocks = kw_calloc(doctor->fleet->count + 1, sizeof(*clocks));
     size_t count = 0;
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
+    for (unsigned i = 0; i < doctor->fleet->count; i++) {
         clocks[count].node = i;
-        count += clock_read(&doctor->fleet.nodes[i], &clocks[count]);
+        count += clock_read(&doctor->fleet->nodes[i], &clocks[count]);
     }
     qsort(clocks, count, sizeof(*clocks), by_time);
     for (size_t i = 0; i < count; i++) {
@@ -178,7 +173,7 @@ static void clocks_judge(struct kw_cli_doctor *doctor) {
         if (llabs(away_us) < CLOCK_US + clocks[i].unsure_us + clocks[count / 2].unsure_us) continue;
         (void)snprintf(detail, sizeof(detail), "%.1fs %s", (double)llabs(away_us) / 1e6,
                        away_us > 0 ? "ahead" : "behind");
-        kw_cli_doctor_add(doctor, KW_FAULT_CLOCK, doctor->fleet.nodes[clocks[i].node].at->addr, detail, NULL);
+        kw_cli_doctor_add(doctor, KW_FAULT_CLOCK, doctor->fleet->nodes[clocks[i].node].at->addr, detail, NULL);
     }
     kw_free(clocks);
 }
@@ -187,21 +182,20 @@ static void clocks_judge(struct kw_cli_doctor *doctor) {
 
 /* "redis 7.0.15" or "valkey 8.0.1"; by name and number the newer one comes last. */
 static void version_read(const char *info, char out[TEXT_SIZE]) {
-    const char *valkey = strstr(info, "valkey_version:");
-    const char *at = valkey != NULL ? valkey : strstr(info, "redis_version:");
+    char version[TEXT_SIZE - sizeof("valkey")];
+    bool valkey = kw_cli_info_text(info, "valkey_version", version, sizeof(version))[0] != '\0';
     out[0] = '\0';
-    if (at == NULL) return;
-    at += strcspn(at, ":") + 1;
-    (void)snprintf(out, TEXT_SIZE, "%s %.*s", valkey != NULL ? "valkey" : "redis", (int)strcspn(at, "\r\n"), at);
+    if (valkey || kw_cli_info_text(info, "redis_version", version, sizeof(version))[0] != '\0')
+        (void)snprintf(out, TEXT_SIZE, "%s %s", valkey ? "valkey" : "redis", version);
 }
 
 /* Compares the server of one node with those of all others. `servers` has the parsed INFO of each node. */
 static void check_version(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *servers) {
     char version[TEXT_SIZE], other[TEXT_SIZE], unreadable[TEXT_SIZE] = "", detail[3 * TEXT_SIZE];
-    const char *address = doctor->fleet.nodes[node].at->addr;
+    const char *address = doctor->fleet->nodes[node].at->addr;
     bool valkey = servers[node].valkey[0] != '\0', older = false, mixed = false;
     version_read(kw_cli_doctor_info(doctor, node), version);
-    for (unsigned i = 0; version[0] != '\0' && i < doctor->fleet.count; i++) {
+    for (unsigned i = 0; version[0] != '\0' && i < doctor->fleet->count; i++) {
         version_read(kw_cli_doctor_info(doctor, i), other);
         if (other[0] == '\0') continue;
         if (valkey != (servers[i].valkey[0] != '\0'))
@@ -218,21 +212,19 @@ static void check_version(struct kw_cli_doctor *doctor, unsigned node, const str
 }
 
 static void versions_judge(struct kw_cli_doctor *doctor) {
-    struct kw_node_info *servers = kw_calloc(doctor->fleet.count + 1, sizeof(*servers));
-    for (unsigned i = 0; i < doctor->fleet.count; i++) {
+    struct kw_node_info *servers = kw_calloc(doctor->fleet->count + 1, sizeof(*servers));
+    for (unsigned i = 0; i < doctor->fleet->count; i++) {
         const char *info = kw_cli_doctor_info(doctor, i);
         (void)kw_node_info_parse(&servers[i], info, strlen(info));
     }
-    for (unsigned i = 0; i < doctor->fleet.count; i++) check_version(doctor, i, servers);
+    for (unsigned i = 0; i < doctor->fleet->count; i++) check_version(doctor, i, servers);
     kw_free(servers);
 }
 
 void kw_cli_doctor_look_at_nodes(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = &doctor->fleet;
-    redisReply **saves = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*saves));
-    redisReply **pages = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*pages));
-    kw_cli_fleet_ask(fleet, "CONFIG GET save", saves);
-    kw_cli_fleet_ask(fleet, "CONFIG GET disable-thp", pages);
+    struct kw_cli_fleet *fleet = doctor->fleet;
+    redisReply **saves = kw_cli_fleet_ask(fleet, "CONFIG GET save");
+    redisReply **pages = kw_cli_fleet_ask(fleet, "CONFIG GET disable-thp");
     for (unsigned i = 0; i < fleet->count; i++) {
         if (doctor->infos[i] == NULL) continue;
         saving_judge(doctor, i, saves[i]);
@@ -244,6 +236,4 @@ void kw_cli_doctor_look_at_nodes(struct kw_cli_doctor *doctor) {
     clocks_judge(doctor);
     kw_cli_fleet_free(fleet, saves);
     kw_cli_fleet_free(fleet, pages);
-    kw_free((void *)saves);
-    kw_free((void *)pages);
 }

@@ -171,7 +171,7 @@ void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, co
 
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
                             const char *command, ...) {
-    const struct kw_topo_node *at = doctor->fleet.nodes[node].at;
+    const struct kw_topo_node *at = doctor->fleet->nodes[node].at;
     struct kw_str text = {0};
     va_list args;
     va_start(args, command);
@@ -200,172 +200,104 @@ void kw_cli_doctor_sort(struct kw_cli_doctor *doctor) {
     if (doctor->count > 0) qsort(doctor->list, doctor->count, sizeof(*doctor->list), by_subject);
 }
 
+/* The findings that one sentence describes. */
 struct group {
-    const struct kw_cli_finding *first; /* NULL: nothing has the fault */
+    enum kw_cli_fault fault;
+    const struct kw_cli_finding *first;
     size_t count;
+    size_t end;         /* index in the doctor's list at which the search stopped */
     struct kw_str text; /* own: the sentence */
 };
 
 /* Texts of the metadata service are sentences of their own already, and stand alone. */
-static void group_make(struct group *group, const struct kw_cli_doctor *doctor, enum kw_cli_fault fault, size_t *at) {
-    *group = (struct group){0};
-    for (; *at < doctor->count; (*at)++) {
-        const struct kw_cli_finding *finding = &doctor->list[*at];
-        if (finding->fault != fault) continue;
-        if (group->first == NULL) group->first = finding;
+static void group_make(struct group *group, const struct kw_cli_doctor *doctor) {
+    const struct words *text = &words[group->fault];
+    while (group->end < doctor->count) {
+        const struct kw_cli_finding *finding = &doctor->list[group->end++];
+        if (finding->fault != group->fault) continue;
+        if (group->count == 0) group->first = finding;
         if (group->count++ >= NAMED_MAX) continue;
-        if (group->count > 1) kw_str_append_text(&group->text, ", ");
-        kw_str_append_text(&group->text, finding->subject);
+        kw_str_printf(&group->text, "%s%s", group->count > 1 ? ", " : "", finding->subject);
         if (finding->detail[0] != '\0') kw_str_printf(&group->text, " (%s)", finding->detail);
-        if (words[fault].one[0] != '\0') continue;
-        (*at)++;
-        return;
+        if (text->one[0] == '\0') return;
     }
     if (group->count > NAMED_MAX) kw_str_printf(&group->text, " and %zu more", group->count - NAMED_MAX);
-    if (group->count > 0)
-        kw_str_printf(&group->text, " %s.", group->count > 1 ? words[fault].several : words[fault].one);
+    if (group->count > 0) kw_str_printf(&group->text, " %s.", group->count > 1 ? text->several : text->one);
 }
 
-static void faults_each(const struct kw_cli_doctor *doctor, void *ctx,
-                        void (*see)(void *ctx, enum kw_cli_fault fault, const struct group *group)) {
-    for (enum kw_cli_fault fault = 0; fault < KW_FAULTS; fault++) {
-        struct group group;
-        for (size_t at = 0; at < doctor->count; kw_str_deinit(&group.text)) {
-            group_make(&group, doctor, fault, &at);
-            if (group.first != NULL) see(ctx, fault, &group);
-        }
+/* Iterates in the order of the faults, starting from a zeroed `group`. Returns false, and frees it, at the end. */
+static bool next_group(const struct kw_cli_doctor *doctor, struct group *group) {
+    kw_str_deinit(&group->text);
+    for (group->count = 0; group->fault < KW_FAULTS; group->fault++, group->end = 0) {
+        group_make(group, doctor);
+        if (group->count > 0) return true;
     }
+    return false;
 }
 
 static bool is_grave(enum kw_cli_fault fault) {
     return fault < KW_FAULT_SAME_MACHINE;
 }
 
-struct counts {
-    unsigned grave, advice;
-};
-
-static void count_see(void *ctx, enum kw_cli_fault fault, const struct group *group) {
-    struct counts *counts = ctx;
-    (void)group;
-    if (is_grave(fault))
-        counts->grave++;
-    else
-        counts->advice++;
+static unsigned count_groups(const struct kw_cli_doctor *doctor, bool grave) {
+    unsigned count = 0;
+    for (struct group group = {0}; next_group(doctor, &group);) count += is_grave(group.fault) == grave;
+    return count;
 }
 
 unsigned kw_cli_doctor_grave(const struct kw_cli_doctor *doctor) {
-    struct counts counts = {0};
-    faults_each(doctor, &counts, count_see);
-    return counts.grave;
+    return count_groups(doctor, true);
 }
 
 /* ---- for people */
 
-struct page {
-    struct kw_str *out;
-    unsigned width;
-};
-
-static void fault_print(void *ctx, enum kw_cli_fault fault, const struct group *group) {
-    const struct page *page = ctx;
-    const char *why = words[fault].why, *command = group->first->command;
-    kw_str_append_text(page->out, "\n");
-    kw_cli_paragraph_print(page->out, is_grave(fault) ? "  ! " : "  - ", group->text.data, group->text.len,
-                           page->width);
-    kw_cli_paragraph_print(page->out, "    ", why, strlen(why), page->width);
+static void fault_print(const struct group *group, unsigned width, struct kw_str *out) {
+    const char *why = words[group->fault].why, *command = group->first->command;
+    kw_str_append_text(out, "\n");
+    kw_cli_paragraph_print(out, is_grave(group->fault) ? "  ! " : "  - ", group->text.data, group->text.len, width);
+    kw_cli_paragraph_print(out, "    ", why, strlen(why), width);
     if (command[0] == '\0') return;
-    kw_str_printf(page->out, "      %s", command);
+    kw_str_printf(out, "      %s", command);
     if (group->count > 1 && strncmp(command, "redis-cli", 9) == 0)
-        kw_str_printf(page->out, "   # repeat for the other%s", group->count > 2 ? "s" : "");
-    kw_str_append_text(page->out, "\n");
-}
-
-static void unseen_print(const struct kw_cli_doctor *doctor, const struct page *page) {
-    const char *at = doctor->unseen.len > 0 ? doctor->unseen.data : "";
-    if (*at != '\0') kw_str_append_text(page->out, "\nNot checked:\n");
-    for (size_t len; *at != '\0'; at += len + 1) {
-        len = strcspn(at, "\n");
-        kw_cli_paragraph_print(page->out, "  ? ", at, len, page->width);
-    }
-}
-
-static void amount_put(struct kw_str *out, unsigned long long count, const char *what) {
-    kw_str_printf(out, "%llu %s%s", count, what, count == 1 ? "" : "s");
+        kw_str_printf(out, "   # repeat for the other%s", group->count > 2 ? "s" : "");
+    kw_str_append_text(out, "\n");
 }
 
 void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out) {
-    struct counts counts = {0};
-    struct page page = {out, width};
-    faults_each(doctor, &counts, count_see);
-    if (counts.grave == 0) kw_str_append_text(out, "No problems found");
-    if (counts.grave > 0) amount_put(out, counts.grave, "problem");
-    if (counts.grave > 0) kw_str_append_text(out, " found");
-    if (counts.advice > 0) kw_str_printf(out, ", %u recommendation%s", counts.advice, KW_CLI_PLURAL(counts.advice));
-    kw_str_append_text(out, ". Checked ");
-    amount_put(out, doctor->fleet.shard_count, "shard");
-    kw_str_append_text(out, ", ");
-    amount_put(out, doctor->fleet.count, "node");
-    if (doctor->fleet.meta != NULL) {
-        kw_str_append_text(out, ", ");
-        kw_str_printf(out, "%u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
-    }
-    kw_str_printf(out, " and %llu of ", doctor->sampled);
-    amount_put(out, doctor->keys, "key");
-    kw_str_append_text(out, ".\n");
-    faults_each(doctor, &page, fault_print);
-    unseen_print(doctor, &page);
+    unsigned grave = count_groups(doctor, true), advice = count_groups(doctor, false);
+    if (grave == 0) kw_str_append_text(out, "No problems found");
+    if (grave > 0) kw_str_printf(out, "%u problem%s found", grave, KW_CLI_PLURAL(grave));
+    if (advice > 0) kw_str_printf(out, ", %u recommendation%s", advice, KW_CLI_PLURAL(advice));
+    kw_str_printf(out, ". Checked %u shard%s, %u node%s", doctor->fleet->shard_count,
+                  KW_CLI_PLURAL(doctor->fleet->shard_count), doctor->fleet->count, KW_CLI_PLURAL(doctor->fleet->count));
+    if (doctor->fleet->meta != NULL)
+        kw_str_printf(out, ", %u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
+    kw_str_printf(out, " and %llu of %llu key%s.\n", doctor->sampled, doctor->keys, KW_CLI_PLURAL(doctor->keys));
+    for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, width, out);
+    if (doctor->unseen.len > 0) kw_str_append_text(out, "\nNot checked:\n");
+    kw_cli_paragraphs_print(out, "  ? ", &doctor->unseen, width);
 }
 
 /* ---- for programs */
 
-static void field(struct kw_str *out, const char *name, const char *text) {
-    kw_str_printf(out, ", \"%s\": ", name);
-    kw_cli_json_text(out, text);
+static json_t *fault_json(const struct kw_cli_doctor *doctor, const struct group *group) {
+    json_t *where = json_array();
+    for (const struct kw_cli_finding *at = group->first; at < doctor->list + group->end; at++) {
+        if (at->fault != group->fault) continue;
+        json_array_append_new(where, json_pack("{so so so}", "subject", kw_json_text(at->subject), "detail",
+                                               kw_json_text(at->detail), "command", kw_json_text(at->command)));
+    }
+    return json_pack("{ss ss so ss so}", "code", words[group->fault].code, "level",
+                     is_grave(group->fault) ? "fault" : "advice", "text", kw_json_text(group->text.data), "why",
+                     words[group->fault].why, "where", where);
 }
 
-struct json {
-    const struct kw_cli_doctor *doctor;
-    struct kw_str *out;
-    unsigned count;
-};
-
-static void fault_json(void *ctx, enum kw_cli_fault fault, const struct group *group) {
-    struct json *json = ctx;
-    const char *separator = "";
-    kw_str_printf(json->out, "%s{\"code\": \"%s\", \"level\": \"%s\"", json->count++ > 0 ? ", " : "", words[fault].code,
-                  is_grave(fault) ? "fault" : "advice");
-    field(json->out, "text", group->text.data);
-    field(json->out, "why", words[fault].why);
-    kw_str_append_text(json->out, ", \"where\": [");
-    for (const struct kw_cli_finding *at = group->first; at < json->doctor->list + json->doctor->count; at++) {
-        if (at->fault != fault || (words[fault].one[0] == '\0' && at != group->first)) continue;
-        kw_str_printf(json->out, "%s{\"subject\": ", separator);
-        kw_cli_json_text(json->out, at->subject);
-        field(json->out, "detail", at->detail);
-        field(json->out, "command", at->command);
-        kw_str_append_text(json->out, "}");
-        separator = ", ";
-    }
-    kw_str_append_text(json->out, "]}");
-}
-
-void kw_cli_doctor_json(const struct kw_cli_doctor *doctor, struct kw_str *out) {
-    struct json json = {.doctor = doctor, .out = out};
-    const char *separator = "";
-    kw_str_printf(
-        out, "{\"faults\": %u, \"shards\": %u, \"nodes\": %u, \"keys\": %llu, \"sampled\": %llu, \"findings\": [",
-        kw_cli_doctor_grave(doctor), doctor->fleet.shard_count, doctor->fleet.count, doctor->keys, doctor->sampled);
-    faults_each(doctor, &json, fault_json);
-    kw_str_printf(out, "], \"unavailable_slots\": %u, \"not_looked_at\": [", doctor->unavailable_slots);
-    struct kw_str line = {0};
-    for (const char *at = doctor->unseen.len > 0 ? doctor->unseen.data : ""; *at != '\0'; at += line.len + 1) {
-        kw_str_clear(&line);
-        kw_str_append(&line, at, strcspn(at, "\n"));
-        kw_str_append_text(out, separator);
-        kw_cli_json_text(out, line.data);
-        separator = ", ";
-    }
-    kw_str_deinit(&line);
-    kw_str_append_text(out, "]}\n");
+json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor) {
+    json_t *findings = json_array();
+    for (struct group group = {0}; next_group(doctor, &group);)
+        json_array_append_new(findings, fault_json(doctor, &group));
+    return json_pack("{si si si sI sI so si so}", "faults", kw_cli_doctor_grave(doctor), "shards",
+                     doctor->fleet->shard_count, "nodes", doctor->fleet->count, "keys", doctor->keys, "sampled",
+                     doctor->sampled, "findings", findings, "unavailable_slots", doctor->unavailable_slots,
+                     "not_looked_at", kw_cli_json_lines(&doctor->unseen));
 }

@@ -2,9 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/info.h"
+#include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/text.h"
 
@@ -21,16 +20,14 @@ enum {
 
 static bool moves_run(const struct kw_cli_doctor *doctor) {
     redisReply *ops =
-        doctor->fleet.meta != NULL ? kw_cli_meta_ask(doctor->fleet.meta, KW_CLI_META_ANY, "OPS", NULL) : NULL;
-    bool found = false;
-    for (size_t i = 0; i < kw_cli_list_len(ops); i++)
-        found = found || strcmp(kw_cli_map_text(kw_cli_list_at(ops, i), "kind"), "move") == 0;
-    if (ops != NULL) freeReplyObject(ops);
+        doctor->fleet->meta != NULL ? kw_cli_meta_ask(doctor->fleet->meta, KW_CLI_META_ANY, "OPS", NULL) : NULL;
+    bool found = kw_cli_list_find(ops, "kind", "move") != NULL;
+    freeReplyObject(ops);
     return found;
 }
 
 static void slots_judge(struct kw_cli_doctor *doctor) {
-    const struct kw_topology *topology = doctor->fleet.topology;
+    const struct kw_topology *topology = doctor->fleet->topology;
     const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "";
     char subject[TEXT_SIZE];
     unsigned lost = KW_SLOT_COUNT - topology->owned_slots;
@@ -65,27 +62,20 @@ static void replica_judge(struct kw_cli_doctor *doctor, unsigned node, const cha
     }
 }
 
-static bool is_loopback(const char *host) {
-    return strncmp(host, "127.", 4) == 0 || strcmp(host, "::1") == 0;
-}
-
 static void replicas_judge(struct kw_cli_doctor *doctor, unsigned shard) {
-    const struct kw_topology *topology = doctor->fleet.topology;
-    unsigned primary = doctor->fleet.primaries[shard];
+    const struct kw_topology *topology = doctor->fleet->topology;
+    unsigned primary = doctor->fleet->primaries[shard];
     const struct kw_topo_node *node = &topology->nodes[primary];
-    bool apart = is_loopback(node->host); /* a cluster for trying things out */
+    bool apart = kw_cli_is_loopback(node->host); /* a cluster for trying things out */
     for (unsigned i = 0; i < node->replica_count; i++) {
         int replica = kw_topology_replica(topology, primary, i);
         if (replica < 0) continue;
         apart = apart || strcmp(topology->nodes[replica].host, node->host) != 0;
         replica_judge(doctor, (unsigned)replica, kw_cli_doctor_info(doctor, primary));
     }
-    if (node->replica_count == 0 && !topology->standalone)
-        kw_cli_doctor_add(doctor, KW_FAULT_NO_REPLICA, node->addr, NULL,
-                          "keyway-cli node add HOST:PORT --replica-of %s", node->addr);
-    else if (!apart && !topology->standalone)
-        kw_cli_doctor_add(doctor, KW_FAULT_SAME_MACHINE, node->addr, NULL,
-                          "keyway-cli node add HOST:PORT --replica-of %s", node->addr);
+    if (topology->standalone || (apart && node->replica_count > 0)) return;
+    kw_cli_doctor_add(doctor, node->replica_count == 0 ? KW_FAULT_NO_REPLICA : KW_FAULT_SAME_MACHINE, node->addr, NULL,
+                      "keyway-cli node add HOST:PORT --replica-of %s", node->addr);
 }
 
 /* ---- evenness */
@@ -105,7 +95,7 @@ static const struct load_row {
 static unsigned long long load_of(const struct kw_cli_doctor *doctor, enum load load, unsigned node) {
     const char *info = kw_cli_doctor_info(doctor, node);
     switch (load) {
-    case SLOTS: return doctor->fleet.topology->nodes[node].slot_count;
+    case SLOTS: return doctor->fleet->topology->nodes[node].slot_count;
     case KEYS: return kw_cli_info_keys(info);
     default: return (unsigned long long)kw_cli_info_number(info, "used_memory");
     }
@@ -119,7 +109,7 @@ static void load_text(char out[KW_CLI_AMOUNT_SIZE], enum load load, unsigned lon
 }
 
 static void load_judge(struct kw_cli_doctor *doctor, enum load load) {
-    const struct kw_cli_fleet *fleet = &doctor->fleet;
+    const struct kw_cli_fleet *fleet = doctor->fleet;
     unsigned long long all = 0;
     for (unsigned i = 0; i < fleet->shard_count; i++) all += load_of(doctor, load, fleet->primaries[i]);
     for (unsigned i = 0; i < fleet->shard_count; i++) {
@@ -136,6 +126,6 @@ static void load_judge(struct kw_cli_doctor *doctor, enum load load) {
 
 void kw_cli_doctor_look_at_shards(struct kw_cli_doctor *doctor) {
     slots_judge(doctor);
-    for (unsigned i = 0; i < doctor->fleet.shard_count; i++) replicas_judge(doctor, i);
+    for (unsigned i = 0; i < doctor->fleet->shard_count; i++) replicas_judge(doctor, i);
     for (enum load load = 0; load < LOADS; load++) load_judge(doctor, load);
 }

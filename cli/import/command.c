@@ -7,34 +7,20 @@
  * that is one to go on from (import/state.c).
  */
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
+#include "cli/lib/json.h"
 #include "cli/lib/process.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
-enum {
-    OPT_DB = KW_CLI_ARGS_LAST + 1,
-    OPT_INTO,
-    OPT_PROXY,
-    OPT_USER,
-    OPT_CLUSTER,
-    OPT_SHARE,
-    OPT_SWITCH,
-    OPT_NO_FOLLOW,
-    OPT_STATE,
-    OPT_JSON
-};
 enum {
     ANSWER_MS = 30000,
     IDLE_MS = 50,
@@ -46,23 +32,6 @@ enum {
     REJECTED_SHOWN = 20,
     DEFAULT_SHARE = 30,
     DATABASES = 16
-};
-
-static const struct kw_cli_option options_table[] = {
-    {"db", "N", "Import this database of the source (default: 0)", OPT_DB, 0},
-    {"into", "N", "Write to this database, which must be empty (default: same as --db)", OPT_INTO, 0},
-    {"proxy", "HOST:PORT", "Write through this proxy (default: 127.0.0.1:7379)", OPT_PROXY, 0},
-    {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", OPT_CLUSTER, 0},
-    {"switch", NULL,
-     "Once in sync, pause writes, copy the last changes and make the source read-only. This blocks writes to ALL "
-     "databases on the source, not only the imported one.",
-     OPT_SWITCH, 0},
-    {"no-follow", NULL, "Exit as soon as the data is in sync", OPT_NO_FOLLOW, 0},
-    {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", OPT_SHARE, 0},
-    {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE-DB in the current directory)", OPT_STATE,
-     0},
-    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
-    {"username", "USER", "Log in to the source as this ACL user (default: the default user)", OPT_USER, 0},
 };
 
 /* All sources together. */
@@ -169,9 +138,8 @@ static int tell(struct imports *imports, bool level, bool switched) {
     }
     sum(imports, &all, &changed);
     if (options->json)
-        (void)printf("{\"keys\": %llu, \"copied\": %llu, \"refused\": %llu, \"complete\": %s, \"switched\": %s}\n",
-                     all.keys, all.copied, count_rejected(imports), level ? "true" : "false",
-                     switched ? "true" : "false");
+        kw_cli_json_print(json_pack("{sI sI sI sb sb}", "keys", all.keys, "copied", all.copied, "refused",
+                                    count_rejected(imports), "complete", level, "switched", switched));
     else if (switched)
         (void)printf("Imported %llu %s. Point your clients at a proxy, such as %s.\n", all.keys, keys_noun(all.keys),
                      options->proxy);
@@ -328,45 +296,43 @@ static int import_cluster(const struct kw_import_options *options) {
 
 /* ---- the command line */
 
-static bool option_take(struct kw_import_options *options, int id, const char *value) {
-    switch (id) {
-    case OPT_DB: return kw_cli_args_number("--db", value, 0, INT32_MAX, &options->database);
-    case OPT_INTO: return kw_cli_args_number("--into", value, 0, DATABASES - 1, &options->into);
-    case OPT_SHARE: return kw_cli_args_number("--share", value, 1, 100, &options->share);
-    case OPT_PROXY: options->proxy = value; return true;
-    case OPT_USER: options->login.user = value; return true;
-    case OPT_STATE: options->state = value; return true;
-    case OPT_CLUSTER: options->cluster = true; return true;
-    case OPT_SWITCH: options->finish = true; return true;
-    case OPT_NO_FOLLOW: options->no_follow = true; return true;
-    case OPT_JSON: options->json = true; return true;
-    case KW_CLI_ARGS_WORD:
-        if (options->source != NULL)
-            kw_report_error("Unexpected argument '%s'. Run `keyway-cli import --help` for usage.", value);
-        if (options->source != NULL) return false;
-        options->source = value;
-        return true;
-    default: return false;
-    }
+static struct kw_import_options request = {.proxy = "127.0.0.1:7379", .share = DEFAULT_SHARE, .into = UINT_MAX};
+
+static const struct kw_cli_option options_table[] = {
+    {"db", "N", "Import this database of the source (default: 0)", .number = &request.database, .max = INT32_MAX},
+    {"into", "N", "Write to this database, which must be empty (default: same as --db)", .number = &request.into,
+     .max = DATABASES - 1},
+    {"proxy", "HOST:PORT", "Write through this proxy (default: 127.0.0.1:7379)", .string = &request.proxy},
+    {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", .flag = &request.cluster},
+    {"switch", NULL,
+     "Once in sync, pause writes, copy the last changes and make the source read-only. This blocks writes to ALL "
+     "databases on the source, not only the imported one.",
+     .flag = &request.finish},
+    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &request.no_follow},
+    {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", .number = &request.share,
+     .min = 1, .max = 100},
+    {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE-DB in the current directory)",
+     .string = &request.state},
+    KW_CLI_JSON_OPTION(0),
+    {"username", "USER", "Log in to the source as this ACL user (default: the default user)",
+     .string = &request.login.user},
+    {0},
+};
+
+static int run_import(struct kw_cli_context *cli) {
+    request.source = cli->args[0];
+    request.json = cli->json;
+    if (!kw_cli_login_complete_source(&request.login)) return KW_EXIT_USAGE;
+    if (request.into == UINT_MAX) request.into = request.database;
+    return request.cluster ? import_cluster(&request) : import_from(&request, &request.source, 1);
 }
 
-int kw_cli_command_import(int argc, char **argv) {
-    struct kw_import_options options = {.proxy = "127.0.0.1:7379", .share = DEFAULT_SHARE, .into = UINT64_MAX};
-    struct kw_cli_args args = {.argc = argc,
-                               .argv = argv,
-                               .command = "import",
-                               .options = options_table,
-                               .option_count = KW_ARRAY_LEN(options_table)};
-    int id;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (!option_take(&options, id, args.value)) return KW_EXIT_USAGE;
-    }
-    if (options.source == NULL) {
-        kw_report_error("Missing source address. Run `keyway-cli import HOST:PORT`.");
-        return KW_EXIT_USAGE;
-    }
-    if (!kw_cli_login_complete_source(&options.login)) return KW_EXIT_USAGE;
-    if (options.into == UINT64_MAX) options.into = options.database;
-    return options.cluster ? import_cluster(&options) : import_from(&options, &options.source, 1);
-}
+const struct kw_cli_command kw_cli_command_import = {
+    .name = "import",
+    .run = run_import,
+    .options = options_table,
+    .min_args = 1,
+    .max_args = 1,
+    .missing_args = "Missing source address. Run `keyway-cli import HOST:PORT`.",
+    .extra_arg_hint = "Run `keyway-cli import --help` for usage.",
+};

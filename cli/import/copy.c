@@ -103,10 +103,6 @@ redisReply *kw_import_next_reply(struct kw_import *import, redisContext *link) {
     return NULL;
 }
 
-static void reply_free(redisReply *reply) {
-    if (reply != NULL) freeReplyObject(reply);
-}
-
 static bool is_type(const redisReply *reply, int type) {
     return reply != NULL && reply->type == type;
 }
@@ -219,8 +215,8 @@ static unsigned restore_batch(struct kw_import *import, struct kw_import_key *co
         redisReply *value = kw_import_next_reply(import, import->source);
         redisReply *ttl = kw_import_next_reply(import, import->source);
         value_take(import, keys[i], value, ttl);
-        reply_free(value);
-        reply_free(ttl);
+        freeReplyObject(value);
+        freeReplyObject(ttl);
     }
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_next_reply(import, import->proxy);
@@ -231,7 +227,7 @@ static unsigned restore_batch(struct kw_import *import, struct kw_import_key *co
         } else if (strcmp(kw_cli_reply_text(reply), "PONG") != 0) { /* PONG: nothing was copied */
             kw_import_record_result(import, keys[i], error);
         }
-        reply_free(reply);
+        freeReplyObject(reply);
     }
     return unreadable_count;
 }
@@ -243,7 +239,7 @@ static void remove_rejected(struct kw_import *import, struct kw_import_key *cons
         append(import->proxy, "UNLINK %b", keys[i]);
         redisReply *reply = kw_import_next_reply(import, import->proxy);
         if (reply == NULL || (reply->type == REDIS_REPLY_ERROR && passes(reply->str))) kw_import_owe(import, keys[i]);
-        reply_free(reply);
+        freeReplyObject(reply);
     }
 }
 
@@ -264,7 +260,7 @@ bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_next_reply(import, import->source);
         sizes[i] = kw_cli_reply_int(reply, is_type(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
-        reply_free(reply);
+        freeReplyObject(reply);
     }
     for (unsigned from = 0, to; from < count && import->trouble[0] == '\0'; from = to) {
         long long bytes = sizes[from];
@@ -342,8 +338,8 @@ static bool facts_equal(struct kw_import *import) {
                    *other = kw_import_next_reply(import, import->proxy);
         bool equals = i == 1 ? ttl_equal(import, one, other) : fact_equal(one, other);
         same = (equals || is_elsewhere(import, one)) && same;
-        reply_free(one);
-        reply_free(other);
+        freeReplyObject(one);
+        freeReplyObject(other);
     }
     return same;
 }
@@ -355,7 +351,7 @@ void kw_import_compare(struct kw_import *import, struct kw_import_key *const *ke
     for (unsigned i = 0; i < count; i++) {
         facts_ask(import, import->source, keys[i], type[i]);
         facts_ask(import, import->proxy, keys[i], type[i]);
-        reply_free(type[i]);
+        freeReplyObject(type[i]);
     }
     for (unsigned i = 0; i < count; i++) same[i] = facts_equal(import);
 }
@@ -365,6 +361,6 @@ void kw_import_sweep(struct kw_import *import, struct kw_import_key *const *keys
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_next_reply(import, import->source);
         if (kw_cli_reply_int(reply, 1) == 0 || is_locked(reply)) kw_import_owe(import, keys[i]);
-        reply_free(reply);
+        freeReplyObject(reply);
     }
 }

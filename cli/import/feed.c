@@ -10,14 +10,11 @@
  */
 #include <poll.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "cli/import/import.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
@@ -27,39 +24,26 @@ enum { LINK_MS = 5000, HISTORY_MS = 5000, LOOK_MS = 20, ACK_MS = 1000, ARGS_INLI
 
 /* ---- the place in the stream */
 
-static void field_read(const char *info, const char *name, char *out, size_t size) {
-    const char *at = strstr(info, name);
-    out[0] = '\0';
-    if (at == NULL) return;
-    at += strlen(name);
-    (void)snprintf(out, size, "%.*s", (int)strcspn(at, "\r\n"), at);
-}
-
 /* Where the source is now; false: it keeps no history. */
 static bool place_ask(struct kw_import *import) {
     redisReply *reply = kw_cli_link_command(import->source, "INFO replication");
     const char *info = kw_cli_reply_text(reply);
     bool active = kw_cli_info_is(info, "repl_backlog_active", "1");
-    field_read(info, "master_replid:", import->replid, sizeof(import->replid));
+    kw_cli_info_text(info, "master_replid", import->replid, sizeof(import->replid));
     import->offset = (unsigned long long)kw_cli_info_number(info, "master_repl_offset");
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return active && import->replid[0] != '\0';
 }
 
-static redisContext *link_open(const struct kw_import *import, char *error, size_t size) {
-    struct kw_seed *at = NULL;
-    if (kw_seeds_parse(&at, import->options->source, error, size) != 1) return NULL;
-    const struct kw_cli_login *login = &import->options->login;
-    redisContext *link =
-        kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, LINK_MS, error, size);
-    kw_free(at);
-    return link;
+static redisContext *link_open(const struct kw_import *import) {
+    char error[128];
+    return kw_cli_link_open_address(KW_TLS_NODES, import->options->source, &import->options->login, LINK_MS, error,
+                                    sizeof(error));
 }
 
 static bool history_begin(struct kw_import *import) {
-    char error[128];
     uint64_t deadline_ms = kw_clock_ms() + HISTORY_MS;
-    redisContext *link = link_open(import, error, sizeof(error));
+    redisContext *link = link_open(import);
     int done = 0;
     if (link == NULL) return false;
     (void)redisAppendCommand(link, "PSYNC ? -1");
@@ -89,8 +73,8 @@ static bool place_take(struct kw_import *import, redisContext *link) {
                        "Cannot replicate from %s (%.150s). The import requires permission to run PSYNC and REPLCONF on "
                        "the source.",
                        import->options->source, reply->str);
-    if (known != NULL) freeReplyObject(known);
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(known);
+    freeReplyObject(reply);
     if (good)
         import->feed = link;
     else
@@ -99,14 +83,13 @@ static bool place_take(struct kw_import *import, redisContext *link) {
 }
 
 bool kw_import_feed_open(struct kw_import *import) {
-    char error[128];
-    redisContext *link = link_open(import, error, sizeof(error));
+    redisContext *link = link_open(import);
     import->selected = KW_IMPORT_UNKNOWN;
     if (link == NULL) return false;
     if (import->replid[0] != '\0') {
         if (place_take(import, link)) return true;
         if (import->trouble[0] != '\0') return false;
-        link = link_open(import, error, sizeof(error)); /* it would send a snapshot on the last one */
+        link = link_open(import); /* it would send a snapshot on the last one */
     }
     import->again = true;
     bool good = link != NULL && (place_ask(import) || history_begin(import)) && place_take(import, link);
@@ -128,11 +111,10 @@ static void keys_ask(struct kw_import *import, const struct kw_arg *argv, size_t
         lens[i + 2] = argv[i].len;
     }
     redisReply *reply = redisCommandArgv(import->source, (int)argc + 2, words, lens);
-    for (size_t i = 0; i < kw_cli_list_len(reply); i++) {
-        const redisReply *key = reply->element[i];
+    KW_CLI_FOREACH (key, reply) {
         if (key->type == REDIS_REPLY_STRING) kw_import_set_add(&import->changed, key->str, key->len);
     }
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     kw_free((void *)words);
     kw_free(lens);
 }

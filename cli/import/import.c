@@ -5,15 +5,12 @@
 #include "cli/import/import.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
-#include "base/clock.h"
 #include "cli/import/switch.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/catalog/command.h"
@@ -51,19 +48,15 @@ static bool source_open(struct kw_import *import) {
         return false;
     }
     redisReply *info = kw_cli_link_command(import->source, "INFO server");
-    const char *at = strstr(kw_cli_reply_text(info), "run_id:");
-    if (at != NULL) (void)snprintf(run_id, sizeof(run_id), "%.40s", at + 7);
+    kw_cli_info_text(kw_cli_reply_text(info), "run_id", run_id, sizeof(run_id));
     import->expires_at = kw_cli_info_number(kw_cli_reply_text(info), "redis_version") >= 7;
-    if (info != NULL) freeReplyObject(info);
+    freeReplyObject(info);
     if (strcmp(run_id, import->run_id) != 0) import->again = true;
     memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
     char error[128];
-    if (kw_cli_link_succeeds(import->source, error, sizeof(error), "SELECT %llu",
-                             (unsigned long long)options->database))
-        return true;
-    kw_report_error("Cannot select database %llu on %s: %s", (unsigned long long)options->database, options->source,
-                    error);
+    if (kw_cli_link_succeeds(import->source, error, sizeof(error), "SELECT %u", options->database)) return true;
+    kw_report_error("Cannot select database %u on %s: %s", options->database, options->source, error);
     return false;
 }
 
@@ -75,20 +68,16 @@ static bool proxy_open(struct kw_import *import, bool fresh) {
     if (count == 1)
         import->proxy = kw_cli_link_open_proxy_at(at->host, at->port, NULL, ANSWER_MS, error, sizeof(error));
     if (count > 0) kw_free(at);
-    bool good = import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %llu",
-                                                              (unsigned long long)options->into);
-    if (!good)
-        kw_report_error("Cannot open database %llu on proxy %s: %s", (unsigned long long)options->into, options->proxy,
-                        error);
+    bool good =
+        import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %u", options->into);
+    if (!good) kw_report_error("Cannot open database %u on proxy %s: %s", options->into, options->proxy, error);
     if (!good || !fresh) return good;
-    redisReply *size = kw_cli_link_command(import->proxy, "DBSIZE");
-    long long keys = kw_cli_reply_int(size, -1);
-    if (size != NULL) freeReplyObject(size);
+    long long keys = kw_cli_link_number(import->proxy, "DBSIZE", -1);
     if (keys != 0)
         kw_report_error(
-            "Cannot import into database %llu because it is not empty (DBSIZE is %lld). Choose an empty database with "
+            "Cannot import into database %u because it is not empty (DBSIZE is %lld). Choose an empty database with "
             "--into. To resume an earlier import, run the command in the same directory or pass --state.",
-            (unsigned long long)options->into, keys);
+            options->into, keys);
     return keys == 0;
 }
 
@@ -99,9 +88,7 @@ bool kw_import_open(struct kw_import *import, bool fresh) {
 }
 
 void kw_import_keys_count(struct kw_import *import) {
-    redisReply *size = kw_cli_link_command(import->source, "DBSIZE");
-    import->keys = (unsigned long long)kw_cli_reply_int(size, 0);
-    if (size != NULL) freeReplyObject(size);
+    import->keys = (unsigned long long)kw_cli_link_number(import->source, "DBSIZE", 0);
 }
 
 /* ---- phases */
@@ -141,7 +128,7 @@ static void phase_go(struct kw_import *import) {
     if (names == NULL)
         (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot scan the keys on %.100s: %.200s",
                        link == import->proxy ? import->options->proxy : import->options->source,
-                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
+                       kw_cli_reply_error(reply, "no response"));
     size_t total = kw_cli_list_len(names);
     for (size_t at = 0; at < total && import->trouble[0] == '\0';) {
         struct kw_import_key *page[KW_IMPORT_PAGE];
@@ -158,7 +145,7 @@ static void phase_go(struct kw_import *import) {
         (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
         if (strcmp(import->cursor, "0") == 0) phase_begin(import, import->phase + 1);
     }
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
 }
 
 /* ---- changes */
@@ -246,16 +233,14 @@ struct kw_import *kw_import_new(const struct kw_import_options *options) {
         (void)snprintf(import->state, sizeof(import->state), options->source_count > 0 ? "%s-%s" : "%s", options->state,
                        options->source);
     else
-        (void)snprintf(import->state, sizeof(import->state), "keyway-import-%s-%llu", options->source,
-                       (unsigned long long)options->database);
+        (void)snprintf(import->state, sizeof(import->state), "keyway-import-%s-%u", options->source, options->database);
     return import;
 }
 
 void kw_import_free(struct kw_import *import) {
-    redisContext *links[] = {import->source, import->proxy, import->feed};
-    for (size_t i = 0; i < KW_ARRAY_LEN(links); i++) {
-        if (links[i] != NULL) redisFree(links[i]);
-    }
+    redisFree(import->source);
+    redisFree(import->proxy);
+    redisFree(import->feed);
     kw_import_set_clear(&import->changed);
     kw_import_set_clear(&import->round);
     kw_import_set_clear(&import->suspects);

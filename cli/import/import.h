@@ -17,7 +17,7 @@
 #include <stdint.h>
 
 #include "base/table.h"
-#include "cli/lib/redis_node.h"
+#include "cli/lib/credentials.h"
 
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
 enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* of the keys that are copied together */
@@ -54,8 +54,8 @@ struct kw_import_options {
     unsigned source_count;
     const char *state;         /* path; NULL: by the name of the source */
     struct kw_cli_login login; /* at the source */
-    uint64_t database, into;   /* at the source, and at the proxy */
-    uint64_t share;            /* of the source's time, percent */
+    unsigned database, into;   /* at the source, and at the proxy */
+    unsigned share;            /* of the source's time, percent */
     bool cluster;              /* `source` is a node of a Redis Cluster */
     bool finish;               /* --switch */
     bool no_follow, json;

@@ -7,10 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/file.h"
+#include "base/str.h"
 #include "cli/import/import.h"
-#include "cli/lib/report.h"
 
 #define HEAD "keyway-cli import 1"
 

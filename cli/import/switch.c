@@ -12,9 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 
@@ -26,7 +24,7 @@ bool kw_import_offset_ask(struct kw_import *import, unsigned long long *offset, 
     bool good = info[0] != '\0';
     *offset = (unsigned long long)kw_cli_info_number(info, "master_repl_offset");
     *primary = kw_cli_info_is(info, "role", "master");
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return good;
 }
 
@@ -70,7 +68,7 @@ static bool writes_refuse(struct kw_import *import) {
     char error[128];
     redisReply *reply = kw_cli_link_command(import->source, "CONFIG GET min-replicas-to-write");
     import->min_replicas = strtoll(kw_cli_reply_text(kw_cli_list_at(reply, 1)), NULL, 10);
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     (void)kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET min-replicas-max-lag 10");
     min_replicas_set(import, MORE_THAN_ANY);
     return import->trouble[0] == '\0';

@@ -7,33 +7,33 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
+#include "cli/inspect/hot.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
-#include "cli/lib/hot.h"
-#include "cli/lib/info.h"
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/node_pool.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
 
-enum { OPT_TOP = KW_CLI_FLEET_OPT_LAST + 1, OPT_PROXY, DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
+enum { DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
 enum {
     HOT_KEYS = 1000,       /* a slot with fewer is nothing to speak of */
     HOT_PERCENT = 10,      /* of its shard's keys */
     HOT_TIME_PERCENT = 25, /* of its shard's processor time */
 };
 
+static unsigned top = DEFAULT_TOP;
+
 static const struct kw_cli_option options[] = {
-    {"top", "N", "Show the N largest slots (default: 10)", OPT_TOP, 0},
-    KW_CLI_PROXY_OPTION(OPT_PROXY, 0),
+    {"top", "N", "Show the N largest slots (default: 10)", .number = &top, .min = 1, .max = KW_SLOT_COUNT},
+    KW_CLI_PROXY_OPTION(0),
     KW_CLI_FLEET_OPTIONS,
+    {0},
 };
 
 struct slot {
@@ -49,12 +49,10 @@ struct shard {
 };
 
 struct map {
-    struct kw_cli_fleet fleet;
-    struct slot *slots;   /* own; KW_SLOT_COUNT, the fullest first */
-    struct shard *shards; /* own */
+    struct kw_cli_fleet *fleet; /* ref */
+    struct slot *slots;         /* own; KW_SLOT_COUNT, the fullest first */
+    struct shard *shards;       /* own */
     unsigned long long keys;
-    uint64_t top;
-    const char *proxy; /* borrowed; NULL: all */
     struct kw_cli_hot hot;
     bool counts; /* some server does */
 };
@@ -63,7 +61,7 @@ struct map {
 
 /* Sends the questions about the next slots of a shard, from `*at` on; returns how many. */
 static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) {
-    struct kw_cli_fleet_node *node = &map->fleet.nodes[map->fleet.primaries[shard]];
+    struct kw_cli_fleet_node *node = &map->fleet->nodes[map->fleet->primaries[shard]];
     unsigned sent = 0;
     for (; *at < KW_SLOT_COUNT && sent < BATCH && node->link != NULL; (*at)++) {
         if (map->slots[*at].shard != shard + 1) continue;
@@ -77,24 +75,24 @@ static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) 
 static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned to) {
     for (unsigned slot = from; slot < to; slot++) {
         if (map->slots[slot].shard != shard + 1) continue;
-        redisReply *reply = kw_cli_fleet_reply(&map->fleet.nodes[map->fleet.primaries[shard]]);
+        redisReply *reply = kw_cli_fleet_reply(&map->fleet->nodes[map->fleet->primaries[shard]]);
         map->slots[slot].keys = (unsigned long long)kw_cli_reply_int(reply, 0);
         map->shards[shard].keys += map->slots[slot].keys;
         map->keys += map->slots[slot].keys;
-        if (reply != NULL) freeReplyObject(reply);
+        freeReplyObject(reply);
     }
 }
 
 static void keys_count(struct map *map) {
-    unsigned *at = kw_calloc(map->fleet.shard_count + 1, sizeof(*at));
-    unsigned *from = kw_calloc(map->fleet.shard_count + 1, sizeof(*from));
+    unsigned *at = kw_calloc(map->fleet->shard_count + 1, sizeof(*at));
+    unsigned *from = kw_calloc(map->fleet->shard_count + 1, sizeof(*from));
     for (bool more = true; more;) {
         more = false;
-        for (unsigned i = 0; i < map->fleet.shard_count; i++) {
+        for (unsigned i = 0; i < map->fleet->shard_count; i++) {
             from[i] = at[i];
             more = batch_send(map, i, &at[i]) > 0 || more;
         }
-        for (unsigned i = 0; i < map->fleet.shard_count; i++) batch_read(map, i, from[i], at[i]);
+        for (unsigned i = 0; i < map->fleet->shard_count; i++) batch_read(map, i, from[i], at[i]);
     }
     kw_free(at);
     kw_free(from);
@@ -114,17 +112,15 @@ static void times_take(struct map *map, const redisReply *stats) {
 }
 
 static void nodes_ask(struct map *map) {
-    redisReply **replies = (redisReply **)kw_calloc(map->fleet.count + 1, sizeof(*replies));
-    kw_cli_fleet_ask(&map->fleet, "INFO memory", replies);
-    for (unsigned i = 0; i < map->fleet.shard_count; i++) {
-        const char *info = kw_cli_reply_text(replies[map->fleet.primaries[i]]);
+    redisReply **replies = kw_cli_fleet_ask(map->fleet, "INFO memory");
+    for (unsigned i = 0; i < map->fleet->shard_count; i++) {
+        const char *info = kw_cli_reply_text(replies[map->fleet->primaries[i]]);
         map->shards[i].bytes = (unsigned long long)kw_cli_info_number(info, "used_memory");
     }
-    kw_cli_fleet_free(&map->fleet, replies);
-    kw_cli_fleet_ask(&map->fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383", replies);
-    for (unsigned i = 0; i < map->fleet.shard_count; i++) times_take(map, replies[map->fleet.primaries[i]]);
-    kw_cli_fleet_free(&map->fleet, replies);
-    kw_free((void *)replies);
+    kw_cli_fleet_free(map->fleet, replies);
+    replies = kw_cli_fleet_ask(map->fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
+    for (unsigned i = 0; i < map->fleet->shard_count; i++) times_take(map, replies[map->fleet->primaries[i]]);
+    kw_cli_fleet_free(map->fleet, replies);
 }
 
 static int by_keys(const void *a, const void *b) {
@@ -141,27 +137,25 @@ static int by_time(const void *a, const void *b) {
 
 /* One key of each of the first slots; they are few, so each is asked for by itself. */
 static void names_ask(struct map *map) {
-    for (uint64_t i = 0; i < map->top; i++) {
+    for (uint64_t i = 0; i < top; i++) {
         struct slot *slot = &map->slots[i];
         if (slot->keys == 0 || slot->name != NULL) continue;
-        struct kw_cli_fleet_node *node = &map->fleet.nodes[map->fleet.primaries[slot->shard - 1]];
-        if (node->link == NULL) continue;
-        (void)redisAppendCommand(node->link, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
-        redisReply *reply = kw_cli_fleet_reply(node);
+        struct kw_cli_fleet_node *node = &map->fleet->nodes[map->fleet->primaries[slot->shard - 1]];
+        redisReply *reply = kw_cli_fleet_command(node, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
         const redisReply *name = kw_cli_list_at(reply, 0);
         struct kw_str shown = {0};
         if (name != NULL && name->type == REDIS_REPLY_STRING)
             kw_cli_keys_show(&shown, name->str, name->len, SHOWN_BYTES);
         slot->name = shown.data;
-        if (reply != NULL) freeReplyObject(reply);
+        freeReplyObject(reply);
     }
 }
 
 /* ---- for people */
 
 static void ranges_print(const struct map *map, unsigned shard, struct kw_str *out) {
-    const struct kw_topology *topology = map->fleet.topology;
-    int owner = (int)map->fleet.primaries[shard];
+    const struct kw_topology *topology = map->fleet->topology;
+    int owner = (int)map->fleet->primaries[shard];
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (topology->owner[slot] != owner) continue;
         unsigned first = slot;
@@ -175,10 +169,8 @@ static void percent_cell(struct kw_cli_grid *grid, unsigned long long part, unsi
 }
 
 static void shards_print(const struct map *map, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"#", "PRIMARY", ">SLOTS", ">SHARE", ">KEYS", ">SHARE", ">MEMORY", "RANGES"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
-    for (unsigned i = 0; i < map->fleet.shard_count; i++) {
+    struct kw_cli_grid grid = {.titles = {"#", "PRIMARY", ">SLOTS", ">SHARE", ">KEYS", ">SHARE", ">MEMORY", "RANGES"}};
+    for (unsigned i = 0; i < map->fleet->shard_count; i++) {
         const struct shard *shard = &map->shards[i];
         struct kw_str ranges = {0};
         char size[KW_CLI_AMOUNT_SIZE];
@@ -194,16 +186,12 @@ static void shards_print(const struct map *map, unsigned width, struct kw_str *o
         kw_str_deinit(&ranges);
     }
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
 }
 
 static void top_print(const struct map *map, bool time, unsigned width, struct kw_str *out) {
-    static const char *const titles[2][5] = {{">SLOT", "SHARD", ">KEYS", ">OF SHARD", "EXAMPLE KEY"},
-                                             {">SLOT", "SHARD", ">TIME", ">OF SHARD", "EXAMPLE KEY"}};
     char amount[KW_CLI_AMOUNT_SIZE];
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles[time], KW_ARRAY_LEN(titles[time]));
-    for (uint64_t i = 0; i < map->top; i++) {
+    struct kw_cli_grid grid = {.titles = {">SLOT", "SHARD", time ? ">TIME" : ">KEYS", ">OF SHARD", "EXAMPLE KEY"}};
+    for (uint64_t i = 0; i < top; i++) {
         const struct slot *slot = &map->slots[i];
         if ((time ? slot->us : slot->keys) == 0) break;
         const struct shard *shard = &map->shards[slot->shard - 1];
@@ -218,12 +206,11 @@ static void top_print(const struct map *map, bool time, unsigned width, struct k
     }
     if (grid.cells > 0) kw_cli_grid_print(&grid, width, out);
     if (grid.cells == 0) kw_str_append_text(out, "None.\n");
-    kw_cli_grid_deinit(&grid);
 }
 
 /* Says which of the first slots are out of proportion. */
 static void skew_print(const struct map *map, bool time, struct kw_str *out) {
-    for (uint64_t i = 0; i < map->top; i++) {
+    for (uint64_t i = 0; i < top; i++) {
         const struct slot *slot = &map->slots[i];
         if (slot->shard == 0) continue;
         const struct shard *shard = &map->shards[slot->shard - 1];
@@ -240,14 +227,12 @@ static void skew_print(const struct map *map, bool time, struct kw_str *out) {
 }
 
 static unsigned shard_of(const struct map *map, unsigned slot) {
-    int owner = map->fleet.topology->owner[slot];
-    return owner >= 0 ? map->fleet.nodes[owner].shard : 0;
+    int owner = map->fleet->topology->owner[slot];
+    return owner >= 0 ? map->fleet->nodes[owner].shard : 0;
 }
 
 static void used_print(const struct map *map, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {">SLOT", "SHARD", ">USES/S"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {.titles = {">SLOT", "SHARD", ">USES/S"}};
     for (size_t i = 0; i < map->hot.count; i++) {
         const struct kw_cli_hot_row *row = &map->hot.rows[i];
         kw_cli_grid_number(&grid, row->slot);
@@ -256,15 +241,12 @@ static void used_print(const struct map *map, unsigned width, struct kw_str *out
     }
     kw_str_append_text(out, "\nBUSIEST SLOTS (last minute; run `keyway-cli hotkeys` to see the keys)\n");
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
 }
 
 static void print(struct map *map, struct kw_str *out) {
-    unsigned columns;
-    unsigned rows;
-    kw_cli_grid_terminal(&columns, &rows);
+    unsigned columns = kw_cli_screen_width();
     shards_print(map, columns, out);
-    unsigned lost = KW_SLOT_COUNT - map->fleet.topology->owned_slots;
+    unsigned lost = KW_SLOT_COUNT - map->fleet->topology->owned_slots;
     if (lost > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", lost);
     kw_str_append_text(out, "\nSLOTS WITH THE MOST KEYS\n");
     top_print(map, false, columns, out);
@@ -280,96 +262,70 @@ static void print(struct map *map, struct kw_str *out) {
 
 /* ---- for programs */
 
-static void slot_json(const struct map *map, const struct slot *slot, struct kw_str *out) {
-    kw_str_printf(out, "{\"slot\": %u, \"shard\": %u, \"keys\": %llu", slot->slot, slot->shard, slot->keys);
-    if (map->counts) kw_str_printf(out, ", \"cpu_usec\": %llu", slot->us);
-    kw_str_append_text(out, ", \"key\": ");
-    if (slot->name != NULL)
-        kw_cli_json_text(out, slot->name);
-    else
-        kw_str_append_text(out, "null");
-    kw_str_append_text(out, "}");
-}
-
-static void json(const struct map *map, struct kw_str *out) {
-    kw_str_printf(out, "{\"keys\": %llu, \"shards\": [", map->keys);
-    for (unsigned i = 0; i < map->fleet.shard_count; i++) {
+static json_t *to_json(const struct map *map) {
+    json_t *shards = json_array(), *slots = json_array(), *used = json_array();
+    for (unsigned i = 0; i < map->fleet->shard_count; i++) {
         const struct shard *shard = &map->shards[i];
         struct kw_str ranges = {0};
         ranges_print(map, i, &ranges);
-        kw_str_printf(out,
-                      "%s{\"number\": %u, \"primary\": \"%s\", \"slots\": %u, \"keys\": %llu, \"bytes\": %llu, "
-                      "\"ranges\": \"%s\"}",
-                      i > 0 ? ", " : "", i + 1, shard->primary->addr, shard->primary->slot_count, shard->keys,
-                      shard->bytes, ranges.data);
+        json_array_append_new(shards, json_pack("{si so si sI sI ss}", "number", i + 1, "primary",
+                                                kw_json_text(shard->primary->addr), "slots", shard->primary->slot_count,
+                                                "keys", shard->keys, "bytes", shard->bytes, "ranges", ranges.data));
         kw_str_deinit(&ranges);
     }
-    kw_str_append_text(out, "], \"slots\": [");
-    for (uint64_t i = 0; i < map->top && map->slots[i].shard > 0; i++) {
-        if (i > 0) kw_str_append_text(out, ", ");
-        slot_json(map, &map->slots[i], out);
+    for (const struct slot *slot = map->slots; slot < map->slots + top && slot->shard > 0; slot++) {
+        json_t *object = json_pack("{si si sI}", "slot", slot->slot, "shard", slot->shard, "keys", slot->keys);
+        if (map->counts) kw_cli_json_add(object, "{sI}", "cpu_usec", slot->us);
+        json_array_append_new(slots, kw_cli_json_add(object, "{ss?}", "key", slot->name));
     }
-    kw_str_append_text(out, "], \"used\": [");
     for (size_t i = 0; i < map->hot.count; i++) {
         const struct kw_cli_hot_row *row = &map->hot.rows[i];
-        kw_str_printf(out, "%s{\"slot\": %u, \"shard\": %u, \"per_second\": %lld}", i > 0 ? ", " : "", row->slot,
-                      shard_of(map, row->slot), row->per_second);
+        json_array_append_new(used, json_pack("{si si sI}", "slot", row->slot, "shard", shard_of(map, row->slot),
+                                              "per_second", row->per_second));
     }
-    kw_str_append_text(out, "]}\n");
+    return json_pack("{sI so so so}", "keys", map->keys, "shards", shards, "slots", slots, "used", used);
 }
 
 /* ---- all together */
 
-static int look(struct map *map) {
+static int look(struct map *map, const struct kw_cli_context *cli) {
     struct kw_str out = {0};
-    if (map->fleet.topology->standalone) {
+    if (map->fleet->topology->standalone) {
         kw_report_error("This Redis server is not in cluster mode, so it has no slots.");
         return KW_EXIT_FAILED;
     }
     map->slots = kw_calloc(KW_SLOT_COUNT, sizeof(*map->slots));
-    map->shards = kw_calloc(map->fleet.shard_count + 1, sizeof(*map->shards));
-    for (unsigned i = 0; i < map->fleet.shard_count; i++)
-        map->shards[i].primary = map->fleet.nodes[map->fleet.primaries[i]].at;
+    map->shards = kw_calloc(map->fleet->shard_count + 1, sizeof(*map->shards));
+    for (unsigned i = 0; i < map->fleet->shard_count; i++)
+        map->shards[i].primary = map->fleet->nodes[map->fleet->primaries[i]].at;
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) map->slots[i] = (struct slot){.slot = i, .shard = shard_of(map, i)};
-    kw_cli_hot_ask(&map->hot, &map->fleet, map->proxy, "HOTSLOTS", (unsigned)map->top);
+    kw_cli_hot_ask(&map->hot, map->fleet, cli->only_proxy, "HOTSLOTS", top);
     keys_count(map);
     nodes_ask(map);
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_keys);
     names_ask(map);
-    if (map->fleet.target->json)
-        json(map, &out);
+    if (cli->json)
+        kw_cli_json_print(to_json(map));
     else
         print(map, &out);
-    (void)fputs(out.data, stdout);
-    kw_str_deinit(&out);
-    return kw_cli_fleet_complain(&map->fleet) ? KW_EXIT_FAILED : KW_EXIT_OK;
+    kw_cli_output(&out);
+    return kw_cli_fleet_complain(map->fleet) ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-static void map_free(struct map *map) {
-    for (unsigned i = 0; map->slots != NULL && i < KW_SLOT_COUNT; i++) kw_free(map->slots[i].name);
-    kw_free(map->slots);
-    kw_free(map->shards);
-    kw_cli_hot_deinit(&map->hot);
-    kw_cli_fleet_close(&map->fleet);
-}
-
-int kw_cli_command_slots(int argc, char **argv) {
-    struct kw_cli_fleet_target target = {0};
-    struct map map = {.top = DEFAULT_TOP};
-    struct kw_cli_args args = {
-        .argc = argc, .argv = argv, .command = "slots", .options = options, .option_count = KW_ARRAY_LEN(options)};
-    int id;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (id == OPT_PROXY) {
-            map.proxy = args.value;
-            continue;
-        }
-        bool good = id == OPT_TOP ? kw_cli_args_number("--top", args.value, 1, KW_SLOT_COUNT, &map.top)
-                                  : kw_cli_fleet_target_take(&target, id, args.value);
-        if (!good) return KW_EXIT_USAGE;
-    }
-    int code = kw_cli_fleet_open(&map.fleet, &target, "slots") ? look(&map) : KW_EXIT_FAILED;
-    map_free(&map);
+static int run(struct kw_cli_context *cli) {
+    struct map map = {.fleet = &cli->fleet};
+    int code = look(&map, cli);
+    for (unsigned i = 0; map.slots != NULL && i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
+    kw_free(map.slots);
+    kw_free(map.shards);
+    kw_cli_hot_deinit(&map.hot);
     return code;
 }
+
+const struct kw_cli_command kw_cli_command_slots = {
+    .name = "slots",
+    .run = run,
+    .options = options,
+    .needs = KW_CLI_FLEET,
+    KW_CLI_FLEET_ARGS,
+};

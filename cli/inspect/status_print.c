@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cli/inspect/status.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/json.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -24,11 +25,9 @@ static const char *verdict_word(const struct kw_cli_status *status) {
     }
 }
 
-static void number_text(char *out, size_t size, long long number) {
-    if (number < 0)
-        (void)snprintf(out, size, "-");
-    else
-        (void)snprintf(out, size, "%lld", number);
+/* A negative number is unknown. */
+static void number_cell(struct kw_cli_grid *grid, long long number) {
+    kw_cli_grid_format(grid, number < 0 ? "-" : "%lld", number);
 }
 
 /* "0-100 200 300-400" */
@@ -48,56 +47,36 @@ static const char *node_word(const redisReply *node) {
     return reachable == 1 ? "ok" : reachable == 0 ? "unreachable" : "?";
 }
 
-static const redisReply *node_find(const redisReply *nodes, const char *name, const char *value) {
-    for (size_t i = 0; i < kw_cli_list_len(nodes); i++) {
-        const redisReply *node = kw_cli_list_at(nodes, i);
-        if (strcmp(kw_cli_map_text(node, name), value) == 0) return node;
-    }
-    return NULL;
-}
-
 /* One node's row; `shard` is NULL for a node without slots of its own. */
 static void node_row(struct kw_cli_grid *grid, size_t number, const char *role, const char *address,
                      const redisReply *node, const redisReply *shard) {
     struct kw_str ranges = {0};
-    char offset[24];
-    char lag[24];
-    number_text(offset, sizeof(offset), kw_cli_map_int(node, "offset", -1));
-    number_text(lag, sizeof(lag), strcmp(role, "primary") == 0 ? -1 : kw_cli_map_int(node, "lag", -1));
     kw_cli_grid_format(grid, number > 0 ? "%zu" : "-", number);
     kw_cli_grid_text(grid, role);
     kw_cli_grid_text(grid, address);
     kw_cli_grid_format(grid, "%.8s", kw_cli_map_text(node, "id"));
     kw_cli_grid_text(grid, node != NULL ? node_word(node) : "?");
-    kw_cli_grid_text(grid, offset);
-    kw_cli_grid_text(grid, lag);
-    if (shard != NULL) {
-        kw_cli_grid_number(grid, kw_cli_map_int(shard, "slot_count", 0));
-        ranges_print(kw_cli_map_get(shard, "slots"), &ranges);
-    } else {
-        kw_cli_grid_text(grid, "");
-    }
+    number_cell(grid, kw_cli_map_int(node, "offset", -1));
+    number_cell(grid, strcmp(role, "primary") == 0 ? -1 : kw_cli_map_int(node, "lag", -1));
+    number_cell(grid, shard != NULL ? kw_cli_map_int(shard, "slot_count", 0) : -1);
+    ranges_print(kw_cli_map_get(shard, "slots"), &ranges);
     kw_cli_grid_text(grid, ranges.len > 0 ? ranges.data : "");
     kw_str_deinit(&ranges);
 }
 
 static void shard_rows(struct kw_cli_grid *grid, size_t number, const redisReply *shard, const redisReply *nodes) {
     const char *id = kw_cli_map_text(shard, "primary");
-    node_row(grid, number, "primary", kw_cli_map_text(shard, "address"), node_find(nodes, "id", id), shard);
+    node_row(grid, number, "primary", kw_cli_map_text(shard, "address"), kw_cli_list_find(nodes, "id", id), shard);
     const redisReply *replicas = kw_cli_map_get(shard, "replicas");
     for (size_t i = 0; i < kw_cli_list_len(replicas); i++) {
         const char *address = kw_cli_reply_text(kw_cli_list_at(replicas, i));
-        node_row(grid, number, "replica", address, node_find(nodes, "address", address), NULL);
+        node_row(grid, number, "replica", address, kw_cli_list_find(nodes, "address", address), NULL);
     }
 }
 
-long long kw_cli_status_first_slot(const redisReply *shard) {
-    return kw_cli_reply_int(kw_cli_list_at(kw_cli_list_at(kw_cli_map_get(shard, "slots"), 0), 0), KW_SLOT_COUNT);
-}
-
 static int by_first_slot(const void *a, const void *b) {
-    long long one = kw_cli_status_first_slot(*(const redisReply *const *)a);
-    long long other = kw_cli_status_first_slot(*(const redisReply *const *)b);
+    long long one = kw_cli_shard_first_slot(*(const redisReply *const *)a);
+    long long other = kw_cli_shard_first_slot(*(const redisReply *const *)b);
     return one < other ? -1 : one > other;
 }
 
@@ -111,62 +90,44 @@ static void shards_rows(struct kw_cli_grid *grid, const redisReply *shards, cons
     kw_free((void *)sorted);
 }
 
-static bool shards_name(const redisReply *shards, const char *id) {
-    return node_find(shards, "primary", id) != NULL;
-}
-
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">OFFSET", ">LAG", ">SLOTS", "RANGES"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {
+        .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">OFFSET", ">LAG", ">SLOTS", "RANGES"}};
     shards_rows(&grid, shards, nodes);
-    for (size_t i = 0; i < kw_cli_list_len(nodes); i++) {
-        const redisReply *node = kw_cli_list_at(nodes, i);
-        bool shown =
-            shards_name(shards, kw_cli_map_text(node, "id")) || shards_name(shards, kw_cli_map_text(node, "primary"));
+    KW_CLI_FOREACH (node, nodes) {
+        bool shown = kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "id")) != NULL ||
+                     kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "primary")) != NULL;
         if (!shown) node_row(&grid, 0, kw_cli_map_text(node, "role"), kw_cli_map_text(node, "address"), node, NULL);
     }
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
 }
 
 void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {">ID",      "ADDRESS", ">RAFT",   "ROLE", ">TERM",
-                                         ">APPLIED", ">MATCH",  ">FORMAT", "STATE"};
     const redisReply *members = kw_cli_map_get(status->status, "members");
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {
+        .titles = {">ID", "ADDRESS", ">RAFT", "ROLE", ">TERM", ">APPLIED", ">MATCH", ">FORMAT", "STATE"}};
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
-        const struct kw_cli_status_member *member = &status->members[i];
+        const struct kw_cli_meta_view *member = &status->members[i];
         long long match = kw_cli_map_int(map, "match_index", 0), level = kw_cli_map_int(map, "format_level", 0);
-        char text[24];
         kw_cli_grid_number(&grid, kw_cli_map_int(map, "id", 0));
         kw_cli_grid_text(&grid, kw_cli_map_text(map, "address"));
         kw_cli_grid_number(&grid, kw_cli_map_int(map, "raft_port", 0));
         kw_cli_grid_text(&grid, member->role);
-        number_text(text, sizeof(text), member->answers ? member->term : -1);
-        kw_cli_grid_text(&grid, text);
-        number_text(text, sizeof(text), member->answers ? member->applied_index : -1);
-        kw_cli_grid_text(&grid, text);
-        number_text(text, sizeof(text), match > 0 ? match : -1);
-        kw_cli_grid_text(&grid, text);
-        number_text(text, sizeof(text), level > 0 ? level : -1);
-        kw_cli_grid_text(&grid, text);
+        number_cell(&grid, member->answers ? member->term : -1);
+        number_cell(&grid, member->answers ? member->applied_index : -1);
+        number_cell(&grid, match > 0 ? match : -1);
+        number_cell(&grid, level > 0 ? level : -1);
         kw_cli_grid_text(&grid, !member->answers                       ? member->error
                                 : kw_cli_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
                                                                        : "ok");
     }
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
 }
 
 static void proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
-    for (size_t i = 0; i < kw_cli_list_len(proxies); i++) {
-        const redisReply *proxy = kw_cli_list_at(proxies, i);
+    struct kw_cli_grid grid = {.titles = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
+    KW_CLI_FOREACH (proxy, proxies) {
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
         kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "address"));
         kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "version"));
@@ -179,14 +140,11 @@ static void proxies_print(const redisReply *proxies, unsigned width, struct kw_s
         kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "id"));
     }
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
 }
 
 static void operations_print(const redisReply *operations, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"ID", "KIND", "STEP", "DETAIL"};
     static const char *const names[] = {"id", "kind", "step", "detail"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {.titles = {"ID", "KIND", "STEP", "DETAIL"}};
     for (size_t i = 0; i < kw_cli_list_len(operations); i++) {
         for (size_t j = 0; j < KW_ARRAY_LEN(names); j++) {
             const redisReply *value = kw_cli_map_get(kw_cli_list_at(operations, i), names[j]);
@@ -197,20 +155,6 @@ static void operations_print(const redisReply *operations, unsigned width, struc
         }
     }
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
-}
-
-static void section(struct kw_str *out, const char *title) {
-    kw_str_printf(out, "\n%s\n", title);
-}
-
-static void reasons_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
-    const char *at = status->reasons.len > 0 ? status->reasons.data : "";
-    while (*at != '\0') {
-        int len = (int)strcspn(at, "\n");
-        kw_cli_paragraph_print(out, REASON_MARK, at, (size_t)len, width);
-        at += len + (at[len] == '\n');
-    }
 }
 
 static void cross_slot_print(const redisReply *map, unsigned width, struct kw_str *out) {
@@ -225,9 +169,9 @@ static void cross_slot_print(const redisReply *map, unsigned width, struct kw_st
 
 static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const redisReply *map = status->status;
-    const redisReply *warnings = kw_cli_status_warnings(status);
+    const redisReply *warnings = kw_cli_map_get(status->status, "warnings");
     kw_str_printf(out, "Cluster %s: %s\n", kw_cli_map_text(map, "cluster"), verdict_word(status));
-    reasons_print(status, width, out);
+    kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
     if (kw_cli_list_len(warnings) > 0) kw_str_append_text(out, "\nWARNINGS\n");
     for (size_t i = 0; i < kw_cli_list_len(warnings); i++) {
         const char *text = kw_cli_reply_text(kw_cli_list_at(warnings, i));
@@ -235,12 +179,11 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
     }
     long long leader = kw_cli_map_int(map, "leader", 0);
     if (leader != 0)
-        kw_str_printf(out, "\nmetadata  leader %lld (%s), term %lld, applied %lld", leader,
-                      kw_cli_map_text(map, "leader_address"), kw_cli_map_int(map, "term", 0),
-                      kw_cli_map_int(map, "applied_index", 0));
+        kw_str_printf(out, "\nmetadata  leader %lld (%s)", leader, kw_cli_map_text(map, "leader_address"));
     else
-        kw_str_printf(out, "\nmetadata  no leader, term %lld, applied %lld", kw_cli_map_int(map, "term", 0),
-                      kw_cli_map_int(map, "applied_index", 0));
+        kw_str_append_text(out, "\nmetadata  no leader");
+    kw_str_printf(out, ", term %lld, applied %lld", kw_cli_map_int(map, "term", 0),
+                  kw_cli_map_int(map, "applied_index", 0));
     long long epoch = kw_cli_map_int(map, "recovery_epoch", 0);
     if (epoch > 0) kw_str_printf(out, ", recovery epoch %lld", epoch);
     long long level = kw_cli_map_int(map, "format_level", 0);
@@ -260,95 +203,57 @@ void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, str
         return;
     }
     summary_print(status, width, out);
-    section(out, "METADATA NODES");
+    kw_str_append_text(out, "\nMETADATA NODES\n");
     kw_cli_status_members_print(status, width, out);
     if (kw_cli_list_len(status->shards) + kw_cli_list_len(status->nodes) > 0) {
-        section(out, "SHARDS");
+        kw_str_append_text(out, "\nSHARDS\n");
         kw_cli_status_shards_print(status->shards, status->nodes, width, out);
     }
     if (kw_cli_list_len(status->proxies) > 0) {
-        section(out, "PROXIES");
+        kw_str_append_text(out, "\nPROXIES\n");
         proxies_print(status->proxies, width, out);
     } else {
         kw_str_append_text(out, "\nNo proxies are registered.\n");
     }
     if (kw_cli_list_len(status->operations) > 0) {
-        section(out, "OPERATIONS");
+        kw_str_append_text(out, "\nOPERATIONS\n");
         operations_print(status->operations, width, out);
     } else {
         kw_str_append_text(out, "\nNo operations are running.\n");
     }
 }
 
-static void reasons_json(const struct kw_cli_status *status, struct kw_str *out) {
-    const char *at = status->reasons.len > 0 ? status->reasons.data : "";
-    struct kw_str line = {0};
-    kw_str_append_text(out, "[");
-    for (unsigned i = 0; *at != '\0'; i++) {
-        size_t len = strcspn(at, "\n");
-        kw_str_clear(&line);
-        kw_str_append(&line, at, len);
-        if (i > 0) kw_str_append_text(out, ", ");
-        kw_cli_json_text(out, line.data);
-        at += len + (at[len] == '\n');
-    }
-    kw_str_append_text(out, "]");
-    kw_str_deinit(&line);
-}
-
-void kw_cli_status_members_json(const struct kw_cli_status *status, struct kw_str *out) {
+json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
-    kw_str_append_text(out, "[");
+    json_t *array = json_array();
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
-        const struct kw_cli_status_member *member = &status->members[i];
-        kw_str_printf(out, "%s{\"id\": %lld, \"address\": ", i > 0 ? ", " : "", kw_cli_map_int(map, "id", 0));
-        kw_cli_json_text(out, kw_cli_map_text(map, "address"));
-        kw_str_printf(out,
-                      ", \"raft_port\": %lld, \"voter\": %s, \"match_index\": %lld, \"format_level\": %lld, "
-                      "\"answers\": %s",
-                      kw_cli_map_int(map, "raft_port", 0), kw_cli_map_int(map, "voter", 1) != 0 ? "true" : "false",
-                      kw_cli_map_int(map, "match_index", 0), kw_cli_map_int(map, "format_level", 0),
-                      member->answers ? "true" : "false");
-        if (member->answers) {
-            kw_str_append_text(out, ", \"role\": ");
-            kw_cli_json_text(out, member->role);
-            kw_str_printf(out, ", \"term\": %lld, \"applied_index\": %lld", member->term, member->applied_index);
-        }
-        kw_str_append_text(out, "}");
+        const struct kw_cli_meta_view *member = &status->members[i];
+        json_t *object = json_pack("{sI so sI sb sI sI sb}", "id", kw_cli_map_int(map, "id", 0), "address",
+                                   kw_json_text(kw_cli_map_text(map, "address")), "raft_port",
+                                   kw_cli_map_int(map, "raft_port", 0), "voter", kw_cli_map_int(map, "voter", 1) != 0,
+                                   "match_index", kw_cli_map_int(map, "match_index", 0), "format_level",
+                                   kw_cli_map_int(map, "format_level", 0), "answers", member->answers);
+        if (member->answers)
+            kw_cli_json_add(object, "{so sI sI}", "role", kw_json_text(member->role), "term", member->term,
+                            "applied_index", member->applied_index);
+        json_array_append_new(array, object);
     }
-    kw_str_append_text(out, "]");
+    return array;
 }
 
-void kw_cli_status_json(const struct kw_cli_status *status, struct kw_str *out) {
-    kw_str_printf(out, "{\"state\": \"%s\", \"reasons\": ", verdict_word(status));
-    reasons_json(status, out);
-    if (!status->reached) {
-        kw_str_append_text(out, ", \"error\": ");
-        kw_cli_json_text(out, status->error);
-        kw_str_append_text(out, "}\n");
-        return;
-    }
-    const redisReply *warnings = kw_cli_status_warnings(status);
-    kw_str_printf(out, ", \"unavailable_slots\": %lld", kw_cli_status_unavailable_slots(status));
-    kw_str_printf(out, ", \"cross_slot_writes\": %s",
-                  kw_cli_map_int(status->status, "cross_slot_writes", 0) ? "true" : "false");
-    kw_str_append_text(out, ", \"warnings\": ");
-    if (warnings != NULL)
-        kw_cli_json_value(out, warnings);
-    else
-        kw_str_append_text(out, "[]");
-    kw_str_append_text(out, ", \"metadata\": ");
-    kw_cli_json_map(out, status->status, "members");
-    kw_str_append_text(out, ", \"members\": ");
-    kw_cli_status_members_json(status, out);
-    kw_str_append_text(out, ", \"shards\": ");
-    kw_cli_json_maps(out, status->shards);
-    kw_str_append_text(out, ", \"nodes\": ");
-    kw_cli_json_maps(out, status->nodes);
-    kw_str_append_text(out, ", \"proxies\": ");
-    kw_cli_json_maps(out, status->proxies);
-    kw_str_append_text(out, ", \"operations\": ");
-    kw_cli_json_maps(out, status->operations);
-    kw_str_append_text(out, "}\n");
+json_t *kw_cli_status_json(const struct kw_cli_status *status) {
+    json_t *object =
+        json_pack("{ss so}", "state", verdict_word(status), "reasons", kw_cli_json_lines(&status->reasons));
+    if (!status->reached) return kw_cli_json_add(object, "{so}", "error", kw_json_text(status->error));
+    const redisReply *warnings = kw_cli_map_get(status->status, "warnings");
+    json_t *metadata = kw_cli_json_map(status->status);
+    json_object_del(metadata, "members");
+    kw_cli_json_add(object, "{sI sb so so so}", "unavailable_slots", kw_cli_status_unavailable_slots(status),
+                    "cross_slot_writes", kw_cli_map_int(status->status, "cross_slot_writes", 0) != 0, "warnings",
+                    warnings != NULL ? kw_cli_json_value(warnings) : json_array(), "metadata", metadata, "members",
+                    kw_cli_status_members_json(status));
+    return kw_cli_json_add(object, "{so so so so}", "shards", kw_cli_json_maps(status->shards), "nodes",
+                           kw_cli_json_maps(status->nodes), "proxies", kw_cli_json_maps(status->proxies), "operations",
+                           kw_cli_json_maps(status->operations));
 }

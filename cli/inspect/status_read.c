@@ -11,9 +11,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/link.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/slot.h"
@@ -28,56 +27,30 @@ static void reason_add(struct kw_cli_status *status, const char *fmt, ...) {
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof(text), fmt, args);
     va_end(args);
-    kw_str_printf(&status->reasons, "%s%s", status->reason_count > 0 ? "\n" : "", text);
-    status->reason_count++;
+    kw_str_printf(&status->reasons, "%s\n", text);
 }
 
 static redisReply *status_ask(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (reply == NULL) reply = kw_cli_meta_ask(link, KW_CLI_META_ANY, "STATUS", NULL);
-    if (reply == NULL) (void)snprintf(status->error, sizeof(status->error), "%s", kw_cli_meta_link_error(link));
+    if (reply == NULL) (void)snprintf(status->error, sizeof(status->error), "%s", link->error);
     return reply;
 }
 
 /* A list that every node answers; one that is not answered is a reason. */
 static redisReply *list_ask(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *what) {
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_ANY, what, NULL);
-    if (reply == NULL)
-        reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", what,
-                   kw_cli_meta_link_error(link));
+    if (reply == NULL) reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", what, link->error);
     return reply;
 }
 
-/* Asks a member itself. */
-static void member_look(struct kw_cli_status_member *member, const char *address,
-                        const struct kw_cli_meta_target *target) {
-    struct kw_seed *seed = NULL;
-    if (kw_seeds_parse(&seed, address, member->error, sizeof(member->error)) < 0) return;
-    redisContext *link = kw_cli_link_open_at(KW_TLS_META, seed->host, seed->port, NULL, target->secret,
-                                             KW_CLI_STATUS_LOOK_MS, member->error, sizeof(member->error));
-    kw_free(seed);
-    if (link == NULL) return;
-    redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
-    if (reply != NULL && reply->type == REDIS_REPLY_ARRAY) {
-        member->answers = true;
-        (void)snprintf(member->role, sizeof(member->role), "%s", kw_cli_map_text(reply, "role"));
-        member->term = kw_cli_map_int(reply, "term", 0);
-        member->applied_index = kw_cli_map_int(reply, "applied_index", 0);
-    } else {
-        (void)snprintf(member->error, sizeof(member->error), "%.*s", (int)sizeof(member->error) - 1,
-                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
-    }
-    if (reply != NULL) freeReplyObject(reply);
-    redisFree(link);
-}
-
-static void members_judge(struct kw_cli_status *status, const struct kw_cli_meta_target *target) {
+static void members_judge(struct kw_cli_status *status, const char *secret) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
         const char *address = kw_cli_map_text(map, "address");
-        struct kw_cli_status_member *member = &status->members[i];
-        member_look(member, address, target);
+        struct kw_cli_meta_view *member = &status->members[i];
+        kw_cli_meta_view_read(member, address, secret);
         long long id = kw_cli_map_int(map, "id", 0);
         if (!member->answers)
             reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
@@ -94,25 +67,13 @@ static void members_judge(struct kw_cli_status *status, const struct kw_cli_meta
 }
 
 static void add_failover_problems(struct kw_cli_status *status) {
-    const redisReply *problems = kw_cli_map_get(status->status, "problems");
-    for (size_t i = 0; i < kw_cli_list_len(problems); i++) {
-        reason_add(status, "%s", kw_cli_reply_text(kw_cli_list_at(problems, i)));
-    }
-}
-
-/* Shards are numbered from 1 in the order of their lowest slots. */
-static size_t shard_number(const redisReply *shards, const redisReply *shard) {
-    size_t number = 1;
-    for (size_t i = 0; i < kw_cli_list_len(shards); i++) {
-        number += kw_cli_status_first_slot(kw_cli_list_at(shards, i)) < kw_cli_status_first_slot(shard);
-    }
-    return number;
+    KW_CLI_FOREACH (problem, kw_cli_map_get(status->status, "problems"))
+        reason_add(status, "%s", kw_cli_reply_text(problem));
 }
 
 static const char *recovery_advice(const redisReply *nodes, const char *primary_id) {
     bool replica_up = false;
-    for (size_t i = 0; i < kw_cli_list_len(nodes); i++) {
-        const redisReply *node = kw_cli_list_at(nodes, i);
+    KW_CLI_FOREACH (node, nodes) {
         if (kw_cli_map_int(node, "reachable", -1) != 1) continue;
         if (strcmp(kw_cli_map_text(node, "id"), primary_id) == 0) return "is loading its data. Wait for it to finish.";
         replica_up = replica_up || strcmp(kw_cli_map_text(node, "primary"), primary_id) == 0;
@@ -123,12 +84,11 @@ static const char *recovery_advice(const redisReply *nodes, const char *primary_
 }
 
 static void add_down_shards(struct kw_cli_status *status) {
-    for (size_t i = 0; i < kw_cli_list_len(status->shards); i++) {
-        const redisReply *shard = kw_cli_list_at(status->shards, i);
+    KW_CLI_FOREACH (shard, status->shards) {
         long long slots = kw_cli_map_int(shard, "slot_count", 0);
         if (kw_cli_map_int(shard, "down", 0) == 0) continue;
         reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
-                   shard_number(status->shards, shard), slots, KW_SLOT_COUNT,
+                   kw_cli_shard_number(status->shards, shard), slots, KW_SLOT_COUNT,
                    (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_cli_map_text(shard, "address"),
                    recovery_advice(status->nodes, kw_cli_map_text(shard, "primary")));
     }
@@ -143,8 +103,7 @@ static void cluster_judge(struct kw_cli_status *status) {
     if (slots < KW_SLOT_COUNT)
         reason_add(status, "%lld of %d slots are unassigned, so their keys are unavailable.", KW_SLOT_COUNT - slots,
                    KW_SLOT_COUNT);
-    for (size_t i = 0; i < kw_cli_list_len(status->nodes); i++) {
-        const redisReply *node = kw_cli_list_at(status->nodes, i);
+    KW_CLI_FOREACH (node, status->nodes) {
         const char *role = kw_cli_map_text(node, "role");
         const char *address = kw_cli_map_text(node, "address");
         if (kw_cli_map_int(node, "failed", 0) != 0)
@@ -155,8 +114,7 @@ static void cluster_judge(struct kw_cli_status *status) {
 }
 
 static void proxies_judge(struct kw_cli_status *status) {
-    for (size_t i = 0; i < kw_cli_list_len(status->proxies); i++) {
-        const redisReply *proxy = kw_cli_list_at(status->proxies, i);
+    KW_CLI_FOREACH (proxy, status->proxies) {
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
         if (idle_ms >= PROXY_SILENT_MS)
             reason_add(status, "Proxy %s has not contacted the metadata service for %llds.",
@@ -164,26 +122,23 @@ static void proxies_judge(struct kw_cli_status *status) {
     }
 }
 
-void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link,
-                                const struct kw_cli_meta_target *target) {
+void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     memset(status, 0, sizeof(*status));
     status->status = status_ask(status, link);
     status->reached = status->status != NULL;
-    if (status->reached) members_judge(status, target);
+    if (status->reached) members_judge(status, link->target.secret);
 }
 
-void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link,
-                                const struct kw_cli_meta_target *target) {
-    kw_cli_status_read_members(status, link, target);
+void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    kw_cli_status_read_members(status, link);
     if (!status->reached) return;
     status->proxies = list_ask(status, link, "PROXIES");
     add_failover_problems(status);
     proxies_judge(status);
 }
 
-void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *link,
-                        const struct kw_cli_meta_target *target) {
-    kw_cli_status_read_members(status, link, target);
+void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    kw_cli_status_read_members(status, link);
     if (!status->reached) return;
     status->shards = list_ask(status, link, "SHARDS");
     status->nodes = list_ask(status, link, "NODES");
@@ -197,15 +152,9 @@ void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *l
 
 void kw_cli_status_deinit(struct kw_cli_status *status) {
     redisReply *replies[] = {status->status, status->shards, status->nodes, status->proxies, status->operations};
-    for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) {
-        if (replies[i] != NULL) freeReplyObject(replies[i]);
-    }
+    for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) freeReplyObject(replies[i]);
     kw_str_deinit(&status->reasons);
     memset(status, 0, sizeof(*status));
-}
-
-const redisReply *kw_cli_status_warnings(const struct kw_cli_status *status) {
-    return kw_cli_map_get(status->status, "warnings");
 }
 
 long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
@@ -215,5 +164,5 @@ long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
 int kw_cli_status_code(const struct kw_cli_status *status) {
     if (!status->reached) return KW_EXIT_FAILED;
     if (kw_cli_status_unavailable_slots(status) > 0) return KW_EXIT_DOWN;
-    return status->reason_count == 0 ? KW_EXIT_OK : KW_EXIT_DEGRADED;
+    return status->reasons.len == 0 ? KW_EXIT_OK : KW_EXIT_DEGRADED;
 }

@@ -11,22 +11,25 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
 
-enum { OPT_ONCE = KW_CLI_FLEET_OPT_LAST + 1, OPT_INTERVAL, OPT_PROXY, DEFAULT_INTERVAL_S = 1, COMMANDS_SHOWN = 15 };
+enum { COMMANDS_SHOWN = 15 };
+
+static bool once;
+static unsigned interval_s = 1;
 
 static const struct kw_cli_option options[] = {
-    {"once", NULL, "Print one measurement and exit", OPT_ONCE, 0},
-    {"interval", "SECONDS", "Measure and refresh at this interval (default: 1)", OPT_INTERVAL, 0},
-    KW_CLI_PROXY_OPTION(OPT_PROXY, 0),
+    {"once", NULL, "Print one measurement and exit", .flag = &once},
+    {"interval", "SECONDS", "Measure and refresh at this interval (default: 1)", .number = &interval_s, .min = 1,
+     .max = 3600},
+    KW_CLI_PROXY_OPTION(0),
     KW_CLI_FLEET_OPTIONS,
+    {0},
 };
 
 /* ---- sums */
@@ -87,17 +90,15 @@ static void bytes_cell(struct kw_cli_grid *grid, long long bytes) {
 }
 
 static void proxies_print(const struct kw_top *top, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"PROXY",     ">OPS/S",   ">AVERAGE",   ">P50",     ">P99",
-                                         ">ERRORS/S", ">CLIENTS", ">IN FLIGHT", ">WAITING", ">MEMORY"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {.titles = {"PROXY", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S", ">CLIENTS",
+                                          ">IN FLIGHT", ">WAITING", ">MEMORY"}};
     for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
         const struct kw_top_source *source = &top->sources[i];
         struct kw_top_row sum = kw_top_source_sum(source);
         kw_cli_grid_text(&grid, source->address);
         if (!source->answers) {
             kw_cli_grid_text(&grid, "unreachable");
-            for (unsigned column = 2; column < KW_ARRAY_LEN(titles); column++) kw_cli_grid_text(&grid, "");
+            kw_cli_grid_end_row(&grid);
             continue;
         }
         rate_cell(&grid, top, sum.calls);
@@ -110,19 +111,15 @@ static void proxies_print(const struct kw_top *top, unsigned width, struct kw_st
         kw_cli_grid_number(&grid, source->waiting);
         bytes_cell(&grid, source->memory);
     }
-    if (grid.cells > 0) {
-        kw_str_append_text(out, "\n");
-        kw_cli_grid_print(&grid, width, out);
-    }
-    kw_cli_grid_deinit(&grid);
+    if (grid.cells == 0) return;
+    kw_str_append_text(out, "\n");
+    kw_cli_grid_print(&grid, width, out);
 }
 
 /* Replicas only while they serve reads. */
 static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"SHARD", "NODE",     ">OPS/S", ">P50",   ">P99",
-                                         ">CPU",  ">CLIENTS", ">KEYS",  ">MEMORY"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {
+        .titles = {"SHARD", "NODE", ">OPS/S", ">P50", ">P99", ">CPU", ">CLIENTS", ">KEYS", ">MEMORY"}};
     for (size_t i = 0; i < top->count; i++) {
         const struct kw_top_source *source = &top->sources[i];
         struct kw_top_row sum = kw_top_source_sum(source);
@@ -132,7 +129,7 @@ static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str 
         kw_cli_grid_text(&grid, source->address);
         if (!source->answers) {
             kw_cli_grid_text(&grid, "unreachable");
-            for (unsigned column = 3; column < KW_ARRAY_LEN(titles); column++) kw_cli_grid_text(&grid, "");
+            kw_cli_grid_end_row(&grid);
             continue;
         }
         rate_cell(&grid, top, sum.calls);
@@ -145,13 +142,10 @@ static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str 
     }
     kw_str_append_text(out, "\n");
     kw_cli_grid_print(&grid, width, out);
-    kw_cli_grid_deinit(&grid);
 }
 
 static void commands_print(const struct kw_top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
-    static const char *const titles[] = {"COMMAND", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"};
-    struct kw_cli_grid grid;
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {.titles = {"COMMAND", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
     for (size_t i = 0; i < sums->commands.count && i < COMMANDS_SHOWN; i++) {
         const struct kw_top_row *row = &sums->commands.rows[i];
         kw_cli_grid_text(&grid, row->name);
@@ -161,11 +155,9 @@ static void commands_print(const struct kw_top *top, const struct sums *sums, un
         time_cell(&grid, (double)kw_top_row_within(row, 99));
         rate_cell(&grid, top, row->errors);
     }
-    if (grid.cells > 0) {
-        kw_str_append_text(out, "\n");
-        kw_cli_grid_print(&grid, width, out);
-    }
-    kw_cli_grid_deinit(&grid);
+    if (grid.cells == 0) return;
+    kw_str_append_text(out, "\n");
+    kw_cli_grid_print(&grid, width, out);
 }
 
 static void times_print(const char *where, const struct kw_top_row *row, struct kw_str *out) {
@@ -188,110 +180,85 @@ static void print(const struct kw_top *top, const struct sums *sums, unsigned wi
 
 /* ---- for programs */
 
-static void row_json(const struct kw_top *top, const struct kw_top_row *row, bool proxy, bool node,
-                     struct kw_str *out) {
+static json_t *rounded(double value, int decimals) {
+    char text[64];
+    (void)snprintf(text, sizeof(text), "%.*f", decimals, value);
+    return decimals > 0 ? json_real(strtod(text, NULL)) : json_integer(strtoll(text, NULL, 10));
+}
+
+/* Adds the rates and latencies of `row`. Returns `object`. */
+static json_t *add_row(json_t *object, const struct kw_top *top, const struct kw_top_row *row, bool with_average) {
     double span = top->seconds > 0 ? top->seconds : 1;
-    kw_str_printf(out, "\"ops\": %.1f, \"errors\": %.1f", (double)row->calls / span, (double)row->errors / span);
-    if (proxy) kw_str_printf(out, ", \"average_us\": %.0f", average_us(row));
-    if (node)
-        kw_str_printf(out, ", \"p50_us\": %llu, \"p99_us\": %llu", kw_top_row_within(row, 50),
-                      kw_top_row_within(row, 99));
+    kw_cli_json_add(object, "{so so}", "ops", rounded((double)row->calls / span, 1), "errors",
+                    rounded((double)row->errors / span, 1));
+    if (with_average) kw_cli_json_add(object, "{so}", "average_us", rounded(average_us(row), 0));
+    return kw_cli_json_add(object, "{sI sI}", "p50_us", kw_top_row_within(row, 50), "p99_us",
+                           kw_top_row_within(row, 99));
 }
 
-static void source_json(const struct kw_top *top, const struct kw_top_source *source, struct kw_str *out) {
+static json_t *source_json(const struct kw_top *top, const struct kw_top_source *source) {
     struct kw_top_row sum = kw_top_source_sum(source);
-    kw_str_append_text(out, "{\"address\": ");
-    kw_cli_json_text(out, source->address);
-    kw_str_printf(out, ", \"answers\": %s, ", source->answers ? "true" : "false");
-    row_json(top, &sum, source->shard == 0, true, out);
-    kw_str_printf(out, ", \"clients\": %lld, \"memory\": %lld", source->clients, source->memory);
+    json_t *object = json_pack("{so sb}", "address", kw_json_text(source->address), "answers", source->answers);
+    add_row(object, top, &sum, source->shard == 0);
+    kw_cli_json_add(object, "{sI sI}", "clients", source->clients, "memory", source->memory);
     if (source->shard == 0)
-        kw_str_printf(out, ", \"in_flight\": %lld, \"waiting\": %lld}", source->in_flight, source->waiting);
-    else
-        kw_str_printf(out, ", \"shard\": %u, \"primary\": %s, \"keys\": %lld, \"cpu_s\": %.3f}", source->shard,
-                      source->primary ? "true" : "false", source->keys, source->cpu_s);
+        return kw_cli_json_add(object, "{sI sI}", "in_flight", source->in_flight, "waiting", source->waiting);
+    return kw_cli_json_add(object, "{si sb sI so}", "shard", source->shard, "primary", source->primary, "keys",
+                           source->keys, "cpu_s", rounded(source->cpu_s, 3));
 }
 
-static void json(const struct kw_top *top, const struct sums *sums, struct kw_str *out) {
-    kw_str_printf(out, "{\"seconds\": %.3f, ", top->seconds);
-    row_json(top, sums->proxy_count > 0 ? &sums->proxies : &sums->nodes, true, true, out);
-    for (unsigned nodes = 0; nodes <= 1; nodes++) {
-        const char *separator = "";
-        kw_str_printf(out, ", \"%s\": [", nodes ? "nodes" : "proxies");
-        for (size_t i = 0; i < top->count; i++) {
-            if ((top->sources[i].shard > 0) != nodes || top->sources[i].at == NULL) continue;
-            kw_str_append_text(out, separator);
-            source_json(top, &top->sources[i], out);
-            separator = ", ";
-        }
-        kw_str_append_text(out, "]");
+static json_t *to_json(const struct kw_top *top, const struct sums *sums) {
+    json_t *proxies = json_array(), *nodes = json_array(), *commands = json_array();
+    for (size_t i = 0; i < top->count; i++) {
+        const struct kw_top_source *source = &top->sources[i];
+        if (source->at != NULL) json_array_append_new(source->shard > 0 ? nodes : proxies, source_json(top, source));
     }
-    kw_str_append_text(out, ", \"commands\": [");
     for (size_t i = 0; i < sums->commands.count; i++) {
-        kw_str_printf(out, "%s{\"command\": ", i > 0 ? ", " : "");
-        kw_cli_json_text(out, sums->commands.rows[i].name);
-        kw_str_append_text(out, ", ");
-        row_json(top, &sums->commands.rows[i], sums->proxy_count > 0, true, out);
-        kw_str_append_text(out, "}");
+        json_t *command = json_pack("{so}", "command", kw_json_text(sums->commands.rows[i].name));
+        json_array_append_new(commands, add_row(command, top, &sums->commands.rows[i], sums->proxy_count > 0));
     }
-    kw_str_append_text(out, "]}\n");
+    json_t *object = json_pack("{so}", "seconds", rounded(top->seconds, 3));
+    add_row(object, top, sums->proxy_count > 0 ? &sums->proxies : &sums->nodes, true);
+    return kw_cli_json_add(object, "{so so so}", "proxies", proxies, "nodes", nodes, "commands", commands);
 }
 
 /* ---- all together */
 
-static void tell(const struct kw_top *top, bool once) {
+static void tell(const struct kw_top *top) {
     struct sums sums = sums_make(top);
     struct kw_str out = {0};
-    unsigned columns;
-    unsigned rows;
-    kw_cli_grid_terminal(&columns, &rows);
-    if (top->target->json)
-        json(top, &sums, &out);
+    if (top->cli->json)
+        kw_cli_json_print(to_json(top, &sums));
     else
-        print(top, &sums, columns, &out);
-    if (once || top->target->json)
-        (void)fputs(out.data, stdout);
+        print(top, &sums, kw_cli_screen_width(), &out);
+    if (once || top->cli->json)
+        kw_cli_output(&out);
     else
-        kw_cli_screen_draw(out.data, columns, rows);
-    (void)fflush(stdout);
+        kw_cli_screen_draw(out.data);
     kw_str_deinit(&out);
     kw_free(sums.commands.rows);
 }
 
-static int run(struct kw_top *top, unsigned interval_ms, bool once) {
-    int code = kw_top_open(top) ? KW_EXIT_OK : KW_EXIT_FAILED;
+static int run(struct kw_cli_context *cli) {
+    struct kw_top top = {.cli = cli};
+    int code = kw_top_open(&top) ? KW_EXIT_OK : KW_EXIT_FAILED;
     kw_cli_screen_watch();
-    if (code == KW_EXIT_OK) kw_top_look(top);
+    if (code == KW_EXIT_OK) kw_top_look(&top);
     while (code == KW_EXIT_OK && !kw_cli_screen_ended()) {
-        kw_cli_screen_wait(interval_ms);
+        kw_cli_screen_wait(interval_s * 1000);
         if (kw_cli_screen_ended()) break;
-        (void)kw_top_open(top); /* it may be found again later */
-        kw_top_look(top);
-        tell(top, once);
+        (void)kw_top_open(&top); /* it may be found again later */
+        kw_top_look(&top);
+        tell(&top);
         if (once) break;
     }
-    kw_top_close(top);
+    kw_top_close(&top);
     return code;
 }
 
-int kw_cli_command_top(int argc, char **argv) {
-    struct kw_cli_fleet_target target = {0};
-    struct kw_top top = {.target = &target};
-    struct kw_cli_args args = {
-        .argc = argc, .argv = argv, .command = "top", .options = options, .option_count = KW_ARRAY_LEN(options)};
-    uint64_t interval_s = DEFAULT_INTERVAL_S;
-    bool once = false;
-    int id;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        bool good = true;
-        switch (id) {
-        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
-        case OPT_ONCE: once = true; break;
-        case OPT_PROXY: top.proxy = args.value; break;
-        case OPT_INTERVAL: good = kw_cli_args_number("--interval", args.value, 1, 3600, &interval_s); break;
-        default: good = kw_cli_fleet_target_take(&target, id, args.value); break;
-        }
-        if (!good) return KW_EXIT_USAGE;
-    }
-    return run(&top, (unsigned)interval_s * 1000, once);
-}
+const struct kw_cli_command kw_cli_command_top = {
+    .name = "top",
+    .run = run,
+    .options = options,
+    KW_CLI_FLEET_ARGS,
+};

@@ -5,6 +5,7 @@
 #ifndef KW_CLI_INSPECT_TOP_H
 #define KW_CLI_INSPECT_TOP_H
 
+#include "cli/lib/command.h"
 #include "cli/lib/node_pool.h"
 
 enum { KW_TOP_TIMES = 32, KW_TOP_NAME_SIZE = 48 };
@@ -40,9 +41,7 @@ struct kw_top_source {
 };
 
 struct kw_top {
-    struct kw_cli_fleet fleet;
-    struct kw_cli_fleet_target *target; /* ref */
-    const char *proxy;             /* "host:port" of a proxy that was named; borrowed, NULL: those of the service */
+    struct kw_cli_context *cli;    /* ref */
     struct kw_top_source *sources; /* own; proxies first, then nodes by shard */
     size_t count;
     uint64_t looked_ms, opened_ms;

@@ -11,10 +11,8 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cli/inspect/top.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
-#include "cli/lib/report.h"
 #include "cluster/catalog/command.h"
 
 enum { REOPEN_MS = 10000 };
@@ -147,18 +145,13 @@ static void times_take(struct kw_top_source *source, const char *info) {
     source->times_before = now;
 }
 
-static double seconds(const char *info, const char *name) {
-    const char *at = strstr(info, name);
-    return at == NULL ? 0 : strtod(at + strlen(name), NULL);
-}
-
 static void facts_read(struct kw_top_source *source, const char *info) {
     source->clients = kw_cli_info_number(info, "connected_clients");
     source->memory = kw_cli_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
     source->keys = (long long)kw_cli_info_keys(info);
     source->in_flight = kw_cli_info_number(info, "requests_in_flight");
     source->waiting = kw_cli_info_number(info, "requests_waiting");
-    double cpu_s = seconds(info, "used_cpu_sys_main_thread:") + seconds(info, "used_cpu_user_main_thread:");
+    double cpu_s = kw_cli_info_cpu_s(info);
     source->cpu_s = cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
     source->cpu_before_s = cpu_s;
 }
@@ -186,8 +179,8 @@ static void hear(struct kw_top_source *source) {
         source->before = now;
         source->seen = true;
     }
-    if (info != NULL) freeReplyObject(info);
-    if (times != NULL) freeReplyObject(times);
+    freeReplyObject(info);
+    freeReplyObject(times);
 }
 
 void kw_top_look(struct kw_top *top) {
@@ -225,11 +218,11 @@ static void proxy_connect(struct kw_top *top, const char *address) {
 
 static void proxies_find(struct kw_top *top) {
     redisReply *list =
-        top->fleet.meta != NULL ? kw_cli_meta_ask(top->fleet.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
-    for (size_t i = 0; i < kw_cli_list_len(list) && top->proxy == NULL; i++)
+        top->cli->fleet.meta != NULL ? kw_cli_meta_ask(top->cli->fleet.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
+    for (size_t i = 0; i < kw_cli_list_len(list) && top->cli->only_proxy == NULL; i++)
         proxy_connect(top, kw_cli_map_text(kw_cli_list_at(list, i), "address"));
-    if (top->proxy != NULL) proxy_connect(top, top->proxy);
-    if (list != NULL) freeReplyObject(list);
+    if (top->cli->only_proxy != NULL) proxy_connect(top, top->cli->only_proxy);
+    freeReplyObject(list);
 }
 
 static int by_place(const void *a, const void *b) {
@@ -241,8 +234,8 @@ static int by_place(const void *a, const void *b) {
 
 /* The links are found after sorting: they point into the sources. */
 static void nodes_find(struct kw_top *top) {
-    for (unsigned i = 0; i < top->fleet.count; i++) {
-        const struct kw_cli_fleet_node *node = &top->fleet.nodes[i];
+    for (unsigned i = 0; i < top->cli->fleet.count; i++) {
+        const struct kw_cli_fleet_node *node = &top->cli->fleet.nodes[i];
         if (node->shard == 0) continue;
         struct kw_top_source *source = source_of(top, node->at->addr);
         source->shard = node->shard;
@@ -252,17 +245,16 @@ static void nodes_find(struct kw_top *top) {
     for (size_t i = 0; i < top->count; i++) {
         struct kw_top_source *source = &top->sources[i];
         source->at = source->shard == 0 ? &source->proxy : NULL;
-        for (unsigned n = 0; n < top->fleet.count && source->shard > 0; n++) {
-            if (strcmp(top->fleet.nodes[n].at->addr, source->address) == 0) source->at = &top->fleet.nodes[n];
+        for (unsigned n = 0; n < top->cli->fleet.count && source->shard > 0; n++) {
+            if (strcmp(top->cli->fleet.nodes[n].at->addr, source->address) == 0) source->at = &top->cli->fleet.nodes[n];
         }
     }
 }
 
 bool kw_top_open(struct kw_top *top) {
     if (top->opened_ms > 0 && kw_clock_ms() - top->opened_ms < REOPEN_MS) return true;
-    if (top->opened_ms > 0) kw_cli_fleet_close(&top->fleet);
     top->opened_ms = kw_clock_ms();
-    bool good = kw_cli_fleet_open(&top->fleet, top->target, "top");
+    bool good = kw_cli_open_fleet(top->cli);
     if (good) proxies_find(top);
     nodes_find(top);
     return good;
@@ -270,10 +262,9 @@ bool kw_top_open(struct kw_top *top) {
 
 void kw_top_close(struct kw_top *top) {
     for (size_t i = 0; i < top->count; i++) {
-        if (top->sources[i].proxy.link != NULL) redisFree(top->sources[i].proxy.link);
+        redisFree(top->sources[i].proxy.link);
         kw_free(top->sources[i].before.rows);
         kw_free(top->sources[i].grown.rows);
     }
     kw_free(top->sources);
-    kw_cli_fleet_close(&top->fleet);
 }

@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "cli/lib/report.h"
 
 enum { NAME_MAX_LEN = 31, NEAR_MAX = 2 };
@@ -40,35 +39,35 @@ static unsigned distance(const char *a, const char *b) {
     return row[b_len];
 }
 
-const char *kw_cli_args_nearest(const char *word, const void *names, size_t count, size_t stride) {
-    const char *best = NULL;
-    unsigned best_distance = NEAR_MAX + 1;
+/* An abbreviation counts as one edit. */
+static unsigned edits_needed(const char *word, const char *name) {
     size_t len = strlen(word);
-    for (size_t i = 0; i < count; i++) {
-        const char *name;
-        memcpy(&name, (const char *)names + i * stride, sizeof(name));
-        unsigned away = len >= 2 && strncmp(name, word, len) == 0 ? 1 : distance(word, name);
-        if (away >= best_distance || away >= strlen(name)) continue;
-        best_distance = away;
-        best = name;
-    }
-    return best;
+    return len >= 2 && strncmp(name, word, len) == 0 ? 1 : distance(word, name);
 }
 
-static int unknown_report(const struct kw_cli_args *args, const char *word, const char *name) {
-    const char *near = kw_cli_args_nearest(name, args->options, args->option_count, sizeof(*args->options));
+const char *kw_cli_args_closer(const char *word, const char *best, const char *name) {
+    unsigned edits = edits_needed(word, name);
+    return edits < (best != NULL ? edits_needed(word, best) : NEAR_MAX + 1) && edits < strlen(name) ? name : best;
+}
+
+static void report_unknown(const struct kw_cli_option *options, const char *command, const char *word) {
+    char name[NAME_MAX_LEN + 2];
+    const char *near = NULL;
+    if (word[1] == '-')
+        (void)snprintf(name, NAME_MAX_LEN + 1, "%.*s", (int)strcspn(word + 2, "="), word + 2);
+    else
+        (void)snprintf(name, sizeof(name), "%s", word + 1);
+    for (; options->name != NULL; options++) near = kw_cli_args_closer(name, near, options->name);
     if (near != NULL)
         kw_report_error("Unknown option '%s'. Did you mean '--%s'?", word, near);
     else
-        kw_report_error("Unknown option '%s'. Run `keyway-cli %s --help` to list the options.", word, args->command);
-    return KW_CLI_ARGS_BAD;
+        kw_report_error("Unknown option '%s'. Run `keyway-cli %s --help` to list the options.", word, command);
 }
 
-static const struct kw_cli_option *option_find(const struct kw_cli_args *args, const char *name, size_t len) {
-    for (size_t i = 0; i < args->option_count; i++) {
-        if (strncmp(args->options[i].name, name, len) == 0 && args->options[i].name[len] == '\0') {
-            return &args->options[i];
-        }
+static const struct kw_cli_option *option_find(const struct kw_cli_option *options, const char *word) {
+    size_t len = strcspn(word + 2, "=");
+    for (; word[1] == '-' && options->name != NULL; options++) {
+        if (strncmp(options->name, word + 2, len) == 0 && options->name[len] == '\0') return options;
     }
     return NULL;
 }
@@ -90,29 +89,34 @@ static char *value_take(int argc, char **argv, int *at, const char *name, const 
     return NULL;
 }
 
-/* Takes the option whose word begins with "--". */
-static int option_take(struct kw_cli_args *args, const char *word) {
-    const char *name = word + 2;
-    size_t len = strcspn(name, "=");
-    const struct kw_cli_option *option = option_find(args, name, len);
+static bool store_value(const struct kw_cli_option *option, const char *value) {
+    char name[NAME_MAX_LEN + 3];
+    uint64_t number;
+    if (option->string != NULL) *option->string = value;
+    if (option->number != NULL) {
+        (void)snprintf(name, sizeof(name), "--%s", option->name);
+        if (!kw_cli_args_number(name, value, option->min, option->max, &number)) return false;
+        *option->number = (unsigned)number;
+    }
+    return option->parse == NULL || option->parse(value);
+}
+
+bool kw_cli_args_option(const struct kw_cli_option *options, unsigned action, const char *command, int argc,
+                        char **argv, int *at) {
+    const struct kw_cli_option *option = option_find(options, argv[*at]);
     if (option == NULL) {
-        char plain[NAME_MAX_LEN + 1];
-        (void)snprintf(plain, sizeof(plain), "%.*s", len > NAME_MAX_LEN ? NAME_MAX_LEN : (int)len, name);
-        return unknown_report(args, word, plain);
-    }
-    if (option->mask != 0 && (option->mask & args->mask) == 0) {
-        kw_report_error("The command `keyway-cli %s` has no option --%s.", args->command, option->name);
-        return KW_CLI_ARGS_BAD;
-    }
-    bool attached = name[len] == '=';
-    if (option->value == NULL) {
-        args->value = NULL;
-        if (!attached) return option->id;
+        report_unknown(options, command, argv[*at]);
+    } else if (!kw_cli_option_applies(option, action)) {
+        kw_report_error("The command `keyway-cli %s` has no option --%s.", command, option->name);
+    } else if (option->value == NULL && strchr(argv[*at], '=') != NULL) {
         kw_report_error("Option --%s takes no value.", option->name);
-        return KW_CLI_ARGS_BAD;
+    } else {
+        if (option->flag != NULL) *option->flag = true;
+        if (option->value == NULL) return true;
+        const char *value = value_take(argc, argv, at, option->name, option->value);
+        return value != NULL && store_value(option, value);
     }
-    args->value = value_take(args->argc, args->argv, &args->at, option->name, option->value);
-    return args->value != NULL ? option->id : KW_CLI_ARGS_BAD;
+    return false;
 }
 
 /* Returns the index of the option that `word` names, or `count`. */
@@ -144,21 +148,6 @@ int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option
     return kept;
 }
 
-int kw_cli_args_next(struct kw_cli_args *args) {
-    if (args->at + 1 >= args->argc) return KW_CLI_ARGS_END;
-    const char *word = args->argv[++args->at];
-    if (!args->words_only && strcmp(word, "--") == 0) {
-        args->words_only = true;
-        return kw_cli_args_next(args);
-    }
-    if (args->words_only || word[0] != '-' || word[1] == '\0') {
-        args->value = word;
-        return KW_CLI_ARGS_WORD;
-    }
-    if (strcmp(word, "--help") == 0 || strcmp(word, "-h") == 0) return KW_CLI_ARGS_HELP;
-    return word[1] == '-' ? option_take(args, word) : unknown_report(args, word, word + 1);
-}
-
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value) {
     char *end;
     errno = 0;
@@ -170,19 +159,4 @@ bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64
     }
     *value = number;
     return true;
-}
-
-size_t kw_cli_args_action(const char *command, const char *word, const void *actions, size_t count, size_t stride) {
-    for (size_t i = 0; i < count; i++) {
-        const char *name;
-        memcpy(&name, (const char *)actions + i * stride, sizeof(name));
-        if (strcmp(word, name) == 0) return i;
-    }
-    const char *near = kw_cli_args_nearest(word, actions, count, stride);
-    if (near != NULL)
-        kw_report_error("Unknown action `%s %s`. Did you mean `%s %s`?", command, word, command, near);
-    else
-        kw_report_error("Unknown action `%s %s`. Run `keyway-cli %s --help` to list the actions.", command, word,
-                        command);
-    return count;
 }

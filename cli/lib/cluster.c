@@ -8,39 +8,35 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
-#include "cli/inspect/status.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/manage/meta.h"
 
 enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 4 };
 
-bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link,
-                         const struct kw_cli_meta_target *target, const char *what) {
+bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *what) {
     kw_cli_cluster_deinit(cluster);
-    cluster->nodes = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "NODES", NULL);
-    if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "SHARDS", NULL);
-    if (cluster->shards == NULL) {
-        (void)kw_cli_meta_failed(link, target, what);
-        return false;
-    }
+    cluster->nodes = kw_cli_meta_query(link, "NODES", what);
+    if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_query(link, "SHARDS", what);
+    if (cluster->shards == NULL) return false;
     if (kw_cli_list_len(cluster->nodes) > 0) return true;
     kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", what);
     return false;
 }
 
 void kw_cli_cluster_deinit(struct kw_cli_cluster *cluster) {
-    if (cluster->nodes != NULL) freeReplyObject(cluster->nodes);
-    if (cluster->shards != NULL) freeReplyObject(cluster->shards);
+    freeReplyObject(cluster->nodes);
+    freeReplyObject(cluster->shards);
     *cluster = (struct kw_cli_cluster){0};
 }
 
-static const redisReply *by_address(const struct kw_cli_cluster *cluster, const char *address) {
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
-        if (strcmp(kw_cli_map_text(node, "address"), address) == 0) return node;
-    }
-    return NULL;
+long long kw_cli_shard_first_slot(const redisReply *shard) {
+    return kw_cli_reply_int(kw_cli_list_at(kw_cli_list_at(kw_cli_map_get(shard, "slots"), 0), 0), KW_SLOT_COUNT);
+}
+
+size_t kw_cli_shard_number(const redisReply *shards, const redisReply *shard) {
+    size_t number = 1;
+    KW_CLI_FOREACH (other, shards) number += kw_cli_shard_first_slot(other) < kw_cli_shard_first_slot(shard);
+    return number;
 }
 
 /* By an id or its beginning, if that is of one node alone. */
@@ -61,14 +57,9 @@ static const redisReply *by_number(const struct kw_cli_cluster *cluster, const c
     size_t len = strlen(text);
     if (len > NUMBER_DIGITS_MAX || strspn(text, "0123456789") != len) return NULL;
     unsigned long number = strtoul(text, NULL, 10);
-    for (size_t i = 0; i < kw_cli_list_len(cluster->shards); i++) {
-        const redisReply *shard = kw_cli_list_at(cluster->shards, i);
-        unsigned long before = 0;
-        for (size_t j = 0; j < kw_cli_list_len(cluster->shards); j++) {
-            const redisReply *other = kw_cli_list_at(cluster->shards, j);
-            before += kw_cli_status_first_slot(other) < kw_cli_status_first_slot(shard);
-        }
-        if (before + 1 == number) return kw_cli_cluster_by_id(cluster, kw_cli_map_text(shard, "primary"));
+    KW_CLI_FOREACH (shard, cluster->shards) {
+        if (kw_cli_shard_number(cluster->shards, shard) == number)
+            return kw_cli_cluster_by_id(cluster, kw_cli_map_text(shard, "primary"));
     }
     return NULL;
 }
@@ -87,7 +78,7 @@ static const redisReply *by_name(const struct kw_cli_cluster *cluster, const cha
         char address[NI_MAXHOST + 16];
         if (getnameinfo(at->ai_addr, at->ai_addrlen, host, sizeof(host), NULL, 0, NI_NUMERICHOST) != 0) continue;
         (void)snprintf(address, sizeof(address), strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, seed->port);
-        node = by_address(cluster, address);
+        node = kw_cli_list_find(cluster->nodes, "address", address);
     }
     if (list != NULL) freeaddrinfo(list);
     kw_free(seed);
@@ -95,7 +86,7 @@ static const redisReply *by_name(const struct kw_cli_cluster *cluster, const cha
 }
 
 const redisReply *kw_cli_cluster_find(const struct kw_cli_cluster *cluster, const char *name) {
-    const redisReply *node = by_address(cluster, name);
+    const redisReply *node = kw_cli_list_find(cluster->nodes, "address", name);
     if (node == NULL) node = by_number(cluster, name);
     if (node == NULL) node = kw_cli_cluster_by_id(cluster, name);
     return node != NULL ? node : by_name(cluster, name);
@@ -108,6 +99,11 @@ const redisReply *kw_cli_cluster_need(const struct kw_cli_cluster *cluster, cons
             "The cluster has no node '%s'. Run `keyway-cli status` to list node addresses, IDs and shard numbers.",
             name);
     return node;
+}
+
+const redisReply *kw_cli_cluster_need_primary(const struct kw_cli_cluster *cluster, const char *name) {
+    const redisReply *node = kw_cli_cluster_need(cluster, name);
+    return node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
 }
 
 bool kw_cli_cluster_is_seen(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self) {
@@ -126,25 +122,18 @@ const redisReply *kw_cli_cluster_primary(const struct kw_cli_cluster *cluster, c
 }
 
 long long kw_cli_cluster_first_slot(const struct kw_cli_cluster *cluster, const redisReply *primary) {
-    for (size_t i = 0; i < kw_cli_list_len(cluster->shards); i++) {
-        const redisReply *shard = kw_cli_list_at(cluster->shards, i);
-        if (strcmp(kw_cli_map_text(shard, "primary"), kw_cli_map_text(primary, "id")) == 0)
-            return kw_cli_status_first_slot(shard);
-    }
-    return KW_SLOT_COUNT;
+    return kw_cli_shard_first_slot(kw_cli_list_find(cluster->shards, "primary", kw_cli_map_text(primary, "id")));
 }
 
 const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long first_slot) {
-    for (size_t i = 0; i < kw_cli_list_len(cluster->shards); i++) {
-        const redisReply *shard = kw_cli_list_at(cluster->shards, i);
-        if (kw_cli_status_first_slot(shard) == first_slot) return kw_cli_map_text(shard, "address");
+    KW_CLI_FOREACH (shard, cluster->shards) {
+        if (kw_cli_shard_first_slot(shard) == first_slot) return kw_cli_map_text(shard, "address");
     }
     return "";
 }
 
 const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster, const redisReply *node) {
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const redisReply *other = kw_cli_list_at(cluster->nodes, i);
+    KW_CLI_FOREACH (other, cluster->nodes) {
         if (other != node && kw_cli_cluster_primary(cluster, other) == node) return other;
     }
     return NULL;

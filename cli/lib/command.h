@@ -1,37 +1,122 @@
-/* The table of subcommands: one row each, one file each. */
+/*
+ * Runs a command from its description: selects the action, parses the options and arguments, opens the connections
+ * that the command needs, calls it, and closes them. Options may appear anywhere before `--`. A process runs one
+ * command, so options are bound to static variables. Main thread.
+ */
 #ifndef KW_CLI_LIB_COMMAND_H
 #define KW_CLI_LIB_COMMAND_H
 
-struct kw_cli_command {
-    const char *name;
-    const char *group; /* its heading in the top-level help; the rows of a group are adjacent */
-    /* argv[0] is the command's own name. Returns an enum kw_exit. */
-    int (*run)(int argc, char **argv);
+#include <limits.h>
+
+#include "cli/lib/args.h"
+#include "cli/lib/cluster.h"
+#include "cli/lib/node_pool.h"
+
+/* The input of a command. Strings are borrowed from argv, and are NULL if not given. */
+struct kw_cli_context {
+    char command[32]; /* such as "meta add" */
+    char **args;      /* the positional arguments, followed by NULL */
+    unsigned arg_count;
+
+    /* Options that several commands share. */
+    bool json, yes, force;
+    unsigned timeout_s; /* for each request on `meta` or `proxy` */
+    struct kw_cli_meta_options meta_options;
+    struct kw_cli_login login; /* for the Redis nodes */
+    const char *host, *password, *only_proxy;
+    unsigned port;
+
+    /* Opened as the command's `needs` specify, and closed when it returns. */
+    struct kw_cli_meta_link *meta;
+    struct kw_cli_cluster cluster;
+    struct kw_cli_fleet fleet;
+    redisContext *proxy;
 };
 
-int kw_cli_command_local(int argc, char **argv);
-int kw_cli_command_status(int argc, char **argv);
-int kw_cli_command_doctor(int argc, char **argv);
-int kw_cli_command_slots(int argc, char **argv);
-int kw_cli_command_bigkeys(int argc, char **argv);
-int kw_cli_command_hotkeys(int argc, char **argv);
-int kw_cli_command_top(int argc, char **argv);
-int kw_cli_command_import(int argc, char **argv);
-int kw_cli_command_meta(int argc, char **argv);
-int kw_cli_command_create(int argc, char **argv);
-int kw_cli_command_attach(int argc, char **argv);
-int kw_cli_command_detach(int argc, char **argv);
-int kw_cli_command_failover(int argc, char **argv);
-int kw_cli_command_advice(int argc, char **argv);
-int kw_cli_command_databases(int argc, char **argv);
-int kw_cli_command_families(int argc, char **argv);
-int kw_cli_command_node(int argc, char **argv);
-int kw_cli_command_shard(int argc, char **argv);
-int kw_cli_command_reshard(int argc, char **argv);
-int kw_cli_command_rebalance(int argc, char **argv);
-int kw_cli_command_ops(int argc, char **argv);
-int kw_cli_command_snapshot(int argc, char **argv);
-int kw_cli_command_lock(int argc, char **argv);
-int kw_cli_command_library(int argc, char **argv);
+/* For option tables. Functions receive it as a parameter. */
+extern struct kw_cli_context kw_cli;
+
+#define KW_CLI_OPTION(...)                                                                                             \
+    { __VA_ARGS__ }
+
+#define KW_CLI_JSON_OPTION(mask)                                                                                       \
+    KW_CLI_OPTION("json", NULL, "Print output as JSON", .flag = &kw_cli.json, .actions = (mask))
+#define KW_CLI_YES_OPTION(mask)                                                                                        \
+    KW_CLI_OPTION("yes", NULL, "Skip the confirmation prompt", .flag = &kw_cli.yes, .actions = (mask))
+#define KW_CLI_LOGIN_OPTION                                                                                            \
+    KW_CLI_OPTION("username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)",        \
+                  .string = &kw_cli.login.user)
+#define KW_CLI_META_OPTIONS                                                                                            \
+    KW_CLI_OPTION("meta", "HOST:PORT,...",                                                                             \
+                  "Connect to these metadata nodes; one is enough (default: the local cluster in the current "         \
+                  "directory, or 127.0.0.1:7380)",                                                                     \
+                  .string = &kw_cli.meta_options.addresses),                                                           \
+        KW_CLI_OPTION("secret-file", "FILE", "Read the metadata secret from FILE instead of KEYWAY_SECRET",            \
+                      .string = &kw_cli.meta_options.secret_file),                                                     \
+        KW_CLI_OPTION("dir", "DIR", "Use the metadata nodes and secret of the local cluster in DIR",                   \
+                      .string = &kw_cli.meta_options.dir)
+
+/* For commands that connect to one proxy. */
+#define KW_CLI_HOST_OPTIONS                                                                                            \
+    KW_CLI_OPTION("host", "HOST", "Connect to the proxy on this host (default: 127.0.0.1)", .string = &kw_cli.host),   \
+        KW_CLI_OPTION("port", "PORT", "Connect to the proxy on this port (default: 7379)", .number = &kw_cli.port,     \
+                      .min = 1, .max = UINT16_MAX)
+#define KW_CLI_PASSWORD_OPTION                                                                                         \
+    KW_CLI_OPTION("password", "PASSWORD",                                                                              \
+                  "Log in to the proxy with this password. Other users can see it in the process list, so prefer "     \
+                  "KEYWAY_REQUIREPASS.",                                                                               \
+                  .string = &kw_cli.password)
+
+/* For commands that connect to every Redis node. Their optional argument is the address of one node. */
+#define KW_CLI_FLEET_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS
+#define KW_CLI_FLEET_ARGS    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node."
+#define KW_CLI_PROXY_OPTION(mask)                                                                                      \
+    KW_CLI_OPTION("proxy", "HOST:PORT", "Query only this proxy (default: all proxies known to the metadata service)",  \
+                  .string = &kw_cli.only_proxy, .actions = (mask))
+
+/* The members of the context that are set up before a command runs. */
+enum kw_cli_need { KW_CLI_LOGIN = 1, KW_CLI_META = 2, KW_CLI_CLUSTER = 4, KW_CLI_FLEET = 8, KW_CLI_PROXY = 16 };
+
+/* The wording of the error for an unknown action. */
+enum kw_cli_action_error { KW_CLI_SUGGEST, KW_CLI_LIST, KW_CLI_LIST_AND_SUGGEST, KW_CLI_LIST_AND_REFER_TO_HELP };
+
+enum { KW_CLI_ANY_ARGS = INT_MAX };
+
+/*
+ * A command, or one of its actions. Each needs a page in help_pages.c. An action without its own `options` inherits
+ * `options`, `needs`, `timeout_s` and `check` from its command.
+ */
+struct kw_cli_command {
+    const char *name;
+    int (*run)(struct kw_cli_context *cli); /* returns an enum kw_exit; with `actions`, the optional default action */
+    unsigned bit;                           /* identifies an action in kw_cli_option.actions */
+    const struct kw_cli_option *options;
+    bool (*check)(struct kw_cli_context *cli); /* optional; runs before connecting, and reports a usage error */
+    unsigned needs;                            /* enum kw_cli_need */
+    unsigned timeout_s;                        /* default of kw_cli_context.timeout_s; 0 for 5 seconds */
+
+    unsigned min_args, max_args;
+    const char *missing_args;   /* the error for too few arguments */
+    const char *extra_arg_hint; /* optional; follows the error for too many */
+    const char *synopsis;       /* instead of those two: any wrong count is reported with this usage */
+
+    const struct kw_cli_command *actions; /* optional; ends with a row that has no name */
+    enum kw_cli_action_error action_error;
+    bool action_anywhere;  /* options may precede the action */
+    bool count_args_early; /* report a `synopsis` at the first extra argument, instead of after all options */
+};
+
+/* Runs `command` with the arguments after argv[0], which it reorders. Returns an enum kw_exit. */
+int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv);
+
+/* Opens or reopens cli->fleet. Returns false after reporting an error. */
+bool kw_cli_open_fleet(struct kw_cli_context *cli);
+
+extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_bigkeys,
+    kw_cli_command_create, kw_cli_command_databases, kw_cli_command_detach, kw_cli_command_doctor,
+    kw_cli_command_failover, kw_cli_command_families, kw_cli_command_hotkeys, kw_cli_command_import,
+    kw_cli_command_library, kw_cli_command_local, kw_cli_command_lock, kw_cli_command_meta, kw_cli_command_node,
+    kw_cli_command_ops, kw_cli_command_rebalance, kw_cli_command_reshard, kw_cli_command_shard, kw_cli_command_slots,
+    kw_cli_command_snapshot, kw_cli_command_status, kw_cli_command_top;
 
 #endif

@@ -4,11 +4,11 @@
  */
 #include "cli/lib/help.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/report.h"
 
 enum { WIDTH = 80, ACTION_COLUMN = 12, OPTION_COLUMN = 27, TERM_BYTES = 64 };
 
@@ -74,24 +74,9 @@ void kw_cli_help_option(FILE *out, const char *name, const char *value, const ch
 
 /* ---- options and environment */
 
-static bool option_applies(const struct kw_cli_args *args, const struct kw_cli_option *option) {
-    return option->mask == 0 || (option->mask & args->mask) != 0;
-}
-
-static bool has_option(const struct kw_cli_args *args, const char *name) {
-    for (size_t i = 0; i < args->option_count; i++) {
-        if (strcmp(args->options[i].name, name) == 0) return option_applies(args, &args->options[i]);
-    }
-    return false;
-}
-
-static void options_print(FILE *out, const struct kw_cli_args *args) {
-    (void)fputs("\nOptions:\n", out);
-    for (size_t i = 0; i < args->option_count; i++) {
-        const struct kw_cli_option *option = &args->options[i];
-        if (option_applies(args, option)) kw_cli_help_option(out, option->name, option->value, option->help);
-    }
-    kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
+static bool has_option(const struct kw_cli_option *options, unsigned action, const char *name) {
+    while (options->name != NULL && strcmp(options->name, name) != 0) options++;
+    return options->name != NULL && kw_cli_option_applies(options, action);
 }
 
 /* Lists the credentials for each kind of server that a command connects to. `redis_role` is NULL for no Redis. */
@@ -144,8 +129,8 @@ static void usage_print(FILE *out, const struct kw_cli_help_page *page) {
 }
 
 /* A command with actions shows the usage, the summary and the first example of each action. */
-void kw_cli_help_print(FILE *out, const struct kw_cli_args *args) {
-    const struct kw_cli_help_page *page = kw_cli_help_find(args->command);
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *options, unsigned action) {
+    const struct kw_cli_help_page *page = kw_cli_help_find(name);
     KW_ASSERT(page != NULL);
     size_t actions = actions_count(page);
 
@@ -166,26 +151,18 @@ void kw_cli_help_print(FILE *out, const struct kw_cli_args *args) {
         lines_print(out, page[i].examples, i > 0);
     }
 
-    options_print(out, args);
+    (void)fputs("\nOptions:\n", out);
+    for (const struct kw_cli_option *option = options; option->name != NULL; option++) {
+        if (kw_cli_option_applies(option, action)) kw_cli_help_option(out, option->name, option->value, option->help);
+    }
+    kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
     const char *redis_role = page->redis_role != NULL ? page->redis_role : CLUSTER_NODES;
-    environment_print(out, has_option(args, "secret-file"), has_option(args, "username") ? redis_role : NULL,
-                      has_option(args, "proxy") || has_option(args, "host"));
+    environment_print(out, has_option(options, action, "secret-file"),
+                      has_option(options, action, "username") ? redis_role : NULL,
+                      has_option(options, action, "proxy") || has_option(options, action, "host"));
     if (page->exit_codes != NULL) {
         (void)fputs("\nExit codes:\n", out);
         lines_print(out, page->exit_codes, false);
     }
     if (actions > 0) (void)fprintf(out, "\nRun `keyway-cli %s ACTION --help` for details on an action.\n", page->name);
-}
-
-int kw_cli_help(const struct kw_cli_args *args) {
-    kw_cli_help_print(stdout, args);
-    return KW_EXIT_OK;
-}
-
-int kw_cli_help_action(const struct kw_cli_args *args, const char *action) {
-    char name[TERM_BYTES];
-    struct kw_cli_args shown = *args;
-    (void)snprintf(name, sizeof(name), "%s %s", args->command, action != NULL ? action : "");
-    if (kw_cli_help_find(name) != NULL) shown.command = name;
-    return kw_cli_help(&shown);
 }

@@ -26,14 +26,8 @@ extern const struct kw_cli_help_page kw_cli_help_pages[];
 /* Returns the page with this name, or NULL. */
 const struct kw_cli_help_page *kw_cli_help_find(const char *name);
 
-/* Prints the page named args->command, which must exist, with the options that args->mask allows. */
-void kw_cli_help_print(FILE *out, const struct kw_cli_args *args);
-
-/* Prints that page on standard output. Returns KW_EXIT_OK. */
-int kw_cli_help(const struct kw_cli_args *args);
-
-/* Like kw_cli_help, but prints the page of `action` if that is an action of args->command. `action` may be NULL. */
-int kw_cli_help_action(const struct kw_cli_args *args, const char *action);
+/* Prints the page `name`, which must exist, with the options that the action with the bit `action` accepts. */
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *options, unsigned action);
 
 /* Prints a row of a two-column list, such as a command and its summary. Wraps `text`. */
 void kw_cli_help_row(FILE *out, const char *term, int column, const char *text);

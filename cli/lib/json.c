@@ -1,55 +1,72 @@
-/* Writing JSON. The string is the caller's; nothing fails. */
+/* See json.h. */
 #include "cli/lib/json.h"
 
 #include <string.h>
 
-#include "base/resp/json.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/report.h"
 
-void kw_cli_json_text(struct kw_str *out, const char *text) {
-    kw_json_append(out, kw_json_text(text));
-}
-
-static void array_print(struct kw_str *out, const redisReply *list) {
-    kw_str_append_text(out, "[");
-    for (size_t i = 0; i < list->elements; i++) {
-        if (i > 0) kw_str_append_text(out, ", ");
-        kw_cli_json_value(out, list->element[i]);
+json_t *kw_cli_json_lines(const struct kw_str *text) {
+    json_t *lines = json_array();
+    for (size_t at = 0, len; at < text->len; at += len + 1) {
+        len = strcspn(text->data + at, "\n");
+        json_array_append_new(lines, kw_json_bytes(text->data + at, len));
     }
-    kw_str_append_text(out, "]");
+    return lines;
 }
 
-void kw_cli_json_value(struct kw_str *out, const redisReply *value) {
-    switch (value->type) {
-    case REDIS_REPLY_INTEGER: kw_str_printf(out, "%lld", value->integer); break;
+static json_t *convert_list(const redisReply *list, json_t *(*convert)(const redisReply *)) {
+    json_t *array = json_array();
+    KW_CLI_FOREACH (item, list) json_array_append_new(array, convert(item));
+    return array;
+}
+
+json_t *kw_cli_json_value(const redisReply *reply) {
+    switch (reply != NULL ? reply->type : REDIS_REPLY_NIL) {
+    case REDIS_REPLY_INTEGER: return json_integer(reply->integer);
     case REDIS_REPLY_STRING:
     case REDIS_REPLY_STATUS:
-    case REDIS_REPLY_ERROR: kw_json_append(out, kw_json_bytes(value->str, value->len)); break;
-    case REDIS_REPLY_ARRAY: array_print(out, value); break;
-    default: kw_str_append_text(out, "null"); break;
+    case REDIS_REPLY_ERROR: return kw_json_bytes(reply->str, reply->len);
+    case REDIS_REPLY_ARRAY: return convert_list(reply, kw_cli_json_value);
+    default: return json_null();
     }
 }
 
-void kw_cli_json_map(struct kw_str *out, const redisReply *map, const char *skip) {
-    const char *separator = "";
-    kw_str_append_text(out, "{");
-    for (size_t i = 0; i + 1 < kw_cli_list_len(map); i += 2) {
-        const char *name = kw_cli_reply_text(map->element[i]);
-        if (skip != NULL && strcmp(name, skip) == 0) continue;
-        kw_str_append_text(out, separator);
-        kw_cli_json_text(out, name);
-        kw_str_append_text(out, ": ");
-        kw_cli_json_value(out, map->element[i + 1]);
-        separator = ", ";
-    }
-    kw_str_append_text(out, "}");
+json_t *kw_cli_json_map(const redisReply *map) {
+    json_t *object = json_object();
+    for (size_t i = 0; i + 1 < kw_cli_list_len(map); i += 2)
+        kw_json_set_bytes(object, map->element[i]->str, map->element[i]->len, kw_cli_json_value(map->element[i + 1]));
+    return object;
 }
 
-void kw_cli_json_maps(struct kw_str *out, const redisReply *list) {
-    kw_str_append_text(out, "[");
-    for (size_t i = 0; i < kw_cli_list_len(list); i++) {
-        if (i > 0) kw_str_append_text(out, ", ");
-        kw_cli_json_map(out, list->element[i], NULL);
-    }
-    kw_str_append_text(out, "]");
+json_t *kw_cli_json_maps(const redisReply *list) {
+    return convert_list(list, kw_cli_json_map);
+}
+
+json_t *kw_cli_json_add(json_t *object, const char *format, ...) {
+    va_list args;
+    va_start(args, format);
+    int rc = json_object_update_new(object, json_vpack_ex(NULL, 0, format, args));
+    va_end(args);
+    KW_ASSERT(rc == 0);
+    return object;
+}
+
+static int append_chunk(const char *bytes, size_t len, void *out) {
+    kw_str_append(out, bytes, len);
+    return 0;
+}
+
+/* With 15 digits, a number such as 0.1 is printed without its binary rounding error. */
+void kw_cli_json_append(struct kw_str *out, json_t *value) {
+    int rc = json_dump_callback(value, append_chunk, out, JSON_ENCODE_ANY | JSON_REAL_PRECISION(15));
+    KW_ASSERT(rc == 0);
+    json_decref(value);
+}
+
+void kw_cli_json_print(json_t *value) {
+    struct kw_str out = {0};
+    kw_cli_json_append(&out, value);
+    kw_str_append_text(&out, "\n");
+    kw_cli_output(&out);
 }

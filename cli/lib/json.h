@@ -1,21 +1,25 @@
-/* Pieces of JSON, appended to a string. Main thread. */
+/*
+ * Builds and prints JSON with Jansson. Functions that return a value return a new reference, and functions that take a
+ * `value` consume it. In strings, U+FFFD replaces bytes that are not UTF-8. Pass text that may contain such bytes to
+ * json_pack as "o" with kw_json_text, because "s" rejects it. Main thread.
+ */
 #ifndef KW_CLI_LIB_JSON_H
 #define KW_CLI_LIB_JSON_H
 
 #include <hiredis/hiredis.h>
 
-#include "base/str.h"
+#include "base/json.h"
 
-/* A JSON string; quotes and control characters escaped, U+FFFD for bytes that are no UTF-8. */
-void kw_cli_json_text(struct kw_str *out, const char *text);
+json_t *kw_cli_json_lines(const struct kw_str *text); /* an array with one string per line */
+json_t *kw_cli_json_value(const redisReply *reply);   /* a number, string, array or null */
+json_t *kw_cli_json_map(const redisReply *map);       /* an object, from a flat array of names and values */
+json_t *kw_cli_json_maps(const redisReply *list);     /* an array of such objects; empty for NULL */
 
-/* A value of a reply as it is: number, string, null, array. */
-void kw_cli_json_value(struct kw_str *out, const redisReply *value);
+/* Appends the members of the object that json_pack builds from `format`. Returns `object`. */
+json_t *kw_cli_json_add(json_t *object, const char *format, ...);
 
-/* A flat array of name and value as an object, without the field `skip` (NULL: with all fields). */
-void kw_cli_json_map(struct kw_str *out, const redisReply *map, const char *skip);
-
-/* An array of such maps. NULL is an empty one. */
-void kw_cli_json_maps(struct kw_str *out, const redisReply *list);
+/* These format `value` on one line. kw_cli_json_print writes the line to standard output and flushes it. */
+void kw_cli_json_append(struct kw_str *out, json_t *value);
+void kw_cli_json_print(json_t *value);
 
 #endif

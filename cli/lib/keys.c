@@ -6,11 +6,9 @@
 #include "cli/lib/keys.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
@@ -72,9 +70,7 @@ static bool key_hear(struct walker *walker, const struct kw_cli_keys_walk *walk,
         walk->see(walk->ctx, &key);
         walker->seen++;
     }
-    for (unsigned q = 0; q < walk->question_count; q++) {
-        if (answers[q] != NULL) freeReplyObject(answers[q]);
-    }
+    for (unsigned q = 0; q < walk->question_count; q++) freeReplyObject(answers[q]);
     return whole;
 }
 
@@ -82,7 +78,7 @@ static void hear(struct walker *walker, const struct kw_cli_keys_walk *walk) {
     const redisReply *keys = kw_cli_list_at(walker->page, 1);
     bool more = has_more(walker), whole = true;
     for (size_t i = 0; i < kw_cli_list_len(keys) && whole; i++) whole = key_hear(walker, walk, keys->element[i]);
-    if (walker->page != NULL) freeReplyObject(walker->page);
+    freeReplyObject(walker->page);
     walker->page = whole && more ? kw_cli_fleet_reply(walker->node) : NULL;
     walker->done = kw_cli_list_len(walker->page) != 2 || (walk->most > 0 && walker->seen >= walk->most);
     if (walker->done) return;
@@ -125,9 +121,7 @@ unsigned long long kw_cli_keys_go(struct kw_cli_fleet *fleet, const unsigned *no
         if (walk->pause != NULL) walk->pause(walk->ctx, seen);
         if (more) rest(kw_clock_us() - begun_us, walk->share);
     }
-    for (unsigned i = 0; i < count; i++) {
-        if (walkers[i].page != NULL) freeReplyObject(walkers[i].page);
-    }
+    for (unsigned i = 0; i < count; i++) freeReplyObject(walkers[i].page);
     kw_free(walkers);
     return seen;
 }

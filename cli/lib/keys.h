@@ -5,6 +5,7 @@
 #ifndef KW_CLI_LIB_KEYS_H
 #define KW_CLI_LIB_KEYS_H
 
+#include "base/str.h"
 #include "cli/lib/node_pool.h"
 
 enum { KW_CLI_KEYS_QUESTIONS_MAX = 3 };

@@ -4,11 +4,12 @@
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
+#include <string.h>
 #include <uv.h>
 
 #include "base/alloc.h"
 #include "cli/lib/credentials.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/tls.h"
 #include "cluster/topology/seeds.h"
 
@@ -58,7 +59,7 @@ static redisContext *connect_to(const char *host, unsigned port, bool tls, unsig
         (void)snprintf(error, error_size, "%s",
                        link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
     }
-    if (link != NULL) redisFree(link);
+    redisFree(link);
     return NULL;
 }
 
@@ -86,19 +87,26 @@ redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const c
     return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, login->user, password, timeout_ms, error, error_size);
 }
 
-redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
-    enum { TIMEOUT_MS = 2000 };
+redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,
+                                       unsigned timeout_ms, char *error, size_t error_size) {
     struct kw_seed *at = NULL;
     if (kw_seeds_parse(&at, address, error, error_size) < 1) return NULL;
-    redisContext *link = kw_cli_link_open_proxy_at(at->host, at->port, NULL, TIMEOUT_MS, error, error_size);
+    redisContext *link =
+        kw_cli_link_open_at(peer, at->host, at->port, login->user, login->password, timeout_ms, error, error_size);
     kw_free(at);
     return link;
+}
+
+redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
+    enum { TIMEOUT_MS = 2000 };
+    return kw_cli_link_open_address(KW_TLS_PROXIES, address, &kw_cli_credentials()->proxy, TIMEOUT_MS, error,
+                                    error_size);
 }
 
 redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...) {
     va_list args;
     va_start(args, fmt);
-    redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
+    redisReply *reply = link != NULL && link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
     va_end(args);
     return reply;
 }
@@ -117,4 +125,15 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
     if (!good) (void)snprintf(error, error_size, "%s", reply->str);
     freeReplyObject(reply);
     return good;
+}
+
+long long kw_cli_link_number(redisContext *link, const char *command, long long fallback) {
+    redisReply *reply = kw_cli_link_command(link, command);
+    long long number = kw_cli_reply_int(reply, fallback);
+    freeReplyObject(reply);
+    return number;
+}
+
+bool kw_cli_is_loopback(const char *host) {
+    return strncmp(host, "127.", 4) == 0 || strcmp(host, "::1") == 0;
 }

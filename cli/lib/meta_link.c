@@ -23,65 +23,39 @@
 #include "base/random.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
 #define SECRET_SOURCES "KEYWAY_SECRET, --secret-file or the credentials file"
 
 enum {
-    LIMIT_MS = 5000,
     CONNECT_MS = 1000,
     PAUSE_MS = 50,
     WORDS_MAX = 16,
     ID_LEN = 32,
-    ADDRESS_SIZE = KW_SEED_HOST_MAX + 16,
-};
-
-struct kw_cli_meta_link {
-    const struct kw_cli_meta_target *target; /* ref */
-    redisContext *context;                   /* own; NULL: not connected */
-    struct kw_seed hint;                     /* the leader, as a node named it; port 0: none */
-    unsigned next;                           /* of the list, to be tried next */
-    unsigned limit_ms;
-    int code;
-    char error[512];
-    char node[ADDRESS_SIZE];
 };
 
 /* What a reply means for the call. */
 enum verdict { DONE, REFUSED, GO_ON, WAIT, UNSURE };
 
-struct kw_cli_meta_link *kw_cli_meta_link_new(const struct kw_cli_meta_target *target) {
-    struct kw_cli_meta_link *link = kw_calloc(1, sizeof(*link));
-    link->target = target;
-    link->limit_ms = LIMIT_MS;
-    return link;
-}
-
 static void disconnect(struct kw_cli_meta_link *link) {
-    if (link->context != NULL) redisFree(link->context);
+    redisFree(link->context);
     link->context = NULL;
 }
 
-void kw_cli_meta_link_free(struct kw_cli_meta_link *link) {
+struct kw_cli_meta_link *kw_cli_meta_open(const struct kw_cli_meta_options *options, unsigned limit_ms) {
+    struct kw_cli_meta_link *link = kw_calloc(1, sizeof(*link));
+    link->limit_ms = limit_ms;
+    if (kw_cli_meta_target_resolve(&link->target, options) == 0) return link;
+    kw_cli_meta_close(link);
+    return NULL;
+}
+
+void kw_cli_meta_close(struct kw_cli_meta_link *link) {
     if (link == NULL) return;
     disconnect(link);
+    kw_free(link->target.nodes);
     kw_free(link);
-}
-
-void kw_cli_meta_link_limit(struct kw_cli_meta_link *link, unsigned limit_ms) {
-    link->limit_ms = limit_ms;
-}
-
-int kw_cli_meta_link_code(const struct kw_cli_meta_link *link) {
-    return link->code;
-}
-
-const char *kw_cli_meta_link_error(const struct kw_cli_meta_link *link) {
-    return link->error;
-}
-
-const char *kw_cli_meta_link_node(const struct kw_cli_meta_link *link) {
-    return link->node;
 }
 
 static void fail(struct kw_cli_meta_link *link, int code, const char *text) {
@@ -96,7 +70,7 @@ static const struct kw_seed *node_choose(struct kw_cli_meta_link *link, struct k
         link->hint.port = 0;
         return hint;
     }
-    return &link->target->nodes[link->next++ % link->target->node_count];
+    return &link->target.nodes[link->next++ % link->target.node_count];
 }
 
 static bool connect_next(struct kw_cli_meta_link *link) {
@@ -106,7 +80,7 @@ static bool connect_next(struct kw_cli_meta_link *link) {
     bool v6 = strchr(node->host, ':') != NULL;
     (void)snprintf(link->node, sizeof(link->node), v6 ? "[%s]:%u" : "%s:%u", node->host, node->port);
     unsigned wait_ms = link->limit_ms < CONNECT_MS ? link->limit_ms : CONNECT_MS;
-    link->context = kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, link->target->secret, wait_ms, error,
+    link->context = kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, link->target.secret, wait_ms, error,
                                         sizeof(error));
     if (link->context != NULL) return true;
     bool refused = strncmp(error, "WRONGPASS", 9) == 0;
@@ -145,10 +119,10 @@ static enum verdict error_judge(struct kw_cli_meta_link *link, const char *text)
         if (strlen(row->word) != len || strncmp(text, row->word, len) != 0) continue;
         if (row->code == KW_EINVALID)
             fail(link, row->code,
-                 link->target->secret[0] == '\0' ? "the metadata service requires a secret. Set KEYWAY_SECRET, or pass "
-                                                   "--credentials or --secret-file."
-                                                 : "the metadata service rejected the secret. Check " SECRET_SOURCES
-                                                   ".");
+                 link->target.secret[0] == '\0' ? "the metadata service requires a secret. Set KEYWAY_SECRET, or pass "
+                                                  "--credentials or --secret-file."
+                                                : "the metadata service rejected the secret. Check " SECRET_SOURCES
+                                                  ".");
         else
             fail(link, row->code, text);
         if (row->verdict == GO_ON && text[len] == ' ') hint_take(link, text + len + 1);
@@ -199,47 +173,89 @@ static redisReply *call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mod
         if (late || (unsure && once)) return NULL;
         /* A named leader is tried at once; a fruitless round is followed by a pause. */
         bool pause =
-            verdict == WAIT || (link->hint.port == 0 && tries % link->target->node_count == 0) || tries > WORDS_MAX;
+            verdict == WAIT || (link->hint.port == 0 && tries % link->target.node_count == 0) || tries > WORDS_MAX;
         if (pause) kw_process_pause_ms(PAUSE_MS);
     }
 }
 
 redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **words,
                                   const size_t *lens, size_t count) {
-    const char *all[WORDS_MAX + 3] = {"KEYWAY"};
-    size_t sizes[WORDS_MAX + 3] = {6};
-    char id[ID_LEN + 1];
-    size_t n = 1;
-    KW_ASSERT(count <= WORDS_MAX);
     if (mode == KW_CLI_META_PLAIN) return call(link, mode, words, lens, count);
-    if (mode == KW_CLI_META_LEADER) {
-        all[n] = "LINEAR";
-        sizes[n++] = 6;
-    } else if (mode == KW_CLI_META_WRITE) {
+    const char **all = (const char **)kw_calloc(count + 3, sizeof(*all));
+    size_t *sizes = kw_calloc(count + 3, sizeof(*sizes)), n = 0;
+    char id[ID_LEN + 1];
+    all[n++] = "KEYWAY";
+    if (mode == KW_CLI_META_LEADER) all[n++] = "LINEAR";
+    if (mode == KW_CLI_META_WRITE) {
         kw_random_hex(id, sizeof(id));
-        all[n] = "ID";
-        sizes[n++] = 2;
-        all[n] = id;
-        sizes[n++] = ID_LEN;
+        all[n++] = "ID";
+        all[n++] = id;
     }
-    for (size_t i = 0; i < count; i++) {
-        all[n] = words[i];
-        sizes[n++] = lens[i];
-    }
-    return call(link, mode, all, sizes, n);
+    memcpy((void *)(all + n), (const void *)words, count * sizeof(*words));
+    for (size_t i = 0; i < n + count; i++) sizes[i] = i >= n && lens != NULL ? lens[i - n] : strlen(all[i]);
+    redisReply *reply = call(link, mode, all, sizes, n + count);
+    kw_free((void *)all);
+    kw_free(sizes);
+    return reply;
 }
 
 redisReply *kw_cli_meta_ask(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...) {
     const char *words[WORDS_MAX];
-    size_t lens[WORDS_MAX];
     size_t count = 0;
     va_list args;
     va_start(args, mode);
     for (const char *word = va_arg(args, const char *); word != NULL; word = va_arg(args, const char *)) {
         KW_ASSERT(count < WORDS_MAX);
-        words[count] = word;
-        lens[count++] = strlen(word);
+        words[count++] = word;
     }
     va_end(args);
-    return kw_cli_meta_ask_words(link, mode, words, lens, count);
+    return kw_cli_meta_ask_words(link, mode, words, NULL, count);
+}
+
+int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const char *what) {
+    const char *error = link->error;
+    switch (link->code) {
+    case KW_EUNREACHABLE:
+        kw_report_error("Command '%s' failed: cannot reach any metadata node (%s). Last error: %s", what,
+                        link->target.origin, error);
+        break;
+    case KW_EINDOUBT:
+        kw_report_error("Command '%s' may or may not have taken effect, because its response was lost. Run `keyway-cli "
+                        "status` to check. Last error: %s",
+                        what, error);
+        break;
+    case KW_ENOTLEADER:
+        kw_report_error("Command '%s' failed: the metadata service has no leader. Check that a majority of the "
+                        "metadata nodes are running. Last error: %s",
+                        what, error);
+        break;
+    default: kw_report_error("Command '%s' failed: %s", what, error); break;
+    }
+    return KW_EXIT_FAILED;
+}
+
+redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *what) {
+    redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, subcommand, NULL);
+    if (reply == NULL) (void)kw_cli_meta_failed(link, what);
+    return reply;
+}
+
+void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, const char *secret) {
+    *view = (struct kw_cli_meta_view){0};
+    struct kw_cli_login login = {.password = secret};
+    redisContext *link =
+        kw_cli_link_open_address(KW_TLS_META, address, &login, CONNECT_MS, view->error, sizeof(view->error));
+    if (link == NULL) return;
+    redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
+    view->answers = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
+    if (!view->answers)
+        (void)snprintf(view->error, sizeof(view->error), "%s", kw_cli_reply_error(reply, "no response"));
+    (void)snprintf(view->role, sizeof(view->role), "%s", kw_cli_map_text(reply, "role"));
+    view->leader = kw_cli_map_int(reply, "leader", 0);
+    view->term = kw_cli_map_int(reply, "term", 0);
+    view->applied_index = kw_cli_map_int(reply, "applied_index", 0);
+    view->attached = kw_cli_map_int(reply, "attached", 0) != 0;
+    view->impaired = kw_cli_list_len(kw_cli_map_get(reply, "problems")) > 0;
+    freeReplyObject(reply);
+    redisFree(link);
 }

@@ -19,21 +19,12 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "cli/lib/credentials.h"
+#include "cli/lib/local_state.h"
 #include "cli/lib/report.h"
-#include "cli/local/state.h"
 
 #define DEFAULT_ADDRESS "127.0.0.1:7380"
 
 static const char *const local_dirs[] = {".keyway/local", ".keyway"};
-
-bool kw_cli_meta_target_option(struct kw_cli_meta_target *target, int id, const char *value) {
-    switch (id) {
-    case KW_CLI_META_OPT_META: target->meta = value; return true;
-    case KW_CLI_META_OPT_SECRET: target->secret_file = value; return true;
-    case KW_CLI_META_OPT_DIR: target->dir = value; return true;
-    default: return false;
-    }
-}
 
 int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
     FILE *file = fopen(path, "re");
@@ -67,7 +58,7 @@ static bool local_load(struct kw_cli_local_state *state, const char *dir) {
     return realpath(dir, state->dir) != NULL && kw_cli_local_state_load(state) == 0 && state->meta_count > 0;
 }
 
-static int local_take(struct kw_cli_meta_target *target, const struct kw_cli_local_state *state) {
+static int local_take(struct kw_cli_meta_target *target, const struct kw_cli_local_state *state, bool has_secret) {
     struct kw_str text = {0};
     for (unsigned i = 0; i < state->meta_count; i++) {
         kw_str_printf(&text, "%s127.0.0.1:%u", i > 0 ? "," : "", (unsigned)state->metas[i].port);
@@ -75,7 +66,7 @@ static int local_take(struct kw_cli_meta_target *target, const struct kw_cli_loc
     int rc = addresses_take(target, text.data);
     kw_str_deinit(&text);
     (void)snprintf(target->origin, sizeof(target->origin), "the local cluster in %s", state->dir);
-    if (rc != 0 || target->secret_file != NULL) return rc;
+    if (rc != 0 || has_secret) return rc;
     return kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), target->secret);
 }
 
@@ -88,28 +79,28 @@ static bool local_find(struct kw_cli_local_state *state, const char *dir) {
     return false;
 }
 
-int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target) {
+int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target, const struct kw_cli_meta_options *options) {
     const char *said = kw_cli_credentials()->meta_secret;
-    if (target->meta != NULL && target->dir != NULL) {
+    if (options->addresses != NULL && options->dir != NULL) {
         kw_report_error("Pass either --meta or --dir, not both.");
         return KW_EINVALID;
     }
-    if (target->secret_file != NULL) {
-        int rc = kw_cli_secret_read(target->secret_file, target->secret);
+    if (options->secret_file != NULL) {
+        int rc = kw_cli_secret_read(options->secret_file, target->secret);
         if (rc != 0) return rc;
     } else if (said != NULL) {
         (void)snprintf(target->secret, sizeof(target->secret), "%s", said);
     }
-    if (target->meta != NULL) {
+    if (options->addresses != NULL) {
         (void)snprintf(target->origin, sizeof(target->origin), "from --meta");
-        return addresses_take(target, target->meta);
+        return addresses_take(target, options->addresses);
     }
     struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
     int rc;
-    if (local_find(state, target->dir)) {
-        rc = local_take(target, state);
-    } else if (target->dir != NULL) {
-        kw_report_error("There is no local cluster with metadata nodes in %s.", target->dir);
+    if (local_find(state, options->dir)) {
+        rc = local_take(target, state, options->secret_file != NULL);
+    } else if (options->dir != NULL) {
+        kw_report_error("There is no local cluster with metadata nodes in %s.", options->dir);
         rc = KW_EUNKNOWN;
     } else {
         (void)snprintf(target->origin, sizeof(target->origin), "using the default address; pass --meta to change it");
@@ -117,9 +108,4 @@ int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target) {
     }
     kw_free(state);
     return rc;
-}
-
-void kw_cli_meta_target_deinit(struct kw_cli_meta_target *target) {
-    kw_free(target->nodes);
-    target->nodes = NULL;
 }

@@ -12,14 +12,12 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/manage/meta.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 
@@ -27,27 +25,11 @@
 
 enum { ANSWER_MS = 3000, FAILED_ANSWER_MS = 300, LEAST_MS = 50, LOOK_MS = 1000 };
 
-bool kw_cli_fleet_target_take(struct kw_cli_fleet_target *target, int id, const char *value) {
-    if (kw_cli_meta_target_option(&target->meta, id, value)) return true;
-    switch (id) {
-    case KW_CLI_FLEET_OPT_USER: target->login.user = value; return true;
-    case KW_CLI_FLEET_OPT_JSON: target->json = true; return true;
-    case KW_CLI_ARGS_WORD:
-        if (target->address == NULL) {
-            target->address = value;
-            return true;
-        }
-        kw_report_error("Unexpected argument '%s'. Pass the address of only one Redis node.", value);
-        return false;
-    default: return false;
-    }
-}
-
 /* ---- single nodes */
 
 static void lose(struct kw_cli_fleet_node *node, const char *why) {
     (void)snprintf(node->error, sizeof(node->error), "%.127s", why);
-    if (node->link != NULL) redisFree(node->link);
+    redisFree(node->link);
     node->link = NULL;
 }
 
@@ -67,6 +49,14 @@ redisReply *kw_cli_fleet_reply(struct kw_cli_fleet_node *node) {
     return NULL;
 }
 
+redisReply *kw_cli_fleet_command(struct kw_cli_fleet_node *node, const char *format, ...) {
+    va_list args;
+    va_start(args, format);
+    if (node->link != NULL) (void)redisvAppendCommand(node->link, format, args);
+    va_end(args);
+    return kw_cli_fleet_reply(node);
+}
+
 static void node_connect(struct kw_cli_fleet_node *node, const struct kw_cli_login *login) {
     node->link = kw_cli_link_open_at(KW_TLS_NODES, node->at->host, node->at->port, login->user, login->password,
                                      node->at->failed ? FAILED_ANSWER_MS : ANSWER_MS, node->error, sizeof(node->error));
@@ -80,9 +70,13 @@ static void patience_set(struct kw_cli_fleet_node *node, uint64_t ms) {
 }
 
 /* The time is for all together: each has been at it since the first was waited for. */
-void kw_cli_fleet_ask(struct kw_cli_fleet *fleet, const char *command, redisReply **replies) {
+redisReply **kw_cli_fleet_ask(struct kw_cli_fleet *fleet, const char *format, ...) {
+    redisReply **replies = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*replies));
     for (unsigned i = 0; i < fleet->count; i++) {
-        if (fleet->nodes[i].link != NULL) (void)redisAppendCommand(fleet->nodes[i].link, command);
+        va_list args;
+        va_start(args, format);
+        if (fleet->nodes[i].link != NULL) (void)redisvAppendCommand(fleet->nodes[i].link, format, args);
+        va_end(args);
         kw_cli_fleet_flush(&fleet->nodes[i]);
     }
     uint64_t deadline_ms = kw_clock_ms() + ANSWER_MS;
@@ -92,31 +86,26 @@ void kw_cli_fleet_ask(struct kw_cli_fleet *fleet, const char *command, redisRepl
         replies[i] = kw_cli_fleet_reply(&fleet->nodes[i]);
         patience_set(&fleet->nodes[i], ANSWER_MS);
     }
+    return replies;
 }
 
 void kw_cli_fleet_free(const struct kw_cli_fleet *fleet, redisReply **replies) {
-    for (unsigned i = 0; i < fleet->count; i++) {
-        if (replies[i] != NULL) freeReplyObject(replies[i]);
-        replies[i] = NULL;
-    }
+    for (unsigned i = 0; i < fleet->count; i++) freeReplyObject(replies[i]);
+    kw_free((void *)replies);
 }
 
 /* READONLY: a replica in a cluster sends its clients to the primary otherwise. */
 void kw_cli_fleet_choose(struct kw_cli_fleet *fleet, bool replicas, unsigned *nodes) {
-    redisReply **replies = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*replies));
     for (unsigned i = 0; i < fleet->shard_count; i++) nodes[i] = fleet->primaries[i];
-    if (replicas) {
-        kw_cli_fleet_ask(fleet, "READONLY", replies);
-        kw_cli_fleet_free(fleet, replies);
-        kw_cli_fleet_ask(fleet, "INFO replication", replies);
-    }
+    if (!replicas) return;
+    kw_cli_fleet_free(fleet, kw_cli_fleet_ask(fleet, "READONLY"));
+    redisReply **replies = kw_cli_fleet_ask(fleet, "INFO replication");
     for (unsigned i = 0; i < fleet->count; i++) {
         const char *info = kw_cli_reply_text(replies[i]);
         if (fleet->nodes[i].shard > 0 && kw_cli_info_is(info, "master_link_status", "up"))
             nodes[fleet->nodes[i].shard - 1] = i;
     }
     kw_cli_fleet_free(fleet, replies);
-    kw_free((void *)replies);
 }
 
 bool kw_cli_fleet_complain(const struct kw_cli_fleet *fleet) {
@@ -159,7 +148,7 @@ static void topology_take(struct kw_cli_fleet *fleet, struct kw_topology *topolo
         if (known >= 0) fleet->nodes[i] = before[known];
         if (known >= 0) before[known].link = NULL;
         fleet->nodes[i].at = &topology->nodes[i];
-        if (known < 0) node_connect(&fleet->nodes[i], &fleet->target->login);
+        if (known < 0) node_connect(&fleet->nodes[i], fleet->login);
     }
     for (unsigned i = 0; i < count; i++) lose(&before[i], "");
     kw_free(before);
@@ -169,10 +158,9 @@ static void topology_take(struct kw_cli_fleet *fleet, struct kw_topology *topolo
 
 /* Only a node itself tells of its open slots, and each may know of a node that others have not met yet. */
 static void views_merge(struct kw_cli_fleet *fleet) {
-    redisReply **texts = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*texts));
+    redisReply **texts = kw_cli_fleet_ask(fleet, "CLUSTER NODES");
     struct kw_topo_view **views = (struct kw_topo_view **)kw_calloc(fleet->count + 1, sizeof(*views));
     size_t count = 0;
-    kw_cli_fleet_ask(fleet, "CLUSTER NODES", texts);
     for (unsigned i = 0; i < fleet->count; i++) {
         const char *text = kw_cli_reply_text(texts[i]);
         if (kw_topo_view_parse(&views[count], text, strlen(text), fleet->nodes[i].at->host) == 0) count++;
@@ -182,7 +170,6 @@ static void views_merge(struct kw_cli_fleet *fleet) {
     if (merged != NULL) topology_take(fleet, merged);
     for (size_t i = 0; i < count; i++) kw_topo_view_free(views[i]);
     kw_free((void *)views);
-    kw_free((void *)texts);
 }
 
 /* ---- finding the cluster */
@@ -203,7 +190,7 @@ static int node_look(struct kw_cli_fleet *fleet, const struct kw_cli_redis_node 
 
 static int address_look(struct kw_cli_fleet *fleet, const char *address) {
     struct kw_cli_redis_node node;
-    int rc = kw_cli_redis_node_open_at(&node, address, &fleet->target->login, ANSWER_MS);
+    int rc = kw_cli_redis_node_open_at(&node, address, fleet->login, ANSWER_MS);
     if (rc != 0) return rc;
     rc = node_look(fleet, &node);
     kw_cli_redis_node_close(&node);
@@ -220,17 +207,16 @@ static struct kw_topology *named_ask(const struct kw_cli_login *login, const cha
     if (kw_seeds_parse(&at, address, error, sizeof(error)) != 1) return NULL;
     redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, LOOK_MS,
                                              error, sizeof(error));
-    redisReply *reply = link != NULL ? kw_cli_link_command(link, "CLUSTER NODES") : NULL;
+    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
     const char *text = kw_cli_reply_text(reply);
     if (kw_topo_view_parse(&view, text, strlen(text), at->host) == 0 &&
         !(complete && kw_topo_view_unusable_address(view, 0)))
         topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    else if (reply != NULL && reply->type == REDIS_REPLY_ERROR &&
-             strstr(reply->str, "cluster support disabled") != NULL)
+    else if (strstr(kw_cli_reply_error(reply, ""), "cluster support disabled") != NULL)
         topology = kw_topology_standalone(at->host, at->port);
     kw_topo_view_free(view);
-    if (reply != NULL) freeReplyObject(reply);
-    if (link != NULL) redisFree(link);
+    freeReplyObject(reply);
+    redisFree(link);
     kw_free(at);
     return topology;
 }
@@ -239,11 +225,9 @@ static struct kw_topology *named_ask(const struct kw_cli_login *login, const cha
 static bool service_look(struct kw_cli_fleet *fleet, const redisReply *nodes) {
     enum { COMPLETE, REACHABLE, UNREACHABLE };
     for (int pass = COMPLETE; pass <= UNREACHABLE; pass++) {
-        for (size_t i = 0; i < kw_cli_list_len(nodes); i++) {
-            const redisReply *node = kw_cli_list_at(nodes, i);
+        KW_CLI_FOREACH (node, nodes) {
             if ((kw_cli_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
-            struct kw_topology *topology =
-                named_ask(&fleet->target->login, kw_cli_map_text(node, "address"), pass == COMPLETE);
+            struct kw_topology *topology = named_ask(fleet->login, kw_cli_map_text(node, "address"), pass == COMPLETE);
             if (topology == NULL) continue;
             topology_take(fleet, topology);
             if (!topology->standalone) views_merge(fleet);
@@ -255,23 +239,28 @@ static bool service_look(struct kw_cli_fleet *fleet, const redisReply *nodes) {
     return false;
 }
 
+redisReply *kw_cli_fleet_families(const struct kw_cli_fleet *fleet) {
+    if (fleet->meta == NULL) return NULL;
+    return kw_cli_meta_ask(fleet->meta, KW_CLI_META_ANY, "GET", "families", FAMILIES_ROW, NULL);
+}
+
 /* Keys are shown by the names that clients have for them (cli/lib/keys.c). Used until the process ends. */
 static void families_take(struct kw_cli_fleet *fleet) {
     char why[160];
-    redisReply *reply = kw_cli_meta_ask(fleet->meta, KW_CLI_META_ANY, "GET", "families", FAMILIES_ROW, NULL);
+    redisReply *reply = kw_cli_fleet_families(fleet);
     static struct kw_families *families;
     if (families == NULL) families = kw_families_new(kw_cli_reply_text(reply), why, sizeof(why));
     if (families != NULL) kw_space_use_families(families);
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
 }
 
-static bool service_ask(struct kw_cli_fleet *fleet, struct kw_cli_meta_target *target, const char *what) {
-    fleet->meta = kw_cli_meta_open(target, ANSWER_MS);
+static bool service_ask(struct kw_cli_fleet *fleet, const struct kw_cli_meta_options *meta, const char *what) {
+    fleet->meta = kw_cli_meta_open(meta, ANSWER_MS);
     if (fleet->meta == NULL) return false;
     redisReply *nodes = kw_cli_meta_ask(fleet->meta, KW_CLI_META_ANY, "NODES", NULL);
     bool good = false;
     if (nodes == NULL) {
-        (void)kw_cli_meta_failed(fleet->meta, target, what);
+        (void)kw_cli_meta_failed(fleet->meta, what);
         kw_report_error(
             "To run without the metadata service, pass the address of any Redis node: `keyway-cli %s HOST:PORT`.",
             what);
@@ -281,15 +270,14 @@ static bool service_ask(struct kw_cli_fleet *fleet, struct kw_cli_meta_target *t
         families_take(fleet);
         good = service_look(fleet, nodes);
     }
-    if (nodes != NULL) freeReplyObject(nodes);
+    freeReplyObject(nodes);
     return good;
 }
 
-bool kw_cli_fleet_open(struct kw_cli_fleet *fleet, struct kw_cli_fleet_target *target, const char *what) {
-    *fleet = (struct kw_cli_fleet){.target = target};
-    if (!kw_cli_login_complete(&target->login)) return false;
-    if (target->address == NULL) return service_ask(fleet, &target->meta, what);
-    return address_look(fleet, target->address) == 0;
+bool kw_cli_fleet_open(struct kw_cli_fleet *fleet, const struct kw_cli_meta_options *meta,
+                       const struct kw_cli_login *login, const char *address, const char *what) {
+    *fleet = (struct kw_cli_fleet){.login = login};
+    return address != NULL ? address_look(fleet, address) == 0 : service_ask(fleet, meta, what);
 }
 
 void kw_cli_fleet_close(struct kw_cli_fleet *fleet) {
@@ -297,6 +285,6 @@ void kw_cli_fleet_close(struct kw_cli_fleet *fleet) {
     kw_free(fleet->nodes);
     kw_free(fleet->primaries);
     kw_topology_unref(fleet->topology);
-    if (fleet->target != NULL) kw_cli_meta_close(fleet->meta, &fleet->target->meta); /* NULL if never opened */
+    kw_cli_meta_close(fleet->meta);
     *fleet = (struct kw_cli_fleet){0};
 }

@@ -7,28 +7,9 @@
 
 #include <hiredis/hiredis.h>
 
+#include "cli/lib/credentials.h"
 #include "cli/lib/meta_link.h"
-#include "cli/lib/redis_node.h"
 #include "cluster/topology/topology.h"
-
-/* Which cluster: the one that the metadata service has, or that of a Redis node that was named. */
-struct kw_cli_fleet_target {
-    struct kw_cli_meta_target meta;
-    struct kw_cli_login login;
-    const char *address; /* "host:port" of the Redis node; borrowed from argv, NULL: ask the metadata service */
-    bool json;
-};
-
-enum { KW_CLI_FLEET_OPT_USER = KW_CLI_META_OPT_LAST + 1, KW_CLI_FLEET_OPT_JSON, KW_CLI_FLEET_OPT_LAST };
-
-/* Rows for the table of options of such a command. */
-#define KW_CLI_FLEET_OPTIONS                                                                                           \
-    {"json", NULL, "Print output as JSON", KW_CLI_FLEET_OPT_JSON, 0}, KW_CLI_LOGIN_OPTION(KW_CLI_FLEET_OPT_USER),      \
-        KW_CLI_META_OPTIONS
-
-/* One more row, for those that ask proxies, too. */
-#define KW_CLI_PROXY_OPTION(id, only)                                                                                  \
-    { "proxy", "HOST:PORT", "Query only this proxy (default: all proxies known to the metadata service)", id, only }
 
 struct kw_cli_fleet_node {
     const struct kw_topo_node *at; /* ref, of the topology */
@@ -38,34 +19,36 @@ struct kw_cli_fleet_node {
 };
 
 struct kw_cli_fleet {
-    struct kw_cli_fleet_target *target; /* ref */
-    struct kw_cli_meta_link *meta;      /* own; NULL: a Redis node was named */
-    struct kw_topology *topology;       /* own reference */
-    struct kw_cli_fleet_node *nodes;    /* own; in the order of the topology */
+    const struct kw_cli_login *login; /* ref */
+    struct kw_cli_meta_link *meta;    /* own; NULL: a Redis node was named */
+    struct kw_topology *topology;     /* own reference */
+    struct kw_cli_fleet_node *nodes;  /* own; in the order of the topology */
     unsigned count;
     unsigned shard_count;
     unsigned *primaries; /* own; of each shard, by its number less 1: the index of its primary */
 };
 
 /*
- * Takes an option, or the word that names a Redis node. False: it is none of these, and reported where it is a word too
- * many.
- */
-bool kw_cli_fleet_target_take(struct kw_cli_fleet_target *target, int id, const char *value);
-
-/*
  * Finds the cluster and connects to its nodes. False, and reported, when nobody tells what it is; kw_cli_fleet_close
- * frees in either case. `target` stays borrowed.
+ * frees in either case. Starts from the Redis node at `address`, or from the metadata service if that is NULL. `login`
+ * stays borrowed.
  */
-bool kw_cli_fleet_open(struct kw_cli_fleet *fleet, struct kw_cli_fleet_target *target, const char *what);
+bool kw_cli_fleet_open(struct kw_cli_fleet *fleet, const struct kw_cli_meta_options *meta,
+                       const struct kw_cli_login *login, const char *address, const char *what);
 void kw_cli_fleet_close(struct kw_cli_fleet *fleet);
 
 /*
- * Sends a command to every node that answers, and collects the replies: one a node, to be freed, NULL where there is
- * none. All nodes work on it at the same time.
+ * Sends a command (in hiredis's format) to every connected node in parallel. Returns one reply per node, or NULL for a
+ * node that did not respond. Free the array and the replies with kw_cli_fleet_free.
  */
-void kw_cli_fleet_ask(struct kw_cli_fleet *fleet, const char *command, redisReply **replies);
+redisReply **kw_cli_fleet_ask(struct kw_cli_fleet *fleet, const char *format, ...);
 void kw_cli_fleet_free(const struct kw_cli_fleet *fleet, redisReply **replies);
+
+/* Sends a command to one node and waits. Returns the reply, which the caller frees, or NULL if the node is gone. */
+redisReply *kw_cli_fleet_command(struct kw_cli_fleet_node *node, const char *format, ...);
+
+/* Returns the key families that the metadata service has stored, or NULL. The caller frees the reply. */
+redisReply *kw_cli_fleet_families(const struct kw_cli_fleet *fleet);
 
 /*
  * For each shard the node that is to be asked for much: a replica in sync, which spares the primary, where there is one

@@ -2,14 +2,12 @@
 #include "cli/lib/redis_node.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -39,15 +37,14 @@ static bool peer_read(struct kw_cli_redis_node *node) {
     return inet_ntop(addr.ss_family, raw, node->host, sizeof(node->host)) != NULL;
 }
 
-int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed *at, const struct kw_cli_login *login,
-                           unsigned timeout_ms) {
+int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
+                           const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[256] = "the connection was closed";
-    (void)snprintf(node->name, sizeof(node->name), strchr(at->host, ':') != NULL ? "[%s]:%u" : "%s:%u", at->host,
-                   at->port);
-    node->port = at->port;
+    (void)snprintf(node->name, sizeof(node->name), strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);
+    node->port = port;
     node->login = *login;
-    node->link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password, timeout_ms, error,
-                                     sizeof(error));
+    node->link =
+        kw_cli_link_open_at(KW_TLS_NODES, host, port, login->user, login->password, timeout_ms, error, sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
     kw_report_error("Cannot connect to Redis node %s: %s%s", node->name, error,
@@ -66,29 +63,43 @@ int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *addres
         if (count > 0) kw_free(seeds);
         return KW_EINVALID;
     }
-    int rc = kw_cli_redis_node_open(node, seeds, login, timeout_ms);
+    int rc = kw_cli_redis_node_open(node, seeds->host, seeds->port, login, timeout_ms);
     kw_free(seeds);
     return rc;
 }
 
 void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
-    if (node->link != NULL) redisFree(node->link);
+    redisFree(node->link);
     node->link = NULL;
 }
 
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
     redisReply *reply = kw_cli_link_command(node->link, command);
     if (reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS)) return reply;
-    const char *said = reply == NULL                      ? "no response"
-                       : reply->type == REDIS_REPLY_ERROR ? reply->str
-                                                          : "unexpected reply type";
+    const char *said = kw_cli_reply_error(reply, reply == NULL ? "no response" : "unexpected reply type");
     bool login = strncmp(said, "NOAUTH", 6) == 0;
     kw_report_error("%s failed on node %s: %s", command, node->name,
                     login ? "the node requires a password. Set " KW_CLI_PASSWORD_HINT
                             ", and pass --username for an ACL user."
                           : said);
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return NULL;
+}
+
+int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text) {
+    redisReply *reply = kw_cli_redis_node_text(node, command);
+    int found = reply == NULL ? -1 : strstr(reply->str, text) != NULL;
+    freeReplyObject(reply);
+    return found;
+}
+
+bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other,
+                            unsigned bus_port) {
+    char error[256];
+    bool sent = kw_cli_link_succeeds(node->link, error, sizeof(error), "CLUSTER MEET %s %u %u", other->host,
+                                     other->port, bus_port);
+    if (!sent) kw_report_error("CLUSTER MEET failed on node %s: %s", node->name, error);
+    return sent;
 }
 
 int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node) {
@@ -123,8 +134,8 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-/* Replaces the host of the node `id` in the output of CLUSTER NODES. Each line begins with "id host:port@". */
-static void replace_host(struct kw_str *text, const char *id, const char *host) {
+/* Each line begins with "id host:port@". */
+void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host) {
     struct kw_str result = {0};
     for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
         end = strchrnul(line, '\n');
@@ -138,7 +149,8 @@ static void replace_host(struct kw_str *text, const char *id, const char *host) 
     *text = result;
 }
 
-static struct kw_topology *parse_topology(const char *text, size_t len, const char *host, struct kw_topo_view **view) {
+struct kw_topology *kw_cli_cluster_nodes_parse(const char *text, size_t len, const char *host,
+                                               struct kw_topo_view **view) {
     *view = NULL;
     if (kw_topo_view_parse(view, text, len, host) != 0) return NULL;
     return kw_topology_merge((const struct kw_topo_view *const *)view, 1, NULL);
@@ -155,11 +167,11 @@ static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
     const char *lines = kw_cli_reply_text(reply), *id;
-    struct kw_topology *known = parse_topology(lines, strlen(lines), peer->host, &peer_view);
+    struct kw_topology *known = kw_cli_cluster_nodes_parse(lines, strlen(lines), peer->host, &peer_view);
     bool complete = known != NULL;
     for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
         int index = kw_topology_find_id(known, id);
-        if (index >= 0) replace_host(text, id, known->nodes[index].host);
+        if (index >= 0) kw_cli_cluster_nodes_set_host(text, id, known->nodes[index].host);
         complete = complete && index >= 0;
     }
     kw_topology_unref(known);
@@ -172,7 +184,7 @@ static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_
 /* Repairs the unusable addresses in a node's output of CLUSTER NODES. Returns false after reporting an error. */
 static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str *text) {
     struct kw_topo_view *view;
-    struct kw_topology *topo = parse_topology(text->data, text->len, node->host, &view);
+    struct kw_topology *topo = kw_cli_cluster_nodes_parse(text->data, text->len, node->host, &view);
     bool complete = topo == NULL || kw_topo_view_unusable_address(view, 0) == NULL;
     for (unsigned i = 0; !complete && i < topo->node_count; i++)
         complete = copy_addresses(&topo->nodes[i], &node->login, view, text);
@@ -222,7 +234,7 @@ static redisReply *restore_step(const struct kw_cli_redis_node *node, int argc, 
     kw_report_error("Cannot restore the settings of node %s, because %s %s failed (%s). Its automatic failover may "
                     "stay disabled. Fix the error, then run `keyway-cli detach --nodes %s`.",
                     node->name, argv[0], argv[1], reply != NULL ? reply->str : node->link->errstr, node->name);
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return NULL;
 }
 
@@ -248,6 +260,6 @@ bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
         kw_node_config_plan_deinit(&plan);
         freeReplyObject(config);
     }
-    if (info != NULL) freeReplyObject(info);
+    freeReplyObject(info);
     return restored;
 }

@@ -18,10 +18,6 @@
 #define KW_CLI_PASSWORD_ENV  "KEYWAY_CLUSTER_PASSWORD"
 #define KW_CLI_PASSWORD_HINT KW_CLI_PASSWORD_ENV " or the password in the credentials file"
 
-/* A row for the table of options of a command that talks to Redis nodes. */
-#define KW_CLI_LOGIN_OPTION(id)                                                                                        \
-    { "username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)", id, 0 }
-
 struct kw_cli_redis_node {
     redisContext *link;               /* own */
     char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as it was named */
@@ -39,8 +35,8 @@ bool kw_cli_login_complete(struct kw_cli_login *login);
 bool kw_cli_login_complete_source(struct kw_cli_login *login);
 
 /* Connects; each command waits `timeout_ms` at most. 0, or KW_EUNREACHABLE: then there is nothing to close. */
-int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const struct kw_seed *at, const struct kw_cli_login *login,
-                           unsigned timeout_ms);
+int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
+                           const struct kw_cli_login *login, unsigned timeout_ms);
 /* The same for "host:port". KW_EINVALID when it is no address. */
 int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *address, const struct kw_cli_login *login,
                               unsigned timeout_ms);
@@ -48,7 +44,13 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node);
 
 /* The text that a command answers, to be freed with freeReplyObject; NULL when there is none. */
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command);
-/* The error after that. A node that hangs counts as one that cannot be reached: the next may answer. */
+/* Returns 1 if the reply to `command` contains `text`, 0 if it does not, or -1 after reporting an error. */
+int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text);
+/* Sends CLUSTER MEET. Returns false after reporting an error. */
+bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other,
+                            unsigned bus_port);
+/* The error after kw_cli_redis_node_text. A node that hangs counts as one that cannot be reached: the next may answer.
+ */
 int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node);
 
 enum kw_cli_redis_kind { KW_CLI_REDIS_CLUSTERED, KW_CLI_REDIS_SINGLE, KW_CLI_REDIS_KEYWAY };
@@ -68,6 +70,13 @@ int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node);
  */
 struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
                                                struct kw_str *text);
+
+/* Replaces the host of the node `id` in the output of CLUSTER NODES. */
+void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host);
+
+/* Parses the output of CLUSTER NODES from `host`. The caller frees the result and *view, which may both be NULL. */
+struct kw_topology *kw_cli_cluster_nodes_parse(const char *text, size_t len, const char *host,
+                                               struct kw_topo_view **view);
 
 /*
  * Restores the settings that the metadata service changed, in memory and, if they were saved there, in the node's

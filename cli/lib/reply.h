@@ -25,4 +25,23 @@ long long kw_cli_reply_int(const redisReply *reply, long long fallback);
 /* The text that a reply is; "" for anything else, NULL too. */
 const char *kw_cli_reply_text(const redisReply *reply);
 
+/* Returns the text of an error reply, or `fallback` for any other reply or NULL. */
+const char *kw_cli_reply_error(const redisReply *reply, const char *fallback);
+
+/* Returns the first map in `list` whose field `name` is `value`, or NULL. */
+const redisReply *kw_cli_list_find(const redisReply *list, const char *name, const char *value);
+
+/* Declares `item` and runs the next statement for each element of `list`, which is evaluated repeatedly. */
+#define KW_CLI_FOREACH(item, list)                                                                                     \
+    for (const redisReply *const *item##_at = NULL, *item;                                                             \
+         (item##_at = kw_cli_list_next(list, item##_at)) != NULL && (item = *item##_at) != NULL;)
+const redisReply *const *kw_cli_list_next(const redisReply *list, const redisReply *const *at);
+
+/* These read the "name:value" lines of INFO and CLUSTER INFO. A missing field reads as 0 or "". */
+bool kw_cli_info_is(const char *info, const char *name, const char *value);
+long long kw_cli_info_number(const char *info, const char *name);
+const char *kw_cli_info_text(const char *info, const char *name, char *out, size_t size); /* returns `out` */
+unsigned long long kw_cli_info_keys(const char *info); /* in database 0, the only one in a cluster */
+double kw_cli_info_cpu_s(const char *info);            /* user and system time of the main thread */
+
 #endif

@@ -55,3 +55,9 @@ void kw_report_log_tail(const char *path) {
         (void)fprintf(stderr, "    %s\n", line);
     }
 }
+
+void kw_cli_output(struct kw_str *text) {
+    if (text->len > 0) (void)fputs(text->data, stdout);
+    (void)fflush(stdout);
+    kw_str_deinit(text);
+}

@@ -3,6 +3,7 @@
 #define KW_CLI_LIB_REPORT_H
 
 #include "base/base.h"
+#include "base/str.h"
 
 /* What the process returns. */
 enum kw_exit {
@@ -27,5 +28,8 @@ void kw_report_reserve_output(void);
 
 /* The last lines of a log file, indented, under its name; nothing where it is empty or cannot be read. */
 void kw_report_log_tail(const char *path);
+
+/* Writes `text` to standard output, flushes it, and frees the string. */
+void kw_cli_output(struct kw_str *text);
 
 #endif

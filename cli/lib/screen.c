@@ -5,11 +5,13 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <unistd.h>
 
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 
-enum { STEP_MS = 50 };
+enum { STEP_MS = 50, MIN_WIDTH = 80 };
 
 static volatile sig_atomic_t ended;
 
@@ -59,9 +61,20 @@ static void over_draw(const char *text, unsigned rows) {
     (void)fputs("\033[J", stdout);
 }
 
-void kw_cli_screen_draw(const char *text, unsigned columns, unsigned rows) {
-    if (columns > 0)
-        over_draw(text, rows);
+static struct winsize terminal_size(void) {
+    struct winsize size = {0};
+    (void)ioctl(STDOUT_FILENO, TIOCGWINSZ, &size);
+    return size;
+}
+
+unsigned kw_cli_screen_width(void) {
+    unsigned width = terminal_size().ws_col;
+    return !isatty(STDOUT_FILENO) ? 0 : width > MIN_WIDTH ? width : MIN_WIDTH;
+}
+
+void kw_cli_screen_draw(const char *text) {
+    if (isatty(STDOUT_FILENO))
+        over_draw(text, terminal_size().ws_row);
     else
         (void)printf("%s\n", text);
     (void)fflush(stdout);

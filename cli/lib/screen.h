@@ -17,9 +17,12 @@ void kw_cli_screen_unwatch(void);
 void kw_cli_screen_wait(unsigned ms);
 
 /*
- * Draws over the last screen where standard output is a terminal, whose `rows` cut it, and counts what is hidden.
+ * Draws over the last screen where standard output is a terminal, whose height cuts it, and counts what is hidden.
  * Elsewhere the text follows the last one, with a line between them.
  */
-void kw_cli_screen_draw(const char *text, unsigned columns, unsigned rows);
+void kw_cli_screen_draw(const char *text);
+
+/* Returns the width of the terminal in columns (at least 80), or 0 if standard output is not a terminal. */
+unsigned kw_cli_screen_width(void);
 
 #endif

@@ -25,6 +25,13 @@ void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *te
     }
 }
 
+void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text, unsigned width) {
+    for (size_t at = 0, len; at < text->len; at += len + 1) {
+        len = strcspn(text->data + at, "\n");
+        kw_cli_paragraph_print(out, mark, text->data + at, len, width);
+    }
+}
+
 const char *kw_cli_amount_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long bytes) {
     static const char *const units[] = {"B", "KB", "MB", "GB", "TB"};
     double amount = (double)bytes;

@@ -10,6 +10,9 @@
  */
 void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *text, size_t len, unsigned width);
 
+/* Appends each line of `text` as such a paragraph. */
+void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct kw_str *text, unsigned width);
+
 enum { KW_CLI_AMOUNT_SIZE = 24 };
 
 /* "1.5 GB", in powers of 1024 as Redis counts. Returns `out`. */

@@ -48,10 +48,10 @@ static bool hand_over(const struct kw_cli_local_state *state, struct kw_cli_meta
     } else if (said) {
         redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
         good = reply != NULL;
-        if (!good) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", kw_cli_meta_link_error(link));
-        if (reply != NULL) freeReplyObject(reply);
+        if (!good) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
+        freeReplyObject(reply);
     }
-    if (text != NULL) freeReplyObject(text);
+    freeReplyObject(text);
     redisFree(node);
     return good;
 }
@@ -61,7 +61,7 @@ static bool attach_step(const struct kw_cli_local_state *state, struct kw_cli_me
                         char why[KW_CLI_LOCAL_WHY_SIZE]) {
     redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
-        (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", kw_cli_meta_link_error(link));
+        (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
         return false;
     }
     bool attached = kw_cli_map_int(status, "attached", 0) != 0;
@@ -80,43 +80,35 @@ static bool registered_step(const struct kw_cli_local_state *state, struct kw_cl
     (void)snprintf(port, sizeof(port), ":%u", (unsigned)state->proxy_port);
     redisReply *proxies = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "PROXIES", NULL);
     uint64_t age_ms = kw_clock_ms() - since_ms;
-    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s",
-                   proxies == NULL ? kw_cli_meta_link_error(link) : "the proxy has not registered");
+    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s",
+                   proxies == NULL ? link->error : "the proxy has not registered");
     for (size_t i = 0; i < kw_cli_list_len(proxies) && !found; i++) {
         const redisReply *proxy = kw_cli_list_at(proxies, i);
         const char *colon = strrchr(kw_cli_map_text(proxy, "address"), ':');
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
         found = colon != NULL && strcmp(colon, port) == 0 && idle_ms >= 0 && (uint64_t)idle_ms <= age_ms;
     }
-    if (proxies != NULL) freeReplyObject(proxies);
+    freeReplyObject(proxies);
     return found;
 }
 
 /* Repeats one of the two steps until it is done. */
 static int repeat(const struct kw_cli_local_state *state, bool attach, uint64_t since_ms, uint64_t deadline_ms) {
-    struct kw_cli_meta_target target = {.dir = state->dir};
     char why[KW_CLI_LOCAL_WHY_SIZE] = "";
     if (state->meta_count == 0) return 0;
-    int rc = kw_cli_meta_target_resolve(&target);
-    if (rc != 0) goto out_after_target;
-    struct kw_cli_meta_link *link = kw_cli_meta_link_new(&target);
-    kw_cli_meta_link_limit(link, CALL_MS);
-    for (;;) {
-        bool done = attach ? attach_step(state, link, why) : registered_step(state, link, since_ms, why);
-        if (done || kw_clock_ms() >= deadline_ms) {
-            rc = done ? 0 : KW_ETIMEOUT;
-            break;
-        }
-        kw_process_pause_ms(POLL_MS);
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_meta_options){.dir = state->dir}, CALL_MS);
+    if (link == NULL) return KW_EINVALID;
+    bool done;
+    for (;; kw_process_pause_ms(POLL_MS)) {
+        done = attach ? attach_step(state, link, why) : registered_step(state, link, since_ms, why);
+        if (done || kw_clock_ms() >= deadline_ms) break;
     }
-    kw_cli_meta_link_free(link);
-    if (rc != 0)
+    kw_cli_meta_close(link);
+    if (!done)
         kw_report_error(attach ? "Timed out attaching the cluster to the metadata service: %s"
                                : "Timed out waiting for the proxy to register with the metadata service: %s",
                         why);
-out_after_target:
-    kw_cli_meta_target_deinit(&target);
-    return rc;
+    return done ? 0 : KW_ETIMEOUT;
 }
 
 int kw_cli_local_attach(const struct kw_cli_local_state *state, uint64_t deadline_ms) {

@@ -9,8 +9,6 @@
  * What can fail: a node dies or refuses; the deadline passes. Links are
  * opened and closed within each step.
  */
-#include <stdio.h>
-
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/lib/link.h"

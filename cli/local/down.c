@@ -58,22 +58,12 @@ int kw_cli_local_down(const struct kw_cli_local_options *options) {
         (void)printf("Nothing is running: there is no local cluster in %s.\n", state.dir);
         return KW_EXIT_OK;
     }
-    pid_t holder;
-    int lock = kw_cli_local_lock(state.dir, &holder);
-    if (lock == KW_ELIMIT) {
-        kw_report_error("Another keyway-cli process (PID %d) is using %s. Wait for it to finish.", (int)holder,
+    int lock = kw_cli_local_acquire(state.dir, "lock");
+    if (lock < 0) return KW_EXIT_FAILED;
+    rc = kw_cli_local_load(&state); /* again, under the lock */
+    if (rc == KW_EUNKNOWN)
+        kw_report_error("Cannot read the state file in %s: the file is corrupt or was not written by keyway-cli.",
                         state.dir);
-        return KW_EXIT_FAILED;
-    }
-    if (lock < 0) {
-        kw_report_error("Cannot lock %s: %s.", state.dir, strerror(errno));
-        return KW_EXIT_FAILED;
-    }
-    rc = kw_cli_local_state_load(&state); /* again, now that it stands still */
-    if (rc != 0) {
-        kw_report_error("Cannot read the state file in %s: %s.", state.dir,
-                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
-    }
     if (rc == 0) rc = stop(&state);
     if (rc == 0 && options->wipe) {
         rc = data_remove(&state);

@@ -11,19 +11,19 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cli/local/state.h"
+#include "cli/lib/local_state.h"
 
 /* The default ports, used where they are free. */
 enum { KW_CLI_LOCAL_PROXY_PORT = 7379, KW_CLI_LOCAL_META_PORT = 7380 };
 
 /* The command line; the flags tell given options from defaults. */
 struct kw_cli_local_options {
-    char dir[PATH_MAX];
+    const char *dir;    /* borrowed from argv; shorter than PATH_MAX */
     const char *server; /* borrowed from argv; NULL: the default, or what the folder was made with */
     unsigned shards;
     unsigned replicas;
     unsigned meta; /* metadata nodes */
-    uint16_t port; /* 0: any free one */
+    unsigned port; /* 0: any free one */
     unsigned timeout_s;
     bool shards_given;
     bool replicas_given;
@@ -31,13 +31,12 @@ struct kw_cli_local_options {
     bool port_given;
     bool no_module;
     bool wipe;
-    bool json;
 };
 
 /* The three commands; each returns an enum kw_exit. */
 int kw_cli_local_up(const struct kw_cli_local_options *options);
 int kw_cli_local_down(const struct kw_cli_local_options *options);
-int kw_cli_local_status(const struct kw_cli_local_options *options);
+int kw_cli_local_status(const char *dir, bool json);
 
 /* ---- local/plan.c: what an `up` is going to run ---- */
 
@@ -111,6 +110,12 @@ int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, u
 
 /* Saves the state; reports where it cannot. */
 int kw_cli_local_record(const struct kw_cli_local_state *state);
+
+/* Like kw_cli_local_state_load, but reports every error except KW_EUNKNOWN. */
+int kw_cli_local_load(struct kw_cli_local_state *state);
+
+/* Like kw_cli_local_lock, but reports errors. `verb` completes "Cannot ... DIR". */
+int kw_cli_local_acquire(const char *dir, const char *verb);
 
 /* The path of another program of Keyway, in the folder of this one. Returns 0 or KW_EUNKNOWN. */
 int kw_cli_local_program(const char *name, char path[PATH_MAX]);

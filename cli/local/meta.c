@@ -23,10 +23,8 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "base/str.h"
-#include "cli/lib/link.h"
 #include "cli/lib/meta_target.h"
 #include "cli/lib/port.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
@@ -34,7 +32,7 @@
 #define PROGRAM "keyway-meta"
 #define LOG     "meta.log"
 
-enum { SECRET_BYTES = 32, ASK_MS = 1000, POLL_MS = 50 };
+enum { SECRET_BYTES = 32, POLL_MS = 50 };
 
 /* Makes the secret, unless there is one. */
 static int secret_need(const struct kw_cli_local_state *state) {
@@ -162,31 +160,16 @@ int kw_cli_local_metas_remove(const struct kw_cli_local_state *state) {
     return 0;
 }
 
-void kw_cli_local_meta_view_read(struct kw_cli_local_meta_view *view, uint16_t port, const char *secret) {
-    memset(view, 0, sizeof(*view));
-    redisContext *link =
-        kw_cli_link_open_at(KW_TLS_META, "127.0.0.1", port, NULL, secret, ASK_MS, view->error, sizeof(view->error));
-    if (link == NULL) return;
-    redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
-    view->answers = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
-    if (!view->answers) {
-        (void)snprintf(view->error, sizeof(view->error), "%.120s",
-                       reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
-    }
-    (void)snprintf(view->role, sizeof(view->role), "%s", kw_cli_map_text(reply, "role"));
-    view->leader = kw_cli_map_int(reply, "leader", 0);
-    view->term = kw_cli_map_int(reply, "term", 0);
-    view->applied_index = kw_cli_map_int(reply, "applied_index", 0);
-    view->attached = kw_cli_map_int(reply, "attached", 0) != 0;
-    view->impaired = kw_cli_list_len(kw_cli_map_get(reply, "problems")) > 0;
-    if (reply != NULL) freeReplyObject(reply);
-    redisFree(link);
+void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret) {
+    char address[32];
+    (void)snprintf(address, sizeof(address), "127.0.0.1:%u", (unsigned)port);
+    kw_cli_meta_view_read(view, address, secret);
 }
 
 /* Whether a leader leads and node `index` follows one; the reason otherwise. */
 static bool follows(const struct kw_cli_local_state *state, unsigned index, const char *secret, bool *leads,
                     char why[KW_CLI_LOCAL_WHY_SIZE]) {
-    struct kw_cli_local_meta_view view;
+    struct kw_cli_meta_view view;
     kw_cli_local_meta_view_read(&view, state->metas[index].port, secret);
     if (strcmp(view.role, "leader") == 0) *leads = true;
     if (view.answers && view.leader != 0) return true;

@@ -126,7 +126,7 @@ static int state_make(struct kw_cli_local_state *state, const struct kw_cli_loca
     state->meta_count = options->meta;
     memset(state->metas, 0, sizeof(state->metas));
     int rc = server_find(options->server != NULL ? options->server : "redis-server", state->server);
-    if (rc == 0) rc = proxy_port_choose(state, options->port);
+    if (rc == 0) rc = proxy_port_choose(state, (uint16_t)options->port);
     if (rc == 0) rc = ports_choose(state);
     return rc == 0 ? kw_cli_local_record(state) : rc;
 }
@@ -207,18 +207,14 @@ static int state_match(struct kw_cli_local_state *state, const struct kw_cli_loc
         return KW_EINVALID;
     }
     bool other_port = options->port_given && options->port != 0 && options->port != state->proxy_port;
-    int rc = other_port ? proxy_port_change(state, options->port) : 0;
+    int rc = other_port ? proxy_port_change(state, (uint16_t)options->port) : 0;
     return rc == 0 ? metas_add(state, options) : rc;
 }
 
 int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
-    int rc = kw_cli_local_state_load(state);
+    int rc = kw_cli_local_load(state);
     if (rc == KW_EUNKNOWN) return state_make(state, options);
-    if (rc != 0) {
-        kw_report_error("Cannot read the state file in %s: %s.", state->dir,
-                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
-        return rc;
-    }
+    if (rc != 0) return rc;
     if (!state->formed && kw_cli_local_nodes_alive(state) + kw_cli_local_metas_alive(state) == 0) {
         /* An earlier `up` was cut off before there was a cluster: nothing is lost by a new beginning. */
         if (kw_cli_local_nodes_remove(state) != 0 || kw_cli_local_metas_remove(state) != 0) {

@@ -131,14 +131,10 @@ static void probe_fill(struct probe *probe, const struct kw_cli_local_state *sta
 
 /* The slot of a key, asked of a node; KW_CLI_LOCAL_SLOTS when it does not say. */
 static unsigned slot_ask(redisContext *node, const char *key) {
-    unsigned slot = KW_CLI_LOCAL_SLOTS;
     redisReply *reply = kw_cli_link_command(node, "CLUSTER KEYSLOT %s", key);
-    if (reply != NULL && reply->type == REDIS_REPLY_INTEGER && reply->integer >= 0 &&
-        reply->integer < KW_CLI_LOCAL_SLOTS) {
-        slot = (unsigned)reply->integer;
-    }
-    if (reply != NULL) freeReplyObject(reply);
-    return slot;
+    long long slot = kw_cli_reply_int(reply, -1);
+    freeReplyObject(reply);
+    return slot >= 0 && slot < KW_CLI_LOCAL_SLOTS ? (unsigned)slot : KW_CLI_LOCAL_SLOTS;
 }
 
 /* One round of questions. Returns true when each primary was reached; else `error` says what was in the way. */
@@ -203,7 +199,7 @@ static bool reply_contains(uint16_t port, const char *command, const char *text)
     redisReply *reply = kw_cli_link_command(link, command);
     size_t count = kw_cli_list_len(reply);
     bool found = strstr(kw_cli_reply_text(count > 0 ? reply->element[count - 1] : reply), text) != NULL;
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     redisFree(link);
     return found;
 }

@@ -30,6 +30,24 @@ int kw_cli_local_record(const struct kw_cli_local_state *state) {
     return rc;
 }
 
+int kw_cli_local_load(struct kw_cli_local_state *state) {
+    int rc = kw_cli_local_state_load(state);
+    if (rc != 0 && rc != KW_EUNKNOWN)
+        kw_report_error("Cannot read the state file in %s: %s.", state->dir,
+                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
+    return rc;
+}
+
+int kw_cli_local_acquire(const char *dir, const char *verb) {
+    pid_t holder;
+    int lock = kw_cli_local_lock(dir, &holder);
+    if (lock == KW_ELIMIT)
+        kw_report_error("Another keyway-cli process (PID %d) is using %s. Wait for it to finish.", (int)holder, dir);
+    else if (lock < 0)
+        kw_report_error("Cannot %s %s: %s.", verb, dir, strerror(errno));
+    return lock;
+}
+
 /* Sets `directory` to the one that contains this program. Returns false if that cannot be determined. */
 static bool find_own_directory(char directory[PATH_MAX]) {
     ssize_t len = readlink("/proc/self/exe", directory, PATH_MAX - 1);

@@ -3,14 +3,12 @@
  * and the nodes' answers, and prints a table or JSON. Takes no lock and changes
  * nothing. Views are read once, and freed before it returns.
  */
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "base/str.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
 #include "cli/lib/meta_target.h"
@@ -25,7 +23,7 @@ struct status {
     struct kw_cli_local_state state;
     struct kw_cli_local_view *views; /* own; one a node */
     bool *alive;                     /* own; one a node */
-    struct kw_cli_local_meta_view metas[KW_CLI_LOCAL_META_MAX];
+    struct kw_cli_meta_view metas[KW_CLI_LOCAL_META_MAX];
     bool meta_alive[KW_CLI_LOCAL_META_MAX];
     bool proxy_alive;
     bool proxy_answers;
@@ -53,7 +51,7 @@ static const char *code_of(const char *refusal) {
     return code;
 }
 
-static bool meta_settled(const struct kw_cli_local_meta_view *view) {
+static bool meta_settled(const struct kw_cli_meta_view *view) {
     return view->answers && view->leader != 0 && view->attached && !view->impaired;
 }
 
@@ -126,7 +124,7 @@ static const char *proxy_word(const struct status *status) {
 }
 
 static const char *meta_word(const struct status *status, unsigned index) {
-    const struct kw_cli_local_meta_view *view = &status->metas[index];
+    const struct kw_cli_meta_view *view = &status->metas[index];
     if (!status->meta_alive[index]) return "down";
     if (strspn(view->error, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") > 1) return code_of(view->error);
     if (!view->answers) return "silent";
@@ -151,154 +149,108 @@ static const char *state_label(const char *state) {
     return strcmp(state, "silent") == 0 ? "unreachable" : state;
 }
 
+/* Prints the first three columns of a row. */
+static void print_process(const char *role, uint16_t port, bool alive, pid_t pid) {
+    (void)printf(alive ? "%-9s 127.0.0.1:%-6u %-8d " : "%-9s 127.0.0.1:%-6u -        ", role, (unsigned)port, (int)pid);
+}
+
 static void node_row_print(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->views[index];
-    char addr[32];
-    char pid[16] = "-";
+    const struct kw_cli_local_node *node = &status->state.nodes[index];
     char detail[64] = "-";
-    (void)snprintf(addr, sizeof(addr), "127.0.0.1:%u", (unsigned)status->state.nodes[index].port);
-    if (status->alive[index]) (void)snprintf(pid, sizeof(pid), "%d", (int)status->state.nodes[index].process.pid);
     bool known = view->answers && !view->loading;
-    if (known && !view->primary) {
+    if (known && !view->primary)
         (void)snprintf(detail, sizeof(detail), "of %u, link %s", (unsigned)view->primary_port,
                        view->link_up ? "up" : "down");
-    } else if (known) {
-        (void)snprintf(detail, sizeof(detail), "%u replica%s", view->links, view->links == 1 ? "" : "s");
-    }
-    (void)printf("%-9s %-16s %-8s %-12s %-22s %-12lld %s\n", role_word(view), addr, pid,
-                 state_label(node_word(status, index)), detail, view->offset,
+    else if (known)
+        (void)snprintf(detail, sizeof(detail), "%u replica%s", view->links, KW_CLI_PLURAL(view->links));
+    print_process(role_word(view), node->port, status->alive[index], node->process.pid);
+    (void)printf("%-12s %-22s %-12lld %s\n", state_label(node_word(status, index)), detail, view->offset,
                  view->slots.len > 0 ? view->slots.data : "-");
     if (view->refusal[0] != '\0') (void)printf("%-9s %s\n", "", view->refusal);
 }
 
 static void meta_row_print(const struct status *status, unsigned index) {
-    const struct kw_cli_local_meta_view *view = &status->metas[index];
-    char addr[32];
-    char pid[16] = "-";
+    const struct kw_cli_meta_view *view = &status->metas[index];
+    const struct kw_cli_local_node *meta = &status->state.metas[index];
     char detail[48] = "-";
-    char applied[24] = "-";
-    (void)snprintf(addr, sizeof(addr), "127.0.0.1:%u", (unsigned)status->state.metas[index].port);
-    if (status->meta_alive[index]) (void)snprintf(pid, sizeof(pid), "%d", (int)status->state.metas[index].process.pid);
-    if (view->answers) {
-        (void)snprintf(detail, sizeof(detail), "%s, term %lld", view->role, view->term);
-        (void)snprintf(applied, sizeof(applied), "%lld", view->applied_index);
-    }
-    (void)printf("%-9s %-16s %-8s %-12s %-22s %s\n", "metadata", addr, pid, state_label(meta_word(status, index)),
-                 detail, applied);
+    if (view->answers) (void)snprintf(detail, sizeof(detail), "%s, term %lld", view->role, view->term);
+    print_process("metadata", meta->port, status->meta_alive[index], meta->process.pid);
+    (void)printf(view->answers ? "%-12s %-22s %lld\n" : "%-12s %-22s -\n", state_label(meta_word(status, index)),
+                 detail, view->applied_index);
 }
 
 static void table_print(const struct status *status) {
-    char addr[32];
-    char pid[16] = "-";
-    (void)printf("%s: %s", status->state.dir, overall_word(status));
+    const struct kw_cli_local_state *state = &status->state;
+    (void)printf("%s: %s", state->dir, overall_word(status));
     if (exit_code(status) == KW_EXIT_DOWN)
         (void)printf(" (%u of %d slots are unavailable)", status->unavailable_slots, KW_CLI_LOCAL_SLOTS);
-    (void)printf("\n\n");
-    (void)printf("%-9s %-16s %-8s %-12s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION", "OFFSET",
-                 "SLOTS");
-    for (unsigned i = 0; i < status->state.node_count; i++) node_row_print(status, i);
-    for (unsigned i = 0; i < status->state.meta_count; i++) meta_row_print(status, i);
-    (void)snprintf(addr, sizeof(addr), "127.0.0.1:%u", (unsigned)status->state.proxy_port);
-    if (status->proxy_alive) (void)snprintf(pid, sizeof(pid), "%d", (int)status->state.proxy.pid);
-    (void)printf("%-9s %-16s %-8s %s\n", "proxy", addr, pid, state_label(proxy_word(status)));
+    (void)printf("\n\n%-9s %-16s %-8s %-12s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION",
+                 "OFFSET", "SLOTS");
+    for (unsigned i = 0; i < state->node_count; i++) node_row_print(status, i);
+    for (unsigned i = 0; i < state->meta_count; i++) meta_row_print(status, i);
+    print_process("proxy", state->proxy_port, status->proxy_alive, state->proxy.pid);
+    (void)puts(state_label(proxy_word(status)));
     if (status->proxy_refusal[0] != '\0') (void)printf("%-9s %s\n", "", status->proxy_refusal);
-    if (status->state.cluster_port == 0) return;
-    (void)snprintf(addr, sizeof(addr), "127.0.0.1:%u", (unsigned)status->state.cluster_port);
-    (void)printf("%-9s %-16s %-8s %-12s for cluster clients\n", "", addr, "", "");
+    if (state->cluster_port != 0)
+        (void)printf("%-9s 127.0.0.1:%-6u %-8s %-12s for cluster clients\n", "", (unsigned)state->cluster_port, "", "");
 }
 
-static void node_json(const struct status *status, unsigned index, struct kw_str *out) {
+static json_t *add_process(json_t *object, bool alive, pid_t pid, const char *state) {
+    return kw_cli_json_add(object, "{si sb so}", "pid", alive ? pid : 0, "alive", alive, "state", kw_json_text(state));
+}
+
+static json_t *node_json(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->views[index];
     const struct kw_cli_local_node *node = &status->state.nodes[index];
-    kw_str_printf(out, "{\"host\": \"127.0.0.1\", \"port\": %u, \"pid\": %d, \"alive\": %s, \"state\": \"%s\"",
-                  (unsigned)node->port, status->alive[index] ? (int)node->process.pid : 0,
-                  status->alive[index] ? "true" : "false", node_word(status, index));
-    if (view->refusal[0] != '\0') {
-        kw_str_append_text(out, ", \"error\": ");
-        kw_cli_json_text(out, view->refusal);
-    }
-    if (view->answers && !view->loading) {
-        kw_str_printf(
-            out, ", \"role\": \"%s\", \"id\": \"%s\", \"offset\": %lld, \"slots\": \"%s\", \"slot_count\": %u",
-            role_word(view), view->id, view->offset, view->slots.len > 0 ? view->slots.data : "", view->slot_count);
-        if (!view->primary) {
-            kw_str_printf(out, ", \"primary_port\": %u, \"link\": \"%s\"", (unsigned)view->primary_port,
-                          view->link_up ? "up" : "down");
-        }
-    }
-    kw_str_append_text(out, "}");
+    json_t *object = json_pack("{ss si}", "host", "127.0.0.1", "port", node->port);
+    add_process(object, status->alive[index], node->process.pid, node_word(status, index));
+    if (view->refusal[0] != '\0') kw_cli_json_add(object, "{so}", "error", kw_json_text(view->refusal));
+    if (!view->answers || view->loading) return object;
+    kw_cli_json_add(object, "{ss so sI so si}", "role", role_word(view), "id", kw_json_text(view->id), "offset",
+                    view->offset, "slots", kw_json_text(view->slots.len > 0 ? view->slots.data : ""), "slot_count",
+                    view->slot_count);
+    if (view->primary) return object;
+    return kw_cli_json_add(object, "{si ss}", "primary_port", view->primary_port, "link",
+                           view->link_up ? "up" : "down");
 }
 
-static void meta_json(const struct status *status, unsigned index, struct kw_str *out) {
-    const struct kw_cli_local_meta_view *view = &status->metas[index];
-    const struct kw_cli_local_meta *meta = &status->state.metas[index];
-    kw_str_printf(out,
-                  "{\"id\": %u, \"host\": \"127.0.0.1\", \"port\": %u, \"raft_port\": %u, \"pid\": %d, \"alive\": %s, "
-                  "\"state\": \"%s\"",
-                  index + 1, (unsigned)meta->port, (unsigned)meta->port + KW_PORT_RAFT_OFFSET,
-                  status->meta_alive[index] ? (int)meta->process.pid : 0, status->meta_alive[index] ? "true" : "false",
-                  meta_word(status, index));
-    if (view->answers) {
-        kw_str_append_text(out, ", \"role\": ");
-        kw_cli_json_text(out, view->role);
-        kw_str_printf(out, ", \"leader\": %lld, \"term\": %lld, \"applied_index\": %lld, \"attached\": %s",
-                      view->leader, view->term, view->applied_index, view->attached ? "true" : "false");
-    }
-    kw_str_append_text(out, "}");
+static json_t *meta_json(const struct status *status, unsigned index) {
+    const struct kw_cli_meta_view *view = &status->metas[index];
+    const struct kw_cli_local_node *meta = &status->state.metas[index];
+    json_t *object = json_pack("{si ss si si}", "id", index + 1, "host", "127.0.0.1", "port", meta->port, "raft_port",
+                               meta->port + KW_PORT_RAFT_OFFSET);
+    add_process(object, status->meta_alive[index], meta->process.pid, meta_word(status, index));
+    if (!view->answers) return object;
+    return kw_cli_json_add(object, "{so sI sI sI sb}", "role", kw_json_text(view->role), "leader", view->leader, "term",
+                           view->term, "applied_index", view->applied_index, "attached", view->attached);
 }
 
-static void json_print(const struct status *status) {
+static json_t *to_json(const struct status *status) {
     const struct kw_cli_local_state *state = &status->state;
-    struct kw_str out = {0};
-    kw_str_append_text(&out, "{\"dir\": ");
-    kw_cli_json_text(&out, state->dir);
-    kw_str_append_text(&out, ", \"server\": ");
-    kw_cli_json_text(&out, state->server);
-    kw_str_printf(&out, ", \"unavailable_slots\": %u", status->unavailable_slots);
-    kw_str_printf(&out, ", \"state\": \"%s\", \"shards\": %u, \"replicas\": %u,\n", overall_word(status), state->shards,
-                  state->replicas);
-    kw_str_printf(
-        &out,
-        " \"proxy\": {\"host\": \"127.0.0.1\", \"port\": %u, \"cluster_port\": %u, \"pid\": %d, \"alive\": %s, "
-        "\"state\": \"%s\"},\n",
-        (unsigned)state->proxy_port, (unsigned)state->cluster_port, status->proxy_alive ? (int)state->proxy.pid : 0,
-        status->proxy_alive ? "true" : "false", proxy_word(status));
-    kw_str_append_text(&out, " \"meta\": [");
-    for (unsigned i = 0; i < state->meta_count; i++) {
-        if (i > 0) kw_str_append_text(&out, ",\n          ");
-        meta_json(status, i, &out);
-    }
-    kw_str_append_text(&out, "],\n \"nodes\": [");
-    for (unsigned i = 0; i < state->node_count; i++) {
-        if (i > 0) kw_str_append_text(&out, ",\n           ");
-        node_json(status, i, &out);
-    }
-    kw_str_append_text(&out, "]}");
-    (void)puts(out.data);
-    kw_str_deinit(&out);
+    json_t *metas = json_array(), *nodes = json_array();
+    json_t *proxy =
+        json_pack("{ss si si}", "host", "127.0.0.1", "port", state->proxy_port, "cluster_port", state->cluster_port);
+    add_process(proxy, status->proxy_alive, state->proxy.pid, proxy_word(status));
+    for (unsigned i = 0; i < state->meta_count; i++) json_array_append_new(metas, meta_json(status, i));
+    for (unsigned i = 0; i < state->node_count; i++) json_array_append_new(nodes, node_json(status, i));
+    return json_pack("{so so si ss si si so so so}", "dir", kw_json_text(state->dir), "server",
+                     kw_json_text(state->server), "unavailable_slots", status->unavailable_slots, "state",
+                     overall_word(status), "shards", state->shards, "replicas", state->replicas, "proxy", proxy, "meta",
+                     metas, "nodes", nodes);
 }
 
-static int nothing_there(const struct kw_cli_local_options *options) {
-    if (options->json)
-        (void)puts("{\"state\": \"not running\"}");
-    else
-        (void)printf("There is no local cluster in %s. Run `keyway-cli local up` to create one.\n", options->dir);
-    return KW_EXIT_NOT_RUNNING;
-}
-
-int kw_cli_local_status(const struct kw_cli_local_options *options) {
+int kw_cli_local_status(const char *dir, bool json) {
     struct status status = {0};
-    if (realpath(options->dir, status.state.dir) == NULL) return nothing_there(options);
-    int rc = kw_cli_local_state_load(&status.state);
-    if (rc == KW_EUNKNOWN) return nothing_there(options);
-    if (rc != 0) {
-        kw_report_error("Cannot read the state file in %s: %s.", status.state.dir,
-                        rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
-        return KW_EXIT_FAILED;
-    }
+    int rc = realpath(dir, status.state.dir) != NULL ? kw_cli_local_load(&status.state) : KW_EUNKNOWN;
+    if (rc == KW_EUNKNOWN && json)
+        kw_cli_json_print(json_pack("{ss}", "state", "not running"));
+    else if (rc == KW_EUNKNOWN)
+        (void)printf("There is no local cluster in %s. Run `keyway-cli local up` to create one.\n", dir);
+    if (rc != 0) return rc == KW_EUNKNOWN ? KW_EXIT_NOT_RUNNING : KW_EXIT_FAILED;
     status_read(&status);
-    if (options->json)
-        json_print(&status);
+    if (json)
+        kw_cli_json_print(to_json(&status));
     else
         table_print(&status);
     int code = exit_code(&status);

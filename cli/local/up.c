@@ -20,7 +20,6 @@
 
 #include "base/clock.h"
 #include "base/error.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
 #include "cli/lib/port.h"
 #include "cli/lib/reply.h"
@@ -44,17 +43,6 @@ static int dir_make(const char *dir) {
     return 0;
 }
 
-static int folder_lock(const char *dir) {
-    pid_t holder;
-    int lock = kw_cli_local_lock(dir, &holder);
-    if (lock == KW_ELIMIT) {
-        kw_report_error("Another keyway-cli process (PID %d) is using %s. Wait for it to finish.", (int)holder, dir);
-    } else if (lock < 0) {
-        kw_report_error("Cannot write to %s: %s.", dir, strerror(errno));
-    }
-    return lock;
-}
-
 /* What this run has started. */
 struct started {
     unsigned nodes;
@@ -62,28 +50,23 @@ struct started {
     bool proxy;
 };
 
-static void ports_print(const char *title, const uint16_t *ports, unsigned count) {
+static void ports_print(const char *title, const struct kw_cli_local_node *nodes, unsigned count) {
     (void)printf("  %-9s", title);
     for (unsigned i = 0; i < count; i++)
-        (void)printf("%s%u", i > 0 && i % 12 == 0 ? "\n            " : " ", (unsigned)ports[i]);
+        (void)printf("%s%u", i > 0 && i % 12 == 0 ? "\n            " : " ", (unsigned)nodes[i].port);
     (void)fputc('\n', stdout);
 }
 
 static void page_print(const struct kw_cli_local_state *state) {
     redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
-    redisReply *info = proxy != NULL ? kw_cli_link_command(proxy, "INFO keyway") : NULL;
+    redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
     long long port = kw_cli_info_number(kw_cli_reply_text(info), "metrics_port");
     if (port > 0) (void)printf("  status    http://127.0.0.1:%lld/\n", port);
-    if (info != NULL) freeReplyObject(info);
-    if (proxy != NULL) redisFree(proxy);
+    freeReplyObject(info);
+    redisFree(proxy);
 }
 
 static void result_print(const struct kw_cli_local_state *state, const struct started *started) {
-    uint16_t nodes[KW_CLI_LOCAL_NODES_MAX] = {0};
-    uint16_t metas[KW_CLI_LOCAL_META_MAX] = {0};
-    for (unsigned i = 0; i < state->node_count; i++) nodes[i] = state->nodes[i].port;
-    for (unsigned i = 0; i < state->meta_count; i++) metas[i] = state->metas[i].port;
-
     if (started->nodes + started->metas == 0 && !started->proxy) {
         (void)printf("Already running in %s.\n", state->dir);
     } else {
@@ -97,8 +80,8 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
     if (state->cluster_port != 0) (void)printf("; for cluster clients 127.0.0.1:%u", (unsigned)state->cluster_port);
     (void)printf("\n  shards    %u, with %u %s each\n", state->shards, state->replicas,
                  state->replicas == 1 ? "replica" : "replicas");
-    ports_print("nodes", nodes, state->node_count);
-    if (state->meta_count > 0) ports_print("metadata", metas, state->meta_count);
+    ports_print("nodes", state->nodes, state->node_count);
+    if (state->meta_count > 0) ports_print("metadata", state->metas, state->meta_count);
     page_print(state);
     (void)printf("\nConnect:  redis-cli -p %u\n", (unsigned)state->proxy_port);
 }
@@ -122,7 +105,7 @@ static void library_load(const struct kw_cli_local_state *state) {
     if (proxy == NULL || !kw_cli_library_load(proxy, why, sizeof(why)))
         kw_report_error("Warning: Cannot load the function library, so the built-in functions are unavailable: %s",
                         why);
-    if (proxy != NULL) redisFree(proxy);
+    redisFree(proxy);
 }
 
 /* From a state to a cluster that serves. */
@@ -155,7 +138,7 @@ int kw_cli_local_up(const struct kw_cli_local_options *options) {
         kw_report_error("Cannot create directory %s: %s.", options->dir, strerror(errno));
         return KW_EXIT_FAILED;
     }
-    int lock = folder_lock(state.dir);
+    int lock = kw_cli_local_acquire(state.dir, "write to");
     if (lock < 0) return KW_EXIT_FAILED;
     int rc = kw_cli_local_plan(&state, options);
     if (rc == 0 && !options->no_module) kw_cli_local_find_module(state.module);

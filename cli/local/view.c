@@ -7,14 +7,14 @@
  * are freed here; the slots text belongs to the view.
  */
 #include "cli/local/view.h"
-#include "base/base.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli/lib/info.h"
+#include "base/base.h"
 #include "cli/lib/link.h"
+#include "cli/lib/reply.h"
 
 enum { ASK_TIMEOUT_MS = 1000 };
 
@@ -78,30 +78,25 @@ static void cluster_nodes_take(struct kw_cli_local_view *view, char *text) {
     kw_cli_local_view_each_range(view, slot_count_add, &view->slot_count);
 }
 
-/* Asks one thing and hands the text over. False when there is none. */
+/* Asks one thing and hands the text to `take`, which may be NULL. False when there is none. */
 static bool ask(redisContext *link, struct kw_cli_local_view *view, const char *command,
                 void (*take)(struct kw_cli_local_view *view, char *text)) {
     redisReply *reply = kw_cli_link_command(link, command);
     bool good = reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS);
-    if (good) take(view, reply->str);
+    if (good && take != NULL) take(view, reply->str);
     if (reply != NULL && reply->type == REDIS_REPLY_ERROR) {
         if (strncmp(reply->str, "LOADING", 7) == 0) view->loading = true;
         if (view->refusal[0] == '\0') (void)snprintf(view->refusal, sizeof(view->refusal), "%s", reply->str);
     }
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return good;
-}
-
-static void pong_take(struct kw_cli_local_view *view, char *text) {
-    (void)view;
-    (void)text;
 }
 
 void kw_cli_local_view_read(struct kw_cli_local_view *view, uint16_t port) {
     memset(view, 0, sizeof(*view));
     redisContext *link = kw_cli_link_open(port, ASK_TIMEOUT_MS);
     if (link == NULL) return;
-    (void)ask(link, view, "PING", pong_take);
+    (void)ask(link, view, "PING", NULL);
     view->answers = ask(link, view, "CLUSTER INFO", cluster_info_take) &&
                     ask(link, view, "CLUSTER NODES", cluster_nodes_take) &&
                     ask(link, view, "INFO REPLICATION", replication_take);

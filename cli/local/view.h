@@ -6,7 +6,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
-#include "cli/local/state.h"
+#include "cli/lib/meta_link.h"
 
 enum { KW_CLI_LOCAL_SLOTS = 16384, KW_CLI_LOCAL_ID_LEN = 40 };
 
@@ -30,19 +30,8 @@ struct kw_cli_local_view {
 
 enum { KW_CLI_LOCAL_WHY_SIZE = 160 };
 
-/* The status of one metadata node, as it answered itself. */
-struct kw_cli_local_meta_view {
-    bool answers;     /* the rest means nothing otherwise, but for `error` */
-    bool attached;    /* it knows a cluster */
-    bool impaired;    /* it reports a problem that may prevent a failover */
-    char role[16];    /* leader, follower, candidate */
-    long long leader; /* id; 0: it knows none */
-    long long term;
-    long long applied_index;
-    char error[KW_CLI_LOCAL_WHY_SIZE]; /* why it does not answer */
-};
-
-void kw_cli_local_meta_view_read(struct kw_cli_local_meta_view *view, uint16_t port, const char *secret);
+/* Calls kw_cli_meta_view_read for a port on this host. */
+void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret);
 
 /* Asks the node on `port`. The view is overwritten: deinit it first if it was read before. */
 void kw_cli_local_view_read(struct kw_cli_local_view *view, uint16_t port);

@@ -8,7 +8,6 @@
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/manage/meta.h"
 
 enum { TIMEOUT_MS = 10000, TEXT_SIZE = 512 };
 
@@ -62,31 +61,24 @@ static bool check_nodes(const struct check *check, long long member, redisContex
 
 static bool check_member(const struct check *check, const redisReply *member, const char *secret) {
     char error[TEXT_SIZE];
-    struct kw_seed *address = NULL;
     long long id = kw_cli_map_int(member, "id", 0);
-    if (kw_seeds_parse(&address, kw_cli_map_text(member, "address"), error, sizeof(error)) < 0) return skip(id, error);
-    redisContext *link =
-        kw_cli_link_open_at(KW_TLS_META, address->host, address->port, NULL, secret, TIMEOUT_MS, error, sizeof(error));
-    kw_free(address);
+    struct kw_cli_login login = {.password = secret};
+    redisContext *link = kw_cli_link_open_address(KW_TLS_META, kw_cli_map_text(member, "address"), &login, TIMEOUT_MS,
+                                                  error, sizeof(error));
     if (link == NULL) return skip(id, error);
     bool passed = check_nodes(check, id, link);
     redisFree(link);
     return passed;
 }
 
-bool kw_cli_access_check(const struct kw_cli_meta_target *target, const char *command, const struct kw_seed *nodes,
+bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
                          unsigned count) {
     struct check check = {command, nodes, count, kw_calloc(count + 1, sizeof(bool))};
-    struct kw_cli_meta_link *link = kw_cli_meta_link_new(target);
-    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    redisReply *status = kw_cli_meta_query(link, "STATUS", command);
     bool passed = status != NULL;
-    if (!passed) (void)kw_cli_meta_failed(link, target, command);
-    const redisReply *members = kw_cli_map_get(status, "members");
-    for (size_t i = 0; passed && i < kw_cli_list_len(members); i++) {
-        passed = check_member(&check, kw_cli_list_at(members, i), target->secret);
-    }
-    if (status != NULL) freeReplyObject(status);
-    kw_cli_meta_link_free(link);
+    KW_CLI_FOREACH (member, kw_cli_map_get(status, "members"))
+        passed = passed && check_member(&check, member, link->target.secret);
+    freeReplyObject(status);
     kw_free(check.warned);
     return passed;
 }

@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-#include "cli/lib/meta_target.h"
+#include "cli/lib/meta_link.h"
 #include "cluster/topology/seeds.h"
 
 /*
@@ -12,7 +12,7 @@
  * node is rejected or reaches none of them, or if the service has no leader. Prints a warning for commands that a node
  * denies, and for anything that could not be checked. `command` names the keyway-cli command in messages.
  */
-bool kw_cli_access_check(const struct kw_cli_meta_target *target, const char *command, const struct kw_seed *nodes,
+bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
                          unsigned count);
 
 #endif

@@ -3,23 +3,20 @@
 #define KW_CLI_MANAGE_ATTACH_H
 
 #include "base/str.h"
-#include "cli/lib/redis_node.h"
-#include "cli/manage/meta.h"
+#include "cli/lib/command.h"
 
-struct kw_cli_attach_request {
-    struct kw_cli_meta_target target;
-    struct kw_cli_login login;
-    struct kw_str addresses; /* own; separated by commas; of several the first that answers is asked */
-    bool replace;            /* another cluster that is attached */
-    bool access_checked;     /* the caller has already run kw_cli_access_check */
-};
+/* Returns true if the command has an argument that is not empty. An empty one is usually an unset shell variable. */
+bool kw_cli_attach_has_address(const struct kw_cli_context *cli);
 
-void kw_cli_attach_address(struct kw_cli_attach_request *request, const char *address); /* one more */
+/* Parses the command's arguments as node addresses. Returns the count, or -1 after reporting an error. The caller frees
+ * *nodes. */
+int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **nodes);
 
-/* Tells the metadata service of the cluster, and shows its shards. Returns an enum kw_exit; what goes wrong is
- * reported.
+/*
+ * Attaches the cluster of the first responding node in the command's arguments, and prints its shards. Returns an enum
+ * kw_exit. `access_checked` is true if the caller has already run kw_cli_access_check.
  */
-int kw_cli_attach_run(const struct kw_cli_attach_request *request);
+int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked);
 
 /*
  * Asks one node whether its cluster is complete. If so `text` (own) becomes its CLUSTER NODES text, with the node's own

@@ -8,12 +8,10 @@
  * reported here. Links are opened and closed within; the text is the
  * caller's.
  */
-#include <stdio.h>
-#include <string.h>
-
 #include "base/error.h"
-#include "cli/lib/info.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/attach.h"
 #include "cluster/topology/topology.h"
@@ -39,24 +37,6 @@ static int whole_check(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-/* Copies the text; in the node's own line the host becomes `host`. "id host:port@bus..." */
-static void text_complete(const char *from, const char *self_id, const char *host, struct kw_str *out) {
-    while (*from != '\0') {
-        size_t len = strcspn(from, "\n");
-        size_t id_len = strlen(self_id);
-        if (len > id_len && strncmp(from, self_id, id_len) == 0 && from[id_len] == ' ') {
-            size_t end = id_len + 1 + strcspn(from + id_len + 1, "@, \n");
-            while (end > id_len && from[end] != ':') end--;
-            kw_str_printf(out, "%s %s", self_id, host);
-            kw_str_append(out, from + end, len - end);
-        } else {
-            kw_str_append(out, from, len);
-        }
-        kw_str_append_text(out, "\n");
-        from += len + (from[len] == '\n');
-    }
-}
-
 /* Warns of each node that cannot be reached from here. */
 static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_login *login) {
     for (unsigned i = 0; i < topo->node_count; i++) {
@@ -65,7 +45,7 @@ static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_logi
         redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, node->host, node->port, login->user, login->password,
                                                  REACH_MS, error, sizeof(error));
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
-        if (link != NULL) redisFree(link);
+        redisFree(link);
         if (good) continue;
         kw_report_error("Warning: Redis node %s (%s) is unreachable from this host: %s", node->addr,
                         node->failed    ? "failed"
@@ -76,20 +56,18 @@ static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_logi
 }
 
 static int nodes_take(const struct kw_cli_redis_node *node, const struct kw_cli_login *login, struct kw_str *text) {
-    struct kw_str said = {0};
     unsigned self;
-    struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, &said);
+    struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, text);
     if (topo == NULL) return kw_cli_redis_node_failure(node);
-    text_complete(said.data, topo->nodes[self].id, topo->nodes[self].host, text);
+    kw_cli_cluster_nodes_set_host(text, topo->nodes[self].id, topo->nodes[self].host);
     nodes_reach(topo, login);
     kw_topology_unref(topo);
-    kw_str_deinit(&said);
     return 0;
 }
 
 int kw_cli_attach_probe(const struct kw_seed *at, const struct kw_cli_login *login, struct kw_str *text) {
     struct kw_cli_redis_node node;
-    int rc = kw_cli_redis_node_open(&node, at, login, TIMEOUT_MS);
+    int rc = kw_cli_redis_node_open(&node, at->host, at->port, login, TIMEOUT_MS);
     if (rc != 0) return rc;
     rc = kw_cli_redis_node_check(&node);
     if (rc == 0) rc = whole_check(&node);

@@ -5,28 +5,20 @@
  * Each step looks first whether it was done already, so an interrupted command is simply repeated. Nodes of another
  * cluster, and nodes with keys, are refused before anything has changed.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
 #include "cli/manage/attach.h"
 #include "cli/manage/node.h"
 #include "cluster/slot.h"
 
-enum { OPT_USER = KW_CLI_META_OPT_LAST + 1 };
 enum { TIMEOUT_S = 60, MEET_AGAIN_MS = 2000 };
-
-static const struct kw_cli_option options[] = {
-    KW_CLI_LOGIN_OPTION(OPT_USER),
-    KW_CLI_META_OPTIONS,
-};
 
 /* One of the nodes, and what it saw when it was last asked. */
 struct member {
@@ -36,9 +28,8 @@ struct member {
 };
 
 struct creation {
-    struct kw_cli_attach_request attach; /* own */
-    struct kw_seed *seeds;               /* own */
-    struct member *members;              /* own; as many as seeds */
+    struct kw_seed *seeds;  /* own */
+    struct member *members; /* own; as many as seeds */
     unsigned count;
     uint64_t deadline_ms;
 };
@@ -79,14 +70,12 @@ static bool look(const struct creation *create, struct member *member) {
 }
 
 static bool has_no_keys(const struct member *member) {
-    redisReply *info = kw_cli_redis_node_text(&member->at, "INFO keyspace");
-    bool good = info != NULL && strstr(info->str, "\ndb0:") == NULL;
-    if (info != NULL && !good)
+    int has_keys = kw_cli_redis_node_reports(&member->at, "INFO keyspace", "\ndb0:");
+    if (has_keys > 0)
         kw_report_error("Node %s contains keys, but new nodes must be empty. Create the cluster from empty nodes, then "
                         "copy the data with `keyway-cli import`.",
                         member->at.name);
-    if (info != NULL) freeReplyObject(info);
-    return good;
+    return has_keys == 0;
 }
 
 static bool check(struct creation *create) {
@@ -113,26 +102,17 @@ static bool give_slots(const struct creation *create, unsigned index) {
 }
 
 static bool meet(const struct creation *create) {
-    char error[256];
     for (unsigned i = 0; i < create->count; i++) {
-        const struct kw_cli_redis_node *at = &create->members[i].at;
-        for (unsigned other = i + 1; other < create->count; other++) {
-            const struct member *to = &create->members[other];
-            if (kw_cli_link_succeeds(at->link, error, sizeof(error), "CLUSTER MEET %s %u %u", to->at.host, to->at.port,
-                                     to->bus_port))
-                continue;
-            kw_report_error("CLUSTER MEET failed on node %s: %s", at->name, error);
-            return false;
+        for (const struct member *to = &create->members[i + 1]; to < create->members + create->count; to++) {
+            if (!kw_cli_redis_node_meet(&create->members[i].at, &to->at, to->bus_port)) return false;
         }
     }
     return true;
 }
 
 static bool is_whole(const struct creation *create, const struct member *member) {
-    redisReply *info = kw_cli_redis_node_text(&member->at, "CLUSTER INFO");
-    bool good = info != NULL && strstr(info->str, "cluster_state:ok") != NULL;
-    if (info != NULL) freeReplyObject(info);
-    return good && member->complete && member->known == create->count;
+    return kw_cli_redis_node_reports(&member->at, "CLUSTER INFO", "cluster_state:ok") > 0 && member->complete &&
+           member->known == create->count;
 }
 
 /* Nodes forget an unanswered MEET after their timeout, so it is said again now and then. */
@@ -154,67 +134,52 @@ static bool become_whole(struct creation *create) {
     return true;
 }
 
-static int work(struct creation *create) {
+static int work(const struct kw_cli_context *cli, struct creation *create) {
     create->members = kw_calloc(create->count, sizeof(*create->members));
     for (unsigned i = 0; i < create->count; i++) {
-        if (kw_cli_redis_node_open(&create->members[i].at, &create->seeds[i], &create->attach.login,
+        if (kw_cli_redis_node_open(&create->members[i].at, create->seeds[i].host, create->seeds[i].port, &cli->login,
                                    KW_CLI_NODE_ANSWER_MS) != 0)
             return KW_EXIT_FAILED;
     }
     if (!check(create)) return KW_EXIT_FAILED;
-    if (!kw_cli_access_check(&create->attach.target, "create", create->seeds, create->count)) return KW_EXIT_FAILED;
-    create->attach.access_checked = true;
+    if (!kw_cli_access_check(cli->meta, "create", create->seeds, create->count)) return KW_EXIT_FAILED;
     for (unsigned i = 0; i < create->count; i++) {
         if (!give_slots(create, i)) return KW_EXIT_FAILED;
     }
-    return become_whole(create) ? kw_cli_attach_run(&create->attach) : KW_EXIT_FAILED;
+    return become_whole(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
 }
 
 /* ---- the command line */
 
-static int parse(struct creation *create, int argc, char **argv, bool *leave) {
-    struct kw_cli_args args = {
-        .argc = argc, .argv = argv, .command = "create", .options = options, .option_count = KW_ARRAY_LEN(options)};
-    char why[256];
-    int id;
-    *leave = true;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (kw_cli_meta_target_option(&create->attach.target, id, args.value)) continue;
-        switch (id) {
-        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
-        case KW_CLI_ARGS_WORD: kw_cli_attach_address(&create->attach, args.value); break;
-        case OPT_USER: create->attach.login.user = args.value; break;
-        default: return KW_EXIT_USAGE;
-        }
-    }
-    if (create->attach.addresses.len == 0) {
+static struct creation creation;
+
+static bool parse_addresses(struct kw_cli_context *cli) {
+    if (!kw_cli_attach_has_address(cli)) {
         kw_report_error(
             "Missing node addresses. Run `keyway-cli create HOST:PORT ...` with one Redis node for each shard.");
-        return KW_EXIT_USAGE;
+        return false;
     }
-    int count = kw_seeds_parse(&create->seeds, create->attach.addresses.data, why, sizeof(why));
-    if (count < 0) {
-        kw_report_error("Invalid node address: %s", why);
-        return KW_EXIT_USAGE;
-    }
-    create->count = (unsigned)count;
-    *leave = !kw_cli_login_complete(&create->attach.login);
-    return *leave ? KW_EXIT_USAGE : KW_EXIT_OK;
+    int count = kw_cli_attach_addresses(cli, &creation.seeds);
+    creation.count = count > 0 ? (unsigned)count : 0;
+    return count >= 0;
 }
 
-int kw_cli_command_create(int argc, char **argv) {
-    struct creation create = {.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL};
-    bool leave;
-    int code = parse(&create, argc, argv, &leave);
-    if (!leave) {
-        code = kw_cli_meta_target_resolve(&create.attach.target) == 0 ? work(&create) : KW_EXIT_FAILED;
-        kw_cli_meta_target_deinit(&create.attach.target);
-    }
-    for (unsigned i = 0; create.members != NULL && i < create.count; i++) {
-        if (create.members[i].at.link != NULL) kw_cli_redis_node_close(&create.members[i].at);
-    }
-    kw_free(create.members);
-    kw_free(create.seeds);
-    kw_str_deinit(&create.attach.addresses);
+static int run(struct kw_cli_context *cli) {
+    creation.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL;
+    int code = work(cli, &creation);
+    for (unsigned i = 0; i < creation.count; i++) kw_cli_redis_node_close(&creation.members[i].at);
+    kw_free(creation.members);
+    kw_free(creation.seeds);
     return code;
 }
+
+static const struct kw_cli_option options[] = {KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS, {0}};
+
+const struct kw_cli_command kw_cli_command_create = {
+    .name = "create",
+    .run = run,
+    .options = options,
+    .check = parse_addresses,
+    .needs = KW_CLI_LOGIN | KW_CLI_META,
+    .max_args = KW_CLI_ANY_ARGS,
+};

@@ -1,8 +1,12 @@
-/* `keyway-cli families`: its subcommands that have a file of their own. Main thread. */
+/* `keyway-cli families check`, which is an action of families.c. Main thread. */
 #ifndef KW_CLI_MANAGE_FAMILIES_H
 #define KW_CLI_MANAGE_FAMILIES_H
 
-/* Looks for keys that break the rules of families. argv[0] is the subcommand. Returns an enum kw_exit. */
-int kw_cli_families_check(int argc, char **argv);
+#include "cli/lib/command.h"
+
+extern const struct kw_cli_option kw_cli_families_check_options[];
+
+/* Scans cli->fleet for keys that break the rules of their families. Returns an enum kw_exit. */
+int kw_cli_families_check(struct kw_cli_context *cli);
 
 #endif

@@ -4,12 +4,9 @@
  * gives too many keys one hash tag.
  */
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cli/lib/help.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -21,14 +18,23 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 
-enum { OPT_FAMILY = KW_CLI_FLEET_OPT_LAST + 1, OPT_SHARE };
 enum { DEFAULT_SHARE = 10, SHOWN_BYTES = 80, SKEW_KEYS = 1000, SKEW_PERCENT = 20 };
 
-static const struct kw_cli_option options[] = {
+static unsigned share = DEFAULT_SHARE;
+static struct kw_str extra_families; /* from --family, one per line */
+
+static bool add_family(const char *definition) {
+    kw_str_printf(&extra_families, "%s%s", extra_families.len > 0 ? "\n" : "", definition);
+    return true;
+}
+
+const struct kw_cli_option kw_cli_families_check_options[] = {
     {"family", "DEFINITION", "Also check this family, written as in the 'family' directive. Can be repeated.",
-     OPT_FAMILY, 0},
-    {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", OPT_SHARE, 0},
+     .parse = add_family},
+    {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", .number = &share, .min = 1,
+     .max = 100},
     KW_CLI_FLEET_OPTIONS,
+    {0},
 };
 
 /* A number of keys, and one of them. */
@@ -45,12 +51,10 @@ struct judged {
 };
 
 struct check {
-    struct kw_cli_fleet fleet;
-    struct kw_str lines;          /* of the families */
+    struct kw_cli_fleet *fleet;   /* ref */
     struct kw_families *families; /* own */
     struct judged *list;          /* own; one a family */
     unsigned long long *of_node;  /* own; keys of each */
-    uint64_t share;
 };
 
 /* ---- looking */
@@ -84,12 +88,11 @@ static void see(void *ctx, const struct kw_cli_key *key) {
 }
 
 static void look(struct check *check) {
-    struct kw_cli_keys_walk walk = {
-        .share = (unsigned)check->share, .see = see, .ended = kw_cli_screen_ended, .ctx = check};
-    unsigned *nodes = kw_calloc(check->fleet.shard_count + 1, sizeof(*nodes));
-    kw_cli_fleet_choose(&check->fleet, true, nodes);
+    struct kw_cli_keys_walk walk = {.share = share, .see = see, .ended = kw_cli_screen_ended, .ctx = check};
+    unsigned *nodes = kw_calloc(check->fleet->shard_count + 1, sizeof(*nodes));
+    kw_cli_fleet_choose(check->fleet, true, nodes);
     kw_cli_screen_watch();
-    kw_cli_keys_go(&check->fleet, nodes, check->fleet.shard_count, &walk);
+    kw_cli_keys_go(check->fleet, nodes, check->fleet->shard_count, &walk);
     kw_free(nodes);
 }
 
@@ -107,15 +110,15 @@ static void tell(struct kw_str *out, unsigned width, const char *fmt, ...) {
 
 /* Slots with much of their shard. Returns how many. */
 static unsigned tell_skew(const struct check *check, size_t family, unsigned width, struct kw_str *out) {
-    const struct kw_topology *topology = check->fleet.topology;
+    const struct kw_topology *topology = check->fleet->topology;
     unsigned found = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         uint32_t keys = check->list[family].slots[slot];
         int owner = topology->owner[slot];
         if (keys < SKEW_KEYS || owner < 0) continue;
         unsigned long long all = 0;
-        for (unsigned i = 0; i < check->fleet.count; i++) {
-            if (check->fleet.nodes[i].shard == check->fleet.nodes[owner].shard) all += check->of_node[i];
+        for (unsigned i = 0; i < check->fleet->count; i++) {
+            if (check->fleet->nodes[i].shard == check->fleet->nodes[owner].shard) all += check->of_node[i];
         }
         double percent = kw_cli_amount_percent(keys, all);
         if (percent < SKEW_PERCENT) continue;
@@ -146,12 +149,9 @@ static unsigned tell_family(const struct check *check, size_t family, unsigned w
 }
 
 static int print(const struct check *check) {
-    static const char *const titles[] = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">INACCESSIBLE"};
-    struct kw_cli_grid grid;
-    struct kw_str out = {0}, faults = {0};
-    unsigned columns, rows, found = 0;
-    kw_cli_grid_terminal(&columns, &rows);
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+    struct kw_cli_grid grid = {.titles = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">INACCESSIBLE"}};
+    struct kw_str faults = {0};
+    unsigned columns = kw_cli_screen_width(), found = 0;
     for (size_t i = 0; i < kw_families_count(check->families); i++) {
         const struct judged *judged = &check->list[i];
         kw_cli_grid_text(&grid, kw_families_name(check->families, i));
@@ -160,12 +160,8 @@ static int print(const struct check *check) {
         kw_cli_grid_format(&grid, "%llu", judged->lost.count);
         found += tell_family(check, i, columns, &faults);
     }
-    kw_cli_grid_print(&grid, columns, &out);
-    if (faults.len) kw_str_append(&out, faults.data, faults.len);
-    (void)fputs(out.data, stdout);
-    kw_cli_grid_deinit(&grid);
-    kw_str_deinit(&out);
-    kw_str_deinit(&faults);
+    kw_cli_grid_output(&grid, columns);
+    kw_cli_output(&faults);
     return found ? KW_EXIT_DEGRADED : KW_EXIT_OK;
 }
 
@@ -175,14 +171,10 @@ static int print(const struct check *check) {
 static bool families_read(struct check *check) {
     struct kw_str lines = {0};
     char why[200];
-    if (check->fleet.meta != NULL) {
-        redisReply *reply =
-            kw_cli_meta_ask(check->fleet.meta, KW_CLI_META_ANY, "GET", "families", "of-all-proxies", NULL);
-        kw_str_append_text(&lines, kw_cli_reply_text(reply));
-        if (reply != NULL) freeReplyObject(reply);
-    }
-    if (lines.len && check->lines.len) kw_str_append(&lines, "\n", 1);
-    if (check->lines.len) kw_str_append(&lines, check->lines.data, check->lines.len);
+    redisReply *stored = kw_cli_fleet_families(check->fleet);
+    kw_str_append_text(&lines, kw_cli_reply_text(stored));
+    freeReplyObject(stored);
+    if (extra_families.len > 0) kw_str_printf(&lines, "%s%s", lines.len > 0 ? "\n" : "", extra_families.data);
     check->families = kw_families_new(lines.len ? lines.data : "", why, sizeof(why));
     kw_str_deinit(&lines);
     if (!check->families) {
@@ -198,12 +190,12 @@ static bool families_read(struct check *check) {
 static int run(struct check *check) {
     if (!families_read(check)) return KW_EXIT_FAILED;
     size_t count = kw_families_count(check->families);
-    check->of_node = kw_calloc(check->fleet.count + 1, sizeof(*check->of_node));
+    check->of_node = kw_calloc(check->fleet->count + 1, sizeof(*check->of_node));
     check->list = kw_calloc(count, sizeof(*check->list));
     for (size_t i = 0; i < count; i++) check->list[i].slots = kw_calloc(KW_SLOT_COUNT, sizeof(uint32_t));
     look(check);
     int code = print(check);
-    return kw_cli_fleet_complain(&check->fleet) ? KW_EXIT_FAILED : code;
+    return kw_cli_fleet_complain(check->fleet) ? KW_EXIT_FAILED : code;
 }
 
 static void check_free(struct check *check) {
@@ -215,34 +207,11 @@ static void check_free(struct check *check) {
     kw_free(check->list);
     kw_free(check->of_node);
     kw_families_free(check->families);
-    kw_str_deinit(&check->lines);
-    kw_cli_fleet_close(&check->fleet);
 }
 
-int kw_cli_families_check(int argc, char **argv) {
-    struct kw_cli_fleet_target target = {0};
-    struct check check = {.share = DEFAULT_SHARE};
-    struct kw_cli_args args = {.argc = argc,
-                               .argv = argv,
-                               .command = "families check",
-                               .options = options,
-                               .option_count = KW_ARRAY_LEN(options)};
-    int id;
-    bool good = true;
-    while (good && (id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) {
-            check_free(&check);
-            return kw_cli_help(&args);
-        }
-        if (id == OPT_FAMILY)
-            kw_str_printf(&check.lines, "%s%s", check.lines.len ? "\n" : "", args.value);
-        else if (id == OPT_SHARE)
-            good = kw_cli_args_number("--share", args.value, 1, 100, &check.share);
-        else
-            good = kw_cli_fleet_target_take(&target, id, args.value);
-    }
-    int code = KW_EXIT_USAGE;
-    if (good) code = kw_cli_fleet_open(&check.fleet, &target, "families check") ? run(&check) : KW_EXIT_FAILED;
+int kw_cli_families_check(struct kw_cli_context *cli) {
+    struct check check = {.fleet = &cli->fleet};
+    int code = run(&check);
     check_free(&check);
     return code;
 }

@@ -10,46 +10,32 @@
 
 #include "base/base.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
 #include "cli/lib/json.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/screen.h"
 #include "cli/lib/table.h"
-#include "cli/manage/meta.h"
 
 enum { WATCH_MS = 200 };
-enum { OPT_JSON = KW_CLI_META_OPT_LAST + 1, OPT_OWNER };
 enum { ON_LIST = 1, ON_INFO = 2, ON_RELEASE = 4, ON_WATCH = 8 };
 
-static const struct kw_cli_option options_table[] = {
-    {"json", NULL, "Print output as JSON", OPT_JSON, ON_LIST | ON_INFO},
-    {"owner", "OWNER", "Release only this owner's hold on the lock, or remove it from the queue", OPT_OWNER,
-     ON_RELEASE},
+static const char *only_owner;
+
+static const struct kw_cli_option options[] = {
+    KW_CLI_JSON_OPTION(ON_LIST | ON_INFO),
+    {"owner", "OWNER", "Release only this owner's hold on the lock, or remove it from the queue", .string = &only_owner,
+     .actions = ON_RELEASE},
     KW_CLI_META_OPTIONS,
+    {0},
 };
 
-struct options {
-    struct kw_cli_meta_target target;
-    const char *name, *owner; /* borrowed from argv; NULL: not given */
-    bool json;
-};
-
-/* ---- asking ---- */
-
-static redisReply *ask(struct kw_cli_meta_link *link, const char **words, const size_t *lens, size_t count) {
-    return kw_cli_meta_ask_words(link, KW_CLI_META_PLAIN, words, lens, count);
-}
-
-static redisReply *ask_info(struct kw_cli_meta_link *link, const char *name) {
-    const char *words[] = {"LOCK", "INFO", name};
-    const size_t lens[] = {4, 4, strlen(name)};
-    return ask(link, words, lens, KW_ARRAY_LEN(words));
+static redisReply *ask_info(const struct kw_cli_context *cli) {
+    return kw_cli_meta_ask(cli->meta, KW_CLI_META_PLAIN, "LOCK", "INFO", cli->args[0], NULL);
 }
 
 /* ---- list ---- */
 
-static const char *const list_titles[] = {"LOCK", "KIND", "HELD BY", ">HOLDERS", ">WAITING"};
 static const char *const list_fields[] = {"name", "kind", "holders", "waiters", "owner"}; /* as LOCK LIST has them */
 
 static void list_row(struct kw_cli_grid *grid, const redisReply *row) {
@@ -60,30 +46,25 @@ static void list_row(struct kw_cli_grid *grid, const redisReply *row) {
     kw_cli_grid_number(grid, kw_cli_reply_int(kw_cli_list_at(row, 3), 0));
 }
 
+/* Each lock has its own line. */
 static void list_row_json(struct kw_str *out, const redisReply *row) {
-    kw_str_append_text(out, out->len > 0 ? ",\n {" : "[{");
-    for (size_t i = 0; i < KW_ARRAY_LEN(list_fields) && i < kw_cli_list_len(row); i++) {
-        kw_str_printf(out, "%s\"%s\": ", i > 0 ? ", " : "", list_fields[i]);
-        kw_cli_json_value(out, row->element[i]);
-    }
-    kw_str_append_text(out, "}");
+    json_t *object = json_object();
+    for (size_t i = 0; i < KW_ARRAY_LEN(list_fields) && i < kw_cli_list_len(row); i++)
+        json_object_set_new(object, list_fields[i], kw_cli_json_value(row->element[i]));
+    kw_str_append_text(out, out->len > 0 ? ",\n " : "[");
+    kw_cli_json_append(out, object);
 }
 
-/* Every page of LOCK LIST goes into the grid, or as JSON into `out`. False after an error was reported. */
-static bool list_read(struct kw_cli_meta_link *link, const struct options *options, struct kw_cli_grid *grid,
-                      struct kw_str *out) {
+/* Every page of LOCK LIST goes into the grid, or as JSON into `out`. Returns false if a request fails. */
+static bool list_read(struct kw_cli_context *cli, struct kw_cli_grid *grid, struct kw_str *out) {
     char cursor[24] = "0";
     do {
-        const char *words[] = {"LOCK", "LIST", cursor, "COUNT", "1000"};
-        const size_t lens[] = {4, 4, strlen(cursor), 5, 4};
-        redisReply *reply = ask(link, words, lens, KW_ARRAY_LEN(words));
+        redisReply *reply =
+            kw_cli_meta_ask(cli->meta, KW_CLI_META_PLAIN, "LOCK", "LIST", cursor, "COUNT", "1000", NULL);
         const redisReply *rows = kw_cli_list_at(reply, 1);
-        if (reply == NULL) {
-            (void)kw_cli_meta_failed(link, &options->target, "lock list");
-            return false;
-        }
+        if (reply == NULL) return false;
         for (size_t i = 0; i < kw_cli_list_len(rows); i++) {
-            if (options->json)
+            if (cli->json)
                 list_row_json(out, rows->element[i]);
             else
                 list_row(grid, rows->element[i]);
@@ -94,29 +75,22 @@ static bool list_read(struct kw_cli_meta_link *link, const struct options *optio
     return true;
 }
 
-static int list(struct kw_cli_meta_link *link, const struct options *options) {
-    struct kw_cli_grid grid;
+static int list(struct kw_cli_context *cli) {
+    struct kw_cli_grid grid = {.titles = {"LOCK", "KIND", "HELD BY", ">HOLDERS", ">WAITING"}};
     struct kw_str out = {0};
-    unsigned columns;
-    unsigned rows;
-    kw_cli_grid_init(&grid, list_titles, KW_ARRAY_LEN(list_titles));
-    kw_cli_grid_terminal(&columns, &rows);
-    bool ok = list_read(link, options, &grid, &out);
-    if (ok && options->json)
+    bool ok = list_read(cli, &grid, &out);
+    if (cli->json)
         kw_str_append_text(&out, out.len > 0 ? "]\n" : "[]\n");
-    else if (ok && grid.cells == 0)
+    else if (grid.cells == 0)
         kw_str_append_text(&out, "There are no locks.\n");
-    else if (ok)
-        kw_cli_grid_print(&grid, columns, &out);
-    if (ok) (void)fputs(out.data, stdout);
-    kw_cli_grid_deinit(&grid);
+    else
+        kw_cli_grid_print(&grid, kw_cli_screen_width(), &out);
+    if (ok) kw_cli_output(&out);
     kw_str_deinit(&out);
-    return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
+    return ok ? KW_EXIT_OK : kw_cli_meta_failed(cli->meta, cli->command);
 }
 
 /* ---- info ---- */
-
-static const char *const info_titles[] = {"OWNER", ">TOKEN", ">LEASE", ">COUNT", ">SESSION"};
 
 /* Milliseconds as people read them; "-" for none. */
 static void cell_ms(struct kw_cli_grid *grid, long long ms) {
@@ -129,63 +103,42 @@ static void cell_ms(struct kw_cli_grid *grid, long long ms) {
 }
 
 static void info_rows(struct kw_cli_grid *grid, const redisReply *claims) {
-    for (size_t i = 0; i < kw_cli_list_len(claims); i++) {
-        const redisReply *claim = claims->element[i];
+    KW_CLI_FOREACH (claim, claims) {
         long long token = kw_cli_map_int(claim, "token", 0), session = kw_cli_map_int(claim, "session", 0);
         kw_cli_grid_text(grid, kw_cli_map_text(claim, "owner"));
-        if (token > 0)
-            kw_cli_grid_number(grid, token);
-        else
-            kw_cli_grid_text(grid, "waits");
+        kw_cli_grid_format(grid, token > 0 ? "%lld" : "waits", token);
         cell_ms(grid, kw_cli_map_int(claim, "ttl_ms", 0));
         kw_cli_grid_number(grid, kw_cli_map_int(claim, "times", 0));
-        if (session > 0)
-            kw_cli_grid_number(grid, session);
-        else
-            kw_cli_grid_text(grid, "");
+        kw_cli_grid_format(grid, session > 0 ? "%lld" : "-", session);
     }
 }
 
-static void info_print(const redisReply *lock, struct kw_str *out) {
-    struct kw_cli_grid grid;
-    unsigned columns;
-    unsigned rows;
-    kw_cli_grid_terminal(&columns, &rows);
-    kw_cli_grid_init(&grid, info_titles, KW_ARRAY_LEN(info_titles));
+static void info_print(const redisReply *lock) {
+    struct kw_cli_grid grid = {.titles = {"OWNER", ">TOKEN", ">LEASE", ">COUNT", ">SESSION"}};
     info_rows(&grid, kw_cli_map_get(lock, "held_by"));
     info_rows(&grid, kw_cli_map_get(lock, "queue"));
     long long holders = kw_cli_map_int(lock, "holders", 0);
-    kw_str_printf(out, "%s: %lld holder%s, %lld waiting\n\n", kw_cli_map_text(lock, "kind"), holders,
-                  KW_CLI_PLURAL(holders), kw_cli_map_int(lock, "waiters", 0));
-    kw_cli_grid_print(&grid, columns, out);
-    kw_cli_grid_deinit(&grid);
+    (void)printf("%s: %lld holder%s, %lld waiting\n\n", kw_cli_map_text(lock, "kind"), holders, KW_CLI_PLURAL(holders),
+                 kw_cli_map_int(lock, "waiters", 0));
+    kw_cli_grid_output(&grid, kw_cli_screen_width());
 }
 
-/* An object with the lists of owners inside. */
-static void info_json(const redisReply *lock, struct kw_str *out) {
-    kw_str_printf(
-        out, "{\"kind\": \"%s\", \"holders\": %lld, \"waiters\": %lld, \"held_by\": ", kw_cli_map_text(lock, "kind"),
-        kw_cli_map_int(lock, "holders", 0), kw_cli_map_int(lock, "waiters", 0));
-    kw_cli_json_maps(out, kw_cli_map_get(lock, "held_by"));
-    kw_str_append_text(out, ", \"queue\": ");
-    kw_cli_json_maps(out, kw_cli_map_get(lock, "queue"));
-    kw_str_append_text(out, "}\n");
+static json_t *info_json(const redisReply *lock) {
+    return json_pack("{so sI sI so so}", "kind", kw_json_text(kw_cli_map_text(lock, "kind")), "holders",
+                     kw_cli_map_int(lock, "holders", 0), "waiters", kw_cli_map_int(lock, "waiters", 0), "held_by",
+                     kw_cli_json_maps(kw_cli_map_get(lock, "held_by")), "queue",
+                     kw_cli_json_maps(kw_cli_map_get(lock, "queue")));
 }
 
-static int info(struct kw_cli_meta_link *link, const struct options *options) {
-    struct kw_str out = {0};
-    redisReply *lock = ask_info(link, options->name);
-    if (lock == NULL) return kw_cli_meta_failed(link, &options->target, "lock info");
-    if (options->json && lock->type == REDIS_REPLY_NIL)
-        kw_str_append_text(&out, "null\n");
-    else if (options->json)
-        info_json(lock, &out);
+static int info(struct kw_cli_context *cli) {
+    redisReply *lock = ask_info(cli);
+    if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    if (cli->json)
+        kw_cli_json_print(lock->type == REDIS_REPLY_NIL ? json_null() : info_json(lock));
     else if (lock->type == REDIS_REPLY_NIL)
-        kw_str_append_text(&out, "The lock is free and has no waiters.\n");
+        (void)puts("The lock is free and has no waiters.");
     else
-        info_print(lock, &out);
-    (void)fputs(out.data, stdout);
-    kw_str_deinit(&out);
+        info_print(lock);
     freeReplyObject(lock);
     return KW_EXIT_OK;
 }
@@ -196,7 +149,7 @@ static int info(struct kw_cli_meta_link *link, const struct options *options) {
 static bool take_from(struct kw_cli_meta_link *link, const char *name, const char *owner, size_t owner_len) {
     const char *words[] = {"LOCK", "RELEASE", name, "OWNER", owner, "ALL"};
     const size_t lens[] = {4, 7, strlen(name), 5, owner_len, 3};
-    redisReply *reply = ask(link, words, lens, KW_ARRAY_LEN(words));
+    redisReply *reply = kw_cli_meta_ask_words(link, KW_CLI_META_PLAIN, words, lens, KW_ARRAY_LEN(words));
     if (reply == NULL) return false;
     (void)printf("Released lock '%s' for owner '", name);
     (void)fwrite(owner, 1, owner_len, stdout);
@@ -210,31 +163,31 @@ static bool is_owner(const redisReply *claim, const char *owner) {
 }
 
 /* Returns how many have lost it, or -1 when the service does not answer. */
-static int release_listed(struct kw_cli_meta_link *link, const struct options *options, const redisReply *claims) {
+static int release_listed(struct kw_cli_context *cli, const redisReply *claims) {
     int count = 0;
     for (size_t i = 0; i < kw_cli_list_len(claims); i++) {
         const redisReply *owner = kw_cli_map_get(claims->element[i], "owner");
-        if (owner == NULL || !is_owner(claims->element[i], options->owner)) continue;
-        if (!take_from(link, options->name, owner->str, owner->len)) return -1;
+        if (owner == NULL || !is_owner(claims->element[i], only_owner)) continue;
+        if (!take_from(cli->meta, cli->args[0], owner->str, owner->len)) return -1;
         count++;
     }
     return count;
 }
 
-static int release(struct kw_cli_meta_link *link, const struct options *options) {
-    redisReply *lock = ask_info(link, options->name);
-    if (lock == NULL) return kw_cli_meta_failed(link, &options->target, "lock release");
-    int count = release_listed(link, options, kw_cli_map_get(lock, "held_by"));
+static int release(struct kw_cli_context *cli) {
+    redisReply *lock = ask_info(cli);
+    if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    int count = release_listed(cli, kw_cli_map_get(lock, "held_by"));
     /* Who waits is left alone unless named: the next one is to get the lock. */
-    if (count == 0 && options->owner != NULL) {
-        count = release_listed(link, options, kw_cli_map_get(lock, "queue"));
+    if (count == 0 && only_owner != NULL) {
+        count = release_listed(cli, kw_cli_map_get(lock, "queue"));
     }
     freeReplyObject(lock);
-    if (count < 0) return kw_cli_meta_failed(link, &options->target, "lock release");
+    if (count < 0) return kw_cli_meta_failed(cli->meta, cli->command);
     if (count > 0) return KW_EXIT_OK;
-    kw_report_error(options->owner != NULL ? "Lock '%s' has no holder or waiter with owner '%s'."
-                                           : "Lock '%s' is not held.",
-                    options->name, options->owner);
+    kw_report_error(only_owner != NULL ? "Lock '%s' has no holder or waiter with owner '%s'."
+                                       : "Lock '%s' is not held.",
+                    cli->args[0], only_owner);
     return KW_EXIT_FAILED;
 }
 
@@ -262,17 +215,17 @@ static void stamp(void) {
 }
 
 /* One line for each state that it sees, until it is interrupted. A service without a leader is a state, too. */
-static int watch(struct kw_cli_meta_link *link, const struct options *options) {
+static int watch(struct kw_cli_context *cli) {
     struct kw_str last = {0};
     struct kw_str line = {0};
     while (ferror(stdout) == 0) {
-        redisReply *lock = ask_info(link, options->name);
+        redisReply *lock = ask_info(cli);
         line.len = 0;
         if (lock == NULL)
-            kw_str_printf(&line, "unknown: %s", kw_cli_meta_link_error(link));
+            kw_str_printf(&line, "unknown: %s", cli->meta->error);
         else
             state_line(lock, &line);
-        if (lock != NULL) freeReplyObject(lock);
+        freeReplyObject(lock);
         if (last.data == NULL || strcmp(last.data, line.data) != 0) {
             stamp();
             (void)printf("%s\n", line.data);
@@ -287,82 +240,17 @@ static int watch(struct kw_cli_meta_link *link, const struct options *options) {
     return KW_EXIT_OK;
 }
 
-/* ---- the command line ---- */
-
-static const struct action {
-    const char *name; /* first: kw_cli_args_nearest */
-    const char *words;
-    unsigned mask;
-    bool named; /* takes the name of a lock */
-    int (*run)(struct kw_cli_meta_link *link, const struct options *options);
-} actions[] = {
-    {"list", "", ON_LIST, false, list},
-    {"info", "NAME", ON_INFO, true, info},
-    {"release", "NAME", ON_RELEASE, true, release},
-    {"watch", "NAME", ON_WATCH, true, watch},
+static const struct kw_cli_command actions[] = {
+    {"list", list, ON_LIST, .synopsis = ""},
+    {"info", info, ON_INFO, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
+    {"release", release, ON_RELEASE, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
+    {"watch", watch, ON_WATCH, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
+    {0},
 };
 
-static void usage_print(FILE *out) {
-    struct kw_cli_args args = {
-        .command = "lock", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
-    kw_cli_help_print(out, &args);
-}
-
-static int help(void) {
-    usage_print(stdout);
-    return KW_EXIT_OK;
-}
-
-/* Returns an exit code; *leave: the command ends with it. */
-static int parse(struct options *options, const struct action *action, int argc, char **argv, bool *leave) {
-    char command[32];
-    (void)snprintf(command, sizeof(command), "lock %s", action->name);
-    struct kw_cli_args args = {.argc = argc,
-                               .argv = argv,
-                               .command = command,
-                               .options = options_table,
-                               .option_count = KW_ARRAY_LEN(options_table),
-                               .mask = action->mask};
-    int id;
-    unsigned words = 0;
-    *leave = true;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (kw_cli_meta_target_option(&options->target, id, args.value)) continue;
-        switch (id) {
-        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
-        case KW_CLI_ARGS_WORD:
-            options->name = args.value;
-            words++;
-            break;
-        case OPT_JSON: options->json = true; break;
-        case OPT_OWNER: options->owner = args.value; break;
-        default: return KW_EXIT_USAGE;
-        }
-    }
-    *leave = words != (action->named ? 1 : 0);
-    if (*leave)
-        kw_report_error("Wrong number of arguments. Usage: `keyway-cli lock %s%s%s`.", action->name,
-                        action->named ? " " : "", action->words);
-    return *leave ? KW_EXIT_USAGE : KW_EXIT_OK;
-}
-
-static int run(const struct action *action, int argc, char **argv) {
-    struct options options = {0};
-    bool leave;
-    int code = parse(&options, action, argc, argv, &leave);
-    if (leave) return code;
-    struct kw_cli_meta_link *link = kw_cli_meta_open(&options.target, 0);
-    code = link != NULL ? action->run(link, &options) : KW_EXIT_FAILED;
-    kw_cli_meta_close(link, &options.target);
-    return code;
-}
-
-int kw_cli_command_lock(int argc, char **argv) {
-    if (argc < 2) {
-        usage_print(stderr);
-        return KW_EXIT_USAGE;
-    }
-    if (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0 || strcmp(argv[1], "help") == 0) return help();
-    size_t nth = kw_cli_args_action("lock", argv[1], actions, KW_ARRAY_LEN(actions), sizeof(actions[0]));
-    return nth < KW_ARRAY_LEN(actions) ? run(&actions[nth], argc - 1, argv + 1) : KW_EXIT_USAGE;
-}
+const struct kw_cli_command kw_cli_command_lock = {
+    .name = "lock",
+    .options = options,
+    .needs = KW_CLI_META,
+    .actions = actions,
+};

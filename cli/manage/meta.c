@@ -1,154 +1,137 @@
 /*
- * `keyway-cli meta list|add|remove|transfer|backup|restore`: parses the command
- * line and calls the subcommand. Mistakes are reported before a node is
- * contacted.
+ * `keyway-cli meta`, and its actions list, add, remove and transfer.
+ *
+ * Happy path: check the arguments, send one command to the leader, show the
+ * members afterwards. Membership changes have no request id: when a reply is
+ * lost the outcome is reported as unknown, and the command is not repeated.
  */
 #include "cli/manage/meta.h"
 
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
-#include "base/error.h"
-#include "cli/lib/command.h"
-#include "cli/lib/help.h"
+#include "cli/inspect/status.h"
+#include "cli/lib/json.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/screen.h"
 
-/* By default longer than a node that is added may take to come (raft/store: 30 s), so that its own answer is heard. */
+enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LOOK_MS = 2000 };
+/* The default exceeds the 30 seconds that raft/store gives a new member, so that the leader's own error is shown. */
 enum { DEFAULT_TIMEOUT_S = 45, TIMEOUT_MAX_S = 3600 };
-enum { OPT_TIMEOUT = KW_CLI_META_OPT_LAST + 1, OPT_FORCE, OPT_JSON };
-enum { ON_LIST = 1, ON_CHANGE = 2, ON_BACKUP = 4 };
+enum { ON_LIST = 1, ON_BACKUP = 2 };
 
-static const struct kw_cli_option options_table[] = {
-    KW_CLI_META_OPTIONS,
-    {"timeout", "SECONDS", "Fail if the action takes longer than this (default: 45)", OPT_TIMEOUT, 0},
-    {"force", NULL, "Overwrite FILE if it exists", OPT_FORCE, ON_BACKUP},
-    {"json", NULL, "Print output as JSON", OPT_JSON, ON_LIST},
-};
-
-static const struct action {
-    const char *name; /* first: kw_cli_args_nearest */
-    const char *words;
-    unsigned mask;
-    unsigned words_min, words_max;
-    int (*run)(struct kw_cli_meta_link *link, const struct kw_cli_meta_options *options);
-} actions[] = {
-    {"list", "", ON_LIST, 0, 0, kw_cli_meta_list},
-    {"add", "ID HOST:PORT[:RAFTPORT]", ON_CHANGE, 2, 2, kw_cli_meta_add},
-    {"remove", "ID", ON_CHANGE, 1, 1, kw_cli_meta_remove},
-    {"transfer", "[ID]", ON_CHANGE, 0, 1, kw_cli_meta_transfer},
-    {"backup", "FILE", ON_BACKUP, 1, 1, kw_cli_meta_backup},
-    {"restore", "FILE", ON_CHANGE, 1, 1, kw_cli_meta_restore},
-};
-
-static void usage_print(FILE *out) {
-    struct kw_cli_args args = {
-        .command = "meta", .options = options_table, .option_count = KW_ARRAY_LEN(options_table)};
-    kw_cli_help_print(out, &args);
-}
-
-static int help(void) {
-    usage_print(stdout);
-    return KW_EXIT_OK;
-}
-
-static bool option_take(struct kw_cli_meta_options *options, int id, const char *value) {
+static bool id_parse(const char *text, char id[ID_SIZE]) {
     uint64_t number;
-    if (kw_cli_meta_target_option(&options->target, id, value)) return true;
-    switch (id) {
-    case OPT_TIMEOUT:
-        if (!kw_cli_args_number("--timeout", value, 1, TIMEOUT_MAX_S, &number)) return false;
-        options->timeout_s = (unsigned)number;
-        return true;
-    case OPT_FORCE: options->force = true; return true;
-    case OPT_JSON: options->json = true; return true;
-    default: return false;
-    }
+    if (!kw_cli_args_number("ID", text, 1, INT64_MAX, &number)) return false;
+    (void)snprintf(id, ID_SIZE, "%llu", (unsigned long long)number);
+    return true;
 }
 
-static int words_wrong(const struct action *action) {
-    kw_report_error("Wrong number of arguments. Usage: `keyway-cli meta %s%s%s`.", action->name,
-                    action->words[0] != '\0' ? " " : "", action->words);
-    return KW_EXIT_USAGE;
+/* HOST:PORT[:RAFTPORT]; an IPv6 host in brackets. Reported. */
+static bool address_check(const char *text) {
+    char host_port[ADDRESS_SIZE];
+    char why[128];
+    uint64_t port;
+    const char *close = text[0] == '[' ? strchr(text, ']') : NULL;
+    const char *first = strchr(close != NULL ? close : text, ':');
+    const char *second = first != NULL ? strchr(first + 1, ':') : NULL;
+    size_t len = second != NULL ? (size_t)(second - text) : strlen(text);
+    if (len >= sizeof(host_port) || strpbrk(text, ", \t\n") != NULL || first == NULL) {
+        kw_report_error("Invalid address '%s'. Use HOST:PORT or HOST:PORT:RAFTPORT, and put an IPv6 host in brackets.",
+                        text);
+        return false;
+    }
+    (void)snprintf(host_port, sizeof(host_port), "%.*s", (int)len, text);
+    if (kw_seeds_parse(NULL, host_port, why, sizeof(why)) < 0) {
+        kw_report_error("Invalid address '%s': %s", text, why);
+        return false;
+    }
+    return second == NULL || kw_cli_args_number("RAFTPORT", second + 1, 1, UINT16_MAX, &port);
 }
 
-/* Returns an exit code; *leave: the command ends with it. */
-static int parse(struct kw_cli_meta_options *options, const struct action *action, int argc, char **argv, bool *leave) {
-    char command[32];
-    (void)snprintf(command, sizeof(command), "meta %s", action->name);
-    struct kw_cli_args args = {.argc = argc,
-                               .argv = argv,
-                               .command = command,
-                               .options = options_table,
-                               .option_count = KW_ARRAY_LEN(options_table),
-                               .mask = action->mask};
-    int id;
-    *leave = true;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (id == KW_CLI_ARGS_WORD) {
-            if (options->word_count == action->words_max) return words_wrong(action);
-            options->words[options->word_count++] = args.value;
-        } else if (!option_take(options, id, args.value)) {
-            return KW_EXIT_USAGE;
-        }
+static int list(struct kw_cli_context *cli) {
+    struct kw_cli_status status;
+    struct kw_str out = {0};
+    cli->meta->limit_ms = LOOK_MS;
+    kw_cli_status_read_members(&status, cli->meta);
+    if (!status.reached) return kw_cli_meta_failed(cli->meta, "meta list");
+    if (cli->json) {
+        kw_cli_json_print(kw_cli_status_members_json(&status));
+    } else {
+        kw_cli_status_members_print(&status, kw_cli_screen_width(), &out);
+        if (kw_cli_map_int(status.status, "leader", 0) == 0)
+            kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
     }
-    if (options->word_count < action->words_min) return words_wrong(action);
-    *leave = false;
+    kw_cli_output(&out);
+    kw_cli_status_deinit(&status);
     return KW_EXIT_OK;
 }
 
-struct kw_cli_meta_link *kw_cli_meta_open(struct kw_cli_meta_target *target, unsigned limit_ms) {
-    if (kw_cli_meta_target_resolve(target) != 0) return NULL;
-    struct kw_cli_meta_link *link = kw_cli_meta_link_new(target);
-    if (limit_ms > 0) kw_cli_meta_link_limit(link, limit_ms);
-    return link;
+/* Shows the members after a change that has succeeded; that they cannot be shown changes nothing about it. */
+static int done(struct kw_cli_context *cli, redisReply *reply) {
+    freeReplyObject(reply);
+    (void)fflush(stdout);
+    (void)list(cli);
+    return KW_EXIT_OK;
 }
 
-void kw_cli_meta_close(struct kw_cli_meta_link *link, struct kw_cli_meta_target *target) {
-    if (link != NULL) kw_cli_meta_link_free(link);
-    kw_cli_meta_target_deinit(target);
+static int add(struct kw_cli_context *cli) {
+    char id[ID_SIZE];
+    if (!id_parse(cli->args[0], id) || !address_check(cli->args[1])) return KW_EXIT_USAGE;
+    redisReply *reply = kw_cli_meta_ask(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, cli->args[1]);
+    return done(cli, reply);
 }
 
-int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, const char *what) {
-    const char *error = kw_cli_meta_link_error(link);
-    switch (kw_cli_meta_link_code(link)) {
-    case KW_EUNREACHABLE:
-        kw_report_error("Command '%s' failed: cannot reach any metadata node (%s). Last error: %s", what,
-                        target->origin, error);
-        break;
-    case KW_EINDOUBT:
-        kw_report_error("Command '%s' may or may not have taken effect, because its response was lost. Run `keyway-cli "
-                        "status` to check. Last error: %s",
-                        what, error);
-        break;
-    case KW_ENOTLEADER:
-        kw_report_error("Command '%s' failed: the metadata service has no leader. Check that a majority of the "
-                        "metadata nodes are running. Last error: %s",
-                        what, error);
-        break;
-    default: kw_report_error("Command '%s' failed: %s", what, error); break;
-    }
-    return KW_EXIT_FAILED;
+static int remove_member(struct kw_cli_context *cli) {
+    char id[ID_SIZE];
+    if (!id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
+    redisReply *reply = kw_cli_meta_ask(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
+    return done(cli, reply);
 }
 
-static int run(const struct action *action, int argc, char **argv) {
-    struct kw_cli_meta_options options = {.timeout_s = DEFAULT_TIMEOUT_S};
-    bool leave;
-    int code = parse(&options, action, argc, argv, &leave);
-    if (leave) return code;
-    struct kw_cli_meta_link *link = kw_cli_meta_open(&options.target, options.timeout_s * 1000);
-    code = link != NULL ? action->run(link, &options) : KW_EXIT_FAILED;
-    kw_cli_meta_close(link, &options.target);
-    return code;
+static int transfer(struct kw_cli_context *cli) {
+    char id[ID_SIZE];
+    bool named = cli->arg_count > 0;
+    if (named && !id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
+    redisReply *reply =
+        kw_cli_meta_ask(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    if (named)
+        (void)printf("Metadata node %s is now the leader.\n\n", id);
+    else
+        (void)printf("Transferred leadership to another metadata node.\n\n");
+    return done(cli, reply);
 }
 
-int kw_cli_command_meta(int argc, char **argv) {
-    if (argc < 2) {
-        usage_print(stderr);
-        return KW_EXIT_USAGE;
-    }
-    if (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0 || strcmp(argv[1], "help") == 0) return help();
-    size_t nth = kw_cli_args_action("meta", argv[1], actions, KW_ARRAY_LEN(actions), sizeof(actions[0]));
-    return nth < KW_ARRAY_LEN(actions) ? run(&actions[nth], argc - 1, argv + 1) : KW_EXIT_USAGE;
-}
+static const struct kw_cli_option options[] = {
+    KW_CLI_META_OPTIONS,
+    {"timeout", "SECONDS", "Fail if the action takes longer than this (default: 45)", .number = &kw_cli.timeout_s,
+     .min = 1, .max = TIMEOUT_MAX_S},
+    {"force", NULL, "Overwrite FILE if it exists", .flag = &kw_cli.force, .actions = ON_BACKUP},
+    KW_CLI_JSON_OPTION(ON_LIST),
+    {0},
+};
+
+static const struct kw_cli_command actions[] = {
+    {"list", list, ON_LIST, .synopsis = ""},
+    {"add", add, .min_args = 2, .max_args = 2, .synopsis = "ID HOST:PORT[:RAFTPORT]"},
+    {"remove", remove_member, .min_args = 1, .max_args = 1, .synopsis = "ID"},
+    {"transfer", transfer, .max_args = 1, .synopsis = "[ID]"},
+    {"backup", kw_cli_meta_backup, ON_BACKUP, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
+    {"restore", kw_cli_meta_restore, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
+    {0},
+};
+
+const struct kw_cli_command kw_cli_command_meta = {
+    .name = "meta",
+    .options = options,
+    .needs = KW_CLI_META,
+    .timeout_s = DEFAULT_TIMEOUT_S,
+    .actions = actions,
+    .count_args_early = true,
+};

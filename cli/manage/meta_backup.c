@@ -18,7 +18,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "base/file.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -31,23 +30,22 @@ static int exists_refuse(const char *path) {
     return KW_EXIT_FAILED;
 }
 
-int kw_cli_meta_backup(struct kw_cli_meta_link *link, const struct kw_cli_meta_options *options) {
-    const char *path = options->words[0];
-    if (!options->force && access(path, F_OK) == 0) return exists_refuse(path);
-    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
-    if (status == NULL) return kw_cli_meta_failed(link, &options->target, "meta backup");
+int kw_cli_meta_backup(struct kw_cli_context *cli) {
+    const char *path = cli->args[0];
+    if (!cli->force && access(path, F_OK) == 0) return exists_refuse(path);
+    redisReply *status = kw_cli_meta_ask(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (status == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     long long index = kw_cli_map_int(status, "applied_index", 0);
     freeReplyObject(status);
-    redisReply *image = kw_cli_meta_ask(link, KW_CLI_META_ANY, "BACKUP", NULL);
-    if (image == NULL) return kw_cli_meta_failed(link, &options->target, "meta backup");
+    redisReply *image = kw_cli_meta_ask(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
+    if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     int code = KW_EXIT_FAILED;
     if (image->type != REDIS_REPLY_STRING || image->len == 0) {
-        kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.",
-                        kw_cli_meta_link_node(link));
+        kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.", cli->meta->node);
     } else if (kw_file_replace(AT_FDCWD, path, image->str, image->len,
-                               &(struct kw_file_options){.exclusive = !options->force}) == 0) {
+                               &(struct kw_file_options){.exclusive = !cli->force}) == 0) {
         (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path,
-                     (size_t)image->len, index, kw_cli_meta_link_node(link));
+                     (size_t)image->len, index, cli->meta->node);
         code = KW_EXIT_OK;
     } else if (errno == EEXIST) {
         code = exists_refuse(path);
@@ -101,12 +99,11 @@ static void tables_print(struct kw_cli_meta_link *link) {
     if (separator[0] == ',') (void)fputc('\n', stdout);
 }
 
-static int result_print(struct kw_cli_meta_link *link, const struct kw_cli_meta_options *options, size_t len) {
-    (void)printf("Restored %zu bytes from %s.\n", len, options->words[0]);
-    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
+static int result_print(struct kw_cli_context *cli, size_t len) {
+    (void)printf("Restored %zu bytes from %s.\n", len, cli->args[0]);
+    redisReply *status = kw_cli_meta_ask(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
-        (void)fflush(stdout);
-        kw_report_error("The restore succeeded, but the summary is unavailable: %s", kw_cli_meta_link_error(link));
+        kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
         return KW_EXIT_OK;
     }
     (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_cli_map_text(status, "cluster"),
@@ -116,19 +113,19 @@ static int result_print(struct kw_cli_meta_link *link, const struct kw_cli_meta_
                  nodes, KW_CLI_PLURAL(nodes), kw_cli_map_int(status, "slots", 0),
                  kw_cli_map_int(status, "map_version", 0));
     freeReplyObject(status);
-    tables_print(link);
+    tables_print(cli->meta);
     return KW_EXIT_OK;
 }
 
-int kw_cli_meta_restore(struct kw_cli_meta_link *link, const struct kw_cli_meta_options *options) {
+int kw_cli_meta_restore(struct kw_cli_context *cli) {
     size_t len;
-    char *bytes = file_read(options->words[0], &len);
+    char *bytes = file_read(cli->args[0], &len);
     if (bytes == NULL) return KW_EXIT_FAILED;
     const char *words[] = {"RESTORE", bytes};
     const size_t lens[] = {7, len};
-    redisReply *reply = kw_cli_meta_ask_words(link, KW_CLI_META_ONCE, words, lens, KW_ARRAY_LEN(words));
+    redisReply *reply = kw_cli_meta_ask_words(cli->meta, KW_CLI_META_ONCE, words, lens, KW_ARRAY_LEN(words));
     kw_free(bytes);
-    if (reply == NULL) return kw_cli_meta_failed(link, &options->target, "meta restore");
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     freeReplyObject(reply);
-    return result_print(link, options, len);
+    return result_print(cli, len);
 }

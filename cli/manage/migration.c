@@ -16,29 +16,20 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
-#include "cli/manage/meta.h"
 
 enum { LOOK_MS = 200, SAY_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */
 enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
 
-bool kw_cli_moves_option(struct kw_cli_moves_order *order, int id) {
-    switch (id) {
-    case KW_CLI_MOVES_OPT_DRY_RUN: order->dry_run = true; return true;
-    case KW_CLI_MOVES_OPT_LARGE: order->large = true; return true;
-    case KW_CLI_MOVES_OPT_NO_WATCH: order->no_watch = true; return true;
-    case KW_CLI_MOVES_OPT_YES: order->yes = true; return true;
-    case KW_CLI_MOVES_OPT_JSON: order->json = true; return true;
-    default: return false;
-    }
+struct kw_cli_moves_order kw_cli_moves;
+
+void kw_cli_moves_word(const char *word) {
+    KW_ASSERT(kw_cli_moves.count < KW_CLI_MOVES_WORDS_MAX);
+    kw_cli_moves.words[kw_cli_moves.count++] = word;
 }
 
-void kw_cli_moves_word(struct kw_cli_moves_order *order, const char *word) {
-    KW_ASSERT(order->count < KW_CLI_MOVES_WORDS_MAX);
-    order->words[order->count++] = word;
-}
-
-unsigned long long kw_cli_moves_number(const char *text, const char *name) {
+/* Returns the number after "name=" in the text of an operation (cluster/migration/operation.c), or 0. */
+static unsigned long long field(const char *text, const char *name) {
     char word[32];
     int len = snprintf(word, sizeof(word), "%s=", name);
     const char *at = strstr(text, word);
@@ -48,47 +39,30 @@ unsigned long long kw_cli_moves_number(const char *text, const char *name) {
 
 /* ---- the plan */
 
-static redisReply *ask(struct kw_cli_meta_link *link, const struct kw_cli_moves_order *order, bool dry_run) {
+static redisReply *ask(struct kw_cli_meta_link *link, bool dry_run) {
     const char *words[KW_CLI_MOVES_WORDS_MAX + 2];
-    size_t lens[KW_CLI_MOVES_WORDS_MAX + 2];
-    size_t count = order->count;
-    memcpy((void *)words, (const void *)order->words, count * sizeof(words[0]));
-    if (order->large) words[count++] = "LARGE";
+    size_t count = kw_cli_moves.count;
+    memcpy((void *)words, (const void *)kw_cli_moves.words, count * sizeof(words[0]));
+    if (kw_cli_moves.large) words[count++] = "LARGE";
     if (dry_run) words[count++] = "DRYRUN";
-    for (size_t i = 0; i < count; i++) lens[i] = strlen(words[i]);
-    return kw_cli_meta_ask_words(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE, words, lens, count);
+    return kw_cli_meta_ask_words(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE, words, NULL, count);
 }
 
 static void plan_print(const redisReply *plan) {
-    static const char *const titles[] = {"FROM", "TO", ">SLOTS", "WHICH"};
-    struct kw_cli_grid grid;
-    struct kw_str out = {0};
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
-    for (size_t i = 0; i < kw_cli_list_len(plan); i++) {
-        const redisReply *leg = kw_cli_list_at(plan, i);
+    struct kw_cli_grid grid = {.titles = {"FROM", "TO", ">SLOTS", "WHICH"}};
+    KW_CLI_FOREACH (leg, plan) {
         kw_cli_grid_text(&grid, kw_cli_map_text(leg, "from"));
         kw_cli_grid_text(&grid, kw_cli_map_text(leg, "to"));
         kw_cli_grid_number(&grid, kw_cli_map_int(leg, "slot_count", 0));
         kw_cli_grid_text(&grid, kw_cli_map_text(leg, "slots"));
     }
-    kw_cli_grid_print(&grid, 0, &out);
-    (void)fputs(out.data, stdout);
-    (void)fflush(stdout);
-    kw_str_deinit(&out);
-    kw_cli_grid_deinit(&grid);
-}
-
-static void plan_print_json(const redisReply *plan) {
-    struct kw_str out = {0};
-    kw_cli_json_maps(&out, plan);
-    (void)printf("%s\n", out.data);
-    kw_str_deinit(&out);
+    kw_cli_grid_output(&grid, 0);
 }
 
 /* Scripts are not asked. */
-static bool plan_is_accepted(const struct kw_cli_moves_order *order) {
+static bool plan_is_accepted(const struct kw_cli_context *cli) {
     char answer[16];
-    if (order->yes || order->json || isatty(STDIN_FILENO) != 1 || isatty(STDOUT_FILENO) != 1) return true;
+    if (cli->yes || cli->json || isatty(STDIN_FILENO) != 1 || isatty(STDOUT_FILENO) != 1) return true;
     (void)fputs("Migrate these slots? [y/N] ", stdout);
     (void)fflush(stdout);
     if (fgets(answer, sizeof(answer), stdin) != NULL && (answer[0] == 'y' || answer[0] == 'Y')) return true;
@@ -98,15 +72,10 @@ static bool plan_is_accepted(const struct kw_cli_moves_order *order) {
 
 /* ---- looking on */
 
-/* The text of the move that runs; "" when there is none. NULL: nobody answers. The caller frees `*reply`. */
+/* Returns the text of the running migration, "" if there is none, or NULL after reporting an error. Free `*reply`. */
 static const char *running(struct kw_cli_meta_link *link, redisReply **reply) {
-    *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "OPS", NULL);
-    if (*reply == NULL) return NULL;
-    for (size_t i = 0; i < kw_cli_list_len(*reply); i++) {
-        const redisReply *op = kw_cli_list_at(*reply, i);
-        if (strcmp(kw_cli_map_text(op, "kind"), "move") == 0) return kw_cli_map_text(op, "detail");
-    }
-    return "";
+    *reply = kw_cli_meta_query(link, "OPS", "ops");
+    return *reply != NULL ? kw_cli_map_text(kw_cli_list_find(*reply, "kind", "move"), "detail") : NULL;
 }
 
 /* Since when it is looked on, and what was done already then. */
@@ -119,11 +88,11 @@ struct progress {
 };
 
 static unsigned long long slots_of(const char *text) {
-    return kw_cli_moves_number(text, "moved") + kw_cli_moves_number(text, "left");
+    return field(text, "moved") + field(text, "left");
 }
 
 static unsigned long long keys_of(const char *text) {
-    return kw_cli_moves_number(text, "keys") + kw_cli_moves_number(text, "now");
+    return field(text, "keys") + field(text, "now");
 }
 
 static void bar_print(unsigned long long done, unsigned long long total) {
@@ -135,19 +104,19 @@ static void bar_print(unsigned long long done, unsigned long long total) {
 
 void kw_cli_moves_describe(struct kw_str *out, const char *text) {
     const char *waits = strstr(text, " waits=");
-    kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), kw_cli_moves_number(text, "total"),
-                  keys_of(text), KW_CLI_PLURAL(keys_of(text)));
+    kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), field(text, "total"), keys_of(text),
+                  KW_CLI_PLURAL(keys_of(text)));
     if (strstr(text, " paused=yes") != NULL)
         kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
     else if (strstr(text, " cancelled=yes") != NULL)
         kw_str_append_text(out, "; canceled, finishing partially migrated slots");
-    unsigned long long pace = kw_cli_moves_number(text, "pace");
+    unsigned long long pace = field(text, "pace");
     if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
     if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
 }
 
 static void progress_print(const struct progress *progress, const char *text) {
-    unsigned long long total = kw_cli_moves_number(text, "total"), done = slots_of(text), keys = keys_of(text);
+    unsigned long long total = field(text, "total"), done = slots_of(text), keys = keys_of(text);
     uint64_t took_ms = kw_clock_ms() - progress->begun_ms;
     struct kw_str out = {0};
     kw_cli_moves_describe(&out, text);
@@ -170,39 +139,32 @@ static void progress_show(struct progress *progress, const char *text) {
     if (!terminal && kw_clock_ms() - progress->said_ms < SAY_MS) return;
     progress->said_ms = kw_clock_ms();
     if (terminal) (void)fputs("\r\033[K", stdout);
-    if (terminal) bar_print(slots_of(text), kw_cli_moves_number(text, "total"));
+    if (terminal) bar_print(slots_of(text), field(text, "total"));
     progress_print(progress, text);
     if (!terminal) (void)fputs("\n", stdout);
     (void)fflush(stdout);
 }
 
-static void outcome_print_json(const char *text, const char *why) {
-    static const char *const names[] = {"total", "moved", "left", "keys"};
-    struct kw_str out = {0};
-    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++)
-        kw_str_printf(&out, "%s\"%s\": %llu", i > 0 ? ", " : "{", names[i], kw_cli_moves_number(text, names[i]));
-    kw_str_append_text(&out, ", \"why\": ");
-    kw_cli_json_text(&out, why);
-    (void)printf("%s}\n", out.data);
-    kw_str_deinit(&out);
+static json_t *outcome_json(const char *text, const char *why) {
+    return json_pack("{sI sI sI sI so}", "total", field(text, "total"), "moved", field(text, "moved"), "left",
+                     field(text, "left"), "keys", field(text, "keys"), "why", kw_json_text(why));
 }
 
 /* The record of the last move stays. */
-static int outcome(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+static int outcome(struct kw_cli_meta_link *link, bool json) {
     redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
-    if (reply == NULL) return kw_cli_meta_failed(link, target, "ops");
+    if (reply == NULL) return kw_cli_meta_failed(link, "ops");
     const char *text = kw_cli_reply_text(reply);
     const char *why = strstr(text, " why=");
-    unsigned long long left = kw_cli_moves_number(text, "left");
+    unsigned long long left = field(text, "left");
     why = why != NULL ? why + strlen(" why=") : "";
     if (json) {
-        outcome_print_json(text, why);
+        kw_cli_json_print(outcome_json(text, why));
     } else if (text[0] == '\0') {
         (void)printf("No slot migration is running.\n");
     } else {
-        (void)printf("Migrated %llu of %llu slots and %llu key%s.\n", kw_cli_moves_number(text, "moved"),
-                     kw_cli_moves_number(text, "total"), kw_cli_moves_number(text, "keys"),
-                     KW_CLI_PLURAL(kw_cli_moves_number(text, "keys")));
+        (void)printf("Migrated %llu of %llu slots and %llu key%s.\n", field(text, "moved"), field(text, "total"),
+                     field(text, "keys"), KW_CLI_PLURAL(field(text, "keys")));
         if (left > 0)
             kw_report_error("%llu %s: %s", left, left == 1 ? "slot was not migrated" : "slots were not migrated", why);
     }
@@ -213,7 +175,7 @@ static int outcome(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
 /* Returns true if the migration has made no progress for too long. A pause does not count. */
 static bool is_stuck(struct progress *progress, const char *text) {
     unsigned long long count = slots_of(text) + keys_of(text);
-    bool failing = kw_cli_moves_number(text, "failing") != 0;
+    bool failing = field(text, "failing") != 0;
     if (count != progress->last_count || (!failing && strstr(text, " paused=yes") != NULL))
         progress->advanced_ms = kw_clock_ms();
     progress->last_count = count;
@@ -231,7 +193,7 @@ static void report_stuck(const struct progress *progress, const char *text) {
 }
 
 /* Waits for the migration to finish. Returns KW_EXIT_LEFT on Ctrl-C, or KW_EXIT_FAILED if it is stuck. */
-static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+static int look_on(struct kw_cli_meta_link *link, bool json) {
     struct progress progress = {.begun_ms = kw_clock_ms(), .said_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
     bool runs = true;
     kw_cli_screen_watch();
@@ -240,7 +202,7 @@ static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
         const char *text = running(link, &reply);
         if (text == NULL) {
             kw_cli_screen_unwatch();
-            return kw_cli_meta_failed(link, target, "ops");
+            return KW_EXIT_FAILED;
         }
         runs = text[0] != '\0';
         if (runs && is_stuck(&progress, text)) {
@@ -259,50 +221,50 @@ static int look_on(struct kw_cli_meta_link *link, const struct kw_cli_meta_targe
     return runs ? KW_EXIT_LEFT : KW_EXIT_OK;
 }
 
-int kw_cli_moves_watch(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
-    int code = look_on(link, target, json);
-    return code == KW_EXIT_OK ? outcome(link, target, json) : code;
+int kw_cli_moves_watch(struct kw_cli_meta_link *link, bool json) {
+    int code = look_on(link, json);
+    return code == KW_EXIT_OK ? outcome(link, json) : code;
 }
 
-int kw_cli_moves_settle(struct kw_cli_meta_link *link, const struct kw_cli_meta_target *target, bool json) {
+int kw_cli_moves_settle(struct kw_cli_meta_link *link, bool json) {
     redisReply *reply;
     const char *text = running(link, &reply);
-    if (text == NULL) return kw_cli_meta_failed(link, target, "ops");
+    if (text == NULL) return KW_EXIT_FAILED;
     bool runs = text[0] != '\0';
     freeReplyObject(reply);
     if (!runs) return KW_EXIT_OK;
     kw_report_progress("A slot migration is already running. Waiting for it to finish.");
-    return look_on(link, target, json);
+    return look_on(link, json);
 }
 
 /* ---- all together */
 
-int kw_cli_moves_none(const struct kw_cli_moves_order *order) {
-    (void)fputs(!order->json     ? "No slots need to be migrated.\n"
-                : order->dry_run ? "[]\n"
-                                 : "{\"total\": 0, \"moved\": 0, \"left\": 0, \"keys\": 0, \"why\": \"\"}\n",
-                stdout);
+int kw_cli_moves_none(const struct kw_cli_context *cli) {
+    if (cli->json)
+        kw_cli_json_print(kw_cli_moves.dry_run ? json_array() : outcome_json("", ""));
+    else
+        (void)puts("No slots need to be migrated.");
     return KW_EXIT_OK;
 }
 
-int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_moves_order *order) {
-    redisReply *plan = ask(link, order, true);
-    if (plan == NULL) return kw_cli_meta_failed(link, order->target, order->words[0]);
+int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
+    redisReply *plan = ask(link, true);
+    if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_moves.words[0]);
     size_t legs = kw_cli_list_len(plan);
-    if (legs > 0 && order->json && order->dry_run)
-        plan_print_json(plan);
-    else if (legs > 0 && !order->json)
+    if (legs > 0 && cli->json && kw_cli_moves.dry_run)
+        kw_cli_json_print(kw_cli_json_maps(plan));
+    else if (legs > 0 && !cli->json)
         plan_print(plan);
     freeReplyObject(plan);
-    if (legs == 0) return kw_cli_moves_none(order);
-    if (order->dry_run) return KW_EXIT_OK;
-    if (!plan_is_accepted(order)) return KW_EXIT_FAILED;
-    redisReply *begun = ask(link, order, false);
-    if (begun == NULL) return kw_cli_meta_failed(link, order->target, order->words[0]);
+    if (legs == 0) return kw_cli_moves_none(cli);
+    if (kw_cli_moves.dry_run) return KW_EXIT_OK;
+    if (!plan_is_accepted(cli)) return KW_EXIT_FAILED;
+    redisReply *begun = ask(link, false);
+    if (begun == NULL) return kw_cli_meta_failed(link, kw_cli_moves.words[0]);
     freeReplyObject(begun);
-    if (!order->json)
+    if (!cli->json)
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");
     (void)fflush(stdout);
-    return order->no_watch ? KW_EXIT_OK : kw_cli_moves_watch(link, order->target, order->json);
+    return kw_cli_moves.no_watch ? KW_EXIT_OK : kw_cli_moves_watch(link, cli->json);
 }

@@ -5,14 +5,12 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cli/lib/cluster.h"
+#include "cli/lib/credentials.h"
 #include "cli/lib/meta_link.h"
-#include "cli/lib/redis_node.h"
 
 enum { KW_CLI_NODE_POLL_MS = 25, KW_CLI_NODE_ANSWER_MS = 2000 };
 
 struct kw_cli_node_options {
-    struct kw_cli_meta_target target;
     struct kw_cli_login login;
     const char *address;    /* of the node; borrowed from argv, as the next */
     const char *replica_of; /* add; NULL: it becomes a shard of its own, without slots */

@@ -12,12 +12,12 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "cli/lib/info.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
-#include "cli/manage/meta.h"
 #include "cli/manage/node.h"
 #include "cluster/topology/lock_module.h"
 
@@ -42,12 +42,8 @@ static const char *primary_address(const struct addition *add) {
 
 /* "7.0.15" as 7000; 0 where there is no such field. */
 static long long version_of(const char *info, const char *field) {
-    char name[32];
-    (void)snprintf(name, sizeof(name), "\n%s:", field);
-    const char *at = strstr(info, name);
-    char *end;
-    if (at == NULL) return 0;
-    long major = strtol(at + strlen(name), &end, 10);
+    char text[32], *end;
+    long major = strtol(kw_cli_info_text(info, field, text, sizeof(text)), &end, 10);
     return major * 1000LL + (*end == '.' ? strtol(end + 1, NULL, 10) : 0);
 }
 
@@ -69,13 +65,13 @@ static redisReply *setting_get(const struct addition *add, const char *name) {
     redisReply *reply = kw_cli_link_command(add->fresh.link, "CONFIG GET %s", name);
     if (kw_cli_list_len(reply) == 2) return reply;
     kw_report_error("Node %s did not return its '%s' setting: %s", add->fresh.name, name,
-                    reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : "no response");
-    if (reply != NULL) freeReplyObject(reply);
+                    kw_cli_reply_error(reply, "no response"));
+    freeReplyObject(reply);
     return NULL;
 }
 
 /* Logs in at the primary as the new node will. */
-static bool password_check(const struct addition *add, const struct kw_seed *primary) {
+static bool password_check(const struct addition *add, const struct kw_cli_redis_node *primary) {
     char error[256];
     redisReply *user = setting_get(add, "masteruser");
     redisReply *password = user != NULL ? setting_get(add, "masterauth") : NULL;
@@ -85,29 +81,25 @@ static bool password_check(const struct addition *add, const struct kw_seed *pri
         kw_cli_link_open_at(KW_TLS_NODES, primary->host, primary->port, kw_cli_reply_text(user->element[1]),
                             kw_cli_reply_text(password->element[1]), KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
     good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
-    if (link != NULL) redisFree(link);
+    redisFree(link);
     if (!good)
         kw_report_error(
             "Node %s would be unable to authenticate to its primary %s (%s). Set 'masterauth' on the new node.",
             add->fresh.name, primary_address(add), error);
 out:
-    if (user != NULL) freeReplyObject(user);
-    if (password != NULL) freeReplyObject(password);
+    freeReplyObject(user);
+    freeReplyObject(password);
     return good;
 }
 
-static bool is_loopback(const char *host) {
-    return strncmp(host, "127.", 4) == 0 || strcmp(host, "::1") == 0;
-}
-
-static bool place_check(const struct addition *add, const struct kw_seed *primary) {
-    if (is_loopback(add->fresh.host) && !is_loopback(primary->host)) {
+static bool place_check(const struct addition *add, const struct kw_cli_redis_node *primary) {
+    if (kw_cli_is_loopback(add->fresh.host) && !kw_cli_is_loopback(primary->host)) {
         kw_report_error(
             "The other nodes cannot reach the loopback address %s. Pass the node's address on the cluster's network.",
             add->fresh.name);
         return false;
     }
-    if (!is_loopback(primary->host) && strcmp(add->fresh.host, primary->host) == 0)
+    if (!kw_cli_is_loopback(primary->host) && strcmp(add->fresh.host, primary->host) == 0)
         kw_report_error(
             "Warning: Node %s is on the same host as its primary %s. If that host fails, the shard loses both nodes.",
             add->fresh.name, primary_address(add));
@@ -119,12 +111,10 @@ static bool pair_check(const struct addition *add, const char *info) {
     struct kw_cli_redis_node primary;
     if (kw_cli_redis_node_open_at(&primary, primary_address(add), &add->options->login, KW_CLI_NODE_ANSWER_MS) != 0)
         return false;
-    struct kw_seed seed = {.port = primary.port};
-    (void)snprintf(seed.host, sizeof(seed.host), "%s", primary.host);
     redisReply *primary_info = kw_cli_redis_node_text(&primary, "INFO");
-    bool good = primary_info != NULL && version_check(add, info, primary_info->str) && password_check(add, &seed) &&
-                place_check(add, &seed);
-    if (primary_info != NULL) freeReplyObject(primary_info);
+    bool good = primary_info != NULL && version_check(add, info, primary_info->str) && password_check(add, &primary) &&
+                place_check(add, &primary);
+    freeReplyObject(primary_info);
     kw_cli_redis_node_close(&primary);
     return good;
 }
@@ -161,20 +151,17 @@ unsigned kw_cli_node_bus_port(const char *text, const char *id) {
     return at != NULL ? (unsigned)strtoul(at + 1, NULL, 10) : 0;
 }
 
-static bool check_access(const struct addition *add) {
+static bool check_access(const struct addition *add, struct kw_cli_meta_link *link) {
     struct kw_seed node = {.port = add->fresh.port};
     (void)snprintf(node.host, sizeof(node.host), "%s", add->fresh.host);
-    return kw_cli_access_check(&add->options->target, "node add", &node, 1);
+    return kw_cli_access_check(link, "node add", &node, 1);
 }
 
 /* While cross-slot writes are enabled, a node without the module could be neither promoted nor given slots. */
 static bool check_module(const struct addition *add, struct kw_cli_meta_link *link, const char *info) {
     if (kw_module_is_listed(info)) return true;
-    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
-    if (status == NULL) {
-        (void)kw_cli_meta_failed(link, &add->options->target, "node add");
-        return false;
-    }
+    redisReply *status = kw_cli_meta_query(link, "STATUS", "node add");
+    if (status == NULL) return false;
     bool required = kw_cli_map_int(status, "cross_slot_writes", 0) != 0;
     freeReplyObject(status);
     if (required)
@@ -205,7 +192,7 @@ static bool fresh_check(struct addition *add, struct kw_cli_meta_link *link) {
     }
     good = good && check_module(add, link, info->str) && (add->primary == NULL || pair_check(add, info->str));
     freeReplyObject(info);
-    return good && check_access(add);
+    return good && check_access(add, link);
 }
 
 /* ---- joining */
@@ -213,25 +200,16 @@ static bool fresh_check(struct addition *add, struct kw_cli_meta_link *link) {
 /* Tells a node of the cluster of the new one until it knows it. Gossip would do, but takes seconds. */
 static bool introduce(const struct addition *add, const struct kw_cli_redis_node *node) {
     for (;;) {
-        char error[256];
-        redisReply *known = kw_cli_redis_node_text(node, "CLUSTER NODES");
-        if (known == NULL) return false;
-        bool done = strstr(known->str, add->id) != NULL;
-        freeReplyObject(known);
-        if (done) return true;
-        if (!kw_cli_link_succeeds(node->link, error, sizeof(error), "CLUSTER MEET %s %u %u", add->fresh.host,
-                                  add->fresh.port, add->bus_port)) {
-            kw_report_error("CLUSTER MEET failed on node %s: %s", node->name, error);
-            return false;
-        }
+        int known = kw_cli_redis_node_reports(node, "CLUSTER NODES", add->id);
+        if (known != 0) return known > 0;
+        if (!kw_cli_redis_node_meet(node, &add->fresh, add->bus_port)) return false;
         if (!kw_cli_node_wait(add->deadline_ms, add->fresh.name, "to join the cluster")) return false;
     }
 }
 
 /* A node that does not answer hears of the new one later, from the others. */
 static bool join(const struct addition *add) {
-    for (size_t i = 0; i < kw_cli_list_len(add->cluster.nodes); i++) {
-        const redisReply *at = kw_cli_list_at(add->cluster.nodes, i);
+    KW_CLI_FOREACH (at, add->cluster.nodes) {
         struct kw_cli_redis_node node;
         if (strcmp(kw_cli_map_text(at, "id"), add->id) == 0) continue;
         if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), &add->options->login,
@@ -293,10 +271,7 @@ static void open_early(const struct addition *add) {
     enum { ROUNDS = 20, PAUSE_MS = 150 };
     redisReply *timeout = setting_get(add, "cluster-node-timeout");
     for (int round = 0; timeout != NULL && round < ROUNDS; round++) {
-        redisReply *info = kw_cli_redis_node_text(&add->fresh, "CLUSTER INFO");
-        bool done = info == NULL || strstr(info->str, "cluster_state:ok") != NULL;
-        if (info != NULL) freeReplyObject(info);
-        if (done) break;
+        if (kw_cli_redis_node_reports(&add->fresh, "CLUSTER INFO", "cluster_state:ok") != 0) break;
         redisContext *link = add->fresh.link;
         redisAppendCommand(link, "CONFIG SET cluster-node-timeout 500");
         redisAppendCommand(link, "CLIENT PAUSE %d ALL", PAUSE_MS);
@@ -306,7 +281,7 @@ static void open_early(const struct addition *add) {
             if (redisGetReply(link, &reply) == REDIS_OK) freeReplyObject(reply);
         }
     }
-    if (timeout != NULL) freeReplyObject(timeout);
+    freeReplyObject(timeout);
 }
 
 /* The metadata service finds it by itself: its leader watches the nodes. */
@@ -314,7 +289,7 @@ static bool be_seen(struct addition *add, struct kw_cli_meta_link *link) {
     struct kw_cli_cluster now = {0};
     bool seen = false;
     while (!seen) {
-        if (!kw_cli_cluster_read(&now, link, &add->options->target, "node add")) break;
+        if (!kw_cli_cluster_read(&now, link, "node add")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, add->id);
         seen = node != NULL && kw_cli_cluster_is_primary(node) == (add->primary == NULL);
         if (!seen && !kw_cli_node_wait(add->deadline_ms, add->fresh.name, "to appear in the metadata service")) break;
@@ -343,10 +318,9 @@ static bool work(struct addition *add, struct kw_cli_meta_link *link) {
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
     bool good = false;
-    if (!kw_cli_cluster_read(&add.cluster, link, &options->target, "node add")) goto out;
+    if (!kw_cli_cluster_read(&add.cluster, link, "node add")) goto out;
     if (options->replica_of != NULL) {
-        const redisReply *node = kw_cli_cluster_need(&add.cluster, options->replica_of);
-        add.primary = node != NULL ? kw_cli_cluster_primary(&add.cluster, node) : NULL;
+        add.primary = kw_cli_cluster_need_primary(&add.cluster, options->replica_of);
         if (add.primary == NULL) goto out;
     }
     if (kw_cli_redis_node_open_at(&add.fresh, options->address, &options->login, KW_CLI_NODE_ANSWER_MS) != 0) goto out;

@@ -5,12 +5,12 @@
  *
  * Where it was interrupted it begins anew: to forget twice does no harm.
  */
-#include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/node.h"
@@ -22,8 +22,7 @@ enum { AGAIN_MS = 3000 };
 /* Replicas of the shard, beside this one, that answer. */
 static unsigned others_count(const struct kw_cli_cluster *cluster, const redisReply *node) {
     unsigned count = 0;
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const redisReply *other = kw_cli_list_at(cluster->nodes, i);
+    KW_CLI_FOREACH (other, cluster->nodes) {
         bool sibling = strcmp(kw_cli_map_text(other, "primary"), kw_cli_map_text(node, "primary")) == 0;
         count += other != node && sibling && !kw_cli_cluster_is_primary(other) &&
                  kw_cli_map_int(other, "failed", 0) == 0 && kw_cli_map_int(other, "reachable", -1) != 0;
@@ -57,12 +56,12 @@ static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node,
 
 /* Whether any node takes the password: else nothing can be done, and waiting would not help. */
 static bool is_let_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const char *address = kw_cli_map_text(kw_cli_list_at(cluster->nodes, i), "address");
+    KW_CLI_FOREACH (at, cluster->nodes) {
         struct kw_cli_redis_node node;
         unsigned self;
-        if (kw_cli_map_int(kw_cli_list_at(cluster->nodes, i), "reachable", -1) == 0) continue;
-        if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) continue;
+        if (kw_cli_map_int(at, "reachable", -1) == 0) continue;
+        if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
+            continue;
         struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
         bool answered = view != NULL;
         kw_topology_unref(view);
@@ -90,8 +89,7 @@ static bool forget_at(const redisReply *at, const struct kw_cli_login *login, co
 static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
                                   const char *id) {
     unsigned missed = 0;
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const redisReply *at = kw_cli_list_at(cluster->nodes, i);
+    KW_CLI_FOREACH (at, cluster->nodes) {
         if (strcmp(kw_cli_map_text(at, "id"), id) != 0) missed += !forget_at(at, login, id);
     }
     return missed;
@@ -152,8 +150,7 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
 
 /* Whoever has heard of it again meanwhile, or did not answer before. */
 static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
-    for (size_t i = 0; i < kw_cli_list_len(now->nodes); i++) {
-        const redisReply *at = kw_cli_list_at(now->nodes, i);
+    KW_CLI_FOREACH (at, now->nodes) {
         if (kw_cli_map_int(at, "reachable", 0) == 1 && strcmp(kw_cli_map_text(at, "id"), id) != 0)
             (void)forget_at(at, login, id);
     }
@@ -170,7 +167,7 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
     struct kw_cli_cluster now = {0};
     bool gone = false;
     for (uint64_t again_ms = kw_clock_ms() + AGAIN_MS; !gone;) {
-        if (!kw_cli_cluster_read(&now, link, &options->target, "node remove")) break;
+        if (!kw_cli_cluster_read(&now, link, "node remove")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
         if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1)
@@ -189,7 +186,7 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
 static bool stays_away(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                        const struct kw_cli_cluster *before, const char *address) {
     struct kw_cli_cluster now = {0};
-    bool good = kw_cli_cluster_read(&now, link, &options->target, "node remove");
+    bool good = kw_cli_cluster_read(&now, link, "node remove");
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
     if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
         (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
@@ -224,7 +221,7 @@ static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options 
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
     struct kw_cli_cluster cluster = {0};
     int code = KW_EXIT_FAILED;
-    if (kw_cli_cluster_read(&cluster, link, &options->target, "node remove")) {
+    if (kw_cli_cluster_read(&cluster, link, "node remove")) {
         const redisReply *node = kw_cli_cluster_find(&cluster, options->address);
         if (node == NULL)
             code = go_on(options, &cluster);

@@ -9,30 +9,18 @@
 #include "base/base.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
 #include "cli/lib/node_pool.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
-#include "cli/manage/meta.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
 
-enum { OPT_BY = KW_CLI_MOVES_OPT_LAST + 1, OPT_WEIGHTS, OPT_USER };
 enum { WEIGHTS_MAX = 256, LEG_WORDS = 6 };
 
-static const struct kw_cli_option options_table[] = {
-    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", OPT_BY, 0},
-    {"weights", "NODE=N,...", "Give these shards N times the normal share (default: 1 for every shard)", OPT_WEIGHTS,
-     0},
-    KW_CLI_MOVES_OPTIONS,
-    KW_CLI_LOGIN_OPTION(OPT_USER),
-    KW_CLI_META_OPTIONS,
-};
-
 static const struct {
-    const char *name;  /* first: kw_cli_args_nearest */
+    const char *name;
     const char *title; /* of a column */
     unsigned percent;  /* so far from its share a shard may be: load is never the same twice */
 } costs_table[KW_CLI_COSTS] = {
@@ -48,32 +36,30 @@ struct weight {
     unsigned weight;
 };
 
-struct request {
-    struct kw_cli_fleet_target target;
-    struct kw_cli_moves_order order;
+static struct {
     enum kw_cli_cost by;
     struct weight weights[WEIGHTS_MAX];
     unsigned weight_count;
-};
+} request;
 
 /* ---- the command line */
 
-static bool by_take(struct request *request, const char *value) {
+static bool by_take(const char *value) {
     for (unsigned i = 0; i < KW_CLI_COSTS; i++) {
         if (strcmp(value, costs_table[i].name) != 0) continue;
-        request->by = (enum kw_cli_cost)i;
+        request.by = (enum kw_cli_cost)i;
         return true;
     }
     kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
     return false;
 }
 
-static bool weights_take(struct request *request, const char *value) {
+static bool weights_take(const char *value) {
     while (*value != '\0') {
         size_t len = strcspn(value, ",");
         const char *sign = memrchr(value, '=', len);
-        struct weight *weight = &request->weights[request->weight_count];
-        if (sign == NULL || request->weight_count == WEIGHTS_MAX ||
+        struct weight *weight = &request.weights[request.weight_count];
+        if (sign == NULL || request.weight_count == WEIGHTS_MAX ||
             !kw_weight_parse(sign + 1, (size_t)(value + len - sign - 1), &weight->weight)) {
             kw_report_error(
                 "Invalid --weights entry '%.*s'. Use SHARD=WEIGHT with weights of up to 1000, such as 1=2,3=0.5.",
@@ -82,56 +68,37 @@ static bool weights_take(struct request *request, const char *value) {
         }
         weight->name = kw_strndup(value, (size_t)(sign - value));
         weight->text = sign + 1;
-        request->weight_count++;
+        request.weight_count++;
         value += len + (value[len] == ',');
     }
     return true;
 }
 
-static int parse(struct request *request, int argc, char **argv, bool *leave) {
-    struct kw_cli_args args = {.argc = argc,
-                               .argv = argv,
-                               .command = "rebalance",
-                               .options = options_table,
-                               .option_count = KW_ARRAY_LEN(options_table)};
-    int id;
-    *leave = true;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (id == KW_CLI_ARGS_HELP) return kw_cli_help(&args);
-        if (id == KW_CLI_ARGS_WORD)
-            kw_report_error("Unexpected argument '%s'. See `keyway-cli rebalance --help`.", args.value);
-        bool good = id == OPT_BY        ? by_take(request, args.value)
-                    : id == OPT_WEIGHTS ? weights_take(request, args.value)
-                                        : kw_cli_moves_option(&request->order, id) ||
-                                              kw_cli_meta_target_option(&request->target.meta, id, args.value);
-        if (id == OPT_USER) request->target.login.user = args.value;
-        if (!good && id != OPT_USER) return KW_EXIT_USAGE;
-    }
-    *leave = false;
-    return KW_EXIT_OK;
-}
+static const struct kw_cli_option options[] = {
+    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", .parse = by_take},
+    {"weights", "NODE=N,...", "Give these shards N times the normal share (default: 1 for every shard)",
+     .parse = weights_take},
+    KW_CLI_MOVES_OPTIONS,
+    KW_CLI_LOGIN_OPTION,
+    KW_CLI_META_OPTIONS,
+    {0},
+};
 
 /* ---- shares of slots */
 
-/* The primary of a shard that was given a weight; NULL, and reported, when there is no such shard. */
-static const redisReply *shard_of(const struct kw_cli_cluster *cluster, const struct weight *weight) {
-    const redisReply *node = kw_cli_cluster_need(cluster, weight->name);
-    return node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
-}
-
-static int by_slots(struct kw_cli_meta_link *link, struct request *request, const struct kw_cli_cluster *cluster) {
+static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     char texts[WEIGHTS_MAX][16];
-    kw_cli_moves_word(&request->order, "REBALANCE");
-    for (unsigned i = 0; i < request->weight_count; i++) {
-        const redisReply *primary = shard_of(cluster, &request->weights[i]);
+    kw_cli_moves_word("REBALANCE");
+    for (unsigned i = 0; i < request.weight_count; i++) {
+        const redisReply *primary = kw_cli_cluster_need_primary(&cli->cluster, request.weights[i].name);
         if (primary == NULL) return KW_EXIT_FAILED;
-        (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request->weights[i].text, ","),
-                       request->weights[i].text);
-        kw_cli_moves_word(&request->order, "WEIGHT");
-        kw_cli_moves_word(&request->order, kw_cli_map_text(primary, "id"));
-        kw_cli_moves_word(&request->order, texts[i]);
+        (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request.weights[i].text, ","),
+                       request.weights[i].text);
+        kw_cli_moves_word("WEIGHT");
+        kw_cli_moves_word(kw_cli_map_text(primary, "id"));
+        kw_cli_moves_word(texts[i]);
     }
-    return kw_cli_moves_run(link, &request->order);
+    return kw_cli_moves_run(link, cli);
 }
 
 /* ---- shares of what slots cost */
@@ -164,8 +131,7 @@ static void shards_take(struct plan *plan, const struct kw_cli_cluster *cluster,
     size_t most = kw_cli_list_len(cluster->nodes) + 1;
     plan->shards = kw_calloc(most, sizeof(*plan->shards));
     plan->addresses = (const char **)kw_calloc(most, sizeof(*plan->addresses));
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes); i++) {
-        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
+    KW_CLI_FOREACH (node, cluster->nodes) {
         if (!kw_cli_cluster_is_primary(node) || kw_cli_map_int(node, "failed", 0) != 0) continue;
         struct kw_move_shard *shard = &plan->shards[plan->count];
         plan->addresses[plan->count++] = kw_cli_map_text(node, "address");
@@ -180,14 +146,14 @@ static void shards_take(struct plan *plan, const struct kw_cli_cluster *cluster,
     shards_sort(plan);
 }
 
-static bool weights_give(struct plan *plan, const struct request *request, const struct kw_cli_cluster *cluster) {
-    for (unsigned i = 0; i < request->weight_count; i++) {
-        const redisReply *primary = shard_of(cluster, &request->weights[i]);
+static bool weights_give(struct plan *plan, const struct kw_cli_context *cli) {
+    for (unsigned i = 0; i < request.weight_count; i++) {
+        const redisReply *primary = kw_cli_cluster_need_primary(&cli->cluster, request.weights[i].name);
         if (primary == NULL) return false;
         for (unsigned s = 0; s < plan->count; s++) {
             if (strcmp(plan->shards[s].id, kw_cli_map_text(primary, "id")) != 0) continue;
-            plan->shards[s].weight = request->weights[i].weight;
-            plan->shards[s].leaves = request->weights[i].weight == 0;
+            plan->shards[s].weight = request.weights[i].weight;
+            plan->shards[s].leaves = request.weights[i].weight == 0;
         }
     }
     return true;
@@ -202,12 +168,9 @@ static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots
 
 /* What each shard has of the whole, now and then. */
 static void shares_print(const struct plan *plan, const char *what) {
-    const char *const titles[] = {"#", "PRIMARY", what, ">AFTER"};
-    struct kw_cli_grid grid;
-    struct kw_str out = {0};
+    struct kw_cli_grid grid = {.titles = {"#", "PRIMARY", what, ">AFTER"}};
     uint64_t all = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs[slot];
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
     for (unsigned i = 0; i < plan->count; i++) {
         uint64_t now = cost_of(plan, &plan->shards[i].slots), then = now;
         for (unsigned l = 0; l < plan->op.leg_count; l++) {
@@ -220,13 +183,11 @@ static void shares_print(const struct plan *plan, const char *what) {
         kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
         kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)then / (double)all : 0.0);
     }
-    kw_cli_grid_print(&grid, 0, &out);
-    (void)printf("%s\n", out.data);
-    kw_str_deinit(&out);
-    kw_cli_grid_deinit(&grid);
+    kw_cli_grid_output(&grid, 0);
+    (void)puts("");
 }
 
-static int plan_run(struct kw_cli_meta_link *link, struct request *request, const struct plan *plan) {
+static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
     const struct kw_move_op *op = &plan->op;
     struct kw_str *ranges = kw_calloc(op->leg_count + 1, sizeof(*ranges));
     int code = KW_EXIT_FAILED;
@@ -234,30 +195,30 @@ static int plan_run(struct kw_cli_meta_link *link, struct request *request, cons
         kw_report_error("The rebalancing plan is too large to submit. Use `keyway-cli reshard` to migrate slots "
                         "between a few shards at a time.");
     } else if (op->leg_count == 0) {
-        code = kw_cli_moves_none(&request->order);
+        code = kw_cli_moves_none(cli);
     } else {
-        kw_cli_moves_word(&request->order, "RESHARD");
+        kw_cli_moves_word("RESHARD");
         for (unsigned i = 0; i < op->leg_count; i++) {
             kw_slot_set_print(&ranges[i], &op->legs[i].slots);
             const char *words[LEG_WORDS] = {"SLOTS", ranges[i].data, "FROM", op->legs[i].from, "TO", op->legs[i].to};
-            for (size_t w = 0; w < LEG_WORDS; w++) kw_cli_moves_word(&request->order, words[w]);
+            for (size_t w = 0; w < LEG_WORDS; w++) kw_cli_moves_word(words[w]);
         }
-        code = kw_cli_moves_run(link, &request->order);
+        code = kw_cli_moves_run(link, cli);
     }
     for (unsigned i = 0; i < op->leg_count; i++) kw_str_deinit(&ranges[i]);
     kw_free(ranges);
     return code;
 }
 
-static int by_costs(struct kw_cli_fleet *fleet, struct request *request, const struct kw_cli_cluster *cluster) {
+static int by_costs(struct kw_cli_fleet *fleet, const struct kw_cli_context *cli) {
     struct plan *plan = kw_calloc(1, sizeof(*plan));
     int code = KW_EXIT_FAILED;
     KW_ASSERT(fleet->topology != NULL);
-    shards_take(plan, cluster, fleet->topology);
-    if (weights_give(plan, request, cluster) && kw_cli_slot_costs(fleet, request->by, plan->costs)) {
-        kw_rebalance_costs(&plan->op, plan->shards, plan->count, plan->costs, costs_table[request->by].percent);
-        if (!request->order.json) shares_print(plan, costs_table[request->by].title);
-        code = plan_run(fleet->meta, request, plan);
+    shards_take(plan, &cli->cluster, fleet->topology);
+    if (weights_give(plan, cli) && kw_cli_slot_costs(fleet, request.by, plan->costs)) {
+        kw_rebalance_costs(&plan->op, plan->shards, plan->count, plan->costs, costs_table[request.by].percent);
+        if (!cli->json) shares_print(plan, costs_table[request.by].title);
+        code = plan_run(fleet->meta, cli, plan);
     }
     kw_move_op_deinit(&plan->op);
     kw_free(plan->shards);
@@ -268,30 +229,19 @@ static int by_costs(struct kw_cli_fleet *fleet, struct request *request, const s
 
 /* ---- all together */
 
-static int run(struct request *request) {
-    struct kw_cli_fleet fleet = {.target = &request->target};
-    struct kw_cli_cluster cluster = {0};
+static int run(struct kw_cli_context *cli) {
+    bool by_count = request.by == KW_CLI_COST_SLOTS;
     int code = KW_EXIT_FAILED;
-    bool good = true;
-    request->order.target = &request->target.meta;
-    if (request->by == KW_CLI_COST_SLOTS)
-        fleet.meta = kw_cli_meta_open(&request->target.meta, 0);
-    else
-        good = kw_cli_fleet_open(&fleet, &request->target, "rebalance");
-    if (good && fleet.meta != NULL && kw_cli_cluster_read(&cluster, fleet.meta, &request->target.meta, "rebalance"))
-        code = request->by == KW_CLI_COST_SLOTS ? by_slots(fleet.meta, request, &cluster)
-                                                : by_costs(&fleet, request, &cluster);
-    kw_cli_cluster_deinit(&cluster);
-    kw_cli_fleet_close(&fleet);
+    if (by_count) cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
+    struct kw_cli_meta_link *link = by_count ? cli->meta : kw_cli_open_fleet(cli) ? cli->fleet.meta : NULL;
+    if (link != NULL && kw_cli_cluster_read(&cli->cluster, link, cli->command))
+        code = by_count ? by_slots(link, cli) : by_costs(&cli->fleet, cli);
+    for (unsigned i = 0; i < request.weight_count; i++) kw_free(request.weights[i].name);
     return code;
 }
 
-int kw_cli_command_rebalance(int argc, char **argv) {
-    struct request *request = kw_calloc(1, sizeof(*request));
-    bool leave;
-    int code = parse(request, argc, argv, &leave);
-    if (!leave) code = run(request);
-    for (unsigned i = 0; i < request->weight_count; i++) kw_free(request->weights[i].name);
-    kw_free(request);
-    return code;
-}
+const struct kw_cli_command kw_cli_command_rebalance = {
+    .name = "rebalance",
+    .run = run,
+    .options = options,
+};

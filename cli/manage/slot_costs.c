@@ -8,11 +8,9 @@
 #include "cli/manage/slot_costs.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -51,7 +49,7 @@ static bool batch_read(struct kw_cli_fleet *fleet, unsigned shard, const struct 
     if (!good && reply != NULL)
         kw_report_error("Cannot count the keys on node %s: %s", node->at->addr,
                         reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return good;
 }
 
@@ -75,22 +73,10 @@ static bool keys_weigh(struct kw_cli_fleet *fleet, const char *weighed, uint64_t
 
 /* ---- time */
 
-/* "used_cpu_user_main_thread:12.345678" and the system's part. */
-static uint64_t time_of(const char *info) {
-    static const char *const fields[] = {"used_cpu_user_main_thread:", "used_cpu_sys_main_thread:"};
-    double seconds = 0;
-    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        const char *at = strstr(info, fields[i]);
-        if (at != NULL) seconds += strtod(at + strlen(fields[i]), NULL);
-    }
-    return (uint64_t)(seconds * SECOND_US);
-}
-
 /* Takes the times of the slots away from `costs`, or adds them. False: no node counts them. */
 static bool slots_time(struct kw_cli_fleet *fleet, int sign, uint64_t *costs) {
-    redisReply **replies = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*replies));
     bool counted = false;
-    kw_cli_fleet_ask(fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383", replies);
+    redisReply **replies = kw_cli_fleet_ask(fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
     for (unsigned i = 0; i < fleet->shard_count; i++) {
         const redisReply *rows = replies[fleet->primaries[i]];
         for (size_t r = 0; r < kw_cli_list_len(rows); r++) {
@@ -102,17 +88,15 @@ static bool slots_time(struct kw_cli_fleet *fleet, int sign, uint64_t *costs) {
         }
     }
     kw_cli_fleet_free(fleet, replies);
-    kw_free((void *)replies);
     return counted;
 }
 
 static void nodes_time(struct kw_cli_fleet *fleet, int sign, uint64_t *times) {
-    redisReply **replies = (redisReply **)kw_calloc(fleet->count + 1, sizeof(*replies));
-    kw_cli_fleet_ask(fleet, "INFO cpu", replies);
+    redisReply **replies = kw_cli_fleet_ask(fleet, "INFO cpu");
     for (unsigned i = 0; i < fleet->shard_count; i++)
-        times[i] += (uint64_t)(sign * (long long)time_of(kw_cli_reply_text(replies[fleet->primaries[i]])));
+        times[i] += (uint64_t)(sign * (long long)(kw_cli_info_cpu_s(kw_cli_reply_text(replies[fleet->primaries[i]])) *
+                                                  SECOND_US));
     kw_cli_fleet_free(fleet, replies);
-    kw_free((void *)replies);
 }
 
 static void spread(const struct kw_cli_fleet *fleet, const uint64_t *times, uint64_t *costs) {

@@ -6,31 +6,19 @@
  * The pause ends by itself after PAUSE_MS, should this process die. A snapshot for which a fork took longer is none.
  */
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/command.h"
-#include "cli/lib/help.h"
-#include "cli/lib/info.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
-#include "cli/manage/meta.h"
 #include "cli/manage/node.h"
 
 enum { PAUSE_MS = 3000, TIMEOUT_S = 3600 };
-enum { OPT_USER = KW_CLI_META_OPT_LAST + 1, OPT_JSON };
-
-static const struct kw_cli_option options[] = {
-    {"json", NULL, "Print output as JSON", OPT_JSON, 0},
-    KW_CLI_LOGIN_OPTION(OPT_USER),
-    KW_CLI_META_OPTIONS,
-};
-
 /* A shard's primary, and the file that it writes. */
 struct saver {
     struct kw_cli_redis_node at; /* own */
@@ -40,12 +28,8 @@ struct saver {
 };
 
 struct snapshot {
-    struct kw_cli_meta_target target;
-    struct kw_cli_login login;
-    struct kw_cli_cluster cluster; /* own */
-    struct saver *savers;          /* own */
+    struct saver *savers; /* own */
     size_t count;
-    bool json;
     uint64_t held_ms, deadline_ms;
 };
 
@@ -57,7 +41,7 @@ static redisReply *setting_of(const struct saver *saver, const char *name) {
     kw_report_error(
         "Cannot take a snapshot: node %s did not return its '%s' setting. Check that CONFIG GET is allowed.",
         saver->at.name, name);
-    if (reply != NULL) freeReplyObject(reply);
+    freeReplyObject(reply);
     return NULL;
 }
 
@@ -69,7 +53,7 @@ static bool find_file(struct saver *saver) {
         saver->file = path.data;
         freeReplyObject(name);
     }
-    if (folder != NULL) freeReplyObject(folder);
+    freeReplyObject(folder);
     return saver->file != NULL;
 }
 
@@ -92,12 +76,9 @@ static bool wait_idle(const struct snapshot *snapshot, struct saver *saver, cons
     }
 }
 
-static bool nothing_runs(struct kw_cli_meta_link *link, const struct snapshot *snapshot) {
-    redisReply *ops = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "OPS", NULL);
-    if (ops == NULL) {
-        (void)kw_cli_meta_failed(link, &snapshot->target, "snapshot");
-        return false;
-    }
+static bool nothing_runs(struct kw_cli_meta_link *link) {
+    redisReply *ops = kw_cli_meta_query(link, "OPS", "snapshot");
+    if (ops == NULL) return false;
     bool none = kw_cli_list_len(ops) == 0;
     if (!none)
         kw_report_error("Cannot take a snapshot during a slot migration or failover. Run `keyway-cli ops` to check, "
@@ -106,14 +87,12 @@ static bool nothing_runs(struct kw_cli_meta_link *link, const struct snapshot *s
     return none;
 }
 
-static bool prepare(struct snapshot *snapshot, struct kw_cli_meta_link *link) {
-    if (!kw_cli_cluster_read(&snapshot->cluster, link, &snapshot->target, "snapshot")) return false;
-    if (!nothing_runs(link, snapshot)) return false;
-    snapshot->savers = kw_calloc(kw_cli_list_len(snapshot->cluster.shards), sizeof(*snapshot->savers));
-    for (size_t i = 0; i < kw_cli_list_len(snapshot->cluster.shards); i++) {
-        const redisReply *shard = kw_cli_list_at(snapshot->cluster.shards, i);
+static bool prepare(struct snapshot *snapshot, const struct kw_cli_context *cli) {
+    if (!nothing_runs(cli->meta)) return false;
+    snapshot->savers = kw_calloc(kw_cli_list_len(cli->cluster.shards), sizeof(*snapshot->savers));
+    KW_CLI_FOREACH (shard, cli->cluster.shards) {
         struct saver *saver = &snapshot->savers[snapshot->count];
-        if (kw_cli_redis_node_open_at(&saver->at, kw_cli_map_text(shard, "address"), &snapshot->login,
+        if (kw_cli_redis_node_open_at(&saver->at, kw_cli_map_text(shard, "address"), &cli->login,
                                       KW_CLI_NODE_ANSWER_MS) != 0)
             return false;
         snapshot->count++;
@@ -136,7 +115,7 @@ static bool all(const struct snapshot *snapshot, const char *command) {
         if (!done)
             kw_report_error("%s failed on node %s: %s", command, at->name,
                             reply != NULL ? reply->str : at->link->errstr);
-        if (reply != NULL) freeReplyObject(reply);
+        freeReplyObject(reply);
         good = good && done;
     }
     return good;
@@ -167,84 +146,44 @@ static bool wait_written(struct snapshot *snapshot) {
 
 /* ---- after */
 
-static void show_json(const struct snapshot *snapshot, struct kw_str *out) {
-    kw_str_printf(out, "{\"held_ms\": %llu, \"shards\": [", (unsigned long long)snapshot->held_ms);
-    for (size_t i = 0; i < snapshot->count; i++) {
-        const struct saver *saver = &snapshot->savers[i];
-        kw_str_append_text(out, i ? ", {\"address\": " : "{\"address\": ");
-        kw_cli_json_text(out, saver->at.name);
-        kw_str_append_text(out, ", \"file\": ");
-        kw_cli_json_text(out, saver->file);
-        kw_str_printf(out, ", \"saves\": %lld, \"slots\": ", saver->saves);
-        kw_cli_json_value(out, kw_cli_map_get(saver->shard, "slots"));
-        kw_str_append_text(out, "}");
-    }
-    kw_str_append_text(out, "]}\n");
+static json_t *to_json(const struct snapshot *snapshot) {
+    json_t *shards = json_array();
+    for (const struct saver *saver = snapshot->savers; saver < snapshot->savers + snapshot->count; saver++)
+        json_array_append_new(shards, json_pack("{so so sI so}", "address", kw_json_text(saver->at.name), "file",
+                                                kw_json_text(saver->file), "saves", saver->saves, "slots",
+                                                kw_cli_json_value(kw_cli_map_get(saver->shard, "slots"))));
+    return json_pack("{sI so}", "held_ms", (json_int_t)snapshot->held_ms, "shards", shards);
 }
 
-static void show(const struct snapshot *snapshot, struct kw_str *out) {
-    static const char *const titles[] = {"SHARD", "FILE"};
-    struct kw_cli_grid grid;
-    kw_str_printf(out, "Saved a point-in-time snapshot of %zu shard%s. Writes were paused for %llums.\n\n",
-                  snapshot->count, KW_CLI_PLURAL(snapshot->count), (unsigned long long)snapshot->held_ms);
-    kw_cli_grid_init(&grid, titles, KW_ARRAY_LEN(titles));
+static void show(const struct snapshot *snapshot) {
+    struct kw_cli_grid grid = {.titles = {"SHARD", "FILE"}};
+    (void)printf("Saved a point-in-time snapshot of %zu shard%s. Writes were paused for %llums.\n\n", snapshot->count,
+                 KW_CLI_PLURAL(snapshot->count), (unsigned long long)snapshot->held_ms);
     for (size_t i = 0; i < snapshot->count; i++) {
         kw_cli_grid_text(&grid, snapshot->savers[i].at.name);
         kw_cli_grid_text(&grid, snapshot->savers[i].file);
     }
-    kw_cli_grid_print(&grid, 0, out);
-    kw_cli_grid_deinit(&grid);
+    kw_cli_grid_output(&grid, 0);
 }
 
-static int work(struct snapshot *snapshot) {
-    struct kw_cli_meta_link *link = kw_cli_meta_link_new(&snapshot->target);
-    bool good = prepare(snapshot, link) && take(snapshot) && wait_written(snapshot);
-    if (good) {
-        struct kw_str out = {0};
-        (snapshot->json ? show_json : show)(snapshot, &out);
-        (void)fputs(out.data, stdout);
-        kw_str_deinit(&out);
-    }
-    kw_cli_meta_link_free(link);
-    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
-}
-
-/* ---- the command line */
-
-static int parse(struct snapshot *snapshot, int argc, char **argv, bool *leave) {
-    struct kw_cli_args args = {
-        .argc = argc, .argv = argv, .command = "snapshot", .options = options, .option_count = KW_ARRAY_LEN(options)};
-    int id;
-    *leave = true;
-    while ((id = kw_cli_args_next(&args)) != KW_CLI_ARGS_END) {
-        if (kw_cli_meta_target_option(&snapshot->target, id, args.value)) continue;
-        switch (id) {
-        case KW_CLI_ARGS_HELP: return kw_cli_help(&args);
-        case OPT_JSON: snapshot->json = true; break;
-        case OPT_USER: snapshot->login.user = args.value; break;
-        case KW_CLI_ARGS_WORD:
-            kw_report_error("Unexpected argument '%s'. See `keyway-cli snapshot --help`.", args.value);
-            return KW_EXIT_USAGE;
-        default: return KW_EXIT_USAGE;
-        }
-    }
-    *leave = !kw_cli_login_complete(&snapshot->login);
-    return *leave ? KW_EXIT_USAGE : KW_EXIT_OK;
-}
-
-int kw_cli_command_snapshot(int argc, char **argv) {
+static int run(struct kw_cli_context *cli) {
     struct snapshot snapshot = {.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL};
-    bool leave;
-    int code = parse(&snapshot, argc, argv, &leave);
-    if (!leave) {
-        code = kw_cli_meta_target_resolve(&snapshot.target) == 0 ? work(&snapshot) : KW_EXIT_FAILED;
-        kw_cli_meta_target_deinit(&snapshot.target);
-    }
+    bool good = prepare(&snapshot, cli) && take(&snapshot) && wait_written(&snapshot);
+    if (good && cli->json) kw_cli_json_print(to_json(&snapshot));
+    if (good && !cli->json) show(&snapshot);
     for (size_t i = 0; i < snapshot.count; i++) {
         kw_cli_redis_node_close(&snapshot.savers[i].at);
         kw_free(snapshot.savers[i].file);
     }
     kw_free(snapshot.savers);
-    kw_cli_cluster_deinit(&snapshot.cluster);
-    return code;
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
+
+static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS, {0}};
+
+const struct kw_cli_command kw_cli_command_snapshot = {
+    .name = "snapshot",
+    .run = run,
+    .options = options,
+    .needs = KW_CLI_LOGIN | KW_CLI_CLUSTER,
+};

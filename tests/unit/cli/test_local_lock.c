@@ -12,7 +12,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/local/state.h"
+#include "cli/lib/local_state.h"
 
 struct folder {
     char dir[64];

@@ -1,5 +1,5 @@
 /* See hot.h. */
-#include "cli/lib/hot.h"
+#include "cli/inspect/hot.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -30,15 +30,15 @@ static void row_add(struct kw_cli_hot *hot, const redisReply *map) {
 static void proxy_ask(struct kw_cli_hot *hot, const char *address, const char *subcommand, unsigned most) {
     char error[128] = "no response";
     redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
-    redisReply *reply = link != NULL ? kw_cli_link_command(link, "KEYWAY %s %u", subcommand, most + SPARE_ROWS) : NULL;
+    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, most + SPARE_ROWS);
     if (reply != NULL && reply->type == REDIS_REPLY_ARRAY)
         hot->proxies++;
     else
         kw_report_error("The results do not include samples from proxy %s: %s", address,
                         reply != NULL ? kw_cli_reply_text(reply) : error);
     for (size_t i = 0; i < kw_cli_list_len(reply); i++) row_add(hot, kw_cli_list_at(reply, i));
-    if (reply != NULL) freeReplyObject(reply);
-    if (link != NULL) redisFree(link);
+    freeReplyObject(reply);
+    redisFree(link);
 }
 
 static int hottest_first(const void *a, const void *b) {
@@ -54,13 +54,11 @@ void kw_cli_hot_ask(struct kw_cli_hot *hot, struct kw_cli_fleet *fleet, const ch
         proxy_ask(hot, proxy, subcommand, most);
     } else if (fleet->meta != NULL) {
         redisReply *list = kw_cli_meta_ask(fleet->meta, KW_CLI_META_ANY, "PROXIES", NULL);
-        for (size_t i = 0; i < kw_cli_list_len(list); i++) {
-            const char *address = kw_cli_map_text(kw_cli_list_at(list, i), "address");
-            size_t first = 0; /* a proxy that was killed and started again is listed twice for a while */
-            while (strcmp(kw_cli_map_text(kw_cli_list_at(list, first), "address"), address) != 0) first++;
-            if (first == i) proxy_ask(hot, address, subcommand, most);
+        KW_CLI_FOREACH (entry, list) { /* A restarted proxy is listed twice for a while. */
+            const char *address = kw_cli_map_text(entry, "address");
+            if (kw_cli_list_find(list, "address", address) == entry) proxy_ask(hot, address, subcommand, most);
         }
-        if (list != NULL) freeReplyObject(list);
+        freeReplyObject(list);
     }
     if (hot->count > 0) qsort(hot->rows, hot->count, sizeof(*hot->rows), hottest_first);
     while (hot->count > most) kw_free(hot->rows[--hot->count].name);

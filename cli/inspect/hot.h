@@ -1,6 +1,6 @@
 /* What the proxies have sampled of the use of keys and slots (KEYWAY HOTKEYS, HOTSLOTS), added up. Main thread. */
-#ifndef KW_CLI_LIB_HOT_H
-#define KW_CLI_LIB_HOT_H
+#ifndef KW_CLI_INSPECT_HOT_H
+#define KW_CLI_INSPECT_HOT_H
 
 #include "cli/lib/node_pool.h"
 

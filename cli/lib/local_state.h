@@ -2,8 +2,8 @@
  * The state of a local cluster: the file `local.state` in its folder, and the
  * lock by which one command at a time may change it. Main thread.
  */
-#ifndef KW_CLI_LOCAL_STATE_H
-#define KW_CLI_LOCAL_STATE_H
+#ifndef KW_CLI_LIB_LOCAL_STATE_H
+#define KW_CLI_LIB_LOCAL_STATE_H
 
 #include <limits.h>
 #include <stdbool.h>
@@ -21,14 +21,9 @@ enum {
 /* The file in the folder that holds the metadata nodes' secret. */
 #define KW_CLI_LOCAL_SECRET "meta.secret"
 
+/* A Redis node or a metadata node. The ID of a metadata node is its index + 1. */
 struct kw_cli_local_node {
-    uint16_t port;             /* client port; the bus is KW_PORT_BUS_OFFSET above */
-    struct kw_process process; /* as last started */
-};
-
-/* A metadata node; its id is its index + 1. */
-struct kw_cli_local_meta {
-    uint16_t port;             /* for clients; the raft port is KW_PORT_RAFT_OFFSET above */
+    uint16_t port;             /* for clients; port.h has the offsets of the bus and Raft ports */
     struct kw_process process; /* as last started */
 };
 
@@ -45,7 +40,7 @@ struct kw_cli_local_state {
     bool meta_known;         /* the file says how many metadata nodes there are: older files do not */
     bool meta_formed;        /* they had a leader once: an empty folder must never begin anew */
     unsigned meta_count;     /* 0: none */
-    struct kw_cli_local_meta metas[KW_CLI_LOCAL_META_MAX];
+    struct kw_cli_local_node metas[KW_CLI_LOCAL_META_MAX];
     unsigned node_count;                                    /* shards * (1 + replicas) */
     struct kw_cli_local_node nodes[KW_CLI_LOCAL_NODES_MAX]; /* the first `shards` began as primaries */
 };

@@ -16,13 +16,12 @@
  * A file that does not read back exactly is refused, never guessed at: the
  * pids in it decide what `down` stops. The caller owns the struct.
  */
-#include "cli/local/state.h"
+#include "cli/lib/local_state.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -118,7 +117,7 @@ static bool line_parse(struct kw_cli_local_state *state, char *line, char boot[B
     if (strcmp(line, "metadata") == 0) return metadata_parse(value, state);
     if (strcmp(line, "meta") == 0) {
         if (*metas == state->meta_count) return false;
-        struct kw_cli_local_meta *meta = &state->metas[(*metas)++];
+        struct kw_cli_local_node *meta = &state->metas[(*metas)++];
         return process_parse(value, &meta->port, &meta->process);
     }
     if (strcmp(line, "node") == 0) {
@@ -181,7 +180,7 @@ static void state_print(const struct kw_cli_local_state *state, struct kw_str *o
     if (state->cluster_port != 0) kw_str_printf(out, "cluster-port %u\n", (unsigned)state->cluster_port);
     if (state->meta_known) kw_str_printf(out, "metadata %u %d\n", state->meta_count, state->meta_formed);
     for (unsigned i = 0; i < state->meta_count; i++) {
-        const struct kw_cli_local_meta *meta = &state->metas[i];
+        const struct kw_cli_local_node *meta = &state->metas[i];
         kw_str_printf(out, "meta %u %d %" PRIu64 "\n", (unsigned)meta->port, (int)meta->process.pid,
                       meta->process.start);
     }

@@ -1,0 +1,165 @@
+/* See command.h. The whole command line is validated before any connection is opened. */
+#include "cli/lib/command.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/lib/help.h"
+#include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
+#include "cli/lib/report.h"
+
+enum { DEFAULT_TIMEOUT_S = 5, DEFAULT_PROXY_PORT = 7379, CONTINUE = -1 /* instead of an exit code */ };
+
+struct kw_cli_context kw_cli = {.host = "127.0.0.1", .port = DEFAULT_PROXY_PORT};
+
+struct parser {
+    const struct kw_cli_command *root;
+    struct kw_cli_command selected; /* `root` or its action, with the inherited members */
+    const char *error_name;         /* the command in errors about options */
+};
+
+static bool is_help(const char *word) {
+    return strcmp(word, "--help") == 0 || strcmp(word, "-h") == 0;
+}
+
+static int print_help(const struct parser *parser, int code) {
+    kw_cli_help_print(code == KW_EXIT_OK ? stdout : stderr, kw_cli.command, parser->selected.options,
+                      parser->selected.bit);
+    return code;
+}
+
+static void report_unknown_action(const struct kw_cli_command *root, const char *word) {
+    struct kw_str list = {0};
+    const char *near = NULL, *name = root->name;
+    for (const struct kw_cli_command *action = root->actions; action->name != NULL; action++) {
+        kw_str_printf(&list, "%s%s", list.len == 0 ? "" : action[1].name != NULL ? ", " : " or ", action->name);
+        near = kw_cli_args_closer(word, near, action->name);
+    }
+    if (root->action_error == KW_CLI_SUGGEST && near != NULL)
+        kw_report_error("Unknown action `%s %s`. Did you mean `%s %s`?", name, word, name, near);
+    else if (root->action_error == KW_CLI_SUGGEST)
+        kw_report_error("Unknown action `%s %s`. Run `keyway-cli %s --help` to list the actions.", name, word, name);
+    else if (root->action_error == KW_CLI_LIST_AND_REFER_TO_HELP)
+        kw_report_error("Missing or unknown subcommand. Use %s. See `keyway-cli %s --help`.", list.data, name);
+    else if (root->action_error == KW_CLI_LIST_AND_SUGGEST && near != NULL)
+        kw_report_error("Unknown subcommand '%s %s'. Use %s. Did you mean '%s'?", name, word, list.data, near);
+    else
+        kw_report_error("Unknown subcommand '%s %s'. Use %s.", name, word, list.data);
+    kw_str_deinit(&list);
+}
+
+static bool select_action(struct parser *parser, const char *word) {
+    const struct kw_cli_command *root = parser->root, *action = root->actions;
+    while (action->name != NULL && strcmp(action->name, word) != 0) action++;
+    if (action->name == NULL) {
+        report_unknown_action(root, word);
+        return false;
+    }
+    (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s %s", root->name, action->name);
+    parser->selected = *action;
+    if (action->timeout_s != 0) kw_cli.timeout_s = action->timeout_s;
+    if (action->options != NULL || (root->run == NULL && !root->action_anywhere)) parser->error_name = kw_cli.command;
+    if (action->options != NULL) return true;
+    parser->selected.options = root->options;
+    parser->selected.needs |= root->needs;
+    if (action->check == NULL) parser->selected.check = root->check;
+    return true;
+}
+
+static void report_arg_count(const struct kw_cli_command *command) {
+    if (command->synopsis != NULL)
+        kw_report_error("Wrong number of arguments. Usage: `keyway-cli %s%s%s`.", kw_cli.command,
+                        command->synopsis[0] != '\0' ? " " : "", command->synopsis);
+    else
+        kw_report_error("%s", command->missing_args);
+}
+
+/* Handles a word that is not an option. A command with a default action accepts several actions, and runs the last. */
+static bool add_arg(struct parser *parser, char *word) {
+    const struct kw_cli_command *root = parser->root, *command = &parser->selected;
+    if (root->action_anywhere && (command->run == NULL || root->run != NULL)) return select_action(parser, word);
+    if (kw_cli.arg_count < command->max_args || (command->synopsis != NULL && !root->count_args_early)) {
+        kw_cli.args[kw_cli.arg_count++] = word;
+        return true;
+    }
+    if (command->synopsis != NULL)
+        report_arg_count(command);
+    else if (command->extra_arg_hint != NULL)
+        kw_report_error("Unexpected argument '%s'. %s", word, command->extra_arg_hint);
+    else
+        kw_report_error("Unexpected argument '%s'. See `keyway-cli %s --help`.", word, root->name);
+    return false;
+}
+
+/* Parses the words from argv[at] on. Returns CONTINUE or an exit code. */
+static int parse_words(struct parser *parser, int argc, char **argv, int at) {
+    const struct kw_cli_command *command = &parser->selected;
+    for (bool options_ended = false; at < argc; at++) {
+        if (options_ended || argv[at][0] != '-' || argv[at][1] == '\0') {
+            if (!add_arg(parser, argv[at])) return KW_EXIT_USAGE;
+        } else if (strcmp(argv[at], "--") == 0) {
+            options_ended = true;
+        } else if (is_help(argv[at])) {
+            return print_help(parser, KW_EXIT_OK);
+        } else if (!kw_cli_args_option(command->options, command->bit, parser->error_name, argc, argv, &at)) {
+            return KW_EXIT_USAGE;
+        }
+    }
+    kw_cli.args[kw_cli.arg_count] = NULL;
+    if (command->run == NULL) return print_help(parser, KW_EXIT_USAGE);
+    if (kw_cli.arg_count < command->min_args || kw_cli.arg_count > command->max_args) {
+        report_arg_count(command);
+        return KW_EXIT_USAGE;
+    }
+    if (command->check != NULL && !command->check(&kw_cli)) return KW_EXIT_USAGE;
+    return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;
+}
+
+/* Returns CONTINUE or an exit code. */
+static int parse(struct parser *parser, int argc, char **argv) {
+    const struct kw_cli_command *root = parser->root;
+    const char *first = argc > 1 ? argv[1] : "";
+    bool uses_default = root->run != NULL && (argc < 2 || first[0] == '-');
+    if (root->actions == NULL || root->action_anywhere || uses_default) return parse_words(parser, argc, argv, 1);
+    if (argc < 2 && root->action_error != KW_CLI_LIST_AND_REFER_TO_HELP) return print_help(parser, KW_EXIT_USAGE);
+    if (root->run == NULL && (is_help(first) || strcmp(first, "help") == 0)) return print_help(parser, KW_EXIT_OK);
+    return select_action(parser, first) ? parse_words(parser, argc, argv, 2) : KW_EXIT_USAGE;
+}
+
+bool kw_cli_open_fleet(struct kw_cli_context *cli) {
+    kw_cli_fleet_close(&cli->fleet);
+    return kw_cli_login_complete(&cli->login) &&
+           kw_cli_fleet_open(&cli->fleet, &cli->meta_options, &cli->login, cli->args[0], cli->command);
+}
+
+static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
+    char error[256];
+    if (needs & KW_CLI_FLEET) return kw_cli_open_fleet(cli);
+    if (needs & KW_CLI_PROXY) {
+        cli->proxy =
+            kw_cli_link_open_proxy_at(cli->host, cli->port, cli->password, cli->timeout_s * 1000, error, sizeof(error));
+        if (cli->proxy == NULL)
+            kw_report_error("Cannot connect to the proxy at %s:%u: %s", cli->host, cli->port, error);
+        return cli->proxy != NULL;
+    }
+    if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
+    cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
+    return cli->meta != NULL &&
+           ((needs & KW_CLI_CLUSTER) == 0 || kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command));
+}
+
+int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv) {
+    struct parser parser = {.root = command, .selected = *command, .error_name = command->name};
+    (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s", command->name);
+    kw_cli.args = argv + 1;
+    kw_cli.timeout_s = command->timeout_s != 0 ? command->timeout_s : DEFAULT_TIMEOUT_S;
+    int code = parse(&parser, argc, argv);
+    if (code != CONTINUE) return code;
+    code = open_connections(&kw_cli, parser.selected.needs) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;
+    kw_cli_cluster_deinit(&kw_cli.cluster);
+    kw_cli_meta_close(kw_cli.meta);
+    kw_cli_fleet_close(&kw_cli.fleet);
+    redisFree(kw_cli.proxy);
+    return code;
+}
