@@ -6,6 +6,8 @@
 #include <string.h>
 #include <strings.h>
 
+#include "base/alloc.h"
+
 long long kw_signed_digits(const char *at, const char *end) {
     char text[24] = "";
     for (size_t i = 0; at < end && i < sizeof(text) - 1; i++) text[i] = *at++;
@@ -70,4 +72,23 @@ size_t kw_unescape(const char *at, size_t len, char *out) {
     const char *letter = memchr(letters, at[0], sizeof(letters) - 1);
     *out = *(letter ? &controls[letter - letters] : at);
     return 1;
+}
+
+void kw_args_add(struct kw_args *args, const struct kw_arg *argv, size_t count) {
+    if (args->argc + count > args->cap) {
+        args->cap = 2 * args->cap + count;
+        args->argv = kw_realloc(args->argv, args->cap * sizeof(*args->argv));
+    }
+    for (size_t i = 0; i < count; i++)
+        args->argv[args->argc++] = (struct kw_arg){kw_strndup(argv[i].data, argv[i].len), argv[i].len};
+}
+
+void kw_args_add_text(struct kw_args *args, const char *text) {
+    kw_args_add(args, &(struct kw_arg){text, strlen(text)}, 1);
+}
+
+void kw_args_deinit(struct kw_args *args) {
+    for (size_t i = 0; i < args->argc; i++) kw_free((void *)args->argv[i].data);
+    kw_free(args->argv);
+    *args = (struct kw_args){0};
 }

@@ -63,4 +63,16 @@ int kw_hex_digit(char c);
  */
 size_t kw_unescape(const char *at, size_t len, char *out);
 
+/* A growing list of arguments that owns their bytes, each followed by a NUL. Initialize it with zeros. */
+struct kw_args {
+    struct kw_arg *argv;
+    size_t argc, cap;
+};
+
+/* Appends copies of `count` contiguous arguments. */
+void kw_args_add(struct kw_args *args, const struct kw_arg *argv, size_t count);
+void kw_args_add_text(struct kw_args *args, const char *text);
+/* Frees the list and leaves it empty. */
+void kw_args_deinit(struct kw_args *args);
+
 #endif

@@ -104,6 +104,11 @@ void kw_str_resp_named_int(struct kw_str *str, const char *name, long long value
     kw_str_resp_int(str, value);
 }
 
+void kw_str_resp_named_text(struct kw_str *str, const char *name, const char *value) {
+    kw_str_resp_text(str, name);
+    kw_str_resp_text(str, value);
+}
+
 void kw_str_resp_int(struct kw_str *str, long long value) {
     if (value >= 0) {
         header(str, ':', (size_t)value);

@@ -33,6 +33,7 @@ void kw_str_resp_text(struct kw_str *str, const char *text);          /* a bulk 
 void kw_str_resp_count(struct kw_str *str, unsigned long long count); /* a bulk string of its digits */
 void kw_str_resp_int(struct kw_str *str, long long value);
 void kw_str_resp_named_int(struct kw_str *str, const char *name, long long value); /* a pair of a map */
+void kw_str_resp_named_text(struct kw_str *str, const char *name, const char *value);
 void kw_str_resp_array(struct kw_str *str, size_t count);
 void kw_str_resp_nil(struct kw_str *str);
 void kw_str_resp_simple(struct kw_str *str, const char *text); /* +text */

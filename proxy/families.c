@@ -112,7 +112,7 @@ static void end_blocked(struct kw_worker *worker, void *ctx KW_UNUSED) {
 /* Whether nodes were asked, by an old name, to tell this client of keys. */
 static bool hears_by_old_names(const struct kw_session *session) {
     const struct kw_tracking_options *tracking = kw_tracking_options(session);
-    return (tracking && tracking->prefix_count) || kw_pubsub_is_renamed(session);
+    return (tracking && tracking->prefixes.argc) || kw_pubsub_is_renamed(session);
 }
 
 static void rename_session(struct kw_session *session) {

@@ -131,6 +131,14 @@ void kw_space_store(const struct kw_space *space, const char *name, size_t len, 
     if (len) memcpy(out + space->tag_len, name, len);
 }
 
+void kw_space_append_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out) {
+    size_t len = space ? kw_space_stored_length(space, name->data, name->len) : name->len;
+    char *stored = space ? kw_malloc(len + 1) : NULL;
+    if (space) kw_space_store(space, name->data, name->len, stored);
+    kw_str_append(out, space ? stored : name->data, len);
+    kw_free(stored);
+}
+
 void kw_space_put_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out) {
     char small[256];
     size_t len = kw_space_stored_length(space, name->data, name->len);
@@ -182,4 +190,9 @@ void kw_space_clean(const struct kw_space *space, const char *text, size_t len, 
         text += space->tag_len;
     }
     kw_str_append(out, text, (size_t)(end - text));
+}
+
+struct kw_arg kw_space_client_name(const struct kw_space *space, struct kw_arg stored, char *room) {
+    struct kw_arg name = space ? kw_space_restore(space, stored.data, stored.len, room) : stored;
+    return name.data ? name : stored;
 }

@@ -65,6 +65,8 @@ const struct kw_families *kw_space_families(void);
 size_t kw_space_stored_length(const struct kw_space *space, const char *name, size_t len);
 /* Writes the stored name to `out`, which has room for it. */
 void kw_space_store(const struct kw_space *space, const char *name, size_t len, char *out);
+/* Appends the stored name. If `space` is NULL, that is `name` itself. */
+void kw_space_append_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out);
 /* Appends the stored name as a bulk string of RESP. */
 void kw_space_put_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out);
 
@@ -74,6 +76,9 @@ void kw_space_put_stored(const struct kw_space *space, const struct kw_arg *name
  * space.
  */
 struct kw_arg kw_space_restore(const struct kw_space *space, const char *stored, size_t len, char *room);
+
+/* Like kw_space_restore(), but returns `stored` itself if `space` is NULL or does not have the name. */
+struct kw_arg kw_space_client_name(const struct kw_space *space, struct kw_arg stored, char *room);
 
 /* The space that a stored name belongs to; NULL: it is the application's name in database 0. */
 const struct kw_space *kw_space_of_stored(const char *stored, size_t len);

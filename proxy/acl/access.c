@@ -67,9 +67,9 @@ static char *restore_names(const struct kw_command *cmd, struct kw_arg *argv, si
     for (unsigned i = 0; i < keys.count; i++) {
         struct kw_arg *key = &argv[keys.pos[i]];
         const struct kw_space *space = kw_space_of_stored(key->data, key->len);
-        struct kw_arg name = space ? kw_space_restore(space, key->data, key->len, next) : *key;
-        next += key->len;
-        if (name.data) *key = name;
+        size_t len = key->len;
+        *key = kw_space_client_name(space, *key, next);
+        next += len;
     }
     kw_key_positions_deinit(&keys);
     return room;

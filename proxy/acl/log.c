@@ -137,12 +137,9 @@ static void print_entry(const struct denied *entry, bool newer, int resp, struct
     char age[32];
     snprintf(age, sizeof(age), "%.3f", (double)(kw_clock_ms() - entry->last_ms) / 1000);
     kw_str_resp_map(out, resp, newer ? 10 : 7);
-    kw_str_resp_text(out, "count");
-    kw_str_resp_int(out, (long long)entry->count);
-    kw_str_resp_text(out, "reason");
-    kw_str_resp_text(out, kw_denial_names[entry->denial]);
-    kw_str_resp_text(out, "context");
-    kw_str_resp_text(out, entry->context);
+    kw_str_resp_named_int(out, "count", (long long)entry->count);
+    kw_str_resp_named_text(out, "reason", kw_denial_names[entry->denial]);
+    kw_str_resp_named_text(out, "context", entry->context);
     kw_str_resp_text(out, "object");
     kw_str_resp_bulk(out, entry->object.data, entry->object.len);
     kw_str_resp_text(out, "username");
@@ -156,12 +153,9 @@ static void print_entry(const struct denied *entry, bool newer, int resp, struct
     kw_str_resp_text(out, "client-info");
     kw_str_resp_bulk(out, entry->client.data, entry->client.len - 1); /* without the end of the line */
     if (!newer) return;
-    kw_str_resp_text(out, "entry-id");
-    kw_str_resp_int(out, (long long)entry->id);
-    kw_str_resp_text(out, "timestamp-created");
-    kw_str_resp_int(out, (long long)entry->since_wall_ms);
-    kw_str_resp_text(out, "timestamp-last-updated");
-    kw_str_resp_int(out, (long long)entry->last_wall_ms);
+    kw_str_resp_named_int(out, "entry-id", (long long)entry->id);
+    kw_str_resp_named_int(out, "timestamp-created", (long long)entry->since_wall_ms);
+    kw_str_resp_named_int(out, "timestamp-last-updated", (long long)entry->last_wall_ms);
 }
 
 /* ACL LOG [count | RESET] */

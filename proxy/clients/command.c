@@ -1,4 +1,4 @@
-/* The CLIENT subcommands that concern only this connection. The others are in client_*.c, pause.c and tracking.c. */
+/* The CLIENT subcommands that concern only this connection. Those for tracking are in proxy/tracking/. */
 #include "proxy/clients/handlers.h"
 #include "proxy/session/session.h"
 
@@ -15,25 +15,24 @@ void kw_cmd_client_getname(struct kw_command_call *call) {
     }
 }
 
-void kw_cmd_client_no_evict(struct kw_command_call *call) {
+/* Parses ON or OFF and writes the reply. Returns the new value, which is `current` after an error. */
+static bool parse_switch(struct kw_command_call *call, bool current) {
     bool on = kw_arg_is(&call->argv[2], "on");
     if (!on && !kw_arg_is(&call->argv[2], "off")) {
         kw_str_resp_error(call->out, "ERR syntax error");
-        return;
+        return current;
     }
-    call->session->no_evict = on;
     kw_str_resp_simple(call->out, "OK");
+    return on;
+}
+
+void kw_cmd_client_no_evict(struct kw_command_call *call) {
+    call->session->no_evict = parse_switch(call, call->session->no_evict);
 }
 
 /* Backend connections switch to this mode as needed: see kw_link_set_no_touch(). */
 void kw_cmd_client_no_touch(struct kw_command_call *call) {
-    bool on = kw_arg_is(&call->argv[2], "on");
-    if (!on && !kw_arg_is(&call->argv[2], "off")) {
-        kw_str_resp_error(call->out, "ERR syntax error");
-        return;
-    }
-    call->session->pipeline.no_touch = on;
-    kw_str_resp_simple(call->out, "OK");
+    call->session->pipeline.no_touch = parse_switch(call, call->session->pipeline.no_touch);
 }
 
 /* Like Valkey, ignores unknown capabilities. */

@@ -18,15 +18,6 @@
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/multi.h"
 
-/* Values that several fields need, determined once for each line. */
-struct kw_client_facts {
-    const struct kw_session *session;
-    const struct kw_session_rare *rare; /* may be NULL */
-    uint32_t now_s;
-    size_t unread;   /* bytes of replies that the client has not read */
-    size_t received; /* bytes of a request that is not complete */
-};
-
 void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_MAX]) {
     const struct kw_tracking_options *now = kw_tracking_options(session);
     const struct {
@@ -52,155 +43,90 @@ void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_
     *at = '\0';
 }
 
-/* ---- One function for each field. */
+/* ---- Fields. Those before ADDR are numbers. */
 
-static void put_number(struct kw_str *out, unsigned long long value) {
-    kw_str_printf(out, "%llu", value);
-}
-
-static void put_text(struct kw_str *out, const char *text) {
-    if (text) kw_str_append_text(out, text);
-}
-
-static void put_id(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->session->pipeline.id);
-}
-
-static void put_addr(struct kw_str *out, const struct kw_client_facts *facts) {
-    char address[KW_CLIENT_ADDR_MAX];
-    kw_session_peer(facts->session, address, sizeof(address));
-    put_text(out, address);
-}
-
-static void put_laddr(struct kw_str *out, const struct kw_client_facts *facts) {
-    char address[KW_CLIENT_ADDR_MAX];
-    kw_session_local(facts->session, address, sizeof(address));
-    put_text(out, address);
-}
-
-static void put_fd(struct kw_str *out, const struct kw_client_facts *facts) {
-    kw_str_printf(out, "%d", kw_stream_fd(&facts->session->stream));
-}
-
-static void put_name(struct kw_str *out, const struct kw_client_facts *facts) {
-    if (facts->rare) put_text(out, facts->rare->name);
-}
-
-static void put_age(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->now_s - facts->session->created_s);
-}
-
-static void put_idle(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->now_s - facts->session->last_s);
-}
-
-static void put_flags(struct kw_str *out, const struct kw_client_facts *facts) {
-    char flags[KW_CLIENT_FLAGS_MAX];
-    kw_client_flags(facts->session, flags);
-    put_text(out, flags);
-}
-
-static void put_capa(struct kw_str *out, const struct kw_client_facts *facts) {
-    if (facts->session->capa_redirect) put_text(out, "r");
-}
-
-static void put_sub(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, kw_pubsub_count(facts->session, KW_TOPIC_CHANNEL));
-}
-
-static void put_psub(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, kw_pubsub_count(facts->session, KW_TOPIC_PATTERN));
-}
-
-static void put_ssub(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, kw_pubsub_count(facts->session, KW_TOPIC_SHARD));
-}
-
-static void put_multi(struct kw_str *out, const struct kw_client_facts *facts) {
-    kw_str_printf(out, "%d", kw_transaction_length(facts->session));
-}
-
-/* Only the node knows how many keys are watched, so this is 1 or 0. */
-static void put_watch(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, kw_watch_holds(&facts->session->pipeline));
-}
-
-static void put_qbuf(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->received);
-}
-
-static void put_omem(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->unread);
-}
-
-static void put_tot_mem(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, sizeof(*facts->session) + facts->unread + facts->received);
-}
-
-static void put_events(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_text(out, facts->session->stream.writing ? "rw" : "r");
-}
-
-static void put_cmd(struct kw_str *out, const struct kw_client_facts *facts) {
-    uint16_t last = facts->session->last_command;
-    const struct kw_command *cmd = last ? kw_command_by_id(last - 1U) : NULL;
-    put_text(out, cmd ? cmd->name : "NULL");
-}
-
-static void put_user(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_text(out, facts->session->user->name);
-}
-
-static void put_db(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->session->pipeline.database);
-}
-
-static void put_redir(struct kw_str *out, const struct kw_client_facts *facts) {
-    const struct kw_tracking_options *now = kw_tracking_options(facts->session);
-    kw_str_printf(out, "%lld", now ? (long long)now->redirect : -1);
-}
-
-static void put_resp(struct kw_str *out, const struct kw_client_facts *facts) {
-    kw_str_printf(out, "%d", kw_session_resp(facts->session));
-}
-
-static void put_lib_name(struct kw_str *out, const struct kw_client_facts *facts) {
-    if (facts->rare) put_text(out, facts->rare->lib_name);
-}
-
-static void put_lib_ver(struct kw_str *out, const struct kw_client_facts *facts) {
-    if (facts->rare) put_text(out, facts->rare->lib_version);
-}
-
-static void put_worker(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->session->worker->index);
-}
-
-static void put_inflight(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->session->pipeline.inflight);
-}
-
-static void put_parked(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->session->pipeline.parked);
-}
-
-static void put_held(struct kw_str *out, const struct kw_client_facts *facts) {
-    put_number(out, facts->session->pipeline.held_bytes);
-}
-
-static const struct {
-    const char *name;
-    void (*print)(struct kw_str *out, const struct kw_client_facts *facts);
-} known[] = {
-    {"id", put_id},           {"addr", put_addr},         {"laddr", put_laddr},       {"fd", put_fd},
-    {"name", put_name},       {"age", put_age},           {"idle", put_idle},         {"flags", put_flags},
-    {"db", put_db},           {"sub", put_sub},           {"psub", put_psub},         {"ssub", put_ssub},
-    {"multi", put_multi},     {"watch", put_watch},       {"qbuf", put_qbuf},         {"omem", put_omem},
-    {"tot-mem", put_tot_mem}, {"events", put_events},     {"cmd", put_cmd},           {"user", put_user},
-    {"redir", put_redir},     {"resp", put_resp},         {"lib-name", put_lib_name}, {"lib-ver", put_lib_ver},
-    {"worker", put_worker},   {"inflight", put_inflight}, {"waiting", put_parked},    {"held-mem", put_held},
-    {"capa", put_capa},
+/* clang-format off */
+enum field {
+    UNKNOWN, ID, FD, AGE, IDLE, DB, SUB, PSUB, SSUB, MULTI, WATCH, QBUF, OMEM, TOT_MEM, REDIR, RESP, WORKER, INFLIGHT,
+    WAITING, HELD_MEM, ADDR, LADDR, NAME, FLAGS, EVENTS, CMD, USER, LIB_NAME, LIB_VER, CAPA, FIELD_COUNT
 };
+/* clang-format on */
+
+static const char *const names[FIELD_COUNT] = {[ID] = "id",
+                                               [FD] = "fd",
+                                               [AGE] = "age",
+                                               [IDLE] = "idle",
+                                               [DB] = "db",
+                                               [SUB] = "sub",
+                                               [PSUB] = "psub",
+                                               [SSUB] = "ssub",
+                                               [MULTI] = "multi",
+                                               [WATCH] = "watch",
+                                               [QBUF] = "qbuf",
+                                               [OMEM] = "omem",
+                                               [TOT_MEM] = "tot-mem",
+                                               [REDIR] = "redir",
+                                               [RESP] = "resp",
+                                               [WORKER] = "worker",
+                                               [INFLIGHT] = "inflight",
+                                               [WAITING] = "waiting",
+                                               [HELD_MEM] = "held-mem",
+                                               [ADDR] = "addr",
+                                               [LADDR] = "laddr",
+                                               [NAME] = "name",
+                                               [FLAGS] = "flags",
+                                               [EVENTS] = "events",
+                                               [CMD] = "cmd",
+                                               [USER] = "user",
+                                               [LIB_NAME] = "lib-name",
+                                               [LIB_VER] = "lib-ver",
+                                               [CAPA] = "capa"};
+
+static long long number_of(const struct kw_session *session, enum field field) {
+    const struct kw_pipeline *pipeline = &session->pipeline;
+    uint32_t now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
+    switch (field) {
+    case ID: return (long long)pipeline->id;
+    case FD: return kw_stream_fd(&session->stream);
+    case AGE: return now_s - session->created_s;
+    case IDLE: return now_s - session->last_s;
+    case DB: return pipeline->database;
+    case SUB: return (long long)kw_pubsub_count(session, KW_TOPIC_CHANNEL);
+    case PSUB: return (long long)kw_pubsub_count(session, KW_TOPIC_PATTERN);
+    case SSUB: return (long long)kw_pubsub_count(session, KW_TOPIC_SHARD);
+    case MULTI: return kw_transaction_length(session);
+    case WATCH: return kw_watch_holds(pipeline); /* only the node knows how many keys are watched */
+    case QBUF: return (long long)kw_intake_bytes_held(session);
+    case OMEM: return (long long)(kw_session_output_bytes(session) + pipeline->held_bytes);
+    case TOT_MEM: return (long long)sizeof(*session) + number_of(session, OMEM) + number_of(session, QBUF);
+    case REDIR: return kw_tracking_options(session) ? (long long)kw_tracking_options(session)->redirect : -1;
+    case RESP: return kw_session_resp(session);
+    case WORKER: return session->worker->index;
+    case INFLIGHT: return pipeline->inflight;
+    case WAITING: return pipeline->parked;
+    case HELD_MEM: return (long long)pipeline->held_bytes;
+    default: return 0;
+    }
+}
+
+/* Returns NULL for an empty value. The result may be in `buffer`. */
+static const char *text_of(const struct kw_session *session, enum field field, char buffer[KW_CLIENT_ADDR_MAX]) {
+    const struct kw_session_rare *rare = session->rare;
+    const struct kw_command *last = session->last_command ? kw_command_by_id(session->last_command - 1U) : NULL;
+    switch (field) {
+    case ADDR: kw_session_peer(session, buffer, KW_CLIENT_ADDR_MAX); return buffer;
+    case LADDR: kw_session_local(session, buffer, KW_CLIENT_ADDR_MAX); return buffer;
+    case FLAGS: kw_client_flags(session, buffer); return buffer;
+    case NAME: return rare ? rare->name : NULL;
+    case LIB_NAME: return rare ? rare->lib_name : NULL;
+    case LIB_VER: return rare ? rare->lib_version : NULL;
+    case EVENTS: return session->stream.writing ? "rw" : "r";
+    case CMD: return last ? last->name : "NULL";
+    case USER: return session->user->name;
+    case CAPA: return session->capa_redirect ? "r" : NULL;
+    default: return NULL;
+    }
+}
 
 /* ---- A line. */
 
@@ -220,9 +146,9 @@ static void take_fields(struct kw_client_fields *fields, const char *text) {
         struct kw_client_field *field = &fields->list[fields->count++];
         size_t name = strcspn(text, "=");
         *field = (struct kw_client_field){.text = text, .len = strcspn(text, " ")};
-        for (size_t i = 0; i < KW_ARRAY_LEN(known); i++) {
-            if (strlen(known[i].name) != name || memcmp(known[i].name, text, name) != 0) continue;
-            field->print = known[i].print;
+        for (unsigned id = UNKNOWN + 1; id < FIELD_COUNT; id++) {
+            if (!kw_arg_equals((struct kw_arg){text, name}, names[id])) continue;
+            field->id = id;
             field->len = name + 1;
         }
         text += strcspn(text, " ");
@@ -240,18 +166,14 @@ void kw_client_fields_init_own(struct kw_client_fields *fields) {
 
 void kw_client_fields_print(const struct kw_client_fields *fields, const struct kw_session *session,
                             struct kw_str *out) {
-    struct kw_client_facts facts = {
-        .session = session,
-        .rare = session->rare,
-        .now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000),
-        .unread = kw_session_output_bytes(session) + session->pipeline.held_bytes,
-        .received = kw_intake_bytes_held(session),
-    };
+    char buffer[KW_CLIENT_ADDR_MAX];
     for (size_t i = 0; i < fields->count; i++) {
         const struct kw_client_field *field = &fields->list[i];
         if (i) kw_str_append(out, " ", 1);
         kw_str_append(out, field->text, field->len);
-        if (field->print) field->print(out, &facts);
+        const char *text = text_of(session, field->id, buffer);
+        if (text) kw_str_append_text(out, text);
+        if (field->id != UNKNOWN && field->id < ADDR) kw_str_printf(out, "%lld", number_of(session, field->id));
     }
     kw_str_append(out, "\n", 1);
 }

@@ -11,7 +11,6 @@
 
 struct kw_session;
 struct kw_server_profile;
-struct kw_client_facts;
 
 enum { KW_CLIENT_ADDR_MAX = 80, KW_CLIENT_FLAGS_MAX = 16, KW_CLIENT_FIELDS_MAX = 64 };
 
@@ -21,8 +20,7 @@ struct kw_client_fields {
     struct kw_client_field {
         const char *text; /* "name=", or "name=0" for a field that this file does not know; not NUL-terminated */
         size_t len;
-        /* Prints the value; NULL: `text` is complete. */
-        void (*print)(struct kw_str *out, const struct kw_client_facts *facts);
+        unsigned id; /* selects the value; 0: `text` is complete */
     } list[KW_CLIENT_FIELDS_MAX];
 };
 

@@ -1,6 +1,6 @@
 /*
- * CLIENT LIST, INFO and KILL, and KEYWAY CLIENTS. A selection visits every worker. client_fields.c formats the lines,
- * client_filter.c decides which clients are selected.
+ * CLIENT LIST, INFO and KILL, and KEYWAY CLIENTS. A selection visits every worker. fields.c formats the lines,
+ * filter.c decides which clients are selected.
  */
 #include <stdlib.h>
 #include <string.h>

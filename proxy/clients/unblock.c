@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "proxy/clients/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -125,14 +126,9 @@ static void search_step(struct kw_worker *worker, void *ctx) {
 /* Turns the request into an ordinary one to that node. */
 static void ask_node(struct kw_worker *worker, struct search *search) {
     struct kw_request *req = search->req;
-    char id[24];
     struct kw_str text = {0};
-    snprintf(id, sizeof(id), "%llu", (unsigned long long)search->node_client_id);
-    kw_str_resp_array(&text, 4);
-    kw_str_resp_text(&text, "CLIENT");
-    kw_str_resp_text(&text, "UNBLOCK");
-    kw_str_resp_text(&text, id);
-    kw_str_resp_text(&text, search->error ? "ERROR" : "TIMEOUT");
+    kw_resp_command(&text, "CLIENT UNBLOCK %llu %s", (unsigned long long)search->node_client_id,
+                    search->error ? "ERROR" : "TIMEOUT");
     kw_request_end_async(worker, req);
     req->flags &= ~(uint32_t)KW_REQF_LOCAL;
     req->flags |= KW_REQF_ADMIN;

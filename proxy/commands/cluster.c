@@ -32,29 +32,19 @@ struct view {
     struct kw_proxies own;
 };
 
-static const struct kw_limits *limits_of(const struct kw_session *session) {
-    return kw_server_limits(session->worker->server);
-}
-
-/* The address that the client connected to. */
-static void local_address(struct kw_session *session, char *host, size_t size, unsigned *port) {
+void kw_local_address_of(struct kw_session *session, struct kw_local_address *address) {
     const struct sockaddr_storage name = kw_stream_local(&session->stream);
-    snprintf(host, size, "127.0.0.1");
-    *port = 0;
+    *address = (struct kw_local_address){"127.0.0.1", 0};
     if (!name.ss_family) return;
     if (name.ss_family == AF_INET6) {
         const struct sockaddr_in6 *v6 = (const struct sockaddr_in6 *)&name;
-        uv_ip6_name(v6, host, size);
-        *port = ntohs(v6->sin6_port);
+        uv_ip6_name(v6, address->host, sizeof(address->host));
+        address->port = ntohs(v6->sin6_port);
     } else {
         const struct sockaddr_in *v4 = (const struct sockaddr_in *)&name;
-        uv_ip4_name(v4, host, size);
-        *port = ntohs(v4->sin_port);
+        uv_ip4_name(v4, address->host, sizeof(address->host));
+        address->port = ntohs(v4->sin_port);
     }
-}
-
-void kw_local_address_of(struct kw_session *session, struct kw_local_address *address) {
-    local_address(session, address->host, sizeof(address->host), &address->port);
 }
 
 /*
@@ -82,24 +72,19 @@ static void leave_out(struct kw_proxies *out, const struct kw_limits *limits, in
 }
 
 static void view_init(struct view *view, struct kw_session *session) {
-    const struct kw_limits *limits = limits_of(session);
-    char host[64];
-    unsigned port;
-    local_address(session, host, sizeof(host), &port);
+    const struct kw_limits *limits = kw_server_limits(session->worker->server);
+    struct kw_local_address local;
+    kw_local_address_of(session, &local);
     *view = (struct view){.proxies = &limits->proxies};
     /* The list names either TLS ports or plain ones. A client of the other kind could not use it. */
     if (limits->proxies.count == 0 || (session->stream.tls != NULL) != kw_tls_dials(KW_TLS_PROXIES)) {
-        kw_proxies_one(&view->own, host, port);
+        kw_proxies_one(&view->own, local.host, local.port);
     } else {
-        leave_out(&view->own, limits, find_self(session, &limits->proxies, host, port));
+        leave_out(&view->own, limits, find_self(session, &limits->proxies, local.host, local.port));
     }
     if (view->own.count > 0) view->proxies = &view->own;
-    int self = find_self(session, view->proxies, host, port);
+    int self = find_self(session, view->proxies, local.host, local.port);
     view->self = self < 0 ? 0 : (unsigned)self;
-}
-
-static void view_deinit(struct view *view) {
-    kw_proxies_deinit(&view->own);
 }
 
 /* False when the error has been written, because this client must not see a cluster. */
@@ -139,23 +124,17 @@ static void print_slots(struct kw_command_call *call, const struct view *view) {
     }
 }
 
-static void print_pair(struct kw_command_call *call, const char *name, const char *value) {
-    kw_str_resp_text(call->out, name);
-    kw_str_resp_text(call->out, value);
-}
-
 static void print_shard_node(struct kw_command_call *call, const struct kw_proxy *proxy) {
     kw_str_resp_map(call->out, call->resp, proxy->named ? 8 : 7);
-    print_pair(call, "id", proxy->id);
+    kw_str_resp_named_text(call->out, "id", proxy->id);
     kw_str_resp_text(call->out, call->session->stream.tls ? "tls-port" : "port");
     kw_str_resp_int(call->out, proxy->port);
-    print_pair(call, "ip", proxy->host);
-    print_pair(call, "endpoint", proxy->host);
-    if (proxy->named) print_pair(call, "hostname", proxy->host);
-    print_pair(call, "role", "master");
-    kw_str_resp_text(call->out, "replication-offset");
-    kw_str_resp_int(call->out, 0);
-    print_pair(call, "health", "online");
+    kw_str_resp_named_text(call->out, "ip", proxy->host);
+    kw_str_resp_named_text(call->out, "endpoint", proxy->host);
+    if (proxy->named) kw_str_resp_named_text(call->out, "hostname", proxy->host);
+    kw_str_resp_named_text(call->out, "role", "master");
+    kw_str_resp_named_int(call->out, "replication-offset", 0);
+    kw_str_resp_named_text(call->out, "health", "online");
 }
 
 static void print_shards(struct kw_command_call *call, const struct view *view) {
@@ -259,7 +238,7 @@ static void show(struct kw_command_call *call, void (*print)(struct kw_command_c
     if (!begin(call)) return;
     view_init(&view, call->session);
     print(call, &view);
-    view_deinit(&view);
+    kw_proxies_deinit(&view.own);
 }
 
 void kw_cmd_cluster_slots(struct kw_command_call *call) {

@@ -95,20 +95,15 @@ static bool merge_modules(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
-static void ask_node(struct kw_command_call *call, const char *frame, size_t len, kw_merge_fn merge) {
-    struct kw_broadcast_options options = {.merge = merge, .to = KW_TO_ANY_SHARD};
-    kw_broadcast(&call->session->pipeline, call->cmd, frame, len, &options);
-}
-
 void kw_cmd_command(struct kw_command_call *call) {
-    static const char list[] = "*2\r\n$7\r\nCOMMAND\r\n$4\r\nLIST\r\n";
     bool ours = !kw_command_accepts_newer() && kw_command_count() == kw_command_table_count();
     if (ours || names_ours(call)) {
         kw_command_reply(call->out, call->resp, call->argv, call->argc);
         return;
     }
     if (call->argc == 2 && kw_arg_is(&call->argv[1], "count")) {
-        ask_node(call, list, sizeof(list) - 1, merge_count);
+        kw_command_broadcast(call, &(struct kw_broadcast_options){.merge = merge_count, .to = KW_TO_ANY_SHARD},
+                             "COMMAND LIST");
         return;
     }
     bool finds_keys = strncmp(call->cmd->name, "command|getkeys", strlen("command|getkeys")) == 0;
@@ -120,11 +115,13 @@ void kw_cmd_command(struct kw_command_call *call) {
         bool hidden = i < names_end && kw_command_is_hidden(call->argv[i].data, call->argv[i].len);
         kw_str_resp_bulk(&frame, call->argv[i].data, hidden ? 0 : call->argv[i].len);
     }
-    ask_node(call, frame.data, frame.len, finds_keys ? kw_merge_for(call->cmd, KW_SERVE_ANY) : merge_commands);
+    struct kw_broadcast_options options = {.merge = finds_keys ? kw_merge_for(call->cmd, KW_SERVE_ANY) : merge_commands,
+                                           .to = KW_TO_ANY_SHARD};
+    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
 void kw_cmd_module_list(struct kw_command_call *call) {
-    static const char list[] = "*2\r\n$6\r\nMODULE\r\n$4\r\nLIST\r\n";
-    ask_node(call, list, sizeof(list) - 1, merge_modules);
+    kw_command_broadcast(call, &(struct kw_broadcast_options){.merge = merge_modules, .to = KW_TO_ANY_SHARD},
+                         "MODULE LIST");
 }

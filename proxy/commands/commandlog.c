@@ -75,7 +75,7 @@ void kw_cmd_commandlog_get(struct kw_command_call *call) {
     }
     long long *wanted = kw_calloc(1, sizeof(*wanted));
     (void)kw_arg_int(&call->argv[2], wanted); /* a node will report an invalid number */
-    struct kw_gather_options options = {.context = wanted, .free_context = kw_free};
+    struct kw_broadcast_options options = {.context = wanted, .free_context = kw_free};
     kw_gather(call, finish_get, &options);
 }
 

@@ -13,6 +13,7 @@
 #include "base/config/config.h"
 #include "base/dialect.h"
 #include "base/glob.h"
+#include "base/resp/command.h"
 #include "base/secret.h"
 #include "cluster/topology/node_config.h"
 #include "lua/registry/stats.h"
@@ -43,11 +44,6 @@ static bool is_ours(const struct kw_arg *name) {
     return false;
 }
 
-static void start(struct kw_command_call *call, kw_job_fn *run) {
-    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    kw_job_start(call->session->worker, req, call->argv, call->argc, run);
-}
-
 /* The nodes have replied. The main thread continues with the request and completes it. */
 static bool go_on(struct kw_worker *worker, struct kw_request *parent, const struct kw_arg *argv, size_t argc,
                   kw_job_fn *run) {
@@ -55,33 +51,14 @@ static bool go_on(struct kw_worker *worker, struct kw_request *parent, const str
     return false;
 }
 
-/* A copy of arguments that outlives the call. */
-struct args {
-    struct kw_arg *argv; /* own, with their bytes */
-    size_t argc, cap;
-};
-
-static void args_add(struct args *args, const char *bytes, size_t len) {
-    if (args->argc == args->cap) {
-        args->cap = args->cap ? args->cap * 2 : 16;
-        args->argv = kw_realloc(args->argv, args->cap * sizeof(*args->argv));
-    }
-    args->argv[args->argc++] = (struct kw_arg){kw_strndup(bytes, len), len};
-}
-
-static void args_deinit(struct args *args) {
-    for (size_t i = 0; i < args->argc; i++) kw_free((void *)args->argv[i].data);
-    kw_free(args->argv);
-}
-
 static void args_free(void *context) {
-    args_deinit(context);
+    kw_args_deinit(context);
     kw_free(context);
 }
 
-static struct args *args_copy(const struct kw_arg *argv, size_t argc) {
-    struct args *args = kw_calloc(1, sizeof(*args));
-    for (size_t i = 0; i < argc; i++) args_add(args, argv[i].data, argv[i].len);
+static struct kw_args *args_copy(const struct kw_arg *argv, size_t argc) {
+    struct kw_args *args = kw_calloc(1, sizeof(*args));
+    kw_args_add(args, argv, argc);
     return args;
 }
 
@@ -145,12 +122,12 @@ static void get(struct kw_server *server, const struct kw_arg *argv, size_t argc
 }
 
 static bool node_answered_get(struct kw_worker *worker, struct kw_request *parent) {
-    struct args *args = parent->group->context;
+    struct kw_args *args = parent->group->context;
     redisReply *reply = kw_reply_parse(&parent->group->parts[0]->reply);
-    args_add(args, "", 0);
+    kw_args_add_text(args, "");
     for (size_t i = 0; reply && i < kw_reply_len(reply); i++) {
         const redisReply *text = kw_reply_at(reply, i, REDIS_REPLY_STRING);
-        args_add(args, text ? text->str : "", text ? text->len : 0);
+        kw_args_add(args, &(struct kw_arg){text ? text->str : "", text ? text->len : 0}, 1);
     }
     if (reply) freeReplyObject(reply);
     return go_on(worker, parent, args->argv, args->argc, get);
@@ -158,14 +135,13 @@ static bool node_answered_get(struct kw_worker *worker, struct kw_request *paren
 
 void kw_cmd_config_get(struct kw_command_call *call) {
     const struct kw_arg *patterns = call->argv + 2;
-    struct args *args = kw_calloc(1, sizeof(*args));
-    const char *in_cluster = kw_cluster_is_shown(call->session) ? "yes" : "no";
-    args_add(args, in_cluster, strlen(in_cluster));
+    struct kw_args *args = kw_calloc(1, sizeof(*args));
+    kw_args_add_text(args, kw_cluster_is_shown(call->session) ? "yes" : "no");
     bool ask = false;
     for (size_t i = 0; i < call->argc - 2; i++) {
         ask = ask || (!is_ours(&patterns[i]) && !is_fixed(&patterns[i]));
         /* An empty pattern matches nothing, and would be taken for the end of the patterns. */
-        if (patterns[i].len) args_add(args, patterns[i].data, patterns[i].len);
+        if (patterns[i].len) kw_args_add(args, &patterns[i], 1);
     }
     struct kw_worker *worker = call->session->worker;
     if (!ask || !worker->topology) {
@@ -173,9 +149,6 @@ void kw_cmd_config_get(struct kw_command_call *call) {
         args_free(args);
         return;
     }
-    struct kw_str frame = {0};
-    kw_str_resp_array(&frame, call->argc);
-    for (size_t i = 0; i < call->argc; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
     struct kw_broadcast_options options = {
         .merge = node_answered_get,
         .to = KW_TO_ANY_SHARD,
@@ -183,8 +156,7 @@ void kw_cmd_config_get(struct kw_command_call *call) {
         .context = args,
         .free_context = args_free,
     };
-    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
-    kw_str_deinit(&frame);
+    kw_command_broadcast_same(call, &options);
 }
 
 /* ---- SET */
@@ -209,34 +181,33 @@ static void error_text(const struct kw_request *part, char *out, size_t size) {
 
 /* What remains of a CONFIG SET after the nodes have accepted it. */
 struct set_context {
-    struct args *ours; /* own; Keyway's directives and their values */
-    struct args store; /* the KEYWAY command that stores the nodes' settings; empty if there are none to store */
+    struct kw_args ours;  /* Keyway's directives and their values */
+    struct kw_args store; /* the KEYWAY command that stores the nodes' settings; empty if there are none to store */
 };
 
 static void set_context_free(void *ctx) {
     struct set_context *context = ctx;
-    args_free(context->ours);
-    args_deinit(&context->store);
+    kw_args_deinit(&context->ours);
+    kw_args_deinit(&context->store);
     kw_free(context);
 }
 
-static struct set_context *set_context_new(const struct kw_server *server, const struct args *theirs,
-                                           struct args *ours) {
-    static const char *const command[] = {"KEYWAY", "NODECONFIG", "SET"};
+static struct set_context *set_context_new(const struct kw_server *server, const struct kw_args *theirs,
+                                           const struct kw_args *ours) {
+    static const struct kw_arg command[] = {{"KEYWAY", 6}, {"NODECONFIG", 10}, {"SET", 3}};
     struct set_context *context = kw_calloc(1, sizeof(*context));
-    struct args *store = &context->store;
-    context->ours = ours;
+    struct kw_args *store = &context->store;
+    kw_args_add(&context->ours, ours->argv, ours->argc);
     for (size_t i = 0; server->follow && !server->detached && i < theirs->argc; i += 2) {
         if (!kw_node_config_is_storable(&theirs->argv[i])) continue;
-        while (store->argc < KW_ARRAY_LEN(command)) args_add(store, command[store->argc], strlen(command[store->argc]));
-        args_add(store, theirs->argv[i].data, theirs->argv[i].len);
-        args_add(store, theirs->argv[i + 1].data, theirs->argv[i + 1].len);
+        if (store->argc == 0) kw_args_add(store, command, KW_ARRAY_LEN(command));
+        kw_args_add(store, &theirs->argv[i], 2);
     }
     return context;
 }
 
 static void on_stored(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply, void *ctx) {
-    struct args *ours = ctx;
+    struct kw_args *ours = ctx;
     struct kw_str out = {0};
     if (reply->data[0] == '-') {
         kw_str_resp_error(
@@ -260,7 +231,7 @@ static void on_stored(struct kw_worker *worker, struct kw_request *req, const st
 static bool nodes_answered_set(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     const struct set_context *context = group->context;
-    const struct args *ours = context->ours;
+    const struct kw_args *ours = &context->ours;
     const struct kw_request *failed = NULL;
     uint32_t done = 0;
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -305,7 +276,7 @@ static const char *failed_node(const struct kw_worker *worker) {
  * The name of a secret that would be set to what CONFIG GET shows in its place; probably somebody has copied that.
  * base/config/config.h checks Keyway's own directives.
  */
-static const struct kw_arg *shown_secret(const struct args *theirs) {
+static const struct kw_arg *shown_secret(const struct kw_args *theirs) {
     for (size_t i = 0; i < theirs->argc; i += 2) {
         const struct kw_arg *name = &theirs->argv[i], *value = &theirs->argv[i + 1];
         if (kw_arg_is(value, KW_SECRET_SHOWN) && kw_secret_name(name->data, name->len)) return name;
@@ -313,14 +284,10 @@ static const struct kw_arg *shown_secret(const struct args *theirs) {
     return NULL;
 }
 
-static void set_nodes(struct kw_command_call *call, const struct args *theirs, struct args *ours) {
+static void set_nodes(struct kw_command_call *call, const struct kw_args *theirs, const struct kw_args *ours) {
     struct kw_str frame = {0};
-    kw_str_resp_array(&frame, theirs->argc + 2);
-    kw_str_resp_text(&frame, "CONFIG");
-    kw_str_resp_text(&frame, "SET");
-    for (size_t i = 0; i < theirs->argc; i++) {
-        kw_str_resp_bulk(&frame, theirs->argv[i].data, theirs->argv[i].len);
-    }
+    kw_resp_command_start(&frame, theirs->argc, "CONFIG SET");
+    kw_resp_args(&frame, theirs->argv, theirs->argc);
     struct kw_broadcast_options options = {
         .merge = nodes_answered_set,
         .to = KW_TO_NODES,
@@ -354,39 +321,32 @@ void kw_cmd_config_set(struct kw_command_call *call) {
         return;
     }
     if (rejects_loglevel(call)) return;
-    struct args *ours = args_copy(NULL, 0);
-    struct args theirs = {0};
+    struct kw_args ours = {0}, theirs = {0};
     struct kw_config_error err;
-    for (size_t i = 2; i < call->argc; i += 2) {
-        struct args *whose = is_ours(&call->argv[i]) ? ours : &theirs;
-        args_add(whose, call->argv[i].data, call->argv[i].len);
-        args_add(whose, call->argv[i + 1].data, call->argv[i + 1].len);
-    }
+    for (size_t i = 2; i < call->argc; i += 2)
+        kw_args_add(is_ours(&call->argv[i]) ? &ours : &theirs, &call->argv[i], 2);
     struct kw_worker *worker = call->session->worker;
     const char *down = failed_node(worker);
     const struct kw_arg *shown = shown_secret(&theirs);
     if (theirs.argc == 0) {
-        kw_job_start(worker, kw_request_new_async(&call->session->pipeline, call->cmd), ours->argv, ours->argc, set);
-        args_free(ours);
-    } else if (ours->argc && kw_settings_judge(ours->argv, ours->argc, &err)) {
+        kw_job_start(worker, kw_request_new_async(&call->session->pipeline, call->cmd), ours.argv, ours.argc, set);
+    } else if (ours.argc && kw_settings_judge(ours.argv, ours.argc, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
-        args_free(ours);
     } else if (shown) {
         kw_str_resp_error(call->out,
                           "ERR CONFIG SET failed (possibly related to argument '%.*s') - %s is the placeholder that "
                           "CONFIG GET shows for a secret. Pass the actual secret.",
                           (int)(shown->len < 64 ? shown->len : 64), shown->data, KW_SECRET_SHOWN);
-        args_free(ours);
     } else if (down) {
         kw_str_resp_error(call->out,
                           "ERR CONFIG SET made no changes because node %s is down and would keep the old value. "
                           "Restart or remove the node, then try again.",
                           down);
-        args_free(ours);
     } else {
-        set_nodes(call, &theirs, ours);
+        set_nodes(call, &theirs, &ours);
     }
-    args_deinit(&theirs);
+    kw_args_deinit(&ours);
+    kw_args_deinit(&theirs);
 }
 
 /* ---- REWRITE */
@@ -407,7 +367,7 @@ static void rewrite(struct kw_server *server, const struct kw_arg *argv, size_t 
 }
 
 void kw_cmd_config_rewrite(struct kw_command_call *call) {
-    start(call, rewrite);
+    kw_job_start(call->session->worker, kw_request_new_async(&call->session->pipeline, call->cmd), NULL, 0, rewrite);
 }
 
 /* ---- RESETSTAT: the counters of every node, then Keyway's own on every worker. */
@@ -465,7 +425,6 @@ static bool nodes_answered_reset(struct kw_worker *worker, struct kw_request *pa
 }
 
 void kw_cmd_config_resetstat(struct kw_command_call *call) {
-    static const char ask[] = "*2\r\n$6\r\nCONFIG\r\n$9\r\nRESETSTAT\r\n";
     struct reset *reset = kw_calloc(1, sizeof(*reset));
     struct kw_worker *worker = call->session->worker;
     if (!worker->topology) {
@@ -481,5 +440,5 @@ void kw_cmd_config_resetstat(struct kw_command_call *call) {
         .context = reset,
         .free_context = reset_free,
     };
-    kw_broadcast(&call->session->pipeline, call->cmd, ask, sizeof(ask) - 1, &options);
+    kw_command_broadcast(call, &options, "CONFIG RESETSTAT");
 }

@@ -37,12 +37,9 @@ void kw_cmd_echo(struct kw_command_call *call) {
 
 void kw_cmd_time(struct kw_command_call *call) {
     uint64_t now_us = kw_clock_wall_us();
-    char text[32];
     kw_str_resp_array(call->out, 2);
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)(now_us / 1000000));
-    kw_str_resp_text(call->out, text);
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)(now_us % 1000000));
-    kw_str_resp_text(call->out, text);
+    kw_str_resp_count(call->out, now_us / 1000000);
+    kw_str_resp_count(call->out, now_us % 1000000);
 }
 
 /* Outside of a transaction. */
@@ -119,24 +116,17 @@ static void hello_reply(struct kw_command_call *call) {
     if (!server->name[0]) server = &unknown;
     int resp = kw_session_resp(call->session);
     kw_str_resp_map(call->out, resp, server->availability_zone[0] ? 8 : 7);
-    kw_str_resp_text(call->out, "server");
-    kw_str_resp_text(call->out, server->name);
-    kw_str_resp_text(call->out, "version");
-    kw_str_resp_text(call->out, server->version);
-    kw_str_resp_text(call->out, "proto");
-    kw_str_resp_int(call->out, resp);
-    kw_str_resp_text(call->out, "id");
-    kw_str_resp_int(call->out, (long long)call->session->pipeline.id);
-    kw_str_resp_text(call->out, "mode");
-    kw_str_resp_text(call->out, kw_cluster_is_shown(call->session) ? "cluster" : "standalone");
-    kw_str_resp_text(call->out, "role");
-    kw_str_resp_text(call->out, "master");
+    kw_str_resp_named_text(call->out, "server", server->name);
+    kw_str_resp_named_text(call->out, "version", server->version);
+    kw_str_resp_named_int(call->out, "proto", resp);
+    kw_str_resp_named_int(call->out, "id", (long long)call->session->pipeline.id);
+    kw_str_resp_named_text(call->out, "mode", kw_cluster_is_shown(call->session) ? "cluster" : "standalone");
+    kw_str_resp_named_text(call->out, "role", "master");
     kw_str_resp_text(call->out, "modules");
     const char *modules = server->modules[resp == 3];
     kw_str_append_text(call->out, modules[0] ? modules : "*0\r\n");
     if (!server->availability_zone[0]) return;
-    kw_str_resp_text(call->out, "availability_zone");
-    kw_str_resp_text(call->out, server->availability_zone);
+    kw_str_resp_named_text(call->out, "availability_zone", server->availability_zone);
 }
 
 /*

@@ -30,13 +30,10 @@ static void question_free(void *context) {
 }
 
 static void ask(struct kw_command_call *call, enum kw_hot_kind kind) {
-    long long count = DEFAULT_COUNT;
-    if (call->argc > 2 && (!kw_arg_int(&call->argv[2], &count) || count < -1)) {
-        kw_str_resp_error(call->out, "ERR count should be greater than or equal to -1");
-        return;
-    }
+    size_t count = DEFAULT_COUNT;
+    if (!kw_command_count_arg(call, 2, &count)) return;
     struct question *question = kw_malloc(sizeof(*question));
-    *question = (struct question){.kind = kind, .most = count < 0 ? SIZE_MAX : (size_t)count};
+    *question = (struct question){.kind = kind, .most = count};
     struct kw_visit round = {visit, finish, question_free, question};
     kw_visit_start(call->session->worker, kw_request_new_async(&call->session->pipeline, call->cmd), &round);
 }

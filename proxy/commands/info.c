@@ -18,6 +18,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/resp/command.h"
 #include "base/tls/tls.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
@@ -43,8 +44,7 @@ struct info {
     struct timeval workers_sys, workers_user; /* CPU time of the worker threads */
     struct kw_server *server;
     struct kw_topology *topology; /* own reference */
-    struct kw_arg *words;         /* own, with their bytes: names of the servers' sections */
-    size_t word_count;
+    struct kw_args sections;      /* the servers' sections that the client named */
     bool shows_cluster;
     struct kw_local_address address;
     bool counts; /* the shards tell the sizes of their databases */
@@ -59,8 +59,7 @@ static void info_free(void *context) {
     kw_info_merge_deinit(&info->text);
     kw_stats_deinit(&info->stats);
     kw_topology_unref(info->topology);
-    for (size_t i = 0; i < info->word_count; i++) kw_free((void *)info->words[i].data);
-    kw_free(info->words);
+    kw_args_deinit(&info->sections);
     kw_free(info);
 }
 
@@ -365,7 +364,7 @@ static bool shards_answered(struct kw_worker *worker, struct kw_request *parent)
     }
     kw_info_merge_derive(&info->text);
     if (info->counts) set_keyspace(info);
-    if (info->servers && info->answered == 0) take_skeleton(info, info->words, info->word_count);
+    if (info->servers && info->answered == 0) take_skeleton(info, info->sections.argv, info->sections.argc);
     start_visit(worker, parent, info);
     return false;
 }
@@ -375,12 +374,11 @@ static void take_words(struct info *info, const struct kw_arg *words, size_t cou
     bool everything = kw_info_names(words, count, "everything");
     info->keyway = everything || kw_info_names(words, count, "keyway");
     info->metadata = everything || kw_info_names(words, count, "metadata");
-    info->words = kw_calloc(count + 1, sizeof(*info->words));
     for (size_t i = 0; i < count; i++) {
         if (kw_info_names(&words[i], 1, "keyway") || kw_info_names(&words[i], 1, "metadata")) continue;
-        info->words[info->word_count++] = (struct kw_arg){kw_strndup(words[i].data, words[i].len), words[i].len};
+        kw_args_add(&info->sections, &words[i], 1);
     }
-    info->servers = count == 0 || info->word_count > 0;
+    info->servers = count == 0 || info->sections.argc > 0;
 }
 
 /* Whether the keyspace section is wanted, and has to be divided among several databases. */
@@ -388,16 +386,16 @@ static bool needs_sizes(const struct info *info) {
     static const char *const with_keyspace[] = {"keyspace", "all", "default", "everything"};
     if (!info->servers || kw_server_limits(info->server)->databases <= 1) return false;
     for (size_t i = 0; i < KW_ARRAY_LEN(with_keyspace); i++) {
-        if (kw_info_names(info->words, info->word_count, with_keyspace[i])) return true;
+        if (kw_info_names(info->sections.argv, info->sections.argc, with_keyspace[i])) return true;
     }
-    return info->word_count == 0;
+    return info->sections.argc == 0;
 }
 
 /* Whether the shards must be asked. The proxy has its own command and error statistics. */
 static bool needs_shards(const struct info *info) {
-    if (info->keyway || (info->servers && info->word_count == 0)) return true;
-    for (size_t i = 0; i < info->word_count; i++) {
-        const struct kw_arg *word = &info->words[i];
+    if (info->keyway || (info->servers && info->sections.argc == 0)) return true;
+    for (size_t i = 0; i < info->sections.argc; i++) {
+        const struct kw_arg *word = &info->sections.argv[i];
         if (!kw_info_names(word, 1, "commandstats") && !kw_info_names(word, 1, "errorstats")) return true;
     }
     return false;
@@ -405,13 +403,12 @@ static bool needs_shards(const struct info *info) {
 
 static void put_question(const struct info *info, struct kw_str *ask) {
     if (info->counts) {
-        kw_served_put_info(ask, info->words, info->word_count);
+        kw_served_put_info(ask, info->sections.argv, info->sections.argc);
         return;
     }
-    kw_str_resp_array(ask, 1 + (info->servers ? info->word_count : 1));
-    kw_str_resp_text(ask, "INFO");
-    if (!info->servers) kw_str_resp_text(ask, "server"); /* only to see which shards reply */
-    for (size_t i = 0; i < info->word_count; i++) kw_str_resp_bulk(ask, info->words[i].data, info->words[i].len);
+    /* Without any of their sections, the shards are asked only to see which ones reply. */
+    kw_resp_command_start(ask, info->sections.argc, info->servers ? "INFO" : "INFO server");
+    kw_resp_args(ask, info->sections.argv, info->sections.argc);
 }
 
 void kw_cmd_info(struct kw_command_call *call) {
@@ -424,7 +421,7 @@ void kw_cmd_info(struct kw_command_call *call) {
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
     take_words(info, call->argv + 1, call->argc - 1);
     if (!needs_shards(info) || !worker->topology) {
-        if (info->servers) take_skeleton(info, info->words, info->word_count);
+        if (info->servers) take_skeleton(info, info->sections.argv, info->sections.argc);
         start_visit(worker, kw_request_new_async(&session->pipeline, call->cmd), info);
         return;
     }

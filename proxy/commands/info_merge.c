@@ -555,7 +555,7 @@ void kw_info_merge_print(const struct kw_info_merge *all, struct kw_str *out) {
 
 bool kw_info_names(const struct kw_arg *words, size_t count, const char *section) {
     for (size_t i = 0; i < count; i++) {
-        if (words[i].len == strlen(section) && strncasecmp(words[i].data, section, words[i].len) == 0) return true;
+        if (kw_arg_is(&words[i], section)) return true;
     }
     return false;
 }

@@ -168,7 +168,7 @@ static void finish_graph(struct kw_gathered *all) {
 }
 
 void kw_cmd_latency_graph(struct kw_command_call *call) {
-    struct kw_gather_options options = {.tolerant = true};
+    struct kw_broadcast_options options = {.tolerant = true};
     kw_gather(call, finish_graph, &options);
 }
 
@@ -251,8 +251,7 @@ static void print_histogram(struct kw_str *out, int resp, const struct histogram
     size_t count = bounds_of(one, &bounds);
     kw_str_resp_bulk(out, one->name->str, one->name->len);
     kw_str_resp_map(out, resp, 2);
-    kw_str_resp_text(out, "calls");
-    kw_str_resp_int(out, one->calls);
+    kw_str_resp_named_int(out, "calls", one->calls);
     kw_str_resp_text(out, "histogram_usec");
     kw_str_resp_map(out, resp, count);
     for (size_t b = 0; b < count; b++) {

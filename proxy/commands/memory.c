@@ -12,10 +12,6 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 
-static bool name_is(const redisReply *name, const char *text) {
-    return name->len == strlen(text) && memcmp(name->str, text, name->len) == 0;
-}
-
 /* The value behind a name in a list of pairs; NULL when it is missing. */
 static const redisReply *value_of(const redisReply *pairs, const char *name, size_t len) {
     for (size_t i = 0; i + 1 < kw_reply_len(pairs); i += 2) {
@@ -27,81 +23,51 @@ static const redisReply *value_of(const redisReply *pairs, const char *name, siz
 
 static double sum_of(const struct kw_gathered *all, const char *name) {
     double sum = 0;
-    for (uint32_t i = 0; i < all->count; i++) {
+    for (uint32_t i = 0; name && i < all->count; i++) {
         const redisReply *value = value_of(all->replies[i], name, strlen(name));
         if (value && value->type == REDIS_REPLY_INTEGER) sum += (double)value->integer;
     }
     return sum;
 }
 
-/* Resident memory of the processes. There is no field for it, so it is calculated from two others. */
-static double resident(const struct kw_gathered *all) {
-    return sum_of(all, "allocator.resident") + sum_of(all, "rss-overhead.bytes");
+/* A sum of fields over all shards, minus another one. Unused names are NULL. */
+struct term {
+    const char *plus[2], *minus;
+};
+
+static double term_value(const struct kw_gathered *all, const struct term *term) {
+    return sum_of(all, term->plus[0]) + sum_of(all, term->plus[1]) - sum_of(all, term->minus);
 }
 
-static double net(const struct kw_gathered *all) {
-    return sum_of(all, "total.allocated") - sum_of(all, "startup.allocated");
-}
+/* No field has the resident memory of the processes, so it is calculated from two others. */
+#define RSS "allocator.resident", "rss-overhead.bytes"
 
-static double used(const struct kw_gathered *all) {
-    return resident(all) - sum_of(all, "fragmentation.bytes");
-}
-
-static double field_dataset(const struct kw_gathered *all) {
-    return sum_of(all, "dataset.bytes");
-}
-
-static double field_peak(const struct kw_gathered *all) {
-    return sum_of(all, "peak.allocated");
-}
-
-static double field_total(const struct kw_gathered *all) {
-    return sum_of(all, "total.allocated");
-}
-
-static double field_allocated(const struct kw_gathered *all) {
-    return sum_of(all, "allocator.allocated");
-}
-
-static double field_active(const struct kw_gathered *all) {
-    return sum_of(all, "allocator.active");
-}
-
-static double field_resident(const struct kw_gathered *all) {
-    return sum_of(all, "allocator.resident");
-}
-
-static double field_keys(const struct kw_gathered *all) {
-    return sum_of(all, "keys.count");
-}
-
-/* Fields that are a quotient of two sums, multiplied by `scale`. */
+/* Fields that are a quotient of two terms, multiplied by `scale`. */
 static const struct quotient {
     const char *name;
-    double (*above)(const struct kw_gathered *all);
-    double (*below)(const struct kw_gathered *all);
+    struct term above, below;
     double scale;
     bool whole; /* the result is an integer */
 } quotients[] = {
-    {"keys.bytes-per-key", net, field_keys, 1, true},
-    {"dataset.percentage", field_dataset, net, 100, false},
-    {"peak.percentage", field_total, field_peak, 100, false},
-    {"allocator-fragmentation.ratio", field_active, field_allocated, 1, false},
-    {"allocator-rss.ratio", field_resident, field_active, 1, false},
-    {"rss-overhead.ratio", resident, field_resident, 1, false},
-    {"fragmentation", resident, used, 1, false},
+    {"keys.bytes-per-key", {{"total.allocated"}, "startup.allocated"}, {{"keys.count"}, NULL}, 1, true},
+    {"dataset.percentage", {{"dataset.bytes"}, NULL}, {{"total.allocated"}, "startup.allocated"}, 100, false},
+    {"peak.percentage", {{"total.allocated"}, NULL}, {{"peak.allocated"}, NULL}, 100, false},
+    {"allocator-fragmentation.ratio", {{"allocator.active"}, NULL}, {{"allocator.allocated"}, NULL}, 1, false},
+    {"allocator-rss.ratio", {{"allocator.resident"}, NULL}, {{"allocator.active"}, NULL}, 1, false},
+    {"rss-overhead.ratio", {{RSS}, NULL}, {{"allocator.resident"}, NULL}, 1, false},
+    {"fragmentation", {{RSS}, NULL}, {{RSS}, "fragmentation.bytes"}, 1, false},
 };
 
 static const struct quotient *quotient_named(const redisReply *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(quotients); i++) {
-        if (name_is(name, quotients[i].name)) return &quotients[i];
+        if (kw_arg_equals((struct kw_arg){name->str, name->len}, quotients[i].name)) return &quotients[i];
     }
     return NULL;
 }
 
 static void print_quotient(const struct kw_gathered *all, const struct quotient *field) {
-    double below = field->below(all);
-    double value = below > 0 ? field->above(all) * field->scale / below : 0;
+    double below = term_value(all, &field->below);
+    double value = below > 0 ? term_value(all, &field->above) * field->scale / below : 0;
     if (field->whole) {
         kw_str_resp_int(all->out, (long long)value);
     } else {

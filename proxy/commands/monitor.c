@@ -143,46 +143,30 @@ void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, co
     if (worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
-static void show_words(struct kw_session *session, const struct kw_request_parse *parse, const struct kw_arg *argv) {
-    const struct kw_command *cmd = kw_command_resolve(argv, parse->argc);
+static void show_args(struct kw_session *session, const struct kw_arg *argv, size_t argc) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
     struct kw_str line = {0};
-    if (cmd) kw_monitor_line(session, cmd, argv, parse, NULL, &line);
+    if (cmd) kw_monitor_line(session, cmd, argv, &parse, NULL, &line);
     kw_monitor_show(session, &line);
     kw_str_deinit(&line);
 }
 
-static void show_frame(struct kw_session *session, const struct kw_request_parse *parse, const char *base) {
-    struct kw_arg *argv = kw_calloc(parse->argc, sizeof(*argv));
-    for (uint32_t i = 0; i < parse->argc; i++) {
-        argv[i] = (struct kw_arg){base + parse->args[i].off, parse->args[i].len};
-    }
-    if (session->pipeline.space || session->checked) {
-        struct kw_own_words own;
-        struct kw_request_parse shown = *parse; /* borrows `args`, of which only `big` is read: none is */
-        kw_own_words_init(&own, session->pipeline.space, argv, parse->argc);
-        shown.argc = shown.argc_seen = (uint32_t)own.argc;
-        show_words(session, &shown, own.argv);
-        kw_own_words_deinit(&own);
-    } else {
-        show_words(session, parse, argv);
-    }
-    kw_free(argv);
-}
-
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames) {
     if (kw_alert_word(session->worker->alert) < KW_ALERT_MONITOR) return;
-    const char *base = frames->data;
-    size_t left = frames->len;
-    struct kw_request_parse parse;
-    kw_request_parse_init(&parse);
-    while (left > 0) {
-        if (kw_request_parse(&parse, &kw_request_unlimited, base, left) != KW_REQUEST_COMPLETE) break;
-        if (base != frames->data) show_frame(session, &parse, base);
-        base += parse.frame_len;
-        left -= parse.frame_len;
-        kw_request_parse_reset(&parse);
+    struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
+    (void)kw_next_words(&rest, &argv); /* MULTI */
+    for (size_t argc; (argc = kw_next_words(&rest, &argv));) {
+        if (session->pipeline.space || session->checked) {
+            struct kw_own_words own;
+            kw_own_words_init(&own, session->pipeline.space, argv, argc);
+            show_args(session, own.argv, own.argc);
+            kw_own_words_deinit(&own);
+        } else {
+            show_args(session, argv, argc);
+        }
     }
-    kw_request_parse_deinit(&parse);
+    kw_free(argv);
 }
 
 static void batch_put(struct batch *batch) {

@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
@@ -174,10 +175,13 @@ static bool is_awaited(const struct feed *feed) {
     return feed->unanswered > 0 && kw_worker_now_us(feed->link->worker) - feed->asked_us < MAX_WAIT_US;
 }
 
-static void ask(struct feed *feed, const char *frame) {
-    if (feed->unanswered > 0 || kw_link_send_unanswered(feed->link, frame, strlen(frame))) return;
-    feed->unanswered++;
+static void ask(struct feed *feed, const char *command) {
+    if (feed->unanswered > 0) return;
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "%s", command);
+    feed->unanswered = kw_link_send_unanswered(feed->link, frame.data, frame.len) == 0;
     feed->asked_us = kw_worker_now_us(feed->link->worker);
+    kw_str_deinit(&frame);
 }
 
 static void complete_requests(struct kw_worker *worker, struct kw_str *list) {
@@ -202,7 +206,7 @@ static void advance_round(struct kw_worker *worker) {
     if (!all->next_round.len) return;
     all->waiting = all->next_round;
     all->next_round = (struct kw_str){0};
-    for (struct feed *feed = all->feeds; feed; feed = feed->next) ask(feed, "*1\r\n$4\r\nPING\r\n");
+    for (struct feed *feed = all->feeds; feed; feed = feed->next) ask(feed, "PING");
     advance_round(worker);
 }
 
@@ -253,7 +257,7 @@ static void open_feed(struct kw_script_feeds *all, struct kw_node *node) {
     feed->link = link;
     feed->next = all->feeds;
     all->feeds = feed;
-    ask(feed, "*1\r\n$7\r\nMONITOR\r\n");
+    ask(feed, "MONITOR");
 }
 
 /* Opens the feeds that are missing. Returns true if one is about to start listening. */

@@ -9,6 +9,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
+#include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 
@@ -20,17 +21,11 @@ static const redisReply *replicas_of(const redisReply *role) {
 static void put_replica(struct kw_gathered *all, size_t nth) {
     const struct kw_local_address *address = all->context;
     long long offset = 0;
-    char text[24];
     for (uint32_t i = 0; i < all->count; i++) {
         const redisReply *own = kw_reply_at(replicas_of(all->replies[i])->element[nth], 2, REDIS_REPLY_STRING);
         if (own) offset += strtoll(own->str, NULL, 10);
     }
-    kw_str_resp_array(all->out, 3);
-    kw_str_resp_text(all->out, address->host);
-    snprintf(text, sizeof(text), "%u", address->port);
-    kw_str_resp_text(all->out, text);
-    snprintf(text, sizeof(text), "%lld", offset);
-    kw_str_resp_text(all->out, text);
+    kw_resp_command(all->out, "%s %u %lld", address->host, address->port, offset); /* also an array of strings */
 }
 
 static void finish_role(struct kw_gathered *all) {
@@ -44,8 +39,7 @@ static void finish_role(struct kw_gathered *all) {
         if (i == 0 || count < fewest) fewest = count;
     }
     kw_str_resp_array(all->out, 3);
-    kw_str_resp_text(all->out, "master");
-    kw_str_resp_int(all->out, offset);
+    kw_str_resp_named_int(all->out, "master", offset);
     kw_str_resp_array(all->out, fewest);
     for (size_t i = 0; i < fewest; i++) put_replica(all, i);
 }
@@ -53,7 +47,7 @@ static void finish_role(struct kw_gathered *all) {
 void kw_cmd_role(struct kw_command_call *call) {
     struct kw_local_address *address = kw_malloc(sizeof(*address));
     kw_local_address_of(call->session, address);
-    kw_gather(call, finish_role, &(struct kw_gather_options){.context = address, .free_context = kw_free});
+    kw_gather(call, finish_role, &(struct kw_broadcast_options){.context = address, .free_context = kw_free});
 }
 
 /* REPLICAOF NO ONE has no effect on a primary. */

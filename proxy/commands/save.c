@@ -9,6 +9,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
+#include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
@@ -18,10 +19,8 @@
 void kw_cmd_bgsave(struct kw_command_call *call) {
     /* Some shards may have finished already when Valkey's BGSAVE CANCEL arrives. */
     bool cancels = call->argc == 3 && kw_arg_is(&call->argv[2], "cancel");
-    kw_gather(call, kw_gather_first_status, &(struct kw_gather_options){.tolerant = cancels});
+    kw_gather(call, kw_gather_first_status, &(struct kw_broadcast_options){.tolerant = cancels});
 }
-
-#define STATUS_QUERY "*3\r\n$4\r\nINFO\r\n$6\r\nserver\r\n$11\r\npersistence\r\n"
 
 enum { POLL_US = 20 * 1000 };
 
@@ -73,19 +72,30 @@ static bool merge_status(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
+/* Appends the query for take_status(). The reply to the command before it is skipped. */
+static void append_status_query(struct kw_str *frame) {
+    kw_resp_command(frame, "INFO server persistence");
+}
+
 static void poll_status(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     /* No shard has this many replicas, so WAIT is a pause of POLL_US. */
-    static const char frame[] = "*3\r\n$4\r\nWAIT\r\n$4\r\n9999\r\n$2\r\n20\r\n" STATUS_QUERY;
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "WAIT 9999 %d", POLL_US / 1000);
+    append_status_query(&frame);
     struct kw_broadcast_options options = {
         .plain = true, .own_links = true, .blocks = true, .block_us = POLL_US, .skip = 1};
-    kw_broadcast_again(parent, frame, sizeof(frame) - 1, &options);
+    kw_broadcast_again(parent, frame.data, frame.len, &options);
+    kw_str_deinit(&frame);
 }
 
 void kw_cmd_save(struct kw_command_call *call) {
-    static const char frame[] = "*1\r\n$6\r\nBGSAVE\r\n" STATUS_QUERY;
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "BGSAVE");
+    append_status_query(&frame);
     struct save *save = kw_calloc(1, sizeof(*save));
     save->steps.next = poll_status;
     struct kw_broadcast_options options = {
         .merge = merge_status, .plain = true, .skip = 1, .context = save, .free_context = save_free};
-    kw_broadcast(&call->session->pipeline, call->cmd, frame, sizeof(frame) - 1, &options);
+    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
+    kw_str_deinit(&frame);
 }

@@ -35,7 +35,7 @@ void kw_cmd_hotkeys_start(struct kw_command_call *call) {
         }
         if (kw_arg_is(&call->argv[i], "count") && kw_arg_int(&call->argv[i + 1], &number)) *count = (size_t)number;
     }
-    kw_gather(call, finish_start, &(struct kw_gather_options){.context = count, .free_context = kw_free});
+    kw_gather(call, finish_start, &(struct kw_broadcast_options){.context = count, .free_context = kw_free});
 }
 
 void kw_cmd_hotkeys_stop(struct kw_command_call *call) {
@@ -85,8 +85,7 @@ static void ranking_add(struct ranking *ranking, const redisReply *stored, long 
     if (kw_space_is_own(stored->str, stored->len)) return;
     const struct kw_space *space = kw_space_of_stored(stored->str, stored->len);
     char *room = kw_malloc(stored->len + 1);
-    struct kw_arg name = space ? kw_space_restore(space, stored->str, stored->len, room) : (struct kw_arg){0};
-    if (!name.data) name = (struct kw_arg){stored->str, stored->len};
+    struct kw_arg name = kw_space_client_name(space, (struct kw_arg){stored->str, stored->len}, room);
     size_t at = 0;
     for (; at < ranking->count; at++) {
         const struct kw_str *known = &ranking->keys[at].name;

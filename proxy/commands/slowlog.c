@@ -84,30 +84,22 @@ static void start(struct kw_command_call *call, const struct gathered *what,
     kw_visit_start(call->session->worker, req, &round);
 }
 
-/* `said` is the count argument, or NULL. */
-static void get(struct kw_command_call *call, const struct kw_arg *said, bool named) {
-    long long count = DEFAULT_COUNT;
-    if (said && (!kw_arg_int(said, &count) || count < -1)) {
-        kw_str_resp_error(call->out, "ERR count should be greater than or equal to -1");
-        return;
-    }
-    struct gathered what = {.wanted = count < 0 ? SIZE_MAX : (size_t)count, .named = named};
-    start(call, &what, finish_get);
+/* The optional count is argv[count_at]. */
+static void get(struct kw_command_call *call, size_t count_at, bool named) {
+    struct gathered what = {.wanted = DEFAULT_COUNT, .named = named};
+    if (kw_command_count_arg(call, count_at, &what.wanted)) start(call, &what, finish_get);
 }
 
 void kw_cmd_slowlog_get(struct kw_command_call *call) {
     if (call->argc > 3) {
-        const struct kw_arg *word = &call->argv[1];
-        kw_str_resp_error(call->out,
-                          "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try SLOWLOG HELP.",
-                          (int)word->len, word->data);
+        kw_command_too_many_args(call);
         return;
     }
-    get(call, call->argc > 2 ? &call->argv[2] : NULL, false);
+    get(call, 2, false);
 }
 
 void kw_cmd_keyway_slowlog_get(struct kw_command_call *call) {
-    get(call, call->argc > 3 ? &call->argv[3] : NULL, true);
+    get(call, 3, true);
 }
 
 void kw_cmd_slowlog_len(struct kw_command_call *call) {

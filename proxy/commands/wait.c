@@ -11,6 +11,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/dialect.h"
+#include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -31,65 +32,45 @@ static bool take_counts(const redisReply *reply, long long *lowest, size_t count
     return true;
 }
 
-static bool merge_lowest(struct kw_worker *worker, struct kw_request *parent, size_t count) {
-    struct kw_group *group = parent->group;
+static void finish_lowest(struct kw_gathered *all) {
+    size_t count = all->cmd->serving->handler == KW_HANDLER_waitaof ? WAITAOF_COUNTS : 1;
     long long lowest[WAITAOF_COUNTS] = {INT64_MAX, INT64_MAX};
-    struct kw_str out = {0};
-    for (uint32_t i = 0; i < group->part_count && !out.len; i++) {
-        redisReply *reply = kw_reply_parse(&group->parts[i]->reply);
-        if (reply && reply->type == REDIS_REPLY_ERROR) {
+    for (uint32_t i = 0; i < all->count; i++) {
+        if (all->replies[i]->type == REDIS_REPLY_ERROR) {
             /* The node rejected the barrier, so its counts would not cover the client's writes. */
-            kw_str_resp_error(&out, "%s", reply->str);
-        } else if (!reply || !take_counts(reply, lowest, count)) {
-            kw_str_resp_error(&out, "ERR Unexpected reply from a node to '%s'", parent->cmd->name);
+            kw_str_resp_error(all->out, "%s", all->replies[i]->str);
+        } else if (!take_counts(all->replies[i], lowest, count)) {
+            kw_str_resp_error(all->out, "ERR Unexpected reply from a node to '%s'", all->cmd->name);
         }
-        if (reply) freeReplyObject(reply);
+        if (all->out->len) return;
     }
-    if (!out.len) {
-        if (count > 1) kw_str_resp_array(&out, count);
-        for (size_t i = 0; i < count; i++) kw_str_resp_int(&out, lowest[i]);
-    }
-    kw_request_reply_text(worker, parent, out.data, out.len);
-    kw_str_deinit(&out);
-    return true;
+    if (count > 1) kw_str_resp_array(all->out, count);
+    for (size_t i = 0; i < count; i++) kw_str_resp_int(all->out, lowest[i]);
 }
 
-static bool merge_wait(struct kw_worker *worker, struct kw_request *parent) {
-    return merge_lowest(worker, parent, 1);
-}
-
-static bool merge_waitaof(struct kw_worker *worker, struct kw_request *parent) {
-    return merge_lowest(worker, parent, WAITAOF_COUNTS);
-}
-
-static void wait_on_all_shards(struct kw_command_call *call, kw_merge_fn merge) {
+void kw_cmd_wait(struct kw_command_call *call) {
     struct kw_str frame = {0};
     if (kw_dialect_has(KW_DIALECT_WAIT_OWN_WRITES)) {
         kw_confirm_append_barrier(&frame);
     } else {
-        kw_str_append_text(&frame, "*1\r\n$4\r\nPING\r\n");
+        kw_resp_command(&frame, "PING");
     }
-    kw_str_resp_array(&frame, call->argc);
-    for (size_t i = 0; i < call->argc; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
+    kw_resp_command_argv(&frame, call->argv, call->argc);
     long long timeout_ms;
     /* A node rejects a timeout that is invalid or too large. */
     bool ends =
         kw_arg_int(&call->argv[call->argc - 1], &timeout_ms) && timeout_ms > 0 && timeout_ms < INT64_MAX / 1000000;
     struct kw_broadcast_options options = {
-        .merge = merge,
         .own_links = true,
         .blocks = true,
         .block_us = ends ? (uint64_t)timeout_ms * 1000 : 0,
         .skip = 1,
     };
+    options = kw_gather_options(finish_lowest, options);
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
-void kw_cmd_wait(struct kw_command_call *call) {
-    wait_on_all_shards(call, merge_wait);
-}
-
 void kw_cmd_waitaof(struct kw_command_call *call) {
-    wait_on_all_shards(call, merge_waitaof);
+    kw_cmd_wait(call);
 }

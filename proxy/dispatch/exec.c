@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/dialect.h"
+#include "base/resp/command.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/keyspace/rules.h"
@@ -134,8 +135,7 @@ static void append_frame(struct kw_str *to, const struct kw_command *cmd, const 
         return;
     }
     if (frame->parse->is_inline) {
-        kw_str_resp_array(to, argc);
-        for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(to, argv[i].data, argv[i].len);
+        kw_resp_command_argv(to, argv, argc);
         return;
     }
     size_t done = 0;
@@ -174,7 +174,7 @@ static void note_command(struct kw_transaction *txn, const struct kw_command *cm
 /* A fenced transaction cannot have asides, so the node answers a SELECT that changes nothing. */
 static void queue_idle_select(struct kw_transaction *txn) {
     note_command(txn, kw_command_lookup("select", 6), -1);
-    kw_str_append_text(&txn->frames, "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
+    kw_resp_command(&txn->frames, "SELECT 0");
 }
 
 /* Does the same for the SELECTs before the first FENCED, if nothing else has been queued. */
@@ -343,14 +343,7 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
         session->pipeline.hold = true;
     }
     kw_request_enqueue(&session->pipeline, req);
-    if (txn->frames.len < KW_REF_MIN) {
-        kw_dispatch_new(&session->pipeline, req, txn->frames.data, txn->frames.len);
-    } else if (kw_request_keep_copy(worker, req, txn->frames.data, txn->frames.len)) {
-        kw_request_reply_error(worker, req, "ERR out of memory");
-        kw_request_complete(worker, req);
-    } else {
-        kw_dispatch_new(&session->pipeline, req, NULL, 0);
-    }
+    kw_command_send(session, req, &txn->frames);
 }
 
 /* As in Redis, what the user may not do any more fails in its place, and the rest runs. */

@@ -11,6 +11,7 @@
 #include "base/dialect.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/registry/calls.h"
@@ -94,8 +95,7 @@ static bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *p
  * before the body can do harm.
  */
 static bool is_http(const struct kw_arg *name) {
-    return name->data && ((name->len == 4 && strncasecmp(name->data, "post", 4) == 0) ||
-                          (name->len == 5 && strncasecmp(name->data, "host:", 5) == 0));
+    return kw_arg_is(name, "post") || kw_arg_is(name, "host:");
 }
 
 /*
@@ -180,13 +180,6 @@ __attribute__((always_inline)) static inline struct kw_request *request_for(stru
     return req;
 }
 
-/* Writes the arguments in RESP: nodes do not get inline commands. */
-static void encode(struct kw_str *text, const struct kw_arg *argv, size_t argc) {
-    kw_str_clear(text);
-    kw_str_resp_array(text, argc);
-    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(text, argv[i].data, argv[i].len);
-}
-
 /* Takes the request's bytes by reference, with large arguments in their places. */
 static int take_frame(struct kw_worker *worker, struct kw_request *req, const struct kw_frame_source *frame) {
     if (frame->big_count == 0) {
@@ -209,6 +202,16 @@ static int take_frame(struct kw_worker *worker, struct kw_request *req, const st
 static void fail_memory(struct kw_session *session, struct kw_request *req) {
     kw_request_reply_error(session->worker, req, "ERR out of memory");
     kw_request_complete(session->worker, req);
+}
+
+void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame) {
+    if (frame->len < KW_REF_MIN) {
+        kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
+    } else if (kw_request_keep_copy(session->worker, req, frame->data, frame->len)) {
+        fail_memory(session, req);
+    } else {
+        kw_dispatch_new(&session->pipeline, req, NULL, 0);
+    }
 }
 
 /* An EVALSHA records which scripts are known now. See lua/registry/scripts.h. */
@@ -258,7 +261,7 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
         if (guarded) {
             kw_script_wrap_encode(&worker->scratch, cmd, worker->argv, argc);
         } else {
-            encode(&worker->scratch, worker->argv, argc);
+            kw_resp_command_argv(&worker->scratch, worker->argv, argc); /* nodes do not get inline commands */
         }
         bytes = worker->scratch.data;
         len = worker->scratch.len;
@@ -346,9 +349,8 @@ static void shards(struct kw_session *session, const struct kw_command *cmd, siz
     struct kw_worker *worker = session->worker;
     if (kw_database_serves(session, cmd, worker->argv, argc) || kw_keys_serves(session, cmd, worker->argv, argc))
         return;
-    encode(&worker->scratch, worker->argv, argc);
-    struct kw_str frame = worker->scratch;
-    worker->scratch = (struct kw_str){0};
+    struct kw_str frame = {0};
+    kw_resp_command_argv(&frame, worker->argv, argc);
     struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS)};
     if (cmd->origin == KW_COMMAND_LEARNED && cmd->request_policy == KW_REQ_ALL_NODES) options.to = KW_TO_LIVE_NODES;
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
@@ -426,10 +428,7 @@ __attribute__((noinline)) static bool run_cross_slot(struct kw_session *session,
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
-    if (session->pipeline.queue_head) {
-        session->pipeline.wait_idle = true;
-        return false;
-    }
+    if (kw_command_awaits_earlier(session)) return false;
     begin(session, cmd, worker->argv, argc);
     return true;
 }
@@ -450,13 +449,7 @@ __attribute__((noinline)) static bool run_roaming(struct kw_session *session, co
     req->moment = kw_scripts_moment(worker->server->scripts);
     req->replicas = worker->keyspace.names_durable;
     if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
-    if (frame->len < KW_REF_MIN) {
-        kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
-    } else if (kw_request_keep_copy(worker, req, frame->data, frame->len)) {
-        fail_memory(session, req);
-    } else {
-        kw_dispatch_new(&session->pipeline, req, NULL, 0);
-    }
+    kw_command_send(session, req, frame);
     return true;
 }
 

@@ -26,4 +26,7 @@ bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command 
 /* Sends the error `reply` for a command that did not run. A transaction that is open will fail at EXEC. */
 void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply);
 
+/* Sends `req`, which is in the session's queue, with a copy of `frame`. Fails it if memory is exhausted. */
+void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame);
+
 #endif

@@ -14,6 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
@@ -53,31 +54,22 @@ static void copy_free(void *context) {
 static void put_read(struct copy *copy) {
     copy->step = READ;
     kw_str_clear(&copy->frame);
-    kw_str_resp_array(&copy->frame, 4);
-    kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, kw_lua_database_copy_read);
-    kw_str_resp_text(&copy->frame, "1");
-    kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
+    kw_resp_command(&copy->frame, "EVAL %s 1 %.*s", kw_lua_database_copy_read, KW_ARG(copy->from));
 }
 
 static void put_write(struct copy *copy, const redisReply *value, long long expires_ms) {
-    char expires[24];
-    snprintf(expires, sizeof(expires), "%lld", expires_ms > 0 ? expires_ms : 0);
     copy->step = WRITE;
     kw_str_clear(&copy->frame);
-    kw_str_resp_array(&copy->frame, (copy->moves ? 8U : 9U) + copy->replace);
-    kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, kw_lua_database_copy_step);
-    kw_str_resp_text(&copy->frame, copy->moves ? "1" : "2");
-    kw_str_resp_bulk(&copy->frame, copy->to.data, copy->to.len);
-    if (!copy->moves) {
-        char temporary[32];
-        const char *tag = kw_slot_tag(kw_slot_of_key(copy->to.data, copy->to.len));
-        snprintf(temporary, sizeof(temporary), "keyway:{%.*s}tmp:1", (int)KW_SLOT_TAG_LEN, tag);
-        kw_str_resp_text(&copy->frame, temporary);
+    size_t more = 3U + copy->replace;
+    if (copy->moves) {
+        kw_resp_command_start(&copy->frame, more, "EVAL %s 1 %.*s move_to", kw_lua_database_copy_step,
+                              KW_ARG(copy->to));
+    } else {
+        kw_resp_command_start(&copy->frame, more, "EVAL %s 2 %.*s keyway:{%.*s}tmp:1 copy_to",
+                              kw_lua_database_copy_step, KW_ARG(copy->to), (int)KW_SLOT_TAG_LEN,
+                              kw_slot_tag(kw_slot_of_key(copy->to.data, copy->to.len)));
     }
-    kw_str_resp_text(&copy->frame, copy->moves ? "move_to" : "copy_to");
-    kw_str_resp_text(&copy->frame, expires);
+    kw_str_resp_count(&copy->frame, expires_ms > 0 ? (unsigned long long)expires_ms : 0);
     kw_str_resp_bulk(&copy->frame, value->str, value->len);
     kw_str_resp_text(&copy->frame, "ABSTTL");
     if (copy->replace) kw_str_resp_text(&copy->frame, "REPLACE");
@@ -86,13 +78,8 @@ static void put_write(struct copy *copy, const redisReply *value, long long expi
 static void put_delete(struct copy *copy) {
     copy->step = DELETE;
     kw_str_clear(&copy->frame);
-    kw_str_resp_array(&copy->frame, 6);
-    kw_str_resp_text(&copy->frame, "EVAL");
-    kw_str_resp_text(&copy->frame, kw_lua_database_copy_step);
-    kw_str_resp_text(&copy->frame, "1");
-    kw_str_resp_bulk(&copy->frame, copy->from.data, copy->from.len);
-    kw_str_resp_text(&copy->frame, "move_from");
-    kw_str_resp_text(&copy->frame, copy->sha1);
+    kw_resp_command(&copy->frame, "EVAL %s 1 %.*s move_from %s", kw_lua_database_copy_step, KW_ARG(copy->from),
+                    copy->sha1);
 }
 
 static struct kw_broadcast_options options_of(const struct copy *copy) {
@@ -173,18 +160,6 @@ static bool answered(struct kw_worker *worker, struct kw_request *parent) {
     return complete;
 }
 
-static void store_name(struct kw_str *out, unsigned database, const struct kw_arg *name) {
-    const struct kw_space *space = kw_space_of(kw_space_number(database));
-    if (!space) {
-        kw_str_append(out, name->data, name->len);
-        return;
-    }
-    char *stored = kw_malloc(kw_space_stored_length(space, name->data, name->len));
-    kw_space_store(space, name->data, name->len, stored);
-    kw_str_append(out, stored, kw_space_stored_length(space, name->data, name->len));
-    kw_free(stored);
-}
-
 /* Whether that database can have no key of this name. If so, `error` is the reply. */
 static bool refuses(const struct kw_session *session, unsigned database, const struct kw_arg *name,
                     struct kw_str *error) {
@@ -247,8 +222,8 @@ static bool parse_command(const struct kw_session *session, const struct kw_arg 
     }
     const struct kw_arg *new_name = &argv[copy->moves ? 1 : 2];
     if (refuses(session, source, &argv[1], error) || refuses(session, destination, new_name, error)) return false;
-    store_name(&copy->from, source, &argv[1]);
-    store_name(&copy->to, destination, new_name);
+    kw_space_append_stored(kw_space_of(kw_space_number(source)), &argv[1], &copy->from);
+    kw_space_append_stored(kw_space_of(kw_space_number(destination)), new_name, &copy->to);
     return true;
 }
 
@@ -258,13 +233,8 @@ bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *ar
     if (!parse_command(session, argv, argc, &copy, error)) return false;
     slots[0] = kw_slot_of_key(copy.from.data, copy.from.len);
     slots[1] = kw_slot_of_key(copy.to.data, copy.to.len);
-    kw_str_resp_array(call, 5 + argc);
-    kw_str_resp_text(call, "EVAL");
-    kw_str_resp_text(call, kw_lua_database_copy);
-    kw_str_resp_text(call, "2");
-    kw_str_resp_bulk(call, copy.from.data, copy.from.len);
-    kw_str_resp_bulk(call, copy.to.data, copy.to.len);
-    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(call, argv[i].data, argv[i].len);
+    kw_resp_command_start(call, argc, "EVAL %s 2 %.*s %.*s", kw_lua_database_copy, KW_ARG(copy.from), KW_ARG(copy.to));
+    kw_resp_args(call, argv, argc);
     kw_str_deinit(&copy.from);
     kw_str_deinit(&copy.to);
     return true;
@@ -294,10 +264,7 @@ void kw_cmd_move(struct kw_command_call *call) {
 }
 
 bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (session->pipeline.queue_head) {
-        session->pipeline.wait_idle = true;
-        return false;
-    }
+    if (kw_command_awaits_earlier(session)) return false;
     struct kw_str error = {0};
     run_copy(session, cmd, argv, argc, &error);
     kw_command_answer(session, &error);

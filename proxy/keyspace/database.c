@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
@@ -47,11 +48,7 @@ static void put_call(struct flush *flush, struct kw_worker *worker, struct kw_st
         options->only = kw_nth_shard(worker, flush->shard, &more);
         return;
     }
-    kw_str_resp_array(frame, 4);
-    kw_str_resp_text(frame, "EVAL");
-    kw_str_resp_text(frame, kw_lua_database_flushdb);
-    kw_str_resp_text(frame, "1");
-    kw_str_resp_bulk(frame, space->tag, space->tag_len);
+    kw_resp_command(frame, "EVAL %s 1 %.*s", kw_lua_database_flushdb, (int)space->tag_len, space->tag);
     options->by_slot = true;
     options->slot = (uint16_t)space->slot;
 }
@@ -129,8 +126,7 @@ static void print_census(struct kw_worker *worker, void *context, int resp, stru
         kw_str_resp_named_int(out, "database", n);
         kw_str_resp_named_int(out, "keys", keys);
         kw_str_resp_named_int(out, "slot", whole ? (long long)kw_space_of(n)->slot : -1);
-        kw_str_resp_text(out, "shard");
-        kw_str_resp_text(out, whole ? census->rows[n].shard : "all");
+        kw_str_resp_named_text(out, "shard", whole ? census->rows[n].shard : "all");
         kw_str_resp_named_int(out, "share-percent", among > 0 ? keys * 100 / among : 0);
         kw_str_resp_named_int(out, "commands", census->rows[n].commands > 0 ? census->rows[n].commands : 0);
     }

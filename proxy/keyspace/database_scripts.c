@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/resp/command.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
@@ -12,14 +13,9 @@ static bool serve_by_script(struct kw_mapping *mapping, const char *script, cons
                             bool reads) {
     struct kw_str text = {0};
     const char *name = reads ? "eval_ro" : "eval";
-    char count[16];
     bool whole = kw_space_is_whole(mapping->space);
     unsigned key_count = keys ? keys->count : 0;
-    snprintf(count, sizeof(count), "%u", key_count + whole);
-    kw_str_resp_array(&text, 3 + key_count + whole + mapping->argc);
-    kw_str_resp_text(&text, name);
-    kw_str_resp_text(&text, script);
-    kw_str_resp_text(&text, count);
+    kw_resp_command_start(&text, key_count + whole + mapping->argc, "%s %s %u", name, script, key_count + whole);
     for (unsigned i = 0; i < key_count; i++) kw_space_put_stored(mapping->space, &mapping->argv[keys->pos[i]], &text);
     if (whole) kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
     kw_mapping_put_args(mapping, 0, &text);

@@ -13,6 +13,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/config/config.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
@@ -62,8 +64,7 @@ struct change {
     struct kw_steps steps;
     struct kw_worker *home;
     enum step step;
-    struct kw_arg *words; /* own, with their bytes: those of the family's line, or its name */
-    size_t word_count;
+    struct kw_args line;            /* the family's line, or only its name */
     const struct kw_families *from; /* borrowed */
     struct kw_families *to;         /* own */
     unsigned tries;                 /* that met another change */
@@ -79,8 +80,7 @@ struct change {
 };
 
 static void release(struct change *change) {
-    for (size_t i = 0; i < change->word_count; i++) kw_free((char *)(uintptr_t)change->words[i].data);
-    kw_free(change->words);
+    kw_args_deinit(&change->line);
     kw_families_free(change->to);
     kw_free(change->owner);
     kw_free(change);
@@ -165,13 +165,7 @@ static void ask_page(struct kw_worker *worker, struct kw_request *parent) {
         return;
     }
     struct kw_str frame = {0};
-    char count[24];
-    snprintf(count, sizeof(count), "%d", PAGE);
-    kw_str_resp_array(&frame, 4);
-    kw_str_resp_text(&frame, "SCAN");
-    kw_str_resp_text(&frame, change->cursor);
-    kw_str_resp_text(&frame, "COUNT");
-    kw_str_resp_text(&frame, count);
+    kw_resp_command(&frame, "SCAN %s COUNT %d", change->cursor, PAGE);
     kw_broadcast_more(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
@@ -182,16 +176,6 @@ static void begin_shard(struct change *change, unsigned shard) {
     snprintf(change->cursor, sizeof(change->cursor), "0");
 }
 
-/* Takes the next bulk string. */
-static bool next_bulk(const char **at, const char *end, struct kw_arg *out) {
-    const char *lf = *at < end && **at == '$' ? memchr(*at, '\n', (size_t)(end - *at)) : NULL;
-    size_t len = lf ? kw_digits(*at + 1, lf) : SIZE_MAX;
-    if (len == SIZE_MAX || (size_t)(end - lf) < len + 3) return false;
-    *out = (struct kw_arg){lf + 1, len};
-    *at = lf + len + 3;
-    return true;
-}
-
 static bool is_hidden(const struct kw_worker *worker, const struct kw_arg *key) {
     static const char fence[] = KW_FENCE_PREFIX;
     if (kw_server_limits(worker->server)->databases > 1 && kw_space_owner(key->data, key->len)) return true;
@@ -200,20 +184,19 @@ static bool is_hidden(const struct kw_worker *worker, const struct kw_arg *key) 
 
 /* Looks at the keys of a page, "*2 $n cursor *m $key ...". False: `why` says what is wrong. */
 static bool judge_page(const struct kw_worker *worker, struct change *change, const char *text, size_t len) {
-    const char *end = text + len, *at = memchr(text, '\n', len);
-    struct kw_arg cursor, key;
-    if (at) at++;
-    if (len == 0 || text[0] != '*' || !at || !next_bulk(&at, end, &cursor) || cursor.len >= sizeof(change->cursor)) {
+    struct kw_resp_reader reader = kw_resp_reader_over(text, len);
+    (void)kw_resp_take_array(&reader);
+    struct kw_arg cursor = kw_resp_take_string(&reader);
+    if (reader.failed || cursor.len >= sizeof(change->cursor)) {
         const char *stop = memchr(text, '\r', len);
         snprintf(change->why, sizeof(change->why),
                  "Cannot update the families: scanning a shard failed (%.*s). No changes were made.",
                  stop && stop - text < NAME_SHOWN ? (int)(stop - text) : 0, text);
         return false;
     }
-    memcpy(change->cursor, cursor.data, cursor.len);
-    change->cursor[cursor.len] = '\0';
-    at = memchr(at, '\n', (size_t)(end - at));
-    for (at = at ? at + 1 : end; next_bulk(&at, end, &key);) {
+    snprintf(change->cursor, sizeof(change->cursor), "%.*s", KW_ARG(cursor));
+    for (size_t left = kw_resp_take_array(&reader); left > 0; left--) {
+        struct kw_arg key = kw_resp_take_string(&reader);
         if (is_hidden(worker, &key) || kw_families_keep_key(change->from, change->to, key.data, key.len)) continue;
         snprintf(change->why, sizeof(change->why),
                  "Cannot update the families: existing key '%.*s' would become inaccessible. No changes were made. "
@@ -262,7 +245,7 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
 static bool edit(struct change *change) {
     kw_families_free(change->to);
     change->from = kw_space_families();
-    change->to = kw_families_edit(change->from, change->words, change->word_count, change->why, sizeof(change->why));
+    change->to = kw_families_edit(change->from, change->line.argv, change->line.argc, change->why, sizeof(change->why));
     if (change->to) change->why[0] = '\0';
     return change->to != NULL;
 }
@@ -290,13 +273,9 @@ static void go_on(struct kw_worker *worker, struct kw_request *parent) {
 
 /* Begins with the words of a family's line, or its name alone. */
 static void begin(struct kw_command_call *call, const struct kw_arg *words, size_t count, bool force) {
-    static const char ping[] = "*1\r\n$4\r\nPING\r\n";
     struct kw_worker *worker = call->session->worker;
     struct change *change = kw_calloc(1, sizeof(*change));
-    change->words = kw_calloc(count, sizeof(*change->words));
-    change->word_count = count;
-    for (size_t i = 0; i < count; i++)
-        change->words[i] = (struct kw_arg){kw_strndup(words[i].data, words[i].len), words[i].len};
+    kw_args_add(&change->line, words, count);
     if (!edit(change)) {
         kw_str_resp_error(call->out, "ERR %s", change->why);
         release(change);
@@ -313,7 +292,7 @@ static void begin(struct kw_command_call *call, const struct kw_arg *words, size
     change->force = force;
     struct kw_broadcast_options options = {
         .merge = merge, .to = KW_TO_ANY_SHARD, .context = change, .free_context = change_free};
-    kw_broadcast(&call->session->pipeline, call->cmd, ping, sizeof(ping) - 1, &options);
+    kw_command_broadcast(call, &options, "PING");
 }
 
 /* Whether the last word is FORCE, which is taken away then. */

@@ -71,14 +71,12 @@ static bool has_own_limit(const struct kw_arg *argv, size_t argc) {
 /* Inserts the limit directly after the key. XADD accepts its options in any order. */
 static bool add_limit(struct kw_mapping *mapping, long long length) {
     struct kw_str text = {0};
-    char number[24];
-    snprintf(number, sizeof(number), "%lld", length);
     kw_str_resp_array(&text, mapping->argc + 3);
     kw_mapping_put_arg(mapping, 0, &text);
     kw_space_put_stored(mapping->space, &mapping->argv[1], &text);
     kw_str_resp_text(&text, "MAXLEN");
     kw_str_resp_text(&text, "~");
-    kw_str_resp_text(&text, number);
+    kw_str_resp_count(&text, (unsigned long long)length);
     kw_mapping_put_args(mapping, 2, &text);
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }

@@ -9,10 +9,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
@@ -108,16 +107,13 @@ static void print_use(struct kw_str *out, int resp, const char *name, const stru
     size_t examples = 0;
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) examples += use->examples[event][0] != '\0';
     kw_str_resp_map(out, resp, 1 + KW_FAMILY_EVENTS + examples);
-    kw_str_resp_text(out, "name");
-    kw_str_resp_text(out, name);
+    kw_str_resp_named_text(out, "name", name);
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
-        kw_str_resp_text(out, events[event]);
-        kw_str_resp_int(out, (long long)use->counts[event]);
+        kw_str_resp_named_int(out, events[event], (long long)use->counts[event]);
         if (!use->examples[event][0]) continue;
         struct kw_str field = {0};
         kw_str_printf(&field, "%s_example", events[event]);
-        kw_str_resp_text(out, field.data);
-        kw_str_resp_text(out, use->examples[event]);
+        kw_str_resp_named_text(out, field.data, use->examples[event]);
         kw_str_deinit(&field);
     }
 }
@@ -139,37 +135,25 @@ static int number_of(const struct kw_families *families, const char *name, size_
 }
 
 /* Adds the WIDTH words of a family at another proxy. */
-static void add_words(struct stats *stats, redisReply *const *words) {
+static void add_family(struct stats *stats, struct kw_resp_reader *reader) {
     struct kw_family_use use = {0};
-    int family = number_of(stats->families, words[0]->str, words[0]->len);
+    struct kw_arg name = kw_resp_take_string(reader);
+    int family = number_of(stats->families, name.data, name.len);
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
-        const redisReply *example = words[2 + 2 * event];
-        use.counts[event] = strtoull(words[1 + 2 * event]->str, NULL, 10);
-        snprintf(use.examples[event], sizeof(use.examples[event]), "%s", example->str);
+        struct kw_arg count = kw_resp_take_string(reader);
+        struct kw_arg example = kw_resp_take_string(reader);
+        use.counts[event] = (uint64_t)kw_signed_digits(count.data, count.data + count.len);
+        snprintf(use.examples[event], sizeof(use.examples[event]), "%.*s", (int)example.len, example.data);
     }
-    if (family >= 0) kw_family_use_add(&stats->sum->rows[family], &use);
-}
-
-static bool is_texts(const redisReply *reply) {
-    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements % WIDTH) return false;
-    for (size_t i = 0; i < reply->elements; i++) {
-        if (reply->element[i]->type != REDIS_REPLY_STRING) return false;
-    }
-    return true;
+    if (family >= 0 && !reader->failed) kw_family_use_add(&stats->sum->rows[family], &use);
 }
 
 static bool on_others(void *ctx, const char *reply, size_t len) {
     struct stats *stats = ctx;
     struct kw_str out = {0};
-    redisReader *reader = redisReaderCreate();
-    void *parsed = NULL;
-    if (reader && redisReaderFeed(reader, reply, len) == REDIS_OK && redisReaderGetReply(reader, &parsed) == REDIS_OK &&
-        is_texts(parsed)) {
-        const redisReply *words = parsed;
-        for (size_t i = 0; i < words->elements; i += WIDTH) add_words(stats, &words->element[i]);
-    }
-    if (parsed) freeReplyObject(parsed);
-    if (reader) redisReaderFree(reader);
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    size_t count = kw_resp_take_array(&reader);
+    for (size_t i = 0; count % WIDTH == 0 && i < count; i += WIDTH) add_family(stats, &reader);
     print(stats, kw_request_resp(stats->req), &out);
     kw_request_finish_async(stats->home, stats->req, &out);
     kw_worker_wake(stats->home); /* this may run from a timer: the reply must not wait for another event */

@@ -13,6 +13,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/dialect.h"
+#include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
@@ -128,10 +129,8 @@ static bool answer_scan(struct kw_worker *worker, struct kw_request *parent, con
     const struct scan *scan = parent->group->context;
     struct kw_outq keys = {0};
     struct kw_str head = {0};
-    char text[24];
-    snprintf(text, sizeof(text), "%llu", next ? (unsigned long long)kw_scan_cursor_write(next) : 0);
     kw_str_resp_array(&head, 2);
-    kw_str_resp_text(&head, text);
+    kw_str_resp_count(&head, next ? kw_scan_cursor_write(next) : 0);
     kw_str_resp_array(&head, scan->found);
     kw_outq_splice(&keys, &parent->reply);
     kw_request_reply_text(worker, parent, head.data, head.len);
@@ -202,14 +201,6 @@ static struct kw_node *next_node(struct kw_worker *worker, const struct scan *sc
     return node ? node : kw_nth_shard(worker, 0, &more);
 }
 
-static void put_cursor(struct kw_str *frame, size_t words, const struct scan *scan) {
-    char text[24];
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)scan->at.node);
-    kw_str_resp_array(frame, words);
-    kw_str_resp_text(frame, "SCAN");
-    kw_str_resp_text(frame, text);
-}
-
 /* Asks the shard that scan->at names now. */
 static void scan_on(struct kw_worker *worker, struct kw_request *parent) {
     struct scan *scan = parent->group->context;
@@ -222,12 +213,10 @@ static void scan_on(struct kw_worker *worker, struct kw_request *parent) {
         return;
     }
     struct kw_str frame = {0};
-    char left[24];
-    snprintf(left, sizeof(left), "%lld", scan->wanted - (long long)scan->found);
-    put_cursor(&frame, scan->option_words + 4, scan);
+    kw_resp_command_start(&frame, scan->option_words + 2, "SCAN %llu", (unsigned long long)scan->at.node);
     kw_str_append(&frame, scan->options.data ? scan->options.data : "", scan->options.len);
     kw_str_resp_text(&frame, "COUNT");
-    kw_str_resp_text(&frame, left);
+    kw_str_resp_count(&frame, (unsigned long long)(scan->wanted - (long long)scan->found));
     scan->step_count++;
     kw_broadcast_more(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
@@ -287,7 +276,7 @@ void kw_cmd_scan(struct kw_command_call *call) {
     scan->step_count = 1;
     scan->steps.next = scan_on;
     struct kw_str frame = {0};
-    put_cursor(&frame, call->argc, scan);
+    kw_resp_command_start(&frame, call->argc - 2, "SCAN %llu", (unsigned long long)scan->at.node);
     for (size_t i = 2; i + 1 < call->argc; i += 2)
         put_option(&frame, scan->wanted_names.space, &call->argv[i], &call->argv[i + 1]);
     if (call->argc % 2) kw_str_resp_bulk(&frame, call->argv[call->argc - 1].data, call->argv[call->argc - 1].len);
@@ -311,8 +300,7 @@ bool kw_keys_serves(struct kw_session *session, const struct kw_command *cmd, co
     if (argv[1].len) memcpy(copy, argv[1].data, argv[1].len);
     *wanted = (struct kw_names_wanted){space, {copy, argv[1].len}};
     struct kw_str frame = {0};
-    kw_str_resp_array(&frame, 2);
-    kw_str_resp_text(&frame, "KEYS");
+    kw_resp_command_start(&frame, 1, "KEYS");
     put_pattern(&frame, space, &wanted->pattern);
     struct kw_broadcast_options options = {
         .merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .context = wanted, .free_context = kw_free};
@@ -362,10 +350,7 @@ void kw_cmd_randomkey(struct kw_command_call *call) {
     if (kw_server_limits(call->session->worker->server)->databases > 1) {
         kw_served_put_0(&frame, kw_lua_shard_randomkey, kw_space_of(wanted->space), NULL, 0);
     } else {
-        kw_str_resp_array(&frame, 3);
-        kw_str_resp_text(&frame, "EVAL");
-        kw_str_resp_text(&frame, kw_lua_shard_randomkey_single);
-        kw_str_resp_text(&frame, "0");
+        kw_resp_command(&frame, "EVAL %s 0", kw_lua_shard_randomkey_single);
     }
     struct kw_broadcast_options options = {.merge = merge_random, .context = wanted, .free_context = kw_free};
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);

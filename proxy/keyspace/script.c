@@ -80,14 +80,12 @@ bool kw_map_script(struct kw_mapping *mapping) {
     bool needs_prefix = fit != KW_SCRIPT_PLAIN && mapping->space->spread && key_count == 0;
     size_t names = fit != KW_SCRIPT_PLAIN && mapping->space->families ? (size_t)key_count : 0;
     size_t behind_keys = 3 + (size_t)key_count;
-    char count[24];
     struct kw_str text = {0}, subscribers = {0};
     describe_subscribers(mapping, fit, &subscribers);
-    snprintf(count, sizeof(count), "%lld", key_count + lined);
     kw_str_resp_array(&text, mapping->argc + lined + needs_prefix + names + (subscribers.len > 0));
     kw_mapping_put_arg(mapping, 0, &text);
     kw_str_resp_bulk(&text, script.data, script.len);
-    kw_str_resp_text(&text, count);
+    kw_str_resp_count(&text, (unsigned long long)key_count + lined);
     for (size_t i = 3; i < behind_keys; i++) kw_space_put_stored(mapping->space, &mapping->argv[i], &text);
     if (lined) kw_str_resp_bulk(&text, mapping->space->tag, mapping->space->tag_len);
     kw_mapping_put_args(mapping, behind_keys, &text);

@@ -116,10 +116,7 @@ static void refuse(struct kw_command_call *call, const char *why) {
 }
 
 bool kw_recipe_serve(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (session->pipeline.queue_head) {
-        session->pipeline.wait_idle = true;
-        return false;
-    }
+    if (kw_command_awaits_earlier(session)) return false;
     struct kw_str out = {0};
     struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out};
     const char *why = objection(session, cmd, argv, argc);

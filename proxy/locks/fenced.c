@@ -5,6 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/rules.h"
@@ -44,13 +45,10 @@ struct rewrite {
 static void append_eval(struct rewrite *rewrite, struct kw_arg script, const struct kw_arg *keys, size_t key_count,
                         const struct kw_arg *args, size_t arg_count) {
     struct kw_str *out = &rewrite->out;
-    kw_str_resp_array(out, 3 + key_count + 1 + arg_count + 1);
-    kw_str_resp_text(out, "EVAL");
-    kw_str_resp_bulk(out, script.data, script.len);
-    kw_str_resp_count(out, key_count + 1);
-    for (size_t i = 0; i < key_count; i++) kw_str_resp_bulk(out, keys[i].data, keys[i].len);
+    kw_resp_command_start(out, key_count + 1 + arg_count + 1, "EVAL %.*s %zu", KW_ARG(script), key_count + 1);
+    kw_resp_args(out, keys, key_count);
     kw_str_resp_bulk(out, rewrite->record.data, rewrite->record.len);
-    for (size_t i = 0; i < arg_count; i++) kw_str_resp_bulk(out, args[i].data, args[i].len);
+    kw_resp_args(out, args, arg_count);
     kw_str_resp_bulk(out, rewrite->token.data, rewrite->token.len);
 }
 

@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/reader.h"
 #include "cluster/acl/check.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/request.h"
@@ -225,11 +226,8 @@ static bool on_opened(void *ctx, const char *reply, size_t len) {
 }
 
 static bool on_kept(void *ctx, const char *reply, size_t len) {
-    static const char lost[] = "-NOSESSION";
     struct kw_lock_call *lock = ctx;
-    if (lock->again || len < sizeof(lost) || memcmp(reply, lost, sizeof(lost) - 1) != 0) {
-        return on_reply(lock, reply, len);
-    }
+    if (lock->again || !kw_resp_is_error(reply, len, "NOSESSION")) return on_reply(lock, reply, len);
     struct kw_lock_lease **lease = find_lease(lock->session, lock->kept->ttl_ms, lock->user);
     if (*lease) drop_lease(lease);
     lock->again = true;

@@ -2,10 +2,11 @@
  * SUBSCRIBE and related commands. PUBSUB asks every node for its subscriptions, and counts the clients of this proxy in
  * place of its own subscriptions.
  */
-#include <string.h>
+#include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "base/table.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/server.h"
@@ -14,6 +15,7 @@
 #include "proxy/pubsub/handlers.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/group.h"
+#include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 
 static void subscribe(struct kw_command_call *call, enum kw_topic_kind kind) {
@@ -52,155 +54,71 @@ void kw_cmd_sunsubscribe(struct kw_command_call *call) {
 
 /* ---- PUBSUB */
 
-/* The arguments, kept until the nodes have replied. */
-struct asked {
-    enum kw_topic_kind kind;
-    struct kw_arg *names; /* own, with their bytes */
-    size_t count;
-};
-
-static void asked_free(void *context) {
-    struct asked *asked = context;
-    for (size_t i = 0; i < asked->count; i++) kw_free((void *)asked->names[i].data);
-    kw_free(asked->names);
-    kw_free(asked);
+static enum kw_topic_kind kind_of(const struct kw_gathered *all) {
+    enum kw_handler handler = all->cmd->serving->handler;
+    bool is_shard = handler == KW_HANDLER_pubsub_shardchannels || handler == KW_HANDLER_pubsub_shardnumsub;
+    return is_shard ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL;
 }
 
-/* A reply as contiguous text. Own. */
-static char *flat_reply(const struct kw_request *part, size_t *len) {
-    char *text = kw_malloc(part->reply.bytes + 1);
-    *len = kw_outq_peek(&part->reply, text, part->reply.bytes);
-    text[*len] = '\0';
-    return text;
-}
-
-/*
- * Reads the number in the header at *at ("*3", "$5", ":1"), and moves *at behind it. -1 when there is no complete line.
- */
-static long long take_number(const char **at, const char *end) {
-    const char *lf = memchr(*at, '\n', (size_t)(end - *at));
-    if (!lf) return -1;
-    long long value = kw_signed_digits(*at + 1, lf);
-    *at = lf + 1;
-    return value;
-}
-
-struct name {
-    struct kw_table_node node;
-    char bytes[];
-};
-
-/*
- * Adds the names from one node's reply. Leaves out duplicates, and names to which only Keyway itself is still
- * subscribed.
- */
-static void add_names(struct kw_table *names, struct kw_receivers *receivers, enum kw_topic_kind kind, const char *text,
-                      size_t len) {
-    const char *at = text, *end = text + len;
-    long long count = take_number(&at, end);
-    for (long long i = 0; i < count; i++) {
-        long long size = take_number(&at, end);
-        if (size < 0 || end - at < size + 2) return;
-        bool internal = (size_t)size == strlen(KW_EVENTS_CHANNEL) && memcmp(at, KW_EVENTS_CHANNEL, (size_t)size) == 0;
-        if (!internal && !kw_table_find(names, at, (size_t)size) &&
-            kw_receivers_may_show(receivers, kind, at, (size_t)size)) {
-            struct name *name = kw_calloc(1, sizeof(*name) + (size_t)size + 1);
-            memcpy(name->bytes, at, (size_t)size);
-            kw_table_add(names, &name->node, name->bytes, (size_t)size);
-        }
-        at += size + 2;
-    }
-}
-
-static bool merge_channels(struct kw_worker *worker, struct kw_request *parent) {
-    struct kw_group *group = parent->group;
-    const struct asked *asked = group->context;
+/* Lists the nodes' channels without duplicates, and without those to which only Keyway itself is still subscribed. */
+static void finish_channels(struct kw_gathered *all) {
     struct kw_table names = {0};
-    for (uint32_t i = 0; i < group->part_count; i++) {
-        size_t len;
-        char *text = flat_reply(group->parts[i], &len);
-        add_names(&names, worker->server->receivers, asked->kind, text, len);
-        kw_free(text);
-    }
-    struct kw_str out = {0};
-    kw_str_resp_array(&out, names.count);
-    struct kw_table_node *node = kw_table_next(&names, NULL);
-    while (node) {
-        struct kw_table_node *next = kw_table_next(&names, node);
-        kw_str_resp_bulk(&out, node->key, node->len);
-        kw_free(KW_CONTAINER_OF(node, struct name, node));
-        node = next;
-    }
-    kw_table_deinit(&names);
-    kw_request_reply_text(worker, parent, out.data, out.len);
-    kw_str_deinit(&out);
-    return true;
-}
-
-/* Adds up the counts of all nodes. Each reply is "name count name count ...". */
-static bool merge_numsub(struct kw_worker *worker, struct kw_request *parent) {
-    struct kw_group *group = parent->group;
-    const struct asked *asked = group->context;
-    long long *counts = kw_calloc(asked->count + 1, sizeof(*counts));
-    for (uint32_t i = 0; i < group->part_count; i++) {
-        size_t len;
-        char *text = flat_reply(group->parts[i], &len);
-        const char *at = text, *end = text + len;
-        long long elements = take_number(&at, end);
-        for (size_t k = 0; k < asked->count && (long long)k * 2 + 1 < elements; k++) {
-            long long size = take_number(&at, end);
-            if (size < 0 || end - at < size + 2) break;
-            at += size + 2;
-            counts[k] += take_number(&at, end);
+    size_t total = 0;
+    for (uint32_t i = 0; i < all->count; i++) total += kw_reply_len(all->replies[i]);
+    struct kw_table_node *nodes = kw_calloc(total + 1, sizeof(*nodes));
+    for (uint32_t i = 0; i < all->count; i++) {
+        const redisReply *name;
+        for (size_t n = 0; (name = kw_reply_at(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
+            bool internal = kw_arg_equals((struct kw_arg){name->str, name->len}, KW_EVENTS_CHANNEL);
+            if (!internal && !kw_table_find(&names, name->str, name->len) &&
+                kw_receivers_may_show(all->worker->server->receivers, kind_of(all), name->str, name->len))
+                kw_table_add(&names, &nodes[names.count], name->str, name->len);
         }
-        kw_free(text);
     }
-    struct kw_str out = {0};
-    kw_str_resp_array(&out, asked->count * 2);
-    for (size_t k = 0; k < asked->count; k++) {
-        const struct kw_arg *name = &asked->names[k];
-        kw_str_resp_bulk(&out, name->data, name->len);
-        kw_str_resp_int(
-            &out, kw_receivers_subscribers(worker->server->receivers, asked->kind, name->data, name->len, counts[k]));
-    }
-    kw_request_reply_text(worker, parent, out.data, out.len);
-    kw_str_deinit(&out);
-    kw_free(counts);
-    return true;
+    kw_str_resp_array(all->out, names.count);
+    for (struct kw_table_node *node = NULL; (node = kw_table_next(&names, node));)
+        kw_str_resp_bulk(all->out, node->key, node->len);
+    kw_table_deinit(&names);
+    kw_free(nodes);
 }
 
-static void ask_nodes(struct kw_command_call *call, enum kw_topic_kind kind,
-                      bool (*merge)(struct kw_worker *worker, struct kw_request *parent)) {
-    struct asked *asked = kw_calloc(1, sizeof(*asked));
-    asked->kind = kind;
-    asked->count = call->argc - 2;
-    asked->names = kw_calloc(asked->count + 1, sizeof(*asked->names));
-    struct kw_str frame = {0};
-    kw_str_resp_array(&frame, call->argc);
-    for (size_t i = 0; i < call->argc; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
-    for (size_t i = 0; i < asked->count; i++) {
-        const struct kw_arg *name = &call->argv[i + 2];
-        asked->names[i] = (struct kw_arg){kw_strndup(name->data, name->len), name->len};
+/* Adds up the counts of all nodes. Each reply is "name count name count ...", in the order of the arguments. */
+static void finish_numsub(struct kw_gathered *all) {
+    size_t len = kw_reply_len(all->replies[0]) / 2 * 2;
+    kw_str_resp_array(all->out, len);
+    for (size_t n = 0; n < len; n += 2) {
+        const redisReply *name = all->replies[0]->element[n];
+        long long sum = 0;
+        for (uint32_t i = 0; i < all->count; i++) {
+            const redisReply *count = kw_reply_at(all->replies[i], n + 1, REDIS_REPLY_INTEGER);
+            if (count) sum += count->integer;
+        }
+        kw_str_resp_bulk(all->out, name->str, name->len);
+        kw_str_resp_int(all->out, kw_receivers_subscribers(all->worker->server->receivers, kind_of(all), name->str,
+                                                           name->len, sum));
     }
-    struct kw_broadcast_options options = {.merge = merge, .context = asked, .free_context = asked_free};
-    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
-    kw_str_deinit(&frame);
+}
+
+/* Unlike kw_gather(), this keeps the client's protocol, so that the command stays behind its earlier ones. */
+static void ask_nodes(struct kw_command_call *call, kw_gather_finish *finish) {
+    struct kw_broadcast_options options = kw_gather_options(finish, (struct kw_broadcast_options){0});
+    kw_command_broadcast_same(call, &options);
 }
 
 void kw_cmd_pubsub_channels(struct kw_command_call *call) {
-    ask_nodes(call, KW_TOPIC_CHANNEL, merge_channels);
+    ask_nodes(call, finish_channels);
 }
 
 void kw_cmd_pubsub_shardchannels(struct kw_command_call *call) {
-    ask_nodes(call, KW_TOPIC_SHARD, merge_channels);
+    ask_nodes(call, finish_channels);
 }
 
 void kw_cmd_pubsub_numsub(struct kw_command_call *call) {
-    ask_nodes(call, KW_TOPIC_CHANNEL, merge_numsub);
+    ask_nodes(call, finish_numsub);
 }
 
 void kw_cmd_pubsub_shardnumsub(struct kw_command_call *call) {
-    ask_nodes(call, KW_TOPIC_SHARD, merge_numsub);
+    ask_nodes(call, finish_numsub);
 }
 
 /*

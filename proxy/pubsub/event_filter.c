@@ -10,13 +10,9 @@
 
 enum { MARKER_TIMEOUT_US = 5 * 1000 * 1000 };
 
-static bool equals(const struct kw_arg *arg, const char *word) {
-    return arg->len == strlen(word) && memcmp(arg->data, word, arg->len) == 0;
-}
-
 /* Any command can trigger these by looking up a key or using memory, so they are never internal. */
 static bool is_expiration_or_eviction(const struct kw_arg *event) {
-    return equals(event, "expired") || equals(event, "hexpired") || equals(event, "evicted");
+    return kw_arg_equals(*event, "expired") || kw_arg_equals(*event, "hexpired") || kw_arg_equals(*event, "evicted");
 }
 
 static unsigned slot_of(const struct kw_notification *notification) {
@@ -37,11 +33,11 @@ void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification 
         kw_notification_free(notification);
         return;
     }
-    bool restores = equals(event, "restore");
-    if (filter->alias[0] && (restores || equals(event, "del"))) {
+    bool restores = kw_arg_equals(*event, "restore");
+    if (filter->alias[0] && (restores || kw_arg_equals(*event, "del"))) {
         memcpy(notification->alias, filter->alias, sizeof(notification->alias));
     }
-    notification->awaits_release = filter->hold_deadline_us && (restores || equals(event, "new"));
+    notification->awaits_release = filter->hold_deadline_us && (restores || kw_arg_equals(*event, "new"));
     notification->awaits_slots = kw_slot_set_has(&filter->foreign, slot_of(notification));
     filter->needs_slots |= notification->awaits_slots;
     if (filter->head) {
@@ -90,14 +86,15 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
     const char *space = memchr(marker->data, ' ', marker->len);
     struct kw_arg verb = {marker->data, space ? (size_t)(space - marker->data) : marker->len};
     struct kw_arg operand = {space ? space + 1 : "", space ? marker->len - verb.len - 1 : 0};
-    if (equals(&verb, "hold") || equals(&verb, "release")) {
+    if (kw_arg_equals(verb, "hold") || kw_arg_equals(verb, "release")) {
         release(filter, operand);
-        if (equals(&verb, "hold")) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
+        if (kw_arg_equals(verb, "hold")) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
         return;
     }
     end_marker(filter);
-    filter->muted = equals(&verb, "mute");
-    if (equals(&verb, "as") && operand.len < sizeof(filter->alias)) memcpy(filter->alias, operand.data, operand.len);
+    filter->muted = kw_arg_equals(verb, "mute");
+    if (kw_arg_equals(verb, "as") && operand.len < sizeof(filter->alias))
+        memcpy(filter->alias, operand.data, operand.len);
     filter->end_deadline_us = now_us + MARKER_TIMEOUT_US;
 }
 

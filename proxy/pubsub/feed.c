@@ -7,11 +7,14 @@
  * of its event filter, and must use this connection to arrive in order with the notifications.
  */
 #include <string.h>
+#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/resp/command.h"
 #include "base/resp/cursor.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/server.h"
@@ -28,7 +31,7 @@ enum { HEAD_MAX = 64 * 1024 };
 
 /* A command whose reply has not come. */
 struct op {
-    struct op *next;
+    STAILQ_ENTRY(op) entry;
     uint64_t serial;
     uint64_t sent_us;
     enum kw_topic_kind kind;
@@ -41,11 +44,11 @@ struct op {
 };
 
 struct kw_feed {
-    struct kw_feed *next;
+    LIST_ENTRY(kw_feed) entry;
     struct kw_pubsub *pubsub;
     struct kw_node *node; /* borrowed; it lives as long as the link */
     struct kw_link *link; /* borrowed; calls on_lost before it goes */
-    struct op *head, *tail;
+    STAILQ_HEAD(, op) ops;
     unsigned users; /* how many sources use this feed */
     bool broken;    /* a command could not be sent; the feed is closed at the next tick */
     struct kw_event_filter filter;
@@ -81,16 +84,9 @@ void kw_feed_use(struct kw_feed *feed, int change) {
 
 static void send_op(struct kw_feed *feed, struct op *op, const char *command, const char *argument, size_t len) {
     op->sent_us = kw_worker_now_us(feed->pubsub->worker);
-    if (feed->tail) {
-        feed->tail->next = op;
-    } else {
-        feed->head = op;
-    }
-    feed->tail = op;
+    STAILQ_INSERT_TAIL(&feed->ops, op, entry);
     struct kw_str text = {0};
-    kw_str_resp_array(&text, 2);
-    kw_str_resp_text(&text, command);
-    kw_str_resp_bulk(&text, argument, len);
+    kw_resp_command(&text, "%s %.*s", command, (int)len, argument);
     if (kw_link_send_unanswered(feed->link, text.data, text.len)) feed->broken = true;
     kw_str_deinit(&text);
 }
@@ -142,9 +138,8 @@ uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool s
 }
 
 static struct op *pop(struct kw_feed *feed) {
-    struct op *op = feed->head;
-    feed->head = op->next;
-    if (!feed->head) feed->tail = NULL;
+    struct op *op = STAILQ_FIRST(&feed->ops);
+    STAILQ_REMOVE_HEAD(&feed->ops, entry);
     return op;
 }
 
@@ -172,16 +167,12 @@ static bool take_bulk(const char **at, const char *end, struct kw_arg *out) {
     return true;
 }
 
-static bool arg_is(const struct kw_arg *arg, const char *word) {
-    return arg->len == strlen(word) && memcmp(arg->data, word, arg->len) == 0;
-}
-
 /*
  * Handles a confirmation. When it does not belong to the oldest command, the node has ended the subscription by itself,
  * because the slot has moved.
  */
 static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subscribe, const struct kw_arg *name) {
-    struct op *op = feed->head;
+    struct op *op = STAILQ_FIRST(&feed->ops);
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
     bool expected = op && !op->slots_query && op->kind == kind && op->subscribe == subscribe && op->len == name->len &&
                     memcmp(op->name, name->data, name->len) == 0;
@@ -220,7 +211,7 @@ static char *copy_element(const struct kw_outq *frame, unsigned index, struct kw
 static bool is_own_node(const struct kw_feed *feed, const struct kw_arg *id) {
     const struct kw_topology *topology = feed->pubsub->worker->topology;
     int index = topology ? kw_topology_find_addr(topology, feed->node->host, feed->node->port) : -1;
-    return index >= 0 && arg_is(id, topology->standalone ? "-" : topology->nodes[index].id);
+    return index >= 0 && kw_arg_equals(*id, topology->standalone ? "-" : topology->nodes[index].id);
 }
 
 static void take_marker(struct kw_feed *feed, const struct kw_outq *frame) {
@@ -246,7 +237,7 @@ static void take_slots(struct kw_feed *feed, const struct kw_topo_view *view) {
 
 static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
     struct kw_feed *feed = link->owner_ref;
-    if (!feed->head || !feed->head->slots_query) return;
+    if (STAILQ_EMPTY(&feed->ops) || !STAILQ_FIRST(&feed->ops)->slots_query) return;
     struct kw_topo_view *view = NULL;
     struct kw_arg text;
     char *copy = copy_element(reply, 0, &text);
@@ -259,7 +250,7 @@ static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
 
 static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const struct kw_arg *name,
                          const struct kw_arg *channel, const struct kw_outq *frame) {
-    if (kind != KW_TOPIC_SHARD && arg_is(channel, KW_EVENTS_CHANNEL)) {
+    if (kind != KW_TOPIC_SHARD && kw_arg_equals(*channel, KW_EVENTS_CHANNEL)) {
         if (kind == KW_TOPIC_CHANNEL) take_marker(feed, frame);
         return;
     }
@@ -289,12 +280,12 @@ static bool take_frame(struct kw_feed *feed, const char *head, size_t len, const
     if (!take_bulk(&at, end, &what) || !take_bulk(&at, end, &name)) return false;
     for (int i = 0; i < KW_TOPIC_KINDS; i++) {
         enum kw_topic_kind kind = (enum kw_topic_kind)i;
-        bool subscribe = arg_is(&what, words[kind].subscribe);
-        if (arg_is(&what, words[kind].message)) {
+        bool subscribe = kw_arg_equals(what, words[kind].subscribe);
+        if (kw_arg_equals(what, words[kind].message)) {
             channel = name;
             if (kind == KW_TOPIC_PATTERN && !take_bulk(&at, end, &channel)) return false;
             take_message(feed, kind, &name, &channel, frame);
-        } else if (subscribe || arg_is(&what, words[kind].unsubscribe)) {
+        } else if (subscribe || kw_arg_equals(what, words[kind].unsubscribe)) {
             take_answer(feed, kind, subscribe, &name);
         }
     }
@@ -341,8 +332,8 @@ static void learn_owner(struct kw_feed *feed, const struct op *op, const char *t
  */
 static void on_refused(struct kw_link *link, const char *text, size_t len) {
     struct kw_feed *feed = link->owner_ref;
-    if (!feed->head) return;
-    if (feed->head->slots_query) {
+    if (STAILQ_EMPTY(&feed->ops)) return;
+    if (STAILQ_FIRST(&feed->ops)->slots_query) {
         take_slots(feed, NULL);
         return;
     }
@@ -354,13 +345,13 @@ static void on_refused(struct kw_link *link, const char *text, size_t len) {
     }
     if (op->serial == 0) {
         /* The subscription to the markers. Repeat it only if the error is temporary. */
-        feed->wants_markers = len < 7 || memcmp(text, "-NOPERM", 7) != 0;
+        feed->wants_markers = !kw_resp_is_error(text, len, "NOPERM");
     } else if (op->subscribe) {
         uncount_op(feed, op);
         learn_owner(feed, op, text, len);
         struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
         if (topic) kw_topic_source_lost(topic, feed);
-        for (struct op *later = feed->head; later; later = later->next) {
+        for (struct op *later = STAILQ_FIRST(&feed->ops); later; later = STAILQ_NEXT(later, entry)) {
             if (later->subscribe || later->kind != op->kind || later->len != op->len ||
                 memcmp(later->name, op->name, op->len) != 0)
                 continue;
@@ -376,12 +367,8 @@ static void on_refused(struct kw_link *link, const char *text, size_t len) {
 static void on_lost(struct kw_link *link) {
     struct kw_feed *feed = link->owner_ref;
     struct kw_pubsub *pubsub = feed->pubsub;
-    for (struct kw_feed **at = &pubsub->feeds; *at; at = &(*at)->next) {
-        if (*at != feed) continue;
-        *at = feed->next;
-        break;
-    }
-    while (feed->head) {
+    LIST_REMOVE(feed, entry);
+    while (!STAILQ_EMPTY(&feed->ops)) {
         struct op *op = pop(feed);
         if (!op->subscribe && op->uncount) uncount_op(feed, op);
         op_free(op);
@@ -407,7 +394,8 @@ static void on_lost(struct kw_link *link) {
  * may still count it.
  */
 static void release_unsubscribing(struct kw_feed *feed, uint64_t now_us, uint64_t timeout_us) {
-    for (struct op *op = feed->head; op && now_us - op->sent_us >= timeout_us; op = op->next) {
+    for (struct op *op = STAILQ_FIRST(&feed->ops); op && now_us - op->sent_us >= timeout_us;
+         op = STAILQ_NEXT(op, entry)) {
         struct kw_unsubscribing *unsubscribing = op->unsubscribing;
         op->unsubscribing = NULL;
         if (unsubscribing) kw_pubsub_unsubscribing_step(unsubscribing);
@@ -418,15 +406,15 @@ void kw_feed_tick(struct kw_pubsub *pubsub) {
     struct kw_worker *worker = pubsub->worker;
     uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
     struct kw_feed *next;
-    for (struct kw_feed *feed = pubsub->feeds; feed; feed = next) {
-        next = feed->next;
+    for (struct kw_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = next) {
+        next = LIST_NEXT(feed, entry);
         release_unsubscribing(feed, kw_worker_now_us(worker), timeout_us);
         kw_event_filter_tick(&feed->filter, kw_worker_now_us(worker));
         deliver_notifications(feed);
         if (feed->users > 0) update_filter(feed);
         if (feed->broken) {
             kw_link_close(feed->link, "out of memory");
-        } else if (feed->users == 0 && !feed->head && !feed->filter.head) {
+        } else if (feed->users == 0 && STAILQ_EMPTY(&feed->ops) && !feed->filter.head) {
             kw_link_close(feed->link, "no subscribers left");
         }
     }
@@ -440,18 +428,18 @@ static const struct kw_link_owner feed_owner = {
 };
 
 struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node) {
-    for (struct kw_feed *feed = pubsub->feeds; feed; feed = feed->next) {
+    for (struct kw_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = LIST_NEXT(feed, entry)) {
         if (feed->node == node) return feed;
     }
     struct kw_feed *feed = kw_calloc(1, sizeof(*feed));
     feed->pubsub = pubsub;
     feed->node = node;
+    STAILQ_INIT(&feed->ops);
     feed->link = kw_link_new_push(node, &feed_owner, feed);
     if (!feed->link) {
         kw_free(feed);
         return NULL;
     }
-    feed->next = pubsub->feeds;
-    pubsub->feeds = feed;
+    LIST_INSERT_HEAD(&pubsub->feeds, feed, entry);
     return feed;
 }

@@ -93,13 +93,6 @@ bool kw_notify_may_match(enum kw_topic_kind kind, const struct kw_arg *name) {
     return false;
 }
 
-static void put_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out) {
-    char *stored = kw_malloc(name->len + KW_NAME_GROWTH);
-    kw_space_store(space, name->data, name->len, stored);
-    kw_str_append(out, stored, kw_space_stored_length(space, name->data, name->len));
-    kw_free(stored);
-}
-
 /* `rest` is the part of a channel or pattern that starts with the key. `separator` ends the key, unless it is 0. */
 static void route_key(const struct kw_space *space, enum kw_topic_kind kind, struct kw_arg rest, char separator,
                       struct kw_str *out) {
@@ -107,7 +100,8 @@ static void route_key(const struct kw_space *space, enum kw_topic_kind kind, str
     const char *key_end = separator ? memchr(rest.data, separator, literal) : NULL;
     struct kw_arg key = {rest.data, key_end ? (size_t)(key_end - rest.data) : rest.len};
     if (space && (!space->families || key.len <= literal)) {
-        put_stored(space, &key, out); /* a database's prefix has no wildcards, so this also works for a pattern */
+        kw_space_append_stored(space, &key,
+                               out); /* a database's prefix has no wildcards, so this also works for a pattern */
         advance(&rest, key.len);
     } else if (space && kw_families_widen(space->families, &rest, out)) {
         return;
@@ -261,8 +255,7 @@ void kw_notification_translate(const struct kw_notification *notification, unsig
     unsigned database = databases > 1 ? kw_space_owner(stored->data, stored->len) : 0;
     const struct kw_space *space = kw_space_of(kw_space_number(database));
     char *room = kw_malloc(stored->len + 1);
-    struct kw_arg key = space ? kw_space_restore(space, stored->data, stored->len, room) : *stored;
-    if (!key.data) key = *stored;
+    struct kw_arg key = kw_space_client_name(space, *stored, room);
     kw_str_printf(channel, "%s%u__:", notification->format->prefix, database);
     put_layout(notification, notification->format->channel, &key, channel);
     put_layout(notification, notification->format->payload, &key, payload);

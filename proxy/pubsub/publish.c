@@ -43,20 +43,15 @@ static void count_one(struct kw_link *link, struct kw_request *req, const char *
     kw_str_resp_int(out, receivers(link, req, kind, &channel, reply));
 }
 
-static bool word_is(const struct kw_request_parse *parse, const char *base, uint32_t arg, const char *word) {
-    return parse->args[arg].len == strlen(word) && strncasecmp(base + parse->args[arg].off, word, strlen(word)) == 0;
-}
-
 /* Appends one element of EXEC's reply, corrected when its command was PUBLISH or SPUBLISH. */
-static void count_element(struct kw_link *link, const struct kw_request *req, const struct kw_request_parse *parse,
-                          const char *command, const char *element, size_t len, struct kw_str *out) {
-    bool shard = word_is(parse, command, 0, "spublish");
-    if (element[0] != ':' || parse->argc != 3 || !(shard || word_is(parse, command, 0, "publish"))) {
+static void count_element(struct kw_link *link, const struct kw_request *req, const struct kw_arg *argv, size_t argc,
+                          const char *element, size_t len, struct kw_str *out) {
+    bool shard = kw_arg_is(&argv[0], "spublish");
+    if (element[0] == ':' && argc == 3 && (shard || kw_arg_is(&argv[0], "publish"))) {
+        kw_str_resp_int(out, receivers(link, req, shard ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL, &argv[1], element));
+    } else {
         kw_str_append(out, element, len);
-        return;
     }
-    struct kw_arg channel = {command + parse->args[1].off, parse->args[1].len};
-    kw_str_resp_int(out, receivers(link, req, shard ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL, &channel, element));
 }
 
 /*
@@ -66,24 +61,19 @@ static void count_element(struct kw_link *link, const struct kw_request *req, co
 static void count_transaction(struct kw_link *link, struct kw_request *req, const char *reply, size_t len,
                               struct kw_str *out) {
     if (!req->frame.chunk || req->frame.rest.bytes || reply[0] != '*') return;
-    const char *command = req->frame.chunk->data + req->frame.off, *end = command + req->frame.len;
+    struct kw_arg rest = {req->frame.chunk->data + req->frame.off, req->frame.len}, *argv = NULL;
     const char *at = memchr(reply, '\n', len);
-    struct kw_request_parse parse;
-    kw_request_parse_init(&parse);
-    bool ok = at && kw_request_parse(&parse, &kw_request_unlimited, command, req->frame.len) == KW_REQUEST_COMPLETE;
+    bool ok = at && kw_next_words(&rest, &argv);
     if (ok) kw_str_append(out, reply, (size_t)(++at - reply));
     for (uint32_t i = 1; ok && i < req->skip_total; i++) {
         struct kw_reply_scan scan = {0};
-        size_t used = 0;
-        command += parse.frame_len;
-        kw_request_parse_reset(&parse);
-        ok = kw_request_parse(&parse, &kw_request_unlimited, command, (size_t)(end - command)) == KW_REQUEST_COMPLETE &&
-             kw_reply_scan(&scan, at, len - (size_t)(at - reply), &used) == KW_REPLY_DONE;
-        if (ok) count_element(link, req, &parse, command, at, used, out);
+        size_t used = 0, argc = kw_next_words(&rest, &argv);
+        ok = argc && kw_reply_scan(&scan, at, len - (size_t)(at - reply), &used) == KW_REPLY_DONE;
+        if (ok) count_element(link, req, argv, argc, at, used, out);
         at += used;
     }
     if (!ok) kw_str_clear(out);
-    kw_request_parse_deinit(&parse);
+    kw_free(argv);
 }
 
 void kw_publish_count(struct kw_link *link, struct kw_request *req) {

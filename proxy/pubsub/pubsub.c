@@ -34,7 +34,7 @@ void kw_pubsub_free(struct kw_pubsub *pubsub) {
         KW_ASSERT(pubsub->topics[kind].count == 0);
         kw_table_deinit(&pubsub->topics[kind]);
     }
-    KW_ASSERT(!pubsub->feeds);
+    KW_ASSERT(LIST_EMPTY(&pubsub->feeds));
     kw_free(pubsub);
 }
 
@@ -88,23 +88,16 @@ static struct kw_membership *join_topic(struct kw_session *session, enum kw_topi
     member->node.len = own_name ? own_name->len : on_node->len;
     member->session = session;
     member->pending = true;
-    member->next = topic->members;
-    if (topic->members) topic->members->prev = member;
-    topic->members = member;
+    LIST_INSERT_HEAD(&topic->members, member, entry);
     return member;
 }
 
 static void leave_topic(struct kw_membership *member) {
     struct kw_topic *topic = member->topic;
-    if (member->prev) {
-        member->prev->next = member->next;
-    } else {
-        topic->members = member->next;
-    }
-    if (member->next) member->next->prev = member->prev;
+    LIST_REMOVE(member, entry);
     kw_free(member->own_name);
     kw_free(member);
-    if (!topic->members) kw_topic_free(topic);
+    if (LIST_EMPTY(&topic->members)) kw_topic_free(topic);
 }
 
 static struct kw_membership *member_get(struct kw_session *session, enum kw_topic_kind kind,
@@ -183,13 +176,8 @@ bool kw_pubsub_is_renamed(const struct kw_session *session) {
 
 /* ---- SUBSCRIBE */
 
-static void wait_free(struct kw_pubsub *pubsub, struct kw_subscribe_wait *wait) {
-    if (wait->prev) {
-        wait->prev->next = wait->next;
-    } else {
-        pubsub->waits = wait->next;
-    }
-    if (wait->next) wait->next->prev = wait->prev;
+static void wait_free(struct kw_subscribe_wait *wait) {
+    LIST_REMOVE(wait, entry);
     wait->session->rare->sub->wait = NULL;
     kw_free(wait->named);
     kw_free(wait);
@@ -217,7 +205,7 @@ static void finish(struct kw_subscribe_wait *wait) {
                 count_shown(session->rare->sub, wait->kind));
     }
     note_state(session);
-    wait_free(worker->pubsub, wait);
+    wait_free(wait);
     /* Sent even after CLIENT REPLY OFF, because these are pushes and not replies. */
     req->flags &= ~(uint32_t)KW_REQF_SILENT;
     kw_request_reply_text(worker, req, out.data, out.len);
@@ -237,15 +225,15 @@ static void give_up(struct kw_subscribe_wait *wait) {
         }
         if (member && member->pending) member_free(member);
     }
-    wait_free(worker->pubsub, wait);
+    wait_free(wait);
     kw_request_reply_error(worker, req, "CLUSTERDOWN Cannot subscribe on any node within 'request-timeout'");
     kw_request_complete(worker, req);
 }
 
 static void check_waits(struct kw_pubsub *pubsub, uint64_t now_us) {
     struct kw_subscribe_wait *next;
-    for (struct kw_subscribe_wait *wait = pubsub->waits; wait; wait = next) {
-        next = wait->next;
+    for (struct kw_subscribe_wait *wait = LIST_FIRST(&pubsub->waits); wait; wait = next) {
+        next = LIST_NEXT(wait, entry);
         if (all_ready(wait)) {
             finish(wait);
         } else if (now_us >= wait->deadline_us) {
@@ -256,8 +244,8 @@ static void check_waits(struct kw_pubsub *pubsub, uint64_t now_us) {
 
 void kw_pubsub_ready(struct kw_topic *topic) {
     struct kw_membership *next;
-    for (struct kw_membership *member = topic->members; member; member = next) {
-        next = member->next;
+    for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
+        next = LIST_NEXT(member, entry);
         struct kw_subscribe_wait *wait = member->pending ? member->session->rare->sub->wait : NULL;
         if (wait && all_ready(wait)) finish(wait);
     }
@@ -275,9 +263,7 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     wait->named = kw_calloc(count, sizeof(struct kw_membership *));
     wait->count = count;
     wait->deadline_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
-    wait->next = pubsub->waits;
-    if (pubsub->waits) pubsub->waits->prev = wait;
-    pubsub->waits = wait;
+    LIST_INSERT_HEAD(&pubsub->waits, wait, entry);
     rare->sub->wait = wait;
     wait->req = kw_request_new(worker);
     wait->req->flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
@@ -370,7 +356,7 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
 void kw_pubsub_leave(struct kw_session *session) {
     struct kw_subscriber *sub = session->rare ? session->rare->sub : NULL;
     if (!sub) return;
-    if (sub->wait) wait_free(session->worker->pubsub, sub->wait);
+    if (sub->wait) wait_free(sub->wait);
     if (sub->unsubscribing) {
         sub->unsubscribing->session = NULL;
         sub->unsubscribing->req = NULL;
@@ -408,8 +394,8 @@ static int append_frame(struct kw_outq *to, struct kw_pool *pool, const struct k
 
 /* Closes the member's client, which frees all its memberships. Returns the next member, or NULL if none is left. */
 static struct kw_membership *close_subscriber(struct kw_membership *member) {
-    struct kw_membership *next = member->next;
-    while (next && next->session == member->session) next = next->next;
+    struct kw_membership *next = LIST_NEXT(member, entry);
+    while (next && next->session == member->session) next = LIST_NEXT(next, entry);
     kw_session_close(member->session);
     return next;
 }
@@ -417,8 +403,8 @@ static struct kw_membership *close_subscriber(struct kw_membership *member) {
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
     struct kw_pool *pool = topic->pubsub->worker->pool;
     struct kw_membership *next;
-    for (struct kw_membership *member = topic->members; member; member = next) {
-        next = member->next;
+    for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
+        next = LIST_NEXT(member, entry);
         struct kw_session *session = member->session;
         if (member->pending || session->pipeline.closing) continue;
         if (member->own_name) continue; /* it wants notifications only: see kw_pubsub_notify */
@@ -446,8 +432,8 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
     struct kw_str channel = {0}, payload = {0}, text = {0};
     kw_notification_translate(notification, kw_server_limits(worker->server)->databases, &channel, &payload);
     struct kw_membership *next;
-    for (struct kw_membership *member = topic->members; member; member = next) {
-        next = member->next;
+    for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
+        next = LIST_NEXT(member, entry);
         struct kw_session *session = member->session;
         struct kw_arg name = {member->node.key, member->node.len};
         if (member->pending || member->companion || session->pipeline.closing) continue;
@@ -487,8 +473,8 @@ void kw_pubsub_topology(struct kw_pubsub *pubsub) {
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
     if (pubsub->unsettled) place_all(pubsub); /* first, because kw_feed_tick() closes feeds without sources */
-    if (pubsub->feeds) kw_feed_tick(pubsub);
-    if (pubsub->waits) check_waits(pubsub, kw_worker_now_us(pubsub->worker));
+    kw_feed_tick(pubsub);
+    check_waits(pubsub, kw_worker_now_us(pubsub->worker));
 }
 
 /* ---- messages of the proxy's own */
@@ -510,16 +496,12 @@ static void tell_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const 
 void kw_pubsub_tell(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
     struct kw_pubsub *pubsub = worker->pubsub;
     const struct kw_table *patterns = &pubsub->topics[KW_TOPIC_PATTERN];
-    struct kw_arg *matching = kw_calloc(patterns->count + 1, sizeof(*matching));
-    size_t count = 0;
+    struct kw_args matching = {0};
     for (struct kw_table_node *node = NULL; (node = kw_table_next(patterns, node));) {
-        if (!kw_glob_match(node->key, node->len, channel->data, channel->len, false)) continue;
-        matching[count++] = (struct kw_arg){kw_strndup(node->key, node->len), node->len};
+        if (kw_glob_match(node->key, node->len, channel->data, channel->len, false))
+            kw_args_add(&matching, &(struct kw_arg){node->key, node->len}, 1);
     }
     tell_topic(pubsub, KW_TOPIC_CHANNEL, channel, channel, text);
-    for (size_t i = 0; i < count; i++) {
-        tell_topic(pubsub, KW_TOPIC_PATTERN, &matching[i], channel, text);
-        kw_free((void *)matching[i].data);
-    }
-    kw_free(matching);
+    for (size_t i = 0; i < matching.argc; i++) tell_topic(pubsub, KW_TOPIC_PATTERN, &matching.argv[i], channel, text);
+    kw_args_deinit(&matching);
 }

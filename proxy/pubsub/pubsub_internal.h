@@ -3,6 +3,7 @@
 #define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 
 #include <stdint.h>
+#include <sys/queue.h>
 
 #include "base/buffer.h"
 #include "base/table.h"
@@ -14,12 +15,12 @@ struct kw_notification;
 
 /* The subscription of a client to a topic. */
 struct kw_membership {
-    struct kw_table_node node;         /* in the subscriber's table */
-    struct kw_topic *topic;            /* borrowed; it lives as long as it has members */
-    struct kw_session *session;        /* borrowed */
-    struct kw_membership *prev, *next; /* in the topic's list */
-    bool pending;                      /* the client has no confirmation yet, and gets no messages */
-    char *own_name;                    /* own; what the client calls the topic; NULL: as the nodes do. See notify.h */
+    struct kw_table_node node;       /* in the subscriber's table */
+    struct kw_topic *topic;          /* borrowed; it lives as long as it has members */
+    struct kw_session *session;      /* borrowed */
+    LIST_ENTRY(kw_membership) entry; /* in the topic's list */
+    bool pending;                    /* the client has no confirmation yet, and gets no messages */
+    char *own_name;                  /* own; what the client calls the topic; NULL: as the nodes do. See notify.h */
     /* Own; for KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
     struct kw_membership *companion;
 };
@@ -38,7 +39,7 @@ struct kw_topic {
     enum kw_topic_kind kind;
     int slot;        /* for SHARD; else -1 */
     bool everywhere; /* it may match keyspace notifications, so it is subscribed at every primary */
-    struct kw_membership *members;
+    LIST_HEAD(, kw_membership) members;
     struct kw_source *sources; /* own */
     unsigned source_count;
     struct kw_feed *main;     /* borrowed; the feed whose messages are passed on */
@@ -48,7 +49,7 @@ struct kw_topic {
 
 /* A SUBSCRIBE that waits for nodes. A session has at most one. */
 struct kw_subscribe_wait {
-    struct kw_subscribe_wait *prev, *next;
+    LIST_ENTRY(kw_subscribe_wait) entry;
     struct kw_session *session; /* borrowed */
     struct kw_request *req;     /* borrowed; in the session's queue */
     enum kw_topic_kind kind;
@@ -79,8 +80,8 @@ struct kw_subscriber {
 struct kw_pubsub {
     struct kw_worker *worker;
     struct kw_table topics[KW_TOPIC_KINDS]; /* own */
-    struct kw_feed *feeds;                  /* own; list */
-    struct kw_subscribe_wait *waits;        /* list */
+    LIST_HEAD(, kw_feed) feeds;             /* own */
+    LIST_HEAD(, kw_subscribe_wait) waits;
     uint64_t next_serial;
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
     bool unsettled;                         /* some topic is not subscribed where it should be */

@@ -54,7 +54,7 @@ void kw_cmd_script_exists(struct kw_command_call *call) {
         known->here[n] = kw_scripts_find(scripts, sha1->data, sha1->len, kw_scripts_moment(scripts), &text);
     }
     kw_str_deinit(&text);
-    struct kw_gather_options options = {.context = known, .free_context = kw_free};
+    struct kw_broadcast_options options = {.context = known, .free_context = kw_free};
     kw_gather(call, finish_exists, &options);
 }
 
@@ -75,7 +75,7 @@ void kw_cmd_script_show(struct kw_command_call *call) {
     if (kw_scripts_find(scripts, call->argv[2].data, call->argv[2].len, kw_scripts_moment(scripts), &text)) {
         kw_str_resp_bulk(call->out, text.data ? text.data : "", text.len);
     } else {
-        kw_gather(call, finish_show, &(struct kw_gather_options){.tolerant = true});
+        kw_gather(call, finish_show, &(struct kw_broadcast_options){.tolerant = true});
     }
     kw_str_deinit(&text);
 }
@@ -130,15 +130,6 @@ static bool merge_unkillable(struct kw_worker *worker, struct kw_request *parent
     return true;
 }
 
-/* Sends the first two words of the command to every shard, on links that a running script does not block. */
-static void ask_past_scripts(struct kw_command_call *call, const struct kw_broadcast_options *options) {
-    struct kw_str frame = {0};
-    kw_str_resp_array(&frame, 2);
-    for (size_t i = 0; i < 2; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
-    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, options);
-    kw_str_deinit(&frame);
-}
-
 void kw_cmd_script_kill(struct kw_command_call *call) {
     enum kw_txn_script_state state = kw_txn_engine_kill_scripts(call->session->worker->server);
     if (state == KW_TXN_SCRIPT_KILLABLE) {
@@ -147,7 +138,7 @@ void kw_cmd_script_kill(struct kw_command_call *call) {
     }
     struct kw_broadcast_options options = {
         .merge = state == KW_TXN_NO_SCRIPT ? merge_kill : merge_unkillable, .tolerant = true, .admin = true};
-    ask_past_scripts(call, &options);
+    kw_command_broadcast_same(call, &options);
 }
 
 void kw_cmd_function_kill(struct kw_command_call *call) {
@@ -182,5 +173,5 @@ static bool merge_running(struct kw_worker *worker, struct kw_request *parent) {
 
 void kw_cmd_function_stats(struct kw_command_call *call) {
     struct kw_broadcast_options options = {.merge = merge_running, .admin = true};
-    ask_past_scripts(call, &options);
+    kw_command_broadcast_same(call, &options);
 }

@@ -11,6 +11,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "cluster/acl/user.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
@@ -196,11 +198,11 @@ static bool on_fetched(void *ctx, const char *reply, size_t len) {
     struct kw_script_ask *one = ctx;
     struct kw_worker *worker = one->worker;
     struct kw_scripts *scripts = scripts_of(worker);
-    const char *text = memchr(reply, '\n', len);
-    size_t text_len = reply[0] == '$' ? kw_digits(reply + 1, reply + len) : SIZE_MAX;
-    if (text && text_len != SIZE_MAX && one->generation == kw_scripts_generation(scripts)) {
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    struct kw_arg text = kw_resp_take_string(&reader);
+    if (!reader.failed && one->generation == kw_scripts_generation(scripts)) {
         char sha1[KW_SHA1_HEX + 1];
-        kw_scripts_add(scripts, text + 1, text_len, sha1);
+        kw_scripts_add(scripts, text.data, text.len, sha1);
         kw_scripts_set_shared(scripts, sha1, true);
     } else {
         uint64_t now_us = kw_worker_now_us(worker);
@@ -221,14 +223,16 @@ static struct kw_script_ask *fetch(struct kw_worker *worker, const char *sha1) {
 
 /* False: no shard is left that can be asked. */
 static bool ask_next_shard(struct kw_script_ask *one) {
-    static const char list[] = "*3\r\n$8\r\nFUNCTION\r\n$4\r\nLIST\r\n$8\r\nWITHCODE\r\n";
+    struct kw_str frame = {0};
     struct kw_node *node;
-    bool more;
-    while (!one->worker->stopping && (node = kw_nth_shard(one->worker, one->shard++, &more))) {
+    bool more, sent = false;
+    kw_resp_command(&frame, "FUNCTION LIST WITHCODE");
+    while (!sent && !one->worker->stopping && (node = kw_nth_shard(one->worker, one->shard++, &more))) {
         struct kw_link *link = node->failed ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
-        if (link && kw_link_send_call(link, list, sizeof(list) - 1, &one->own) == 0) return true;
+        sent = link && kw_link_send_call(link, frame.data, frame.len, &one->own) == 0;
     }
-    return false;
+    kw_str_deinit(&frame);
+    return sent;
 }
 
 static void on_listed(struct kw_own_call *own, char *text, size_t len) {
@@ -314,8 +318,8 @@ static bool on_flushed(void *ctx, const char *reply, size_t len) {
         "NOQUORUM Cannot reach the leader of the metadata service. No scripts were flushed. Try again.";
     static const char doubt[] = "INDOUBT The metadata service did not respond in time. The scripts may still be "
                                 "cached. Run SCRIPT FLUSH again.";
-    bool refused = len > 9 && memcmp(reply, "-NOQUORUM", 9) == 0;
-    bool unsure = len > 8 && memcmp(reply, "-INDOUBT", 8) == 0;
+    bool refused = kw_resp_is_error(reply, len, "NOQUORUM");
+    bool unsure = kw_resp_is_error(reply, len, "INDOUBT");
     finish(ctx, refused ? none : unsure ? doubt : NULL);
     return true;
 }
@@ -331,10 +335,8 @@ static enum kw_script_turn turn_of_flush(struct kw_session *session) {
         kw_str_deinit(&error);
         return KW_TURN_REFUSED;
     }
-    if (session->pipeline.queue_head) { /* earlier calls may still have to load their scripts on a node */
-        session->pipeline.wait_idle = true;
-        return KW_TURN_WAITS;
-    }
+    if (kw_command_awaits_earlier(session))
+        return KW_TURN_WAITS; /* earlier calls may still have to load their scripts on a node */
     if (!kw_worker_leader(session->worker)) return KW_TURN_RUNS;
     return wait_for(session, ask(session->worker, FLUSH, "", argv, KW_ARRAY_LEN(argv), FLUSH_MS, on_flushed));
 }
@@ -401,10 +403,7 @@ static enum kw_script_turn turn_of_function(struct kw_session *session, const st
     bool known = worker->scripts.registry->functions_us > worker->server->functions_changed_us + CHANGING_US &&
                  kw_functions_reach(worker->scripts.functions, name);
     if (known && now_us - worker->scripts.registry->functions_us < within_us) return KW_TURN_RUNS;
-    if (session->pipeline.queue_head) { /* FUNCTION LOAD may be among those before it */
-        session->pipeline.wait_idle = true;
-        return KW_TURN_WAITS;
-    }
+    if (kw_command_awaits_earlier(session)) return KW_TURN_WAITS; /* FUNCTION LOAD may be among those before it */
     struct kw_script_ask *one = known ? find_ask(worker, FUNCTIONS, "") : NULL;
     if (!one) one = list_functions(worker, name);
     return one ? wait_for(session, one) : KW_TURN_RUNS;
@@ -455,15 +454,16 @@ void kw_script_texts_leave(struct kw_session *session) {
 
 /* The service lacks these texts: it was restored from a backup, or had no leader when they came. */
 static bool on_reported(void *ctx, const char *reply, size_t len) {
-    enum { ITEM = KW_SHA1_HEX + 7 }; /* $40, CRLF, the digest, CRLF */
     struct kw_script_ask *one = ctx;
     struct kw_worker *worker = one->worker;
     struct kw_scripts *scripts = scripts_of(worker);
-    const char *end = reply + len, *at = memchr(reply, '\n', len);
-    for (at = at && reply[0] == '*' ? at + 1 : end; end - at >= ITEM; at += ITEM) {
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    for (size_t left = kw_resp_take_array(&reader); left > 0; left--) {
+        struct kw_arg digest = kw_resp_take_string(&reader);
+        if (digest.len != KW_SHA1_HEX) break;
         char sha1[KW_SHA1_HEX + 1] = "";
         struct kw_str text = {0};
-        memcpy(sha1, at + 5, KW_SHA1_HEX);
+        memcpy(sha1, digest.data, KW_SHA1_HEX);
         if (kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(scripts), &text)) {
             struct kw_arg arg = {text.data ? text.data : "", text.len};
             kw_scripts_set_shared(scripts, sha1, false);

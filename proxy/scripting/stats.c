@@ -82,11 +82,6 @@ static int by_time(const void *a, const void *b) {
     return (one->total_us < two->total_us) - (one->total_us > two->total_us);
 }
 
-static void print_text(struct kw_str *out, const char *name, const char *value) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_text(out, value);
-}
-
 static void print_row(struct kw_scripts *scripts, const struct row *row, int resp, struct kw_str *out) {
     const struct kw_script_use *use = &row->use;
     char title[KW_SCRIPT_TITLE] = "";
@@ -96,8 +91,8 @@ static void print_row(struct kw_scripts *scripts, const struct row *row, int res
     }
     kw_str_deinit(&text);
     kw_str_resp_map(out, resp, 10);
-    print_text(out, "sha1", use->function ? "" : use->name);
-    print_text(out, "name", use->function ? use->name : title);
+    kw_str_resp_named_text(out, "sha1", use->function ? "" : use->name);
+    kw_str_resp_named_text(out, "name", use->function ? use->name : title);
     kw_str_resp_named_int(out, "calls", (long long)use->calls);
     kw_str_resp_named_int(out, "errors", (long long)use->errors);
     kw_str_resp_named_int(out, "slow", (long long)use->slow);
@@ -120,13 +115,10 @@ static void finish(struct kw_worker *worker, void *context, int resp, struct kw_
 
 /* KEYWAY SCRIPTS [count] */
 void kw_cmd_keyway_scripts(struct kw_command_call *call) {
-    long long shown = SHOWN;
-    if (call->argc > 2 && (!kw_arg_int(&call->argv[2], &shown) || shown < -1)) {
-        kw_str_resp_error(call->out, "ERR count should be greater than or equal to -1");
-        return;
-    }
+    size_t shown = SHOWN;
+    if (!kw_command_count_arg(call, 2, &shown)) return;
     struct list *list = kw_calloc(1, sizeof(*list));
-    list->shown = shown < 0 ? SIZE_MAX : (size_t)shown;
+    list->shown = shown;
     struct kw_visit round = {.visit = visit, .finish = finish, .free_context = list_free, .context = list};
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
     kw_visit_start(call->session->worker, req, &round);

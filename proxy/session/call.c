@@ -3,9 +3,11 @@
 
 #include <ctype.h>
 
+#include "base/resp/command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/group.h"
 #include "proxy/session/session.h"
 
 void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
@@ -24,6 +26,40 @@ void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
     kw_request_enqueue(&session->pipeline, req);
     kw_request_reply_text(worker, req, reply->data, reply->len);
     kw_request_complete(worker, req);
+}
+
+bool kw_command_awaits_earlier(struct kw_session *session) {
+    if (session->pipeline.queue_head) session->pipeline.wait_idle = true;
+    return session->pipeline.queue_head != NULL;
+}
+
+void kw_command_broadcast(struct kw_command_call *call, const struct kw_broadcast_options *options, const char *format,
+                          ...) {
+    struct kw_str frame = {0};
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&frame, 0, format, values);
+    va_end(values);
+    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, options);
+    kw_str_deinit(&frame);
+}
+
+void kw_command_broadcast_same(struct kw_command_call *call, const struct kw_broadcast_options *options) {
+    struct kw_str frame = {0};
+    kw_resp_command_argv(&frame, call->argv, call->argc);
+    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, options);
+    kw_str_deinit(&frame);
+}
+
+bool kw_command_count_arg(struct kw_command_call *call, size_t at, size_t *count) {
+    long long value;
+    if (at >= call->argc) return true;
+    if (!kw_arg_int(&call->argv[at], &value) || value < -1) {
+        kw_str_resp_error(call->out, "ERR count should be greater than or equal to -1");
+        return false;
+    }
+    *count = value < 0 ? SIZE_MAX : (size_t)value;
+    return true;
 }
 
 void kw_command_too_many_args(struct kw_command_call *call) {

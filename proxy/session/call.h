@@ -15,6 +15,7 @@
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 
+struct kw_broadcast_options;
 struct kw_request;
 struct kw_session;
 struct kw_worker;
@@ -32,6 +33,22 @@ typedef void kw_command_handler(struct kw_command_call *call);
 
 /* Sends a reply of the proxy, in its place in the pipeline. Does nothing if `reply` is empty. */
 void kw_command_answer(struct kw_session *session, const struct kw_str *reply);
+
+/* Returns true if earlier commands are unanswered. The current one is then given again once they have their replies. */
+bool kw_command_awaits_earlier(struct kw_session *session);
+
+/* Sends a command to the nodes that `options` selects, on behalf of `call`. See base/resp/command.h for the format. */
+void kw_command_broadcast(struct kw_command_call *call, const struct kw_broadcast_options *options, const char *format,
+                          ...) KW_PRINTF(3, 4);
+
+/* Does the same with the client's own command. */
+void kw_command_broadcast_same(struct kw_command_call *call, const struct kw_broadcast_options *options);
+
+/*
+ * Parses the optional limit at argv[at] into `*count`, which keeps its value if there is none. -1 becomes SIZE_MAX.
+ * Returns false after writing an error.
+ */
+bool kw_command_count_arg(struct kw_command_call *call, size_t at, size_t *count);
 
 /* Writes Redis's error for a subcommand that has more arguments than it accepts, although its arity allows them. */
 void kw_command_too_many_args(struct kw_command_call *call);

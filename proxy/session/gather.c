@@ -48,6 +48,8 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
         .replies = kw_calloc(group->part_count, sizeof(redisReply *)),
         .names = kw_calloc(group->part_count, sizeof(char *)),
         .count = group->part_count,
+        .worker = worker,
+        .cmd = parent->cmd,
         .context = gather->context,
         .resp = kw_request_resp(parent),
         .out = &out,
@@ -70,25 +72,19 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
-void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const struct kw_gather_options *options) {
-    struct gather *gather = kw_calloc(1, sizeof(*gather));
-    gather->finish = finish;
-    if (options) {
-        gather->context = options->context;
-        gather->free_context = options->free_context;
-    }
-    struct kw_broadcast_options broadcast = {
-        .merge = merge,
-        .tolerant = options && options->tolerant,
-        .plain = true,
-        .context = gather,
-        .free_context = gather_free,
-    };
-    struct kw_str frame = {0};
-    kw_str_resp_array(&frame, call->argc);
-    for (size_t i = 0; i < call->argc; i++) kw_str_resp_bulk(&frame, call->argv[i].data, call->argv[i].len);
-    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &broadcast);
-    kw_str_deinit(&frame);
+struct kw_broadcast_options kw_gather_options(kw_gather_finish *finish, struct kw_broadcast_options options) {
+    struct gather *gather = kw_malloc(sizeof(*gather));
+    *gather = (struct gather){finish, options.context, options.free_context};
+    options.merge = merge;
+    options.context = gather;
+    options.free_context = gather_free;
+    return options;
+}
+
+void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const struct kw_broadcast_options *options) {
+    struct kw_broadcast_options all = kw_gather_options(finish, options ? *options : (struct kw_broadcast_options){0});
+    all.plain = true;
+    kw_command_broadcast_same(call, &all);
 }
 
 static bool all_say_the_same(const struct kw_gathered *all) {

@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
+#include "proxy/request/group.h"
 
 struct kw_command_call;
 struct kw_outq;
@@ -19,6 +20,8 @@ struct kw_gathered {
     struct redisReply **replies; /* one for each shard; none is NULL */
     const char **names;          /* the address of each shard */
     uint32_t count;
+    struct kw_worker *worker;
+    const struct kw_command *cmd; /* the client's */
     void *context;
     int resp;           /* the client's RESP version, 2 or 3 */
     struct kw_str *out; /* the reply to the client */
@@ -27,14 +30,14 @@ struct kw_gathered {
 /* Writes the reply. Everything in `all` is borrowed for the length of the call. */
 typedef void kw_gather_finish(struct kw_gathered *all);
 
-struct kw_gather_options {
-    bool tolerant; /* pass on errors of shards too; otherwise one of them is the reply */
-    void *context; /* own; freed by free_context */
-    void (*free_context)(void *context);
-};
+/*
+ * Sends the client's command to every shard, in RESP2. `finish` makes the reply. `options` may be NULL, and its `merge`
+ * is ignored. Unless it is `tolerant`, a shard's error is the reply and `finish` is not called.
+ */
+void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const struct kw_broadcast_options *options);
 
-/* Sends the client's command to every shard. `finish` makes the reply. `options` may be NULL. */
-void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const struct kw_gather_options *options);
+/* Returns `options` with a merge function that calls `finish`, for a broadcast of any other command. Use it once. */
+struct kw_broadcast_options kw_gather_options(kw_gather_finish *finish, struct kw_broadcast_options options);
 
 /*
  * Can be called by `finish`: joins texts for people, each under the name of its node, or just one when all are equal.

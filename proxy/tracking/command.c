@@ -25,18 +25,13 @@ struct wish {
 };
 
 static void wish_deinit(struct wish *wish) {
-    kw_tracking_options_deinit(&wish->options);
+    kw_args_deinit(&wish->options.prefixes);
     kw_str_deinit(&wish->error);
 }
 
 static void wish_free(void *context) {
     wish_deinit(context);
     kw_free(context);
-}
-
-static void add_prefix(struct kw_tracking_options *options, const struct kw_arg *prefix) {
-    options->prefixes = kw_realloc(options->prefixes, (options->prefix_count + 1) * sizeof(*options->prefixes));
-    options->prefixes[options->prefix_count++] = (struct kw_arg){kw_strndup(prefix->data, prefix->len), prefix->len};
 }
 
 /* Parses the option at argv[*i]. False when wish->error has been written. */
@@ -64,7 +59,7 @@ static bool take_option(struct kw_command_call *call, struct wish *wish, size_t 
     } else if (kw_arg_is(word, "noloop")) {
         options->noloop = true;
     } else if (kw_arg_is(word, "prefix") && more) {
-        add_prefix(options, &call->argv[++*i]);
+        kw_args_add(&options->prefixes, &call->argv[++*i], 1);
     } else {
         kw_str_resp_error(&wish->error, "ERR syntax error");
         return false;
@@ -89,21 +84,21 @@ static bool begins_with(const struct kw_arg *a, const struct kw_arg *b) {
  */
 static bool prefixes_fit(struct kw_str *out, const struct kw_tracking_options *options,
                          const struct kw_tracking_options *now) {
-    for (size_t i = 0; i < options->prefix_count; i++) {
-        const struct kw_arg *mine = &options->prefixes[i];
+    for (size_t i = 0; i < options->prefixes.argc; i++) {
+        const struct kw_arg *mine = &options->prefixes.argv[i];
         struct kw_arg shown = own_prefix(mine), other;
-        for (size_t k = 0; now && k < now->prefix_count; k++) {
-            if (!begins_with(mine, &now->prefixes[k])) continue;
-            other = own_prefix(&now->prefixes[k]);
+        for (size_t k = 0; now && k < now->prefixes.argc; k++) {
+            if (!begins_with(mine, &now->prefixes.argv[k])) continue;
+            other = own_prefix(&now->prefixes.argv[k]);
             kw_str_resp_error(out,
                               "ERR Prefix '%.*s' overlaps with an existing prefix '%.*s'. Prefixes for a single client "
                               "must not overlap.",
                               (int)shown.len, shown.data, (int)other.len, other.data);
             return false;
         }
-        for (size_t k = i + 1; k < options->prefix_count; k++) {
-            if (!begins_with(mine, &options->prefixes[k])) continue;
-            other = own_prefix(&options->prefixes[k]);
+        for (size_t k = i + 1; k < options->prefixes.argc; k++) {
+            if (!begins_with(mine, &options->prefixes.argv[k])) continue;
+            other = own_prefix(&options->prefixes.argv[k]);
             kw_str_resp_error(out,
                               "ERR Prefix '%.*s' overlaps with another provided prefix '%.*s'. Prefixes for a single "
                               "client must not overlap.",
@@ -115,7 +110,7 @@ static bool prefixes_fit(struct kw_str *out, const struct kw_tracking_options *o
 }
 
 static const char *conflict(const struct kw_tracking_options *options, const struct kw_tracking_options *now) {
-    if (!options->bcast && options->prefix_count) return "PREFIX option requires BCAST mode to be enabled";
+    if (!options->bcast && options->prefixes.argc) return "PREFIX option requires BCAST mode to be enabled";
     if (now && now->bcast != options->bcast) {
         return "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it "
                "with a different mode.";
@@ -135,10 +130,10 @@ static const char *conflict(const struct kw_tracking_options *options, const str
  */
 static void begin(struct kw_session *session, struct kw_tracking_options *options) {
     const struct kw_tracking_options *now = kw_tracking_options(session);
-    bool has_all = !options->bcast || options->prefix_count > 0;
-    for (size_t i = 0; now && i < now->prefix_count; i++) has_all |= now->prefixes[i].len == 0;
-    if (!has_all) add_prefix(options, &(struct kw_arg){"", 0});
-    for (size_t i = 0; now && i < now->prefix_count; i++) add_prefix(options, &now->prefixes[i]);
+    bool has_all = !options->bcast || options->prefixes.argc > 0;
+    for (size_t i = 0; now && i < now->prefixes.argc; i++) has_all |= now->prefixes.argv[i].len == 0;
+    if (!has_all) kw_args_add(&options->prefixes, &(struct kw_arg){"", 0}, 1);
+    if (now) kw_args_add(&options->prefixes, now->prefixes.argv, now->prefixes.argc);
     kw_tracking_start(session, options);
 }
 
@@ -270,12 +265,11 @@ void kw_cmd_client_trackinginfo(struct kw_command_call *call) {
     for (size_t i = 0; i < KW_ARRAY_LEN(flags); i++) {
         if (flags[i].on) kw_str_resp_text(call->out, flags[i].name);
     }
-    kw_str_resp_text(call->out, "redirect");
-    kw_str_resp_int(call->out, now ? (long long)now->redirect : -1);
+    kw_str_resp_named_int(call->out, "redirect", now ? (long long)now->redirect : -1);
     kw_str_resp_text(call->out, "prefixes");
-    kw_str_resp_array(call->out, now ? now->prefix_count : 0);
-    for (size_t i = 0; now && i < now->prefix_count; i++) {
-        struct kw_arg prefix = own_prefix(&now->prefixes[i]);
+    kw_str_resp_array(call->out, now ? now->prefixes.argc : 0);
+    for (size_t i = 0; now && i < now->prefixes.argc; i++) {
+        struct kw_arg prefix = own_prefix(&now->prefixes.argv[i]);
         kw_str_resp_bulk(call->out, prefix.data, prefix.len);
     }
 }

@@ -9,6 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -51,12 +53,6 @@ static struct kw_tracker *tracker_of(const struct kw_session *session) {
     return session->rare ? session->rare->tracker : NULL;
 }
 
-void kw_tracking_options_deinit(struct kw_tracking_options *options) {
-    for (size_t i = 0; i < options->prefix_count; i++) kw_free((void *)options->prefixes[i].data);
-    kw_free(options->prefixes);
-    *options = (struct kw_tracking_options){0};
-}
-
 const struct kw_tracking_options *kw_tracking_options(const struct kw_session *session) {
     const struct kw_tracker *tracker = tracker_of(session);
     return tracker ? &tracker->options : NULL;
@@ -84,8 +80,7 @@ static void on_target_gone(void *ref) {
     if (!session->pipeline.resp3) return;
     struct kw_str text = {0};
     kw_str_resp_push(&text, 3, 2);
-    kw_str_resp_text(&text, "tracking-redir-broken");
-    kw_str_resp_int(&text, (long long)tracker->options.redirect);
+    kw_str_resp_named_int(&text, "tracking-redir-broken", (long long)tracker->options.redirect);
     push_text(session, text.data, text.len);
     kw_str_deinit(&text);
 }
@@ -197,16 +192,11 @@ static bool restore_names(const struct kw_worker *worker, const char *frame, siz
     struct kw_str names = {0};
     size_t count = 0;
     char *room = kw_malloc(len);
-    while (at < end) {
-        const char *line_end = memchr(at, '\n', (size_t)(end - at));
-        size_t size = line_end ? kw_digits(at + 1, line_end) : SIZE_MAX;
-        if (size == SIZE_MAX || (size_t)(end - line_end) < size + 3) break;
-        struct kw_arg stored = {line_end + 1, size}, name = stored;
-        const struct kw_space *space = kw_space_of_stored(stored.data, size);
-        at = stored.data + size + 2;
-        if (kw_space_is_own(stored.data, size)) continue;
-        if (space) name = kw_space_restore(space, stored.data, size, room);
-        if (!name.data) name = stored;
+    struct kw_resp_reader reader = kw_resp_reader_over(at, (size_t)(end - at));
+    while (kw_resp_peek(&reader)) {
+        struct kw_arg stored = kw_resp_take_string(&reader);
+        if (reader.failed || kw_space_is_own(stored.data, stored.len)) continue;
+        struct kw_arg name = kw_space_client_name(kw_space_of_stored(stored.data, stored.len), stored, room);
         kw_str_resp_bulk(&names, name.data, name.len);
         count++;
     }
@@ -218,7 +208,7 @@ static bool restore_names(const struct kw_worker *worker, const char *frame, siz
     }
     kw_str_deinit(&names);
     kw_free(room);
-    return at == end;
+    return !reader.failed;
 }
 
 static void invalidate_stored(struct kw_tracker *tracker, struct tracked_node *tracked, const char *frame, size_t len) {
@@ -284,8 +274,8 @@ static void on_tracking_reply(struct kw_link *link, struct kw_request *req, cons
 static const struct kw_reply_handler tracking_handler = {.reply = on_tracking_reply, .is_setup = true};
 
 static bool has_all_keys(const struct kw_tracking_options *options) {
-    for (size_t i = 0; i < options->prefix_count; i++) {
-        if (options->prefixes[i].len == 0) return true;
+    for (size_t i = 0; i < options->prefixes.argc; i++) {
+        if (options->prefixes.argv[i].len == 0) return true;
     }
     return false;
 }
@@ -296,22 +286,17 @@ static int send_on(struct kw_link *link, const struct tracked_node *tracked, siz
     struct kw_str text = {0};
     /* A node takes no prefix for all keys. It accepts all keys in addition to other prefixes only in this form. */
     if (has_all_keys(options)) prefix_count = 0;
-    size_t words = 3 + (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefix_count * 2 +
+    size_t words = (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefix_count * 2 +
                    (options->optin ? 1U : 0) + (options->optout ? 1U : 0) + (options->noloop ? 1U : 0);
-    kw_str_resp_array(&text, words);
-    kw_str_resp_text(&text, "CLIENT");
-    kw_str_resp_text(&text, "TRACKING");
-    kw_str_resp_text(&text, "ON");
+    kw_resp_command_start(&text, words, "CLIENT TRACKING ON");
     if (tracked->invalidations) {
-        char id[24];
-        snprintf(id, sizeof(id), "%llu", (unsigned long long)tracked->invalidations->node_client_id);
         kw_str_resp_text(&text, "REDIRECT");
-        kw_str_resp_text(&text, id);
+        kw_str_resp_count(&text, tracked->invalidations->node_client_id);
     }
     if (options->bcast) kw_str_resp_text(&text, "BCAST");
     for (size_t i = 0; i < prefix_count; i++) {
         kw_str_resp_text(&text, "PREFIX");
-        kw_str_resp_bulk(&text, options->prefixes[i].data, options->prefixes[i].len);
+        kw_str_resp_bulk(&text, options->prefixes.argv[i].data, options->prefixes.argv[i].len);
     }
     if (options->optin) kw_str_resp_text(&text, "OPTIN");
     if (options->optout) kw_str_resp_text(&text, "OPTOUT");
@@ -328,7 +313,7 @@ static void open_data(struct tracked_node *tracked) {
     link->owner = &tracking_owner;
     link->owner_ref = tracked;
     tracked->data = link;
-    if (send_on(link, tracked, tracked->tracker->options.prefix_count)) kw_link_close(link, "out of memory");
+    if (send_on(link, tracked, tracked->tracker->options.prefixes.argc)) kw_link_close(link, "out of memory");
 }
 
 static struct tracked_node *tracked_open(struct kw_tracker *tracker, struct kw_node *node) {
@@ -428,13 +413,13 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
     session->worker->routes.seq++;
     if (again && !before.redirect == !tracker->options.redirect) {
         /* The nodes keep what they have recorded. */
-        say_again(tracker, tracker->options.prefix_count - before.prefix_count);
+        say_again(tracker, tracker->options.prefixes.argc - before.prefixes.argc);
     } else if (again) {
         /* Invalidations come on other links from now on, and these do not know what was read before. */
         tracked_close_all(tracker);
         flush(tracker);
     }
-    kw_tracking_options_deinit(&before);
+    kw_args_deinit(&before.prefixes);
 }
 
 static void open_all(struct kw_tracker *tracker) {
@@ -469,7 +454,7 @@ void kw_tracking_stop(struct kw_session *session) {
         worker->tracking->trackers = tracker->next;
     }
     if (tracker->next) tracker->next->prev = tracker->prev;
-    kw_tracking_options_deinit(&tracker->options);
+    kw_args_deinit(&tracker->options.prefixes);
     kw_free(tracker);
     session->rare->tracker = NULL;
     session->pipeline.tracking = false;

@@ -37,10 +37,8 @@ struct kw_tracking_options {
     bool bcast, optin, optout, noloop;
     uint64_t redirect;        /* client id; 0: none */
     unsigned redirect_worker; /* index of that client's worker */
-    struct kw_arg *prefixes;  /* own, with their bytes */
-    size_t prefix_count;
+    struct kw_args prefixes;
 };
-void kw_tracking_options_deinit(struct kw_tracking_options *options);
 
 /* Starts tracking, or adds prefixes. Takes ownership of the options. The session must have no requests in flight. */
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options);

@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/acl/user.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
@@ -304,8 +305,7 @@ static void keep_call(struct kw_worker *worker, struct kw_request *req, const st
     size_t bytes = 0;
     for (size_t i = 0; i < argc; i++) bytes += argv[i].len;
     if (bytes > KEPT_CALL_MAX && !req->space) return;
-    kw_str_resp_array(&frame, argc);
-    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
+    kw_resp_command_argv(&frame, argv, argc);
     if (kw_request_keep_copy(worker, req, frame.data, frame.len)) req->flags |= KW_REQF_CLOSE;
     kw_str_deinit(&frame);
 }
@@ -401,8 +401,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
 static void send_silent_exists(struct kw_session *session, const struct kw_str *keys, size_t count) {
     static const struct kw_arg name = {"EXISTS", 6};
     struct kw_str frame = {0};
-    kw_str_resp_array(&frame, 1 + count);
-    kw_str_resp_bulk(&frame, name.data, name.len);
+    kw_resp_command_start(&frame, count, "EXISTS");
     kw_str_append(&frame, keys->data, keys->len);
     struct kw_request *req = kw_request_new(session->worker);
     req->cmd = kw_command_resolve(&name, 1);

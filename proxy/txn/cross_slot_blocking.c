@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/txn/streams.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/names.h"
@@ -110,8 +111,7 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
         struct kw_request *req = kw_request_new_async(pipeline, cmd);
         req->replicas = session->worker->keyspace.names_durable;
         if (pipeline->space) kw_names_mark(req, pipeline->space);
-        kw_str_resp_array(&frame, argc);
-        for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
+        kw_resp_command_argv(&frame, argv, argc);
         (void)kw_request_keep_copy(session->worker, req, frame.data, frame.len); /* needed to push elements back */
         pipeline->wait_idle = true;
         kw_txn_wait(session->worker, req, &want);

@@ -11,6 +11,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/watch.h"
+#include "proxy/session/call.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 
@@ -142,10 +143,7 @@ enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides, kw_aside_run_fn *r
     struct kw_session *session = asides->session;
     struct kw_pipeline_rare *rare = &kw_session_rare(session)->of_pipeline;
     while (!session->pipeline.closing) {
-        if (session->pipeline.queue_head) {
-            session->pipeline.wait_idle = true;
-            return KW_ASIDES_WAIT;
-        }
+        if (kw_command_awaits_earlier(session)) return KW_ASIDES_WAIT;
         if (!asides->stepped && asides->done == asides->early) {
             asides->stepped = true;
             rare->gathers = &asides->of_step;

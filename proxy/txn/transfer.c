@@ -9,6 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -179,8 +181,7 @@ void kw_txn_transfers_flush(struct kw_txn_engine *engine) {
 
 static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
     struct kw_str frame = {0};
-    kw_str_append_text(&frame, "*3\r\n$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n");
-    kw_str_resp_bulk(&frame, script->text.data, script->text.len);
+    kw_resp_command(&frame, "SCRIPT LOAD %.*s", KW_ARG(script->text));
     bool sent = kw_link_send_internal(link, NULL, frame.data, frame.len) == 0;
     kw_str_deinit(&frame);
     return sent;
@@ -326,7 +327,7 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
 
 static void collect(struct kw_txn_transfer *transfer) {
     struct kw_arg reply = {transfer->reply, transfer->reply_len};
-    bool lacks_script = reply.data && !transfer->loads_script && strncmp(reply.data, "-NOSCRIPT", 9) == 0;
+    bool lacks_script = reply.data && !transfer->loads_script && kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
     if (transfer->state == KW_TRANSFER_WATCHING || lacks_script) {
         kw_free(transfer->reply);
         transfer->reply = NULL;

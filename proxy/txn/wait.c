@@ -13,6 +13,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "cluster/slot.h"
 #include "cluster/txn/streams.h"
 #include "proxy/core/pipeline.h"
@@ -44,9 +46,8 @@ struct wait {
     struct wait *next; /* in arrival order */
     struct kw_txn_engine *engine;
     struct kw_request *client;
-    struct kw_txn_want want; /* points into `words` */
-    char *text;              /* owned; the bytes of `words` */
-    struct kw_arg *words;    /* owned; the keys, then the remaining arguments */
+    struct kw_txn_want want; /* points into `args` */
+    struct kw_args args;     /* the keys, then the remaining arguments */
     enum { ASLEEP, CHECKING, CHECKED, POPPING } state;
     uint64_t ticket;
     struct place *places;      /* owned; one per key. NULL until the client has found nothing to pop */
@@ -121,16 +122,13 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     size_t len = frame->bytes;
     char *text = kw_malloc(len + 1);
     len = kw_outq_peek(frame, text, len);
-    const char *at = text + sizeof(head) - 1, *end = text + len;
     if (len > sizeof(head) && memcmp(text, head, sizeof(head) - 1) == 0) {
-        if (*at != '*') wake_all(tracker->engine);
-        while ((at = memchr(at, '$', (size_t)(end - at)))) {
-            const char *lf = memchr(at, '\n', (size_t)(end - at));
-            size_t size = lf ? kw_digits(at + 1, lf - 1) : SIZE_MAX;
-            if (size == SIZE_MAX || (size_t)(end - lf) < size + 3) break;
-            wake(tracker->engine->waits->first, &(struct kw_arg){lf + 1, size});
-            at = lf + 1 + size;
+        struct kw_resp_reader keys = kw_resp_reader_over(text + sizeof(head) - 1, len - (sizeof(head) - 1));
+        for (size_t left = kw_resp_take_array(&keys); left > 0; left--) {
+            struct kw_arg key = kw_resp_take_string(&keys);
+            wake(tracker->engine->waits->first, &key);
         }
+        if (keys.failed) wake_all(tracker->engine);
     }
     kw_free(text);
 }
@@ -168,13 +166,8 @@ static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_
 /* ---- the module's wait queues, which order the clients of different workers and proxies */
 
 static void append_queue_command(const struct wait *wait, const char *action, size_t key, struct kw_str *frame) {
-    char ticket[24];
-    snprintf(ticket, sizeof(ticket), "%" PRIu64, wait->ticket);
-    kw_str_resp_array(frame, 4);
-    kw_str_resp_text(frame, "KW.QUEUE");
-    kw_str_resp_text(frame, action);
-    kw_str_resp_text(frame, ticket);
-    kw_str_resp_bulk(frame, wait->want.keys[key].data, wait->want.keys[key].len);
+    kw_resp_command(frame, "KW.QUEUE %s %llu %.*s", action, (unsigned long long)wait->ticket,
+                    KW_ARG(wait->want.keys[key]));
 }
 
 static void leave_queue(struct wait *wait, size_t key) {
@@ -236,8 +229,7 @@ static void end(struct wait *wait, struct kw_str *reply) {
         wake(engine->waits->first, &wait->want.keys[i]);
     kw_streams_free(wait->want.streams);
     kw_free(wait->places);
-    kw_free(wait->text);
-    kw_free(wait->words);
+    kw_args_deinit(&wait->args);
     kw_free(wait);
 }
 
@@ -268,12 +260,10 @@ static bool is_nil(const struct kw_str *reply) {
 
 /* Finds the key in a reply of the form [key, ...]. Returns false for other replies. */
 static bool key_of(const struct kw_str *reply, struct kw_arg *key) {
-    const char *end = reply->data + reply->len, *lf = memchr(reply->data, '\n', reply->len);
-    const char *name = lf && reply->data[0] == '*' ? memchr(lf + 1, '\n', (size_t)(end - lf - 1)) : NULL;
-    size_t size = name ? kw_digits(lf + 2, name - 1) : SIZE_MAX;
-    if (size == SIZE_MAX || (size_t)(end - name) < size + 3) return false;
-    *key = (struct kw_arg){name + 1, size};
-    return true;
+    struct kw_resp_reader reader = kw_resp_reader_over(reply->data, reply->len);
+    (void)kw_resp_take_array(&reader);
+    *key = kw_resp_take_string(&reader);
+    return !reader.failed;
 }
 
 /* Flattens the reply of LMPOP or ZMPOP to that of BLPOP or BZPOPMIN. */
@@ -382,9 +372,7 @@ static bool send_query(struct wait *wait, size_t key, enum query_kind kind) {
     } else if (kind == QUERY_STREAM) {
         kw_streams_query(wait->want.streams, key, &frame);
     } else {
-        kw_str_resp_array(&frame, 2);
-        kw_str_resp_text(&frame, "EXISTS");
-        kw_str_resp_bulk(&frame, name->data, name->len);
+        kw_resp_command(&frame, "EXISTS %.*s", KW_ARG(*name));
     }
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){{on_answer}, wait, key, kind};
@@ -521,24 +509,6 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
 
 /* ---- setup */
 
-static void copy(struct wait *wait, const struct kw_txn_want *want) {
-    size_t count = want->key_count + want->tail_count, bytes = 1;
-    for (size_t i = 0; i < count; i++) {
-        bytes += (i < want->key_count ? &want->keys[i] : &want->tail[i - want->key_count])->len;
-    }
-    char *at = wait->text = kw_malloc(bytes);
-    wait->words = kw_calloc(count + 1, sizeof(*wait->words));
-    for (size_t i = 0; i < count; i++) {
-        const struct kw_arg *word = i < want->key_count ? &want->keys[i] : &want->tail[i - want->key_count];
-        if (word->len) memcpy(at, word->data, word->len);
-        wait->words[i] = (struct kw_arg){at, word->len};
-        at += word->len;
-    }
-    wait->want = *want;
-    wait->want.keys = wait->words;
-    wait->want.tail = wait->words + want->key_count;
-}
-
 void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_want *want) {
     struct kw_txn_engine *engine = kw_txn_engine_of(worker);
     struct wait *wait = kw_calloc(1, sizeof(*wait));
@@ -549,7 +519,11 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     wait->engine = engine;
     wait->client = client;
     wait->ticket = ++engine->waits->last_id;
-    copy(wait, want);
+    kw_args_add(&wait->args, want->keys, want->key_count);
+    kw_args_add(&wait->args, want->tail, want->tail_count);
+    wait->want = *want;
+    wait->want.keys = wait->args.argv;
+    wait->want.tail = wait->args.argv + want->key_count;
     *engine->waits->last = wait;
     engine->waits->last = &wait->next;
     engine->waits_due = true;
