@@ -38,7 +38,7 @@ void kw_str_append_text(struct kw_str *str, const char *text) {
     kw_str_append(str, text, strlen(text));
 }
 
-KW_PRINTF(2, 0) static void append_format(struct kw_str *str, const char *fmt, va_list args) {
+void kw_str_vprintf(struct kw_str *str, const char *fmt, va_list args) {
     va_list again;
     va_copy(again, args);
     reserve(str, 128);
@@ -56,7 +56,7 @@ KW_PRINTF(2, 0) static void append_format(struct kw_str *str, const char *fmt, v
 void kw_str_printf(struct kw_str *str, const char *fmt, ...) {
     va_list args;
     va_start(args, fmt);
-    append_format(str, fmt, args);
+    kw_str_vprintf(str, fmt, args);
     va_end(args);
 }
 
@@ -134,7 +134,7 @@ void kw_str_resp_error(struct kw_str *str, const char *fmt, ...) {
     size_t start = str->len;
     va_list args;
     va_start(args, fmt);
-    append_format(str, fmt, args);
+    kw_str_vprintf(str, fmt, args);
     va_end(args);
     for (size_t i = start; i < str->len; i++) {
         if (str->data[i] == '\r' || str->data[i] == '\n') str->data[i] = ' ';

@@ -21,6 +21,7 @@ void kw_str_clear(struct kw_str *str);  /* empties the string; keeps the memory 
 void kw_str_append(struct kw_str *str, const void *bytes, size_t len);
 void kw_str_append_text(struct kw_str *str, const char *text);
 void kw_str_printf(struct kw_str *str, const char *fmt, ...) KW_PRINTF(2, 3);
+void kw_str_vprintf(struct kw_str *str, const char *fmt, va_list args) KW_PRINTF(2, 0);
 
 enum { KW_RESP_HEADER_MAX = 24 }; /* the type, 20 digits and CRLF */
 

@@ -21,7 +21,9 @@
 #include "base/net/descriptors.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
+#include "raft/admin/status.h"
 #include "raft/api/api.h"
+#include "raft/commands/proxies.h"
 #include "raft/failover/failover.h"
 #include "raft/leader/leases.h"
 #include "raft/leader/observer.h"
@@ -59,24 +61,25 @@ static void complain(const struct kw_meta_settings *settings, const char *why) {
 
 /* ---- the replica's events */
 
-static void on_applied(void *ctx) {
-    struct kw_meta_server *server = ctx;
-    if (server->closing || !server->observer) return;
-    kw_api_applied(server->api);
+static void update_leader_work(struct kw_meta_server *server) {
     kw_observer_update(server->observer, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
     kw_moves_update(server->moves);
     kw_leases_update(server->leases, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
 }
 
+static void on_applied(void *ctx) {
+    struct kw_meta_server *server = ctx;
+    if (server->closing || !server->observer) return;
+    kw_api_applied(server->api);
+    update_leader_work(server);
+}
+
 static void on_role(void *ctx) {
     struct kw_meta_server *server = ctx;
     if (server->closing || !server->observer) return;
     kw_api_role(server->api);
-    kw_observer_update(server->observer, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
-    kw_failover_update(server->failover);
-    kw_moves_update(server->moves);
-    kw_leases_update(server->leases, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
+    update_leader_work(server);
 }
 
 static void on_fatal(void *ctx, int code, const char *why) {
@@ -117,7 +120,7 @@ static void on_api_closed(void *ctx) {
     uv_close((uv_handle_t *)&server->hand_on, NULL);
 }
 
-static void on_replica_closed(void *ctx) {
+static void on_raft_node_closed(void *ctx) {
     struct kw_meta_server *server = ctx;
     server->raft_node = NULL;
     kw_api_close(server->api, on_api_closed, server);
@@ -148,7 +151,7 @@ static void close_all(struct kw_meta_server *server) {
     kw_moves_close(server->moves, on_moves_closed, server);
     kw_failover_close(server->failover, on_failover_closed, server);
     kw_leases_close(server->leases, on_leases_closed, server);
-    kw_raft_node_close(server->raft_node, on_replica_closed, server);
+    kw_raft_node_close(server->raft_node, on_raft_node_closed, server);
 }
 
 static void on_hand_on_over(uv_timer_t *timer) {
@@ -207,13 +210,14 @@ static int open_api(struct kw_meta_server *server, char *why, size_t why_size) {
     struct kw_api_options options = {
         .cfg = server->cfg,
         .settings = server->settings,
+        .features = kw_meta_features,
         .on_shutdown = on_shutdown,
         .ctx = server,
     };
     return kw_api_open(&server->api, &server->loop, &options, why, why_size);
 }
 
-static int open_replica(struct kw_meta_server *server, char *why, size_t why_size) {
+static int open_raft_node(struct kw_meta_server *server, char *why, size_t why_size) {
     const struct kw_meta_settings *settings = server->settings;
     struct kw_raft_node_options options = {
         .id = (uint64_t)settings->id,
@@ -256,7 +260,7 @@ static int open_all(struct kw_meta_server *server) {
         complain(settings, why);
         return KW_META_EXIT_CONFIG;
     }
-    int err = open_replica(server, why, sizeof(why));
+    int err = open_raft_node(server, why, sizeof(why));
     if (err) {
         complain(settings, why);
         return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_FOLDER;

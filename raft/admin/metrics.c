@@ -1,32 +1,28 @@
 /* The metrics of a metadata node. docs/reference/metrics.md lists them. */
 #include <string.h>
 
-#include "base/resp/cursor.h"
 #include "cluster/migration/operation.h"
 #include "raft/admin/status.h"
 #include "raft/commands/health.h"
 #include "raft/commands/quota.h"
+#include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/maintenance.h"
 
 static uint64_t records(const struct kw_api *api, enum kw_meta_table table) {
-    return kw_ptable_count(kw_meta_state_table(kw_api_state(api), table));
+    return kw_ptable_count(kw_api_table(api, table));
 }
 
 static uint64_t warnings(const struct kw_api *api) {
-    struct kw_str list = {0};
-    struct kw_resp_item head = {0};
-    kw_api_warnings(api, &list);
-    kw_resp_next(&(struct kw_resp_cursor){list.data, list.data + list.len}, &head);
-    kw_str_deinit(&list);
-    return head.count;
+    struct kw_api_list list = kw_api_warnings(api);
+    kw_str_deinit(&list.items);
+    return list.count;
 }
 
 static uint64_t slots_to_move(const struct kw_api *api) {
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_OPERATIONS);
     struct kw_ptable_item item;
     struct kw_move_op op;
-    if (!kw_ptable_get(table, KW_MOVE_KEY, strlen(KW_MOVE_KEY), &item) || !kw_api_op_runs(&item)) return 0;
+    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_MOVE_KEY, &item) || !kw_api_op_runs(&item)) return 0;
     if (!kw_move_op_parse(&op, item.value, item.value_len)) return 0;
     uint64_t slots = op.total - op.moved - op.left;
     kw_move_op_deinit(&op);
@@ -83,7 +79,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_tender_problem(kw_failover_tender(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
-        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(state), "Failovers and slot migrations in progress."},
+        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
         {"keyway_meta_warnings", KW_GAUGE, warnings(api), "Active warnings, as listed by keyway-cli status."},
     };

@@ -1,5 +1,8 @@
 /* KEYWAY OVERVIEW: all that a status page shows of the service, in one reply, from this node's own state. */
 #include "raft/admin/status.h"
+#include "raft/commands/locks.h"
+#include "raft/commands/proxies.h"
+#include "raft/commands/status.h"
 
 enum {
     LOCKS_SHOWN = 10,
@@ -30,9 +33,9 @@ static void put_locks(struct kw_api_call *call) {
     struct named_lock first[LOCKS_SHOWN];
     size_t count = most_wanted(state, first);
     kw_str_resp_map(call->out, call->resp, 3);
-    kw_api_pair_int(call->out, "count", (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_LOCKS)));
-    kw_api_pair_int(call->out, "library_keys",
-                    (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_RECIPE_KEYS)));
+    kw_str_resp_named_int(call->out, "count", (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_LOCKS)));
+    kw_str_resp_named_int(call->out, "library_keys",
+                          (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_RECIPE_KEYS)));
     kw_str_resp_text(call->out, "first");
     kw_str_resp_array(call->out, count);
     for (size_t i = 0; i < count; i++) kw_api_lock_row(call, call->out, &first[i].name, &first[i].lock);
@@ -50,3 +53,10 @@ void kw_api_overview(struct kw_api_call *call) {
         parts[i].put(call);
     }
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|overview", 2, KW_API_LOCAL, 0, kw_api_overview, 0, "", "Return this node's data for the status page: STATUS, OPS, PROXIES and the locks with the most waiters."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_overview_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -22,7 +22,8 @@ struct report {
     uint64_t at_ms;
 };
 
-struct kw_api_reports {
+struct reports {
+    bool active; /* someone is viewing a status page */
     struct kw_table by_proxy;
     size_t bytes;
     uint64_t asked_ms;
@@ -30,16 +31,20 @@ struct kw_api_reports {
     bool fetching;
 };
 
+static struct reports *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_reports_feature);
+}
+
 static struct report *report_of(struct kw_table_node *node) {
     return node ? KW_CONTAINER_OF(node, struct report, node) : NULL;
 }
 
 /* The first one for NULL. */
-static struct report *next_report(const struct kw_api_reports *all, const struct report *report) {
-    return all ? report_of(kw_table_next(&all->by_proxy, report ? &report->node : NULL)) : NULL;
+static struct report *next_report(const struct reports *all, const struct report *report) {
+    return report_of(kw_table_next(&all->by_proxy, report ? &report->node : NULL));
 }
 
-static void drop(struct kw_api_reports *all, struct report *report) {
+static void drop(struct reports *all, struct report *report) {
     kw_table_remove(&all->by_proxy, &report->node);
     all->bytes -= sizeof(*report) + report->id.len + report->bytes.len;
     kw_str_deinit(&report->id);
@@ -49,15 +54,15 @@ static void drop(struct kw_api_reports *all, struct report *report) {
 
 static void drop_older(struct kw_api *api, uint64_t age_ms) {
     struct report *next;
-    for (struct report *report = next_report(api->reports, NULL); report; report = next) {
-        next = next_report(api->reports, report);
-        if (uv_now(api->loop) - report->at_ms >= age_ms) drop(api->reports, report);
+    for (struct report *report = next_report(state_of(api), NULL); report; report = next) {
+        next = next_report(state_of(api), report);
+        if (uv_now(api->loop) - report->at_ms >= age_ms) drop(state_of(api), report);
     }
 }
 
 static void keep(struct kw_api *api, struct kw_arg id, struct kw_arg bytes) {
-    struct kw_api_reports *all = api->reports;
-    if (!all || id.len == 0 || bytes.len == 0) return;
+    struct reports *all = state_of(api);
+    if (!all->active || id.len == 0 || bytes.len == 0) return;
     struct report *report = report_of(kw_table_find(&all->by_proxy, id.data, id.len));
     size_t size = sizeof(*report) + id.len + bytes.len;
     if (report) drop(all, report);
@@ -72,7 +77,7 @@ static void keep(struct kw_api *api, struct kw_arg id, struct kw_arg bytes) {
 
 static void on_fetched(void *ctx, const struct redisReply *reply) {
     struct kw_api *api = ctx;
-    api->reports->fetching = false;
+    state_of(api)->fetching = false;
     if (!reply || reply->type != REDIS_REPLY_ARRAY) return;
     drop_older(api, 0);
     for (size_t i = 0; i + 1 < reply->elements; i += 2) {
@@ -82,7 +87,7 @@ static void on_fetched(void *ctx, const struct redisReply *reply) {
 }
 
 static void fetch(struct kw_api *api) {
-    struct kw_api_reports *all = api->reports;
+    struct reports *all = state_of(api);
     const char *argv[] = {"KEYWAY", "PROXY", "REPORTS"};
     if (!all->leader) all->leader = kw_reporter_new(api->loop, api->raft_node, api->options.settings->secret);
     kw_reporter_follow(all->leader);
@@ -90,9 +95,9 @@ static void fetch(struct kw_api *api) {
 }
 
 void kw_api_reports_refresh(struct kw_api *api) {
-    if (!api->reports) api->reports = kw_calloc(1, sizeof(*api->reports));
-    if (uv_now(api->loop) - api->reports->asked_ms < ASK_MS) return;
-    api->reports->asked_ms = uv_now(api->loop);
+    state_of(api)->active = true;
+    if (uv_now(api->loop) - state_of(api)->asked_ms < ASK_MS) return;
+    state_of(api)->asked_ms = uv_now(api->loop);
     if (api->leading) {
         kw_api_watch_ask_reports(api);
     } else {
@@ -101,15 +106,15 @@ void kw_api_reports_refresh(struct kw_api *api) {
 }
 
 /* REPORT id bytes */
-void kw_api_proxy_report(struct kw_api_call *call) {
+static void handle_proxy_report(struct kw_api_call *call) {
     keep(call->api, call->args[0], call->args[1]);
     kw_str_resp_simple(call->out, "OK");
 }
 
-void kw_api_proxy_reports(struct kw_api_call *call) {
+static void handle_proxy_reports(struct kw_api_call *call) {
     if (call->api->leading) kw_api_reports_refresh(call->api);
-    const struct kw_api_reports *all = call->api->reports;
-    kw_str_resp_map(call->out, call->resp, all ? all->by_proxy.count : 0);
+    const struct reports *all = state_of(call->api);
+    kw_str_resp_map(call->out, call->resp, all->by_proxy.count);
     for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report)) {
         kw_str_resp_bulk(call->out, report->id.data, report->id.len);
         kw_str_resp_bulk(call->out, report->bytes.data, report->bytes.len);
@@ -117,23 +122,31 @@ void kw_api_proxy_reports(struct kw_api_call *call) {
 }
 
 json_t *kw_api_reports_json(const struct kw_api *api) {
-    const struct kw_api_reports *all = api->reports;
+    const struct reports *all = state_of(api);
     json_t *json = json_array();
     for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report))
         json_array_append_new(json, kw_json_from_resp(report->bytes.data, report->bytes.len));
     return json;
 }
 
-void kw_api_reports_tick(struct kw_api *api) {
-    drop_older(api, KEPT_MS);
-    if (api->reports && uv_now(api->loop) - api->reports->asked_ms > KEPT_MS) kw_api_reports_close(api);
+static void deactivate(struct kw_api *api) {
+    struct reports *all = state_of(api);
+    if (all->leader) kw_reporter_close(all->leader, NULL, NULL);
+    drop_older(api, 0);
+    kw_table_deinit(&all->by_proxy);
+    *all = (struct reports){0};
 }
 
-void kw_api_reports_close(struct kw_api *api) {
-    if (!api->reports) return;
-    if (api->reports->leader) kw_reporter_close(api->reports->leader, NULL, NULL);
-    drop_older(api, 0);
-    kw_table_deinit(&api->reports->by_proxy);
-    kw_free(api->reports);
-    api->reports = NULL;
+static void on_tick(struct kw_api *api) {
+    drop_older(api, KEPT_MS);
+    if (state_of(api)->active && uv_now(api->loop) - state_of(api)->asked_ms > KEPT_MS) deactivate(api);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|proxy|report", 5, KW_API_LOCAL, 0, handle_proxy_report, 0, "<id> <bytes>", "Submit a proxy's traffic, slow commands and hot keys for the status page."},
+    {"keyway|proxy|reports", 3, KW_API_LOCAL, 0, handle_proxy_reports, 0, "", "Return the latest report from each proxy and request new reports."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_reports_feature = {
+    rows, KW_ARRAY_LEN(rows), sizeof(struct reports), {[KW_API_ON_TICK] = on_tick, [KW_API_ON_CLOSE] = deactivate}};

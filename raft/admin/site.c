@@ -3,6 +3,8 @@
 
 #include "base/resp/json.h"
 #include "raft/admin/status.h"
+#include "raft/commands/connection.h"
+#include "raft/commands/status.h"
 
 enum { BEHIND_MAX = 1024 }; /* committed entries that a ready node may not have applied yet */
 
@@ -62,11 +64,15 @@ int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {
         .source = &source,
         .ctx = api,
     };
-    return kw_site_open(&api->site, api->loop, &options, why, why_size);
+    struct kw_site **site = kw_api_feature_state(api, &kw_site_feature);
+    int err = kw_site_open(site, api->loop, &options, why, why_size);
+    if (*site) api->metrics_port = settings->metrics.port;
+    return err;
 }
 
-void kw_api_site_close(struct kw_api *api) {
-    kw_site_close(api->site);
-    api->site = NULL;
-    kw_api_reports_close(api);
+static void on_close(struct kw_api *api) {
+    struct kw_site **site = kw_api_feature_state(api, &kw_site_feature);
+    kw_site_close(*site);
 }
+
+const struct kw_api_feature kw_site_feature = {NULL, 0, sizeof(struct kw_site *), {[KW_API_ON_CLOSE] = on_close}};

@@ -7,10 +7,13 @@
 
 #include "base/json.h"
 #include "base/metrics/exposition.h"
-#include "raft/api/api_internal.h"
+#include "raft/api/call.h"
 
-/* ---- site.c; see also kw_api_open_site */
-void kw_api_site_close(struct kw_api *api);
+extern const struct kw_api_feature kw_site_feature, kw_overview_feature, kw_reports_feature;
+
+/* ---- site.c */
+/* Opens `metrics-port`, which is closed with the API. Returns as kw_site_open does. */
+int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
 
 /* ---- metrics.c */
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e);
@@ -23,8 +26,5 @@ kw_api_handler kw_api_overview;
 void kw_api_reports_refresh(struct kw_api *api);
 /* Returns the stored reports as a new JSON array. */
 json_t *kw_api_reports_json(const struct kw_api *api);
-void kw_api_reports_tick(struct kw_api *api);
-void kw_api_reports_close(struct kw_api *api);
-kw_api_handler kw_api_proxy_report, kw_api_proxy_reports;
 
 #endif

@@ -1,6 +1,6 @@
 /*
  * Opening and closing the API, its listeners, and its part in each loop turn: replies are written in the prepare phase,
- * before the loop waits again. It sends heartbeats to watchers; once a second it removes proxies that have gone silent,
+ * before the loop waits again. It sends heartbeats to watchers; once a second it runs the features' periodic work
  * and gives memory back.
  */
 #include "raft/api/api.h"
@@ -18,7 +18,7 @@
 #include "base/random.h"
 #include "base/warning.h"
 #include "cluster/topology/lease.h"
-#include "raft/admin/status.h"
+
 #include "raft/api/api_internal.h"
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };
@@ -27,7 +27,19 @@ bool kw_api_needs_secret(const struct kw_api *api) {
     return api->options.settings->secret[0] != '\0';
 }
 
+void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature *feature) {
+    size_t i = 0;
+    for (; api->options.features[i] != feature; i++) KW_ASSERT(api->options.features[i]);
+    return api->feature_states[i];
+}
+
 /* ---- events */
+
+static void run_hooks(struct kw_api *api, enum kw_api_event event) {
+    for (const struct kw_api_feature *const *feature = api->options.features; *feature; feature++) {
+        if ((*feature)->hooks[event]) (*feature)->hooks[event](api);
+    }
+}
 
 static void on_prepare(uv_prepare_t *handle) {
     kw_api_flush(handle->data);
@@ -55,17 +67,12 @@ static void on_tick(uv_timer_t *timer) {
     kw_api_unslow(api);
     if (!api->raft_node) return;
     watch_leader(api);
-    kw_api_proxies_tick(api);
-    kw_api_recipe_tick(api);
-    kw_api_scripts_tick(api);
-    kw_api_families_tick(api);
-    kw_api_counts_tick(api);
-    kw_api_reports_tick(api);
+    run_hooks(api, KW_API_ON_TICK);
 }
 
 static void on_heartbeat(uv_timer_t *timer) {
     struct kw_api *api = timer->data;
-    if (api->raft_node && api->watchers) kw_api_watch_alive(api);
+    if (api->raft_node && api->watcher_count) kw_api_watch_alive(api);
 }
 
 static void take_connection(uv_stream_t *listener, int status, bool tls) {
@@ -88,15 +95,13 @@ static void on_tls_connection(uv_stream_t *listener, int status) {
     take_connection(listener, status, true);
 }
 
-void kw_api_applied(struct kw_api *api) {
-    if (api->raft_node) kw_api_watch_applied(api);
-}
-
 void kw_api_role(struct kw_api *api) {
     if (!api->raft_node) return;
-    kw_api_proxies_role(api);
-    kw_api_recipe_role(api);
-    if (kw_raft_node_leader(api->raft_node, NULL) != api->alive_leader) kw_api_watch_alive(api);
+    bool was_leading = api->leading;
+    api->leading = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER;
+    if (api->leading != was_leading) run_hooks(api, KW_API_ON_LEADERSHIP);
+    run_hooks(api, KW_API_ON_ROLE);
+    kw_api_watch_role(api);
 }
 
 /* ---- opening */
@@ -105,7 +110,6 @@ static int listen_on(struct kw_api *api, int fd, uv_connection_cb on_connection)
     uv_tcp_t *tcp = &api->listeners[api->listener_count++];
     uv_tcp_init(api->loop, tcp);
     tcp->data = api;
-    api->open_handles++;
     int err = uv_tcp_open(tcp, fd);
     if (err) {
         close(fd);
@@ -129,6 +133,18 @@ static int open_port(struct kw_api *api, long long port, uv_connection_cb on_con
     return err ? KW_EIO : 0;
 }
 
+static void open_features(struct kw_api *api) {
+    const struct kw_api_feature *const *features = api->options.features;
+    size_t count = 0;
+    while (features[count]) count++;
+    kw_api_commands_init(&api->table, features);
+    api->feature_states = kw_calloc(count + 1, sizeof(*api->feature_states));
+    for (size_t i = 0; i < count; i++) {
+        if (features[i]->state_size) api->feature_states[i] = kw_calloc(1, features[i]->state_size);
+    }
+    run_hooks(api, KW_API_ON_OPEN);
+}
+
 int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_options *options, char *why,
                 size_t why_size) {
     struct kw_api *api = kw_calloc(1, sizeof(*api));
@@ -144,9 +160,10 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     uv_timer_init(loop, &api->tick);
     uv_timer_init(loop, &api->heartbeat);
     api->flush.data = api->awake.data = api->tick.data = api->heartbeat.data = api;
-    kw_scheduler_init(&api->scheduler, loop);
-    api->scheduler.idle.data = api;
-    api->open_handles = 5;
+    api->references = 1;
+    api->watchers = kw_api_watchers_new();
+    TAILQ_INIT(&api->sessions);
+    open_features(api);
     *out = api;
     int err = open_port(api, options->settings->port, on_plain_connection, why, why_size);
     return err ? err : open_port(api, options->settings->tls.port, on_tls_connection, why, why_size);
@@ -169,15 +186,15 @@ void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_
 
 /* ---- closing */
 
-static void free_when_last(struct kw_api *api) {
-    if (--api->open_handles > 0) return;
+void kw_api_unref(struct kw_api *api) {
+    if (--api->references > 0) return;
     void (*closed)(void *) = api->closed;
     void *ctx = api->closed_ctx;
-    kw_api_watch_deinit(api);
-    kw_api_proxies_deinit(api);
-    kw_api_scripts_deinit(api);
-    kw_api_counts_deinit(api);
-    kw_scheduler_deinit(&api->scheduler);
+    run_hooks(api, KW_API_ON_FREE);
+    for (size_t i = 0; api->options.features[i]; i++) kw_free(api->feature_states[i]);
+    kw_free(api->feature_states);
+    kw_free(api->table.rows);
+    kw_api_watchers_free(api->watchers);
     kw_str_deinit(&api->scratch);
     kw_pool_free(api->pool);
     kw_free(api->argv);
@@ -187,26 +204,19 @@ static void free_when_last(struct kw_api *api) {
 }
 
 static void on_handle_closed(uv_handle_t *handle) {
-    free_when_last(handle->data);
+    kw_api_unref(handle->data);
 }
 
-void kw_api_session_gone(struct kw_api_session *session) {
-    struct kw_api *api = session->api;
-    for (struct kw_api_session **at = &api->dirty; session->dirty && *at; at = &(*at)->dirty_next) {
-        if (*at != session) continue;
-        *at = session->dirty_next;
-        break;
-    }
-    kw_free(session);
-    free_when_last(api);
+void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle) {
+    api->references++;
+    handle->data = api;
+    uv_close(handle, on_handle_closed);
 }
 
 void kw_api_stop_accepting(struct kw_api *api) {
     if (api->shut) return;
     api->shut = true;
-    for (unsigned i = 0; i < api->listener_count; i++) {
-        uv_close((uv_handle_t *)&api->listeners[i], on_handle_closed);
-    }
+    for (unsigned i = 0; i < api->listener_count; i++) kw_api_close_handle(api, (uv_handle_t *)&api->listeners[i]);
 }
 
 void kw_api_stop_serving(struct kw_api *api) {
@@ -216,23 +226,23 @@ void kw_api_stop_serving(struct kw_api *api) {
     api->failover = NULL;
     api->leases = NULL;
     api->moves = NULL;
-    kw_scheduler_drain(&api->scheduler);
-    for (struct kw_api_session *session = api->sessions; session; session = session->next) {
-        kw_api_read_stop(session);
+    run_hooks(api, KW_API_ON_STOP);
+    for (struct kw_api_session *session = TAILQ_FIRST(&api->sessions); session; session = TAILQ_NEXT(session, link)) {
+        kw_stream_read(&session->stream, false);
     }
 }
 
 void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx) {
     api->closed = closed;
     api->closed_ctx = ctx;
-    kw_api_site_close(api);
+    run_hooks(api, KW_API_ON_CLOSE);
     kw_api_stop_accepting(api);
     kw_api_stop_serving(api);
     kw_api_flush(api);
-    while (api->sessions) kw_api_close_session(api->sessions);
-    uv_close((uv_handle_t *)&api->flush, on_handle_closed);
-    uv_close((uv_handle_t *)&api->awake, on_handle_closed);
-    uv_close((uv_handle_t *)&api->scheduler.idle, on_handle_closed);
-    uv_close((uv_handle_t *)&api->tick, on_handle_closed);
-    uv_close((uv_handle_t *)&api->heartbeat, on_handle_closed);
+    while (!TAILQ_EMPTY(&api->sessions)) kw_api_close_session(TAILQ_FIRST(&api->sessions));
+    kw_api_close_handle(api, (uv_handle_t *)&api->flush);
+    kw_api_close_handle(api, (uv_handle_t *)&api->awake);
+    kw_api_close_handle(api, (uv_handle_t *)&api->tick);
+    kw_api_close_handle(api, (uv_handle_t *)&api->heartbeat);
+    kw_api_unref(api);
 }

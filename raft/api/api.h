@@ -20,25 +20,21 @@
 #include "raft/store/node.h"
 
 struct kw_api;
+struct kw_api_feature;
 
 struct kw_api_options {
-    struct kw_config *cfg;                   /* borrowed */
-    const struct kw_meta_settings *settings; /* borrowed; read when needed, so that changes hold at once */
-    void (*on_shutdown)(void *ctx);          /* a client sent SHUTDOWN */
+    struct kw_config *cfg;                        /* borrowed */
+    const struct kw_meta_settings *settings;      /* borrowed; read when needed, so that changes hold at once */
+    const struct kw_api_feature *const *features; /* borrowed; NULL-terminated (see call.h) */
+    void (*on_shutdown)(void *ctx);               /* a client sent SHUTDOWN */
     void *ctx;
 };
 
 /* Binds every address of `bind`, but accepts no clients yet. 0, or KW_EINVALID, KW_EIO with the reason in `why`. */
 int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_options *options, char *why, size_t why_size);
-/* Opens `metrics-port`, which is closed with the API. Returns as kw_site_open does. */
-int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
 /* Begins to accept clients. All are borrowed until kw_api_stop_serving. */
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
                   struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves);
-
-/* Whether every proxy that may live has stopped sending requests to the primary that the failover of that version
- * replaces. Only the leader knows. */
-bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version);
 
 /* The replica's events: entries were applied; role, term or leader changed. */
 void kw_api_applied(struct kw_api *api);

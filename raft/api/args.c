@@ -1,10 +1,10 @@
 /* Parses arguments, and writes small parts of replies. Pure: no connection, no state. */
 #include <stdio.h>
 #include <string.h>
-#include <strings.h>
 
 #include "base/base.h"
 #include "base/error.h"
+#include "base/secret.h"
 #include "raft/api/api_internal.h"
 
 enum { SHOWN_MAX = 128 };
@@ -42,65 +42,82 @@ bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZ
     return any != 0; /* all zero stands for none */
 }
 
+bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64_t *value) {
+    return kw_api_u64(arg, value) || KW_API_REJECT(call->out, "ERR value is not an integer or out of range");
+}
+
+bool kw_api_parse_flag(struct kw_api_call *call, size_t at, const char *keyword, bool *given) {
+    *given = call->arg_count == at + 1 && kw_arg_is(&call->args[at], keyword);
+    return call->arg_count == at + *given || kw_api_syntax(call);
+}
+
 bool kw_api_expect(struct kw_str *out, const struct kw_arg *words, size_t count, bool may_be_absent, uint64_t *expect) {
     *expect = KW_EXPECT_ANY;
     if (count == 0) return true;
-    if (count != 2 || !kw_arg_is(&words[0], "expect")) {
-        kw_str_resp_error(out, "ERR syntax error");
-        return false;
-    }
+    if (count != 2 || !kw_arg_is(&words[0], "expect")) return KW_API_REJECT(out, "ERR syntax error");
     if (may_be_absent && kw_arg_is(&words[1], "absent")) {
         *expect = KW_EXPECT_ABSENT;
         return true;
     }
     if (kw_api_u64(&words[1], expect) && *expect != KW_EXPECT_ANY) return true;
-    kw_str_resp_error(out, may_be_absent ? "ERR EXPECT requires a version or ABSENT" : "ERR EXPECT requires a version");
-    return false;
+    return KW_API_REJECT(out,
+                         may_be_absent ? "ERR EXPECT requires a version or ABSENT" : "ERR EXPECT requires a version");
 }
 
-static const struct kw_api_table tables[] = {
-#define X(name, text, key, value, count, level) {KW_META_##name, text, key, value},
-    KW_META_TABLES(X)
+bool kw_api_table_find(struct kw_str *out, const struct kw_arg *word, enum kw_meta_table *table) {
+#define X(name, text, key, value, count, level) " " text
+    static const char names[] = KW_META_TABLES(X);
 #undef X
-};
-
-bool kw_api_table_find(struct kw_str *out, const struct kw_arg *word, struct kw_api_table *table) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
-        if (!kw_arg_is(word, tables[i].name)) continue;
-        *table = tables[i];
-        return true;
-    }
-    char names[160] = "";
-    for (size_t i = 0, at = 0; i < KW_ARRAY_LEN(tables); i++) {
-        at += (size_t)snprintf(names + at, sizeof(names) - at, " %s", tables[i].name);
-    }
-    kw_str_resp_error(out, "ERR unknown table '%.*s'. Valid tables:%s", kw_api_shown(word), word->data, names);
-    return false;
+    *table = kw_meta_table_find(word->data, word->len);
+    if (*table != KW_META_TABLE_COUNT) return true;
+    return KW_API_REJECT(out, "ERR unknown table '%.*s'. Valid tables:%s", kw_api_shown(word), word->data, names);
 }
 
-bool kw_api_table_fits(struct kw_str *out, const struct kw_api_table *table, const struct kw_arg *key,
+bool kw_api_table_fits(struct kw_str *out, enum kw_meta_table table, const struct kw_arg *key,
                        const struct kw_arg *value) {
-    if (key->len == 0) {
-        kw_str_resp_error(out, "ERR the key must not be empty");
-    } else if (key->len > table->key_max) {
-        kw_str_resp_error(out, "ERR the key is too long (%zu bytes). The limit for table '%s' is %zu bytes", key->len,
-                          table->name, table->key_max);
-    } else if (value && value->len > table->value_max) {
-        kw_str_resp_error(out, "ERR the value is too long (%zu bytes). The limit for table '%s' is %zu bytes",
-                          value->len, table->name, table->value_max);
-    } else {
-        return true;
+    const struct kw_meta_table_limits *limits = &kw_meta_tables[table];
+    if (key->len == 0) return KW_API_REJECT(out, "ERR the key must not be empty");
+    if (key->len > limits->key_max) {
+        return KW_API_REJECT(out, "ERR the key is too long (%zu bytes). The limit for table '%s' is %zu bytes",
+                             key->len, limits->name, limits->key_max);
     }
-    return false;
+    if (!value || value->len <= limits->value_max) return true;
+    return KW_API_REJECT(out, "ERR the value is too long (%zu bytes). The limit for table '%s' is %zu bytes",
+                         value->len, limits->name, limits->value_max);
+}
+
+bool kw_api_setting_is_public(struct kw_str *out, const struct kw_arg *name) {
+    if (!kw_secret_name(name->data, name->len)) return true;
+    return KW_API_REJECT(out,
+                         "ERR '%.*s' is a secret and cannot be stored as a cluster-wide setting. Set it on each proxy",
+                         kw_api_shown(name), name->data);
+}
+
+int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name) {
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (kw_arg_is(name, map->nodes[i].id) || kw_arg_is(name, kw_api_node_address(&map->nodes[i]).text))
+            return (int)i;
+    }
+    kw_str_resp_error(call->out, "ERR no such node '%.*s'. KEYWAY NODES lists the IDs and addresses",
+                      kw_api_shown(name), name->data);
+    return -1;
+}
+
+struct kw_record kw_api_record(enum kw_meta_table table, struct kw_arg key, const struct kw_arg *value,
+                               uint64_t expect) {
+    return (struct kw_record){
+        .type = value ? KW_RECORD_PUT : KW_RECORD_DELETE,
+        .table = table,
+        .expect = expect,
+        .key = key.data,
+        .key_len = key.len,
+        .value = value ? value->data : NULL,
+        .value_len = value ? value->len : 0,
+    };
 }
 
 int kw_api_shown(const struct kw_arg *arg) {
     return (int)(arg->len < SHOWN_MAX ? arg->len : SHOWN_MAX);
-}
-
-void kw_api_pair_int(struct kw_str *out, const char *name, long long value) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_int(out, value);
 }
 
 void kw_api_pair_bulk(struct kw_str *out, const char *name, const void *bytes, size_t len) {
@@ -112,9 +129,19 @@ void kw_api_pair_text(struct kw_str *out, const char *name, const char *value) {
     kw_api_pair_bulk(out, name, value, strlen(value));
 }
 
-void kw_api_host_port(char out[KW_API_ADDRESS_SIZE], const char *host, unsigned port) {
+struct kw_api_address kw_api_host_port(const char *host, unsigned port) {
+    struct kw_api_address address;
     bool v6 = strchr(host, ':') != NULL;
-    snprintf(out, KW_API_ADDRESS_SIZE, "%s%s%s:%u", v6 ? "[" : "", host, v6 ? "]" : "", port);
+    snprintf(address.text, sizeof(address.text), "%s%s%s:%u", v6 ? "[" : "", host, v6 ? "]" : "", port);
+    return address;
+}
+
+struct kw_api_address kw_api_node_address(const struct kw_map_node *node) {
+    return kw_api_host_port(node->host, node->port);
+}
+
+struct kw_api_address kw_api_leader_address(const struct kw_raft_node_facts *facts) {
+    return facts->leader_id ? kw_api_host_port(facts->leader.host, facts->leader.port) : (struct kw_api_address){""};
 }
 
 struct kw_arg kw_api_word(const char **at, const char *end) {
@@ -124,6 +151,44 @@ struct kw_arg kw_api_word(const char **at, const char *end) {
     return (struct kw_arg){first, (size_t)(*at - first)};
 }
 
-void kw_api_syntax(struct kw_api_call *call) {
-    kw_str_resp_error(call->out, "ERR syntax error");
+struct kw_arg kw_api_proxy_address(const struct kw_ptable_item *proxy) {
+    const char *at = proxy->value;
+    return kw_api_word(&at, at + proxy->value_len);
+}
+
+bool kw_api_syntax(struct kw_api_call *call) {
+    return KW_API_REJECT(call->out, "ERR syntax error");
+}
+
+void kw_api_list_add(struct kw_api_list *list, const void *bytes, size_t len) {
+    kw_str_resp_bulk(&list->items, bytes, len);
+    list->count++;
+}
+
+void kw_api_list_printf(struct kw_api_list *list, const char *fmt, ...) {
+    struct kw_str text = {0};
+    va_list args;
+    va_start(args, fmt);
+    kw_str_vprintf(&text, fmt, args);
+    va_end(args);
+    kw_api_list_add(list, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
+void kw_api_list_write(struct kw_api_list *list, struct kw_str *out) {
+    kw_str_resp_array(out, list->count);
+    kw_str_append(out, list->items.data, list->items.len);
+    kw_str_deinit(&list->items);
+}
+
+void kw_api_list_write_map(struct kw_api_list *list, struct kw_str *out, int resp) {
+    kw_str_resp_map(out, resp, list->count / 2);
+    kw_str_append(out, list->items.data, list->items.len);
+    kw_str_deinit(&list->items);
+}
+
+void kw_api_list_write_page(struct kw_api_list *list, struct kw_str *out, uint64_t cursor) {
+    kw_str_resp_array(out, 2);
+    kw_str_resp_count(out, cursor);
+    kw_api_list_write(list, out);
 }

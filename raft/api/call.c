@@ -19,6 +19,19 @@ const struct kw_meta_state *kw_api_state(const struct kw_api *api) {
     return kw_raft_node_state(api->raft_node);
 }
 
+const struct kw_ptable *kw_api_table(const struct kw_api *api, enum kw_meta_table table) {
+    return kw_meta_state_table(kw_api_state(api), table);
+}
+
+struct kw_map *kw_api_slot_map(const struct kw_api *api) {
+    return kw_meta_state_map(kw_api_state(api));
+}
+
+bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const char *key, struct kw_ptable_item *item) {
+    *item = (struct kw_ptable_item){.value = ""};
+    return kw_ptable_get(kw_api_table(api, table), key, strlen(key), item);
+}
+
 /* ---- words */
 
 static void say_not_leader(struct kw_api *api, struct kw_str *out) {
@@ -28,9 +41,7 @@ static void say_not_leader(struct kw_api *api, struct kw_str *out) {
         kw_str_resp_error(out, "NOLEADER this metadata node has no leader. Retry here or on another metadata node");
         return;
     }
-    char text[KW_API_ADDRESS_SIZE];
-    kw_api_host_port(text, address.host, address.port);
-    kw_str_resp_error(out, "NOTLEADER %s", text);
+    kw_str_resp_error(out, "NOTLEADER %s", kw_api_host_port(address.host, address.port).text);
 }
 
 void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code) {
@@ -57,6 +68,24 @@ void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code) {
     }
 }
 
+void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
+    uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, NULL) : 0;
+    bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: elected a moment ago */
+    if (code == KW_ENOTLEADER && leaderless) {
+        kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
+                               "here or on another metadata node");
+    } else if (code == KW_EOLDMEMBER) {
+        kw_str_resp_error(
+            out, "NOQUORUM locks are unavailable until every metadata node has connected with a version that supports "
+                 "them. No changes were made. Check the format levels with KEYWAY STATUS, then retry");
+    } else if (code == KW_EINDOUBT || code == KW_ECLOSED) {
+        kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
+                               "safe to retry with the same REQ");
+    } else {
+        kw_api_outcome(api, out, code);
+    }
+}
+
 void kw_api_refusal(struct kw_str *out, const struct kw_meta_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
@@ -75,7 +104,6 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
     struct kw_api_call call = {
         .api = pending->api,
         .session = pending->session,
-        .row = pending->row,
         .argv = pending->argv,
         .argc = pending->argc,
         .resp = pending->resp,
@@ -84,10 +112,7 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
         .out = &pending->reply,
         .pending = pending,
     };
-    size_t words = 1;
-    for (const char *c = pending->row->name; *c; c++) words += *c == '|';
-    call.args = call.argv + words;
-    call.arg_count = call.argc - words;
+    kw_api_call_bind(&call, pending->row);
     pending->row->run(&call);
 }
 
@@ -131,12 +156,25 @@ void kw_api_call_read(struct kw_api_call *call, bool insist) {
 
 /* ---- writes */
 
+bool kw_api_require_leader(struct kw_api_call *call) {
+    if (kw_raft_node_role(call->api->raft_node) == KW_ROLE_LEADER) return true;
+    say_not_leader(call->api, call->out);
+    return false;
+}
+
 struct kw_api_pending *kw_api_later(struct kw_api_call *call) {
     call->pending = kw_api_pending_new(call->session, NULL, 0);
     return call->pending;
 }
 
-static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
+struct kw_api_pending *kw_api_later_with(struct kw_api_call *call, void *own, void (*free_own)(void *own)) {
+    struct kw_api_pending *pending = kw_api_later(call);
+    pending->own = own;
+    pending->free_own = free_own;
+    return pending;
+}
+
+void kw_api_on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
     if (pending->session) {
         if (code) {
@@ -163,14 +201,28 @@ void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_an
     struct kw_api_pending *pending = kw_api_later(call);
     pending->answer = answer;
     kw_api_request_id(record->request_id, call, 0);
-    int err = kw_raft_node_submit(call->api->raft_node, record, on_submitted, pending);
-    if (err) on_submitted(pending, err, NULL);
+    kw_api_submit_for(pending, record, kw_api_on_submitted);
 }
 
-void kw_api_submit_more(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done) {
-    pending->waiting++;
-    int err = kw_raft_node_submit(pending->api->raft_node, record, done, pending);
+void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done) {
+    struct kw_raft_node *raft_node = pending->api->raft_node;
+    int err = raft_node ? kw_raft_node_submit(raft_node, record, done, pending) : KW_ENOTLEADER;
     if (err) done(pending, err, NULL);
+}
+
+void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg key, uint64_t expect) {
+    struct kw_record record = kw_api_record(table, key, NULL, expect);
+    (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
+}
+
+void kw_api_batch_release(struct kw_api_pending *pending) {
+    if (--pending->waiting > 0) return;
+    if (pending->session && pending->code) {
+        kw_api_outcome(pending->api, &pending->reply, pending->code);
+    } else {
+        kw_str_resp_int(&pending->reply, pending->count);
+    }
+    kw_api_pending_done(pending);
 }
 
 void kw_api_answer_ok(struct kw_api_pending *pending, const struct kw_meta_result *result) {

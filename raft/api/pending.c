@@ -20,17 +20,14 @@ static void enqueue(struct kw_api_session *session, struct kw_api_pending *pendi
     pending->api = session->api;
     pending->session = session;
     pending->resp = session->resp;
+    session->pending_count++;
     if (session->tagged) {
-        kw_api_tag_add(pending);
+        pending->tag = session->tag;
+        kw_table_add(&session->tags, &pending->tag_node, &pending->tag, sizeof(pending->tag));
         return;
     }
-    if (session->tail) {
-        session->tail->next = pending;
-    } else {
-        session->head = pending;
-    }
+    *(session->tail ? &session->tail->next : &session->head) = pending;
     session->tail = pending;
-    session->pending_count++;
 }
 
 struct kw_api_pending *kw_api_pending_new(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
@@ -79,7 +76,8 @@ void kw_api_pending_advance(struct kw_api_session *session) {
 /* Of a tagged session: the reply leaves now, whatever waits. */
 static void send_tagged(struct kw_api_pending *pending) {
     struct kw_api_session *session = pending->session;
-    kw_api_tag_remove(pending);
+    kw_table_remove(&session->tags, &pending->tag_node);
+    session->pending_count--;
     if (pending->read_due) kw_api_read_due(pending);
     if (pending->image) {
         kw_str_clear(&pending->reply);
@@ -127,7 +125,7 @@ void kw_api_reply(struct kw_api_session *session, const struct kw_str *reply) {
     kw_api_pending_done(pending);
 }
 
-void kw_api_pending_orphan(struct kw_api_pending *pending) {
+static void orphan(struct kw_api_pending *pending) {
     pending->session = NULL;
     pending->next = NULL;
     if (pending->done)
@@ -141,8 +139,8 @@ static void forget_tagged(struct kw_api_session *session) {
     while (next) {
         struct kw_api_pending *pending = KW_CONTAINER_OF(next, struct kw_api_pending, tag_node);
         next = kw_table_next(&session->tags, next);
-        kw_api_tag_remove(pending);
-        kw_api_pending_orphan(pending);
+        kw_table_remove(&session->tags, &pending->tag_node);
+        orphan(pending);
     }
     kw_table_deinit(&session->tags);
 }
@@ -155,7 +153,7 @@ void kw_api_pending_forget(struct kw_api_session *session) {
     session->held_bytes = 0;
     while (pending) {
         struct kw_api_pending *next = pending->next;
-        kw_api_pending_orphan(pending);
+        orphan(pending);
         pending = next;
     }
 }

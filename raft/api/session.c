@@ -4,16 +4,19 @@
  * pending requests or unread bytes, and while its next request must wait for earlier ones. Freed in the close callback.
  */
 #include <limits.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/net/address.h"
 #include "base/warning.h"
 #include "raft/api/api_internal.h"
 
 enum { KEEPALIVE_S = 60, UNKNOWN_BULK_MAX = 16384, UNKNOWN_ARGS_MAX = 10, CARRY_FIRST = 16 * 1024 };
+enum { ADDR_MAX = 80, DENIED_MS = 1000 };
 enum { UNAUTHENTICATED_OUT_HIGH = 64 * 1024 }; /* KW_API_OUT_HIGH for a client that has not authenticated */
 
 static const size_t carry_max = 1024ULL * 1024 * 1024;
@@ -25,6 +28,32 @@ static struct kw_request_limits limits_of(const struct kw_api_session *session) 
         .max_bulk_unauth = session->authenticated ? KW_API_BULK_MAX : UNKNOWN_BULK_MAX,
         .big_min = SIZE_MAX,
     };
+}
+
+static void print_peer(const struct kw_api_session *session, char out[ADDR_MAX]) {
+    struct sockaddr_storage peer = kw_stream_peer(&session->stream);
+    kw_address_print((const struct sockaddr *)&peer, out, ADDR_MAX);
+}
+
+const char *kw_api_who(const struct kw_api_session *session) {
+    static char who[ADDR_MAX + 48];
+    char text[ADDR_MAX];
+    print_peer(session, text);
+    snprintf(who, sizeof(who), "client id=%llu addr=%s", (unsigned long long)session->id, text);
+    return who;
+}
+
+void kw_api_denied(struct kw_api_session *session) {
+    char text[ADDR_MAX], subject[ADDR_MAX + 16];
+    print_peer(session, text);
+    char *port = strrchr(text, ':');
+    if (port) *port = '\0';
+    snprintf(subject, sizeof(subject), "client %s", text);
+    kw_trouble(subject, 1,
+               "Authentication failed because the secret is wrong. Further attempts are delayed. If this is your proxy "
+               "or keyway-cli, set 'meta-secret' or KEYWAY_SECRET to this node's 'secret'. Otherwise, block the client "
+               "with 'bind' or a firewall.");
+    session->slowed_until_ms = uv_now(session->api->loop) + DENIED_MS;
 }
 
 /* ---- bytes in */
@@ -182,17 +211,13 @@ static void on_read(struct kw_stream *stream, size_t len) {
         no_room(session);
     } else if (session->held || too_much(session)) {
         session->paused = true;
-        kw_api_read_stop(session);
+        kw_stream_read(&session->stream, false);
     }
 }
 
 static void read_start(struct kw_api_session *session) {
     session->paused = false;
     kw_stream_read(&session->stream, true);
-}
-
-void kw_api_read_stop(struct kw_api_session *session) {
-    kw_stream_read(&session->stream, false);
 }
 
 void kw_api_resume(struct kw_api_session *session) {
@@ -205,8 +230,8 @@ void kw_api_resume(struct kw_api_session *session) {
 
 void kw_api_unslow(struct kw_api *api) {
     struct kw_api_session *next;
-    for (struct kw_api_session *session = api->sessions; session; session = next) {
-        next = session->next;
+    for (struct kw_api_session *session = TAILQ_FIRST(&api->sessions); session; session = next) {
+        next = TAILQ_NEXT(session, link);
         if (session->slowed_until_ms == 0 || uv_now(api->loop) < session->slowed_until_ms) continue;
         session->slowed_until_ms = 0;
         kw_api_resume(session);
@@ -229,13 +254,18 @@ static void on_flushed(struct kw_stream *stream, int status) {
 
 static void on_closed(struct kw_stream *stream) {
     struct kw_api_session *session = session_of(stream);
-    kw_outq_clear(&session->out, session->api->pool);
+    struct kw_api *api = session->api;
+    struct kw_api_session **at = &api->dirty;
+    while (session->dirty && *at && *at != session) at = &(*at)->dirty_next;
+    if (*at == session) *at = session->dirty_next;
+    kw_outq_clear(&session->out, api->pool);
     kw_request_parse_deinit(&session->parse);
     carry_drop(session);
     kw_free(session->name);
     kw_free(session->lib_name);
     kw_free(session->lib_version);
-    kw_api_session_gone(session);
+    kw_free(session);
+    kw_api_unref(api);
 }
 
 static const struct kw_stream_user stream_user = {
@@ -245,12 +275,7 @@ void kw_api_close_session(struct kw_api_session *session) {
     struct kw_api *api = session->api;
     if (session->closing) return;
     session->closing = true;
-    if (session->prev) {
-        session->prev->next = session->next;
-    } else {
-        api->sessions = session->next;
-    }
-    if (session->next) session->next->prev = session->prev;
+    TAILQ_REMOVE(&api->sessions, session, link);
     api->session_count--;
     kw_api_watch_stop(session);
     kw_api_pending_forget(session);
@@ -258,8 +283,7 @@ void kw_api_close_session(struct kw_api_session *session) {
 }
 
 static void on_refused(uv_handle_t *handle) {
-    struct kw_api *api = handle->data;
-    api->open_handles--;
+    kw_api_unref(handle->data);
     kw_free(handle);
 }
 
@@ -269,7 +293,7 @@ static void refuse(struct kw_api *api, uv_stream_t *listener, bool tls) {
     uv_buf_t buf = uv_buf_init((char *)text, sizeof(text) - 1);
     uv_tcp_init(api->loop, tcp);
     tcp->data = api;
-    api->open_handles++;
+    api->references++;
     api->rejected++;
     if (uv_accept(listener, (uv_stream_t *)tcp) == 0 && !tls) uv_try_write((uv_stream_t *)tcp, &buf, 1);
     uv_close((uv_handle_t *)tcp, on_refused);
@@ -292,11 +316,9 @@ void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls) {
     session->since_ms = session->last_ms = uv_now(api->loop);
     kw_request_parse_init(&session->parse);
     kw_stream_init(&session->stream, api->loop, &stream_user);
-    api->open_handles++;
+    api->references++;
     api->connections++;
-    session->next = api->sessions;
-    if (session->next) session->next->prev = session;
-    api->sessions = session;
+    TAILQ_INSERT_HEAD(&api->sessions, session, link);
     api->session_count++;
     if (uv_accept(listener, (uv_stream_t *)&session->stream.tcp) ||
         (tls && kw_stream_secure(&session->stream, KW_TLS_SERVER, NULL))) {

@@ -37,18 +37,6 @@ void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_se
 
 /* ---- pending replies ---- */
 
-void kw_api_tag_add(struct kw_api_pending *pending) {
-    struct kw_api_session *session = pending->session;
-    pending->tag = session->tag;
-    kw_table_add(&session->tags, &pending->tag_node, &pending->tag, sizeof(pending->tag));
-    session->pending_count++;
-}
-
-void kw_api_tag_remove(struct kw_api_pending *pending) {
-    kw_table_remove(&pending->session->tags, &pending->tag_node);
-    pending->session->pending_count--;
-}
-
 void kw_api_tag_send_left(struct kw_api_session *session, uint64_t tag) {
     static const char text[] = "+LEFT\r\n";
     kw_api_tag_send(session, tag);

@@ -4,6 +4,8 @@
  * that applied it; they share the bytes. A watcher that reconnects with a
  * version that is still kept gets only the difference.
  *
+ * Watchers are also notified when one of the topics below changes, and of lock events if they subscribed to those.
+ *
  * A push leaves between two replies, never within one. While a backup is being
  * sent pushes wait; then the newest map is pushed.
  */
@@ -11,26 +13,60 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
+
+#include "base/hash.h"
 #include "cluster/failover/operation.h"
 #include "raft/api/api_internal.h"
+#include "raft/leader/handover.h"
+
+enum { MAPS_KEPT = 8 }; /* older maps, so that a watcher that reconnects can get a diff */
+
+/* A push for a topic carries only a version. The watcher fetches the data itself. */
+enum topic {
+    CONFIG, /* cluster-wide settings */
+    /*
+     * The primary that a failover is replacing. Proxies stop sending to it and confirm with PROXY FENCED. In a planned
+     * failover ("leaving") the primary pauses writes itself, but no longer asks its replicas for their offsets. Proxies
+     * then hold back only the writes that replicas must confirm, and respond once those in flight are confirmed.
+     */
+    FENCE,
+    FLUSH,    /* the scripts were flushed; proxies drop theirs and confirm with PROXY FLUSHED */
+    FAMILIES, /* the key families, or a change to them */
+    USERS,    /* proxies also fetch the users whenever they connect */
+    MOVE,     /* a slot migration started or ended, which SCAN must know */
+    REPORT,   /* requests a report for the status page; not repeated if it was missed */
+    TOPIC_COUNT,
+};
 
 /* A push frame, without its first byte, which depends on the client's protocol. */
-struct kw_api_encoded {
-    struct kw_api_encoded *next;
+struct encoded {
+    struct encoded *next;
     struct kw_map *from;    /* own reference; NULL: the whole */
     struct kw_chunk *frame; /* own reference */
 };
 
-static void encoded_drop(struct kw_api *api) {
-    struct kw_api_encoded *one = api->encoded;
-    api->encoded = NULL;
-    while (one) {
-        struct kw_api_encoded *next = one->next;
+/* The watchers, and what they were last sent. */
+struct kw_api_watchers {
+    LIST_HEAD(, kw_api_session) sessions;
+    struct kw_map *map, *older[MAPS_KEPT]; /* owned references */
+    unsigned older_next;
+    struct encoded *encoded; /* of `map` */
+    uint64_t leader;
+    uint64_t versions[TOPIC_COUNT];
+    size_t record_counts[TOPIC_COUNT]; /* reveal deletions */
+    uint64_t move_record_version;
+    struct kw_failover_op fence; /* all zeros if no primary is fenced */
+    size_t lock_subscribers;
+    struct kw_str lock_events; /* RESP3 pushes that are not sent yet */
+};
+
+static void encoded_drop(struct kw_api_watchers *watchers) {
+    while (watchers->encoded) {
+        struct encoded *one = watchers->encoded;
+        watchers->encoded = one->next;
         kw_map_unref(one->from);
         kw_chunk_unref(one->frame);
         kw_free(one);
-        one = next;
     }
 }
 
@@ -42,18 +78,17 @@ static struct kw_chunk *chunk_of(struct kw_api *api, const struct kw_str *frame)
     return chunk;
 }
 
-static struct kw_chunk *encode(struct kw_api *api, struct kw_map *from, struct kw_map **based_on) {
+static struct kw_chunk *encode(struct kw_api *api, struct kw_map *from) {
     struct kw_str bytes = {0}, frame = {0};
-    bool diff = from && kw_map_diff(&bytes, from, api->map);
-    *based_on = diff ? from : NULL;
+    bool diff = from && kw_map_diff(&bytes, from, api->watchers->map);
     if (!diff) {
         kw_str_clear(&bytes);
-        kw_map_encode(&bytes, api->map);
+        kw_map_encode(&bytes, api->watchers->map);
     }
     kw_str_append_text(&frame, "5\r\n");
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_text(&frame, "map");
-    kw_str_resp_int(&frame, (long long)api->map->version);
+    kw_str_resp_int(&frame, (long long)api->watchers->map->version);
     kw_str_resp_text(&frame, diff ? "diff" : "full");
     kw_str_resp_bulk(&frame, bytes.data, bytes.len);
     struct kw_chunk *chunk = chunk_of(api, &frame);
@@ -64,18 +99,17 @@ static struct kw_chunk *encode(struct kw_api *api, struct kw_map *from, struct k
 
 /* The frame for a watcher that has the map `from` (NULL: none), made when first needed. Borrowed; NULL: no memory. */
 static struct kw_chunk *frame_for(struct kw_api *api, struct kw_map *from) {
-    for (struct kw_api_encoded *one = api->encoded; one; one = one->next) {
+    for (struct encoded *one = api->watchers->encoded; one; one = one->next) {
         if (one->from == from) return one->frame;
     }
-    struct kw_map *based_on;
-    struct kw_chunk *frame = encode(api, from, &based_on);
+    struct kw_chunk *frame = encode(api, from);
     if (!frame) return NULL;
-    struct kw_api_encoded *one = kw_calloc(1, sizeof(*one));
+    struct encoded *one = kw_calloc(1, sizeof(*one));
     /* Where a difference would be longer, this is the whole map, kept under `from` too. */
     one->from = from ? kw_map_ref(from) : NULL;
     one->frame = frame;
-    one->next = api->encoded;
-    api->encoded = one;
+    one->next = api->watchers->encoded;
+    api->watchers->encoded = one;
     return frame;
 }
 
@@ -92,21 +126,15 @@ static bool in_long_reply(const struct kw_api_session *session) {
 static void push_map(struct kw_api_session *session) {
     struct kw_api *api = session->api;
     session->watch.due = in_long_reply(session);
-    if (session->watch.due || session->watch.sent == api->map) return;
+    if (session->watch.due || session->watch.sent == api->watchers->map) return;
     struct kw_chunk *frame = frame_for(api, session->watch.sent);
     if (!frame) {
         kw_api_close_session(session);
         return;
     }
     kw_map_unref(session->watch.sent);
-    session->watch.sent = kw_map_ref(api->map);
+    session->watch.sent = kw_map_ref(api->watchers->map);
     send_frame(session, frame);
-}
-
-static void keep_older(struct kw_api *api, struct kw_map *map) {
-    kw_map_unref(api->older[api->older_next]);
-    api->older[api->older_next] = map;
-    api->older_next = (api->older_next + 1) % KW_API_MAPS_KEPT;
 }
 
 /*
@@ -118,191 +146,187 @@ static void tell_followers(struct kw_api *api) {
     if (kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER) kw_raft_node_submit(api->raft_node, &nothing, NULL, NULL);
 }
 
-/* Says only that something has another version now: the watcher then asks for it. */
-static void push_version(struct kw_api_session *session, const char *what, uint64_t version, bool *due) {
+static void push_topic(struct kw_api_session *session, enum topic topic) {
+    static const char *const names[TOPIC_COUNT] = {
+        [CONFIG] = "config", [FENCE] = "fence", [FLUSH] = "flush",  [FAMILIES] = "families",
+        [USERS] = "users",   [MOVE] = "move",   [REPORT] = "report"};
+    const struct kw_api_watchers *watchers = session->api->watchers;
+    bool planned = topic == FENCE && watchers->versions[FENCE] && watchers->fence.reason == KW_FAILOVER_PLANNED;
     struct kw_str frame = {0};
-    kw_str_resp_push(&frame, session->resp, 3);
-    kw_str_resp_text(&frame, "keyway");
-    kw_str_resp_text(&frame, what);
-    kw_str_resp_int(&frame, (long long)version);
-    *due = in_long_reply(session);
-    if (!*due) kw_api_send(session, frame.data, frame.len);
-    kw_str_deinit(&frame);
-}
-
-/* Cluster-wide settings are few and change seldom. */
-static void push_config(struct kw_api_session *session) {
-    push_version(session, "config", session->api->config_newest, &session->watch.config_due);
-}
-
-/*
- * Which primary is being replaced: proxies stop sending to it, and say so (PROXY FENCED). "leaving": as planned. It
- * holds the writes itself then, but would not ask its replicas any more what they have. So only writes that these must
- * confirm stay away from it, and the proxy answers when those under way are confirmed.
- */
-static void push_fence(struct kw_api_session *session) {
-    struct kw_str frame = {0};
-    kw_str_resp_push(&frame, session->resp, 4);
-    kw_str_resp_text(&frame, "keyway");
-    kw_str_resp_text(&frame, session->api->fence_planned ? "leaving" : "fence");
-    kw_str_resp_int(&frame, (long long)session->api->fence_version);
-    kw_str_resp_text(&frame, session->api->fenced);
-    session->watch.fence_due = in_long_reply(session);
-    if (!session->watch.fence_due) kw_api_send(session, frame.data, frame.len);
-    kw_str_deinit(&frame);
-}
-
-/* The scripts of clients were flushed: proxies forget theirs, and say so (PROXY FLUSHED). */
-static void push_flush(struct kw_api_session *session) {
-    push_version(session, "flush", session->api->scripts_flushed, &session->watch.flush_due);
-}
-
-/* The families, or a change of them, are new: proxies ask for them. */
-static void push_families(struct kw_api_session *session) {
-    push_version(session, "families", session->api->families_newest, &session->watch.families_due);
-}
-
-/* The users are new. A proxy also asks for them whenever it connects. */
-static void push_users(struct kw_api_session *session) {
-    push_version(session, "users", session->api->users_newest, &session->watch.users_due);
-}
-
-/* Slots begin to move, or have moved: a SCAN has to know. */
-static void push_move(struct kw_api_session *session) {
-    push_version(session, "move", session->api->move, &session->watch.move_due);
-}
-
-/* A push may close its session. */
-static void push_to_all(struct kw_api *api, void (*push)(struct kw_api_session *session)) {
-    struct kw_api_session *next;
-    for (struct kw_api_session *session = api->watchers; session; session = next) {
-        next = session->watch.next;
-        if (!session->watch.leader_only) push(session);
+    if (in_long_reply(session)) {
+        session->watch.topics_due |= 1U << topic;
+        return;
     }
+    session->watch.topics_due &= ~(1U << topic);
+    kw_str_resp_push(&frame, session->resp, topic == FENCE ? 4 : 3);
+    kw_str_resp_text(&frame, "keyway");
+    kw_str_resp_named_int(&frame, planned ? "leaving" : names[topic], (long long)watchers->versions[topic]);
+    if (topic == FENCE) kw_str_resp_text(&frame, watchers->fence.from);
+    kw_api_send(session, frame.data, frame.len);
+    kw_str_deinit(&frame);
 }
 
-static void push_report(struct kw_api_session *session) {
-    bool missed = false; /* then it is asked the next time */
-    push_version(session, "report", 0, &missed);
+/* Iterates over the watchers. The body may close `session`, as any push can. */
+#define FOR_EACH_WATCHER(session, api)                                                                                 \
+    for (struct kw_api_session *session = LIST_FIRST(&(api)->watchers->sessions), *next_;                              \
+         (session) && (next_ = LIST_NEXT(session, watch.link), true); (session) = next_)
+
+static void broadcast(struct kw_api *api, enum topic topic) {
+    FOR_EACH_WATCHER (session, api) {
+        if (!session->watch.leader_only) push_topic(session, topic);
+    }
 }
 
 void kw_api_watch_ask_reports(struct kw_api *api) {
-    push_to_all(api, push_report);
+    broadcast(api, REPORT);
 }
 
-static void fence_applied(struct kw_api *api) {
+/* Notifies the watchers if the topic has changed. */
+static void publish(struct kw_api *api, enum topic topic, uint64_t version, size_t record_count) {
+    struct kw_api_watchers *watchers = api->watchers;
+    if (version == watchers->versions[topic] && record_count == watchers->record_counts[topic]) return;
+    watchers->versions[topic] = version;
+    watchers->record_counts[topic] = record_count;
+    tell_followers(api);
+    broadcast(api, topic);
+}
+
+static void publish_table(struct kw_api *api, enum topic topic, enum kw_meta_table table) {
+    publish(api, topic, kw_ptable_newest(kw_api_table(api, table)), kw_ptable_count(kw_api_table(api, table)));
+}
+
+static void publish_fence(struct kw_api *api) {
     struct kw_failover_op op = {0};
     struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_OPERATIONS);
-    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item) &&
-                 kw_failover_op_parse(&op, item.value, item.value_len) &&
-                 (op.reason != KW_FAILOVER_PLANNED || op.step == KW_FAILOVER_PROMOTE);
-    uint64_t version = there ? item.version : 0;
-    if (version == api->fence_version) return;
-    api->fence_version = version;
-    api->fence_planned = there && op.reason == KW_FAILOVER_PLANNED;
-    memcpy(api->fenced, there ? op.from : "", there ? sizeof(api->fenced) : 1);
-    tell_followers(api);
-    push_to_all(api, push_fence);
+    bool fenced = kw_api_lookup(api, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
+                  kw_failover_op_parse(&op, item.value, item.value_len) &&
+                  (op.reason != KW_FAILOVER_PLANNED || op.step == KW_FAILOVER_PROMOTE);
+    api->watchers->fence = fenced ? op : (struct kw_failover_op){0};
+    publish(api, FENCE, fenced ? item.version : 0, 0);
 }
 
-static void flush_applied(struct kw_api *api) {
-    uint64_t version = kw_api_scripts_flushed(api);
-    if (version == api->scripts_flushed) return;
-    api->scripts_flushed = version;
-    tell_followers(api);
-    push_to_all(api, push_flush);
+/* FNV-1a. The last leg stays until the end. Moves of the same name go the same way. */
+static uint32_t move_id(const struct kw_move_op *op) {
+    const struct kw_move_leg *last = &op->legs[op->leg_count - 1];
+    uint32_t name = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
+    return name ? name : 1;
 }
 
-static void config_applied(struct kw_api *api) {
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_CONFIG);
-    uint64_t newest = kw_ptable_newest(table);
-    size_t count = kw_ptable_count(table);
-    if (newest == api->config_newest && count == api->config_count) return;
-    api->config_newest = newest;
-    api->config_count = count;
-    tell_followers(api);
-    push_to_all(api, push_config);
+static void publish_move(struct kw_api *api) {
+    struct kw_move_op op = {0};
+    struct kw_ptable_item item;
+    kw_api_lookup(api, KW_META_OPERATIONS, KW_MOVE_KEY, &item);
+    if (item.version == api->watchers->move_record_version) return;
+    api->watchers->move_record_version = item.version;
+    bool runs = kw_handover_read(&op, kw_api_state(api)) && op.step != KW_MOVE_ENDED;
+    if (!runs || op.leg_count > 0) publish(api, MOVE, runs ? move_id(&op) : 0, 0);
+    kw_move_op_deinit(&op);
 }
 
-static void families_applied(struct kw_api *api) {
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_FAMILIES);
-    uint64_t newest = kw_ptable_newest(table);
-    size_t count = kw_ptable_count(table);
-    if (newest == api->families_newest && count == api->families_count) return;
-    api->families_newest = newest;
-    api->families_count = count;
-    tell_followers(api);
-    push_to_all(api, push_families);
-}
-
-static void users_applied(struct kw_api *api) {
-    uint64_t newest = kw_ptable_newest(kw_meta_state_table(kw_api_state(api), KW_META_USERS));
-    if (newest == api->users_newest) return;
-    api->users_newest = newest;
-    tell_followers(api);
-    push_to_all(api, push_users);
-}
-
-static void move_applied(struct kw_api *api) {
-    uint32_t before = api->move;
-    kw_api_move_read(api);
-    if (api->move == before) return;
-    tell_followers(api);
-    push_to_all(api, push_move);
-}
-
-static void map_applied(struct kw_api *api) {
-    struct kw_map *map = kw_meta_state_map(kw_api_state(api));
-    if (map == api->map) return;
-    if (api->map) {
-        keep_older(api, api->map);
+static void publish_map(struct kw_api *api) {
+    struct kw_api_watchers *watchers = api->watchers;
+    struct kw_map *map = kw_api_slot_map(api);
+    if (map == watchers->map) return;
+    if (watchers->map) {
+        kw_map_unref(watchers->older[watchers->older_next]);
+        watchers->older[watchers->older_next] = watchers->map;
+        watchers->older_next = (watchers->older_next + 1) % MAPS_KEPT;
         tell_followers(api);
     }
-    api->map = kw_map_ref(map);
-    encoded_drop(api);
-    push_to_all(api, push_map);
+    watchers->map = kw_map_ref(map);
+    encoded_drop(watchers);
+    FOR_EACH_WATCHER (session, api) {
+        if (!session->watch.leader_only) push_map(session);
+    }
 }
 
-/* The map comes first: when a fence is lifted, proxies must know the new primary already. */
-void kw_api_watch_applied(struct kw_api *api) {
-    config_applied(api);
-    flush_applied(api);
-    families_applied(api);
-    users_applied(api);
-    map_applied(api);
-    move_applied(api);
-    fence_applied(api);
-    kw_api_lock_events_send(api);
+static void publish_lock_events(struct kw_api *api) {
+    struct kw_str events = api->watchers->lock_events;
+    if (events.len == 0) return;
+    api->watchers->lock_events = (struct kw_str){0};
+    FOR_EACH_WATCHER (session, api) {
+        if (session->watch.hears_locks) kw_api_send(session, events.data, events.len);
+    }
+    kw_str_deinit(&events);
+}
+
+uint64_t kw_api_scripts_flushed(const struct kw_api *api) {
+    struct kw_ptable_item item;
+    return kw_api_lookup(api, KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, &item) ? item.version : 0;
+}
+
+/* The map precedes the fence: when a fence is lifted, proxies must already know the new primary. */
+void kw_api_applied(struct kw_api *api) {
+    if (!api->raft_node) return;
+    publish_table(api, CONFIG, KW_META_CONFIG);
+    publish(api, FLUSH, kw_api_scripts_flushed(api), 0);
+    publish_table(api, FAMILIES, KW_META_FAMILIES);
+    publish(api, USERS, kw_ptable_newest(kw_api_table(api, KW_META_USERS)), 0);
+    publish_map(api);
+    publish_move(api);
+    publish_fence(api);
+    publish_lock_events(api);
 }
 
 void kw_api_watch_resume(struct kw_api_session *session) {
     if (!session->api->raft_node) return;
     push_map(session);
-    if (session->watch.config_due && !session->closing) push_config(session);
-    if (session->watch.fence_due && !session->closing) push_fence(session);
-    if (session->watch.flush_due && !session->closing) push_flush(session);
-    if (session->watch.families_due && !session->closing) push_families(session);
-    if (session->watch.users_due && !session->closing) push_users(session);
-    if (session->watch.move_due && !session->closing) push_move(session);
+    for (enum topic topic = 0; topic < REPORT; topic++) {
+        if (session->watch.topics_due & 1U << topic) push_topic(session, topic);
+    }
+}
+
+/* ---- lock events */
+
+static const char *lock_event_name(const struct kw_lock_event *event) {
+    const struct kw_claim *claim = event->claim;
+    if (!claim || claim->token == 0) return NULL;
+    if (event->kind == KW_CLAIM_HOLDS) return claim->token == claim->version ? "granted" : NULL; /* else: renewed */
+    if (event->kind != KW_CLAIM_ENDED) return NULL;
+    if (event->op == KW_LOCK_END) return "expired";
+    return event->op == KW_LOCK_FORCE ? "lost" : "released";
+}
+
+/* Events occur in the middle of a state change, where no connection may be closed. They are sent after the change. */
+void kw_api_lock_event(void *ctx, const struct kw_lock_event *event) {
+    struct kw_api_watchers *watchers = ((struct kw_api *)ctx)->watchers;
+    const char *what = watchers->lock_subscribers ? lock_event_name(event) : NULL;
+    if (!what) return;
+    struct kw_str text = {0};
+    kw_str_printf(&text, "%s %llu ", what, (unsigned long long)event->claim->token);
+    kw_str_append(&text, event->claim->owner, event->claim->owner_len);
+    kw_str_resp_push(&watchers->lock_events, 3, 4);
+    kw_api_pair_text(&watchers->lock_events, "keyway", "lock");
+    kw_str_resp_bulk(&watchers->lock_events, event->claim->name, event->claim->name_len);
+    kw_str_resp_bulk(&watchers->lock_events, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
+/* KEYWAY EVENTS */
+void kw_api_events(struct kw_api_call *call) {
+    struct kw_api_session *session = call->session;
+    if (!session->tagged || session->resp < 3) {
+        kw_str_resp_error(call->out, "ERR KEYWAY EVENTS requires a tagged RESP3 connection");
+        return;
+    }
+    if (!session->watch.hears_locks) call->api->watchers->lock_subscribers++;
+    session->watch.hears_locks = true;
+    kw_str_resp_simple(call->out, "OK");
 }
 
 /* ---- signs of life */
 
 static struct kw_chunk *alive_frame(struct kw_api *api) {
-    struct kw_meta_address address;
     struct kw_raft_node_facts facts;
-    char leader[KW_API_ADDRESS_SIZE] = "";
     struct kw_str frame = {0};
-    api->alive_leader = kw_raft_node_leader(api->raft_node, &address);
-    if (api->alive_leader) kw_api_host_port(leader, address.host, address.port);
     kw_raft_node_facts(api->raft_node, &facts);
+    api->watchers->leader = facts.leader_id;
     kw_str_append_text(&frame, "6\r\n");
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_text(&frame, "alive");
     kw_str_resp_int(&frame, (long long)kw_meta_state_index(kw_api_state(api)));
-    kw_str_resp_int(&frame, (long long)api->alive_leader);
-    kw_str_resp_text(&frame, leader);
+    kw_str_resp_int(&frame, (long long)facts.leader_id);
+    kw_str_resp_text(&frame, kw_api_leader_address(&facts).text);
     kw_str_resp_int(&frame, (long long)facts.term);
     struct kw_chunk *chunk = chunk_of(api, &frame);
     kw_str_deinit(&frame);
@@ -311,20 +335,23 @@ static struct kw_chunk *alive_frame(struct kw_api *api) {
 
 void kw_api_watch_alive(struct kw_api *api) {
     struct kw_chunk *frame = alive_frame(api);
-    struct kw_api_session *next;
-    for (struct kw_api_session *session = frame ? api->watchers : NULL; session; session = next) {
-        next = session->watch.next;
+    if (!frame) return;
+    FOR_EACH_WATCHER (session, api) {
         if (!in_long_reply(session)) send_frame(session, frame);
     }
-    if (frame) kw_chunk_unref(frame);
+    kw_chunk_unref(frame);
+}
+
+void kw_api_watch_role(struct kw_api *api) {
+    if (kw_raft_node_leader(api->raft_node, NULL) != api->watchers->leader) kw_api_watch_alive(api);
 }
 
 /* ---- who watches */
 
 static struct kw_map *kept_version(const struct kw_api *api, uint64_t version) {
-    if (api->map->version == version) return api->map;
-    for (unsigned i = 0; i < KW_API_MAPS_KEPT; i++) {
-        if (api->older[i] && api->older[i]->version == version) return api->older[i];
+    if (api->watchers->map->version == version) return api->watchers->map;
+    for (unsigned i = 0; i < MAPS_KEPT; i++) {
+        if (api->watchers->older[i] && api->watchers->older[i]->version == version) return api->watchers->older[i];
     }
     return NULL;
 }
@@ -333,10 +360,7 @@ static void watch_start(struct kw_api_session *session) {
     struct kw_api *api = session->api;
     if (session->watch.on) return;
     session->watch.on = true;
-    session->watch.prev = NULL;
-    session->watch.next = api->watchers;
-    if (api->watchers) api->watchers->watch.prev = session;
-    api->watchers = session;
+    LIST_INSERT_HEAD(&api->watchers->sessions, session, watch.link);
     api->watcher_count++;
 }
 
@@ -347,22 +371,22 @@ void kw_api_watch_stop(struct kw_api_session *session) {
     session->watch.due = false;
     if (!session->watch.on) return;
     session->watch.on = false;
-    api->hearers -= session->watch.hears_locks;
+    api->watchers->lock_subscribers -= session->watch.hears_locks;
     session->watch.hears_locks = false;
     api->watcher_count--;
-    if (session->watch.prev) {
-        session->watch.prev->watch.next = session->watch.next;
-    } else {
-        api->watchers = session->watch.next;
-    }
-    if (session->watch.next) session->watch.next->watch.prev = session->watch.prev;
+    LIST_REMOVE(session, watch.link);
 }
 
-void kw_api_watch_deinit(struct kw_api *api) {
-    encoded_drop(api);
-    kw_str_deinit(&api->lock_news);
-    kw_map_unref(api->map);
-    for (unsigned i = 0; i < KW_API_MAPS_KEPT; i++) kw_map_unref(api->older[i]);
+struct kw_api_watchers *kw_api_watchers_new(void) {
+    return kw_calloc(1, sizeof(struct kw_api_watchers));
+}
+
+void kw_api_watchers_free(struct kw_api_watchers *watchers) {
+    encoded_drop(watchers);
+    kw_str_deinit(&watchers->lock_events);
+    kw_map_unref(watchers->map);
+    for (unsigned i = 0; i < MAPS_KEPT; i++) kw_map_unref(watchers->older[i]);
+    kw_free(watchers);
 }
 
 static void push_alive(struct kw_api_session *session) {
@@ -400,10 +424,10 @@ void kw_api_watch(struct kw_api_call *call) {
     watch_start(session);
     push_map(session);
     push_alive(session);
-    if (!session->closing) push_config(session);
-    if (!session->closing) push_flush(session);
-    if (!session->closing) push_families(session);
-    if (!session->closing) push_move(session);
+    push_topic(session, CONFIG);
+    push_topic(session, FLUSH);
+    push_topic(session, FAMILIES);
+    push_topic(session, MOVE);
     /* Also where there is none: the watcher may have missed the end of one while it was not connected. */
-    if (!session->closing) push_fence(session);
+    push_topic(session, FENCE);
 }

@@ -8,7 +8,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "cluster/migration/operation.h"
+#include "raft/commands/features.h"
+#include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/maintenance.h"
 
@@ -41,88 +43,95 @@ static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg 
 
 /* A DETACH, or an ATTACH that replaces the cluster. The old nodes are restored before `record` is submitted. */
 struct detach {
-    struct kw_api_pending *pending;
     struct kw_record record;
     bool report;
     struct kw_str map;      /* own; the value of `record`, if it attaches a cluster */
     struct kw_str failures; /* own; a RESP array */
 };
 
-static void finish_detach(struct detach *detach) {
-    kw_api_pending_done(detach->pending);
+static bool migration_runs(const struct kw_api *api) {
+    struct kw_ptable_item item;
+    return kw_api_lookup(api, KW_META_OPERATIONS, KW_MOVE_KEY, &item) && kw_api_op_runs(&item);
+}
+
+/* Deletes all stored Redis settings, so that they never reach another cluster. */
+static void clear_node_config(struct kw_api *api) {
+    struct kw_ptable_item item;
+    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_NODE_CONFIG), &cursor, &item);) {
+        kw_api_discard(api, KW_META_NODE_CONFIG, (struct kw_arg){item.key, item.key_len}, KW_EXPECT_ANY);
+    }
+}
+
+static void detach_free(void *own) {
+    struct detach *detach = own;
     kw_str_deinit(&detach->failures);
     kw_str_deinit(&detach->map);
     kw_free(detach);
 }
 
-static void on_detached(void *ctx, int code, const struct kw_meta_result *result) {
-    struct detach *detach = ctx;
-    struct kw_api_pending *pending = detach->pending;
-    if (code) {
-        if (pending->session) kw_api_outcome(pending->api, &pending->reply, code);
-    } else if (result->code || !detach->report) {
+static void answer_detached(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+    const struct detach *detach = pending->own;
+    if (result->code || !detach->report) {
         kw_api_answer_version(pending, result);
     } else {
         kw_str_append(&pending->reply, detach->failures.data, detach->failures.len);
     }
-    finish_detach(detach);
 }
 
 static void on_released(void *ctx, const struct kw_str *failures) {
-    struct detach *detach = ctx;
-    struct kw_api *api = detach->pending->api;
+    struct kw_api_pending *pending = ctx;
+    struct detach *detach = pending->own;
+    struct kw_api *api = pending->api;
     if (!failures || !api->raft_node) {
-        kw_str_resp_error(&detach->pending->reply,
+        kw_str_resp_error(&pending->reply,
                           "ERR the leader changed, or another DETACH or REPLACE is running. Try again");
-        finish_detach(detach);
-    } else if (detach->record.type == KW_RECORD_DETACH && kw_api_moves_run(kw_api_state(api))) {
-        kw_str_resp_error(&detach->pending->reply, MIGRATION_RUNNING);
-        finish_detach(detach);
+    } else if (detach->record.type == KW_RECORD_DETACH && migration_runs(api)) {
+        kw_str_resp_error(&pending->reply, MIGRATION_RUNNING);
     } else {
         kw_str_append(&detach->failures, failures->data, failures->len);
-        detach->record.expect = kw_meta_state_map(kw_api_state(api))->version;
-        kw_api_node_config_clear(api);
+        detach->record.expect = kw_api_slot_map(api)->version;
+        clear_node_config(api);
         kw_cross_slot_reset(api->raft_node);
-        int err = kw_raft_node_submit(api->raft_node, &detach->record, on_detached, detach);
-        if (err) on_detached(detach, err, NULL);
+        kw_api_submit_for(pending, &detach->record, kw_api_on_submitted);
+        return;
     }
+    kw_api_pending_done(pending);
 }
 
-/* The old cluster is often gone, so this does not wait for unreachable nodes. The log lists them. */
-static void replace_cluster(struct kw_api_call *call, const struct kw_map *fresh) {
+/*
+ * Restores the old nodes, then attaches `fresh`, or nothing if it is NULL. A cluster that is replaced is often gone, so
+ * a replacement does not wait for unreachable nodes. The log lists them.
+ */
+static void release_cluster(struct kw_api_call *call, const struct kw_map *fresh, bool report) {
     struct detach *detach = kw_calloc(1, sizeof(*detach));
-    detach->pending = kw_api_later(call);
-    kw_map_encode(&detach->map, fresh);
-    detach->record = (struct kw_record){.type = KW_RECORD_MAP, .value = detach->map.data, .value_len = detach->map.len};
+    struct kw_api_pending *pending = kw_api_later_with(call, detach, detach_free);
+    if (fresh) kw_map_encode(&detach->map, fresh);
+    detach->record = (struct kw_record){
+        .type = fresh ? KW_RECORD_MAP : KW_RECORD_DETACH, .value = detach->map.data, .value_len = detach->map.len};
+    detach->report = report;
+    pending->answer = answer_detached;
     kw_api_request_id(detach->record.request_id, call, 0);
-    kw_tender_release(kw_failover_tender(call->api->failover), false, on_released, detach);
+    kw_tender_release(kw_failover_tender(call->api->failover), !fresh, on_released, pending);
 }
 
 /* ATTACH text [REPLACE] */
-void kw_api_attach(struct kw_api_call *call) {
-    bool replace = call->arg_count == 2 && kw_arg_is(&call->args[1], "replace");
-    if (call->arg_count > 1 && !replace) {
-        kw_api_syntax(call);
-        return;
-    }
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-        return;
-    }
-    const struct kw_map *now = kw_meta_state_map(kw_api_state(call->api));
+static void handle_attach(struct kw_api_call *call) {
+    bool replace;
+    if (!kw_api_parse_flag(call, 1, "replace", &replace) || !kw_api_require_leader(call)) return;
+    const struct kw_map *now = kw_api_slot_map(call->api);
     struct kw_map *fresh = map_of_text(call, &call->args[0]);
     if (!fresh) return;
     bool other = now->node_count > 0 && !kw_map_shares_a_node(now, fresh);
     if (other && !replace) {
         kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
     } else if (other) {
-        replace_cluster(call, fresh);
+        release_cluster(call, fresh, false);
     } else {
         struct kw_str bytes = {0};
         kw_map_encode(&bytes, fresh);
         struct kw_record record = {
             .type = KW_RECORD_MAP, .expect = now->version, .value = bytes.data, .value_len = bytes.len};
-        if (now->node_count == 0) kw_api_node_config_clear(call->api);
+        if (now->node_count == 0) clear_node_config(call->api);
         kw_api_submit(call, &record, kw_api_answer_version);
         kw_str_deinit(&bytes);
     }
@@ -130,27 +139,22 @@ void kw_api_attach(struct kw_api_call *call) {
 }
 
 /* DETACH [REPORT]. The nodes are restored first, so that a leader crash cannot leave them without any failover. */
-void kw_api_detach(struct kw_api_call *call) {
-    bool report = call->arg_count == 1 && kw_arg_is(&call->args[0], "report");
-    if (call->arg_count > report) {
-        kw_api_syntax(call);
-        return;
-    }
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-        return;
-    }
-    const struct kw_map *now = kw_meta_state_map(kw_api_state(call->api));
-    if (now->node_count == 0 && !call->has_id) {
+static void handle_detach(struct kw_api_call *call) {
+    bool report;
+    if (!kw_api_parse_flag(call, 0, "report", &report) || !kw_api_require_leader(call)) return;
+    if (kw_api_slot_map(call->api)->node_count == 0 && !call->has_id) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
-        return;
-    }
-    if (kw_api_moves_run(kw_api_state(call->api))) {
+    } else if (migration_runs(call->api)) {
         kw_str_resp_error(call->out, MIGRATION_RUNNING);
-        return;
+    } else {
+        release_cluster(call, NULL, report);
     }
-    struct detach *detach = kw_calloc(1, sizeof(*detach));
-    *detach = (struct detach){.pending = kw_api_later(call), .record = {.type = KW_RECORD_DETACH}, .report = report};
-    kw_api_request_id(detach->record.request_id, call, 0);
-    kw_tender_release(kw_failover_tender(call->api->failover), true, on_released, detach);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|attach", -3, KW_API_WRITE, 0, handle_attach, 0, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
+    {"keyway|detach", -2, KW_API_WRITE, 0, handle_detach, 0, "[REPORT]", "Detach the cluster from the metadata service. REPORT returns the nodes whose settings could not be restored."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_attach_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

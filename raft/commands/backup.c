@@ -9,9 +9,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 
-void kw_api_backup(struct kw_api_call *call) {
+static void handle_backup(struct kw_api_call *call) {
     /* A backup is always a confirmed read, so its reply is a pending one. */
     call->pending->image = kw_raft_node_backup(call->api->raft_node);
     if (kw_meta_image_bytes(call->pending->image) <= KW_API_BULK_MAX) return;
@@ -26,8 +26,7 @@ void kw_api_backup(struct kw_api_call *call) {
 /* The bytes of a backup while its parts are submitted. */
 struct restore {
     struct kw_str scratch;
-    bool has_id;
-    unsigned char id[KW_REQUEST_ID_SIZE];
+    struct kw_api_call origin; /* only its request ID is set */
     unsigned next;
     size_t len;
     char bytes[];
@@ -47,12 +46,8 @@ static bool submit_part(struct kw_api_pending *pending) {
     struct kw_record record = {0};
     kw_str_clear(&restore->scratch);
     if (!kw_meta_restore_part(&record, &restore->scratch, restore->bytes, restore->len, restore->next)) return false;
-    struct kw_api_call ids = {.has_id = restore->has_id};
-    memcpy(ids.request_id, restore->id, sizeof(ids.request_id));
-    kw_api_request_id(record.request_id, &ids, restore->next);
-    restore->next++;
-    int err = kw_raft_node_submit(pending->api->raft_node, &record, on_part, pending);
-    if (err) on_part(pending, err, NULL);
+    kw_api_request_id(record.request_id, &restore->origin, restore->next++);
+    kw_api_submit_for(pending, &record, on_part);
     return true;
 }
 
@@ -104,12 +99,9 @@ static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
     return err == 0 && !ahead;
 }
 
-void kw_api_restore(struct kw_api_call *call) {
+static void handle_restore(struct kw_api_call *call) {
     const struct kw_arg *bytes = &call->args[0];
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-        return;
-    }
+    if (!kw_api_require_leader(call)) return;
     /* With a request id this may be a repetition of a RESTORE that succeeded. */
     if (!call->has_id && !kw_meta_state_accepts_restore(kw_api_state(call->api))) {
         kw_str_resp_error(call->out,
@@ -122,17 +114,15 @@ void kw_api_restore(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR out of memory");
         return;
     }
-    *restore = (struct restore){.has_id = call->has_id, .len = bytes->len};
-    memcpy(restore->id, call->request_id, sizeof(restore->id));
+    *restore = (struct restore){.origin.has_id = call->has_id, .len = bytes->len};
+    memcpy(restore->origin.request_id, call->request_id, sizeof(call->request_id));
     memcpy(restore->bytes, bytes->data, bytes->len);
-    struct kw_api_pending *pending = kw_api_later(call);
-    pending->own = restore;
-    pending->free_own = restore_free;
+    struct kw_api_pending *pending = kw_api_later_with(call, restore, restore_free);
     if (!submit_part(pending)) on_part(pending, KW_EPROTOCOL, NULL);
 }
 
 /* KEYWAY INITIALIZED. Proxies send it when they connect: see raft/client/meta_guard.h. */
-void kw_api_initialized(struct kw_api_call *call) {
+static void handle_initialized(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     if (!kw_meta_state_is_new(state)) {
         kw_str_resp_simple(call->out, "OK");
@@ -142,3 +132,12 @@ void kw_api_initialized(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "EMPTY no cluster was attached and no backup was restored");
     }
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|backup", 2, KW_API_READ, KW_API_INSIST, handle_backup, 0, "", "Return a backup of all metadata, for use with RESTORE."},
+    {"keyway|initialized", 2, KW_API_LOCAL, 0, handle_initialized, 0, "", "Return OK if a cluster was ever attached or a backup was restored. Used by proxies."},
+    {"keyway|restore", 3, KW_API_WRITE, 0, handle_restore, 0, "<bytes>", "Restore a backup into a new, empty metadata service."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_backup_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -7,27 +7,28 @@
 #include "base/base.h"
 #include "base/net/address.h"
 #include "base/warning.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/connection.h"
+#include "raft/commands/features.h"
 
-enum { ADDR_MAX = 80, DENIED_MS = 1000 };
+enum { ADDR_MAX = 80 };
 
-bool kw_api_valid_name(const struct kw_arg *name) {
+static bool is_valid_name(const struct kw_arg *name) {
     for (size_t i = 0; i < name->len; i++) {
         if (name->data[i] < '!' || name->data[i] > '~') return false;
     }
     return true;
 }
 
-void kw_api_set_text(char **field, const struct kw_arg *value) {
+static void set_text(char **field, const struct kw_arg *value) {
     kw_free(*field);
     *field = value->len ? kw_strndup(value->data, value->len) : NULL;
 }
 
-void kw_api_client_id(struct kw_api_call *call) {
+static void handle_client_id(struct kw_api_call *call) {
     kw_str_resp_int(call->out, (long long)call->session->id);
 }
 
-void kw_api_client_getname(struct kw_api_call *call) {
+static void handle_client_getname(struct kw_api_call *call) {
     if (call->session->name) {
         kw_str_resp_text(call->out, call->session->name);
     } else {
@@ -35,25 +36,27 @@ void kw_api_client_getname(struct kw_api_call *call) {
     }
 }
 
-void kw_api_client_setname(struct kw_api_call *call) {
-    if (!kw_api_valid_name(&call->argv[2])) {
-        kw_str_resp_error(call->out, "ERR Client names cannot contain spaces, newlines or special characters.");
-        return;
-    }
-    kw_api_set_text(&call->session->name, &call->argv[2]);
-    kw_str_resp_simple(call->out, "OK");
+bool kw_api_set_client_name(struct kw_api_call *call, const struct kw_arg *name) {
+    if (!is_valid_name(name))
+        return KW_API_REJECT(call->out, "ERR Client names cannot contain spaces, newlines or special characters.");
+    set_text(&call->session->name, name);
+    return true;
 }
 
-void kw_api_client_setinfo(struct kw_api_call *call) {
+static void handle_client_setname(struct kw_api_call *call) {
+    if (kw_api_set_client_name(call, &call->args[0])) kw_str_resp_simple(call->out, "OK");
+}
+
+static void handle_client_setinfo(struct kw_api_call *call) {
     const struct kw_arg *what = &call->argv[2];
     bool is_name = kw_arg_is(what, "lib-name");
     if (!is_name && !kw_arg_is(what, "lib-ver")) {
         kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", kw_api_shown(what), what->data);
-    } else if (!kw_api_valid_name(&call->argv[3])) {
+    } else if (!is_valid_name(&call->argv[3])) {
         kw_str_resp_error(call->out, "ERR %s cannot contain spaces, newlines or special characters.",
                           is_name ? "lib-name" : "lib-ver");
     } else {
-        kw_api_set_text(is_name ? &call->session->lib_name : &call->session->lib_version, &call->argv[3]);
+        set_text(is_name ? &call->session->lib_name : &call->session->lib_version, &call->argv[3]);
         kw_str_resp_simple(call->out, "OK");
     }
 }
@@ -68,41 +71,15 @@ static void take_switch(struct kw_api_call *call, bool *into) {
     kw_str_resp_simple(call->out, "OK");
 }
 
-void kw_api_client_no_evict(struct kw_api_call *call) {
+static void handle_client_no_evict(struct kw_api_call *call) {
     take_switch(call, &call->session->no_evict);
 }
 
-void kw_api_client_no_touch(struct kw_api_call *call) {
+static void handle_client_no_touch(struct kw_api_call *call) {
     take_switch(call, &call->session->no_touch);
 }
 
 /* ---- LIST, INFO */
-
-static void print_peer(const struct kw_api_session *session, char out[ADDR_MAX]) {
-    struct sockaddr_storage peer = kw_stream_peer(&session->stream);
-    kw_address_print((const struct sockaddr *)&peer, out, ADDR_MAX);
-}
-
-const char *kw_api_who(const struct kw_api_session *session) {
-    static char who[ADDR_MAX + 48];
-    char text[ADDR_MAX];
-    print_peer(session, text);
-    snprintf(who, sizeof(who), "client id=%llu addr=%s", (unsigned long long)session->id, text);
-    return who;
-}
-
-void kw_api_denied(struct kw_api_session *session) {
-    char text[ADDR_MAX], subject[ADDR_MAX + 16];
-    print_peer(session, text);
-    char *port = strrchr(text, ':');
-    if (port) *port = '\0';
-    snprintf(subject, sizeof(subject), "client %s", text);
-    kw_trouble(subject, 1,
-               "Authentication failed because the secret is wrong. Further attempts are delayed. If this is your proxy "
-               "or keyway-cli, set 'meta-secret' or KEYWAY_SECRET to this node's 'secret'. Otherwise, block the client "
-               "with 'bind' or a firewall.");
-    session->slowed_until_ms = uv_now(session->api->loop) + DENIED_MS;
-}
 
 static void describe(const struct kw_api_session *session, struct kw_str *out) {
     struct sockaddr_storage peer = kw_stream_peer(&session->stream), local = kw_stream_local(&session->stream);
@@ -129,7 +106,7 @@ static void describe(const struct kw_api_session *session, struct kw_str *out) {
                   session->lib_name ? session->lib_name : "", session->lib_version ? session->lib_version : "");
 }
 
-void kw_api_client_info(struct kw_api_call *call) {
+static void handle_client_info(struct kw_api_call *call) {
     struct kw_str line = {0};
     describe(call->session, &line);
     kw_str_resp_verbatim(call->out, call->resp, line.data, line.len);
@@ -148,7 +125,7 @@ static bool asked_for(const struct kw_api_call *call, uint64_t id, bool *bad) {
 }
 
 /* CLIENT LIST [TYPE normal|pubsub|master|replica] [ID id ...], oldest first */
-void kw_api_client_list(struct kw_api_call *call) {
+static void handle_client_list(struct kw_api_call *call) {
     bool by_type = call->argc == 4 && kw_arg_is(&call->argv[2], "type");
     bool by_id = call->argc > 3 && kw_arg_is(&call->argv[2], "id");
     bool bad = false;
@@ -165,9 +142,8 @@ void kw_api_client_list(struct kw_api_call *call) {
         return;
     }
     struct kw_str text = {0};
-    const struct kw_api_session *oldest = call->api->sessions;
-    while (oldest && oldest->next) oldest = oldest->next;
-    for (const struct kw_api_session *one = oldest; one; one = one->prev) {
+    const struct kw_api_session *one;
+    TAILQ_FOREACH_REVERSE (one, &call->api->sessions, kw_api_sessions, link) {
         bool wanted = by_type ? !nobody && one->watch.on == pubsub : asked_for(call, one->id, &bad);
         if (wanted) describe(one, &text);
     }
@@ -178,3 +154,18 @@ void kw_api_client_list(struct kw_api_call *call) {
     }
     kw_str_deinit(&text);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"client", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"client|getname", 2, KW_API_LOCAL, 0, handle_client_getname, 0, NULL, NULL},
+    {"client|id", 2, KW_API_LOCAL, 0, handle_client_id, 0, NULL, NULL},
+    {"client|info", 2, KW_API_LOCAL, 0, handle_client_info, 0, NULL, NULL},
+    {"client|list", -2, KW_API_LOCAL, 0, handle_client_list, 0, NULL, NULL},
+    {"client|no-evict", 3, KW_API_LOCAL, 0, handle_client_no_evict, 0, NULL, NULL},
+    {"client|no-touch", 3, KW_API_LOCAL, 0, handle_client_no_touch, 0, NULL, NULL},
+    {"client|setinfo", 4, KW_API_LOCAL, 0, handle_client_setinfo, 0, NULL, NULL},
+    {"client|setname", 3, KW_API_LOCAL, 0, handle_client_setname, 0, NULL, NULL},
+};
+/* clang-format on */
+const struct kw_api_feature kw_client_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -12,15 +12,7 @@
 #include "base/error.h"
 #include "base/glob.h"
 #include "base/secret.h"
-#include "raft/api/api_internal.h"
-
-bool kw_api_is_secret_setting(struct kw_api_call *call, const struct kw_api_table *table, const struct kw_arg *name) {
-    if (table->table != KW_META_CONFIG || !kw_secret_name(name->data, name->len)) return false;
-    kw_str_resp_error(call->out,
-                      "ERR '%.*s' is a secret and cannot be stored as a cluster-wide setting. Set it on each proxy",
-                      kw_api_shown(name), name->data);
-    return true;
-}
+#include "raft/commands/features.h"
 
 /* ---- who has it */
 
@@ -47,13 +39,12 @@ static struct kw_arg said_of(const struct kw_ptable_item *proxy, const struct kw
 
 /* The addresses of the proxies that have the setting, or those that do not, each with the reason. */
 static void tell_proxies(struct kw_api_call *call, const struct kw_ptable_item *setting, bool that_have_it) {
-    const struct kw_ptable *proxies = kw_meta_state_table(kw_api_state(call->api), KW_META_PROXIES);
+    const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_ptable_item proxy;
-    struct kw_str list = {0}, line = {0};
-    size_t count = 0;
+    struct kw_api_list list = {0};
+    struct kw_str line = {0};
     for (uint64_t cursor = 0; kw_ptable_next(proxies, &cursor, &proxy);) {
-        const char *at = proxy.value;
-        struct kw_arg address = kw_api_word(&at, at + proxy.value_len);
+        struct kw_arg address = kw_api_proxy_address(&proxy);
         bool applied = false;
         struct kw_arg said = said_of(&proxy, setting, &applied);
         if (applied != that_have_it) continue;
@@ -65,19 +56,16 @@ static void tell_proxies(struct kw_api_call *call, const struct kw_ptable_item *
         } else if (!applied) {
             kw_str_append_text(&line, ": no response yet");
         }
-        kw_str_resp_bulk(&list, line.data, line.len);
-        count++;
+        kw_api_list_add(&list, line.data, line.len);
     }
-    kw_str_resp_array(call->out, count);
-    if (list.len) kw_str_append(call->out, list.data, list.len);
-    kw_str_deinit(&list);
+    kw_api_list_write(&list, call->out);
     kw_str_deinit(&line);
 }
 
 static void describe(struct kw_api_call *call, const struct kw_ptable_item *setting) {
     kw_str_resp_map(call->out, call->resp, 4);
     kw_api_pair_bulk(call->out, "value", setting->value, setting->value_len);
-    kw_api_pair_int(call->out, "version", (long long)setting->version);
+    kw_str_resp_named_int(call->out, "version", (long long)setting->version);
     kw_str_resp_text(call->out, "applied");
     tell_proxies(call, setting, true);
     kw_str_resp_text(call->out, "missing");
@@ -107,8 +95,8 @@ static bool is_literal(const struct kw_arg *pattern) {
     return true;
 }
 
-void kw_api_table_config_get(struct kw_api_call *call) {
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(call->api), KW_META_CONFIG);
+static void handle_config_get(struct kw_api_call *call) {
+    const struct kw_ptable *table = kw_api_table(call->api, KW_META_CONFIG);
     size_t room = kw_ptable_count(table), count = 0;
     struct kw_ptable_item *items = kw_calloc(room + 1, sizeof(*items));
     if (call->arg_count == 1 && is_literal(&call->args[0])) {
@@ -128,14 +116,9 @@ void kw_api_table_config_get(struct kw_api_call *call) {
 
 /* ---- SET, DEL */
 
-static bool config_table(struct kw_api_call *call, struct kw_api_table *table) {
-    static const struct kw_arg name = {"config", 6};
-    return kw_api_table_find(call->out, &name, table);
-}
-
 /* Writes the error that names a proxy which could check the setting. */
 static void say_ask_a_proxy(struct kw_api_call *call) {
-    const struct kw_ptable *proxies = kw_meta_state_table(kw_api_state(call->api), KW_META_PROXIES);
+    const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_ptable_item item;
     uint64_t cursor = 0;
     if (!kw_ptable_next(proxies, &cursor, &item)) {
@@ -144,29 +127,23 @@ static void say_ask_a_proxy(struct kw_api_call *call) {
             "ERR no proxy is registered to validate the setting. Start a proxy and send KEYWAY CONFIG SET to it");
         return;
     }
-    const char *at = item.value;
-    struct kw_arg address = kw_api_word(&at, at + item.value_len);
+    struct kw_arg address = kw_api_proxy_address(&item);
     kw_str_resp_error(call->out,
                       "ERR settings are validated by the proxies. Send KEYWAY CONFIG SET to a proxy, such as %.*s",
                       (int)address.len, address.data);
 }
 
 /* SET name value CHECKED: a proxy adds the last word after it has checked the value. */
-void kw_api_table_config_set(struct kw_api_call *call) {
-    struct kw_api_table table;
-    if (call->arg_count > 3 || (call->arg_count == 3 && !kw_arg_is(&call->args[2], "checked"))) {
-        kw_api_syntax(call);
-        return;
-    }
-    if (call->arg_count == 2) {
+static void handle_config_set(struct kw_api_call *call) {
+    const struct kw_arg *name = &call->args[0], *value = &call->args[1];
+    bool checked;
+    if (!kw_api_parse_flag(call, 2, "checked", &checked)) return;
+    if (!checked) {
         say_ask_a_proxy(call);
-        return;
+    } else if (kw_api_setting_is_public(call->out, name) && kw_api_table_fits(call->out, KW_META_CONFIG, name, value)) {
+        struct kw_record record = kw_api_record(KW_META_CONFIG, *name, value, KW_EXPECT_ANY);
+        kw_api_submit(call, &record, kw_api_answer_ok);
     }
-    if (!config_table(call, &table) || kw_api_is_secret_setting(call, &table, &call->args[0]) ||
-        !kw_api_table_fits(call->out, &table, &call->args[0], &call->args[1]))
-        return;
-    struct kw_record record = kw_api_record(KW_RECORD_PUT, &table, &call->args[0], &call->args[1], KW_EXPECT_ANY);
-    kw_api_submit(call, &record, kw_api_answer_ok);
 }
 
 /* One record a key, in one entry as a rule; the answer is how many there were, or the first failure. */
@@ -174,28 +151,29 @@ static void on_key_deleted(void *ctx, int code, const struct kw_meta_result *res
     struct kw_api_pending *pending = ctx;
     if (code && !pending->code) pending->code = code;
     if (!code) pending->count += result->code == 0;
-    if (--pending->waiting > 0) return;
-    if (pending->session && pending->code) {
-        kw_api_outcome(pending->api, &pending->reply, pending->code);
-    } else {
-        kw_str_resp_int(&pending->reply, pending->count);
-    }
-    kw_api_pending_done(pending);
+    kw_api_batch_release(pending);
 }
 
-void kw_api_table_config_del(struct kw_api_call *call) {
-    struct kw_api_table table;
-    if (!config_table(call, &table)) return;
+static void handle_config_del(struct kw_api_call *call) {
     for (size_t i = 0; i < call->arg_count; i++) {
-        if (!kw_api_table_fits(call->out, &table, &call->args[i], NULL)) return;
+        if (!kw_api_table_fits(call->out, KW_META_CONFIG, &call->args[i], NULL)) return;
     }
     struct kw_api_pending *pending = kw_api_later(call);
-    pending->waiting = 1; /* until all are submitted */
+    pending->waiting = (unsigned)call->arg_count + 1; /* one more until all are submitted */
     for (size_t i = 0; i < call->arg_count; i++) {
-        struct kw_record record = kw_api_record(KW_RECORD_DELETE, &table, &call->args[i], NULL, KW_EXPECT_ANY);
+        struct kw_record record = kw_api_record(KW_META_CONFIG, call->args[i], NULL, KW_EXPECT_ANY);
         kw_api_request_id(record.request_id, call, (unsigned)i);
-        kw_api_submit_more(pending, &record, on_key_deleted);
+        kw_api_submit_for(pending, &record, on_key_deleted);
     }
-    static const struct kw_meta_result nothing = {.code = KW_EUNKNOWN};
-    on_key_deleted(pending, 0, &nothing);
+    kw_api_batch_release(pending);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|config", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|config|del", -4, KW_API_WRITE, 0, handle_config_del, 0, "<key> [<key> ...]", "Delete cluster-wide settings."},
+    {"keyway|config|get", -4, KW_API_READ, 0, handle_config_get, 0, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},
+    {"keyway|config|set", -5, KW_API_WRITE, 0, handle_config_set, 0, "<key> <value>", "Change a setting on all proxies. Send this command to a proxy, which validates the value."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_cluster_config_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

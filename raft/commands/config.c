@@ -2,31 +2,24 @@
  * cluster-wide ones. */
 #include <string.h>
 
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 
-struct pairs {
-    struct kw_str text;
-    size_t count;
-};
-
-static void add_pair(void *ctx, const char *name, const char *value) {
-    struct pairs *pairs = ctx;
-    kw_api_pair_text(&pairs->text, name, value);
-    pairs->count++;
+static void add_pair(void *pairs, const char *name, const char *value) {
+    kw_api_list_add(pairs, name, strlen(name));
+    kw_api_list_add(pairs, value, strlen(value));
 }
 
-void kw_api_config_get(struct kw_api_call *call) {
-    struct pairs pairs = {0};
+static void handle_config_get(struct kw_api_call *call) {
+    struct kw_api_list pairs = {0};
     if (kw_config_get(call->api->options.cfg, call->args, call->arg_count, add_pair, &pairs)) {
         kw_str_resp_error(call->out, "ERR out of memory");
+        kw_str_deinit(&pairs.items);
     } else {
-        kw_str_resp_map(call->out, call->resp, pairs.count);
-        if (pairs.text.len) kw_str_append(call->out, pairs.text.data, pairs.text.len);
+        kw_api_list_write_map(&pairs, call->out, call->resp);
     }
-    kw_str_deinit(&pairs.text);
 }
 
-void kw_api_config_set(struct kw_api_call *call) {
+static void handle_config_set(struct kw_api_call *call) {
     struct kw_config_error err;
     if (call->arg_count % 2) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'config|set' command");
@@ -37,7 +30,7 @@ void kw_api_config_set(struct kw_api_call *call) {
     }
 }
 
-void kw_api_config_rewrite(struct kw_api_call *call) {
+static void handle_config_rewrite(struct kw_api_call *call) {
     struct kw_config_error err;
     if (!kw_config_path(call->api->options.cfg)) {
         kw_str_resp_error(call->out, "ERR The server is running without a config file");
@@ -49,7 +42,18 @@ void kw_api_config_rewrite(struct kw_api_call *call) {
 }
 
 /* Measuring the longest turn of the loop begins anew. */
-void kw_api_config_resetstat(struct kw_api_call *call) {
+static void handle_config_resetstat(struct kw_api_call *call) {
     kw_raft_node_turn_reset(call->api->raft_node);
     kw_str_resp_simple(call->out, "OK");
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"config", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"config|get", -3, KW_API_LOCAL, 0, handle_config_get, 0, NULL, NULL},
+    {"config|resetstat", 2, KW_API_LOCAL, 0, handle_config_resetstat, 0, NULL, NULL},
+    {"config|rewrite", 2, KW_API_LOCAL, 0, handle_config_rewrite, 0, NULL, NULL},
+    {"config|set", -4, KW_API_LOCAL, 0, handle_config_set, 0, NULL, NULL},
+};
+/* clang-format on */
+const struct kw_api_feature kw_config_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -4,9 +4,10 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/connection.h"
+#include "raft/commands/features.h"
 
-void kw_api_ping(struct kw_api_call *call) {
+static void handle_ping(struct kw_api_call *call) {
     if (call->argc > 2) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'ping' command");
     } else if (call->argc == 2) {
@@ -16,11 +17,11 @@ void kw_api_ping(struct kw_api_call *call) {
     }
 }
 
-void kw_api_echo(struct kw_api_call *call) {
+static void handle_echo(struct kw_api_call *call) {
     kw_str_resp_bulk(call->out, call->argv[1].data, call->argv[1].len);
 }
 
-void kw_api_select(struct kw_api_call *call) {
+static void handle_select(struct kw_api_call *call) {
     long long db;
     if (!kw_api_int(&call->argv[1], &db)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
@@ -52,18 +53,15 @@ bool kw_api_knows(const struct kw_api *api, const struct kw_arg *user, const str
 }
 
 static bool login(struct kw_api_call *call, const struct kw_arg *user, const struct kw_arg *password) {
-    static const char wrong[] = "WRONGPASS invalid username-password pair or user is disabled.";
-    bool ok = kw_api_knows(call->api, user, password);
-    if (ok) {
-        call->session->authenticated = true;
-    } else {
+    if (!kw_api_knows(call->api, user, password)) {
         kw_api_denied(call->session);
-        kw_str_resp_error(call->out, "%s", wrong);
+        return KW_API_REJECT(call->out, "WRONGPASS invalid username-password pair or user is disabled.");
     }
-    return ok;
+    call->session->authenticated = true;
+    return true;
 }
 
-void kw_api_auth(struct kw_api_call *call) {
+static void handle_auth(struct kw_api_call *call) {
     static const struct kw_arg only_user = {"default", 7};
     if (call->argc > 3) {
         kw_api_syntax(call);
@@ -80,8 +78,8 @@ static void hello_reply(struct kw_api_call *call) {
     kw_str_resp_map(call->out, resp, 7);
     kw_api_pair_text(call->out, "server", "redis");
     kw_api_pair_text(call->out, "version", "7.0.15");
-    kw_api_pair_int(call->out, "proto", resp);
-    kw_api_pair_int(call->out, "id", (long long)call->session->id);
+    kw_str_resp_named_int(call->out, "proto", resp);
+    kw_str_resp_named_int(call->out, "id", (long long)call->session->id);
     kw_api_pair_text(call->out, "mode", "standalone");
     kw_api_pair_text(call->out, "role", "master");
     kw_str_resp_text(call->out, "modules");
@@ -93,25 +91,18 @@ static bool hello_option(struct kw_api_call *call, size_t *i) {
     const struct kw_arg *word = &call->argv[*i];
     size_t more = call->argc - 1 - *i;
     if (kw_arg_is(word, "auth") && more >= 2) {
-        if (!login(call, word + 1, word + 2)) return false;
         *i += 2;
-        return true;
+        return login(call, word + 1, word + 2);
     }
     if (kw_arg_is(word, "setname") && more >= 1) {
         *i += 1;
-        if (kw_api_valid_name(word + 1)) {
-            kw_api_set_text(&call->session->name, word + 1);
-            return true;
-        }
-        kw_str_resp_error(call->out, "ERR Client names cannot contain spaces, newlines or special characters.");
-        return false;
+        return kw_api_set_client_name(call, word + 1);
     }
-    kw_str_resp_error(call->out, "ERR Syntax error in HELLO option '%.*s'", kw_api_shown(word), word->data);
-    return false;
+    return KW_API_REJECT(call->out, "ERR Syntax error in HELLO option '%.*s'", kw_api_shown(word), word->data);
 }
 
 /* HELLO [protover [AUTH user password] [SETNAME name]] */
-void kw_api_hello(struct kw_api_call *call) {
+static void handle_hello(struct kw_api_call *call) {
     long long version = call->session->resp;
     if (call->argc > 1 && !kw_api_int(&call->argv[1], &version)) {
         kw_str_resp_error(call->out, "ERR Protocol version is not an integer or out of range");
@@ -134,7 +125,7 @@ void kw_api_hello(struct kw_api_call *call) {
     hello_reply(call);
 }
 
-void kw_api_reset(struct kw_api_call *call) {
+static void handle_reset(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
     kw_api_watch_stop(session);
     session->authenticated = !kw_api_needs_secret(call->api);
@@ -145,12 +136,12 @@ void kw_api_reset(struct kw_api_call *call) {
     kw_str_resp_simple(call->out, "RESET");
 }
 
-void kw_api_quit(struct kw_api_call *call) {
+static void handle_quit(struct kw_api_call *call) {
     kw_str_resp_simple(call->out, "OK");
     call->session->ending = true;
 }
 
-void kw_api_shutdown(struct kw_api_call *call) {
+static void handle_shutdown(struct kw_api_call *call) {
     for (size_t i = 1; i < call->argc; i++) {
         const struct kw_arg *word = &call->argv[i];
         if (kw_arg_is(word, "nosave") || kw_arg_is(word, "save") || kw_arg_is(word, "now")) continue;
@@ -161,3 +152,20 @@ void kw_api_shutdown(struct kw_api_call *call) {
     call->session->ending = true; /* as with Redis, the end of the connection is the answer */
     call->api->options.on_shutdown(call->api->options.ctx);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"auth", -2, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_auth, 0, NULL, NULL},
+    {"echo", 2, KW_API_LOCAL, 0, handle_echo, 0, NULL, NULL},
+    {"hello", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_hello, 0, NULL, NULL},
+    {"keyway|events", 2, KW_API_LOCAL, 0, kw_api_events, 0, "", "Subscribe to lock events. Requires a tagged RESP3 connection."},
+    {"keyway|tagged", 3, KW_API_LOCAL, KW_API_IDLE, kw_api_tagged, 0, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
+    {"keyway|watch", -2, KW_API_LOCAL, KW_API_IDLE, kw_api_watch, 0, "[VERSION <version>]", "Subscribe to the slot map. It is pushed now and after every change."},
+    {"ping", -1, KW_API_LOCAL, 0, handle_ping, 0, NULL, NULL},
+    {"quit", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_quit, 0, NULL, NULL},
+    {"reset", 1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_reset, 0, NULL, NULL},
+    {"select", 2, KW_API_LOCAL, 0, handle_select, 0, NULL, NULL},
+    {"shutdown", -1, KW_API_LOCAL, KW_API_IDLE, handle_shutdown, 0, NULL, NULL},
+};
+/* clang-format on */
+const struct kw_api_feature kw_connection_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

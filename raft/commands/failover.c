@@ -3,30 +3,17 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 
 /* VOTE id text */
-void kw_api_vote(struct kw_api_call *call) {
+static void handle_vote(struct kw_api_call *call) {
     uint64_t voter;
     if (!kw_api_u64(&call->args[0], &voter)) {
         kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
-    } else if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-    } else {
+    } else if (kw_api_require_leader(call)) {
         kw_failover_vote(call->api->failover, voter, call->args[1].data, call->args[1].len);
         kw_str_resp_simple(call->out, "OK");
     }
-}
-
-int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name) {
-    char address[KW_API_ADDRESS_SIZE];
-    for (unsigned i = 0; i < map->node_count; i++) {
-        kw_api_host_port(address, map->nodes[i].host, map->nodes[i].port);
-        if (kw_arg_is(name, map->nodes[i].id) || kw_arg_is(name, address)) return (int)i;
-    }
-    kw_str_resp_error(call->out, "ERR no such node '%.*s'. KEYWAY NODES lists the IDs and addresses",
-                      kw_api_shown(name), name->data);
-    return -1;
 }
 
 static void on_done(void *ctx, const char *why) {
@@ -48,22 +35,18 @@ static bool take_options(struct kw_api_call *call, const struct kw_map *map, int
             *to = kw_api_node_named(call, map, &call->args[++i]);
             if (*to < 0) return false;
         } else {
-            kw_api_syntax(call);
-            return false;
+            return kw_api_syntax(call);
         }
     }
     return true;
 }
 
 /* FAILOVER node [TO replica] [FORCE] */
-void kw_api_failover(struct kw_api_call *call) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(call->api));
+static void handle_failover(struct kw_api_call *call) {
+    const struct kw_map *map = kw_api_slot_map(call->api);
     int to = -1;
     bool force = false;
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-        return;
-    }
+    if (!kw_api_require_leader(call)) return;
     int node = kw_api_node_named(call, map, &call->args[0]);
     if (node < 0 || !take_options(call, map, &to, &force)) return;
     int from = map->nodes[node].primary_index;
@@ -77,3 +60,11 @@ void kw_api_failover(struct kw_api_call *call) {
     kw_failover_request(call->api->failover, map->nodes[from].id, to >= 0 ? map->nodes[to].id : NULL, force, on_done,
                         pending);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
+    {"keyway|vote", 4, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text>", "Report the Redis nodes that a metadata node cannot reach."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_failover_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "raft/commands/features.h"
 
 enum { CHECK_TIMEOUT_MS = 2000 };
 
@@ -25,7 +26,7 @@ static const struct {
 static const char advice[] = "Allow these commands for 'cluster-username', and do not rename them.";
 
 unsigned kw_api_unavailable_slots(const struct kw_api *api) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
+    const struct kw_map *map = kw_api_slot_map(api);
     unsigned count = 0;
     if (map->node_count == 0) return 0;
     bool *down = kw_calloc(map->node_count, sizeof(*down));
@@ -36,16 +37,8 @@ unsigned kw_api_unavailable_slots(const struct kw_api *api) {
     return count;
 }
 
-void kw_api_health_problems(const struct kw_api *api, struct kw_str *out) {
-    struct kw_str items = {0};
-    kw_str_resp_array(out, kw_failover_problems(api->failover, &items));
-    if (items.len) kw_str_append(out, items.data, items.len);
-    kw_str_deinit(&items);
-}
-
-size_t kw_api_disabled_features(const struct kw_api *api, struct kw_str *out) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
-    size_t count = 0;
+void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_map *map = kw_api_slot_map(api);
     for (size_t i = 0; i < KW_ARRAY_LEN(features) && api->options.settings->failover; i++) {
         struct kw_str text = {0};
         for (unsigned node = 0; node < map->node_count && !text.len; node++) {
@@ -53,13 +46,9 @@ size_t kw_api_disabled_features(const struct kw_api *api, struct kw_str *out) {
             if (probe && probe->info_ms)
                 kw_failover_find_obstacle(api->failover, probe->id, features[i].capabilities, &text);
         }
-        if (!text.len) continue;
-        kw_str_printf(&text, ". %s. %s", features[i].impact, advice);
-        kw_str_resp_text(out, text.data);
+        if (text.len) kw_api_list_printf(list, "%s. %s. %s", text.data, features[i].impact, advice);
         kw_str_deinit(&text);
-        count++;
     }
-    return count;
 }
 
 /* ---- KEYWAY CHECK */
@@ -71,14 +60,10 @@ struct check {
     bool manages_failover;
 };
 
-static void free_check(void *ctx) {
-    kw_free(ctx);
-}
-
 static void finish(struct check *check, const char *result, const char *detail) {
     struct kw_api_pending *pending = check->pending;
     check->pending = NULL;
-    kw_control_link_close(check->link, free_check, check);
+    kw_control_link_close(check->link, kw_free, check);
     kw_str_resp_map(&pending->reply, pending->resp, 2);
     kw_api_pair_text(&pending->reply, "result", result);
     kw_api_pair_text(&pending->reply, "detail", detail);
@@ -130,7 +115,7 @@ static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up K
 }
 
 /* CHECK host port */
-void kw_api_check(struct kw_api_call *call) {
+static void handle_check(struct kw_api_call *call) {
     char host[KW_TOPO_HOST_MAX + 1];
     uint64_t port;
     if (call->args[0].len == 0 || call->args[0].len > KW_TOPO_HOST_MAX || !kw_api_u64(&call->args[1], &port) ||
@@ -161,7 +146,7 @@ void kw_api_check(struct kw_api_call *call) {
 }
 
 /* ACCESS id count text */
-void kw_api_access(struct kw_api_call *call) {
+static void handle_access(struct kw_api_call *call) {
     uint64_t voter, count;
     if (!kw_api_u64(&call->args[0], &voter) || !kw_api_u64(&call->args[1], &count) || count > KW_TOPO_NODES_MAX) {
         kw_api_syntax(call);
@@ -170,3 +155,11 @@ void kw_api_access(struct kw_api_call *call) {
     kw_failover_report_access(call->api->failover, voter, (unsigned)count, &call->args[2]);
     kw_str_resp_simple(call->out, "OK");
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|access", 5, KW_API_WRITE, KW_API_NO_ID, handle_access, 0, "<id> <count> <text>", "Report that Redis nodes reject a metadata node or deny it commands."},
+    {"keyway|check", 4, KW_API_LOCAL, 0, handle_check, 0, "<host> <port>", "Check whether this metadata node can log in to a Redis node and run the commands that it needs."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_health_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -2,17 +2,21 @@
 #ifndef KW_RAFT_COMMANDS_HEALTH_H
 #define KW_RAFT_COMMANDS_HEALTH_H
 
-#include "raft/api/api_internal.h"
+#include "raft/api/call.h"
 
 /* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
 unsigned kw_api_unavailable_slots(const struct kw_api *api);
 
-/* Appends a RESP array with the reasons why automatic failover may not work. */
-void kw_api_health_problems(const struct kw_api *api, struct kw_str *out);
+/* Appends a message for each feature that is disabled because a node denies a command. */
+void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 
-/* Appends a RESP string for each feature that is disabled because a node denies a command. Returns how many. */
-size_t kw_api_disabled_features(const struct kw_api *api, struct kw_str *out);
+/* Appends a message for each maintenance step that Redis nodes keep rejecting. */
+void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list);
 
-kw_api_handler kw_api_check, kw_api_access;
+/* Returns the warnings about the whole cluster. The caller frees the list. */
+struct kw_api_list kw_api_warnings(const struct kw_api *api);
+
+/* Writes an array of short warnings about one shard, given the index of its primary. */
+void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out);
 
 #endif

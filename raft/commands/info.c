@@ -12,7 +12,7 @@
 #include "base/clock.h"
 #include "base/metrics/process.h"
 #include "base/tls/tls.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 
 typedef unsigned long long ull;
 
@@ -32,7 +32,7 @@ static void print_server(struct kw_api *api, struct kw_str *out) {
                   os.sysname, os.release, os.machine, (int)getpid(), api->run_id,
                   api->options.settings->port ? api->options.settings->port : api->options.settings->tls.port,
                   (ull)kw_clock_wall_us(), (ull)up_s, (ull)(up_s / 86400), executable, path ? path : "", KW_VERSION);
-    kw_str_printf(out, "metrics_port:%lld\r\n", api->site ? api->options.settings->metrics.port : 0);
+    kw_str_printf(out, "metrics_port:%lld\r\n", api->metrics_port);
 }
 
 static void print_clients(struct kw_api *api, struct kw_str *out) {
@@ -59,10 +59,9 @@ static void print_members(const struct kw_raft_node_facts *facts, struct kw_str 
     kw_str_printf(out, "members:%u\r\n", facts->member_count);
     for (unsigned i = 0; i < facts->member_count; i++) {
         const struct kw_raft_node_member *member = &facts->members[i];
-        char address[KW_API_ADDRESS_SIZE];
-        kw_api_host_port(address, member->peer.address.host, member->peer.address.port);
+        struct kw_api_address address = kw_api_host_port(member->peer.address.host, member->peer.address.port);
         kw_str_printf(out, "member%u:id=%llu,address=%s,raft_port=%u,voter=%d,match_index=%llu\r\n", i,
-                      (ull)member->peer.id, address, member->peer.address.raft_port, member->voter,
+                      (ull)member->peer.id, address.text, member->peer.address.raft_port, member->voter,
                       (ull)member->match_index);
     }
 }
@@ -70,9 +69,7 @@ static void print_members(const struct kw_raft_node_facts *facts, struct kw_str 
 static void print_raft(struct kw_api *api, struct kw_str *out) {
     static const char *const roles[] = {"follower", "candidate", "leader", "stopped"};
     struct kw_raft_node_facts facts;
-    char leader[KW_API_ADDRESS_SIZE] = "";
     kw_raft_node_facts(api->raft_node, &facts);
-    if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
     const struct {
         const char *name;
         uint64_t value;
@@ -86,7 +83,7 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
         {"snapshot_index", facts.snapshot_index},
         {"format_level", kw_meta_state_level(kw_api_state(api))},
         {"recovery_epoch", kw_meta_state_recovery_epoch(kw_api_state(api))},
-        {"map_version", kw_meta_state_map(kw_api_state(api))->version},
+        {"map_version", kw_api_slot_map(api)->version},
         {"records_submitted", facts.submitted},
         {"records_rejected", facts.rejected},
         {"entries", facts.entries},
@@ -103,7 +100,7 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
         {"longest_turn_cpu_us", facts.longest_turn_cpu_us},
     };
     kw_str_printf(out, "# Raft\r\ncluster_name:%s\r\nrole:%s\r\nleader_address:%s\r\n",
-                  api->options.settings->cluster_name, roles[facts.role], leader);
+                  api->options.settings->cluster_name, roles[facts.role], kw_api_leader_address(&facts).text);
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         kw_str_printf(out, "%s:%llu\r\n", numbers[i].name, (ull)numbers[i].value);
     }
@@ -115,15 +112,11 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
 }
 
 static void print_keyspace(struct kw_api *api, struct kw_str *out) {
-    static const char *const names[] = {
-#define X(name, text, key, value, count, level) text,
-        KW_META_TABLES(X)
-#undef X
-    };
     kw_str_append_text(out, "# Keyspace\r\n");
     for (unsigned t = 0; t < KW_META_TABLE_COUNT; t++) {
-        const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), (enum kw_meta_table)t);
-        kw_str_printf(out, "%s:keys=%zu,bytes=%zu\r\n", names[t], kw_ptable_count(table), kw_ptable_bytes(table));
+        const struct kw_ptable *table = kw_api_table(api, (enum kw_meta_table)t);
+        kw_str_printf(out, "%s:keys=%zu,bytes=%zu\r\n", kw_meta_tables[t].name, kw_ptable_count(table),
+                      kw_ptable_bytes(table));
     }
 }
 
@@ -145,7 +138,7 @@ static bool wanted(const struct kw_api_call *call, const char *section) {
     return call->argc == 1;
 }
 
-void kw_api_info(struct kw_api_call *call) {
+static void handle_info(struct kw_api_call *call) {
     struct kw_str text = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(sections); i++) {
         if (!wanted(call, sections[i].name)) continue;
@@ -155,3 +148,10 @@ void kw_api_info(struct kw_api_call *call) {
     kw_str_resp_verbatim(call->out, call->resp, text.data ? text.data : "", text.len);
     kw_str_deinit(&text);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"info", -1, KW_API_LOCAL, 0, handle_info, 0, NULL, NULL},
+};
+/* clang-format on */
+const struct kw_api_feature kw_info_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -16,10 +16,20 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/locks.h"
 #include "raft/commands/quota.h"
 #include "raft/state/bytes.h"
 #include "raft/state/hash.h"
+
+struct lock_state {
+    uint64_t attempts;     /* ACQUIRE commands on connections that are not tagged */
+    size_t bytes_reserved; /* of 'lock-quota', by requests that are not applied yet */
+};
+
+static struct lock_state *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_lock_feature);
+}
 
 /* A request under way. */
 struct lock_call {
@@ -47,24 +57,6 @@ static void read_back(const struct lock_call *lock, struct kw_lock_request *requ
 }
 
 /* ---- words ---- */
-
-void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
-    uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, NULL) : 0;
-    bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: elected a moment ago */
-    if (code == KW_ENOTLEADER && leaderless) {
-        kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
-                               "here or on another metadata node");
-    } else if (code == KW_EOLDMEMBER) {
-        kw_str_resp_error(
-            out, "NOQUORUM locks are unavailable until every metadata node has connected with a version that supports "
-                 "them. No changes were made. Check the format levels with KEYWAY STATUS, then retry");
-    } else if (code == KW_EINDOUBT || code == KW_ECLOSED) {
-        kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
-                               "safe to retry with the same REQ");
-    } else {
-        kw_api_outcome(api, out, code);
-    }
-}
 
 static void say_refused(struct kw_str *out, const struct kw_meta_result *result) {
     switch (result->code) {
@@ -188,7 +180,7 @@ static void answer_count(struct kw_api_pending *pending, uint64_t version) {
 
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    pending->api->lock_bytes_reserved -= ((struct lock_call *)pending->own)->reserved;
+    state_of(pending->api)->bytes_reserved -= ((struct lock_call *)pending->own)->reserved;
     if (code) {
         kw_api_lock_outcome(pending->api, &pending->reply, code);
     } else if (result->code) {
@@ -216,7 +208,10 @@ static bool reserve_quota(struct kw_api_pending *pending) {
     lock->reserved = 0;
     if (lock->has_id && kw_meta_state_knows(kw_api_state(pending->api), lock->id)) return true;
     read_back(lock, &request);
-    return kw_quota_reserve_locks(pending->api, &request, &lock->reserved, &pending->reply);
+    size_t *in_flight = &state_of(pending->api)->bytes_reserved;
+    if (!kw_quota_admit_locks(pending->api, &request, *in_flight, &lock->reserved, &pending->reply)) return false;
+    *in_flight += lock->reserved;
+    return true;
 }
 
 static void submit(struct kw_api_pending *pending) {
@@ -274,7 +269,7 @@ static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_a
 static uint64_t attempt_id(const struct kw_api_call *call) {
     const struct kw_api *api = call->api;
     unsigned char id[KW_REQUEST_ID_SIZE];
-    if (!call->session->tagged) return kw_hash64(api->run_id, sizeof(api->run_id), call->api->lock_attempts++) | 1;
+    if (!call->session->tagged) return kw_hash64(api->run_id, sizeof(api->run_id), state_of(api)->attempts++) | 1;
     kw_api_tag_id(id, call->session);
     return kw_get64(id);
 }
@@ -285,7 +280,8 @@ static void identify_sender(const struct kw_api_call *call, struct kw_lock_reque
     if (request->session || request->op == KW_SESSION_OPEN) request->user = call->user ? call->user : KW_LOCK_ADMIN;
 }
 
-static void run(struct kw_api_call *call, enum kw_lock_op op) {
+static void run(struct kw_api_call *call) {
+    enum kw_lock_op op = (enum kw_lock_op)call->row->variant;
     struct kw_api_lock_words words;
     if (!kw_api_lock_read(call->out, op, call->args, call->arg_count, &words)) return;
     struct lock_call *lock = kw_calloc(1, sizeof(*lock));
@@ -297,9 +293,7 @@ static void run(struct kw_api_call *call, enum kw_lock_op op) {
     lock->attempt = words.request.attempt;
     if (op == KW_LOCK_ACQUIRE) lock->claim = kw_claim_id(&words.request.names[0], &words.request.owner);
     bool idle = !call->session->head && is_idle(call->api, lock, &words.request);
-    struct kw_api_pending *pending = kw_api_later(call);
-    pending->own = lock;
-    pending->free_own = lock_call_free;
+    struct kw_api_pending *pending = kw_api_later_with(call, lock, lock_call_free);
     pending->left = on_left;
     if (!idle) {
         submit(pending);
@@ -309,38 +303,19 @@ static void run(struct kw_api_call *call, enum kw_lock_op op) {
     if (err) on_confirmed(pending, err, NULL);
 }
 
-void kw_api_lock_acquire(struct kw_api_call *call) {
-    run(call, KW_LOCK_ACQUIRE);
-}
-
-void kw_api_lock_check(struct kw_api_call *call) {
-    run(call, KW_LOCK_CHECK);
-}
-
-void kw_api_lock_renew(struct kw_api_call *call) {
-    run(call, KW_LOCK_RENEW);
-}
-
-void kw_api_lock_release(struct kw_api_call *call) {
-    run(call, KW_LOCK_RELEASE);
-}
-
-void kw_api_lock_cancel(struct kw_api_call *call) {
-    run(call, KW_LOCK_CANCEL);
-}
-
-void kw_api_lock_force(struct kw_api_call *call) {
-    run(call, KW_LOCK_FORCE);
-}
-
-void kw_api_session_open(struct kw_api_call *call) {
-    run(call, KW_SESSION_OPEN);
-}
-
-void kw_api_session_keep(struct kw_api_call *call) {
-    run(call, KW_SESSION_KEEP);
-}
-
-void kw_api_session_close(struct kw_api_call *call) {
-    run(call, KW_SESSION_CLOSE);
-}
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"lock", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"lock|acquire", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_ACQUIRE, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
+    {"lock|cancel", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_CANCEL, "<name> [<name> ...] OWNER <owner>", "Cancel an owner's pending request for a lock."},
+    {"lock|check", 5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_CHECK, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
+    {"lock|force", -3, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_FORCE, "<name> [<name> ...]", "Release a lock regardless of its owners. Return the number of holders removed."},
+    {"lock|release", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_RELEASE, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Release a lock. Return 1, or 0 if the owner did not hold it."},
+    {"lock|renew", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_RENEW, "<name> [<name> ...] OWNER <owner> PX <ms>", "Reset a lock's lease to the given duration. Return 1, or 0 if the owner no longer holds the lock."},
+    {"session", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"session|close", 3, KW_API_WRITE, KW_API_NO_ID, run, KW_SESSION_CLOSE, "<id>", "Close a session and release its locks. Return 1, or 0 if the session does not exist."},
+    {"session|keep", -3, KW_API_WRITE, KW_API_NO_ID, run, KW_SESSION_KEEP, "<id> [PX <ms>]", "Renew a session and all its locks. Return 1, or 0 if the session has expired."},
+    {"session|open", -4, KW_API_WRITE, KW_API_NO_ID, run, KW_SESSION_OPEN, "PX <ms> [REQ <id>]", "Open a session, which shares one lease among many locks. Return its ID."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_lock_feature = {rows, KW_ARRAY_LEN(rows), sizeof(struct lock_state), {0}};

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/locks.h"
 #include "raft/state/bytes.h"
 #include "raft/state/hash.h"
 
@@ -49,11 +49,6 @@ static const struct command {
     [KW_LOCK_CHECK] = {OWNER, OWNER, true},
 };
 
-static bool refuse(struct kw_str *out, const char *why) {
-    kw_str_resp_error(out, "ERR %s", why);
-    return false;
-}
-
 /* ---- names ---- */
 
 static int compare(const struct kw_arg *a, const struct kw_arg *b) {
@@ -65,15 +60,13 @@ static int compare(const struct kw_arg *a, const struct kw_arg *b) {
 static bool add_name(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *name) {
     unsigned at = request->name_count;
     if (name->len == 0 || name->len > KW_LOCK_NAME_MAX) {
-        kw_str_resp_error(out, "ERR a lock name must be 1 to %d bytes long", KW_LOCK_NAME_MAX);
-        return false;
+        return KW_API_REJECT(out, "ERR a lock name must be 1 to %d bytes long", KW_LOCK_NAME_MAX);
     }
     if (at == KW_LOCK_NAMES_MAX) {
-        kw_str_resp_error(out, "ERR a command is limited to %d locks", KW_LOCK_NAMES_MAX);
-        return false;
+        return KW_API_REJECT(out, "ERR a command is limited to %d locks", KW_LOCK_NAMES_MAX);
     }
     for (; at > 0 && compare(&request->names[at - 1], name) >= 0; at--) {
-        if (compare(&request->names[at - 1], name) == 0) return refuse(out, "duplicate lock name");
+        if (compare(&request->names[at - 1], name) == 0) return KW_API_REJECT(out, "ERR duplicate lock name");
         request->names[at] = request->names[at - 1];
     }
     request->names[at] = *name;
@@ -96,9 +89,8 @@ static bool take_number(struct kw_str *out, struct kw_lock_request *request, con
                         const struct kw_arg *arg) {
     uint64_t value;
     if (!kw_api_u64(arg, &value) || value < row->least || value > row->most) {
-        kw_str_resp_error(out, "ERR %s must be between %llu and %llu", row->word, (unsigned long long)row->least,
-                          (unsigned long long)row->most);
-        return false;
+        return KW_API_REJECT(out, "ERR %s must be between %llu and %llu", row->word, (unsigned long long)row->least,
+                             (unsigned long long)row->most);
     }
     memcpy((char *)request + row->member, &value, sizeof(value));
     return true;
@@ -107,8 +99,7 @@ static bool take_number(struct kw_str *out, struct kw_lock_request *request, con
 static bool take_text(struct kw_str *out, struct kw_arg *to, const char *what, size_t most, const struct kw_arg *arg) {
     *to = *arg;
     if (arg->len > 0 && arg->len <= most) return true;
-    kw_str_resp_error(out, "ERR the %s must be 1 to %zu bytes long", what, most);
-    return false;
+    return KW_API_REJECT(out, "ERR the %s must be 1 to %zu bytes long", what, most);
 }
 
 /* The option that a word is, 0 for none. */
@@ -146,7 +137,7 @@ static bool take_options(struct kw_str *out, const struct command *command, cons
     for (size_t at = 0; at < count; at++) {
         unsigned option = option_of(&args[at]) & command->options & ~*given;
         bool alone = option & (SHARED | ALL);
-        if (option == 0 || (!alone && at + 1 == count)) return refuse(out, "syntax error");
+        if (option == 0 || (!alone && at + 1 == count)) return KW_API_REJECT(out, "ERR syntax error");
         *given |= option;
         if (!take_option(out, words, option, alone ? NULL : &args[++at])) return false;
     }
@@ -155,10 +146,11 @@ static bool take_options(struct kw_str *out, const struct command *command, cons
 
 /* What no option says by itself. */
 static bool judge(struct kw_str *out, enum kw_lock_op op, struct kw_lock_request *request, unsigned given) {
-    if (commands[op].needed & ~given) return refuse(out, "syntax error");
+    if (commands[op].needed & ~given) return KW_API_REJECT(out, "ERR syntax error");
     if (op != KW_LOCK_ACQUIRE) return true;
-    if (!(given & (PX | SESSION))) return refuse(out, "LOCK ACQUIRE requires PX <milliseconds> or SESSION <id>");
-    if ((given & SHARED) && (given & LIMIT)) return refuse(out, "SHARED and LIMIT cannot be used together");
+    if (!(given & (PX | SESSION)))
+        return KW_API_REJECT(out, "ERR LOCK ACQUIRE requires PX <milliseconds> or SESSION <id>");
+    if ((given & SHARED) && (given & LIMIT)) return KW_API_REJECT(out, "ERR SHARED and LIMIT cannot be used together");
     if (given & LIMIT) request->kind = KW_LOCK_COUNTING;
     return true;
 }

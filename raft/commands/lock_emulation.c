@@ -16,8 +16,18 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/resp/cursor.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/scheduler.h"
 #include "raft/state/emulation/emulation.h"
+
+struct emulation {
+    struct kw_scheduler scheduler;
+    uint64_t stood_ms, since_ms; /* the state's clock and this node's at the same moment; since_ms is 0 if unknown */
+};
+
+static struct emulation *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_lock_emulation_feature);
+}
 
 /* A request under way. */
 struct recipe_call {
@@ -47,17 +57,18 @@ static void finish(struct kw_api_pending *pending) {
 
 /* The clock of the state, as it goes on while this node leads. */
 static uint64_t now_ms(struct kw_api *api) {
+    struct emulation *emulation = state_of(api);
     uint64_t stood = kw_recipe_clock(kw_api_state(api)), now = kw_clock_ms();
     if (stood == 0) return kw_clock_wall_us() / 1000;
-    if (api->recipe_since_ms == 0 || api->recipe_stood_ms + (now - api->recipe_since_ms) < stood) {
-        api->recipe_since_ms = now;
-        api->recipe_stood_ms = stood;
+    if (emulation->since_ms == 0 || emulation->stood_ms + (now - emulation->since_ms) < stood) {
+        emulation->since_ms = now;
+        emulation->stood_ms = stood;
     }
-    return api->recipe_stood_ms + (now - api->recipe_since_ms);
+    return emulation->stood_ms + (now - emulation->since_ms);
 }
 
-void kw_api_recipe_role(struct kw_api *api) {
-    api->recipe_since_ms = 0;
+static void on_role(struct kw_api *api) {
+    state_of(api)->since_ms = 0;
 }
 
 static void submit_alone(struct kw_api *api, enum kw_recipe_op op, const unsigned char *id) {
@@ -70,7 +81,8 @@ static void submit_alone(struct kw_api *api, enum kw_recipe_op op, const unsigne
     kw_str_deinit(&value);
 }
 
-void kw_api_recipe_tick(struct kw_api *api) {
+/* Advances the replicated clock, so that keys expire. */
+static void on_tick(struct kw_api *api) {
     if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER || !kw_recipe_needs_time(kw_api_state(api))) return;
     submit_alone(api, KW_RECIPE_TICK, NULL);
 }
@@ -134,9 +146,7 @@ static void submit(struct kw_api_pending *pending) {
     struct recipe_call *call = pending->own;
     struct kw_record record = {.type = KW_RECORD_RECIPE, .value = call->value.data, .value_len = call->value.len};
     if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
-    struct kw_raft_node *raft_node = pending->api->raft_node;
-    int err = raft_node ? kw_raft_node_submit(raft_node, &record, on_submitted, pending) : KW_ENOTLEADER;
-    if (err) on_submitted(pending, err, NULL);
+    kw_api_submit_for(pending, &record, on_submitted);
 }
 
 /* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
@@ -216,10 +226,8 @@ static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
 /* Reads the words to the present request. False after an error was written. */
 static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
     uint64_t db;
-    if (!kw_api_u64(&call->args[0], &db) || db >= KW_RECIPE_DATABASES) {
-        kw_str_resp_error(call->out, "ERR DB index is out of range");
-        return false;
-    }
+    if (!kw_api_u64(&call->args[0], &db) || db >= KW_RECIPE_DATABASES)
+        return KW_API_REJECT(call->out, "ERR DB index is out of range");
     request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
     set_quota(call->api, user);
     size_t count = call->arg_count - 1;
@@ -229,13 +237,12 @@ static bool read_request(struct kw_api_call *call, const struct kw_arg *user, st
         kw_recipe_request_write(value, &request);
         if (value->len <= KW_RECIPE_BYTES_MAX) return true;
     }
-    kw_str_resp_error(call->out, "ERR a command on the lock prefix is limited to %d arguments and %d bytes",
-                      KW_RECIPE_WORDS_MAX, KW_RECIPE_BYTES_MAX);
-    return false;
+    return KW_API_REJECT(call->out, "ERR a command on the lock prefix is limited to %d arguments and %d bytes",
+                         KW_RECIPE_WORDS_MAX, KW_RECIPE_BYTES_MAX);
 }
 
 /* KEYWAY RECIPE [USER name] database word [word ...] */
-void kw_api_recipe(struct kw_api_call *call) {
+static void handle_recipe(struct kw_api_call *call) {
     struct kw_str value = {0};
     const struct kw_arg user = take_user(call);
     if (!read_request(call, &user, &value)) {
@@ -247,12 +254,41 @@ void kw_api_recipe(struct kw_api_call *call) {
     own->has_id = call->has_id;
     memcpy(own->id, call->request_id, sizeof(own->id));
     own->pipelined = call->session->head != NULL;
-    struct kw_api_pending *pending = kw_api_later(call);
-    pending->own = own;
-    pending->free_own = recipe_call_free;
+    struct kw_api_pending *pending = kw_api_later_with(call, own, recipe_call_free);
     own->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
-    if (kw_job_add(&call->api->scheduler, &own->job, &user)) return;
+    if (kw_job_add(&state_of(call->api)->scheduler, &own->job, &user)) return;
     kw_str_resp_error(&pending->reply, "BUSY too many commands of this user are waiting on the lock prefix. No changes "
                                        "were made. Try again later");
     finish(pending);
 }
+
+static void on_open(struct kw_api *api) {
+    kw_scheduler_init(&state_of(api)->scheduler, api->loop);
+}
+
+static void on_stop(struct kw_api *api) {
+    kw_scheduler_drain(&state_of(api)->scheduler);
+}
+
+static void on_close(struct kw_api *api) {
+    kw_api_close_handle(api, (uv_handle_t *)&state_of(api)->scheduler.idle);
+}
+
+static void on_free(struct kw_api *api) {
+    kw_scheduler_deinit(&state_of(api)->scheduler);
+}
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|recipe", -4, KW_API_WRITE, 0, handle_recipe, 0, "[USER <name>] <database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_lock_emulation_feature = {rows,
+                                                         KW_ARRAY_LEN(rows),
+                                                         sizeof(struct emulation),
+                                                         {[KW_API_ON_OPEN] = on_open,
+                                                          [KW_API_ON_ROLE] = on_role,
+                                                          [KW_API_ON_TICK] = on_tick,
+                                                          [KW_API_ON_STOP] = on_stop,
+                                                          [KW_API_ON_CLOSE] = on_close,
+                                                          [KW_API_ON_FREE] = on_free}};

@@ -1,11 +1,11 @@
-/* LOCK INFO and LIST, SESSION LIST: what the state knows. Only the leader answers, once a majority has confirmed
- * it. */
+/* LOCK INFO, LOCK LIST, SESSION LIST and KEYWAY HOLDERS. These are linearizable reads, which only the leader serves. */
 #include <stdio.h>
 
 #include "base/base.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/locks.h"
 
-enum { SHOWN_MAX = 100, COUNT = 100, COUNT_MAX = 1000 };
+enum { SHOWN_MAX = 100, COUNT = 100, COUNT_MAX = 1000, LISTED_MAX = 128 };
 
 static const char *const kinds[] = {
     [KW_LOCK_EXCLUSIVE] = "exclusive", [KW_LOCK_SHARED] = "shared", [KW_LOCK_COUNTING] = "counting"};
@@ -16,12 +16,12 @@ static void print_claim(struct kw_api_call *call, const struct kw_claim *claim) 
     kw_str_resp_map(call->out, call->resp, 5);
     kw_api_pair_bulk(call->out, "owner", claim->owner, claim->owner_len);
     if (claim->token)
-        kw_api_pair_int(call->out, "token", (long long)claim->token);
+        kw_str_resp_named_int(call->out, "token", (long long)claim->token);
     else
-        kw_api_pair_int(call->out, "wait_ms", (long long)claim->wait_ms);
-    kw_api_pair_int(call->out, "ttl_ms", (long long)claim->ttl_ms);
-    kw_api_pair_int(call->out, "times", (long long)claim->count);
-    kw_api_pair_int(call->out, "session", (long long)claim->session);
+        kw_str_resp_named_int(call->out, "wait_ms", (long long)claim->wait_ms);
+    kw_str_resp_named_int(call->out, "ttl_ms", (long long)claim->ttl_ms);
+    kw_str_resp_named_int(call->out, "times", (long long)claim->count);
+    kw_str_resp_named_int(call->out, "session", (long long)claim->session);
 }
 
 /* The first SHOWN_MAX of a list. */
@@ -36,7 +36,7 @@ static void print_claims(struct kw_api_call *call, const char *name, uint64_t co
 }
 
 /* INFO name */
-void kw_api_lock_info(struct kw_api_call *call) {
+static void handle_lock_info(struct kw_api_call *call) {
     struct kw_lock lock;
     if (!kw_lock_read(kw_api_state(call->api), &call->args[0], &lock)) {
         kw_str_resp_null(call->out, call->resp);
@@ -44,10 +44,51 @@ void kw_api_lock_info(struct kw_api_call *call) {
     }
     kw_str_resp_map(call->out, call->resp, 5);
     kw_api_pair_text(call->out, "kind", lock.holders ? kinds[lock.kind] : "free");
-    kw_api_pair_int(call->out, "holders", (long long)lock.holders);
-    kw_api_pair_int(call->out, "waiters", (long long)lock.waiters);
+    kw_str_resp_named_int(call->out, "holders", (long long)lock.holders);
+    kw_str_resp_named_int(call->out, "waiters", (long long)lock.waiters);
     print_claims(call, "held_by", lock.holders, lock.first_holder);
     print_claims(call, "queue", lock.waiters, lock.first_waiter);
+}
+
+/*
+ * HOLDERS name token: the read with which a proxy verifies a fencing token (proxy/request/fence.h).
+ *
+ * Replies nil unless the token holds the lock. Otherwise replies [floor, highest, token ...]: no
+ * holder has a token below `floor`, and every holder with a token up to `highest` is listed. If there are too many
+ * holders to list, `highest` is 0 and only the given token is listed.
+ */
+static void handle_lock_holders(struct kw_api_call *call) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    uint64_t tokens[LISTED_MAX], token, lowest = UINT64_MAX, highest = 0;
+    size_t count = 0;
+    bool holds = false;
+    struct kw_lock lock;
+    struct kw_claim claim;
+    if (!kw_api_u64(&call->args[1], &token)) {
+        kw_api_syntax(call);
+        return;
+    }
+    (void)kw_lock_read(state, &call->args[0], &lock); /* a lock that does not exist has no holders */
+    for (uint64_t id = lock.first_holder; count < lock.holders && kw_claim_read(state, id, &claim); id = claim.next) {
+        if (count < LISTED_MAX) tokens[count] = claim.token;
+        count++;
+        holds |= claim.token == token;
+        if (claim.token < lowest) lowest = claim.token;
+        if (claim.token > highest) highest = claim.token;
+    }
+    if (!holds) {
+        kw_str_resp_null(call->out, call->resp);
+        return;
+    }
+    if (count > LISTED_MAX) {
+        highest = 0;
+        tokens[0] = token;
+        count = 1;
+    }
+    kw_str_resp_array(call->out, 2 + count);
+    kw_str_resp_int(call->out, (long long)lowest);
+    kw_str_resp_int(call->out, (long long)highest);
+    for (size_t i = 0; i < count; i++) kw_str_resp_int(call->out, (long long)tokens[i]);
 }
 
 /* ---- LIST ---- */
@@ -56,27 +97,12 @@ void kw_api_lock_info(struct kw_api_call *call) {
 static bool list_args(struct kw_api_call *call, uint64_t *cursor, long long *count) {
     *cursor = 0;
     *count = COUNT;
-    if (call->arg_count > 0 && !kw_api_u64(&call->args[0], cursor)) {
-        kw_str_resp_error(call->out, "ERR invalid cursor");
-        return false;
-    }
+    if (call->arg_count > 0 && !kw_api_u64(&call->args[0], cursor))
+        return KW_API_REJECT(call->out, "ERR invalid cursor");
     bool counted = call->arg_count == 3 && kw_arg_is(&call->args[1], "count") && kw_api_int(&call->args[2], count);
-    if ((call->arg_count > 1 && !counted) || *count < 1) {
-        kw_api_syntax(call);
-        return false;
-    }
+    if ((call->arg_count > 1 && !counted) || *count < 1) return kw_api_syntax(call);
     if (*count > COUNT_MAX) *count = COUNT_MAX;
     return true;
-}
-
-static void print_page(struct kw_api_call *call, uint64_t cursor, size_t rows, struct kw_str *page) {
-    char text[24];
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)cursor);
-    kw_str_resp_array(call->out, 2);
-    kw_str_resp_text(call->out, text);
-    kw_str_resp_array(call->out, rows);
-    if (page->len) kw_str_append(call->out, page->data, page->len);
-    kw_str_deinit(page);
 }
 
 void kw_api_lock_row(const struct kw_api_call *call, struct kw_str *out, const struct kw_arg *name,
@@ -93,34 +119,43 @@ void kw_api_lock_row(const struct kw_api_call *call, struct kw_str *out, const s
         kw_str_resp_null(out, call->resp);
 }
 
-void kw_api_lock_list(struct kw_api_call *call) {
-    struct kw_str page = {0};
+static void handle_lock_list(struct kw_api_call *call) {
+    struct kw_api_list page = {0};
     struct kw_arg name;
     struct kw_lock lock;
     uint64_t cursor;
-    long long count, rows = 0;
+    long long count;
     if (!list_args(call, &cursor, &count)) return;
-    for (; rows < count && kw_lock_next(kw_api_state(call->api), &cursor, &name, &lock); rows++) {
-        kw_api_lock_row(call, &page, &name, &lock);
+    for (; count > 0 && kw_lock_next(kw_api_state(call->api), &cursor, &name, &lock); count--, page.count++) {
+        kw_api_lock_row(call, &page.items, &name, &lock);
     }
-    print_page(call, rows < count ? 0 : cursor, (size_t)rows, &page);
+    kw_api_list_write_page(&page, call->out, count > 0 ? 0 : cursor);
 }
 
-void kw_api_session_list(struct kw_api_call *call) {
-    struct kw_str page = {0};
+static void handle_session_list(struct kw_api_call *call) {
+    struct kw_api_list page = {0};
     struct kw_lock_session session;
     uint64_t cursor, id;
     long long count, scanned = 0;
-    size_t rows = 0;
     if (!list_args(call, &cursor, &count)) return;
     /* Other users' sessions count toward COUNT, which bounds the work of one call. */
     for (; scanned < count && kw_lock_session_next(kw_api_state(call->api), &cursor, &id, &session); scanned++) {
         if (call->user && !kw_lock_session_allows(&session, call->user)) continue;
-        rows++;
-        kw_str_resp_array(&page, 3);
-        kw_str_resp_int(&page, (long long)id);
-        kw_str_resp_int(&page, (long long)session.ttl_ms);
-        kw_str_resp_int(&page, (long long)session.claims);
+        page.count++;
+        kw_str_resp_array(&page.items, 3);
+        kw_str_resp_int(&page.items, (long long)id);
+        kw_str_resp_int(&page.items, (long long)session.ttl_ms);
+        kw_str_resp_int(&page.items, (long long)session.claims);
     }
-    print_page(call, scanned < count ? 0 : cursor, rows, &page);
+    kw_api_list_write_page(&page, call->out, scanned < count ? 0 : cursor);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|holders", 4, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_lock_holders, 0, "<name> <token>", "Return the fencing tokens of a lock's holders, or nil if the token is not among them. Used by proxies."},
+    {"lock|info", 3, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_lock_info, 0, "<name>", "Return the holders and waiters of a lock."},
+    {"lock|list", -2, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_lock_list, 0, "[<cursor> [COUNT <n>]]", "Iterate over the locks, returning the name, kind, holders and waiters of each."},
+    {"session|list", -2, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_session_list, 0, "[<cursor> [COUNT <n>]]", "Iterate over the sessions, returning the ID, lease in milliseconds and lock count of each."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_lock_info_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -4,7 +4,9 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/health.h"
+#include "raft/commands/status.h"
 
 size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out) {
     size_t count = 0;
@@ -31,7 +33,7 @@ struct picture {
 };
 
 static void picture_init(struct picture *p, const struct kw_api *api) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
+    const struct kw_map *map = kw_api_slot_map(api);
     *p = (struct picture){.map = map};
     p->ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*p->ranges));
     p->slots = kw_calloc(map->node_count + 1, sizeof(*p->slots));
@@ -60,19 +62,12 @@ static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
     return !node->primary && node->primary_index == (int)primary;
 }
 
-static void pair_address(struct kw_str *out, const char *name, const struct kw_map_node *node) {
-    char address[KW_API_ADDRESS_SIZE];
-    kw_api_host_port(address, node->host, node->port);
-    kw_api_pair_text(out, name, address);
-}
-
 static void add_shard(struct kw_api_call *call, const struct picture *p, unsigned index) {
     const struct kw_map_node *node = &p->map->nodes[index];
-    char address[KW_API_ADDRESS_SIZE];
     kw_str_resp_map(call->out, call->resp, 8);
     kw_api_pair_text(call->out, "primary", node->id);
-    pair_address(call->out, "address", node);
-    kw_api_pair_int(call->out, "epoch", (long long)node->config_epoch);
+    kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
+    kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
     kw_str_resp_text(call->out, "slots");
     kw_str_resp_array(call->out, p->runs[index]);
     for (size_t i = 0; i < p->range_count; i++) {
@@ -81,17 +76,16 @@ static void add_shard(struct kw_api_call *call, const struct picture *p, unsigne
         kw_str_resp_int(call->out, p->ranges[i].first);
         kw_str_resp_int(call->out, p->ranges[i].last);
     }
-    kw_api_pair_int(call->out, "slot_count", p->slots[index]);
+    kw_str_resp_named_int(call->out, "slot_count", p->slots[index]);
     kw_str_resp_text(call->out, "replicas");
     kw_str_resp_array(call->out, p->replicas[index]);
     for (unsigned i = 0; i < p->map->node_count; i++) {
         if (!is_replica_of(&p->map->nodes[i], index)) continue;
-        kw_api_host_port(address, p->map->nodes[i].host, p->map->nodes[i].port);
-        kw_str_resp_text(call->out, address);
+        kw_str_resp_text(call->out, kw_api_node_address(&p->map->nodes[i]).text);
     }
     kw_str_resp_text(call->out, "warnings");
     kw_api_shard_warnings(call->api, index, call->out);
-    kw_api_pair_int(call->out, "down", kw_failover_is_unavailable(call->api->failover, node->id));
+    kw_str_resp_named_int(call->out, "down", kw_failover_is_unavailable(call->api->failover, node->id));
 }
 
 void kw_api_shards(struct kw_api_call *call) {
@@ -124,9 +118,9 @@ static void add_observed(struct kw_api_call *call, const struct kw_map *map, con
         lag = 0;
     }
     bool known = probe && (probe->health == KW_HEALTH_UP || kw_failover_is_unavailable(call->api->failover, node->id));
-    kw_api_pair_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
-    kw_api_pair_int(call->out, "offset", offset);
-    kw_api_pair_int(call->out, "lag", lag);
+    kw_str_resp_named_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
+    kw_str_resp_named_int(call->out, "offset", offset);
+    kw_str_resp_named_int(call->out, "lag", lag);
 }
 
 void kw_api_nodes(struct kw_api_call *call) {
@@ -139,12 +133,12 @@ void kw_api_nodes(struct kw_api_call *call) {
         bool has_primary = !node->primary && node->primary_index >= 0;
         kw_str_resp_map(call->out, call->resp, 10);
         kw_api_pair_text(call->out, "id", node->id);
-        pair_address(call->out, "address", node);
+        kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
         kw_api_pair_text(call->out, "role", node->primary ? "primary" : "replica");
         kw_api_pair_text(call->out, "primary", has_primary ? p.map->nodes[node->primary_index].id : "");
-        kw_api_pair_int(call->out, "epoch", (long long)node->config_epoch);
-        kw_api_pair_int(call->out, "slots", p.slots[i]);
-        kw_api_pair_int(call->out, "failed", node->failed);
+        kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
+        kw_str_resp_named_int(call->out, "slots", p.slots[i]);
+        kw_str_resp_named_int(call->out, "failed", node->failed);
         add_observed(call, p.map, node);
     }
     picture_deinit(&p);
@@ -157,7 +151,7 @@ static void add_place(struct kw_str *out, const struct kw_map_node *node) {
     kw_str_resp_text(out, node->id);
 }
 
-void kw_api_slots(struct kw_api_call *call) {
+static void handle_slots(struct kw_api_call *call) {
     struct picture p;
     picture_init(&p, call->api);
     kw_str_resp_array(call->out, p.range_count);
@@ -175,9 +169,19 @@ void kw_api_slots(struct kw_api_call *call) {
     picture_deinit(&p);
 }
 
-void kw_api_map(struct kw_api_call *call) {
+static void handle_map(struct kw_api_call *call) {
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, kw_meta_state_map(kw_api_state(call->api)));
+    kw_map_encode(&bytes, kw_api_slot_map(call->api));
     kw_str_resp_bulk(call->out, bytes.data, bytes.len);
     kw_str_deinit(&bytes);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|map", 2, KW_API_READ, 0, handle_map, 0, "", "Return the slot map in binary form."},
+    {"keyway|nodes", 2, KW_API_READ, 0, kw_api_nodes, 0, "", "List the Redis nodes with their roles, replication offsets and lag."},
+    {"keyway|shards", 2, KW_API_READ, 0, kw_api_shards, 0, "", "List the shards and their slots."},
+    {"keyway|slots", 2, KW_API_READ, 0, handle_slots, 0, "", "Return the slot map in the format of CLUSTER SLOTS."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_map_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

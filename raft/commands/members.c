@@ -4,42 +4,39 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/status.h"
 
-void kw_api_members(struct kw_api *api, const struct kw_raft_node_facts *facts, struct kw_str *out, int resp) {
-    (void)api;
-    char address[KW_API_ADDRESS_SIZE];
+void kw_api_members(const struct kw_raft_node_facts *facts, struct kw_str *out, int resp) {
     kw_str_resp_array(out, facts->member_count);
     for (unsigned i = 0; i < facts->member_count; i++) {
         const struct kw_raft_node_member *member = &facts->members[i];
-        kw_api_host_port(address, member->peer.address.host, member->peer.address.port);
         kw_str_resp_map(out, resp, 6);
-        kw_api_pair_int(out, "id", (long long)member->peer.id);
-        kw_api_pair_text(out, "address", address);
-        kw_api_pair_int(out, "raft_port", member->peer.address.raft_port);
-        kw_api_pair_int(out, "voter", member->voter);
-        kw_api_pair_int(out, "match_index", (long long)member->match_index);
-        kw_api_pair_int(out, "format_level", member->level);
+        kw_str_resp_named_int(out, "id", (long long)member->peer.id);
+        kw_api_pair_text(out, "address", kw_api_host_port(member->peer.address.host, member->peer.address.port).text);
+        kw_str_resp_named_int(out, "raft_port", member->peer.address.raft_port);
+        kw_str_resp_named_int(out, "voter", member->voter);
+        kw_str_resp_named_int(out, "match_index", (long long)member->match_index);
+        kw_str_resp_named_int(out, "format_level", member->level);
     }
 }
 
-void kw_api_meta_list(struct kw_api_call *call) {
+static void handle_meta_list(struct kw_api_call *call) {
     struct kw_raft_node_facts facts;
     kw_raft_node_facts(call->api->raft_node, &facts);
-    kw_api_members(call->api, &facts, call->out, call->resp);
+    kw_api_members(&facts, call->out, call->resp);
 }
 
 static bool take_id(struct kw_api_call *call, const struct kw_arg *word, uint64_t *id) {
     if (kw_api_u64(word, id) && *id > 0 && *id <= (uint64_t)INT64_MAX) return true;
-    kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
-    return false;
+    return KW_API_REJECT(call->out, "ERR the metadata node ID must be a positive integer");
 }
 
-static bool is_member(const struct kw_raft_node_facts *facts, uint64_t id) {
+static bool require_member(struct kw_api_call *call, const struct kw_raft_node_facts *facts, uint64_t id) {
     for (unsigned i = 0; i < facts->member_count; i++) {
         if (facts->members[i].peer.id == id) return true;
     }
-    return false;
+    return KW_API_REJECT(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
 }
 
 /* Stands in `count`, where other changes have the id of a node. */
@@ -86,12 +83,10 @@ static struct kw_api_pending *change_pending(struct kw_api_call *call, uint64_t 
 /* Only the leader's list of members is current. */
 static bool leads(struct kw_api_call *call, struct kw_raft_node_facts *facts) {
     kw_raft_node_facts(call->api->raft_node, facts);
-    if (facts->role == KW_ROLE_LEADER) return true;
-    kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-    return false;
+    return kw_api_require_leader(call);
 }
 
-void kw_api_meta_add(struct kw_api_call *call) {
+static void handle_meta_add(struct kw_api_call *call) {
     struct kw_raft_node_facts facts;
     struct kw_meta_peer peer = {0};
     char why[256] = "";
@@ -111,20 +106,16 @@ void kw_api_meta_add(struct kw_api_call *call) {
     if (err) on_changed(pending, err, NULL);
 }
 
-void kw_api_meta_remove(struct kw_api_call *call) {
+static void handle_meta_remove(struct kw_api_call *call) {
     struct kw_raft_node_facts facts;
     uint64_t id;
-    if (!take_id(call, &call->args[0], &id) || !leads(call, &facts)) return;
-    if (!is_member(&facts, id)) {
-        kw_str_resp_error(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
-        return;
-    }
+    if (!take_id(call, &call->args[0], &id) || !leads(call, &facts) || !require_member(call, &facts, id)) return;
     struct kw_api_pending *pending = change_pending(call, id, "the last voter cannot be removed");
     int err = kw_raft_node_remove(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 
-void kw_api_meta_transfer(struct kw_api_call *call) {
+static void handle_meta_transfer(struct kw_api_call *call) {
     struct kw_raft_node_facts facts;
     uint64_t id = 0;
     if (call->arg_count > 1) {
@@ -132,10 +123,7 @@ void kw_api_meta_transfer(struct kw_api_call *call) {
         return;
     }
     if ((call->arg_count == 1 && !take_id(call, &call->args[0], &id)) || !leads(call, &facts)) return;
-    if (id && !is_member(&facts, id)) {
-        kw_str_resp_error(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
-        return;
-    }
+    if (id && !require_member(call, &facts, id)) return;
     if (id == facts.id) {
         kw_str_resp_simple(call->out, "OK");
         return;
@@ -145,3 +133,14 @@ void kw_api_meta_transfer(struct kw_api_call *call) {
     int err = kw_raft_node_transfer(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|meta", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|meta|add", 5, KW_API_WRITE, KW_API_NO_ID, handle_meta_add, 0, "<id> <host:port[:raftport]>", "Add a metadata node that was started with 'join yes'."},
+    {"keyway|meta|list", 3, KW_API_READ, 0, handle_meta_list, 0, "", "List the metadata nodes."},
+    {"keyway|meta|remove", 4, KW_API_WRITE, KW_API_NO_ID, handle_meta_remove, 0, "<id>", "Remove a metadata node. Its ID cannot be reused."},
+    {"keyway|meta|transfer", -3, KW_API_WRITE, KW_API_NO_ID, handle_meta_transfer, 0, "[<id>]", "Transfer leadership to another metadata node."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_members_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

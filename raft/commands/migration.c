@@ -7,10 +7,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "base/hash.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/topology/lock_module.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
 
@@ -33,7 +32,7 @@ static struct kw_move_shard *shard_of(struct plan *plan, unsigned node) {
 }
 
 static void plan_init(struct plan *plan, struct kw_api *api) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
+    const struct kw_map *map = kw_api_slot_map(api);
     *plan = (struct plan){.map = map, .shards = kw_calloc(map->node_count + 1, sizeof(*plan->shards))};
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] < 0) continue;
@@ -78,8 +77,7 @@ static bool may_begin(struct kw_api_call *call, struct plan *plan) {
     struct kw_move_op last = {0};
     struct kw_str obstacle = {0};
     const char *why = NULL;
-    bool there =
-        kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item);
+    bool there = kw_api_lookup(call->api, KW_META_OPERATIONS, KW_MOVE_KEY, &item);
     bool ended = !there || (kw_handover_read(&last, state) && last.step == KW_MOVE_ENDED);
     kw_move_op_deinit(&last);
     plan->expect = there ? item.version : KW_EXPECT_ABSENT;
@@ -102,13 +100,6 @@ static bool may_begin(struct kw_api_call *call, struct plan *plan) {
 
 /* ---- the answer */
 
-static void add_address(struct kw_str *out, const struct kw_map *map, const char *id) {
-    char address[KW_API_ADDRESS_SIZE];
-    const struct kw_map_node *node = &map->nodes[kw_map_find(map, id)];
-    kw_api_host_port(address, node->host, node->port);
-    kw_str_resp_text(out, address);
-}
-
 static void show(struct kw_api_call *call, const struct plan *plan) {
     kw_str_resp_array(call->out, plan->op.leg_count);
     for (unsigned i = 0; i < plan->op.leg_count; i++) {
@@ -116,11 +107,10 @@ static void show(struct kw_api_call *call, const struct plan *plan) {
         struct kw_str slots = {0};
         kw_slot_set_print(&slots, &leg->slots);
         kw_str_resp_map(call->out, call->resp, 4);
-        kw_str_resp_text(call->out, "from");
-        add_address(call->out, plan->map, leg->from);
-        kw_str_resp_text(call->out, "to");
-        add_address(call->out, plan->map, leg->to);
-        kw_api_pair_int(call->out, "slot_count", kw_slot_set_count(&leg->slots));
+        kw_api_pair_text(call->out, "from",
+                         kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, leg->from)]).text);
+        kw_api_pair_text(call->out, "to", kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, leg->to)]).text);
+        kw_str_resp_named_int(call->out, "slot_count", kw_slot_set_count(&leg->slots));
         kw_api_pair_text(call->out, "slots", slots.data);
         kw_str_deinit(&slots);
     }
@@ -129,13 +119,8 @@ static void show(struct kw_api_call *call, const struct plan *plan) {
 static void submit(struct kw_api_call *call, const struct kw_move_op *op, uint64_t expect) {
     struct kw_str text = {0};
     kw_move_op_print(&text, op);
-    struct kw_record record = {.type = KW_RECORD_PUT,
-                               .table = KW_META_OPERATIONS,
-                               .expect = expect,
-                               .key = KW_MOVE_KEY,
-                               .key_len = sizeof(KW_MOVE_KEY) - 1,
-                               .value = text.data,
-                               .value_len = text.len};
+    struct kw_record record = kw_api_record(KW_META_OPERATIONS, (struct kw_arg){KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1},
+                                            &(struct kw_arg){text.data, text.len}, expect);
     if (kw_record_check(&record)) {
         kw_str_resp_error(call->out,
                           "ERR the migration plan is too large. Migrate the slots of a few shards at a time");
@@ -171,14 +156,10 @@ static void answer(struct kw_api_call *call, const struct plan *plan) {
 
 /* Whether this node leads, and the request was not done before. False after a reply was written. */
 static bool is_new(struct kw_api_call *call) {
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-    } else if (call->has_id && kw_meta_state_knows(kw_api_state(call->api), call->request_id)) {
-        kw_str_resp_simple(call->out, "OK");
-    } else {
-        return true;
-    }
-    return false;
+    if (!kw_api_require_leader(call)) return false;
+    bool repeated = call->has_id && kw_meta_state_knows(kw_api_state(call->api), call->request_id);
+    if (repeated) kw_str_resp_simple(call->out, "OK");
+    return !repeated;
 }
 
 /* ---- the commands */
@@ -191,13 +172,12 @@ static bool take_weight(struct kw_api_call *call, struct plan *plan, const struc
         shard->leaves = shard->leaves || shard->weight == 0;
         return true;
     }
-    kw_str_resp_error(call->out, "ERR invalid weight '%.*s'. Use a number up to 1000, such as 2 or 0.5",
-                      kw_api_shown(&words[1]), words[1].data);
-    return false;
+    return KW_API_REJECT(call->out, "ERR invalid weight '%.*s'. Use a number up to 1000, such as 2 or 0.5",
+                         kw_api_shown(&words[1]), words[1].data);
 }
 
 /* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [LARGE] [DRYRUN] */
-void kw_api_rebalance(struct kw_api_call *call) {
+static void handle_rebalance(struct kw_api_call *call) {
     struct plan plan;
     if (!is_new(call)) return;
     plan_init(&plan, call->api);
@@ -218,8 +198,7 @@ void kw_api_rebalance(struct kw_api_call *call) {
             good = shard != NULL;
             if (shard) shard->leaves = true;
         } else {
-            kw_api_syntax(call);
-            good = false;
+            good = kw_api_syntax(call);
         }
     }
     if (good && may_begin(call, &plan)) {
@@ -232,10 +211,7 @@ void kw_api_rebalance(struct kw_api_call *call) {
 /* FROM node TO node: whose slots go where. False after an error was written. */
 static bool take_ends(struct kw_api_call *call, struct plan *plan, const struct kw_arg *words,
                       struct kw_move_shard **from, struct kw_move_shard **to) {
-    if (!kw_arg_is(&words[0], "from") || !kw_arg_is(&words[2], "to")) {
-        kw_api_syntax(call);
-        return false;
-    }
+    if (!kw_arg_is(&words[0], "from") || !kw_arg_is(&words[2], "to")) return kw_api_syntax(call);
     *from = shard_named(call, plan, &words[1]);
     *to = *from ? shard_named(call, plan, &words[3]) : NULL;
     if (*to && *to == *from) kw_str_resp_error(call->out, "ERR the source and target nodes are in the same shard");
@@ -247,8 +223,7 @@ static bool take_number(struct kw_api_call *call, struct plan *plan, const struc
     struct kw_move_shard *from, *to;
     uint64_t slots;
     if (!kw_api_u64(&words[0], &slots)) {
-        kw_str_resp_error(call->out, "ERR invalid slot count '%.*s'", kw_api_shown(&words[0]), words[0].data);
-        return false;
+        return KW_API_REJECT(call->out, "ERR invalid slot count '%.*s'", kw_api_shown(&words[0]), words[0].data);
     }
     if (!take_ends(call, plan, words + 1, &from, &to)) return false;
     kw_reshard(&plan->op, from, to, slots > KW_SLOT_COUNT ? KW_SLOT_COUNT : (unsigned)slots);
@@ -261,16 +236,15 @@ static bool take_slots(struct kw_api_call *call, struct plan *plan, const struct
     struct kw_slot_set slots = {0}, others;
     const char *end = words[1].data + words[1].len;
     if (kw_slot_set_parse(&slots, words[1].data, end) != end || !kw_slot_set_count(&slots)) {
-        kw_str_resp_error(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200",
-                          kw_api_shown(&words[1]), words[1].data);
-        return false;
+        return KW_API_REJECT(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200",
+                             kw_api_shown(&words[1]), words[1].data);
     }
     if (!take_ends(call, plan, words + 2, &from, &to)) return false;
     others = slots;
     kw_slot_set_subtract(&others, &from->slots);
     if (kw_slot_set_count(&others)) {
-        kw_str_resp_error(call->out, "ERR slot %u does not belong to the source shard", kw_slot_set_next(&others, 0));
-        return false;
+        return KW_API_REJECT(call->out, "ERR slot %u does not belong to the source shard",
+                             kw_slot_set_next(&others, 0));
     }
     kw_slot_set_subtract(&from->slots, &slots);
     from->count -= kw_slot_set_count(&slots);
@@ -284,17 +258,16 @@ static bool goes_one_way(struct kw_api_call *call, const struct kw_move_op *op) 
     for (unsigned i = 0; i < op->leg_count; i++) {
         for (unsigned j = 0; j < op->leg_count; j++) {
             if (strcmp(op->legs[i].from, op->legs[j].to) != 0) continue;
-            kw_str_resp_error(
+            return KW_API_REJECT(
                 call->out,
                 "ERR a shard cannot be both a source and a target in one migration. Run two separate migrations");
-            return false;
         }
     }
     return true;
 }
 
 /* RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [LARGE] [DRYRUN] */
-void kw_api_reshard(struct kw_api_call *call) {
+static void handle_reshard(struct kw_api_call *call) {
     enum { NUMBER_WORDS = 5, SLOTS_WORDS = 6 };
     struct plan plan;
     if (!is_new(call)) return;
@@ -310,8 +283,7 @@ void kw_api_reshard(struct kw_api_call *call) {
         } else if (kw_arg_is(word, "dryrun")) {
             plan.only_shown = true;
         } else {
-            kw_api_syntax(call);
-            good = false;
+            good = kw_api_syntax(call);
         }
     }
     if (good && goes_one_way(call, &plan.op) && may_begin(call, &plan)) answer(call, &plan);
@@ -319,7 +291,7 @@ void kw_api_reshard(struct kw_api_call *call) {
 }
 
 /* TOGETHER slot anchor */
-void kw_api_together(struct kw_api_call *call) {
+static void handle_together(struct kw_api_call *call) {
     uint64_t slot, anchor;
     if (!is_new(call)) return;
     if (!kw_api_u64(&call->args[0], &slot) || !kw_api_u64(&call->args[1], &anchor) ||
@@ -335,7 +307,7 @@ void kw_api_together(struct kw_api_call *call) {
 }
 
 /* PACE p99-us quiet-us waiting-percent */
-void kw_api_pace(struct kw_api_call *call) {
+static void handle_pace(struct kw_api_call *call) {
     struct kw_pace_report report;
     if (!is_new(call)) return;
     if (!kw_api_u64(&call->args[0], &report.p99_us) || !kw_api_u64(&call->args[1], &report.quiet_us) ||
@@ -347,28 +319,22 @@ void kw_api_pace(struct kw_api_call *call) {
     kw_str_resp_simple(call->out, "OK");
 }
 
-static void cancel(struct kw_move_op *op) {
-    op->cancelled = true;
-}
-
-static void halt(struct kw_move_op *op) {
-    op->paused = true;
-}
-
-static void go_on(struct kw_move_op *op) {
-    op->paused = false;
-}
+enum change { CANCEL, PAUSE, RESUME };
 
 /* Slots that are half moved are finished first. */
-static void change_running(struct kw_api_call *call, void (*change)(struct kw_move_op *op)) {
+static void change_running(struct kw_api_call *call) {
     struct kw_move_op op = {0};
     struct kw_ptable_item item;
     const struct kw_meta_state *state = kw_api_state(call->api);
     if (!is_new(call)) return;
     bool runs = kw_arg_is(&call->args[0], KW_MOVE_KEY) && kw_handover_read(&op, state) && op.step != KW_MOVE_ENDED;
     if (runs) {
-        kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item);
-        change(&op);
+        kw_api_lookup(call->api, KW_META_OPERATIONS, KW_MOVE_KEY, &item);
+        if (call->row->variant == CANCEL) {
+            op.cancelled = true;
+        } else {
+            op.paused = call->row->variant == PAUSE;
+        }
         submit(call, &op, item.version);
     } else {
         kw_str_resp_error(call->out, "NOTFOUND no such operation is running, or it cannot be changed. See KEYWAY OPS");
@@ -376,62 +342,15 @@ static void change_running(struct kw_api_call *call, void (*change)(struct kw_mo
     kw_move_op_deinit(&op);
 }
 
-void kw_api_cancel(struct kw_api_call *call) {
-    change_running(call, cancel);
-}
-
-void kw_api_halt(struct kw_api_call *call) {
-    change_running(call, halt);
-}
-
-void kw_api_go_on(struct kw_api_call *call) {
-    change_running(call, go_on);
-}
-
-/* ---- what proxies are told */
-
-/* FNV-1a. The last leg stays until the end. Moves of the same name go the same way. */
-static uint32_t name_of(const struct kw_move_op *op) {
-    const struct kw_move_leg *last = &op->legs[op->leg_count - 1];
-    uint32_t name = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
-    return name ? name : 1;
-}
-
-void kw_api_move_read(struct kw_api *api) {
-    const struct kw_meta_state *state = kw_api_state(api);
-    struct kw_move_op op = {0};
-    struct kw_ptable_item item;
-    bool there =
-        kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item);
-    uint64_t version = there ? item.version : 0;
-    if (version == api->move_version) return;
-    api->move_version = version;
-    bool runs = kw_handover_read(&op, state) && op.step != KW_MOVE_ENDED;
-    if (!runs)
-        api->move = 0;
-    else if (op.leg_count > 0)
-        api->move = name_of(&op);
-    kw_move_op_deinit(&op);
-}
-
-/* ---- what KEYWAY OPS shows */
-
-bool kw_api_op_runs(const struct kw_ptable_item *item) {
-    static const char ended[] = "move ended";
-    return item->value_len < sizeof(ended) - 1 || memcmp(item->value, ended, sizeof(ended) - 1) != 0;
-}
-
-bool kw_api_moves_run(const struct kw_meta_state *state) {
-    struct kw_ptable_item item;
-    return kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item) &&
-           kw_api_op_runs(&item);
-}
-
-unsigned kw_api_op_count(const struct kw_meta_state *state) {
-    const struct kw_ptable *table = kw_meta_state_table(state, KW_META_OPERATIONS);
-    struct kw_ptable_item item;
-    uint64_t cursor = 0;
-    unsigned count = 0;
-    while (kw_ptable_next(table, &cursor, &item)) count += kw_api_op_runs(&item);
-    return count;
-}
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|cancel", 3, KW_API_WRITE, 0, change_running, CANCEL, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
+    {"keyway|pace", 5, KW_API_WRITE, KW_API_NO_ID, handle_pace, 0, "<p99-us> <quiet-us> <waiting-percent>", "Report a proxy's current and baseline p99 latency and its client wait time, so that the leader can throttle a slot migration."},
+    {"keyway|pause", 3, KW_API_WRITE, 0, change_running, PAUSE, "move", "Pause the slot migration until KEYWAY RESUME."},
+    {"keyway|rebalance", -2, KW_API_WRITE, 0, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
+    {"keyway|reshard", -7, KW_API_WRITE, 0, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
+    {"keyway|resume", 3, KW_API_WRITE, 0, change_running, RESUME, "move", "Resume a paused slot migration."},
+    {"keyway|together", 4, KW_API_WRITE, KW_API_NO_ID, handle_together, 0, "<slot> <anchor>", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_migration_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -6,49 +6,30 @@
 #include "cluster/topology/node_config.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/health.h"
 #include "raft/failover/maintenance.h"
 
-static const struct kw_ptable *stored_settings(const struct kw_api *api) {
-    return kw_meta_state_table(kw_api_state(api), KW_META_NODE_CONFIG);
-}
-
-static struct kw_record make_record(enum kw_record_type type, const void *name, size_t len) {
-    return (struct kw_record){
-        .type = type, .table = KW_META_NODE_CONFIG, .expect = KW_EXPECT_ANY, .key = name, .key_len = len};
-}
-
-void kw_api_node_config_list(struct kw_api_call *call) {
-    const struct kw_ptable *table = stored_settings(call->api);
+static void handle_list(struct kw_api_call *call) {
     struct kw_ptable_item item;
-    struct kw_str pairs = {0};
-    size_t count = 0;
-    for (uint64_t cursor = 0; kw_ptable_next(table, &cursor, &item);) {
+    struct kw_api_list pairs = {0};
+    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(call->api, KW_META_NODE_CONFIG), &cursor, &item);) {
         if (kw_node_config_is_progress_key(item.key, item.key_len)) continue;
-        kw_str_resp_bulk(&pairs, item.key, item.key_len);
-        kw_str_resp_bulk(&pairs, item.value, item.value_len);
-        count++;
+        kw_api_list_add(&pairs, item.key, item.key_len);
+        kw_api_list_add(&pairs, item.value, item.value_len);
     }
-    kw_str_resp_map(call->out, call->resp, count);
-    if (count > 0) kw_str_append(call->out, pairs.data, pairs.len);
-    kw_str_deinit(&pairs);
+    kw_api_list_write_map(&pairs, call->out, call->resp);
 }
 
 /* Replies after the last record, with the number of settings that were written or deleted, or with the first error. */
 static void on_written(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    if (!code && result && result->code != KW_EUNKNOWN) {
+    if (!code && result->code != KW_EUNKNOWN) {
         code = result->code;
         pending->count++;
     }
     if (!pending->code) pending->code = code;
-    if (--pending->waiting > 0) return;
-    if (pending->session && pending->code) {
-        kw_api_outcome(pending->api, &pending->reply, pending->code);
-    } else {
-        kw_str_resp_int(&pending->reply, pending->count);
-    }
-    kw_api_pending_done(pending);
+    kw_api_batch_release(pending);
 }
 
 /* Submits a record for each name. A PUT takes its value from the argument after the name. */
@@ -59,24 +40,22 @@ static void write_settings(struct kw_api_call *call, enum kw_record_type type) {
     pending->waiting = 1; /* until all are submitted */
     for (size_t i = 0; i < call->arg_count; i += has_values ? 2 : 1) {
         kw_node_config_canonical_name(&name, &call->args[i]);
-        struct kw_record record = make_record(type, name.data, name.len);
-        if (has_values) {
-            record.value = call->args[i + 1].data;
-            record.value_len = call->args[i + 1].len;
-        }
+        struct kw_record record = kw_api_record(KW_META_NODE_CONFIG, (struct kw_arg){name.data, name.len},
+                                                has_values ? &call->args[i + 1] : NULL, KW_EXPECT_ANY);
         kw_api_request_id(record.request_id, call, (unsigned)i);
         if (kw_record_check(&record) == 0) {
-            kw_api_submit_more(pending, &record, on_written);
+            pending->waiting++;
+            kw_api_submit_for(pending, &record, on_written);
         } else if (has_values) {
             pending->code = KW_EINVALID;
         }
     }
     kw_str_deinit(&name);
-    on_written(pending, 0, NULL);
+    kw_api_batch_release(pending);
 }
 
 /* SET name value [name value ...] */
-void kw_api_node_config_set(struct kw_api_call *call) {
+static void handle_set(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     const struct kw_map *map = kw_meta_state_map(state);
     if (call->arg_count % 2) {
@@ -89,44 +68,41 @@ void kw_api_node_config_set(struct kw_api_call *call) {
                           kw_api_shown(&call->args[i]), call->args[i].data);
         return;
     }
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-    } else if (map->node_count == 0 || map->standalone ||
-               kw_meta_state_level(state) < kw_meta_tables[KW_META_NODE_CONFIG].level) {
+    if (!kw_api_require_leader(call)) return;
+    if (map->node_count == 0 || map->standalone ||
+        kw_meta_state_level(state) < kw_meta_tables[KW_META_NODE_CONFIG].level) {
         kw_str_resp_int(call->out, 0); /* CONFIG SET must keep working without a cluster, and during an upgrade */
     } else {
         write_settings(call, KW_RECORD_PUT);
     }
 }
 
-void kw_api_node_config_del(struct kw_api_call *call) {
+static void handle_del(struct kw_api_call *call) {
     write_settings(call, KW_RECORD_DELETE);
 }
 
-void kw_api_node_config_clear(struct kw_api *api) {
-    struct kw_ptable_item item;
-    for (uint64_t cursor = 0; kw_ptable_next(stored_settings(api), &cursor, &item);) {
-        struct kw_record record = make_record(KW_RECORD_DELETE, item.key, item.key_len);
-        (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
-    }
-}
-
-size_t kw_api_node_problems(const struct kw_api *api, struct kw_str *out) {
-    struct kw_str message = {0};
-    size_t count = 0;
+void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list) {
     for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_KINDS; kind++) {
-        kw_str_clear(&message);
-        if (kw_tender_problem(kw_failover_tender(api->failover), kind, &message) == 0) continue;
-        kw_str_resp_text(out, message.data);
-        count++;
+        struct kw_str message = {0};
+        if (kw_tender_problem(kw_failover_tender(api->failover), kind, &message))
+            kw_api_list_printf(list, "%s", message.data);
+        kw_str_deinit(&message);
     }
-    kw_str_deinit(&message);
-    return count;
 }
 
-void kw_api_problems(struct kw_api_call *call) {
-    struct kw_str messages = {0};
-    kw_str_resp_array(call->out, kw_api_node_problems(call->api, &messages));
-    if (messages.len) kw_str_append(call->out, messages.data, messages.len);
-    kw_str_deinit(&messages);
+static void handle_problems(struct kw_api_call *call) {
+    struct kw_api_list messages = {0};
+    kw_api_node_problems(call->api, &messages);
+    kw_api_list_write(&messages, call->out);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|nodeconfig", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|nodeconfig|del", -4, KW_API_WRITE, 0, handle_del, 0, "<name> [<name> ...]", "Forget stored Redis settings. The nodes keep their current values."},
+    {"keyway|nodeconfig|list", 3, KW_API_READ, 0, handle_list, 0, "", "Return the Redis settings that are reapplied to nodes that restart or join."},
+    {"keyway|nodeconfig|set", -5, KW_API_WRITE, 0, handle_set, 0, "<name> <value> [<name> <value> ...]", "Store Redis settings that a proxy has applied to the nodes. Used by proxies."},
+    {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_node_config_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -24,7 +24,7 @@ enum {
 };
 
 static uint64_t table_bytes(const struct kw_api *api, enum kw_meta_table table) {
-    return kw_ptable_bytes(kw_meta_state_table(kw_api_state(api), table));
+    return kw_ptable_bytes(kw_api_table(api, table));
 }
 
 static uint64_t lock_bytes(const struct kw_api *api) {
@@ -42,56 +42,49 @@ static size_t lock_growth(const struct kw_api *api, const struct kw_lock_request
     return bytes;
 }
 
-bool kw_quota_reserve_locks(struct kw_api *api, const struct kw_lock_request *request, size_t *reserved,
-                            struct kw_str *out) {
+bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
+                          size_t *bytes, struct kw_str *out) {
     long long quota = api->options.settings->lock_quota;
     size_t growth = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER ? lock_growth(api, request) : 0;
-    if (growth > 0 && lock_bytes(api) + api->lock_bytes_reserved + growth > (uint64_t)quota) {
-        kw_str_resp_error(out,
-                          "OOM the quota of %lld bytes for locks and sessions is used up. No changes were made. "
-                          "Release locks, or raise 'lock-quota' on the metadata nodes",
-                          quota);
-        return false;
+    if (growth > 0 && lock_bytes(api) + in_flight + growth > (uint64_t)quota) {
+        return KW_API_REJECT(out,
+                             "OOM the quota of %lld bytes for locks and sessions is used up. No changes were made. "
+                             "Release locks, or raise 'lock-quota' on the metadata nodes",
+                             quota);
     }
-    api->lock_bytes_reserved += growth;
-    *reserved = growth;
+    *bytes = growth;
     return true;
 }
 
 bool kw_quota_admit_script(const struct kw_api *api, const struct kw_record *record, struct kw_str *out) {
     bool is_script = record->table == KW_META_SCRIPTS && record->key_len == KW_SHA1_HEX;
     if (!is_script || table_bytes(api, KW_META_SCRIPTS) < SHARED_SCRIPT_BYTES_MAX) return true;
-    kw_str_resp_error(out, "OOM the shared script cache is full, so the script was not stored. Retry in a few seconds");
-    return false;
+    return KW_API_REJECT(out,
+                         "OOM the shared script cache is full, so the script was not stored. Retry in a few seconds");
 }
 
 /* ---- reporting ---- */
 
-static size_t warn(struct kw_str *out, const char *subject, uint64_t bytes, long long quota, const char *setting) {
-    struct kw_str text = {0};
+static void warn(struct kw_api_list *list, const char *subject, uint64_t bytes, long long quota, const char *setting) {
     uint64_t percent = bytes * 100 / (uint64_t)quota;
-    if (percent < WARNING_PERCENT) return 0;
-    kw_str_printf(&text,
-                  "%s use %llu%% of '%s' (%lld bytes). At 100%%, new locks are rejected. Release or delete unused "
-                  "locks, or raise the setting on all metadata nodes.",
-                  subject, (unsigned long long)percent, setting, quota);
-    kw_str_resp_text(out, text.data);
-    kw_str_deinit(&text);
-    return 1;
+    if (percent < WARNING_PERCENT) return;
+    kw_api_list_printf(list,
+                       "%s use %llu%% of '%s' (%lld bytes). At 100%%, new locks are rejected. Release or delete unused "
+                       "locks, or raise the setting on all metadata nodes.",
+                       subject, (unsigned long long)percent, setting, quota);
 }
 
-size_t kw_quota_warnings(const struct kw_api *api, struct kw_str *out) {
+void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_meta_settings *settings = api->options.settings;
     struct kw_str subject = {0};
     struct kw_arg user;
     uint64_t user_bytes = kw_recipe_largest_user(kw_api_state(api), &user);
     kw_str_printf(&subject, "The lock prefix keys of user '%.*s'", (int)user.len, user.data);
-    size_t count = warn(out, "Locks and sessions", lock_bytes(api), settings->lock_quota, "lock-quota");
-    count += warn(out, "The keys on the lock prefix", kw_recipe_stored_bytes(kw_api_state(api)), settings->prefix_quota,
-                  "lock-prefix-quota");
-    count += warn(out, subject.data, user_bytes, settings->prefix_user_quota, "lock-prefix-user-quota");
+    warn(list, "Locks and sessions", lock_bytes(api), settings->lock_quota, "lock-quota");
+    warn(list, "The keys on the lock prefix", kw_recipe_stored_bytes(kw_api_state(api)), settings->prefix_quota,
+         "lock-prefix-quota");
+    warn(list, subject.data, user_bytes, settings->prefix_user_quota, "lock-prefix-user-quota");
     kw_str_deinit(&subject);
-    return count;
 }
 
 void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition) {

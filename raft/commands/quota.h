@@ -7,21 +7,20 @@
 #define KW_RAFT_COMMANDS_QUOTA_H
 
 #include "base/metrics/exposition.h"
-#include "raft/api/api_internal.h"
+#include "raft/api/call.h"
 
 /*
- * Reserves room for the locks or the session that a request would create, and sets `reserved` to the bytes, possibly
- * 0. Subtract them from api->lock_bytes_reserved when the record completes. Returns false after writing an error to
- * `out` if 'lock-quota' is used up.
+ * Sets `bytes` to what the locks or the session of a request would add, possibly 0. `in_flight` is the sum for the
+ * admitted requests that are not applied yet. Returns false after writing an error if 'lock-quota' is used up.
  */
-bool kw_quota_reserve_locks(struct kw_api *api, const struct kw_lock_request *request, size_t *reserved,
-                            struct kw_str *out);
+bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
+                          size_t *bytes, struct kw_str *out);
 
 /* Returns false after writing an error to `out` if a PUT record would add a script to a full script cache. */
 bool kw_quota_admit_script(const struct kw_api *api, const struct kw_record *record, struct kw_str *out);
 
-/* Appends a bulk string for each quota that is nearly used up, and returns how many. */
-size_t kw_quota_warnings(const struct kw_api *api, struct kw_str *out);
+/* Appends a message for each quota that is nearly used up. */
+void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list);
 
 void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition);
 

@@ -15,7 +15,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/table.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
+#include "raft/commands/proxies.h"
 
 enum {
     SHA1_HEX = 40,
@@ -25,8 +26,6 @@ enum {
     DELETES_A_TICK = 256,
 };
 
-static const char flush_key[] = "flushed";
-
 /* When a script was last said to be in use. */
 struct use {
     struct kw_table_node node;
@@ -35,19 +34,20 @@ struct use {
 };
 
 /* A flush that is not answered yet. */
-struct kw_api_flush {
-    struct kw_api_flush *next;
+struct flush {
+    struct flush *next;
     struct kw_api_pending *pending;
     uint64_t version, due_ms;
 };
 
-static const struct kw_ptable *table_of(const struct kw_api *api) {
-    return kw_meta_state_table(kw_api_state(api), KW_META_SCRIPTS);
-}
+struct scripts {
+    struct kw_table uses;
+    struct flush *flushes;    /* owned */
+    uint64_t checked_version; /* newest version in the table when it was last within its limits */
+};
 
-uint64_t kw_api_scripts_flushed(const struct kw_api *api) {
-    struct kw_ptable_item item;
-    return kw_ptable_get(table_of(api), flush_key, sizeof(flush_key) - 1, &item) ? item.version : 0;
+static struct scripts *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_scripts_feature);
 }
 
 static bool is_digest(const char *key, size_t len) {
@@ -58,7 +58,8 @@ static bool is_digest(const char *key, size_t len) {
 }
 
 static bool find_text(const struct kw_api *api, const struct kw_arg *sha1, struct kw_ptable_item *item) {
-    return is_digest(sha1->data, sha1->len) && kw_ptable_get(table_of(api), sha1->data, sha1->len, item) &&
+    return is_digest(sha1->data, sha1->len) &&
+           kw_ptable_get(kw_api_table(api, KW_META_SCRIPTS), sha1->data, sha1->len, item) &&
            item->version > kw_api_scripts_flushed(api);
 }
 
@@ -82,19 +83,19 @@ static void on_ordered(void *ctx, int code, const struct kw_meta_result *result)
  * GET sha1. Another proxy may have sent the text a moment ago. An empty record stands behind that in the log, so the
  * text is there when it is applied.
  */
-void kw_api_scripts_get(struct kw_api_call *call) {
+static void handle_scripts_get(struct kw_api_call *call) {
     struct kw_record nothing = {.type = KW_RECORD_NOP};
     call->pending = kw_api_pending_new(call->session, call->args, 1);
-    kw_api_submit_more(call->pending, &nothing, on_ordered);
+    kw_api_submit_for(call->pending, &nothing, on_ordered);
 }
 
 /* ---- FLUSH */
 
 /* Answers the flushes that all proxies know of, or that took too long. */
 static void settle(struct kw_api *api, bool all) {
-    struct kw_api_flush **at = &api->flushes;
+    struct flush **at = &state_of(api)->flushes;
     while (*at) {
-        struct kw_api_flush *one = *at;
+        struct flush *one = *at;
         if (!all && uv_now(api->loop) < one->due_ms && !kw_api_proxies_have_flushed(api, one->version)) {
             at = &one->next;
             continue;
@@ -114,64 +115,51 @@ static void on_flushed(void *ctx, int code, const struct kw_meta_result *result)
         kw_api_pending_done(pending);
         return;
     }
-    struct kw_api_flush *one = kw_calloc(1, sizeof(*one));
+    struct flush *one = kw_calloc(1, sizeof(*one));
     one->pending = pending;
     one->version = result->version;
     one->due_ms = uv_now(api->loop) + FLUSH_MS;
-    one->next = api->flushes;
-    api->flushes = one;
+    one->next = state_of(api)->flushes;
+    state_of(api)->flushes = one;
     if (api->raft_node) settle(api, false);
 }
 
-void kw_api_scripts_flush(struct kw_api_call *call) {
-    struct kw_record record = {
-        .type = KW_RECORD_PUT,
-        .table = KW_META_SCRIPTS,
-        .expect = KW_EXPECT_ANY,
-        .key = flush_key,
-        .key_len = sizeof(flush_key) - 1,
-        .value = "",
-    };
-    kw_api_submit_more(kw_api_later(call), &record, on_flushed);
+static void handle_scripts_flush(struct kw_api_call *call) {
+    struct kw_arg key = {KW_SCRIPTS_FLUSH_KEY, sizeof(KW_SCRIPTS_FLUSH_KEY) - 1}, value = {"", 0};
+    struct kw_record record = kw_api_record(KW_META_SCRIPTS, key, &value, KW_EXPECT_ANY);
+    kw_api_submit_for(kw_api_later(call), &record, on_flushed);
 }
 
-void kw_api_scripts_acknowledged(struct kw_api *api) {
-    settle(api, false);
+static void handle_proxy_flushed(struct kw_api_call *call) {
+    if (kw_api_proxy_acknowledge(call, KW_PROXY_FLUSHED)) settle(call->api, false);
 }
 
 /* ---- USED */
 
 static void note_use(struct kw_api *api, const struct kw_arg *sha1) {
-    struct kw_table_node *node = kw_table_find(&api->script_uses, sha1->data, sha1->len);
+    struct kw_table_node *node = kw_table_find(&state_of(api)->uses, sha1->data, sha1->len);
     struct use *use = node ? KW_CONTAINER_OF(node, struct use, node) : NULL;
     if (!use) {
         use = kw_calloc(1, sizeof(*use));
         memcpy(use->sha1, sha1->data, SHA1_HEX);
-        kw_table_add(&api->script_uses, &use->node, use->sha1, SHA1_HEX);
+        kw_table_add(&state_of(api)->uses, &use->node, use->sha1, SHA1_HEX);
     }
     use->at_ms = uv_now(api->loop);
 }
 
 /* USED sha1 [sha1 ...]: answers those of which it does not have the text. */
-void kw_api_scripts_used(struct kw_api_call *call) {
+static void handle_scripts_used(struct kw_api_call *call) {
     struct kw_ptable_item item;
-    struct kw_str missing = {0};
-    size_t count = 0;
-    if (kw_raft_node_role(call->api->raft_node) != KW_ROLE_LEADER) {
-        kw_api_outcome(call->api, call->out, KW_ENOTLEADER);
-        return;
-    }
+    struct kw_api_list missing = {0};
+    if (!kw_api_require_leader(call)) return;
     for (size_t i = 0; i < call->arg_count; i++) {
         if (find_text(call->api, &call->args[i], &item)) {
             note_use(call->api, &call->args[i]);
         } else {
-            kw_str_resp_bulk(&missing, call->args[i].data, call->args[i].len);
-            count++;
+            kw_api_list_add(&missing, call->args[i].data, call->args[i].len);
         }
     }
-    kw_str_resp_array(call->out, count);
-    if (count) kw_str_append(call->out, missing.data, missing.len);
-    kw_str_deinit(&missing);
+    kw_api_list_write(&missing, call->out);
 }
 
 /* ---- those that leave */
@@ -184,22 +172,10 @@ struct text {
 };
 
 static void forget_use(struct kw_api *api, const char *sha1) {
-    struct kw_table_node *node = kw_table_find(&api->script_uses, sha1, SHA1_HEX);
+    struct kw_table_node *node = kw_table_find(&state_of(api)->uses, sha1, SHA1_HEX);
     if (!node) return;
-    kw_table_remove(&api->script_uses, node);
+    kw_table_remove(&state_of(api)->uses, node);
     kw_free(KW_CONTAINER_OF(node, struct use, node));
-}
-
-static void delete_text(struct kw_api *api, const struct text *text) {
-    struct kw_record record = {
-        .type = KW_RECORD_DELETE,
-        .table = KW_META_SCRIPTS,
-        .expect = text->version,
-        .key = text->sha1,
-        .key_len = SHA1_HEX,
-    };
-    forget_use(api, text->sha1);
-    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
 }
 
 static int by_use(const void *a, const void *b) {
@@ -210,13 +186,13 @@ static int by_use(const void *a, const void *b) {
 
 /* All texts, in the order in which they leave. */
 static struct text *list_texts(struct kw_api *api, size_t *count) {
-    const struct kw_ptable *table = table_of(api);
+    const struct kw_ptable *table = kw_api_table(api, KW_META_SCRIPTS);
     struct text *texts = kw_calloc(kw_ptable_count(table) + 1, sizeof(*texts));
     struct kw_ptable_item item;
     uint64_t cursor = 0, flushed = kw_api_scripts_flushed(api);
     while (kw_ptable_next(table, &cursor, &item)) {
         if (!is_digest(item.key, item.key_len)) continue;
-        struct kw_table_node *node = kw_table_find(&api->script_uses, item.key, item.key_len);
+        struct kw_table_node *node = kw_table_find(&state_of(api)->uses, item.key, item.key_len);
         bool counts = node && item.version > flushed;
         struct text *text = &texts[(*count)++];
         text->used_ms = counts ? KW_CONTAINER_OF(node, struct use, node)->at_ms : 0;
@@ -228,10 +204,10 @@ static struct text *list_texts(struct kw_api *api, size_t *count) {
     return texts;
 }
 
-void kw_api_scripts_tick(struct kw_api *api) {
+static void on_tick(struct kw_api *api) {
     settle(api, false);
-    uint64_t newest = kw_ptable_newest(table_of(api));
-    if (!api->leading || newest == api->scripts_judged) return;
+    uint64_t newest = kw_ptable_newest(kw_api_table(api, KW_META_SCRIPTS));
+    if (!api->leading || newest == state_of(api)->checked_version) return;
     size_t count = 0, bytes = 0, at = 0;
     struct text *texts = list_texts(api, &count);
     uint64_t flushed = kw_api_scripts_flushed(api);
@@ -239,17 +215,31 @@ void kw_api_scripts_tick(struct kw_api *api) {
     while (at < count && at < DELETES_A_TICK &&
            (texts[at].version < flushed || count - at > TEXTS_MAX || bytes > BYTES_MAX)) {
         bytes -= texts[at].bytes;
-        delete_text(api, &texts[at++]);
+        forget_use(api, texts[at].sha1);
+        kw_api_discard(api, KW_META_SCRIPTS, (struct kw_arg){texts[at].sha1, SHA1_HEX}, texts[at].version);
+        at++;
     }
-    if (at < DELETES_A_TICK) api->scripts_judged = newest;
+    if (at < DELETES_A_TICK) state_of(api)->checked_version = newest;
     kw_free(texts);
 }
 
-void kw_api_scripts_deinit(struct kw_api *api) {
+static void on_free(struct kw_api *api) {
     settle(api, true);
     struct kw_table_node *node;
-    while ((node = kw_table_next(&api->script_uses, NULL))) {
+    while ((node = kw_table_next(&state_of(api)->uses, NULL))) {
         forget_use(api, KW_CONTAINER_OF(node, struct use, node)->sha1);
     }
-    kw_table_deinit(&api->script_uses);
+    kw_table_deinit(&state_of(api)->uses);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|proxy|flushed", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_flushed, 0, "<id> <version>", "Report that a proxy has flushed its script cache."},
+    {"keyway|scripts", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|scripts|flush", 3, KW_API_WRITE, KW_API_NO_ID, handle_scripts_flush, 0, "", "Delete all cached scripts from the metadata service and every proxy."},
+    {"keyway|scripts|get", 4, KW_API_WRITE, KW_API_NO_ID, handle_scripts_get, 0, "<sha1>", "Return the source of a script."},
+    {"keyway|scripts|used", -4, KW_API_WRITE, KW_API_NO_ID, handle_scripts_used, 0, "<sha1> [<sha1> ...]", "Mark scripts as in use, and return those whose source is not stored."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_scripts_feature = {
+    rows, KW_ARRAY_LEN(rows), sizeof(struct scripts), {[KW_API_ON_TICK] = on_tick, [KW_API_ON_FREE] = on_free}};

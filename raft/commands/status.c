@@ -2,9 +2,24 @@
 #include <stdio.h>
 
 #include "base/base.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 #include "raft/commands/health.h"
+#include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
+
+bool kw_api_op_runs(const struct kw_ptable_item *item) {
+    static const char ended[] = "move ended";
+    return item->value_len < sizeof(ended) - 1 || memcmp(item->value, ended, sizeof(ended) - 1) != 0;
+}
+
+unsigned kw_api_op_count(const struct kw_api *api) {
+    const struct kw_ptable *table = kw_api_table(api, KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    unsigned count = 0;
+    while (kw_ptable_next(table, &cursor, &item)) count += kw_api_op_runs(&item);
+    return count;
+}
 
 static const char *role_name(enum kw_raft_node_role role) {
     switch (role) {
@@ -29,48 +44,51 @@ static void status_cluster(struct kw_api_call *call) {
         owns[owner] = 1;
         shards++;
     }
-    kw_api_pair_int(call->out, "map_version", (long long)map->version);
-    kw_api_pair_int(call->out, "attached", map->node_count > 0);
-    kw_api_pair_int(call->out, "shards", shards);
-    kw_api_pair_int(call->out, "nodes", map->node_count);
-    kw_api_pair_int(call->out, "slots", slots);
-    kw_api_pair_int(call->out, "proxies", (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_PROXIES)));
-    kw_api_pair_int(call->out, "operations", (long long)kw_api_op_count(state));
+    kw_str_resp_named_int(call->out, "map_version", (long long)map->version);
+    kw_str_resp_named_int(call->out, "attached", map->node_count > 0);
+    kw_str_resp_named_int(call->out, "shards", shards);
+    kw_str_resp_named_int(call->out, "nodes", map->node_count);
+    kw_str_resp_named_int(call->out, "slots", slots);
+    kw_str_resp_named_int(call->out, "proxies",
+                          (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_PROXIES)));
+    kw_str_resp_named_int(call->out, "operations", (long long)kw_api_op_count(call->api));
 }
 
 static void status_cross_slot(struct kw_api_call *call) {
     struct kw_str reason = {0};
     kw_cross_slot_explain(call->api->failover, &reason);
-    kw_api_pair_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
     kw_api_pair_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
     kw_str_deinit(&reason);
 }
 
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_facts facts;
-    char leader[KW_API_ADDRESS_SIZE] = "";
     kw_raft_node_facts(call->api->raft_node, &facts);
-    if (facts.leader_id) kw_api_host_port(leader, facts.leader.host, facts.leader.port);
     kw_str_resp_map(call->out, call->resp, 23);
-    kw_api_pair_int(call->out, "id", (long long)facts.id);
+    kw_str_resp_named_int(call->out, "id", (long long)facts.id);
     kw_api_pair_text(call->out, "role", role_name(facts.role));
-    kw_api_pair_int(call->out, "term", (long long)facts.term);
-    kw_api_pair_int(call->out, "leader", (long long)facts.leader_id);
-    kw_api_pair_text(call->out, "leader_address", leader);
+    kw_str_resp_named_int(call->out, "term", (long long)facts.term);
+    kw_str_resp_named_int(call->out, "leader", (long long)facts.leader_id);
+    kw_api_pair_text(call->out, "leader_address", kw_api_leader_address(&facts).text);
     kw_api_pair_text(call->out, "consistency", call->linear ? "linearizable" : "local");
     kw_api_pair_text(call->out, "cluster", call->api->options.settings->cluster_name);
-    kw_api_pair_int(call->out, "recovery_epoch", (long long)kw_meta_state_recovery_epoch(kw_api_state(call->api)));
-    kw_api_pair_int(call->out, "applied_index", (long long)kw_meta_state_index(kw_api_state(call->api)));
-    kw_api_pair_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "recovery_epoch",
+                          (long long)kw_meta_state_recovery_epoch(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "applied_index", (long long)kw_meta_state_index(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
     status_cluster(call);
-    kw_api_pair_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
+    kw_str_resp_named_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
     status_cross_slot(call);
     kw_str_resp_text(call->out, "problems");
-    kw_api_health_problems(call->api, call->out);
+    struct kw_api_list problems = {0};
+    problems.count = kw_failover_problems(call->api->failover, &problems.items);
+    kw_api_list_write(&problems, call->out);
     kw_str_resp_text(call->out, "warnings");
-    kw_api_warnings(call->api, call->out);
+    struct kw_api_list warnings = kw_api_warnings(call->api);
+    kw_api_list_write(&warnings, call->out);
     kw_str_resp_text(call->out, "members");
-    kw_api_members(call->api, &facts, call->out, call->resp);
+    kw_api_members(&facts, call->out, call->resp);
 }
 
 /* Adds what only the leader knows to the recorded text. */
@@ -90,15 +108,12 @@ static void add_detail(struct kw_api_call *call, const char *text, size_t len, b
 
 /* OPS [ENDED]. An operation is recorded as "kind step detail ...". */
 void kw_api_ops(struct kw_api_call *call) {
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(call->api), KW_META_OPERATIONS);
+    const struct kw_ptable *table = kw_api_table(call->api, KW_META_OPERATIONS);
     struct kw_ptable_item item;
     uint64_t cursor = 0;
-    size_t running = kw_api_op_count(kw_api_state(call->api));
-    bool ended = call->arg_count == 1 && kw_arg_is(&call->args[0], "ended");
-    if (call->arg_count > ended) {
-        kw_api_syntax(call);
-        return;
-    }
+    size_t running = kw_api_op_count(call->api);
+    bool ended;
+    if (!kw_api_parse_flag(call, 0, "ended", &ended)) return;
     kw_str_resp_array(call->out, ended ? kw_ptable_count(table) - running : running);
     while (kw_ptable_next(table, &cursor, &item)) {
         if (kw_api_op_runs(&item) == ended) continue;
@@ -112,3 +127,11 @@ void kw_api_ops(struct kw_api_call *call) {
         add_detail(call, at, (size_t)(end - at), kw_arg_is(&kind, "move"));
     }
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|ops", -2, KW_API_READ, 0, kw_api_ops, 0, "[ENDED]", "List the running operations. ENDED returns the result of the last slot migration instead."},
+    {"keyway|status", 2, KW_API_READ, 0, kw_api_status, 0, "", "Return this node's role, the members of the service, cluster totals and warnings."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_status_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -9,7 +9,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 #include "raft/commands/quota.h"
 
 enum {
@@ -18,21 +18,17 @@ enum {
     SCAN_BYTES_MAX = 1024 * 1024, /* a page of SCAN ends after so many bytes, whatever COUNT says */
 };
 
-static const struct kw_ptable *table_of(const struct kw_api_call *call, enum kw_meta_table table) {
-    return kw_meta_state_table(kw_api_state(call->api), table);
-}
-
 /* ---- reading */
 
 static bool find_record(struct kw_api_call *call, struct kw_ptable_item *item, bool *found) {
-    struct kw_api_table table;
+    enum kw_meta_table table;
     if (!kw_api_table_find(call->out, &call->args[0], &table)) return false;
     const struct kw_arg *key = &call->args[1];
-    *found = kw_ptable_get(table_of(call, table.table), key->data, key->len, item);
+    *found = kw_ptable_get(kw_api_table(call->api, table), key->data, key->len, item);
     return true;
 }
 
-void kw_api_get(struct kw_api_call *call) {
+static void handle_get(struct kw_api_call *call) {
     struct kw_ptable_item item;
     bool found;
     if (!find_record(call, &item, &found)) return;
@@ -43,120 +39,96 @@ void kw_api_get(struct kw_api_call *call) {
     }
 }
 
-void kw_api_version(struct kw_api_call *call) {
+static void handle_version(struct kw_api_call *call) {
     struct kw_ptable_item item;
     bool found;
     if (!find_record(call, &item, &found)) return;
     kw_str_resp_int(call->out, found ? (long long)item.version : 0);
 }
 
-void kw_api_count(struct kw_api_call *call) {
-    struct kw_api_table table;
+static void handle_count(struct kw_api_call *call) {
+    enum kw_meta_table table;
     if (!kw_api_table_find(call->out, &call->args[0], &table)) return;
-    kw_str_resp_int(call->out, (long long)kw_ptable_count(table_of(call, table.table)));
+    kw_str_resp_int(call->out, (long long)kw_ptable_count(kw_api_table(call->api, table)));
 }
 
-static bool scan_args(struct kw_api_call *call, struct kw_api_table *table, uint64_t *cursor, long long *count) {
+static bool scan_args(struct kw_api_call *call, enum kw_meta_table *table, uint64_t *cursor, long long *count) {
     *count = SCAN_COUNT;
     if (!kw_api_table_find(call->out, &call->args[0], table)) return false;
-    if (!kw_api_u64(&call->args[1], cursor)) {
-        kw_str_resp_error(call->out, "ERR invalid cursor");
-    } else if (call->arg_count != 2 && !(call->arg_count == 4 && kw_arg_is(&call->args[2], "count"))) {
-        kw_api_syntax(call);
-    } else if (call->arg_count == 4 && !kw_api_int(&call->args[3], count)) {
-        kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
-    } else if (*count < 1) {
-        kw_api_syntax(call);
-    } else {
-        return true;
-    }
-    return false;
+    if (!kw_api_u64(&call->args[1], cursor)) return KW_API_REJECT(call->out, "ERR invalid cursor");
+    if (call->arg_count == 2) return true;
+    if (call->arg_count != 4 || !kw_arg_is(&call->args[2], "count")) return kw_api_syntax(call);
+    if (!kw_api_int(&call->args[3], count))
+        return KW_API_REJECT(call->out, "ERR value is not an integer or out of range");
+    return *count >= 1 || kw_api_syntax(call);
 }
 
-void kw_api_scan(struct kw_api_call *call) {
-    struct kw_api_table table;
+static void handle_scan(struct kw_api_call *call) {
+    enum kw_meta_table table;
     struct kw_ptable_item item;
-    struct kw_str page = {0};
+    struct kw_api_list page = {0};
     uint64_t cursor;
     long long count, taken = 0;
     bool more = true;
-    char text[24];
     if (!scan_args(call, &table, &cursor, &count)) return;
     if (count > SCAN_COUNT_MAX) count = SCAN_COUNT_MAX;
-    while (taken < count && page.len < SCAN_BYTES_MAX &&
-           (more = kw_ptable_next(table_of(call, table.table), &cursor, &item))) {
-        kw_str_resp_bulk(&page, item.key, item.key_len);
-        kw_str_resp_bulk(&page, item.value, item.value_len);
-        kw_str_resp_int(&page, (long long)item.version);
+    while (taken < count && page.items.len < SCAN_BYTES_MAX &&
+           (more = kw_ptable_next(kw_api_table(call->api, table), &cursor, &item))) {
+        kw_str_resp_bulk(&page.items, item.key, item.key_len);
+        kw_str_resp_bulk(&page.items, item.value, item.value_len);
+        kw_str_resp_int(&page.items, (long long)item.version);
         taken++;
     }
-    snprintf(text, sizeof(text), "%llu", more ? (unsigned long long)cursor : 0ULL);
-    kw_str_resp_array(call->out, 2);
-    kw_str_resp_text(call->out, text);
-    kw_str_resp_array(call->out, (size_t)taken * 3);
-    if (page.len) kw_str_append(call->out, page.data, page.len);
-    kw_str_deinit(&page);
+    page.count = (size_t)taken * 3;
+    kw_api_list_write_page(&page, call->out, more ? cursor : 0);
 }
 
 /* ---- writing */
 
-struct kw_record kw_api_record(enum kw_record_type type, const struct kw_api_table *table, const struct kw_arg *key,
-                               const struct kw_arg *value, uint64_t expect) {
-    return (struct kw_record){
-        .type = type,
-        .table = (unsigned)table->table,
-        .expect = expect,
-        .key = key->data,
-        .key_len = key->len,
-        .value = value ? value->data : NULL,
-        .value_len = value ? value->len : 0,
-    };
-}
-
 /* False after an error was written: the tables of locks follow rules of their own. */
-static bool may_be_written(struct kw_api_call *call, const struct kw_api_table *table) {
-    if (table->table == KW_META_NODE_CONFIG) {
-        kw_str_resp_error(call->out, "ERR table '%s' can only be modified by KEYWAY NODECONFIG", table->name);
-        return false;
+static bool may_be_written(struct kw_api_call *call, enum kw_meta_table table) {
+    if (table == KW_META_NODE_CONFIG) {
+        return KW_API_REJECT(call->out, "ERR table '%s' can only be modified by KEYWAY NODECONFIG",
+                             kw_meta_tables[table].name);
     }
-    if (!kw_lock_has_table(table->table)) return true;
-    kw_str_resp_error(call->out, "ERR table '%s' can only be modified by LOCK and SESSION commands. See LOCK HELP",
-                      table->name);
-    return false;
+    if (!kw_lock_has_table(table)) return true;
+    return KW_API_REJECT(call->out, "ERR table '%s' can only be modified by LOCK and SESSION commands. See LOCK HELP",
+                         kw_meta_tables[table].name);
 }
 
 /* table key value [EXPECT (version|ABSENT)]. False after an error was written. */
 static bool read_put(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
-    struct kw_api_table table;
+    enum kw_meta_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1], *value = &args[2];
-    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, &table) ||
-        kw_api_is_secret_setting(call, &table, key) || !kw_api_expect(call->out, args + 3, count - 3, true, &expect) ||
-        !kw_api_table_fits(call->out, &table, key, value))
+    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, table) ||
+        (table == KW_META_CONFIG && !kw_api_setting_is_public(call->out, key)) ||
+        !kw_api_expect(call->out, args + 3, count - 3, true, &expect) ||
+        !kw_api_table_fits(call->out, table, key, value))
         return false;
-    *record = kw_api_record(KW_RECORD_PUT, &table, key, value, expect);
+    *record = kw_api_record(table, *key, value, expect);
     return kw_quota_admit_script(call->api, record, call->out);
 }
 
 /* table key [EXPECT version]. False after an error was written. */
 static bool read_delete(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
-    struct kw_api_table table;
+    enum kw_meta_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1];
-    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, &table) ||
+    if (!kw_api_table_find(call->out, &args[0], &table) || !may_be_written(call, table) ||
         !kw_api_expect(call->out, args + 2, count - 2, false, &expect) ||
-        !kw_api_table_fits(call->out, &table, key, NULL))
+        !kw_api_table_fits(call->out, table, key, NULL))
         return false;
-    *record = kw_api_record(KW_RECORD_DELETE, &table, key, NULL, expect);
+    *record = kw_api_record(table, *key, NULL, expect);
     return true;
 }
 
-void kw_api_put(struct kw_api_call *call) {
+static void handle_put(struct kw_api_call *call) {
     struct kw_record record;
     if (read_put(call, call->args, call->arg_count, &record)) kw_api_submit(call, &record, kw_api_answer_version);
 }
 
-void kw_api_delete(struct kw_api_call *call) {
+static void handle_delete(struct kw_api_call *call) {
     struct kw_record record;
     if (read_delete(call, call->args, call->arg_count, &record)) kw_api_submit(call, &record, kw_api_answer_deleted);
 }
@@ -186,9 +158,8 @@ static void answer_group(struct kw_api_pending *pending, const struct kw_meta_re
 static bool read_part(struct kw_api_call *call, const struct kw_arg *words, size_t count, struct kw_record *record) {
     if (count >= 4 && kw_arg_is(&words[0], "put")) return read_put(call, words + 1, count - 1, record);
     if (count >= 3 && kw_arg_is(&words[0], "delete")) return read_delete(call, words + 1, count - 1, record);
-    kw_str_resp_error(call->out,
-                      "ERR each write in a group must be a word count followed by PUT or DELETE and its arguments");
-    return false;
+    return KW_API_REJECT(call->out,
+                         "ERR each write in a group must be a word count followed by PUT or DELETE and its arguments");
 }
 
 /* Appends the records of all writes. False after an error was written. */
@@ -197,10 +168,8 @@ static bool read_group(struct kw_api_call *call, struct kw_str *group) {
     for (size_t at = 0; at < call->arg_count;) {
         struct kw_record record;
         uint64_t words;
-        if (!kw_api_u64(&call->args[at++], &words) || words == 0 || words > call->arg_count - at) {
-            kw_api_syntax(call);
-            return false;
-        }
+        if (!kw_api_u64(&call->args[at++], &words) || words == 0 || words > call->arg_count - at)
+            return kw_api_syntax(call);
         if (!read_part(call, &call->args[at], (size_t)words, &record)) return false;
         kw_record_encode(group, &record, level);
         at += (size_t)words;
@@ -208,7 +177,7 @@ static bool read_group(struct kw_api_call *call, struct kw_str *group) {
     return true;
 }
 
-void kw_api_group(struct kw_api_call *call) {
+static void handle_group(struct kw_api_call *call) {
     struct kw_str group = {0};
     if (read_group(call, &group)) {
         struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
@@ -221,3 +190,16 @@ void kw_api_group(struct kw_api_call *call) {
     }
     kw_str_deinit(&group);
 }
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"keyway|count", 3, KW_API_READ, 0, handle_count, 0, "<table>", "Return the number of records in a table."},
+    {"keyway|delete", -4, KW_API_WRITE, 0, handle_delete, 0, "<table> <key> [EXPECT <version>]", "Delete a record."},
+    {"keyway|get", 4, KW_API_READ, 0, handle_get, 0, "<table> <key>", "Return a record's value."},
+    {"keyway|group", -6, KW_API_WRITE, 0, handle_group, 0, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Apply several writes atomically."},
+    {"keyway|put", -5, KW_API_WRITE, 0, handle_put, 0, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
+    {"keyway|scan", -4, KW_API_READ, 0, handle_scan, 0, "<table> <cursor> [COUNT <n>]", "Iterate over a table, returning the key, value and version of each record."},
+    {"keyway|version", 4, KW_API_READ, 0, handle_version, 0, "<table> <key>", "Return a record's version, or 0 if the record does not exist."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_tables_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -10,7 +10,6 @@
 #include "base/clock.h"
 #include "cluster/failover/operation.h"
 #include "cluster/topology/lock_module.h"
-#include "raft/api/api_internal.h"
 #include "raft/commands/health.h"
 #include "raft/commands/quota.h"
 #include "raft/failover/cross_slot.h"
@@ -105,7 +104,7 @@ static void look_at_shard(struct findings *all, unsigned shard) {
 }
 
 static void findings_init(struct findings *all, const struct kw_api *api) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
+    const struct kw_map *map = kw_api_slot_map(api);
     *all = (struct findings){.api = api, .map = map};
     all->list = kw_calloc(3 * (size_t)map->node_count + 1, sizeof(*all->list));
 }
@@ -124,116 +123,81 @@ static void look_at_all(struct findings *all) {
 
 /* ---- saying */
 
-static void add_name(struct kw_str *out, const struct kw_map_node *node) {
-    char address[KW_API_ADDRESS_SIZE];
-    kw_api_host_port(address, node->host, node->port);
-    kw_str_append_text(out, address);
-}
-
 /* "10.0.0.1:6379, 10.0.0.2:6379 and 3 others have no replica: ..."; nothing where it is true of no node. */
-static size_t say_fault(struct kw_str *out, const struct findings *all, enum fault fault) {
-    struct kw_str text = {0};
+static void warn_fault(struct kw_api_list *list, const struct findings *all, enum fault fault) {
+    struct kw_str nodes = {0};
     size_t count = 0;
     for (size_t i = 0; i < all->count; i++) {
         if (all->list[i].fault != fault || count++ >= NAMED_MAX) continue;
-        if (count > 1) kw_str_append_text(&text, ", ");
-        add_name(&text, &all->map->nodes[all->list[i].node]);
+        kw_str_printf(&nodes, "%s%s", count > 1 ? ", " : "",
+                      kw_api_node_address(&all->map->nodes[all->list[i].node]).text);
     }
-    if (count > NAMED_MAX) kw_str_printf(&text, " and %zu more", count - NAMED_MAX);
-    if (count > 0) {
-        kw_str_printf(&text, " %s. %s", count > 1 ? words[fault].several : words[fault].one, words[fault].advice);
-        kw_str_resp_text(out, text.data);
-    }
-    kw_str_deinit(&text);
-    return count > 0;
+    if (count == 0) return;
+    if (count > NAMED_MAX) kw_str_printf(&nodes, " and %zu more", count - NAMED_MAX);
+    kw_api_list_printf(list, "%s %s. %s", nodes.data, count > 1 ? words[fault].several : words[fault].one,
+                       words[fault].advice);
+    kw_str_deinit(&nodes);
 }
 
-static size_t say_alarm(struct kw_str *out, const struct kw_api *api) {
-    const char *alarm = kw_failover_alarm(api->failover);
-    struct kw_str text = {0};
-    if (!alarm) return 0;
-    kw_str_printf(&text,
-                  "%s. The shard may be unavailable. Restart that node or its replicas. If a replica is reachable and "
-                  "in sync, `keyway-cli failover NODE --force` promotes it without waiting.",
-                  alarm);
-    kw_str_resp_text(out, text.data);
-    kw_str_deinit(&text);
-    return 1;
-}
-
-static size_t say_moves(struct kw_str *out, const struct kw_api *api) {
-    const char *alarm = kw_moves_alarm(api->moves);
-    struct kw_str text = {0};
-    if (!alarm) return 0;
-    kw_str_printf(&text, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", alarm);
-    kw_str_resp_text(out, text.data);
-    kw_str_deinit(&text);
-    return 1;
-}
-
-static size_t say_losses(struct kw_str *out, const struct kw_api *api) {
-    unsigned count = 0;
-    for (const char *text; (text = kw_failover_loss(api->failover, count)); count++) kw_str_resp_text(out, text);
-    return count;
-}
-
-static size_t say_running(struct kw_str *out, const struct kw_api *api) {
-    const struct kw_map *map = kw_meta_state_map(kw_api_state(api));
-    const struct kw_ptable *table = kw_meta_state_table(kw_api_state(api), KW_META_OPERATIONS);
+static void warn_failover_running(struct kw_api_list *list, const struct kw_api *api) {
+    const struct kw_map *map = kw_api_slot_map(api);
     struct kw_ptable_item item;
     struct kw_failover_op op;
-    if (!kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item)) return 0;
+    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item)) return;
     int from = kw_failover_op_parse(&op, item.value, item.value_len) ? kw_map_find(map, op.from) : -1;
-    if (from < 0) return 0;
+    if (from < 0) return;
     int to = kw_map_find(map, op.to);
-    struct kw_str text = {0};
-    kw_str_append_text(&text, "A failover is in progress: ");
-    if (to >= 0) {
-        add_name(&text, &map->nodes[to]);
-    } else {
-        kw_str_append_text(&text, "a replica");
-    }
-    kw_str_append_text(&text, " is replacing ");
-    add_name(&text, &map->nodes[from]);
+    struct kw_api_address successor = {"a replica"}, primary = kw_api_node_address(&map->nodes[from]);
+    if (to >= 0) successor = kw_api_node_address(&map->nodes[to]);
     const char *error = kw_failover_step_error(api->failover);
     if (error) {
-        kw_str_printf(&text, ", but %s. The shard may be unavailable until you fix this error.", error);
+        kw_api_list_printf(list,
+                           "A failover is in progress: %s is replacing %s, but %s. The shard may be unavailable until "
+                           "you fix this error.",
+                           successor.text, primary.text, error);
     } else {
-        kw_str_append_text(&text, ". This usually takes about a second.");
+        kw_api_list_printf(list, "A failover is in progress: %s is replacing %s. This usually takes about a second.",
+                           successor.text, primary.text);
     }
-    kw_str_resp_text(out, text.data);
-    kw_str_deinit(&text);
-    return 1;
 }
 
-void kw_api_warnings(const struct kw_api *api, struct kw_str *out) {
+static void warn_operations(struct kw_api_list *list, const struct kw_api *api) {
+    const char *text = kw_failover_alarm(api->failover);
+    if (text) {
+        kw_api_list_printf(list,
+                           "%s. The shard may be unavailable. Restart that node or its replicas. If a replica is "
+                           "reachable and in sync, `keyway-cli failover NODE --force` promotes it without waiting.",
+                           text);
+    }
+    warn_failover_running(list, api);
+    for (unsigned i = 0; (text = kw_failover_loss(api->failover, i)); i++) kw_api_list_printf(list, "%s", text);
+    text = kw_moves_alarm(api->moves);
+    if (text) kw_api_list_printf(list, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", text);
+}
+
+struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     struct findings all;
-    struct kw_str sentences = {0};
+    struct kw_api_list list = {0};
     findings_init(&all, api);
     look_at_all(&all);
-    size_t count = say_alarm(&sentences, api) + say_running(&sentences, api) + say_losses(&sentences, api) +
-                   say_moves(&sentences, api);
-    count += kw_api_disabled_features(api, &sentences);
-    count += kw_api_node_problems(api, &sentences);
-    for (enum fault fault = 0; fault < FAULTS; fault++) count += say_fault(&sentences, &all, fault);
-    count += kw_quota_warnings(api, &sentences);
-    kw_str_resp_array(out, count);
-    if (count > 0) kw_str_append(out, sentences.data, sentences.len);
-    kw_str_deinit(&sentences);
+    warn_operations(&list, api);
+    kw_api_disabled_features(api, &list);
+    kw_api_node_problems(api, &list);
+    for (enum fault fault = 0; fault < FAULTS; fault++) warn_fault(&list, &all, fault);
+    kw_quota_warnings(api, &list);
     kw_free(all.list);
+    return list;
 }
 
 void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out) {
     struct findings all;
+    struct kw_api_list list = {0};
     findings_init(&all, api);
     if (!all.map->standalone) look_at_shard(&all, primary);
-    kw_str_resp_array(out, all.count);
     for (size_t i = 0; i < all.count; i++) {
-        struct kw_str text = {0};
-        add_name(&text, &all.map->nodes[all.list[i].node]);
-        kw_str_printf(&text, " %s", words[all.list[i].fault].one);
-        kw_str_resp_text(out, text.data);
-        kw_str_deinit(&text);
+        kw_api_list_printf(&list, "%s %s", kw_api_node_address(&all.map->nodes[all.list[i].node]).text,
+                           words[all.list[i].fault].one);
     }
+    kw_api_list_write(&list, out);
     kw_free(all.list);
 }

@@ -274,7 +274,8 @@ static void converse(const uint8_t *bytes, size_t len, unsigned flags, size_t pi
     KW_ASSERT(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, fds) == 0);
     world.accept_fd = fds[1];
     uv_loop_init(&loop);
-    struct kw_api_options options = {.cfg = cfg, .settings = &settings, .on_shutdown = on_shutdown};
+    struct kw_api_options options = {
+        .cfg = cfg, .settings = &settings, .features = kw_meta_features, .on_shutdown = on_shutdown};
     KW_ASSERT(kw_api_open(&api, &loop, &options, why, sizeof(why)) == 0);
     kw_api_start(api, (struct kw_raft_node *)&world, NULL, NULL, NULL, NULL); /* never looked into */
     on_connection(listener, 0);

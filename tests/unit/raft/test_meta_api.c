@@ -14,9 +14,15 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/api/api_internal.h"
+#include "raft/api/call.h"
+#include "raft/commands/connection.h"
+#include "raft/commands/locks.h"
+#include "raft/commands/status.h"
 #include "raft/leader/observer.h"
+#include "raft/server.h"
 #include "raft/settings.h"
+
+static struct kw_api_commands commands;
 
 /* Words between blanks as arguments. */
 static size_t words_of(const char *text, struct kw_arg out[16]) {
@@ -32,15 +38,15 @@ static struct kw_arg arg(const char *text) {
 
 static const struct kw_api_row *find(const char *text) {
     struct kw_arg words[16];
-    return kw_api_find(words, words_of(text, words));
+    return kw_api_find(&commands, words, words_of(text, words));
 }
 
 /* ---- the table */
 
 static void test_table_is_sorted_and_every_row_is_found(void **state KW_UNUSED) {
-    size_t count;
-    const struct kw_api_row *rows = kw_api_rows(&count);
-    for (size_t i = 0; i < count; i++) {
+    const struct kw_api_row *rows = commands.rows;
+    assert_true(commands.count > 0);
+    for (size_t i = 0; i < commands.count; i++) {
         char text[64];
         snprintf(text, sizeof(text), "%s", rows[i].name);
         for (char *c = text; *c; c++) *c = (char)(*c == '|' ? ' ' : *c >= 'a' && *c <= 'z' ? *c - 32 : *c);
@@ -61,7 +67,7 @@ static void test_rows_that_are_not_there(void **state KW_UNUSED) {
     assert_string_equal(find("ping keyway")->name, "ping");
     assert_string_equal(find("command nosuch")->name, "command");
     struct kw_arg empty = {"", 0};
-    assert_null(kw_api_find(&empty, 1));
+    assert_null(kw_api_find(&commands, &empty, 1));
 }
 
 static const char *resolved(const char *text, struct kw_api_call *call, bool *insist) {
@@ -69,7 +75,7 @@ static const char *resolved(const char *text, struct kw_api_call *call, bool *in
     static struct kw_str out;
     kw_str_clear(&out);
     *call = (struct kw_api_call){.argv = words, .argc = words_of(text, words), .resp = 2, .out = &out};
-    return kw_api_resolve(call, insist) ? call->row->name : out.data;
+    return kw_api_resolve(&commands, call, insist) ? call->row->name : out.data;
 }
 
 static void test_prefixes(void **state KW_UNUSED) {
@@ -266,18 +272,18 @@ static void test_req_belongs_to_its_command(void **state KW_UNUSED) {
 
 static void test_tables_and_what_fits(void **state KW_UNUSED) {
     struct kw_str out = {0};
-    struct kw_api_table table;
+    enum kw_meta_table table;
     struct kw_arg name = arg("LOCKS"), wrong = arg("lock"), key = arg("k"), none = arg("");
     static char big[5000];
     assert_true(kw_api_table_find(&out, &name, &table));
-    assert_int_equal(table.table, KW_META_LOCKS);
-    assert_true(kw_api_table_fits(&out, &table, &key, &none));
+    assert_int_equal(table, KW_META_LOCKS);
+    assert_true(kw_api_table_fits(&out, table, &key, &none));
     assert_null(out.data);
     struct kw_arg value = {big, 4096}, long_value = {big, 4097}, long_key = {big, 1025};
-    assert_true(kw_api_table_fits(&out, &table, &key, &value));
-    assert_false(kw_api_table_fits(&out, &table, &key, &long_value));
-    assert_false(kw_api_table_fits(&out, &table, &long_key, NULL));
-    assert_false(kw_api_table_fits(&out, &table, &none, NULL));
+    assert_true(kw_api_table_fits(&out, table, &key, &value));
+    assert_false(kw_api_table_fits(&out, table, &key, &long_value));
+    assert_false(kw_api_table_fits(&out, table, &long_key, NULL));
+    assert_false(kw_api_table_fits(&out, table, &none, NULL));
     kw_str_clear(&out);
     assert_false(kw_api_table_find(&out, &wrong, &table));
     assert_string_equal(out.data,
@@ -297,11 +303,8 @@ static void test_secrets(void **state KW_UNUSED) {
 }
 
 static void test_addresses_and_words(void **state KW_UNUSED) {
-    char text[KW_API_ADDRESS_SIZE];
-    kw_api_host_port(text, "10.0.0.1", 7380);
-    assert_string_equal(text, "10.0.0.1:7380");
-    kw_api_host_port(text, "::1", 7380);
-    assert_string_equal(text, "[::1]:7380");
+    assert_string_equal(kw_api_host_port("10.0.0.1", 7380).text, "10.0.0.1:7380");
+    assert_string_equal(kw_api_host_port("::1", 7380).text, "[::1]:7380");
     const char *at = "  one  two", *end = at + 10;
     struct kw_arg word = kw_api_word(&at, end);
     assert_int_equal(word.len, 3);
@@ -519,5 +522,6 @@ int main(void) {
         cmocka_unit_test(test_ports_agree_with_peers),
         cmocka_unit_test(test_settings_that_do_not),
     };
+    kw_api_commands_init(&commands, kw_meta_features);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

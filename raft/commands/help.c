@@ -1,0 +1,129 @@
+/* COMMAND and the HELP subcommands, which are generated from the command table. */
+#include <string.h>
+
+#include "raft/commands/features.h"
+
+static const char *flag_of(const struct kw_api_row *row) {
+    return row->kind == KW_API_WRITE ? "write" : row->kind == KW_API_READ ? "readonly" : "fast";
+}
+
+static bool is_top(const struct kw_api_row *row) {
+    return strchr(row->name, '|') == NULL;
+}
+
+static void describe(struct kw_str *out, int resp, const struct kw_api_row *row) {
+    kw_str_resp_array(out, 10);
+    kw_str_resp_text(out, row->name);
+    kw_str_resp_int(out, row->arity);
+    kw_str_resp_set(out, resp, 1);
+    kw_str_resp_simple(out, flag_of(row));
+    for (int i = 0; i < 3; i++) kw_str_resp_int(out, 0); /* no keys */
+    kw_str_resp_set(out, resp, 0);                       /* ACL categories */
+    for (int i = 0; i < 3; i++) kw_str_resp_array(out, 0);
+}
+
+static size_t top_count(const struct kw_api_commands *table) {
+    size_t count = 0;
+    for (size_t i = 0; i < table->count; i++) count += is_top(&table->rows[i]);
+    return count;
+}
+
+static void handle_command(struct kw_api_call *call) {
+    const struct kw_api_commands *table = &call->api->table;
+    kw_str_resp_array(call->out, top_count(table));
+    for (size_t i = 0; i < table->count; i++) {
+        if (is_top(&table->rows[i])) describe(call->out, call->resp, &table->rows[i]);
+    }
+}
+
+static void handle_command_count(struct kw_api_call *call) {
+    kw_str_resp_int(call->out, (long long)top_count(&call->api->table));
+}
+
+/* Nothing to tell that COMMAND does not: clients take an empty map for "no documentation". */
+static void handle_command_docs(struct kw_api_call *call) {
+    kw_str_resp_map(call->out, call->resp, 0);
+}
+
+static void handle_command_info(struct kw_api_call *call) {
+    if (call->arg_count == 0) {
+        handle_command(call);
+        return;
+    }
+    kw_str_resp_array(call->out, call->arg_count);
+    for (size_t i = 0; i < call->arg_count; i++) {
+        const struct kw_api_row *row = kw_api_find(&call->api->table, &call->args[i], 1);
+        if (row) {
+            describe(call->out, call->resp, row);
+        } else {
+            kw_str_resp_null_array(call->out, call->resp);
+        }
+    }
+}
+
+static void handle_command_list(struct kw_api_call *call) {
+    const struct kw_api_commands *table = &call->api->table;
+    kw_str_resp_array(call->out, top_count(table));
+    for (size_t i = 0; i < table->count; i++) {
+        if (is_top(&table->rows[i])) kw_str_resp_text(call->out, table->rows[i].name);
+    }
+}
+
+static void help_words(struct kw_str *line, const struct kw_api_row *row) {
+    for (const char *c = strchr(row->name, '|') + 1; *c; c++) {
+        char upper = (char)(*c >= 'a' && *c <= 'z' ? *c - 'a' + 'A' : *c == '|' ? ' ' : *c);
+        kw_str_append(line, &upper, 1);
+    }
+    if (row->args[0]) kw_str_printf(line, " %s", row->args);
+}
+
+static bool in_help(const struct kw_api_row *row, const char *of) {
+    size_t group = strcspn(of, "|") + 1;
+    return row->help && strncmp(row->name, of, group) == 0;
+}
+
+/* Of the commands that begin with the same word. */
+static void handle_help(struct kw_api_call *call) {
+    const struct kw_api_commands *table = &call->api->table;
+    static const char *const prefixes[] = {
+        "ID <32 hex digits> <write ...>",
+        "    Run a write at most once. A retry with the same ID returns the original reply.",
+        "LINEAR <read ...>",
+        "    Run a linearizable read. Only the leader accepts it.",
+    };
+    const char *of = call->row->name;
+    bool keyway = strncmp(of, "keyway|", 7) == 0;
+    size_t shown = 0;
+    for (size_t i = 0; i < table->count; i++) shown += in_help(&table->rows[i], of);
+    struct kw_str line = {0};
+    for (const char *c = of; *c != '|'; c++) kw_str_printf(&line, "%c", *c - 'a' + 'A');
+    kw_str_append_text(&line, " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    kw_str_resp_array(call->out, 1 + (keyway ? KW_ARRAY_LEN(prefixes) : 0) + shown * 2);
+    kw_str_resp_simple(call->out, line.data);
+    for (size_t i = 0; keyway && i < KW_ARRAY_LEN(prefixes); i++) kw_str_resp_simple(call->out, prefixes[i]);
+    for (size_t i = 0; i < table->count; i++) {
+        if (!in_help(&table->rows[i], of)) continue;
+        kw_str_clear(&line);
+        help_words(&line, &table->rows[i]);
+        kw_str_resp_simple(call->out, line.data);
+        kw_str_clear(&line);
+        kw_str_printf(&line, "    %s", table->rows[i].help);
+        kw_str_resp_simple(call->out, line.data);
+    }
+    kw_str_deinit(&line);
+}
+
+/* clang-format off */
+static const struct kw_api_row rows[] = {
+    {"command", -1, KW_API_LOCAL, KW_API_PARENT, handle_command, 0, NULL, NULL},
+    {"command|count", 2, KW_API_LOCAL, 0, handle_command_count, 0, NULL, NULL},
+    {"command|docs", -2, KW_API_LOCAL, 0, handle_command_docs, 0, NULL, NULL},
+    {"command|info", -2, KW_API_LOCAL, 0, handle_command_info, 0, NULL, NULL},
+    {"command|list", -2, KW_API_LOCAL, 0, handle_command_list, 0, NULL, NULL},
+    {"keyway", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|help", 2, KW_API_LOCAL, 0, handle_help, 0, "", "Print this help."},
+    {"lock|help", 2, KW_API_LOCAL, 0, handle_help, 0, "", "Print this help."},
+    {"session|help", 2, KW_API_LOCAL, 0, handle_help, 0, "", "Print this help."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_help_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};

@@ -1,0 +1,35 @@
+/* The leader's view of the registered proxies, and of their part in key family changes. Runs on the loop's thread. */
+#ifndef KW_RAFT_COMMANDS_PROXIES_H
+#define KW_RAFT_COMMANDS_PROXIES_H
+
+#include "raft/api/call.h"
+
+/* What a proxy can acknowledge, each with a version. */
+enum kw_proxy_ack {
+    KW_PROXY_FENCED,  /* it no longer uses the primary that this failover replaces */
+    KW_PROXY_FLUSHED, /* it has carried out this script flush */
+    KW_PROXY_AGREED,  /* it has completed this phase of a key family change */
+    KW_PROXY_ACK_COUNT,
+};
+
+/* ---- proxies.c */
+kw_api_handler kw_api_proxies;
+/* Handles the arguments "id version" and writes the reply. Returns true if the acknowledgment was recorded. */
+bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack);
+/* Returns true if every proxy that may be alive has acknowledged the fence with that version. */
+bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version);
+/* Returns true if every recently seen proxy has acknowledged that script flush. */
+bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version);
+/* A proxy reads the families, and so has to agree to changes from now on. Returns how many others there are. */
+size_t kw_api_proxy_begins(struct kw_api *api, const struct kw_arg *id);
+/* Appends the proxies that have not agreed to that phase of a change. */
+void kw_api_proxies_disagree(struct kw_api *api, uint64_t version, struct kw_api_list *list);
+
+/* ---- families.c */
+uint64_t kw_api_families_version(const struct kw_api *api); /* of those in force; 0: none were ever set */
+/* A proxy is forgotten because it is silent. It may serve clients still. */
+void kw_api_families_lost(struct kw_api *api, const struct kw_ptable_item *proxy);
+/* The proxy is back, or has ended; `address`: another one is there now; NULL: nobody. */
+void kw_api_families_found(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address);
+
+#endif

@@ -1,0 +1,25 @@
+/* The parts of the service's status that other commands and the status page reuse. Runs on the loop's thread. */
+#ifndef KW_RAFT_COMMANDS_STATUS_H
+#define KW_RAFT_COMMANDS_STATUS_H
+
+#include "raft/api/call.h"
+
+/* ---- status.c */
+kw_api_handler kw_api_status, kw_api_ops;
+/* Returns false for the record of a slot migration that has ended, which stays in the operations table. */
+bool kw_api_op_runs(const struct kw_ptable_item *item);
+unsigned kw_api_op_count(const struct kw_api *api);
+
+/* ---- members.c */
+void kw_api_members(const struct kw_raft_node_facts *facts, struct kw_str *out, int resp);
+
+/* ---- map.c */
+kw_api_handler kw_api_shards, kw_api_nodes;
+/* A run of slots with one owner. */
+struct kw_api_range {
+    int first, last, owner;
+};
+/* Fills `out` (room for KW_SLOT_COUNT) with the runs of the map, in order; returns how many. Pure. */
+size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out);
+
+#endif
