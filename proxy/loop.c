@@ -25,7 +25,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
-#include "proxy/keyspace/family_stats.h"
+#include "proxy/keyspace/family.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/requeue.h"

@@ -11,7 +11,7 @@
 
 #define KW_LIBRARY_NAME "keyway"
 
-/* Libraries in which proxies keep state on the shards. See proxy/acl/mark.h and proxy/fingerprint.h. */
+/* Libraries in which proxies keep state on the shards. See proxy/acl/mark.h and proxy/keyspace/fingerprint.h. */
 #define KW_USERS_LIBRARY "keyway_users"
 #define KW_NAMES_LIBRARY "keyway_names"
 

@@ -12,7 +12,6 @@
 #include "lua/library/library.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/emulation.h"
-#include "proxy/session/call.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"

@@ -3,8 +3,8 @@
  * the service is away cannot know these. With the mark it serves nobody; without it, it serves the default user as its
  * own configuration says, so that those who have no users do not depend on the service.
  *
- * The mark is a library of functions, keyway_users, for the reasons in proxy/fingerprint.h. FUNCTION FLUSH removes it,
- * so it is written again every few seconds. Main thread.
+ * The mark is a library of functions, keyway_users, for the reasons in proxy/keyspace/fingerprint.h. FUNCTION FLUSH
+ * removes it, so it is written again every few seconds. Main thread.
  */
 #ifndef KW_PROXY_ACL_MARK_H
 #define KW_PROXY_ACL_MARK_H

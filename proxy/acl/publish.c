@@ -1,5 +1,6 @@
-/* See publish.h. */
-#include "proxy/acl/publish.h"
+/* Each worker applies new users to all its sessions at once, so no command has to check whether its user has changed.
+ */
+#include "proxy/acl/user_store.h"
 
 #include <string.h>
 

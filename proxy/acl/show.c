@@ -1,5 +1,4 @@
 /* The subcommands of ACL that change nothing. They are answered from the worker's own set of users. */
-#include <string.h>
 
 #include "base/base.h"
 #include "base/dialect.h"

@@ -14,7 +14,6 @@
 #include "base/warning.h"
 #include "proxy/acl/file.h"
 #include "proxy/acl/mark.h"
-#include "proxy/acl/publish.h"
 #include "proxy/core/server.h"
 #include "proxy/meta/follow.h"
 #include "proxy/meta/users.h"

@@ -1,6 +1,6 @@
 /*
  * The keeper of the users. It reads them from the configuration, the aclfile or the metadata service, carries out
- * changes one after the other, and gives each new set to the workers (publish.h).
+ * changes one after the other, and gives each new set to the workers (publish.c).
  *
  * With a metadata service, users in the configuration are only what an empty service begins with. Until its leader has
  * answered, no named user can log in, nor can the default user where the shards say that it has rules there (mark.h).
@@ -63,5 +63,11 @@ void kw_keeper_change(struct kw_keeper *keeper, struct kw_users_change *change);
 
 /* Has the directive `user` say what is in force, before CONFIG REWRITE. */
 void kw_keeper_update_config(struct kw_keeper *keeper);
+
+/*
+ * publish.c: sends the users to all workers, and takes the reference. As in Redis, a client is closed if its user is
+ * gone or has lost a channel that the client is subscribed to.
+ */
+void kw_users_publish(struct kw_server *server, struct kw_users *users);
 
 #endif

@@ -14,7 +14,6 @@
 #include "cluster/topology/topology.h"
 #include "proxy/clients/fields.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/call.h"
 #include "proxy/session/session.h"
 
 enum { QUOTED_MAX = 128, TEXT_MAX = 4096 };

@@ -2,10 +2,10 @@
 #ifndef KW_PROXY_CLIENTS_HANDLERS_H
 #define KW_PROXY_CLIENTS_HANDLERS_H
 
-#include "proxy/session/call.h"
+#include "proxy/clients/pause.h"
 
 kw_command_handler kw_cmd_client_id, kw_cmd_client_getname, kw_cmd_client_no_evict, kw_cmd_client_no_touch,
     kw_cmd_client_capa, kw_cmd_client_reply, kw_cmd_client_info, kw_cmd_client_list, kw_cmd_keyway_clients,
-    kw_cmd_client_kill, kw_cmd_client_pause, kw_cmd_client_unpause, kw_cmd_client_unblock;
+    kw_cmd_client_kill, kw_cmd_client_unblock;
 
 #endif

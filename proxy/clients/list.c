@@ -3,10 +3,8 @@
  * filter.c decides which clients are selected.
  */
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/topology/topology.h"
 #include "proxy/clients/fields.h"
 #include "proxy/clients/filter.h"

@@ -5,16 +5,13 @@
  */
 #include "proxy/clients/pause.h"
 
-#include <string.h>
-#include <strings.h>
+#include <limits.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/str.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/shebang.h"
-#include "proxy/clients/handlers.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -23,10 +20,6 @@
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
-#include <limits.h>
-#include <stdio.h>
-
-enum { SHA1_HEX = 40 };
 
 static uint64_t left_us(const struct kw_alert *alert) {
     uint64_t end_us = atomic_load(&alert->pause_end_us);
@@ -40,7 +33,8 @@ static void forget(struct kw_alert *alert) {
     atomic_store(&alert->pause_end_us, 0);
 }
 
-void kw_pause_begin(struct kw_alert *alert, uint64_t timeout_ms, bool all) {
+/* If another pause is still active, the later end and the stricter kind apply. */
+static void begin(struct kw_alert *alert, uint64_t timeout_ms, bool all) {
     uv_mutex_lock(&alert->lock);
     if (left_us(alert) == 0) forget(alert);
     uint64_t end_us = kw_clock_us() + timeout_ms * 1000;
@@ -97,14 +91,6 @@ static void take_end(struct kw_worker *worker, void *ctx KW_UNUSED) {
     wake_all(worker);
 }
 
-void kw_pause_end(struct kw_server *server) {
-    struct kw_alert *alert = &server->alert;
-    uv_mutex_lock(&alert->lock);
-    forget(alert);
-    uv_mutex_unlock(&alert->lock);
-    kw_pause_recheck(server);
-}
-
 void kw_pause_recheck(struct kw_server *server) {
     kw_server_broadcast(server, take_end, NULL);
 }
@@ -116,7 +102,7 @@ void kw_pause_recheck(struct kw_server *server) {
 static bool script_only_reads(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *script) {
     if (!script->data) return false;
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_declares_no_writes(script->data, script->len);
-    if (!(cmd->traits & KW_TRAIT_SCRIPT_DIGEST) || script->len != SHA1_HEX) return false;
+    if (!(cmd->traits & KW_TRAIT_SCRIPT_DIGEST) || script->len != KW_SHA1_HEX) return false;
     struct kw_scripts *scripts = worker->server->scripts;
     struct kw_str text = {0};
     bool reads = kw_scripts_find(scripts, script->data, script->len, kw_scripts_moment(scripts), &text) &&
@@ -184,12 +170,16 @@ void kw_cmd_client_pause(struct kw_command_call *call) {
     } else {
         /* For Redis too, a timeout that is too large for the clock is in the past. */
         bool possible = timeout_ms <= (LLONG_MAX - (long long)(kw_clock_wall_us() / 1000)) / 1000;
-        if (possible) kw_pause_begin(&server->alert, (uint64_t)timeout_ms, all);
+        if (possible) begin(&server->alert, (uint64_t)timeout_ms, all);
         kw_str_resp_simple(call->out, "OK");
     }
 }
 
 void kw_cmd_client_unpause(struct kw_command_call *call) {
-    kw_pause_end(call->session->worker->server);
+    struct kw_server *server = call->session->worker->server;
+    uv_mutex_lock(&server->alert.lock);
+    forget(&server->alert);
+    uv_mutex_unlock(&server->alert.lock);
+    kw_pause_recheck(server);
     kw_str_resp_simple(call->out, "OK");
 }

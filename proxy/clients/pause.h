@@ -6,25 +6,12 @@
 #ifndef KW_PROXY_CLIENTS_PAUSE_H
 #define KW_PROXY_CLIENTS_PAUSE_H
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
+#include "proxy/session/call.h"
 
-#include "base/arg.h"
-#include "cluster/catalog/command.h"
-
-struct kw_alert;
 struct kw_server;
-struct kw_session;
-struct kw_worker;
 
-/*
- * Starts a pause. All workers obey it when this returns. If another pause is still active, the later end and the
- * stricter kind apply. Any thread.
- */
-void kw_pause_begin(struct kw_alert *alert, uint64_t timeout_ms, bool all);
-/* Ends the pause. The workers continue with waiting commands. Any thread. */
-void kw_pause_end(struct kw_server *server);
+kw_command_handler kw_cmd_client_pause, kw_cmd_client_unpause;
+
 /* Has commands that wait for the end of a pause judged again. Any thread. */
 void kw_pause_recheck(struct kw_server *server);
 

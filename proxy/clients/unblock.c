@@ -5,7 +5,6 @@
  * proxy for its node, or for a lock, gets its reply here. A new link has no client id yet; the search then waits on
  * that worker.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -20,7 +19,7 @@
 #include "proxy/request/send.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"
-#include "proxy/txn/wait.h"
+#include "proxy/txn/blocking_wait.h"
 #include "proxy/upstream/link.h"
 
 enum { AGAIN_MS = 2 };

@@ -12,7 +12,6 @@
 #include <string.h>
 #include <uv.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/slot.h"
 #include "cluster/topology/proxies.h"

@@ -4,7 +4,6 @@
  * shards have the same; they stay as they are while the number of shards does.
  */
 #include <stdlib.h>
-#include <string.h>
 
 #include <hiredis/hiredis.h>
 

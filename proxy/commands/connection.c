@@ -1,5 +1,4 @@
 /* Commands about the connection itself: PING, ECHO, AUTH, HELLO, SELECT, RESET, QUIT, TIME. */
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"

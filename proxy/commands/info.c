@@ -7,7 +7,6 @@
  * First every primary is asked; one that does not reply within a second is left out, and INFO shows how many replied.
  * Then every worker adds its counters.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>

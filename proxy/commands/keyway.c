@@ -2,8 +2,6 @@
  * KEYWAY. Some subcommands are answered by this proxy (SLOWLOG, CLIENTS). Others ask the metadata service or change its
  * cluster-wide settings.
  */
-#include <stdio.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "base/secret.h"

@@ -8,7 +8,6 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 

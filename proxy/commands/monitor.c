@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
@@ -32,9 +31,8 @@ struct batch {
     struct kw_str lines;
 };
 
-void kw_monitor_begin(struct kw_session *session) {
+static void begin(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
-    if (session->monitor) return;
     kw_monitor_flush(worker); /* commands before this one are not shown to the new monitor */
     session->monitor = true;
     kw_session_rare(session)->monitor_next = worker->monitor->sessions;
@@ -226,5 +224,5 @@ void kw_monitor_flush(struct kw_worker *worker) {
 void kw_cmd_monitor(struct kw_command_call *call) {
     if (call->session->monitor) return;
     kw_str_resp_simple(call->out, "OK");
-    kw_monitor_begin(call->session);
+    begin(call->session);
 }

@@ -25,9 +25,7 @@ struct kw_monitor_state {
     struct kw_script_feeds *script_feeds; /* owned; NULL if none are open; see monitor_scripts.h */
 };
 
-/* Makes the session a monitor. It sees all commands from now on. */
-void kw_monitor_begin(struct kw_session *session);
-/* Ends that. Does nothing when the session is not a monitor. */
+/* Ends MONITOR. Does nothing if the session is not a monitor. */
 void kw_monitor_end(struct kw_session *session);
 
 /* Whether the command is refused because a monitor may not read or write keys. */

@@ -3,7 +3,6 @@
  * fewest online replicas has. Offsets are sums over the shards. A replica has the proxy's own address, because a client
  * that discovers replicas must not connect to a node.
  */
-#include <stdio.h>
 #include <stdlib.h>
 
 #include <hiredis/hiredis.h>

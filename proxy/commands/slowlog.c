@@ -2,14 +2,11 @@
  * SLOWLOG over all workers, newest first, in the form of Redis. KEYWAY SLOWLOG shows the same log, with separate times
  * for the node and the proxy. Its entries have names, so that fields can be added later.
  */
-#include <limits.h>
-#include <string.h>
 
+#include "proxy/core/slowlog.h"
 #include "base/alloc.h"
-#include "base/base.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
-#include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/session.h"

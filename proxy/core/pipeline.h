@@ -75,7 +75,7 @@ struct kw_pipeline {
     bool dirty : 1;         /* it is in worker->clients.dirty */
     bool needs_pass : 1;    /* parked requests are to be tried at the end of the turn */
     bool hold : 1;          /* a request runs alone on a private link: later ones wait */
-    bool blocked : 1;       /* it waits for keys of several slots: see txn/wait.h */
+    bool blocked : 1;       /* it waits for keys of several slots: see txn/blocking_wait.h */
     bool wait_idle : 1;     /* the next command waits until everything before it has been answered */
     bool resp3 : 1;         /* the client speaks RESP3 */
     bool reply_off : 1;     /* CLIENT REPLY OFF */

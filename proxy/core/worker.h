@@ -81,7 +81,7 @@ struct kw_worker_keyspace {
     struct kw_script_mapper *family_mapper; /* for scripts with keys of a family */
     struct kw_script_mapper *spread_mapper; /* for scripts in spread databases */
     struct kw_family_uses *family_uses;     /* reset when the families change */
-    uint64_t family_told, family_told_us;   /* their last reported total, and when; see keyspace/family_stats.h */
+    uint64_t family_told, family_told_us;   /* their last reported total, and when; see keyspace/family_stats.c */
     uint8_t names_durable;                  /* replicas that the families of the current command's keys require */
 };
 
@@ -136,7 +136,7 @@ struct kw_worker {
     struct kw_monitor_state *monitor;
     struct kw_users *users; /* see acl/publish.h */
     uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/emulation.h */
-    uv_timer_t unpause;     /* see commands/pause.h */
+    uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_hot_keys hot_keys;
     struct kw_slowlog *slowlog;
     struct kw_stats stats;

@@ -29,14 +29,12 @@
 #include "proxy/request/names.h"
 #include "proxy/request/script_reach.h"
 #include "proxy/request/script_wrap.h"
-#include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 #include "proxy/txn/non_atomic.h"
-#include "proxy/upstream/script_load.h"
 
 static bool is_current_database(const struct kw_session *session, const struct kw_arg *number) {
     long long database;
@@ -319,7 +317,7 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     if (txn->calls_scripts && !fenced) kw_scripts_inline(worker->server->scripts, &txn->frames);
     bool watches = kw_watch_holds(&session->pipeline) && !txn->implicit;
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
-    kw_str_append_text(&txn->frames, "*1\r\n$4\r\nEXEC\r\n");
+    kw_str_append_text(&txn->frames, KW_RESP_EXEC);
     struct kw_request *req = kw_request_new(worker);
     req->cmd = cmd;
     req->slot = (int16_t)txn->slot;

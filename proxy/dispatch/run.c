@@ -49,7 +49,6 @@
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
-#include "proxy/upstream/script_load.h"
 
 /* An invalid EXEC ends its transaction. The reply says so. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {

@@ -13,12 +13,10 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
-#include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/handlers.h"

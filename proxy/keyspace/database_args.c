@@ -1,5 +1,4 @@
 /* Commands that name a database, or what its names begin with: see mapping.h. */
-#include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/session/session.h"

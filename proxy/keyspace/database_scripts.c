@@ -1,5 +1,4 @@
 /* Commands that Keyway serves by a script of its own: see lua/rewrite/database_scripts.h, and mapping.h. */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/resp/command.h"

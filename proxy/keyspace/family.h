@@ -12,6 +12,7 @@
 struct kw_command;
 struct kw_families;
 struct kw_mapping;
+struct kw_worker;
 
 enum kw_family_way {
     KW_FAMILY_PASS,   /* the command goes on as it is */
@@ -34,5 +35,8 @@ enum kw_family_way kw_family_way(const struct kw_families *families, const struc
 /* family_rules.c: applies the rules of the family that was found. `way` is what kw_family_way() said. */
 enum kw_family_way kw_family_rules_apply(struct kw_mapping *mapping, const struct kw_family_found *found,
                                          enum kw_family_way way);
+
+/* family_stats.c: reports changed counters to the metadata service every two seconds. Call it on each tick. */
+void kw_family_stats_tick(struct kw_worker *worker);
 
 #endif

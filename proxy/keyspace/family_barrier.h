@@ -1,6 +1,6 @@
 /*
- * A change of families (proxy/families.h), as the workers see it: what clients write is watched, or their commands
- * wait. KW_ALERT_FAMILIES is set meanwhile, so that otherwise no command pays for it.
+ * A change of families (proxy/keyspace/family_switch.h), as the workers see it: what clients write is watched, or their
+ * commands wait. KW_ALERT_FAMILIES is set meanwhile, so that otherwise no command pays for it.
  */
 #ifndef KW_PROXY_KEYSPACE_FAMILY_BARRIER_H
 #define KW_PROXY_KEYSPACE_FAMILY_BARRIER_H

@@ -7,7 +7,6 @@
  *   3. every proxy holds its clients' commands back for a moment, and goes on with the new families
  */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"

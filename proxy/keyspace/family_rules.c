@@ -1,10 +1,8 @@
 /* What else a family asks for, beside names: see struct kw_family_rules. */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"

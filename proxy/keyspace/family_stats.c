@@ -1,12 +1,11 @@
 /*
- * See family_stats.h. Each worker tells the leader of the metadata service its own counts
+ * KEYWAY FAMILY STATS. Each worker tells the leader of the metadata service its own counts
  * (raft/commands/family_stats.c). Who asks for the sum gets those of this proxy from its workers, and then those of the
  * others from the leader. Without a leader they are missing.
  */
-#include "proxy/keyspace/family_stats.h"
+#include "proxy/keyspace/family.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"

@@ -11,7 +11,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/dialect.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
@@ -24,7 +23,6 @@
 #include "proxy/keyspace/handlers.h"
 #include "proxy/keyspace/scan_cursor.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/fence.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/request/steps.h"

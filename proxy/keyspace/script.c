@@ -1,5 +1,4 @@
 /* Scripts and functions of clients: see mapping.h, and lua/rewrite/keyspace_preamble.h. */
-#include <stdio.h>
 #include <string.h>
 
 #include "cluster/catalog/command.h"

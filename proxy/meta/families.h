@@ -27,7 +27,7 @@ enum kw_family_phase {
 /* Why it was not done; NULL: it was. Borrowed. */
 typedef void kw_family_done(void *ctx, const char *why);
 
-/* What the process does for it: proxy/families.h. */
+/* What the process does for it: proxy/keyspace/family_switch.h. */
 struct kw_family_hooks {
     /* Enters a phase of the change to these families, as lines. `done` runs later, not within the call. */
     void (*enter)(void *ctx, enum kw_family_phase phase, const char *lines, kw_family_done *done, void *done_ctx);

@@ -5,8 +5,6 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
-#include "base/resp/command.h"
 #include "base/table.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/server.h"

@@ -22,7 +22,6 @@
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/request/send.h"
 #include "proxy/request/slots.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
@@ -74,7 +73,8 @@ struct kw_node *kw_feed_node(const struct kw_feed *feed) {
     return feed->node;
 }
 
-void kw_feed_uncount(struct kw_feed *feed, const struct kw_topic *topic) {
+/* For a subscription that ended without a command: the node ended it, or the feed was lost. */
+static void uncount_topic(struct kw_feed *feed, const struct kw_topic *topic) {
     kw_receivers_add_upstream(topics_of(feed), topic->kind, topic->name, topic->node.len, feed->node->addr, -1);
 }
 
@@ -178,7 +178,7 @@ static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subs
                     memcmp(op->name, name->data, name->len) == 0;
     if (!expected) {
         if (subscribe || !topic) return;
-        kw_feed_uncount(feed, topic);
+        uncount_topic(feed, topic);
         kw_topic_source_lost(topic, feed);
         kw_server_topology_doubt(feed->pubsub->worker->server);
         return;
@@ -378,7 +378,7 @@ static void on_lost(struct kw_link *link) {
         for (; node; node = kw_table_next(&pubsub->topics[kind], node)) {
             struct kw_topic *topic = KW_CONTAINER_OF(node, struct kw_topic, node);
             for (unsigned i = 0; i < topic->source_count; i++) {
-                if (topic->sources[i].feed == feed) kw_feed_uncount(feed, topic);
+                if (topic->sources[i].feed == feed) uncount_topic(feed, topic);
             }
             kw_topic_source_lost(topic, feed);
         }

@@ -110,8 +110,6 @@ uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool s
 void kw_feed_use(struct kw_feed *feed, int change);
 /* Closes feeds that have failed, or that no source uses. */
 void kw_feed_tick(struct kw_pubsub *pubsub);
-/* Removes a subscription from kw_receivers when it ended without a command: the node ended it, or the feed was lost. */
-void kw_feed_uncount(struct kw_feed *feed, const struct kw_topic *topic);
 
 /* ---- pubsub.c */
 /* Passes a message to all subscribers. `frame` is the node's push, in RESP3. */

@@ -11,7 +11,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/acl/user.h"
 #include "cluster/keyspace/family.h"
@@ -223,16 +222,13 @@ static struct kw_script_ask *fetch(struct kw_worker *worker, const char *sha1) {
 
 /* False: no shard is left that can be asked. */
 static bool ask_next_shard(struct kw_script_ask *one) {
-    struct kw_str frame = {0};
     struct kw_node *node;
-    bool more, sent = false;
-    kw_resp_command(&frame, "FUNCTION LIST WITHCODE");
-    while (!sent && !one->worker->stopping && (node = kw_nth_shard(one->worker, one->shard++, &more))) {
+    bool more;
+    while (!one->worker->stopping && (node = kw_nth_shard(one->worker, one->shard++, &more))) {
         struct kw_link *link = node->failed ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
-        sent = link && kw_link_send_call(link, frame.data, frame.len, &one->own) == 0;
+        if (link && kw_link_call_command(link, &one->own, "FUNCTION LIST WITHCODE") == 0) return true;
     }
-    kw_str_deinit(&frame);
-    return sent;
+    return false;
 }
 
 static void on_listed(struct kw_own_call *own, char *text, size_t len) {
@@ -335,8 +331,8 @@ static enum kw_script_turn turn_of_flush(struct kw_session *session) {
         kw_str_deinit(&error);
         return KW_TURN_REFUSED;
     }
-    if (kw_command_awaits_earlier(session))
-        return KW_TURN_WAITS; /* earlier calls may still have to load their scripts on a node */
+    /* Earlier calls may still have to load their scripts on a node. */
+    if (kw_command_awaits_earlier(session)) return KW_TURN_WAITS;
     if (!kw_worker_leader(session->worker)) return KW_TURN_RUNS;
     return wait_for(session, ask(session->worker, FLUSH, "", argv, KW_ARRAY_LEN(argv), FLUSH_MS, on_flushed));
 }

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "lua/registry/scripts.h"
 #include "lua/registry/stats.h"
 #include "lua/registry/title.h"

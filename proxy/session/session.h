@@ -32,7 +32,7 @@ struct kw_session_rare {
     size_t free_bytes;                /* of errors in the output that do not count against max-bytes */
     uint64_t slowed_until_us;         /* until when its next command waits, after a failed login */
     struct kw_request *unconfirmed;   /* own; see delivery.h */
-    struct kw_lock_call *lock;        /* own; see commands/lock.c */
+    struct kw_lock_call *lock;        /* own; see locks/lock.c */
     struct kw_lock_lease *leases;     /* own; the same */
     struct kw_script_ask *script_ask; /* borrowed; what the next command waits for; see scripting/registry.h */
     struct kw_session *script_next;   /* the next one that waits for it, too */

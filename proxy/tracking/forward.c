@@ -1,13 +1,11 @@
 /*
- * Passes invalidations to other clients. See forward.h. The clients that receive them are in a short list of their
- * worker, because there are never many.
+ * Passes invalidations to other clients (REDIRECT), in order, as messages between workers. The clients that receive
+ * them are in a short list of their worker, because there are never many.
  */
-#include "proxy/tracking/forward.h"
 
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/str.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -4,22 +4,19 @@
  */
 #include "proxy/tracking/tracking.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/send.h"
+#include "proxy/request/active.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
-#include "proxy/tracking/forward.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 

@@ -86,4 +86,11 @@ void kw_tracking_tick(struct kw_worker *worker);
 void kw_tracking_make_target(struct kw_session *session);
 void kw_tracking_leave_target(struct kw_session *session);
 
+/*
+ * forward.c: sends `frame`, an invalidation in RESP3, to the client `id`. The frame is copied. When there is no such
+ * client, `gone` runs on the sender's worker with the sender's session, if that still exists.
+ */
+void kw_tracking_forward(struct kw_session *from, unsigned worker, uint64_t id, const char *frame, size_t len,
+                         void (*gone)(void *session));
+
 #endif

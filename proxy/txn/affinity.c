@@ -10,7 +10,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/txn/advice.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"

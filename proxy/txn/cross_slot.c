@@ -7,7 +7,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/command.h"
-#include "cluster/acl/user.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/namespace.h"

@@ -1,4 +1,4 @@
-/* Parses blocking commands with keys in several slots, and hands them to txn/wait.h. */
+/* Parses blocking pops, XREAD and XREADGROUP with keys in several slots, and hands them to txn/blocking_wait.h. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,8 +11,8 @@
 #include "proxy/request/visit.h"
 #include "proxy/session/call.h"
 #include "proxy/session/session.h"
+#include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/wait.h"
 
 static const struct form {
     const char *name, *plain;

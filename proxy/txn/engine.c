@@ -14,12 +14,12 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/send.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch_set.h"
+#include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/engine_internal.h"
-#include "proxy/txn/wait.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

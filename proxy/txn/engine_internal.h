@@ -61,7 +61,7 @@ struct kw_txn_engine {
     struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
     struct kw_txn_waits *waits; /* own; NULL: no client has blocked yet */
 
-    /* sweep.c */
+    /* recovery.c */
     uint64_t sweep_us;
 
     /* affinity.c */
@@ -98,7 +98,7 @@ struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 /* affinity.c: records which keys and slots a finished transaction has used together. */
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us);
 
-/* sweep.c: looks for overdue locks on all primaries, if that is due. */
+/* recovery.c: looks for overdue locks on all primaries, if that is due. */
 void kw_txn_sweep(struct kw_txn_engine *engine);
 
 #endif

@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/dialect.h"
-#include "base/resp/request.h"
+#include "base/resp/command.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/session.h"
@@ -19,7 +19,7 @@ bool kw_transaction_begin(struct kw_session *session) {
     session->transaction = kw_calloc(1, sizeof(*session->transaction));
     session->transaction->exit_database = session->pipeline.database;
     session->transaction->slot = kw_watch_slot(&session->pipeline);
-    kw_str_append_text(&session->transaction->frames, "*1\r\n$5\r\nMULTI\r\n");
+    kw_str_append_text(&session->transaction->frames, KW_RESP_MULTI);
     return true;
 }
 

@@ -3,7 +3,6 @@
  * module for the slots that have been locked for a while, samples their locks, and starts a recovery for each overdue
  * holder.
  */
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -71,13 +70,12 @@ static bool runs_long_script(const struct kw_node *node) {
 }
 
 static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
-    static const char frame[] = "*2\r\n$8\r\nKW.SLOTS\r\n$3\r\n300\r\n";
     struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
     bool is_stalled = link && link->head && kw_link_silent_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
     if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
     struct sweep *sweep = kw_malloc(sizeof(*sweep));
     *sweep = (struct sweep){.own = {on_slots}, .engine = engine};
-    if (kw_link_send_call(link, frame, sizeof(frame) - 1, &sweep->own)) kw_free(sweep);
+    if (kw_link_call_command(link, &sweep->own, "KW.SLOTS 300")) kw_free(sweep);
 }
 
 /* Locks can outlive the setting that allowed them, so this continues at a low rate when locking is off. */

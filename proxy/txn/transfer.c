@@ -4,7 +4,6 @@
  *
  * A step that must be replicated goes on a link of its own kind, because the WAIT behind it holds up that link.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -80,12 +79,11 @@ static void on_resync_probe(struct kw_own_call *own, char *text, size_t len) {
 
 /* Updates replica->failures and replica->resync_until_us in the background. */
 static void probe_replica(struct kw_node *replica) {
-    static const char info[] = "*3\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n";
     struct kw_link *link = kw_link_pick(replica, KW_LINK_SHARED, 0);
     if (!link || replica->resync_probe_pending) return;
     struct resync_probe *probe = kw_malloc(sizeof(*probe));
     *probe = (struct resync_probe){{on_resync_probe}, replica};
-    replica->resync_probe_pending = kw_link_send_call(link, info, sizeof(info) - 1, &probe->own) == 0;
+    replica->resync_probe_pending = kw_link_call_command(link, &probe->own, "INFO persistence replication") == 0;
     if (!replica->resync_probe_pending) kw_free(probe);
 }
 
@@ -162,15 +160,12 @@ static void await_replicas(struct kw_txn_transfer *transfer, struct kw_link *lin
 }
 
 void kw_txn_transfers_flush(struct kw_txn_engine *engine) {
-    char frame[64];
     while (engine->replications) {
         struct kw_txn_replication *replication = engine->replications;
         struct kw_link *link = replication->link;
         engine->replications = replication->next;
-        int len = snprintf(frame, sizeof(frame), "*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$3\r\n%d\r\n", replication->replicas,
-                           WAIT_MS);
         if (link->closing || (replication->needs_barrier && kw_confirm_barrier(link)) ||
-            kw_link_send_call(link, frame, (size_t)len, &replication->own)) {
+            kw_link_call_command(link, &replication->own, "WAIT %u %d", replication->replicas, WAIT_MS)) {
             kw_link_close(link, "out of memory");
             end_replication(replication, false);
         }
@@ -192,13 +187,13 @@ bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bo
     bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     struct kw_str frame = {0};
     if ((loads_script || guarded) && !load_script(link, call->script)) return false;
-    if (guarded) kw_str_append_text(&frame, "*1\r\n$5\r\nMULTI\r\n");
+    if (guarded) kw_str_append_text(&frame, KW_RESP_MULTI);
     kw_str_resp_array(&frame, 3 + call->argc);
     kw_str_resp_text(&frame, call->read_only ? "EVALSHA_RO" : "EVALSHA");
     kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
     kw_str_append_text(&frame, "$1\r\n0\r\n");
     kw_str_append(&frame, call->args.data, call->args.len);
-    if (guarded) kw_str_append_text(&frame, "*1\r\n$4\r\nEXEC\r\n");
+    if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;
     if (sent && guarded) link->tail->skip = 2;
     if (sent && call->runs_commands) link->tail->flags |= KW_REQF_SCRIPT; /* so that a long one holds up nobody else */
@@ -321,7 +316,7 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     struct kw_link *watching =
         call->watch_count && is_tracked(transfer) ? kw_watch_set_link(run->read_watches, node) : NULL;
     /* The step goes on another link, so it must wait until the node is watching. */
-    if (watching && kw_link_send_call(watching, "*1\r\n$4\r\nPING\r\n", 14, &transfer->own) == 0) return;
+    if (watching && kw_link_call_command(watching, &transfer->own, "PING") == 0) return;
     send_or_finish(transfer);
 }
 

@@ -48,6 +48,17 @@ int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struc
     return err;
 }
 
+int kw_link_call_command(struct kw_link *link, struct kw_own_call *call, const char *format, ...) {
+    struct kw_str frame = {0};
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&frame, 0, format, values);
+    va_end(values);
+    int err = kw_link_send_call(link, frame.data, frame.len, call);
+    kw_str_deinit(&frame);
+    return err;
+}
+
 static void complete(struct kw_link *link, const char *text, size_t len) {
     struct kw_request *req = kw_link_pop(link);
     if (req->handler->is_setup && (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING"))) {

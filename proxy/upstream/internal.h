@@ -45,6 +45,8 @@ struct kw_own_call {
 
 /* Queues a copy of a RESP frame, with a handler that passes the reply to `call`. */
 int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call);
+/* Does the same for the command that kw_resp_command() builds from `format`. */
+int kw_link_call_command(struct kw_link *link, struct kw_own_call *call, const char *format, ...) KW_PRINTF(3, 4);
 
 /* Takes the next piece of the reply to link->head, an internal request. `done` is true for the last piece. */
 void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bool done);

@@ -48,6 +48,7 @@ proxy/session
 proxy/meta
 proxy/pubsub proxy/tracking
 proxy/txn
+proxy/clients/pause
 proxy/keyspace
 proxy/scripting
 proxy/locks

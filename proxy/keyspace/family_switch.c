@@ -1,9 +1,9 @@
 /*
- * See families.h. A phase is set for all workers at once; then it takes effect at each of them by a message, and it is
- * asked again and again whether the writes from before have ended. A phase may come while another one is being entered,
- * and takes its place.
+ * See family_switch.h. A phase is set for all workers at once; then it takes effect at each of them by a message, and
+ * it is asked again and again whether the writes from before have ended. A phase may come while another one is being
+ * entered, and takes its place.
  */
-#include "proxy/families.h"
+#include "proxy/keyspace/family_switch.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -3,8 +3,8 @@
  * wait for a moment. Those that have asked nodes for news of keys which get another name, or block on one, are
  * disconnected; their transactions fail as after a write by somebody else. Main thread.
  */
-#ifndef KW_PROXY_FAMILIES_H
-#define KW_PROXY_FAMILIES_H
+#ifndef KW_PROXY_KEYSPACE_FAMILY_SWITCH_H
+#define KW_PROXY_KEYSPACE_FAMILY_SWITCH_H
 
 #include <uv.h>
 

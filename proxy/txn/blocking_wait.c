@@ -5,9 +5,8 @@
  *   ASLEEP -> CHECKING -> CHECKED -> ASLEEP             no key exists, or another client is first
  *                                \-> POPPING -> done    or ASLEEP, if another client was faster
  */
-#include "proxy/txn/wait.h"
+#include "proxy/txn/blocking_wait.h"
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -2,7 +2,7 @@
  * See fingerprint.h. All shards are read before anything is written, and read again afterwards: of two proxies that
  * start at once with different settings one at least sees the other's.
  */
-#include "proxy/fingerprint.h"
+#include "proxy/keyspace/fingerprint.h"
 #include "lua/library/library.h"
 
 #include <hiredis/hiredis.h>

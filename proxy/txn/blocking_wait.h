@@ -5,8 +5,8 @@
  *
  * The client that has waited longest is served first. Call these functions on the worker's thread.
  */
-#ifndef KW_PROXY_TXN_WAIT_H
-#define KW_PROXY_TXN_WAIT_H
+#ifndef KW_PROXY_TXN_BLOCKING_WAIT_H
+#define KW_PROXY_TXN_BLOCKING_WAIT_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -6,8 +6,8 @@
  * They stand in a library of functions, keyway_names: replicas and backups have that, and it is neither counted among
  * the keys, nor evicted, nor flushed with them. Main thread.
  */
-#ifndef KW_PROXY_FINGERPRINT_H
-#define KW_PROXY_FINGERPRINT_H
+#ifndef KW_PROXY_KEYSPACE_FINGERPRINT_H
+#define KW_PROXY_KEYSPACE_FINGERPRINT_H
 
 #include <uv.h>
 
