@@ -4,7 +4,6 @@
  */
 #include "lua/registry/mapper.h"
 
-#include <ctype.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -95,12 +94,8 @@ static bool learn(struct kw_script_mapper *mapper, struct by_digest *row, const 
 bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, enum kw_script_fit *fit) {
     char lower[KW_SHA1_HEX];
     if (sha1->len != KW_SHA1_HEX) return false;
-    size_t place = 0;
-    for (size_t i = 0; i < KW_SHA1_HEX; i++) {
-        lower[i] = (char)tolower((unsigned char)sha1->data[i]);
-        place = place * 31 + (unsigned char)lower[i];
-    }
-    struct by_digest *row = &mapper->digests[place % DIGESTS];
+    kw_sha1_to_lower(sha1->data, lower);
+    struct by_digest *row = &mapper->digests[(kw_sha1_hash(lower) >> 32) % DIGESTS];
     uint64_t generation = kw_scripts_changes(mapper->scripts) + 1;
     if (row->generation != generation || memcmp(row->from, lower, KW_SHA1_HEX) != 0) {
         row->generation = 0;

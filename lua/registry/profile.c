@@ -73,7 +73,7 @@ struct kw_script_profile *kw_script_profile_of_digest(struct kw_script_profiles 
                                                       const struct kw_arg *sha1) {
     char digest[KW_SHA1_HEX + 1] = "";
     if (sha1->len != KW_SHA1_HEX) return NULL;
-    for (size_t i = 0; i < KW_SHA1_HEX; i++) digest[i] = (char)tolower((unsigned char)sha1->data[i]);
+    kw_sha1_to_lower(sha1->data, digest);
     struct kw_script_profile *profile = kw_script_profile_find(profiles, digest);
     uint64_t changes = kw_scripts_changes(scripts);
     if (profile && profile->source_known == changes) return profile;

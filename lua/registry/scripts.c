@@ -1,21 +1,21 @@
 /*
- * A hash table with chaining and a list in the order of use, behind a lock. EVAL brings its script every time. So
- * recent scripts are recognised by a cheap hash, and their SHA-1 is not computed again.
+ * A hash table and a least-recently-used list, behind a lock. EVAL sends its script with every call, so recent scripts
+ * are recognized by a cheap hash, which avoids computing their SHA-1 again.
  */
 #include "lua/registry/scripts.h"
 
-#include <ctype.h>
 #include <stdatomic.h>
 #include <string.h>
-#include <strings.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/digest.h"
 #include "base/hash.h"
+#include "base/table.h"
 
 enum {
-    BUCKETS = 4096,
     RECENT = 1024,
     LATER_MAX = 1 << 24,
     BYTES_MAX = 64 * 1024 * 1024,   /* of all scripts together */
@@ -23,8 +23,8 @@ enum {
 };
 
 struct script {
-    struct script *next;          /* in its bucket */
-    struct script *newer, *older; /* by use */
+    struct kw_table_node node;
+    TAILQ_ENTRY(script) link;
     char sha1[KW_SHA1_HEX + 1];
     bool shared; /* the metadata service has it */
     size_t len;
@@ -34,9 +34,9 @@ struct script {
 
 struct kw_scripts {
     uv_mutex_t lock;
-    struct script *buckets[BUCKETS]; /* own */
-    struct script *newest, *oldest;  /* by use */
-    uint64_t recent[RECENT];         /* hashes of scripts that are in the table */
+    struct kw_table table;       /* by SHA-1 */
+    TAILQ_HEAD(, script) by_use; /* own; the least recently used first */
+    uint64_t recent[RECENT];     /* hashes of scripts that are in the table */
     size_t bytes;
     _Atomic uint64_t changes;
     _Atomic uint64_t generation;
@@ -60,27 +60,22 @@ static uint64_t hash(const char *text, size_t len) {
     return kw_hash(text, len) | 1;
 }
 
-static size_t bucket_of(const char *sha1) {
-    return (size_t)hash(sha1, KW_SHA1_HEX) / 2 % BUCKETS;
-}
-
 struct kw_scripts *kw_scripts_new(void) {
     struct kw_scripts *scripts = kw_calloc(1, sizeof(*scripts));
     uv_mutex_init(&scripts->lock);
+    TAILQ_INIT(&scripts->by_use);
     atomic_init(&scripts->changes, 1);
     return scripts;
 }
 
 static void clear(struct kw_scripts *scripts) {
-    for (size_t i = 0; i < BUCKETS; i++) {
-        while (scripts->buckets[i]) {
-            struct script *script = scripts->buckets[i];
-            scripts->buckets[i] = script->next;
-            kw_free(script);
-        }
+    for (struct script *script = TAILQ_FIRST(&scripts->by_use), *next; script; script = next) {
+        next = TAILQ_NEXT(script, link);
+        kw_free(script);
     }
+    TAILQ_INIT(&scripts->by_use);
+    kw_table_deinit(&scripts->table);
     memset(scripts->recent, 0, sizeof(scripts->recent));
-    scripts->newest = scripts->oldest = NULL;
     scripts->bytes = 0;
     atomic_fetch_add_explicit(&scripts->changes, 1, memory_order_relaxed);
 }
@@ -100,50 +95,19 @@ void kw_scripts_free(struct kw_scripts *scripts) {
 }
 
 static struct script *find(struct kw_scripts *scripts, const char *sha1) {
-    struct script *script = scripts->buckets[bucket_of(sha1)];
-    while (script && memcmp(script->sha1, sha1, KW_SHA1_HEX) != 0) script = script->next;
-    return script;
-}
-
-/* ---- the order of use */
-
-static void use(struct kw_scripts *scripts, struct script *script) {
-    script->newer = NULL;
-    script->older = scripts->newest;
-    if (scripts->newest) {
-        scripts->newest->newer = script;
-    } else {
-        scripts->oldest = script;
-    }
-    scripts->newest = script;
-}
-
-static void unuse(struct kw_scripts *scripts, struct script *script) {
-    if (script->newer) {
-        script->newer->older = script->older;
-    } else {
-        scripts->newest = script->older;
-    }
-    if (script->older) {
-        script->older->newer = script->newer;
-    } else {
-        scripts->oldest = script->newer;
-    }
+    struct kw_table_node *node = kw_table_find(&scripts->table, sha1, KW_SHA1_HEX);
+    return node ? KW_CONTAINER_OF(node, struct script, node) : NULL;
 }
 
 static void drop(struct kw_scripts *scripts, struct script *script) {
-    struct script **at = &scripts->buckets[bucket_of(script->sha1)];
-    while (*at != script) at = &(*at)->next;
-    *at = script->next;
+    kw_table_remove(&scripts->table, &script->node);
+    TAILQ_REMOVE(&scripts->by_use, script, link);
     uint64_t h = hash(script->text, script->len);
     if (scripts->recent[h / 2 % RECENT] == h) scripts->recent[h / 2 % RECENT] = 0;
-    unuse(scripts, script);
     scripts->bytes -= sizeof(*script) + script->len;
     kw_free(script);
     atomic_fetch_add_explicit(&scripts->changes, 1, memory_order_relaxed);
 }
-
-/* ---- coming and going */
 
 /* The script, which may be there already. NULL: there is no room for it. */
 static struct script *add(struct kw_scripts *scripts, const char *sha1, const char *text, size_t len) {
@@ -152,7 +116,7 @@ static struct script *add(struct kw_scripts *scripts, const char *sha1, const ch
     size_t bytes = sizeof(*script) + len;
     if (bytes > BYTES_MAX) return NULL;
     if (scripts->bytes + bytes > BYTES_MAX) {
-        while (scripts->oldest && scripts->bytes + bytes > BYTES_KEPT) drop(scripts, scripts->oldest);
+        while (scripts->bytes && scripts->bytes + bytes > BYTES_KEPT) drop(scripts, TAILQ_FIRST(&scripts->by_use));
     }
     script = kw_malloc_try(bytes);
     if (!script) return NULL; /* the client will get NOSCRIPT, as from a node */
@@ -161,11 +125,9 @@ static struct script *add(struct kw_scripts *scripts, const char *sha1, const ch
     script->len = len;
     script->shared = false;
     script->moment = atomic_fetch_add_explicit(&scripts->moment, 1, memory_order_relaxed) + 1;
-    size_t bucket = bucket_of(sha1);
-    script->next = scripts->buckets[bucket];
-    scripts->buckets[bucket] = script;
+    kw_table_add(&scripts->table, &script->node, script->sha1, KW_SHA1_HEX);
     scripts->bytes += bytes;
-    use(scripts, script);
+    TAILQ_INSERT_TAIL(&scripts->by_use, script, link);
     return script;
 }
 
@@ -209,8 +171,8 @@ bool kw_scripts_touch(struct kw_scripts *scripts, const char *sha1) {
     uv_mutex_lock(&scripts->lock);
     struct script *script = find(scripts, sha1);
     if (script) {
-        unuse(scripts, script);
-        use(scripts, script);
+        TAILQ_REMOVE(&scripts->by_use, script, link);
+        TAILQ_INSERT_TAIL(&scripts->by_use, script, link);
     }
     uv_mutex_unlock(&scripts->lock);
     return script != NULL;
@@ -219,7 +181,7 @@ bool kw_scripts_touch(struct kw_scripts *scripts, const char *sha1) {
 bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, uint32_t moment, struct kw_str *out) {
     if (len != KW_SHA1_HEX) return false;
     char lower[KW_SHA1_HEX];
-    for (size_t i = 0; i < len; i++) lower[i] = (char)tolower((unsigned char)sha1[i]);
+    kw_sha1_to_lower(sha1, lower);
     uv_mutex_lock(&scripts->lock);
     struct script *script = find(scripts, lower);
     /*

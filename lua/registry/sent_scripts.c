@@ -4,9 +4,8 @@
  */
 #include "lua/registry/sent_scripts.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
+#include "lua/registry/scripts.h"
 
 enum { SET_FIRST = 16, SET_MAX = 8192 };
 
@@ -17,10 +16,7 @@ void kw_script_set_deinit(struct kw_script_set *set) {
 
 /* Made of 16 digits of the digest, in any case; never 0. */
 static uint64_t key_of(const char *sha1) {
-    static const uint64_t lower = 0x2020202020202020U; /* has no effect on digits */
-    uint64_t words[2];
-    memcpy(words, sha1, sizeof(words));
-    uint64_t key = ((words[0] | lower) * 0x9e3779b97f4a7c15U) ^ (words[1] | lower);
+    uint64_t key = kw_sha1_hash(sha1);
     return (key ^ key >> 32) | 1;
 }
 

@@ -9,6 +9,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/hash.h"
+#include "lua/registry/scripts.h"
 
 enum { SETS = 256, WAYS = 4, ROWS = SETS * WAYS, TEXTS = 256, FIRST_US = 8, STEPS = 4 };
 
@@ -56,24 +57,12 @@ static struct kw_script_use *find(struct kw_script_uses *uses, uint64_t key, uin
     return use;
 }
 
-static uint64_t word_at(const char *at) {
-    uint64_t word;
-    memcpy(&word, at, sizeof(word));
-    return word;
-}
-
 struct kw_script_use *kw_script_use_of_digest(struct kw_script_uses *uses, const char *sha1, size_t len,
                                               uint64_t now_us) {
-    static const uint64_t lower = 0x2020202020202020U; /* has no effect on digits */
     bool fresh;
     if (len != KW_SHA1_HEX) return NULL;
-    uint64_t key = ((word_at(sha1) | lower) * 0x9e3779b97f4a7c15U) ^ (word_at(sha1 + 8) | lower);
-    struct kw_script_use *use = find(uses, key | 1, now_us, &fresh);
-    if (KW_LIKELY(!fresh)) return use;
-    for (size_t i = 0; i < KW_SHA1_HEX; i++) {
-        char c = sha1[i];
-        use->name[i] = (char)(c >= 'A' && c <= 'Z' ? c - 'A' + 'a' : c);
-    }
+    struct kw_script_use *use = find(uses, kw_sha1_hash(sha1) | 1, now_us, &fresh);
+    if (KW_UNLIKELY(fresh)) kw_sha1_to_lower(sha1, use->name);
     return use;
 }
 

@@ -9,7 +9,6 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/node_guard.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/tokens.h"
 #include "lua/scripts/embedded.h"
@@ -249,8 +248,17 @@ void kw_rights_add_line(const struct kw_user *user, unsigned database, const str
     kw_str_append(out, body.data, body.len);
 }
 
+static const char node_guard_end[] = " --[[end of node guard]];";
+
+void kw_node_guard_add(const struct kw_arg *script, struct kw_str *out) {
+    size_t body = kw_script_behind_shebang(script->data, script->len);
+    kw_str_append(out, script->data, body);
+    if (body < script->len) kw_str_printf(out, "%s%s", kw_lua_node_guard, node_guard_end);
+    kw_str_append(out, script->data + body, script->len - body);
+}
+
 struct kw_arg kw_rights_behind_line(const struct kw_arg *text) {
-    static const char *const ends[] = {kw_lua_acl_shadows, KW_NODE_GUARD_END};
+    static const char *const ends[] = {kw_lua_acl_shadows, node_guard_end};
     size_t from = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(ends) && from == 0; i++) {
         const char *found = memmem(text->data, text->len, ends[i], strlen(ends[i]));

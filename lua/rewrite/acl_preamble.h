@@ -17,7 +17,14 @@
  * user has database rules, on the selected `database`. */
 void kw_rights_add_line(const struct kw_user *user, unsigned database, const struct kw_arg *script, struct kw_str *out);
 
-/* What follows the line or the node guard (node_guard.h); the whole text if it has neither. */
+/*
+ * Appends the script with the node guard on its first line of code. The guard is for a script that runs on one node
+ * without the cross-slot runtime, in a database that spans all shards. It rejects FLUSHDB, KEYS and similar calls, and
+ * hides the module's commands. It only prevents accidents: the script can still reach the server's table through `_G`.
+ */
+void kw_node_guard_add(const struct kw_arg *script, struct kw_str *out);
+
+/* What follows the line or the node guard; the whole text if it has neither. */
 struct kw_arg kw_rights_behind_line(const struct kw_arg *text);
 
 /* Whether an error reply, or its beginning, is a refusal by the line. */

@@ -31,9 +31,8 @@ void kw_served_put_sort(const struct kw_space *space, struct kw_str *out) {
 }
 
 size_t kw_served_words(const struct kw_arg *argv, size_t argc) {
-    static const size_t mark = sizeof(MARK) - 1;
     long long number_of_keys;
-    if (argc < 4 || argv[1].len < mark || memcmp(argv[1].data, MARK, mark) != 0) return 0;
+    if (argc < 4 || !kw_starts_with(argv[1].data, argv[1].len, MARK)) return 0;
     if (!kw_arg_int(&argv[2], &number_of_keys) || number_of_keys < 0) return 0;
     size_t at = 3 + (size_t)number_of_keys;
     return at < argc ? at : 0;
@@ -56,12 +55,4 @@ void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_s
 
 bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc) {
     return argc == 1 || (argc == 2 && (kw_arg_is(&argv[1], "async") || kw_arg_is(&argv[1], "sync")));
-}
-
-void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor) {
-    kw_served_put_0(frame, kw_lua_shard_flushdb, own, cursor, 1);
-}
-
-void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count) {
-    kw_served_put_0(frame, kw_lua_shard_info, NULL, sections, count);
 }

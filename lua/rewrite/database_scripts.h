@@ -23,9 +23,6 @@ const char *kw_served_script(const struct kw_command *cmd);
  */
 size_t kw_served_words(const struct kw_arg *argv, size_t argc);
 
-/* Appends a call of lua/scripts/shard/info.lua for these sections of INFO. Any thread. */
-void kw_served_put_info(struct kw_str *frame, const struct kw_arg *sections, size_t count);
-
 struct kw_space;
 
 /* Appends the script for SORT with patterns. Only a database in one slot needs its empty key as the last key. */
@@ -33,9 +30,6 @@ void kw_served_put_sort(const struct kw_space *space, struct kw_str *out);
 
 /* Returns true if the options of this FLUSHDB command are valid. */
 bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc);
-
-/* Appends a call of lua/scripts/shard/flushdb.lua for database `own`, or NULL for 0. The first cursor is "0". */
-void kw_served_put_flush_shard(struct kw_str *frame, const struct kw_space *own, const struct kw_arg *cursor);
 
 /*
  * Appends a call of a script that includes lua/scripts/shard/databases.lua, for database `own` or NULL for 0, followed

@@ -387,10 +387,6 @@ static void put_return_lines(const struct line *line, struct kw_str *out) {
     kw_str_deinit(&fields);
 }
 
-static bool is_directive(const struct kw_arg *directive, const char *text) {
-    return directive->len == strlen(text) && memcmp(directive->data, text, directive->len) == 0;
-}
-
 /* `condition` is "NAME" or "not NAME". */
 static bool holds(const struct line *line, struct kw_arg condition) {
 #define X(name, text) text,
@@ -399,24 +395,24 @@ static bool holds(const struct line *line, struct kw_arg condition) {
     bool negated = strncmp(condition.data, "not ", 4) == 0;
     if (negated) condition = (struct kw_arg){condition.data + 4, condition.len - 4};
     size_t bit = 0;
-    while (bit < KW_ARRAY_LEN(names) && !is_directive(&condition, names[bit])) bit++;
+    while (bit < KW_ARRAY_LEN(names) && !kw_arg_equals(condition, names[bit])) bit++;
     KW_ASSERT(bit < KW_ARRAY_LEN(names));
     return (line->sections >> bit & 1) != negated;
 }
 
 static void put_value(struct line *line, const struct kw_arg *name, struct kw_str *out) {
-    if (is_directive(name, "#SPECS")) {
+    if (kw_arg_equals(*name, "#SPECS")) {
         put_named_specs(line, out);
-    } else if (is_directive(name, "#SPECIAL_SPECS")) {
+    } else if (kw_arg_equals(*name, "#SPECIAL_SPECS")) {
         put_special_specs(line, out);
-    } else if (is_directive(name, "#COMMON_COMMANDS")) {
+    } else if (kw_arg_equals(*name, "#COMMON_COMMANDS")) {
         put_common_commands(out);
-    } else if (is_directive(name, "#RETURN_LINES")) {
+    } else if (kw_arg_equals(*name, "#RETURN_LINES")) {
         put_return_lines(line, out);
-    } else if (is_directive(name, "#FAMILIES")) {
+    } else if (kw_arg_equals(*name, "#FAMILIES")) {
         kw_str_append_text(out, kw_families_lua(line->space->families));
     } else {
-        KW_ASSERT(is_directive(name, "#USES_ENVIRONMENTS"));
+        KW_ASSERT(kw_arg_equals(*name, "#USES_ENVIRONMENTS"));
         kw_str_append_text(out, line->uses_environments ? "true" : "false");
     }
 }
@@ -431,7 +427,7 @@ static void put_script(struct line *line, struct kw_str *out) {
         struct kw_arg piece = {at, strcspn(at, "\n")};
         if (strncmp(at, "#if ", 4) == 0) {
             if (skipped_depth || !holds(line, (struct kw_arg){at + 4, piece.len - 4})) skipped_depth++;
-        } else if (is_directive(&piece, "#end")) {
+        } else if (kw_arg_equals(piece, "#end")) {
             if (skipped_depth) skipped_depth--;
         } else if (!skipped_depth) {
             kw_str_append_text(out, " ");
@@ -476,7 +472,7 @@ bool kw_script_find_line(const char *text, size_t len, size_t *at, size_t *line)
     *at = kw_script_behind_shebang(text, len);
     text += *at;
     len -= *at;
-    if (len < sizeof(line_start) || memcmp(text, line_start, sizeof(line_start) - 1) != 0) return false;
+    if (!kw_starts_with(text, len, line_start)) return false;
     const char *end = memmem(text, len, line_end, sizeof(line_end) - 1);
     if (end) *line = (size_t)(end - text) + sizeof(line_end) - 1;
     return end != NULL;

@@ -106,13 +106,10 @@ void kw_own_words_deinit(struct kw_own_words *own) {
     kw_free(own->names);
 }
 
-static bool is_text(const struct kw_arg *arg, const char *text) {
-    return arg->len == strlen(text) && memcmp(arg->data, text, arg->len) == 0;
-}
-
 size_t kw_fence_wrapped_command(const struct kw_arg *argv, size_t argc) {
     long long key_count;
-    if (argc < 3 || !(is_text(&argv[1], kw_lua_fence_command_resp2) || is_text(&argv[1], kw_lua_fence_command_resp3)))
+    if (argc < 3) return 0;
+    if (!kw_arg_equals(argv[1], kw_lua_fence_command_resp2) && !kw_arg_equals(argv[1], kw_lua_fence_command_resp3))
         return 0;
     if (!kw_arg_int(&argv[2], &key_count) || key_count < 1 || (size_t)key_count + 4 >= argc) return 0;
     return 3 + (size_t)key_count;

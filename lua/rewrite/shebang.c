@@ -1,47 +1,35 @@
-/* Parses the first line of a script. See shebang.h. */
+/* Parses the flags and the title at the start of a script. See shebang.h. */
 #include "lua/rewrite/shebang.h"
 
 #include <string.h>
+#include <strings.h>
 
 #include "base/arg.h"
 
-/* Returns the next piece of the first line, up to `separator`, and advances `*rest` past both. */
-static struct kw_arg next_piece(struct kw_arg *rest, char separator) {
-    const char *end = memchr(rest->data, separator, rest->len);
-    struct kw_arg piece = {rest->data, end ? (size_t)(end - rest->data) : rest->len};
-    size_t used = piece.len + (end != NULL);
-    *rest = (struct kw_arg){rest->data + used, rest->len - used};
-    return piece;
-}
-
-static bool is(const struct kw_arg *piece, const char *word) {
-    return piece->len == strlen(word) && memcmp(piece->data, word, piece->len) == 0;
-}
-
 static bool is_known_flag(const struct kw_arg *flag) {
-    return is(flag, "no-writes") || is(flag, "allow-oom") || is(flag, "allow-stale") || is(flag, "no-cluster") ||
-           is(flag, "allow-cross-slot-keys");
+    return kw_arg_equals(*flag, "no-writes") || kw_arg_equals(*flag, "allow-oom") ||
+           kw_arg_equals(*flag, "allow-stale") || kw_arg_equals(*flag, "no-cluster") ||
+           kw_arg_equals(*flag, "allow-cross-slot-keys");
 }
 
 /* Returns true if the first line has the flag `wanted`, which may be NULL. Writes the first error, if there is one. */
 static bool parse(const char *text, size_t len, const char *wanted, struct kw_str *error) {
-    static const char option[] = "flags=";
     if (!kw_script_behind_shebang(text, len)) return false;
-    struct kw_arg rest = {text, len}, line = next_piece(&rest, '\n'), engine = next_piece(&line, ' ');
+    struct kw_arg rest = {text, len}, line = kw_arg_cut(&rest, '\n'), engine = kw_arg_cut(&line, ' ');
     bool found = false;
     if (!memchr(text, '\n', len)) {
         kw_str_resp_error(error, "ERR Invalid script shebang");
-    } else if (!is(&engine, "#!lua")) {
+    } else if (!kw_arg_equals(engine, "#!lua")) {
         kw_str_resp_error(error, "ERR Unexpected engine in script shebang: %.*s", (int)engine.len, engine.data);
     }
     while (line.len && !error->len) {
-        struct kw_arg flags = next_piece(&line, ' ');
-        if (flags.len && (flags.len < strlen(option) || memcmp(flags.data, option, strlen(option)) != 0)) {
+        struct kw_arg flags = kw_arg_cut(&line, ' ');
+        if (flags.len && !kw_starts_with(flags.data, flags.len, "flags=")) {
             kw_str_resp_error(error, "ERR Unknown lua shebang option: %.*s", (int)flags.len, flags.data);
         }
-        for ((void)next_piece(&flags, '='); flags.len && !error->len;) {
-            struct kw_arg flag = next_piece(&flags, ',');
-            found |= wanted && is(&flag, wanted);
+        for ((void)kw_arg_cut(&flags, '='); flags.len && !error->len;) {
+            struct kw_arg flag = kw_arg_cut(&flags, ',');
+            found |= wanted && kw_arg_equals(flag, wanted);
             if (!is_known_flag(&flag))
                 kw_str_resp_error(error, "ERR Unexpected flag in script shebang: %.*s", (int)flag.len, flag.data);
         }
@@ -65,4 +53,32 @@ size_t kw_script_behind_shebang(const char *text, size_t len) {
     if (len < 2 || memcmp(text, "#!", 2) != 0) return 0;
     const char *line_end = memchr(text, '\n', len);
     return line_end ? (size_t)(line_end - text) + 1 : len;
+}
+
+static const char *behind_blanks(const char *at, const char *end, const char *blanks) {
+    while (at < end && *at && strchr(blanks, *at)) at++;
+    return at;
+}
+
+static bool begins(const char *at, const char *end, const char *with) {
+    size_t len = strlen(with);
+    return (size_t)(end - at) >= len && strncasecmp(at, with, len) == 0;
+}
+
+void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE]) {
+    const char *at = text + kw_script_behind_shebang(text, len), *end = text + len;
+    size_t n = 0;
+    out[0] = '\0';
+    at = behind_blanks(at, end, " \t\r\n");
+    if (!begins(at, end, "--")) return;
+    at += 2;
+    bool is_block = begins(at, end, "[[");
+    at = behind_blanks(at, end, is_block ? "[ \t\r\n-*" : "- \t");
+    if (begins(at, end, "name:")) at = behind_blanks(at + 5, end, " \t");
+    for (; at < end && *at != '\n' && *at != '\r' && n < KW_SCRIPT_TITLE - 1; at++) {
+        if (is_block && begins(at, end, "]]")) break;
+        out[n++] = (char)((unsigned char)*at < ' ' ? ' ' : *at);
+    }
+    while (n > 0 && out[n - 1] == ' ') n--;
+    out[n] = '\0';
 }

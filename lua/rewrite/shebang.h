@@ -1,4 +1,4 @@
-/* What a script declares on its first line: "#!lua flags=no-writes,allow-stale" (Redis 7.0). Any thread. */
+/* What a script declares at its start: flags ("#!lua flags=no-writes") and a title ("-- name: reserve"). Any thread. */
 #ifndef KW_LUA_REWRITE_SHEBANG_H
 #define KW_LUA_REWRITE_SHEBANG_H
 
@@ -19,5 +19,10 @@ static inline bool kw_script_declares_no_writes(const char *text, size_t len) {
 
 /* Where the script begins behind "#!lua". */
 size_t kw_script_behind_shebang(const char *text, size_t len);
+
+enum { KW_SCRIPT_TITLE = 64 };
+
+/* Writes the start of the script's leading comment, without a "name:" prefix. Writes "" if there is no such comment. */
+void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE]);
 
 #endif

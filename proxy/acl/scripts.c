@@ -12,7 +12,6 @@
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/analysis.h"
-#include "lua/rewrite/node_guard.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/acl/access.h"
 #include "proxy/core/request.h"

@@ -1,8 +1,8 @@
 /*
  * Scripts and functions of a user who may not do everything. The call is replaced by one of the same script with the
  * user's rights in front (lua/rewrite/acl_preamble.h), and is from there on a script like any other. A call whose text
- * is not known never reaches a node. A script that needs the guard of lua/rewrite/node_guard.h gets it in the same way.
- * Worker's thread.
+ * is not known never reaches a node. A script that needs the guard of lua/rewrite/acl_preamble.h gets it in the same
+ * way. Worker's thread.
  */
 #ifndef KW_PROXY_ACL_SCRIPTS_H
 #define KW_PROXY_ACL_SCRIPTS_H

@@ -21,6 +21,7 @@
 #include "base/tls/tls.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/commands/info_merge.h"
 #include "proxy/core/server.h"
@@ -402,7 +403,7 @@ static bool needs_shards(const struct info *info) {
 
 static void put_question(const struct info *info, struct kw_str *ask) {
     if (info->counts) {
-        kw_served_put_info(ask, info->sections.argv, info->sections.argc);
+        kw_served_put_0(ask, kw_lua_shard_info, NULL, info->sections.argv, info->sections.argc);
         return;
     }
     /* Without any of their sections, the shards are asked only to see which ones reply. */

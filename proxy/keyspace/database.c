@@ -43,7 +43,7 @@ static void put_call(struct flush *flush, struct kw_worker *worker, struct kw_st
     bool more;
     if (!is_whole(flush)) {
         struct kw_arg cursor = {flush->cursor, strlen(flush->cursor)};
-        kw_served_put_flush_shard(frame, space, &cursor);
+        kw_served_put_0(frame, kw_lua_shard_flushdb, space, &cursor, 1);
         options->only = kw_nth_shard(worker, flush->shard, &more);
         return;
     }

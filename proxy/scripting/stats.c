@@ -8,7 +8,7 @@
 #include "base/alloc.h"
 #include "lua/registry/scripts.h"
 #include "lua/registry/stats.h"
-#include "lua/registry/title.h"
+#include "lua/rewrite/shebang.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

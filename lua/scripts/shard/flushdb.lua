@@ -1,5 +1,5 @@
 --keyway
--- One step of FLUSHDB in database 0 or in a distributed database. Takes a SCAN cursor, and returns the next one.
+-- One step of FLUSHDB in database 0 or in a distributed database. Takes a SCAN cursor, at first "0", and returns the next one.
 --#include databases
 --#include ../events
 

@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "lua/registry/stats.h"
-#include "lua/registry/title.h"
+#include "lua/rewrite/shebang.h"
 
 enum { MANY = 5000 };
 
