@@ -69,6 +69,11 @@ char *kw_strndup(const char *text, size_t len) {
     return copy;
 }
 
+char *kw_strndup_try(const char *text, size_t len) {
+    char *copy = kw_calloc_try(1, len + 1);
+    return copy ? memcpy(copy, text, len) : NULL;
+}
+
 char *kw_strdup(const char *text) {
     return kw_strndup(text, strlen(text));
 }

@@ -18,6 +18,7 @@ char *kw_strndup(const char *text, size_t len);
 void *kw_malloc_try(size_t size);
 void *kw_calloc_try(size_t count, size_t size);
 void *kw_realloc_try(void *ptr, size_t size);
+char *kw_strndup_try(const char *text, size_t len);
 
 void kw_free(void *ptr);
 

@@ -46,9 +46,18 @@ bool kw_arg_int(const struct kw_arg *arg, long long *out);
 /* Parses up to 20 decimal digits and nothing else. Returns false if that fails, or if the number exceeds `max`. */
 bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out);
 
-/* Like kw_arg_is, but case matters. */
+/* Borrows a C string. */
+static inline struct kw_arg kw_arg_of(const char *text) {
+    return (struct kw_arg){text, strlen(text)};
+}
+
+/* These two compare bytes, so case matters. The arguments must be contiguous. */
+static inline bool kw_arg_same(struct kw_arg a, struct kw_arg b) {
+    return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
+}
+
 static inline bool kw_arg_equals(struct kw_arg arg, const char *text) {
-    return arg.len == strlen(text) && memcmp(arg.data, text, arg.len) == 0;
+    return kw_arg_same(arg, kw_arg_of(text));
 }
 
 /* Returns the bytes of `*rest` before the first `separator`, or all of them, and advances past that separator. */

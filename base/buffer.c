@@ -228,6 +228,18 @@ void kw_outq_splice(struct kw_outq *dst, struct kw_outq *src) {
     *src = (struct kw_outq){0};
 }
 
+void kw_outq_move_segments(struct kw_outq *dst, struct kw_outq *src, int count) {
+    for (int i = 0; i < count; i++) {
+        struct kw_seg *seg = src->head;
+        KW_ASSERT(seg);
+        src->head = seg->next;
+        if (!src->head) src->tail = NULL;
+        src->bytes -= seg->len;
+        seg->next = NULL;
+        push(dst, seg);
+    }
+}
+
 int kw_outq_move_try(struct kw_outq *dst, struct kw_outq *src, struct kw_pool *pool, size_t len) {
     KW_ASSERT(len <= src->bytes);
     while (len > 0) {

@@ -72,8 +72,9 @@ int kw_outq_ref_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *ch
 /* Appends chunk[off, off+len): a copy below KW_REF_MIN bytes, a reference from there on. Returns 0 or KW_ENOMEM. */
 int kw_outq_add_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *chunk, size_t off, size_t len);
 
-/* Moves all of `src` to the end of `dst`. Cannot fail. */
+/* These move all of `src`, or its first `count` segments, to the end of `dst`. They cannot fail. */
 void kw_outq_splice(struct kw_outq *dst, struct kw_outq *src);
+void kw_outq_move_segments(struct kw_outq *dst, struct kw_outq *src, int count);
 
 /*
  * Moves the first `len` bytes of `src`, which must have as many, to the end of `dst`. Returns 0 or KW_ENOMEM. After

@@ -48,12 +48,9 @@ static int take_words(struct kw_config *cfg, const struct kw_arg *head, size_t h
 /* "--name=value": the value is everything behind the first '=', whatever it contains. */
 static int take_assignment(struct kw_config *cfg, const char *option, size_t name_len, char *const *values,
                            size_t value_count, struct kw_config_error *err) {
-    char *name = kw_malloc_try(name_len + 1);
+    char *name = kw_strndup_try(option, name_len);
     if (!name) return kw_config_fail_nomem(err);
-    memcpy(name, option, name_len);
-    name[name_len] = '\0';
-    const char *value = option + name_len + 1;
-    struct kw_arg head[2] = {{name, name_len}, {value, strlen(value)}};
+    struct kw_arg head[2] = {{name, name_len}, kw_arg_of(option + name_len + 1)};
     int rc = take_words(cfg, head, 2, values, value_count, err);
     kw_free(name);
     return rc;

@@ -52,12 +52,10 @@ static int set_default(struct kw_config *cfg, const struct kw_config_row *row) {
     char why[KW_CONFIG_WHY_MAX];
     struct kw_config_value value;
     /* Only a default may leave a keyed table empty. */
-    bool nothing = row->type == KW_CONFIG_TABLE && row->value[0] == '\0';
-    int rc = 0;
-    if (nothing) {
-        struct kw_config_text empty = {0};
-        value = (struct kw_config_value){.text = kw_config_text_take(&empty)};
-        if (!value.text) return KW_ENOMEM;
+    int rc;
+    if (row->type == KW_CONFIG_TABLE && row->value[0] == '\0') {
+        value = (struct kw_config_value){.text = kw_strndup_try("", 0)};
+        rc = value.text ? 0 : KW_ENOMEM;
     } else {
         rc = kw_config_value_parse_text(row, row->value, strlen(row->value), "", !cfg->checking, &value, why,
                                         sizeof(why));

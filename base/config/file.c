@@ -174,16 +174,16 @@ static int load_line(struct kw_config *cfg, const struct source *source, const c
 
 static int load_lines(struct kw_config *cfg, const struct source *source, const char *text, size_t text_len,
                       struct kw_config_error *err) {
-    const char *cursor = text, *end = text + text_len, *line;
-    size_t len, number = 0;
+    size_t number = 0;
     int rc = 0;
     if (text_len > KW_CONFIG_FILE_MAX)
         return kw_config_fail(err, KW_ELIMIT, "%.200s: larger than %zu bytes", source->name, KW_CONFIG_FILE_MAX);
-    if (text_len >= 3 && memcmp(text, "\xef\xbb\xbf", 3) == 0) cursor += 3; /* some editors write a byte order mark */
-    while (rc == 0 && kw_config_line_next(&cursor, end, &line, &len)) {
+    size_t skip = kw_starts_with(text, text_len, KW_CONFIG_BOM) ? strlen(KW_CONFIG_BOM) : 0;
+    for (struct kw_arg rest = {text + skip, text_len - skip}; rc == 0 && rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
         char where[WHERE_MAX];
         snprintf(where, sizeof(where), "%.250s:%zu", source->name, ++number);
-        rc = load_line(cfg, source, where, line, len, err);
+        rc = load_line(cfg, source, where, line.data, line.len, err);
     }
     return rc;
 }

@@ -9,6 +9,7 @@
 #include "base/config/config.h"
 
 #define KW_CONFIG_WHY_MAX 320
+#define KW_CONFIG_BOM     "\xef\xbb\xbf" /* the byte order mark, which some editors put at the start of a file */
 
 /* An engine with the same table but settings of its own. All zero: none. */
 struct kw_config_scratch {
@@ -86,9 +87,6 @@ struct kw_config_words {
 int kw_config_words_split(struct kw_config_words *words, const char *text, size_t len);
 void kw_config_words_deinit(struct kw_config_words *words);
 
-/* Iterates over lines. A line has no '\n', but keeps its '\r'. False at the end. */
-bool kw_config_line_next(const char **cursor, const char *end, const char **line, size_t *len);
-
 /* ---- value.c ---- */
 
 bool kw_config_is_text(const struct kw_config_row *row);
@@ -127,8 +125,8 @@ int kw_config_list_parse(const struct kw_config_row *row, const struct kw_arg *w
                          char **out, char *why, size_t why_size);
 int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *words, size_t count, const char *base,
                           bool hooks, char **out, char *why, size_t why_size);
-/* The entry of `table` that has the same first word as `entry`; NULL when there is none. */
-const char *kw_config_table_find(const char *table, const char *entry, size_t entry_len, size_t *len);
+/* Returns the entry of `table` (NULL: empty) with the same first word as `entry`; its data is NULL if there is none. */
+struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry);
 
 /* ---- config/secret.c ---- */
 

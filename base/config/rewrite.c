@@ -88,10 +88,10 @@ static void emit_setting(struct rewrite *rw, const struct kw_config_row *row) {
 }
 
 /* Writes one entry of a table, with sizes such as "64mb". */
-static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, const char *entry, size_t len) {
+static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, struct kw_arg entry) {
     struct kw_config_words words;
     kw_config_text_puts(&rw->out, row->name);
-    if (kw_config_words_split(&words, entry, len)) {
+    if (kw_config_words_split(&words, entry.data, entry.len)) {
         rw->out.failed = true; /* a canonical entry can always be split, so memory was exhausted */
         return;
     }
@@ -112,38 +112,31 @@ static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, cons
 
 /* ---- the old file's lines ---- */
 
-static void copy_line(struct rewrite *rw, const char *line, size_t len) {
-    kw_config_text_append(&rw->out, line, len);
-    kw_config_text_append(&rw->out, "\n", 1);
+static void append_line(struct kw_config_text *out, struct kw_arg line) {
+    kw_config_text_append(out, line.data, line.len);
+    kw_config_text_append(out, "\n", 1);
 }
 
-static void end_line(struct rewrite *rw, const char *line, size_t len) {
-    kw_config_text_puts(&rw->out, len > 0 && line[len - 1] == '\r' ? "\r\n" : "\n");
+/* Ends a new line in the same way as the old `line` that it replaces. */
+static void end_line(struct rewrite *rw, struct kw_arg line) {
+    kw_config_text_puts(&rw->out, line.len > 0 && line.data[line.len - 1] == '\r' ? "\r\n" : "\n");
 }
 
 static void rewrite_setting(struct rewrite *rw, const struct kw_config_row *row, struct row_state *state,
-                            const struct kw_config_value *value, const char *line, size_t len) {
+                            const struct kw_config_value *value, struct kw_arg line) {
     struct kw_config_value now = kw_config_value_peek(rw->cfg, row);
     if (state->seen) return;
     if (value && kw_config_value_same(row, value, &now)) {
-        copy_line(rw, line, len);
+        append_line(&rw->out, line);
         return;
     }
     emit_setting(rw, row);
-    end_line(rw, line, len);
+    end_line(rw, line);
 }
 
-/* Whether the table has this very entry, and no line written so far does. */
-static bool entry_stands(const char *now, const struct kw_config_text *emitted, const char *entry, size_t len) {
-    size_t found_len;
-    const char *found = kw_config_table_find(now, entry, len, &found_len);
-    bool same = found && found_len == len && memcmp(found, entry, len) == 0;
-    return same && !(emitted->data && kw_config_table_find(emitted->data, entry, len, &found_len));
-}
-
-static void note_entry(struct row_state *state, const char *entry, size_t len) {
-    kw_config_text_append(&state->emitted, entry, len);
-    kw_config_text_append(&state->emitted, "\n", 1);
+static bool has_entry(const char *table, struct kw_arg entry) {
+    struct kw_arg found = kw_config_table_find(table, entry);
+    return found.data && kw_arg_same(found, entry);
 }
 
 /*
@@ -151,28 +144,27 @@ static void note_entry(struct row_state *state, const char *entry, size_t len) {
  * still exists gets a line of its own.
  */
 static void rewrite_entries(struct rewrite *rw, const struct kw_config_row *row, struct row_state *state,
-                            const char *entries, const char *line, size_t line_len) {
+                            const char *entries, struct kw_arg line) {
     const char *now = kw_config_value_peek(rw->cfg, row).text;
-    const char *entry, *cursor, *end = entries + strlen(entries);
-    size_t len, found_len, line_of;
     bool all = entries[0] != '\0' || !state->seen;
-    for (cursor = entries; kw_config_line_next(&cursor, end, &entry, &len);) {
-        all = all && entry_stands(now, &state->emitted, entry, len);
+    for (struct kw_arg rest = kw_arg_of(entries); all && rest.len > 0;) {
+        struct kw_arg entry = kw_arg_cut(&rest, '\n');
+        all = has_entry(now, entry) && !kw_config_table_find(state->emitted.data, entry).data;
     }
-    if (all) copy_line(rw, line, line_len);
-    for (cursor = entries; kw_config_line_next(&cursor, end, &entry, &len);) {
-        const char *found = kw_config_table_find(now, entry, len, &found_len);
-        bool has_line = state->emitted.data && kw_config_table_find(state->emitted.data, entry, len, &line_of);
-        if (!all && found && !has_line) {
-            emit_entry(rw, row, found, found_len);
-            end_line(rw, line, line_len);
+    if (all) append_line(&rw->out, line);
+    for (struct kw_arg rest = kw_arg_of(entries); rest.len > 0;) {
+        struct kw_arg found = kw_config_table_find(now, kw_arg_cut(&rest, '\n'));
+        if (!found.data) continue;
+        if (!all && !kw_config_table_find(state->emitted.data, found).data) {
+            emit_entry(rw, row, found);
+            end_line(rw, line);
         }
-        if (found) note_entry(state, found, found_len);
+        append_line(&state->emitted, found);
     }
 }
 
 static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *row, const struct kw_config_words *words,
-                              const char *line, size_t len) {
+                              struct kw_arg line) {
     struct row_state *state = &rw->rows[row - rw->cfg->rows];
     char why[KW_CONFIG_WHY_MAX];
     struct kw_config_value value;
@@ -183,23 +175,22 @@ static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *ro
         return;
     }
     if (row->type != KW_CONFIG_TABLE) {
-        rewrite_setting(rw, row, state, rc ? NULL : &value, line, len);
+        rewrite_setting(rw, row, state, rc ? NULL : &value, line);
     } else if (rc) {
-        copy_line(rw, line, len); /* invalid: loading the text will report it */
+        append_line(&rw->out, line); /* invalid: loading the text will report it */
     } else {
-        rewrite_entries(rw, row, state, value.text, line, len);
+        rewrite_entries(rw, row, state, value.text, line);
     }
     state->seen = true;
     kw_config_value_deinit(row, &value);
 }
 
-static void rewrite_line(struct rewrite *rw, const char *line, size_t len) {
-    const char *start = line, *end = line + len;
+static void rewrite_line(struct rewrite *rw, struct kw_arg line) {
+    const char *start = line.data, *end = line.data + line.len;
     while (start < end && (*start == ' ' || *start == '\t' || *start == '\r')) start++;
     if (start == end || *start == '#') {
-        size_t marker = strlen(MARKER);
-        if ((size_t)(end - start) >= marker && memcmp(start, MARKER, marker) == 0) rw->marker = true;
-        copy_line(rw, line, len);
+        rw->marker |= kw_starts_with(start, (size_t)(end - start), MARKER);
+        append_line(&rw->out, line);
         return;
     }
     struct kw_config_words words;
@@ -208,27 +199,24 @@ static void rewrite_line(struct rewrite *rw, const char *line, size_t len) {
     const struct kw_config_row *row = NULL;
     if (rc == 0 && words.count > 0) row = kw_config_find(rw->cfg, words.word[0].data, words.word[0].len);
     if (row) {
-        rewrite_directive(rw, row, &words, line, len);
+        rewrite_directive(rw, row, &words, line);
     } else {
-        copy_line(rw, line, len); /* an include, or an invalid line, which loading the text will report */
+        append_line(&rw->out, line); /* an include, or an invalid line, which loading the text will report */
     }
     kw_config_words_deinit(&words);
 }
 
 static void rewrite_lines(struct rewrite *rw, const char *old, size_t old_len) {
-    const char *cursor = old, *end = old + old_len, *line;
-    size_t len;
+    size_t skip = kw_starts_with(old, old_len, KW_CONFIG_BOM) ? strlen(KW_CONFIG_BOM) : 0;
     kw_config_text_deinit(&rw->out);
     rw->marker = false;
     for (size_t i = 0; i < rw->cfg->row_count; i++) {
         rw->rows[i].seen = false;
         kw_config_text_deinit(&rw->rows[i].emitted);
     }
-    if (old_len >= 3 && memcmp(old, "\xef\xbb\xbf", 3) == 0) {
-        kw_config_text_append(&rw->out, old, 3);
-        cursor += 3;
-    }
-    while (!rw->out.failed && kw_config_line_next(&cursor, end, &line, &len)) rewrite_line(rw, line, len);
+    kw_config_text_append(&rw->out, old, skip);
+    for (struct kw_arg rest = {old + skip, old_len - skip}; !rw->out.failed && rest.len > 0;)
+        rewrite_line(rw, kw_arg_cut(&rest, '\n'));
     for (size_t i = 0; i < rw->cfg->row_count; i++) rw->out.failed = rw->out.failed || rw->rows[i].emitted.failed;
 }
 
@@ -247,24 +235,11 @@ static void append_marker(struct rewrite *rw) {
  */
 static char *missing_entries(const char *now, const char *base) {
     struct kw_config_text missing = {0};
-    const char *entry, *cursor = now, *end = now + strlen(now);
-    size_t len, found_len;
-    while (kw_config_line_next(&cursor, end, &entry, &len)) {
-        const char *found = kw_config_table_find(base, entry, len, &found_len);
-        if (found && found_len == len && memcmp(found, entry, len) == 0) continue;
-        kw_config_text_append(&missing, entry, len);
-        kw_config_text_append(&missing, "\n", 1);
+    for (struct kw_arg rest = kw_arg_of(now); rest.len > 0;) {
+        struct kw_arg entry = kw_arg_cut(&rest, '\n');
+        if (!has_entry(base, entry)) append_line(&missing, entry);
     }
     return kw_config_text_take(&missing);
-}
-
-static void append_entries(struct rewrite *rw, const struct kw_config_row *row, const char *entries) {
-    const char *entry, *cursor = entries, *end = entries + strlen(entries);
-    size_t len;
-    while (kw_config_line_next(&cursor, end, &entry, &len)) {
-        emit_entry(rw, row, entry, len);
-        kw_config_text_append(&rw->out, "\n", 1);
-    }
 }
 
 /*
@@ -290,7 +265,10 @@ static bool append_table(struct rewrite *rw, const struct kw_config_row *row, co
         kw_config_text_puts(&rw->out, row->name);
         kw_config_text_puts(&rw->out, " \"\"\n");
     }
-    append_entries(rw, row, suffices ? missing : now);
+    for (struct kw_arg rest = kw_arg_of(suffices ? missing : now); rest.len > 0;) {
+        emit_entry(rw, row, kw_arg_cut(&rest, '\n'));
+        kw_config_text_append(&rw->out, "\n", 1);
+    }
     kw_free(missing);
     return !suffices;
 }

@@ -28,8 +28,7 @@ static int read_old(const char *path, bool *exists, struct stat *like, char **da
     *exists = fd >= 0;
     *len = 0;
     if (fd < 0 && errno == ENOENT) {
-        struct kw_config_text empty = {0};
-        *data = kw_config_text_take(&empty);
+        *data = kw_strndup_try("", 0);
         return *data ? 0 : kw_config_fail_nomem(err);
     }
     if (fd < 0 || fstat(fd, like) != 0) {

@@ -1,5 +1,5 @@
 /*
- * Helpers for the configuration syntax: splitting a line into words, quoting a word, iterating over lines, and a
+ * Helpers for the configuration syntax: splitting a line into words, quoting a word, and a
  * growing text. The sizes depend on files, so running out of memory must not end the process: all allocations are _try
  * ones, and kw_config_text_take reports a failure. Words are freed by kw_config_words_deinit, texts by whoever took
  * them.
@@ -153,13 +153,4 @@ int kw_config_words_split(struct kw_config_words *words, const char *text, size_
 void kw_config_words_deinit(struct kw_config_words *words) {
     kw_free(words->word);
     *words = (struct kw_config_words){0};
-}
-
-bool kw_config_line_next(const char **cursor, const char *end, const char **line, size_t *len) {
-    if (*cursor >= end) return false;
-    const char *newline = memchr(*cursor, '\n', (size_t)(end - *cursor));
-    *line = *cursor;
-    *len = (size_t)((newline ? newline : end) - *cursor);
-    *cursor = newline ? newline + 1 : end;
-    return true;
 }

@@ -59,62 +59,56 @@ bool kw_config_table_keyed(const struct kw_config_row *row) {
     return row->shape && row->shape[0] == 'e';
 }
 
-/* The length of an entry's first word, with its quotes. Equal words have equal bytes in the canonical form. */
-static size_t key_len(const char *entry, size_t len) {
+/* Returns an entry's first word, with its quotes. Equal words have equal bytes in the canonical form. */
+static struct kw_arg key_of(struct kw_arg entry) {
     size_t i = 0;
-    if (len > 0 && entry[0] == '"') {
-        for (i = 1; i < len && entry[i] != '"'; i++) {
-            if (entry[i] == '\\') i++;
+    if (entry.len > 0 && entry.data[0] == '"') {
+        for (i = 1; i < entry.len && entry.data[i] != '"'; i++) {
+            if (entry.data[i] == '\\') i++;
         }
     }
-    while (i < len && entry[i] != ' ') i++;
-    return i < len ? i : len;
+    while (i < entry.len && entry.data[i] != ' ') i++;
+    return (struct kw_arg){entry.data, i < entry.len ? i : entry.len};
 }
 
-static bool same_key(const char *a, size_t a_len, const char *b, size_t b_len) {
-    size_t len = key_len(a, a_len);
-    return len == key_len(b, b_len) && memcmp(a, b, len) == 0;
-}
-
-const char *kw_config_table_find(const char *table, const char *entry, size_t entry_len, size_t *len) {
-    const char *line, *cursor = table, *end = table + strlen(table);
-    while (kw_config_line_next(&cursor, end, &line, len)) {
-        if (same_key(line, *len, entry, entry_len)) return line;
+struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry) {
+    for (struct kw_arg rest = kw_arg_of(table ? table : ""); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (kw_arg_same(key_of(line), key_of(entry))) return line;
     }
-    return NULL;
+    return (struct kw_arg){0};
 }
 
-static void append_line(struct kw_config_text *text, const char *line, size_t len, size_t *entries) {
+static void append_line(struct kw_config_text *text, struct kw_arg line, size_t *entries) {
     if ((*entries)++ > 0) kw_config_text_append(text, "\n", 1);
-    kw_config_text_append(text, line, len);
+    kw_config_text_append(text, line.data, line.len);
 }
 
-/* Whether the entry comes before the line: a keyed table is in the order of its names. */
-static bool goes_before(const struct kw_config_row *row, const char *entry, size_t entry_len, const char *line,
-                        size_t line_len) {
-    return kw_config_table_keyed(row) && kw_config_name_index(row->names, entry, key_len(entry, entry_len)) <
-                                             kw_config_name_index(row->names, line, key_len(line, line_len));
+/* A keyed table is sorted by the order of its names. */
+static bool key_precedes(const struct kw_config_row *row, struct kw_arg a, struct kw_arg b) {
+    return kw_config_table_keyed(row) &&
+           kw_config_name_index(row->names, a.data, a.len) < kw_config_name_index(row->names, b.data, b.len);
 }
 
 /* Replaces the entry with the same first word, or inserts the new one where it belongs. */
-static int merge(const struct kw_config_row *row, const char *table, const char *entry, char **out, char *why,
+static int merge(const struct kw_config_row *row, const char *table, struct kw_arg entry, char **out, char *why,
                  size_t why_size) {
     struct kw_config_text text = {0};
-    const char *line, *cursor = table, *end = table + strlen(table);
-    size_t len, entry_len = strlen(entry), entries = 0;
+    size_t entries = 0;
     bool placed = false;
-    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(table, entry, entry_len, &len))
+    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(table, entry).data)
         return kw_error_explain(KW_EINVALID, why, why_size, "Duplicate %s found: it can be defined only once",
                                 row->name);
-    while (kw_config_line_next(&cursor, end, &line, &len)) {
-        bool replaces = same_key(line, len, entry, entry_len);
-        if (!placed && (replaces || goes_before(row, entry, entry_len, line, len))) {
-            append_line(&text, entry, entry_len, &entries);
+    for (struct kw_arg rest = kw_arg_of(table); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        bool replaces = kw_arg_same(key_of(line), key_of(entry));
+        if (!placed && (replaces || key_precedes(row, key_of(entry), key_of(line)))) {
+            append_line(&text, entry, &entries);
             placed = true;
         }
-        if (!replaces) append_line(&text, line, len, &entries);
+        if (!replaces) append_line(&text, line, &entries);
     }
-    if (!placed) append_line(&text, entry, entry_len, &entries);
+    if (!placed) append_line(&text, entry, &entries);
     if (entries > KW_CONFIG_TABLE_ENTRIES_MAX) {
         kw_config_text_deinit(&text);
         return kw_error_explain(KW_ELIMIT, why, why_size, "more than %d entries", KW_CONFIG_TABLE_ENTRIES_MAX);
@@ -181,15 +175,13 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
     if (!clear && count % width != 0)
         return kw_error_explain(KW_EINVALID, why, why_size,
                                 "wrong number of arguments: expected %zu per entry, got %zu", width, count);
-    struct kw_config_text copy = {0};
-    kw_config_text_puts(&copy, clear ? "" : base);
-    char *table = kw_config_text_take(&copy);
+    char *table = kw_strndup_try(base, clear ? 0 : strlen(base));
     int rc = table ? 0 : KW_ENOMEM;
     for (size_t i = 0; i < count && rc == 0 && !clear; i += width) {
         char *entry, *merged = NULL;
         rc = make_entry(row, words + i, width, hooks, &entry, why, why_size);
         if (rc) break;
-        rc = merge(row, table, entry, &merged, why, why_size);
+        rc = merge(row, table, kw_arg_of(entry), &merged, why, why_size);
         kw_free(entry);
         if (rc) break;
         kw_free(table);
@@ -205,12 +197,11 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
 
 int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *words, size_t count),
                          void *ctx) {
-    const char *line, *cursor = value, *end = value + strlen(value);
-    size_t len;
     int rc = 0;
-    while (rc == 0 && kw_config_line_next(&cursor, end, &line, &len)) {
+    for (struct kw_arg rest = kw_arg_of(value); rc == 0 && rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
         struct kw_config_words words;
-        rc = kw_config_words_split(&words, line, len);
+        rc = kw_config_words_split(&words, line.data, line.len);
         if (rc == 0) rc = entry(ctx, words.word, words.count);
         kw_config_words_deinit(&words);
     }

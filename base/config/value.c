@@ -203,10 +203,8 @@ static int parse_scalar(const struct kw_config_row *row, const struct kw_arg *wo
     case KW_CONFIG_ENUM: return parse_name(row, word, &value->number, why, why_size);
     default: break;
     }
-    value->text = kw_malloc_try(word->len + 1);
-    if (!value->text) return KW_ENOMEM;
-    memcpy(value->text, word->data, word->len + 1);
-    return 0;
+    value->text = kw_strndup_try(word->data, word->len);
+    return value->text ? 0 : KW_ENOMEM;
 }
 
 /* Checks what holds for every type: a limited length, and no NUL byte, which a C string could not hold. */
@@ -261,13 +259,12 @@ int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *
 /* Parses the text of a table, which has one entry a line, or several when the shape says how long they are. */
 static int parse_table_text(const struct kw_config_row *row, const char *text, size_t len, const char *base, bool hooks,
                             struct kw_config_value *value, char *why, size_t why_size) {
-    const char *cursor = text, *line;
-    size_t line_len;
     bool any = false;
-    while (kw_config_line_next(&cursor, text + len, &line, &line_len)) {
+    for (struct kw_arg rest = {text, len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
         struct kw_config_words words;
         struct kw_config_value merged = {0};
-        int rc = kw_config_words_split(&words, line, line_len);
+        int rc = kw_config_words_split(&words, line.data, line.len);
         if (rc == KW_EINVALID) snprintf(why, why_size, "unbalanced quotes");
         if (rc == 0 && words.count > 0) {
             rc = kw_config_value_parse(row, words.word, words.count, any ? value->text : base, hooks, &merged, why,
@@ -296,10 +293,8 @@ int kw_config_value_parse_text(const struct kw_config_row *row, const char *text
     if (memchr(text, '\0', len))
         return kw_error_explain(KW_EINVALID, why, why_size, "argument must not contain a NUL byte");
     if (row->type == KW_CONFIG_TABLE) return parse_table_text(row, text, len, base, hooks, value, why, why_size);
-    char *copy = kw_malloc_try(len + 1); /* a command's arguments are not NUL-terminated */
+    char *copy = kw_strndup_try(text, len); /* a command's arguments are not NUL-terminated */
     if (!copy) return KW_ENOMEM;
-    memcpy(copy, text, len);
-    copy[len] = '\0';
     struct kw_arg word = {copy, len};
     int rc = kw_config_value_parse(row, &word, 1, base, hooks, value, why, why_size);
     explicit_bzero(copy, len);
@@ -310,22 +305,12 @@ int kw_config_value_parse_text(const struct kw_config_row *row, const char *text
 /* ---- formatting ---- */
 
 char *kw_config_value_format(const struct kw_config_row *row, const struct kw_config_value *value) {
-    struct kw_config_text out = {0};
     char number[32];
-    switch (row->type) {
-    case KW_CONFIG_BOOL: kw_config_text_puts(&out, value->number ? "yes" : "no"); break;
-    case KW_CONFIG_ENUM: kw_config_text_puts(&out, row->names[value->number]); break;
-    case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES:
-        snprintf(number, sizeof(number), row->flags & KW_CONFIG_OCTAL ? "%llo" : "%lld", value->number);
-        kw_config_text_puts(&out, number);
-        break;
-    case KW_CONFIG_STRING:
-    case KW_CONFIG_SECRET:
-    case KW_CONFIG_LIST:
-    case KW_CONFIG_TABLE: kw_config_text_puts(&out, value->text); break;
-    }
-    char *text = kw_config_text_take(&out);
+    snprintf(number, sizeof(number), row->flags & KW_CONFIG_OCTAL ? "%llo" : "%lld", value->number);
+    const char *shown = kw_config_is_text(row) ? value->text : number;
+    if (row->type == KW_CONFIG_BOOL) shown = value->number ? "yes" : "no";
+    if (row->type == KW_CONFIG_ENUM) shown = row->names[value->number];
+    char *text = kw_strndup_try(shown, strlen(shown));
     if (text && row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row)) {
         for (char *c = text; *c; c++) { /* Redis prints client-output-buffer-limit on one line */
             if (*c == '\n') *c = ' ';

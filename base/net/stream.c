@@ -118,31 +118,12 @@ int kw_stream_release(struct kw_stream *stream) {
     return err;
 }
 
-/* Moves the first `count` pieces, those in the I/O vector, to another queue. */
-static void take_pieces(struct kw_outq *from, struct kw_outq *to, int count) {
-    for (int i = 0; i < count; i++) {
-        struct kw_seg *seg = from->head;
-        KW_ASSERT(seg);
-        from->head = seg->next;
-        if (!from->head) from->tail = NULL;
-        from->bytes -= seg->len;
-        seg->next = NULL;
-        if (to->tail) {
-            to->tail->next = seg;
-        } else {
-            to->head = seg;
-        }
-        to->tail = seg;
-        to->bytes += seg->len;
-    }
-}
-
 static int write_later(struct kw_stream *stream, struct kw_outq *out, struct kw_pool *pool) {
     struct iovec iov[IOV_MAX_COUNT];
     int count = kw_outq_iov(out, iov, IOV_MAX_COUNT);
     struct kw_stream_write *writing = kw_calloc(1, sizeof(*writing));
     writing->pool = pool;
-    take_pieces(out, &writing->pending, count);
+    kw_outq_move_segments(&writing->pending, out, count);
     stream->writing = writing;
     int err = uv_write(&writing->req, uv_of(stream), (uv_buf_t *)iov, (unsigned)count, on_rest_written);
     if (err) write_free(stream);

@@ -73,27 +73,6 @@ static void try_specs(struct trial *trial) {
     kw_key_positions_deinit(&flags);
 }
 
-/* A pattern can name any key. */
-static void try_sort_patterns(struct trial *trial) {
-    const char *option = NULL;
-    for (size_t i = 2; i + 1 < trial->argc && !option; i++) {
-        const struct kw_arg *next = &trial->argv[i + 1];
-        if (is(trial, i, "limit")) {
-            i += 2;
-        } else if (is(trial, i, "store")) {
-            i++;
-        } else if (is(trial, i, "get")) {
-            option = "GET";
-        } else if (is(trial, i, "by")) {
-            if (memchr(next->data, '*', next->len)) option = "BY";
-            i++;
-        }
-    }
-    if (option && !kw_selector_allows_key(trial->selector, NULL, KW_ACCESS_READ)) {
-        deny(trial, KW_DENIED_PATTERN, (struct kw_arg){option, strlen(option)}, 0);
-    }
-}
-
 /* Checks the keys that options introduce, at the positions that routing and name mapping use. */
 static void try_option_keys(struct trial *trial, unsigned access) {
     struct kw_key_positions keys;
@@ -110,7 +89,10 @@ static void try_keys(struct trial *trial) {
     try_specs(trial);
     if (extractor == KW_EXTRACT_SORT || extractor == KW_EXTRACT_GEORADIUS) try_option_keys(trial, KW_ACCESS_WRITE);
     if (extractor == KW_EXTRACT_XREAD) try_option_keys(trial, KW_ACCESS_READ);
-    if (extractor == KW_EXTRACT_SORT || extractor == KW_EXTRACT_SORT_RO) try_sort_patterns(trial);
+    /* A pattern can name any key. */
+    const char *option = kw_command_sort_pattern(trial->cmd, trial->argv, trial->argc);
+    if (option && !kw_selector_allows_key(trial->selector, NULL, KW_ACCESS_READ))
+        deny(trial, KW_DENIED_PATTERN, kw_arg_of(option), 0);
 }
 
 /* ---- Keyway's own commands: the name of a lock counts as a key */

@@ -279,8 +279,15 @@ int kw_command_keys_early(const struct kw_command *cmd, const struct kw_arg *arg
 int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                               struct kw_key_positions *out, struct kw_key_positions *flags);
 
-/* Returns true for a SORT whose BY or GET pattern reads other keys. A node in cluster mode rejects that. */
-bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+/*
+ * For a SORT whose pattern reads other keys, which a node in cluster mode rejects, returns the first such option: "BY"
+ * or "GET". Otherwise returns NULL.
+ */
+const char *kw_command_sort_pattern(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
+static inline bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    return kw_command_sort_pattern(cmd, argv, argc) != NULL;
+}
 
 /* Whether any form of the command has keys. COMMAND GETKEYS checks this first. */
 bool kw_command_has_keys(const struct kw_command *cmd);

@@ -69,6 +69,9 @@ const struct kw_command *kw_command_learned_find(const char *name, size_t len, u
 /* The name of the n-th learned ACL category, which is never freed; NULL after the last. Any thread. */
 const char *kw_command_learned_category(unsigned n);
 
+/* Decides how to serve a learned command, whose other fields must be set. Any thread. */
+struct kw_serving kw_declared_serving(const struct kw_command *cmd);
+
 /* Records that a node has the table's command, with these ACL categories. The caller holds the learning lock. */
 void kw_command_note_reported(const struct kw_command *cmd, uint64_t categories);
 /* Whether a node has reported the table's command. Any thread. */

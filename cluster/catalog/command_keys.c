@@ -342,8 +342,8 @@ static int parse_xread(struct scan *scan) {
 
 /* ---- The whole request. */
 
-bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (cmd->extractor != KW_EXTRACT_SORT && cmd->extractor != KW_EXTRACT_SORT_RO) return false;
+const char *kw_command_sort_pattern(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (cmd->extractor != KW_EXTRACT_SORT && cmd->extractor != KW_EXTRACT_SORT_RO) return NULL;
     for (size_t i = 2; i < argc; i++) {
         const struct kw_arg *word = &argv[i];
         if (kw_arg_is_option(word, "limit")) {
@@ -351,13 +351,13 @@ bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_
         } else if (kw_arg_is_option(word, "store")) {
             i++;
         } else if (i + 1 < argc && kw_arg_is_option(word, "get")) {
-            return true;
+            return "GET";
         } else if (i + 1 < argc && kw_arg_is_option(word, "by")) {
             i++;
-            if (memchr(argv[i].data, '*', argv[i].len)) return true;
+            if (memchr(argv[i].data, '*', argv[i].len)) return "BY";
         }
     }
-    return false;
+    return NULL;
 }
 
 bool kw_command_has_keys(const struct kw_command *cmd) {

@@ -13,7 +13,6 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "cluster/catalog/command_internal.h"
-#include "cluster/catalog/declared.h"
 #include "cluster/redis_reply.h"
 
 enum {

@@ -33,9 +33,7 @@ void kw_put_bits(struct kw_str *out, int resp, uint64_t bits, const char *const 
 }
 
 void kw_put_text_field(struct kw_str *out, const char *key, const char *text) {
-    if (!text) return;
-    kw_str_resp_text(out, key);
-    kw_str_resp_text(out, text);
+    if (text) kw_str_resp_named_text(out, key, text);
 }
 
 /* ---- Iterating over the commands. */

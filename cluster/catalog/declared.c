@@ -1,10 +1,12 @@
 /*
- * Decides how to serve learned commands. See declared.h. A wrong guess would lose data: a write that is sent to the
- * wrong shard is acknowledged and never found again. A command that changes its connection would change it for all
- * clients, because they share the links to the nodes. So each rule requires that the server declares the command safe,
- * and refuses it otherwise.
+ * Decides how to serve a learned command from its description in COMMAND: flags, ACL categories, key specs, and
+ * request and response policies. A row of serve_table.inc has priority.
+ *
+ * A wrong guess would lose data: a write that is sent to the wrong shard is acknowledged and never found again. A
+ * command that changes its connection would change it for all clients, because they share the links to the nodes. So
+ * each rule requires that the server declares the command safe, and refuses it otherwise.
  */
-#include "cluster/catalog/declared.h"
+#include "cluster/catalog/command_internal.h"
 
 #include <string.h>
 

@@ -242,7 +242,8 @@ struct kw_families *kw_families_new(const char *lines, char *why, size_t why_siz
 }
 
 void kw_families_free(struct kw_families *families) {
-    for (size_t i = 0; families && i < families->count; i++) {
+    if (!families) return;
+    for (size_t i = 0; i < families->count; i++) {
         struct kw_family *family = &families->list[i];
         kw_free(family->name);
         kw_free(family->pattern);
@@ -250,11 +251,9 @@ void kw_families_free(struct kw_families *families) {
         kw_free(family->tag.data);
         kw_free(family->after.data);
     }
-    if (families) {
-        kw_str_deinit(&families->text);
-        kw_str_deinit(&families->lua);
-        kw_free(families->list);
-    }
+    kw_str_deinit(&families->text);
+    kw_str_deinit(&families->lua);
+    kw_free(families->list);
     kw_free(families);
 }
 

@@ -408,7 +408,7 @@ int kw_discovery_new(struct kw_discovery **out, uv_loop_t *loop, const struct kw
     d->opts.seeds = d->opts.user = d->opts.password = d->opts.own_id = NULL;
     d->seeds = seeds;
     d->seed_count = count;
-    kw_discovery_set_refresh(d, opts->refresh_ms);
+    if (opts->refresh_ms == 0) d->opts.refresh_ms = REFRESH_MS;
     kw_discovery_set_auth(d, opts->user, opts->password);
     int rc = uv_timer_init(loop, &d->round_timer);
     KW_ASSERT(rc == 0);
@@ -480,11 +480,6 @@ int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, k
         if (same) return kw_control_link_command(peer->link, fn, ctx, 1, argv, NULL);
     }
     return KW_EUNREACHABLE;
-}
-
-void kw_discovery_set_refresh(struct kw_discovery *d, unsigned refresh_ms) {
-    d->opts.refresh_ms = refresh_ms ? refresh_ms : REFRESH_MS;
-    if (d->started && !d->closing) schedule_round(d);
 }
 
 static void on_timer_closed(uv_handle_t *handle) {

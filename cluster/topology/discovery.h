@@ -95,9 +95,6 @@ int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, k
 /* Sets the credentials for future connections. Copied. */
 void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char *password);
 
-/* Sets the period between rounds, ms; 0: 1000. */
-void kw_discovery_set_refresh(struct kw_discovery *d, unsigned refresh_ms);
-
 /*
  * Closes all links. Of the callbacks only `closed` still runs (it may be NULL): from the loop, when all memory is freed
  * and `d` is gone.

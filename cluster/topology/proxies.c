@@ -51,26 +51,17 @@ static void share_slots(struct kw_proxies *proxies) {
     }
 }
 
-static int add_word(struct kw_proxies *proxies, const char *word, size_t len) {
-    char why[1], *text = kw_strndup(word, len);
-    struct kw_seed *seed = NULL;
-    int count = kw_seeds_parse(&seed, text, why, sizeof(why));
-    if (count == 1) add(proxies, seed->host, seed->port);
-    if (count > 0) kw_free(seed);
-    kw_free(text);
-    return count == 1 ? 0 : KW_EINVALID;
-}
-
 int kw_proxies_parse(struct kw_proxies *out, const char *text) {
     *out = (struct kw_proxies){0};
     size_t len;
     const char *word;
     while ((word = kw_config_list_next(&text, &len)) != NULL) {
-        int err = add_word(out, word, len);
-        if (err) {
+        struct kw_seed seed;
+        if (!kw_seed_parse(word, len, &seed)) {
             kw_proxies_deinit(out);
-            return err;
+            return KW_EINVALID;
         }
+        add(out, seed.host, seed.port);
     }
     share_slots(out);
     return 0;

@@ -2,14 +2,12 @@
 #include "cluster/topology/seeds.h"
 
 #include <stdbool.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/config/config.h"
 #include "base/error.h"
-
-static const char separators[] = ", \t\r\n";
 
 static bool host_valid(const char *host, size_t len, bool bracketed) {
     if (len == 0 || len > KW_SEED_HOST_MAX) return false;
@@ -22,7 +20,7 @@ static bool host_valid(const char *host, size_t len, bool bracketed) {
     return true;
 }
 
-static bool parse_one(const char *at, size_t len, struct kw_seed *seed) {
+bool kw_seed_parse(const char *at, size_t len, struct kw_seed *seed) {
     const char *colon = memrchr(at, ':', len);
     if (!colon) return false;
     size_t host_len = (size_t)(colon - at);
@@ -47,38 +45,29 @@ static bool listed(const struct kw_seed *list, int count, const struct kw_seed *
     return false;
 }
 
-int kw_seeds_parse(struct kw_seed **out, const char *text, char *why, size_t why_len) {
-    struct kw_seed *list = kw_calloc(KW_SEEDS_MAX, sizeof(*list));
+static int parse_list(struct kw_seed list[KW_SEEDS_MAX], const char *text, char *why, size_t why_len) {
     int count = 0;
-
-    for (const char *at = text ? text : ""; *(at += strspn(at, separators));) {
-        size_t len = strcspn(at, separators);
+    size_t len;
+    for (const char *word; (word = kw_config_list_next(&text, &len));) {
         struct kw_seed seed;
-        if (!parse_one(at, len, &seed)) {
-            snprintf(why, why_len, "'%.*s' is not host:port (for IPv6, use [address]:port)", len > 80 ? 80 : (int)len,
-                     at);
-            goto err_after_list;
-        }
-        at += len;
+        if (!kw_seed_parse(word, len, &seed))
+            return kw_error_explain(KW_EINVALID, why, why_len, "'%.*s' is not host:port (for IPv6, use [address]:port)",
+                                    len > 80 ? 80 : (int)len, word);
         if (listed(list, count, &seed)) continue;
-        if (count == KW_SEEDS_MAX) {
-            snprintf(why, why_len, "more than %d addresses", (int)KW_SEEDS_MAX);
-            goto err_after_list;
-        }
+        if (count == KW_SEEDS_MAX)
+            return kw_error_explain(KW_EINVALID, why, why_len, "more than %d addresses", (int)KW_SEEDS_MAX);
         list[count++] = seed;
     }
-    if (count == 0) {
-        snprintf(why, why_len, "no address given");
-        goto err_after_list;
-    }
-    if (out) {
+    return count ? count : kw_error_explain(KW_EINVALID, why, why_len, "no address given");
+}
+
+int kw_seeds_parse(struct kw_seed **out, const char *text, char *why, size_t why_len) {
+    struct kw_seed *list = kw_calloc(KW_SEEDS_MAX, sizeof(*list));
+    int count = parse_list(list, text ? text : "", why, why_len);
+    if (out && count > 0) {
         *out = list;
     } else {
         kw_free(list);
     }
     return count;
-
-err_after_list:
-    kw_free(list);
-    return KW_EINVALID;
 }

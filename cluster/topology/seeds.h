@@ -4,6 +4,7 @@
 #ifndef KW_CLUSTER_TOPOLOGY_SEEDS_H
 #define KW_CLUSTER_TOPOLOGY_SEEDS_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 enum { KW_SEEDS_MAX = 128, KW_SEED_HOST_MAX = 255 };
@@ -12,6 +13,9 @@ struct kw_seed {
     char host[KW_SEED_HOST_MAX + 1]; /* IPv6 without its brackets */
     unsigned port;
 };
+
+/* Parses one address of `len` bytes. Returns false if it is not host:port. */
+bool kw_seed_parse(const char *at, size_t len, struct kw_seed *seed);
 
 /*
  * Parses a list of seeds, separated by commas or white space. Returns how many there are, at least 1, and a list in

@@ -119,8 +119,7 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
             "stores keys with the same second segment on one shard; define the family before writing its first key";
     }
     kw_str_resp_map(out, resp, 8);
-    kw_str_resp_text(out, "keys");
-    kw_str_resp_text(out, keys.data);
+    kw_str_resp_named_text(out, "keys", keys.data);
     kw_str_resp_text(out, "example");
     kw_str_resp_array(out, 2);
     for (size_t i = 0; i < 2; i++) kw_str_resp_bulk(out, row->examples[i].name, row->examples[i].len);
@@ -128,10 +127,8 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_resp_named_int(out, "refused", (long long)row->refused);
     kw_str_resp_named_int(out, "runs", (long long)row->runs);
     kw_str_resp_named_int(out, "total_us", (long long)row->us);
-    kw_str_resp_text(out, "advice");
-    kw_str_resp_text(out, command.data);
-    kw_str_resp_text(out, "effect");
-    kw_str_resp_text(out, effect);
+    kw_str_resp_named_text(out, "advice", command.data);
+    kw_str_resp_named_text(out, "effect", effect);
     kw_str_deinit(&keys);
     kw_str_deinit(&command);
 }
