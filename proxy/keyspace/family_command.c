@@ -232,8 +232,7 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
     }
     change->run = run;
     size_t len = part->reply.bytes;
-    char *text = kw_malloc(len + 1);
-    kw_outq_peek(&part->reply, text, len);
+    char *text = kw_request_copy_reply(part);
     bool ok = judge_page(worker, change, text, len);
     kw_free(text);
     if (ok && !next_page(worker, change)) return leave_for(worker, parent, DECIDE);

@@ -78,9 +78,7 @@ static void count_transaction(struct kw_link *link, struct kw_request *req, cons
 
 void kw_publish_count(struct kw_link *link, struct kw_request *req) {
     size_t len = req->reply.bytes;
-    char *reply = kw_malloc(len + 1);
-    kw_outq_peek(&req->reply, reply, len);
-    reply[len] = '\0';
+    char *reply = kw_request_copy_reply(req);
     struct kw_str out = {0};
     if (req->skip_total > 0) {
         count_transaction(link, req, reply, len, &out);

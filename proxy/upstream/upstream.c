@@ -173,17 +173,17 @@ static bool has_room(struct kw_node *node) {
     return false;
 }
 
+static void leave_idle(struct kw_link *link) {
+    LIST_REMOVE(link, idle_entry);
+    link->node->idle_private_count--;
+    link->idle_since_us = 0;
+}
+
 struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
-    struct kw_link *link = node->idle_private;
-    while (link && is_outdated(link)) {
-        kw_link_close(link, "no longer needed");
-        link = node->idle_private;
-    }
+    struct kw_link *link;
+    while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");
     if (link) {
-        node->idle_private = link->idle_next;
-        node->idle_private_count--;
-        link->idle_next = NULL;
-        link->idle_since_us = 0;
+        leave_idle(link);
     } else if (may_connect(node) && has_room(node)) {
         link = kw_link_new(node, KW_LINK_PRIVATE);
     }
@@ -229,8 +229,7 @@ void kw_link_put_private(struct kw_link *link) {
         return;
     }
     link->idle_since_us = kw_worker_now_us(link->worker);
-    link->idle_next = node->idle_private;
-    node->idle_private = link;
+    LIST_INSERT_HEAD(&node->idle_private, link, idle_entry);
     node->idle_private_count++;
 }
 
@@ -254,12 +253,7 @@ static void leave_shared(struct kw_link *link) {
 void kw_upstream_forget(struct kw_link *link) {
     struct kw_node *node = link->node;
     leave_shared(link);
-    for (struct kw_link **at = &node->idle_private; *at; at = &(*at)->idle_next) {
-        if (*at != link) continue;
-        *at = link->idle_next;
-        node->idle_private_count--;
-        break;
-    }
+    if (link->idle_since_us) leave_idle(link);
     if (link->prev) {
         link->prev->next = link->next;
     } else {

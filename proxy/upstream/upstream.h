@@ -10,6 +10,7 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "base/buffer.h"
@@ -72,7 +73,7 @@ struct kw_node {
     struct kw_link *links[KW_LINK_SHARED_KINDS][KW_LINKS_MAX]; /* own; by kind, packed */
     unsigned link_count[KW_LINK_SHARED_KINDS];
     unsigned link_turn;
-    struct kw_link *idle_private; /* own; private links that wait for their next client */
+    LIST_HEAD(, kw_link) idle_private; /* own; private links that wait for their next client */
     unsigned idle_private_count;
     struct kw_link *all; /* every link that is not closed */
     bool in_topology;
@@ -124,9 +125,9 @@ enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
 struct kw_link {
     struct kw_stream stream;
     struct kw_worker *worker;
-    struct kw_node *node;        /* borrowed; NULL when the node is gone */
-    struct kw_link *prev, *next; /* node->all */
-    struct kw_link *idle_next;
+    struct kw_node *node;           /* borrowed; NULL when the node is gone */
+    struct kw_link *prev, *next;    /* node->all */
+    LIST_ENTRY(kw_link) idle_entry; /* in node->idle_private while idle_since_us is set */
     struct kw_link *dirty_next;
     enum kw_link_kind kind;
     struct kw_login *login; /* own; NULL: the node has accepted the login, requests may leave */
