@@ -1,7 +1,4 @@
-/*
- * `keyway-cli local up|down|status`: parses the command line into a struct and
- * calls the command. Mistakes are reported with the option's name.
- */
+/* The options and actions of `keyway-cli local`. */
 #include "cli/local/local.h"
 
 #include <string.h>

@@ -86,9 +86,6 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
 int kw_cli_local_metas_remove(const struct kw_cli_local_state *state);
 unsigned kw_cli_local_metas_alive(const struct kw_cli_local_state *state);
 
-/* True when a metadata node lost its data folder after the service was formed: it is never started again. */
-bool kw_cli_local_meta_lost(const struct kw_cli_local_state *state, unsigned index);
-
 /* Gives them the cluster's map, unless they have one. Waits until it is there. */
 int kw_cli_local_attach(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 

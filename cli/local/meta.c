@@ -50,7 +50,8 @@ static int secret_need(const struct kw_cli_local_state *state) {
     return kw_cli_local_private_write(path, text, sizeof(text) - 1);
 }
 
-bool kw_cli_local_meta_lost(const struct kw_cli_local_state *state, unsigned index) {
+/* Returns true if a node lost its data after the service was formed. Such a node is never started again. */
+static bool has_lost_data(const struct kw_cli_local_state *state, unsigned index) {
     if (!state->meta_formed) return false;
     DIR *dir = opendir(kw_cli_local_meta_path(state, index, "data"));
     if (dir == NULL) return errno == ENOENT;
@@ -99,14 +100,14 @@ static int meta_start(struct kw_cli_local_state *state, unsigned index, char *pr
 
 /* Whether this one is to be started: it does not run, and has what it needs. */
 static bool wanting(const struct kw_cli_local_state *state, unsigned index) {
-    return !kw_process_alive(&state->metas[index].process) && !kw_cli_local_meta_lost(state, index);
+    return !kw_process_alive(&state->metas[index].process) && !has_lost_data(state, index);
 }
 
 /* Says which have lost their data. Returns 0, or KW_EIO when the others are too few to go on. */
 static int lost_judge(const struct kw_cli_local_state *state) {
     unsigned lost = 0;
     for (unsigned i = 0; i < state->meta_count; i++) {
-        if (!kw_cli_local_meta_lost(state, i)) continue;
+        if (!has_lost_data(state, i)) continue;
         kw_report_error("Warning: Metadata node %u was not started because its data directory %s is missing or empty. "
                         "A member that has lost its Raft log cannot safely vote.",
                         i + 1, kw_cli_local_meta_path(state, i, "data"));
@@ -190,7 +191,7 @@ static int gave_up(const struct kw_cli_local_state *state, unsigned index, const
 static int out_judge(const struct kw_cli_local_state *state, unsigned index, const bool *out) {
     unsigned left = 0;
     for (unsigned i = 0; i < state->meta_count; i++) left += !out[i];
-    if (kw_cli_local_meta_lost(state, index)) return 0; /* was judged before the start */
+    if (has_lost_data(state, index)) return 0; /* was judged before the start */
     if (!state->meta_formed || left <= state->meta_count / 2) return gave_up(state, index, "exited.", KW_ECLOSED);
     return gave_up(state, index, "exited. The remaining metadata nodes still have a majority.", 0);
 }

@@ -22,7 +22,7 @@
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 
-enum { STOP_TERM_MS = 15000, STOP_KILL_MS = 5000, NAME_MAX_LEN = 32 };
+enum { STOP_TERM_MS = 15000, STOP_KILL_MS = 5000 };
 
 int kw_cli_local_record(const struct kw_cli_local_state *state) {
     int rc = kw_cli_local_state_save(state);

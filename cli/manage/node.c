@@ -1,4 +1,4 @@
-/* `keyway-cli node add|remove`: parses the command line and calls the subcommand. */
+/* The options and actions of `keyway-cli node`. */
 #include "cli/manage/node.h"
 
 #include <string.h>
