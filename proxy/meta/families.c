@@ -9,11 +9,10 @@
 #include <string.h>
 #include <unistd.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
@@ -24,18 +23,12 @@ enum {
     OTHERS_MS = 100, /* another proxy with the same configuration may be about to write it down */
     OTHERS_WAITS = 20,
     LEAVE_MS = 1000,
+    STATE_FIELDS = 5, /* of the reply to FAMILY STATE */
 };
 
 static void act(struct kw_families_follow *follow);
 
 /* ---- Asking. */
-
-bool kw_families_send(struct kw_families_follow *follow, const char *const *argv, size_t argc,
-                      kw_meta_client_reply_fn *fn) {
-    struct kw_meta_client_ask ask = {
-        .argc = argc, .argv = argv, .resp = 2, .repeatable = true, .fn = fn, .ctx = follow};
-    return !follow->closing && kw_meta_client_ask(follow->client, &ask) == 0;
-}
 
 void kw_families_state_deinit(struct kw_families_state *state) {
     kw_free(state->lines);
@@ -56,39 +49,27 @@ static enum kw_family_phase phase_of(const char *text, size_t len) {
     return KW_FAMILIES_SETTLED;
 }
 
-static void read_change(struct kw_families_state *state, const char *text) {
-    const char *next = strchr(text, '\n');
-    state->phase = phase_of(text, next ? (size_t)(next - text) : strlen(text));
-    state->next = kw_strdup(next ? next + 1 : "");
-}
-
-static bool is_state(const redisReply *reply) {
-    static const int types[] = {REDIS_REPLY_INTEGER, REDIS_REPLY_STRING, REDIS_REPLY_INTEGER, REDIS_REPLY_STRING,
-                                REDIS_REPLY_INTEGER};
-    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements != KW_ARRAY_LEN(types)) return false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
-        if (reply->element[i]->type != types[i]) return false;
-    }
-    return true;
-}
-
 bool kw_families_read_state(struct kw_families_state *state, const char *text, size_t len) {
-    redisReader *reader = redisReaderCreate();
-    void *parsed = NULL;
-    bool ok = reader && redisReaderFeed(reader, text, len) == REDIS_OK &&
-              redisReaderGetReply(reader, &parsed) == REDIS_OK && is_state(parsed);
-    if (ok) {
-        const redisReply *reply = parsed;
-        kw_families_state_deinit(state);
-        state->version = (uint64_t)reply->element[0]->integer;
-        state->lines = kw_strdup(reply->element[1]->str);
-        state->change = (uint64_t)reply->element[2]->integer;
-        read_change(state, reply->element[3]->str);
-        state->others = reply->element[4]->integer > 0;
-    }
-    if (parsed) freeReplyObject(parsed);
-    if (reader) redisReaderFree(reader);
-    return ok;
+    struct kw_resp_reader reader = kw_resp_reader_over(text, len);
+    size_t fields = kw_resp_take_array(&reader);
+    long long version = kw_resp_take_integer(&reader);
+    struct kw_arg lines = kw_resp_take_string(&reader);
+    long long change_version = kw_resp_take_integer(&reader);
+    struct kw_arg change = kw_resp_take_string(&reader);
+    long long others = kw_resp_take_integer(&reader);
+    if (reader.failed || fields != STATE_FIELDS) return false;
+
+    /* The change record has the phase on its first line, and then the new families. */
+    const char *end = change.data + strnlen(change.data, change.len);
+    const char *newline = memchr(change.data, '\n', (size_t)(end - change.data));
+    kw_families_state_deinit(state);
+    state->version = (uint64_t)version;
+    state->lines = kw_strndup(lines.data, lines.len);
+    state->change = (uint64_t)change_version;
+    state->phase = phase_of(change.data, (size_t)((newline ? newline : end) - change.data));
+    state->next = newline ? kw_strndup(newline + 1, (size_t)(end - newline - 1)) : kw_strdup("");
+    state->others = others > 0;
+    return true;
 }
 
 static void on_repeat(uv_timer_t *timer) {
@@ -113,9 +94,9 @@ static void on_state(void *ctx, int err, const char *reply, size_t len) {
 }
 
 void kw_families_told(struct kw_families_follow *follow) {
-    const char *argv[] = {"KEYWAY", "FAMILY", "STATE", follow->id};
     follow->ask_again = follow->asked;
-    if (!follow->asked) follow->asked = kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_state);
+    if (follow->asked) return;
+    follow->asked = kw_meta_client_command(follow->client, on_state, follow, "KEYWAY FAMILY STATE %s", follow->id) == 0;
 }
 
 /* ---- The start. */
@@ -136,8 +117,7 @@ void kw_families_unreachable(struct kw_families_follow *follow) {
     open_once(follow);
 }
 
-static void on_removed(void *ctx, int err, const char *reply, size_t len) {
-    (void)ctx, (void)err, (void)reply, (void)len;
+static void on_removed(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     _exit(1);
 }
 
@@ -147,27 +127,25 @@ static void on_leave(uv_timer_t *timer KW_UNUSED) {
 
 /* Ends the process, and says so to the service: otherwise changes would wait for this proxy. */
 static void leave(struct kw_families_follow *follow, const char *why) {
-    const char *argv[] = {"KEYWAY", "PROXY", "REMOVE", follow->id};
     kw_log(KW_LOG_WARNING,
            "Exiting: the configured key families differ from the cluster's (%s). Remove the 'family' lines to use the "
            "cluster's families, and change those with KEYWAY FAMILY SET and KEYWAY FAMILY DEL.",
            why);
     follow->leaving = true;
     uv_timer_start(&follow->repeat, on_leave, LEAVE_MS, 0);
-    kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_removed);
+    kw_meta_client_command(follow->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", follow->id);
 }
 
-static void on_written(void *ctx, int err, const char *reply, size_t len) {
-    (void)err, (void)reply, (void)len;
+static void on_written(void *ctx, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     kw_families_told(ctx); /* whether this proxy was the first one, or another */
 }
 
 /* Nobody has said anything yet. The families of the first proxy become those of the whole. True: it has none. */
 static bool is_first(struct kw_families_follow *follow) {
-    const char *argv[] = {"KEYWAY", "PUT", "families", KW_FAMILIES_ROW, follow->in_force, "EXPECT", "ABSENT"};
     if (!follow->in_force[0]) return true;
     if (follow->judged || !follow->told.others) {
-        kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_written);
+        kw_meta_client_command(follow->client, on_written, follow, "KEYWAY PUT families %s %s EXPECT ABSENT",
+                               KW_FAMILIES_ROW, follow->in_force);
     } else if (follow->waits++ < OTHERS_WAITS) {
         repeat_in(follow, OTHERS_MS);
     } else {
@@ -196,25 +174,12 @@ static bool judge(struct kw_families_follow *follow) {
 
 /* ---- Going along. */
 
-/* The next state tells what has become of it. */
-static void on_said(void *ctx, int err, const char *reply, size_t len) {
-    (void)ctx, (void)err, (void)reply, (void)len;
-}
-
-static void agree(struct kw_families_follow *follow) {
-    char version[KW_FAMILIES_NUMBER];
-    const char *argv[] = {"KEYWAY", "PROXY", "AGREES", follow->id, version};
-    snprintf(version, sizeof(version), "%llu", (unsigned long long)follow->entered);
-    kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_said);
-}
-
 /* Has the change refused: whoever makes it reads why. */
 static void refuse(struct kw_families_follow *follow, const char *why) {
-    char version[KW_FAMILIES_NUMBER], text[512];
-    const char *argv[] = {"KEYWAY", "PUT", "families", KW_FAMILIES_CHANGE, text, "EXPECT", version};
-    snprintf(version, sizeof(version), "%llu", (unsigned long long)follow->entered);
+    char text[512];
     snprintf(text, sizeof(text), "refused: %s", why);
-    kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_said);
+    kw_meta_client_command(follow->client, NULL, NULL, "KEYWAY PUT families %s %s EXPECT %llu", KW_FAMILIES_CHANGE,
+                           text, (unsigned long long)follow->entered);
 }
 
 static void on_entered(void *ctx, const char *why) {
@@ -225,9 +190,8 @@ static void on_entered(void *ctx, const char *why) {
     act(follow);
 }
 
-static void on_changed(void *ctx, const char *why) {
+static void on_changed(void *ctx, const char *why KW_UNUSED) {
     struct kw_families_follow *follow = ctx;
-    (void)why;
     follow->busy = false;
     kw_family_change_applied(follow);
     act(follow);
@@ -254,7 +218,8 @@ static void act(struct kw_families_follow *follow) {
     if (change && follow->entered != told->change) {
         enter(follow, told->phase, told->next, told->change);
     } else if (change && follow->agreed) {
-        agree(follow);
+        kw_meta_client_command(follow->client, NULL, NULL, "KEYWAY PROXY AGREES %s %llu", follow->id,
+                               (unsigned long long)follow->entered);
     } else if (!change && follow->entered) {
         enter(follow, KW_FAMILIES_SETTLED, "", 0);
     }
@@ -283,14 +248,11 @@ struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_met
 
 static void on_closed(uv_handle_t *handle) {
     struct kw_families_follow *follow = handle->data;
-    void (*closed)(void *ctx) = follow->closed;
-    void *ctx = follow->closed_ctx;
     if (--follow->handles) return;
     kw_families_state_deinit(&follow->told);
     kw_free(follow->in_force);
     kw_free(follow->change.next);
     kw_free(follow);
-    closed(ctx);
 }
 
 void kw_families_follow_stop(struct kw_families_follow *follow) {
@@ -299,9 +261,7 @@ void kw_families_follow_stop(struct kw_families_follow *follow) {
     uv_timer_stop(&follow->change.timer);
 }
 
-void kw_families_follow_close(struct kw_families_follow *follow, void (*closed)(void *ctx), void *ctx) {
-    follow->closed = closed;
-    follow->closed_ctx = ctx;
+void kw_families_follow_close(struct kw_families_follow *follow) {
     follow->handles = 2;
     uv_close((uv_handle_t *)&follow->repeat, on_closed);
     uv_close((uv_handle_t *)&follow->change.timer, on_closed);

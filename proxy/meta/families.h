@@ -49,8 +49,8 @@ bool kw_families_are_loaded(const struct kw_families_follow *follow);
 void kw_families_unreachable(struct kw_families_follow *follow);
 /* Asks nothing any more. Before the client is closed. */
 void kw_families_follow_stop(struct kw_families_follow *follow);
-/* After the client is closed. `closed` runs from the loop, when the memory is freed. */
-void kw_families_follow_close(struct kw_families_follow *follow, void (*closed)(void *ctx), void *ctx);
+/* Call it after the client has closed. The loop frees the memory. */
+void kw_families_follow_close(struct kw_families_follow *follow);
 
 /* ---- Changes that begin here: family_change.c. One at a time. */
 

@@ -11,7 +11,6 @@
 #define KW_FAMILIES_WATCHING "watch"
 #define KW_FAMILIES_HOLDING  "hold"
 #define KW_FAMILIES_FORCING  "force"
-#define KW_FAMILIES_NUMBER   24
 
 /* What the service says. */
 struct kw_families_state {
@@ -58,13 +57,8 @@ struct kw_families_follow {
     struct kw_family_change change;
     unsigned handles; /* that are not closed yet */
     bool closing;
-    void (*closed)(void *ctx);
-    void *closed_ctx;
 };
 
-/* Sends a command of texts. False: no node can be asked, and `fn` never runs. */
-bool kw_families_send(struct kw_families_follow *follow, const char *const *argv, size_t argc,
-                      kw_meta_client_reply_fn *fn);
 /* Reads the reply to FAMILY STATE. False: it is an error, or has another form. */
 bool kw_families_read_state(struct kw_families_state *state, const char *reply, size_t len);
 void kw_families_state_deinit(struct kw_families_state *state);

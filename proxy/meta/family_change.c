@@ -11,14 +11,15 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/resp/reader.h"
 #include "proxy/meta/families_internal.h"
-#include "raft/client/meta_frame.h"
 
 enum {
     ASK_MS = 5,
     IDLE_MS = 500,
     WATCH_MS = 5 * 1000, /* writes from before have to end */
     HOLD_MS = 3 * 1000,  /* all clients wait meanwhile */
+    VERSION_SIZE = 24,
 };
 
 const char kw_family_change_met_another[] = "Another key family change is in progress. Try again.";
@@ -33,17 +34,16 @@ static void ask_in(struct kw_families_follow *follow, uint64_t ms) {
     if (!follow->closing) uv_timer_start(&follow->change.timer, on_timer, ms, 0);
 }
 
-static void on_dropped(void *ctx, int err, const char *reply, size_t len) {
-    (void)ctx, (void)err, (void)reply, (void)len; /* otherwise the leader takes it back */
-}
-
 void kw_family_change_drop(struct kw_families_follow *follow) {
     struct kw_family_change *change = &follow->change;
-    char version[KW_FAMILIES_NUMBER];
-    const char *argv[] = {"KEYWAY", "DELETE", "families", KW_FAMILIES_CHANGE, "EXPECT", version};
-    snprintf(version, sizeof(version), "%" PRIu64, change->version);
     uv_timer_stop(&change->timer);
-    if (change->version) kw_families_send(follow, argv, KW_ARRAY_LEN(argv) - (change->refused ? 2 : 0), on_dropped);
+    /* If this fails, the leader removes the record. A proxy that refuses has changed its version. */
+    if (change->version) {
+        kw_meta_client_command(follow->client, NULL, NULL,
+                               change->refused ? "KEYWAY DELETE families %s"
+                                               : "KEYWAY DELETE families %s EXPECT %" PRIu64,
+                               KW_FAMILIES_CHANGE, change->version);
+    }
     change->version = 0;
     change->step = KW_CHANGE_NONE;
 }
@@ -102,36 +102,20 @@ static void on_outcome(void *ctx, int err, const char *reply, size_t len) {
     kw_families_state_deinit(&state);
 }
 
-static void on_committed(void *ctx, int err, const char *reply, size_t len) {
+static void on_committed(void *ctx, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_families_follow *follow = ctx;
-    const char *argv[] = {"KEYWAY", "FAMILY", "STATE", follow->id};
-    (void)err, (void)reply, (void)len;
-    if (follow->closing || !kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_outcome))
+    if (kw_meta_client_command(follow->client, on_outcome, follow, "KEYWAY FAMILY STATE %s", follow->id))
         fail_text(follow, "Lost the connection to the metadata service. The change may or may not have been applied.");
 }
 
 static void commit(struct kw_families_follow *follow) {
     struct kw_family_change *change = &follow->change;
-    char before[KW_FAMILIES_NUMBER], phase[KW_FAMILIES_NUMBER];
-    const char *argv[] = {"KEYWAY",
-                          "GROUP",
-                          "6",
-                          "PUT",
-                          "families",
-                          KW_FAMILIES_ROW,
-                          change->next,
-                          "EXPECT",
-                          change->from ? before : "ABSENT",
-                          "5",
-                          "DELETE",
-                          "families",
-                          KW_FAMILIES_CHANGE,
-                          "EXPECT",
-                          phase};
-    snprintf(before, sizeof(before), "%" PRIu64, change->from);
-    snprintf(phase, sizeof(phase), "%" PRIu64, change->version);
+    char before[VERSION_SIZE] = "ABSENT";
+    if (change->from) snprintf(before, sizeof(before), "%" PRIu64, change->from);
     change->step = KW_CHANGE_COMMITS;
-    if (!kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_committed))
+    if (kw_meta_client_command(follow->client, on_committed, follow,
+                               "KEYWAY GROUP 6 PUT families %s %s EXPECT %s 5 DELETE families %s EXPECT %" PRIu64,
+                               KW_FAMILIES_ROW, change->next, before, KW_FAMILIES_CHANGE, change->version))
         fail_text(follow, "The metadata service is unreachable.");
 }
 
@@ -196,11 +180,9 @@ static void on_asked(void *ctx, int err, const char *reply, size_t len) {
 
 static void ask(struct kw_families_follow *follow) {
     struct kw_family_change *change = &follow->change;
-    char version[KW_FAMILIES_NUMBER];
-    const char *argv[] = {"KEYWAY", "FAMILY", "AGREED", version};
-    snprintf(version, sizeof(version), "%" PRIu64, change->version);
     if (change->asked) return;
-    change->asked = kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_asked);
+    change->asked =
+        kw_meta_client_command(follow->client, on_asked, follow, "KEYWAY FAMILY AGREED %" PRIu64, change->version) == 0;
     if (!change->asked) wait_for(follow, "", 0);
 }
 
@@ -210,7 +192,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
     if (follow->closing || change->step != KW_CHANGE_WRITES) return;
     if (err) {
         fail_text(follow, kw_error_text(err));
-    } else if (kw_meta_is_error(reply, len, "CONFLICT")) {
+    } else if (kw_resp_is_error(reply, len, "CONFLICT")) {
         fail_text(follow, kw_family_change_met_another);
     } else if (reply[0] != ':') {
         fail(follow, reply + 1, len - 1);
@@ -224,21 +206,17 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
 /* Writes the phase. It replaces the one before, if there is one. */
 static void write_phase(struct kw_families_follow *follow, enum kw_family_phase phase) {
     struct kw_family_change *change = &follow->change;
-    char version[KW_FAMILIES_NUMBER];
-    struct kw_str text = {0};
+    char version[VERSION_SIZE] = "ABSENT";
     const char *word = phase == KW_FAMILIES_WATCHED ? KW_FAMILIES_WATCHING
                        : phase == KW_FAMILIES_HELD  ? KW_FAMILIES_HOLDING
                                                     : KW_FAMILIES_FORCING;
-    kw_str_printf(&text, "%s\n%s", word, change->next);
-    const char *argv[] = {
-        "KEYWAY", "PUT", "families", KW_FAMILIES_CHANGE, text.data, "EXPECT", change->version ? version : "ABSENT"};
-    snprintf(version, sizeof(version), "%" PRIu64, change->version);
+    if (change->version) snprintf(version, sizeof(version), "%" PRIu64, change->version);
     change->phase = phase;
     change->step = KW_CHANGE_WRITES;
     change->began_ms = kw_clock_ms();
-    if (!kw_families_send(follow, argv, KW_ARRAY_LEN(argv), on_written))
+    if (kw_meta_client_command(follow->client, on_written, follow, "KEYWAY PUT families %s %s\n%s EXPECT %s",
+                               KW_FAMILIES_CHANGE, word, change->next, version))
         fail_text(follow, "The metadata service is unreachable. No changes were made.");
-    kw_str_deinit(&text);
 }
 
 void kw_family_change_watch(struct kw_families_follow *follow, const char *from, const char *lines,

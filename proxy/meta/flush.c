@@ -4,10 +4,7 @@
  */
 #include "proxy/meta/flush.h"
 
-#include <stdio.h>
-
 #include "base/alloc.h"
-#include "base/base.h"
 #include "lua/registry/scripts.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -24,27 +21,9 @@ struct kw_flush {
     bool asking;      /* the workers */
     uint64_t asked;   /* the version that `asking` is about */
     uv_timer_t again;
-    void (*closed)(void *ctx);
-    void *closed_ctx;
 };
 
 static void ask_workers(struct kw_flush *flush);
-
-static void on_answer(void *ctx, int err, const char *reply, size_t len) {
-    (void)ctx;
-    (void)err;
-    (void)reply;
-    (void)len; /* without the answer the leader waits a second and goes on */
-}
-
-static void acknowledge(struct kw_flush *flush) {
-    char version[24];
-    const char *argv[] = {"KEYWAY", "PROXY", "FLUSHED", flush->id, version};
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_answer};
-    snprintf(version, sizeof(version), "%llu", (unsigned long long)flush->version);
-    kw_meta_client_ask(flush->client, &ask);
-}
 
 static void on_again(uv_timer_t *timer) {
     ask_workers(timer->data);
@@ -53,11 +32,13 @@ static void on_again(uv_timer_t *timer) {
 static void on_asked(void *ctx, bool settled) {
     struct kw_flush *flush = ctx;
     flush->asking = false;
-    if (flush->closed) return;
+    if (uv_is_closing((uv_handle_t *)&flush->again)) return;
     if (flush->asked != flush->version) {
         ask_workers(flush);
     } else if (settled) {
-        acknowledge(flush);
+        /* Without this acknowledgment, the leader continues after a second. */
+        kw_meta_client_command(flush->client, NULL, NULL, "KEYWAY PROXY FLUSHED %s %llu", flush->id,
+                               (unsigned long long)flush->version);
     } else {
         uv_timer_start(&flush->again, on_again, WRITTEN_MS, 0);
     }
@@ -94,15 +75,9 @@ struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct 
 }
 
 static void on_closed(uv_handle_t *timer) {
-    struct kw_flush *flush = timer->data;
-    void (*closed)(void *ctx) = flush->closed;
-    void *ctx = flush->closed_ctx;
-    kw_free(flush);
-    closed(ctx);
+    kw_free(timer->data);
 }
 
-void kw_flush_close(struct kw_flush *flush, void (*closed)(void *ctx), void *ctx) {
-    flush->closed = closed;
-    flush->closed_ctx = ctx;
+void kw_flush_close(struct kw_flush *flush) {
     uv_close((uv_handle_t *)&flush->again, on_closed);
 }

@@ -16,7 +16,7 @@ struct kw_server;
 struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct kw_meta_client *client, const char *id);
 /* The service tells of a flush, which may be one from before. */
 void kw_flush_told(struct kw_flush *flush, uint64_t version);
-/* After the workers have ended. `closed` runs from the loop, when the memory is freed. */
-void kw_flush_close(struct kw_flush *flush, void (*closed)(void *ctx), void *ctx);
+/* After the workers have ended. The loop frees the memory. */
+void kw_flush_close(struct kw_flush *flush);
 
 #endif

@@ -14,6 +14,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
+#include "base/resp/reader.h"
 #include "base/warning.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/family.h"
@@ -26,8 +27,7 @@
 #include "proxy/meta/flush.h"
 #include "proxy/meta/live.h"
 #include "proxy/request/durable.h"
-#include "raft/client/meta_frame.h"
-#include "raft/client/meta_guard.h"
+#include "raft/client/meta_link.h"
 #include "raft/state/emulation/emulation.h"
 
 enum {
@@ -137,11 +137,10 @@ static void on_cross_slot(void *ctx, int err, const char *reply, size_t len) {
 }
 
 static void read_cross_slot(struct kw_follow *follow) {
-    static const char *const argv[] = {"KEYWAY", "GET", "families", KW_CROSS_SLOT_KEY};
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_cross_slot, .ctx = follow};
     follow->cross_slot_stale = true;
-    if (follow->cross_slot_asked || follow->closed || kw_meta_client_ask(follow->client, &ask)) return;
+    if (follow->cross_slot_asked || follow->closed) return;
+    if (kw_meta_client_command(follow->client, on_cross_slot, follow, "KEYWAY GET families %s", KW_CROSS_SLOT_KEY))
+        return;
     follow->cross_slot_asked = true;
     follow->cross_slot_stale = false;
 }
@@ -173,10 +172,7 @@ static void on_map(void *ctx, struct kw_map *map) {
 
 static void on_again(uv_timer_t *timer);
 
-static void on_fence_told(void *ctx, int err, const char *reply, size_t len) {
-    (void)ctx;
-    (void)reply;
-    (void)len;
+static void on_fence_told(void *ctx KW_UNUSED, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     /* Without the answer the leader waits a few seconds and goes on. */
     if (err) kw_log(KW_LOG_VERBOSE, "Cannot acknowledge a fence to the metadata leader: %s.", kw_error_text(err));
 }
@@ -184,17 +180,13 @@ static void on_fence_told(void *ctx, int err, const char *reply, size_t len) {
 /* No worker sends to the node what may not go there any more. */
 static void on_fence_in_force(void *ctx, bool settled) {
     struct kw_follow *follow = ctx;
-    char version[24];
-    const char *argv[] = {"KEYWAY", "PROXY", "FENCED", follow->id, version};
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_fence_told, .ctx = follow};
     if (--follow->barriers > 0 || !follow->published || follow->closed || !follow->fence) return;
     if (!settled) {
         uv_timer_start(&follow->again, on_again, CONFIRMED_MS, 0);
         return;
     }
-    snprintf(version, sizeof(version), "%llu", (unsigned long long)follow->fence);
-    kw_meta_client_ask(follow->client, &ask);
+    kw_meta_client_command(follow->client, on_fence_told, NULL, "KEYWAY PROXY FENCED %s %llu", follow->id,
+                           (unsigned long long)follow->fence);
 }
 
 static void on_fence_published(void *ctx) {
@@ -209,19 +201,17 @@ static void on_again(uv_timer_t *timer) {
     on_fence_published(timer->data);
 }
 
-static void on_fence(void *ctx, uint64_t version, const char *id, bool planned) {
-    struct kw_follow *follow = ctx;
+/* An empty node ID lifts the fence. A planned fence holds back only the writes that replicas must confirm. */
+static void on_fence(struct kw_follow *follow, const struct kw_meta_push *push) {
+    char id[KW_TOPO_ID_LEN + 1] = "";
+    uint64_t version = push->number;
+    bool planned = push->kind == KW_META_PUSH_LEAVING;
+    if (push->bytes.len < sizeof(id)) memcpy(id, push->bytes.data, push->bytes.len);
     if (!version && !follow->fence) return;
     follow->fence = version;
     follow->published = false;
     uv_timer_stop(&follow->again);
     kw_discovery_fence(follow->discovery, id, planned, version ? on_fence_published : NULL, follow);
-}
-
-/* ---- flushes of scripts ---- */
-
-static void on_flush(void *ctx, uint64_t version) {
-    kw_flush_told(((struct kw_follow *)ctx)->flush, version);
 }
 
 /* ---- slots that move ---- */
@@ -230,8 +220,7 @@ static void on_moved(uv_timer_t *timer) {
     atomic_store_explicit(&((struct kw_follow *)timer->data)->server->move, 0, memory_order_relaxed);
 }
 
-static void on_move(void *ctx, uint32_t name) {
-    struct kw_follow *follow = ctx;
+static void on_move(struct kw_follow *follow, uint32_t name) {
     uv_timer_stop(&follow->moved);
     if (name)
         atomic_store_explicit(&follow->server->move, name, memory_order_relaxed);
@@ -257,7 +246,7 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
     struct kw_follow *follow = ctx;
     unsigned level = follow->durable_sent;
     follow->durable_sent = 0;
-    if (err || (reply[0] == '-' && !kw_meta_is_error(reply, len, "CONFLICT"))) {
+    if (err || (reply[0] == '-' && !kw_resp_is_error(reply, len, "CONFLICT"))) {
         follow->durable_stale = true; /* retried with the next heartbeat */
     } else {
         follow->server->durable_recorded = level;
@@ -270,35 +259,17 @@ void kw_follow_record_durable(struct kw_follow *follow) {
     if (level == follow->server->durable_recorded && !follow->durable_stale) return;
     char key[KW_DURABLE_KEY_SIZE];
     snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
-    const char *argv[] = {"KEYWAY", "PUT", "families", key, "promised", "EXPECT", "ABSENT"};
-    struct kw_meta_client_ask ask = {.argc = KW_ARRAY_LEN(argv),
-                                     .argv = argv,
-                                     .resp = 2,
-                                     .repeatable = true,
-                                     .fn = on_durable_recorded,
-                                     .ctx = follow};
-    if (kw_meta_client_ask(follow->client, &ask)) return;
+    if (kw_meta_client_command(follow->client, on_durable_recorded, follow,
+                               "KEYWAY PUT families %s promised EXPECT ABSENT", key))
+        return;
     follow->durable_sent = level;
     follow->durable_stale = false;
 }
 
 /* ---- families ---- */
 
-static void on_families(void *ctx) {
-    ((struct kw_follow *)ctx)->durable_stale = true;
-    kw_families_told(((struct kw_follow *)ctx)->families);
-    read_cross_slot(ctx);
-}
-
 struct kw_families_follow *kw_follow_families(struct kw_follow *follow) {
     return follow->families;
-}
-
-/* ---- users ---- */
-
-static void on_users(void *ctx) {
-    struct kw_follow *follow = ctx;
-    follow->on_users(follow->server->keeper);
 }
 
 /* ---- cluster-wide settings ---- */
@@ -307,7 +278,7 @@ static void ask_settings(struct kw_follow *follow);
 
 /* A change of the settings, by this or another proxy, has them read again; so has a new link. */
 static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
-    if (!err && (reply[0] != '-' || kw_meta_is_error(reply, len, "CONFLICT"))) return;
+    if (!err && (reply[0] != '-' || kw_resp_is_error(reply, len, "CONFLICT"))) return;
     kw_log(KW_LOG_WARNING, "Cannot register this proxy's '%s' setting with the metadata service yet: %.*s",
            KW_RECIPE_PREFIX_SETTING, err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
 }
@@ -316,10 +287,8 @@ static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply
 static void register_prefix(struct kw_follow *follow) {
     char *value = kw_live_unsaid(follow->live, KW_RECIPE_PREFIX_SETTING, "");
     if (!value) return;
-    const char *argv[] = {"KEYWAY", "PUT", "config", KW_RECIPE_PREFIX_SETTING, value, "EXPECT", "ABSENT"};
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_prefix_registered};
-    kw_meta_client_ask(follow->client, &ask);
+    kw_meta_client_command(follow->client, on_prefix_registered, NULL, "KEYWAY PUT config %s %s EXPECT ABSENT",
+                           KW_RECIPE_PREFIX_SETTING, value);
     kw_free(value);
 }
 
@@ -345,15 +314,9 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
 }
 
 static void ask_settings(struct kw_follow *follow) {
-    static const char *const argv[] = {"KEYWAY", "SCAN", "config", "0", "COUNT", "1000"};
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 2, .repeatable = true, .fn = on_settings, .ctx = follow};
     follow->ask_again = follow->asked;
-    if (!follow->asked) follow->asked = kw_meta_client_ask(follow->client, &ask) == 0;
-}
-
-static void on_config(void *ctx) {
-    ask_settings(ctx);
+    if (follow->asked) return;
+    follow->asked = kw_meta_client_command(follow->client, on_settings, follow, "KEYWAY SCAN config 0 COUNT 1000") == 0;
 }
 
 void kw_follow_settings(struct kw_follow *follow) {
@@ -392,7 +355,7 @@ static void on_facts(void *ctx, const struct kw_meta_client_facts *facts) {
     uv_mutex_lock(&follow->lock);
     follow->facts = *facts;
     uv_mutex_unlock(&follow->lock);
-    if (found_empty) on_users(follow); /* before kw_families_unreachable() admits clients */
+    if (found_empty) follow->on_users(follow->server->keeper); /* before kw_families_unreachable() admits clients */
     if (facts->up) kw_follow_record_durable(follow);
     if (facts->up && follow->cross_slot_stale) read_cross_slot(follow);
     publish_cross_slot(follow);
@@ -409,7 +372,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
         kw_log(follow->down || !follow->followed ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "%s to metadata node %s.",
                follow->down ? "Reconnected" : "Connected", facts->node);
         follow->followed = true;
-        on_users(follow);
+        follow->on_users(follow->server->keeper);
         kw_families_told(follow->families);
         follow->down = false;
         publish_cross_slot(follow);
@@ -430,9 +393,23 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_facts *facts
     follow->believed = false;
 }
 
-static void on_report(void *ctx) {
+static void on_push(void *ctx, const struct kw_meta_push *push) {
     struct kw_follow *follow = ctx;
-    follow->on_report(follow->report_ctx);
+    switch (push->kind) {
+    case KW_META_PUSH_FENCE:
+    case KW_META_PUSH_LEAVING: on_fence(follow, push); break;
+    case KW_META_PUSH_CONFIG: ask_settings(follow); break;
+    case KW_META_PUSH_REPORT: follow->on_report(follow->report_ctx); break;
+    case KW_META_PUSH_FLUSH: kw_flush_told(follow->flush, push->number); break;
+    case KW_META_PUSH_MOVE: on_move(follow, (uint32_t)push->number); break;
+    case KW_META_PUSH_USERS: follow->on_users(follow->server->keeper); break;
+    case KW_META_PUSH_FAMILIES:
+        follow->durable_stale = true;
+        kw_families_told(follow->families);
+        read_cross_slot(follow);
+        break;
+    default: break;
+    }
 }
 
 bool kw_follow_has_leader(const struct kw_follow *follow) {
@@ -489,13 +466,7 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
         .on_map = on_map,
         .on_link = on_link,
         .on_facts = on_facts,
-        .on_fence = on_fence,
-        .on_config = on_config,
-        .on_report = on_report,
-        .on_flush = on_flush,
-        .on_move = on_move,
-        .on_families = on_families,
-        .on_users = on_users,
+        .on_push = on_push,
         .ctx = follow,
     };
     kw_meta_guard_set(opts->has_seeds ? KW_META_GUARD_UNDECIDED : KW_META_GUARD_ON);
@@ -534,19 +505,11 @@ static void on_again_closed(uv_handle_t *timer) {
     uv_close((uv_handle_t *)&((struct kw_follow *)timer->data)->moved, on_timer_closed);
 }
 
-static void on_families_closed(void *ctx) {
-    struct kw_follow *follow = ctx;
-    uv_close((uv_handle_t *)&follow->again, on_again_closed);
-}
-
-static void on_flush_closed(void *ctx) {
-    struct kw_follow *follow = ctx;
-    kw_families_follow_close(follow->families, on_families_closed, follow);
-}
-
 static void on_closed(void *ctx) {
     struct kw_follow *follow = ctx;
-    kw_flush_close(follow->flush, on_flush_closed, follow);
+    kw_flush_close(follow->flush);
+    kw_families_follow_close(follow->families);
+    uv_close((uv_handle_t *)&follow->again, on_again_closed);
 }
 
 void kw_follow_close(struct kw_follow *follow, void (*closed)(void *ctx), void *ctx) {

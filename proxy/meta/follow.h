@@ -58,7 +58,7 @@ struct kw_families_follow *kw_follow_families(struct kw_follow *follow);
 /* Whether a node is followed that knows a leader. Main thread. */
 bool kw_follow_has_leader(const struct kw_follow *follow);
 
-/* Decides from a new topology whether an empty service is acceptable (raft/client/meta_guard.h). Main thread. */
+/* Decides from a new topology whether an empty service is acceptable (raft/client/meta_link.h). Main thread. */
 void kw_follow_topology(const struct kw_topology *topology);
 
 /* Returns true while the service is rejected because it is empty. Main thread. */

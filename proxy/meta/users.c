@@ -9,9 +9,9 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/random.h"
+#include "base/resp/reader.h"
 #include "proxy/meta/follow.h"
 #include "proxy/meta/live.h"
-#include "raft/client/meta_frame.h"
 
 static const char key[] = "of-all-proxies";
 static const char no_leader[] =
@@ -67,7 +67,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
         record->written(record, 0, NULL);
     } else {
         snprintf(refusal, sizeof(refusal), "%.*s", (int)len - 3, reply + 1);
-        record->written(record, kw_meta_is_error(reply, len, "CONFLICT") ? KW_ECONFLICT : KW_EINVALID, refusal);
+        record->written(record, kw_resp_is_error(reply, len, "CONFLICT") ? KW_ECONFLICT : KW_EINVALID, refusal);
     }
 }
 

@@ -9,12 +9,11 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/queue.h>
 
 #include "raft/client/meta_client.h"
 
 enum kw_meta_call_kind {
-    KW_META_CALL_HELLO,
-    KW_META_CALL_INITIALIZED,
     KW_META_CALL_WATCH,
     KW_META_CALL_STATUS,
     KW_META_CALL_REGISTER,
@@ -23,10 +22,9 @@ enum kw_meta_call_kind {
 };
 
 struct kw_meta_call {
-    struct kw_meta_call *next;
+    TAILQ_ENTRY(kw_meta_call) entry;
     enum kw_meta_call_kind kind;
-    char *frame; /* own; RESP */
-    size_t len;
+    struct kw_str frame;         /* own; RESP */
     kw_meta_client_reply_fn *fn; /* NULL: the caller was answered already */
     void *ctx;
     uint64_t deadline_ms;
@@ -36,22 +34,13 @@ struct kw_meta_call {
     unsigned moves;    /* how often it was answered NOTLEADER */
 };
 
-struct kw_meta_call_list {
-    struct kw_meta_call *head, **tail;
-};
+TAILQ_HEAD(kw_meta_call_list, kw_meta_call);
 
 struct kw_meta_calls {
     struct kw_meta_call_list sent, waiting;
     unsigned asks; /* of both that have not been answered */
 };
 
-void kw_meta_calls_init(struct kw_meta_calls *calls);
-
-/* A call in RESP; argv_len may be NULL. */
-struct kw_meta_call *kw_meta_call_new(enum kw_meta_call_kind kind, size_t argc, const char *const *argv,
-                                      const size_t *argv_len);
-
-void kw_meta_calls_append(struct kw_meta_call_list *list, struct kw_meta_call *call);
 struct kw_meta_call *kw_meta_calls_take(struct kw_meta_call_list *list); /* the first; NULL: none */
 
 /* Answers the call and frees it; it is in no list. */

@@ -24,12 +24,11 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/backoff.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "cluster/topology/lease.h"
 #include "raft/client/meta_calls.h"
-#include "raft/client/meta_frame.h"
-#include "raft/client/meta_guard.h"
 #include "raft/client/meta_link.h"
-#include "raft/client/meta_nodes.h"
 
 enum {
     BACKOFF_MIN_MS = 50,
@@ -50,7 +49,6 @@ enum {
     UNANSWERED_MS = 10 * 1000, /* beyond its time a command may stay unanswered before the link is given up */
     LEAVE_MS = 300,
     MOVES_MAX = 3, /* of one command */
-    VERSION_SIZE = 24,
 };
 
 enum state { WAITING, CONNECTING, GREETING, FOLLOWING, LEAVING, CLOSED };
@@ -60,7 +58,8 @@ struct kw_meta_client {
     struct kw_meta_client_options opts; /* its texts are not used */
     char *secret;                       /* own; NULL: none */
     char *id, *address, *proxy_version; /* own; id NULL: does not register */
-    char *settings;                     /* own; its report on cluster-wide settings; NULL: none */
+    unsigned workers;
+    char *settings; /* own; its report on cluster-wide settings; NULL: none */
     struct kw_meta_nodes nodes;
     struct kw_meta_calls calls;
     uv_timer_t timer;
@@ -118,7 +117,8 @@ static uint64_t next_due(const struct kw_meta_client *c) {
     if (c->state != FOLLOWING) return earlier(due, c->due_ms);
     due = earlier(due, silent_due_ms(c) + (c->silent ? SECOND_LOOK_MS : 0));
     due = earlier(due, c->register_due_ms);
-    if (c->calls.sent.head) due = earlier(due, c->calls.sent.head->deadline_ms + UNANSWERED_MS);
+    const struct kw_meta_call *oldest = TAILQ_FIRST(&c->calls.sent);
+    if (oldest) due = earlier(due, oldest->deadline_ms + UNANSWERED_MS);
     if (c->leaderless_due_ms) due = earlier(due, c->leaderless_due_ms);
     if (c->move_to >= 0) {
         uint64_t now = kw_clock_ms();
@@ -136,57 +136,52 @@ static void arm(struct kw_meta_client *c) {
 
 /* ---- sending ---- */
 
-static uint64_t ask_timeout(const struct kw_meta_client *c) {
-    return c->opts.ask_timeout_ms;
+/* The caller appends the command to `frame`. */
+static struct kw_meta_call *new_call(const struct kw_meta_client *c, enum kw_meta_call_kind kind) {
+    struct kw_meta_call *call = kw_calloc(1, sizeof(*call));
+    call->kind = kind;
+    call->deadline_ms = kw_clock_ms() + c->opts.ask_timeout_ms;
+    return call;
 }
 
 static int send_call(struct kw_meta_client *c, struct kw_meta_call *call) {
-    int err = kw_meta_link_send(c->link, call->frame, call->len);
-    if (err == 0) kw_meta_calls_append(&c->calls.sent, call);
+    int err = kw_meta_link_send(c->link, call->frame.data, call->frame.len);
+    if (err == 0) TAILQ_INSERT_TAIL(&c->calls.sent, call, entry);
     return err;
 }
 
 /* Sends a command of the client itself. A node that does not read it will be noticed by its silence. */
-static void say(struct kw_meta_client *c, enum kw_meta_call_kind kind, size_t argc, const char *const *argv) {
-    struct kw_meta_call *call = kw_meta_call_new(kind, argc, argv, NULL);
-    call->deadline_ms = kw_clock_ms() + ask_timeout(c);
+KW_PRINTF(3, 4) static void say(struct kw_meta_client *c, enum kw_meta_call_kind kind, const char *format, ...) {
+    struct kw_meta_call *call = new_call(c, kind);
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&call->frame, 0, format, values);
+    va_end(values);
     if (send_call(c, call) != 0) kw_meta_call_finish(&c->calls, call, KW_ELIMIT, NULL, 0);
 }
 
 static void say_watch(struct kw_meta_client *c, bool anew) {
-    char version[VERSION_SIZE];
-    const char *argv[] = {"KEYWAY", "WATCH", "VERSION", version};
     /* After a long absence the service may have been restored from a backup: its versions are not comparable then. */
-    bool held = !anew && !c->told_down && c->map && c->map->version > 0;
-    snprintf(version, sizeof(version), "%llu", held ? (unsigned long long)c->map->version : 0ULL);
-    say(c, KW_META_CALL_WATCH, held ? 4 : 2, argv);
-}
-
-static void say_status(struct kw_meta_client *c) {
-    static const char *const argv[] = {"KEYWAY", "STATUS"};
-    if (c->status_sent) return;
-    c->status_sent = true;
-    say(c, KW_META_CALL_STATUS, KW_ARRAY_LEN(argv), argv);
+    unsigned long long held = !anew && !c->told_down && c->map ? c->map->version : 0;
+    say(c, KW_META_CALL_WATCH, held ? "KEYWAY WATCH VERSION %llu" : "KEYWAY WATCH", held);
 }
 
 static void say_register(struct kw_meta_client *c) {
-    char address[KW_META_CLIENT_ADDRESS_SIZE + 16], host[64], workers[16], version[VERSION_SIZE];
+    char address[KW_META_CLIENT_ADDRESS_SIZE + 16], host[64] = "";
     if (!c->id || c->register_sent) return;
-    host[0] = '\0';
     if (c->address[0] == ':') kw_meta_link_local_host(c->link, host, sizeof(host));
     snprintf(address, sizeof(address), strchr(host, ':') ? "[%s]%s" : "%s%s", host, c->address);
-    snprintf(workers, sizeof(workers), "%u", c->opts.identity->workers);
-    snprintf(version, sizeof(version), "%llu", (unsigned long long)c->facts.map_version);
-    const char *argv[] = {"KEYWAY",         "PROXY", "REGISTER", c->id,      address,
-                          c->proxy_version, workers, version,    c->settings};
     c->register_sent = true;
-    say(c, KW_META_CALL_REGISTER, KW_ARRAY_LEN(argv) - !c->settings, argv);
+    say(c, KW_META_CALL_REGISTER,
+        c->settings ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu", c->id,
+        address, c->proxy_version, c->workers, (unsigned long long)c->facts.map_version, c->settings);
 }
 
 static void sign_of_life(struct kw_meta_client *c) {
     c->register_due_ms = kw_clock_ms() + c->opts.register_ms;
     say_register(c);
-    say_status(c);
+    if (!c->status_sent) say(c, KW_META_CALL_STATUS, "KEYWAY STATUS");
+    c->status_sent = true;
 }
 
 /* Sends what waits, unless the link is about to move. */
@@ -315,48 +310,27 @@ static void note_leader(struct kw_meta_client *c, const struct kw_meta_push *pus
     }
 }
 
-static void on_fence(struct kw_meta_client *c, const struct kw_meta_push *push) {
-    char id[KW_TOPO_ID_LEN + 1] = "";
-    if (push->bytes.len < sizeof(id)) memcpy(id, push->bytes.data, push->bytes.len);
-    if (c->opts.on_fence) c->opts.on_fence(c->opts.ctx, push->number, id, push->kind == KW_META_PUSH_LEAVING);
+/* Acts on whatever the latest input has made possible. */
+static void after_input(struct kw_meta_client *c) {
+    move_if_due(c);
+    flush(c);
+    arm(c);
 }
 
-static void on_push(struct kw_meta_client *c, const char *bytes, size_t len) {
-    struct kw_meta_push push;
-    if (kw_meta_push_parse(&push, bytes, len) != 0) {
-        lose(c, KW_EPROTOCOL, "received a malformed push message");
-        return;
-    }
-    switch (push.kind) {
-    case KW_META_PUSH_MAP:
-    case KW_META_PUSH_DIFF: on_map_push(c, &push); break;
-    case KW_META_PUSH_ALIVE:
-        note_leader(c, &push);
+static void on_push(void *ctx, const struct kw_meta_push *push) {
+    struct kw_meta_client *c = ctx;
+    if (c->state == LEAVING) return;
+    c->silent = false;
+    c->pushed_ms = c->facts.last_seen_ms = kw_clock_ms();
+    if (push->kind == KW_META_PUSH_MAP || push->kind == KW_META_PUSH_DIFF) {
+        on_map_push(c, push);
+    } else if (push->kind == KW_META_PUSH_ALIVE) {
+        note_leader(c, push);
         tell_facts(c);
-        break;
-    case KW_META_PUSH_CONFIG:
-        if (c->opts.on_config) c->opts.on_config(c->opts.ctx);
-        break;
-    case KW_META_PUSH_REPORT:
-        if (c->opts.on_report) c->opts.on_report(c->opts.ctx);
-        break;
-    case KW_META_PUSH_FLUSH:
-        if (c->opts.on_flush) c->opts.on_flush(c->opts.ctx, push.number);
-        break;
-    case KW_META_PUSH_FAMILIES:
-        if (c->opts.on_families) c->opts.on_families(c->opts.ctx);
-        break;
-    case KW_META_PUSH_USERS:
-        if (c->opts.on_users) c->opts.on_users(c->opts.ctx);
-        break;
-    case KW_META_PUSH_MOVE:
-        if (c->opts.on_move) c->opts.on_move(c->opts.ctx, (uint32_t)push.number);
-        break;
-    case KW_META_PUSH_FENCE:
-    case KW_META_PUSH_LEAVING: on_fence(c, &push); break;
-    case KW_META_PUSH_LOCK: /* not asked for here */
-    case KW_META_PUSH_OTHER: break;
+    } else if (c->opts.on_push) {
+        c->opts.on_push(c->opts.ctx, push);
     }
+    after_input(c);
 }
 
 static void on_member(void *ctx, const char *address, size_t len) {
@@ -398,7 +372,7 @@ static void on_registered(struct kw_meta_client *c, const char *bytes, size_t le
 static void refused(struct kw_meta_client *c, const char *bytes, size_t len) {
     char why[KW_META_CLIENT_WHY_SIZE];
     struct kw_arg text = error_text(bytes, len);
-    bool wrong = kw_meta_is_error(bytes, len, "WRONGPASS"), none = kw_meta_is_error(bytes, len, "NOAUTH");
+    bool wrong = kw_resp_is_error(bytes, len, "WRONGPASS"), none = kw_resp_is_error(bytes, len, "NOAUTH");
     snprintf(why, sizeof(why), "%s%.*s",
              wrong  ? "the secret was rejected: "
              : none ? "a secret is required: "
@@ -409,14 +383,16 @@ static void refused(struct kw_meta_client *c, const char *bytes, size_t len) {
 }
 
 /* While the guard is undecided, the service may turn out to be acceptable, so its rejection is not an outage. */
-static void on_initialized(struct kw_meta_client *c, const char *bytes, size_t len) {
-    if (!kw_meta_guard_rejects(bytes, len)) return;
-    if (kw_meta_guard_get() == KW_META_GUARD_UNDECIDED) {
+static void on_rejected(void *ctx, const char *bytes, size_t len, bool by_guard) {
+    struct kw_meta_client *c = ctx;
+    c->facts.last_seen_ms = kw_clock_ms();
+    if (by_guard && kw_meta_guard_get() == KW_META_GUARD_UNDECIDED) {
         retry_later(c, KW_EUNREACHABLE, "waiting for the Redis nodes to confirm that the cluster is not attached");
-        return;
+    } else {
+        c->facts.empty |= by_guard && kw_resp_is_error(bytes, len, "EMPTY");
+        refused(c, bytes, len);
     }
-    c->facts.empty |= kw_meta_is_error(bytes, len, "EMPTY");
-    refused(c, bytes, len);
+    arm(c);
 }
 
 static void on_following(struct kw_meta_client *c) {
@@ -447,7 +423,7 @@ static void on_following(struct kw_meta_client *c) {
 static bool is_refusal(const char *bytes, size_t len) {
     static const char *const words[] = {"NOTLEADER", "NOLEADER", "BUSY", "LOADING"};
     for (size_t i = 0; i < KW_ARRAY_LEN(words); i++) {
-        if (kw_meta_is_error(bytes, len, words[i])) return true;
+        if (kw_resp_is_error(bytes, len, words[i])) return true;
     }
     return false;
 }
@@ -457,7 +433,7 @@ static void deliver(struct kw_meta_client *c, struct kw_meta_call *call, const c
     struct kw_arg leader;
     if (call->fn && call->moves < MOVES_MAX && kw_meta_is_notleader(bytes, len, &leader) && plan_move_to(c, &leader)) {
         call->moves++;
-        kw_meta_calls_append(&c->calls.waiting, call);
+        TAILQ_INSERT_TAIL(&c->calls.waiting, call, entry);
         return;
     }
     if (call->may_have_run && is_refusal(bytes, len)) {
@@ -477,7 +453,7 @@ static void deliver(struct kw_meta_client *c, struct kw_meta_call *call, const c
 
 static void close_now(struct kw_meta_client *c);
 
-static void on_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
+static void handle_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
     struct kw_meta_call *call = kw_meta_calls_take(&c->calls.sent);
     if (!call) {
         lose(c, KW_EPROTOCOL, "received an unexpected reply");
@@ -499,12 +475,10 @@ static void on_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
         return;
     } else if (!bytes) {
         lose(c, KW_ELIMIT, "received an oversized reply");
-    } else if ((kind == KW_META_CALL_HELLO || kind == KW_META_CALL_WATCH) && bytes[0] == '-') {
+    } else if (kind == KW_META_CALL_WATCH && bytes[0] == '-') {
         refused(c, bytes, len);
     } else if (kind == KW_META_CALL_WATCH && c->state == GREETING) {
         on_following(c);
-    } else if (kind == KW_META_CALL_INITIALIZED) {
-        on_initialized(c, bytes, len);
     } else if (kind == KW_META_CALL_STATUS) {
         on_status(c, bytes, len);
     } else if (kind == KW_META_CALL_REGISTER) {
@@ -512,36 +486,18 @@ static void on_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
     }
 }
 
-static void on_value(void *ctx, char type, const char *bytes, size_t len) {
+static void on_reply(void *ctx, const char *bytes, size_t len) {
     struct kw_meta_client *c = ctx;
     c->facts.last_seen_ms = kw_clock_ms();
-    if (type != '>') {
-        on_reply(c, bytes, len);
-    } else if (c->state == LEAVING) {
-        return;
-    } else if (!bytes) {
-        lose(c, KW_ELIMIT, "received an oversized push message");
-    } else {
-        c->silent = false;
-        c->pushed_ms = c->facts.last_seen_ms;
-        on_push(c, bytes, len);
-    }
-    move_if_due(c);
-    flush(c);
-    arm(c);
+    handle_reply(c, bytes, len);
+    after_input(c);
 }
 
 /* ---- the link ---- */
 
 static void on_open(void *ctx) {
     struct kw_meta_client *c = ctx;
-    const char *argv[] = {"HELLO", "3", "AUTH", "default", c->secret};
-    static const char *const initialized[] = {"KEYWAY", "INITIALIZED"};
     c->state = GREETING;
-    say(c, KW_META_CALL_HELLO, c->secret ? 5 : 2, argv);
-    if (kw_meta_guard_get() != KW_META_GUARD_OFF) {
-        say(c, KW_META_CALL_INITIALIZED, KW_ARRAY_LEN(initialized), initialized);
-    }
     say_watch(c, false);
 }
 
@@ -557,11 +513,11 @@ static void on_end(void *ctx, int err, const char *why) {
 
 static void begin_attempt(struct kw_meta_client *c) {
     const struct kw_meta_node *node = kw_meta_nodes_current(&c->nodes);
-    struct kw_meta_link_hooks hooks = {on_open, on_value, on_end, c};
+    static const struct kw_meta_link_hooks hooks = {on_open, on_rejected, on_reply, on_push, on_end};
     kw_meta_node_print(node, c->facts.node);
     c->state = CONNECTING;
     c->due_ms = kw_clock_ms() + c->opts.connect_timeout_ms;
-    c->link = kw_meta_link_open(c->loop, node->host, node->port, c->attempts++, &hooks);
+    c->link = kw_meta_link_open(c->loop, node, c->secret, c->attempts++, &hooks, c);
 }
 
 /* Until the first round is through, the next node follows quickly; then ever more slowly. */
@@ -607,7 +563,7 @@ static void plan_move_on(struct kw_meta_client *c) {
 }
 
 static void check_following(struct kw_meta_client *c, uint64_t now) {
-    const struct kw_meta_call *oldest = c->calls.sent.head;
+    const struct kw_meta_call *oldest = TAILQ_FIRST(&c->calls.sent);
     if (!c->silent || now < silent_due_ms(c) + SECOND_LOOK_MS) {
         c->silent = now >= silent_due_ms(c);
     } else if (c->facts.overdue) {
@@ -656,12 +612,10 @@ static void on_timer(uv_timer_t *timer) {
 
 static void copy_identity(struct kw_meta_client *c, const struct kw_meta_client_identity *identity) {
     if (!identity) return;
-    struct kw_meta_client_identity *own = kw_malloc(sizeof(*own));
     c->id = kw_strdup(identity->id);
     c->address = kw_strdup(identity->address);
     c->proxy_version = kw_strdup(identity->version);
-    *own = (struct kw_meta_client_identity){c->id, c->address, c->proxy_version, identity->workers};
-    c->opts.identity = own;
+    c->workers = identity->workers;
 }
 
 static void or_default(unsigned *value, unsigned standard) {
@@ -687,7 +641,8 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
     or_default(&c->opts.alive_timeout_ms, ALIVE_TIMEOUT_MS);
     or_default(&c->opts.register_ms, REGISTER_MS);
     or_default(&c->opts.ask_timeout_ms, ASK_TIMEOUT_MS);
-    kw_meta_calls_init(&c->calls);
+    TAILQ_INIT(&c->calls.sent);
+    TAILQ_INIT(&c->calls.waiting);
     c->nodes.at = (unsigned)(kw_clock_us() % c->nodes.count); /* not all clients at the first node */
     c->rounds = c->moves = (struct kw_backoff){.first_ms = BACKOFF_MIN_MS, .last_ms = BACKOFF_MAX_MS};
     c->leaderless = (struct kw_backoff){.first_ms = LEADERLESS_MIN_MS, .last_ms = LEADERLESS_MAX_MS};
@@ -702,31 +657,58 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
     return 0;
 }
 
-int kw_meta_client_ask(struct kw_meta_client *c, const struct kw_meta_client_ask *ask) {
-    KW_ASSERT(ask->fn && ask->argc > 0 && (ask->resp == 2 || ask->resp == 3));
+/* Returns 0 if a caller's command of this size can be accepted now, or the error of kw_meta_client_ask(). */
+static int admit(const struct kw_meta_client *c, size_t bytes) {
     if (c->state == LEAVING || c->state == CLOSED || c->told_down) return KW_EUNREACHABLE;
-    if (c->calls.asks >= KW_META_CLIENT_ASKS_MAX) return KW_ELIMIT;
-    size_t bytes = 0;
-    for (size_t i = 0; i < ask->argc; i++) bytes += 16 + (ask->argv_len ? ask->argv_len[i] : strlen(ask->argv[i]));
-    if (bytes > KW_META_CLIENT_ASK_BYTES_MAX) return KW_ELIMIT;
-    struct kw_meta_call *call = kw_meta_call_new(KW_META_CALL_ASK, ask->argc, ask->argv, ask->argv_len);
+    return c->calls.asks >= KW_META_CLIENT_ASKS_MAX || bytes > KW_META_CLIENT_ASK_BYTES_MAX ? KW_ELIMIT : 0;
+}
+
+/* Sends or queues `frame`, and takes ownership of it. The arguments in `ask` are not used. */
+static int submit(struct kw_meta_client *c, struct kw_str frame, const struct kw_meta_client_ask *ask) {
+    struct kw_meta_call *call = new_call(c, KW_META_CALL_ASK);
+    call->frame = frame;
+    bool now = c->state == FOLLOWING && c->move_to < 0 && TAILQ_EMPTY(&c->calls.waiting);
+    int err = admit(c, frame.len);
+    if (!err && now) err = send_call(c, call);
+    if (err) {
+        kw_meta_call_finish(&c->calls, call, err, NULL, 0); /* it has no callback yet */
+        return err;
+    }
     call->fn = ask->fn;
     call->ctx = ask->ctx;
     call->resp = ask->resp;
     call->repeatable = ask->repeatable;
-    call->deadline_ms = kw_clock_ms() + ask_timeout(c);
-    bool now = c->state == FOLLOWING && c->move_to < 0 && !c->calls.waiting.head;
-    int err = 0;
-    if (now) err = send_call(c, call);
-    if (err != 0) {
-        kw_free(call->frame);
-        kw_free(call);
-        return err;
-    }
-    if (!now) kw_meta_calls_append(&c->calls.waiting, call);
+    if (!now) TAILQ_INSERT_TAIL(&c->calls.waiting, call, entry);
     c->calls.asks++;
     arm(c);
     return 0;
+}
+
+int kw_meta_client_ask(struct kw_meta_client *c, const struct kw_meta_client_ask *ask) {
+    KW_ASSERT(ask->fn && ask->argc > 0 && (ask->resp == 2 || ask->resp == 3));
+    struct kw_str frame = {0};
+    size_t bytes = 0;
+    for (size_t i = 0; i < ask->argc; i++) bytes += 16 + (ask->argv_len ? ask->argv_len[i] : strlen(ask->argv[i]));
+    int err = admit(c, bytes); /* before a large command is copied */
+    if (err) return err;
+    kw_str_resp_array(&frame, ask->argc);
+    for (size_t i = 0; i < ask->argc; i++) {
+        kw_str_resp_bulk(&frame, ask->argv[i], ask->argv_len ? ask->argv_len[i] : strlen(ask->argv[i]));
+    }
+    return submit(c, frame, ask);
+}
+
+static void ignore_reply(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
+}
+
+int kw_meta_client_command(struct kw_meta_client *c, kw_meta_client_reply_fn *fn, void *ctx, const char *format, ...) {
+    struct kw_meta_client_ask ask = {.resp = 2, .repeatable = true, .fn = fn ? fn : ignore_reply, .ctx = ctx};
+    struct kw_str frame = {0};
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&frame, 0, format, values);
+    va_end(values);
+    return submit(c, frame, &ask);
 }
 
 void kw_meta_client_report(struct kw_meta_client *c, const char *settings) {
@@ -751,7 +733,6 @@ static void on_timer_closed(uv_handle_t *handle) {
     kw_free(c->address);
     kw_free(c->proxy_version);
     kw_free(c->settings);
-    kw_free((void *)c->opts.identity);
     kw_free(c);
     if (closed) closed(ctx);
 }
@@ -773,8 +754,7 @@ void kw_meta_client_close(struct kw_meta_client *c, void (*closed)(void *ctx), v
         close_now(c);
         return;
     }
-    const char *argv[] = {"KEYWAY", "PROXY", "REMOVE", c->id};
     c->due_ms = kw_clock_ms() + LEAVE_MS;
-    say(c, KW_META_CALL_LEAVE, KW_ARRAY_LEN(argv), argv);
+    say(c, KW_META_CALL_LEAVE, "KEYWAY PROXY REMOVE %s", c->id);
     arm(c);
 }

@@ -15,6 +15,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "raft/client/meta_frame.h"
 #include "raft/state/map.h"
 
 enum {
@@ -42,7 +43,7 @@ struct kw_meta_client_facts {
     bool up;                                  /* a node is being followed */
     bool overdue;                             /* signs of life fail to come: news may not arrive either */
     bool refused;                             /* the last attempt failed because a node did not take the secret */
-    bool empty;                               /* since the last link, a node was rejected as empty (meta_guard.h) */
+    bool empty;                               /* since the last link, a node was rejected as empty (meta_link.h) */
     char node[KW_META_CLIENT_ADDRESS_SIZE];   /* being followed, or tried last */
     char leader[KW_META_CLIENT_ADDRESS_SIZE]; /* as that node last reported */
     uint64_t leader_id;                       /* 0: none is known */
@@ -70,21 +71,8 @@ struct kw_meta_client_options {
      */
     void (*on_link)(void *ctx, bool up, const struct kw_meta_client_facts *facts);
     void (*on_facts)(void *ctx, const struct kw_meta_client_facts *facts); /* something of them is new; may be NULL */
-    /*
-     * A failover replaces the Redis node `id`: nothing may be sent to it until the next call. "": none any more.
-     * `version` is that of the failover. `planned`: the node works still, and only writes that its replicas must
-     * confirm stay away. May be NULL.
-     */
-    void (*on_fence)(void *ctx, uint64_t version, const char *id, bool planned);
-    void (*on_config)(void *ctx); /* cluster-wide settings have changed, or may have; may be NULL */
-    /* The scripts of clients were flushed, perhaps long ago: to be answered by PROXY FLUSHED. May be NULL. */
-    void (*on_flush)(void *ctx, uint64_t version);
-    /* The service asks for KEYWAY PROXY REPORT. May be NULL. */
-    void (*on_report)(void *ctx);
-    /* Slots begin to move, or (0) have moved. `name`: the same for moves that go the same way. May be NULL. */
-    void (*on_move)(void *ctx, uint32_t name);
-    void (*on_families)(void *ctx); /* the families, or a change of them, are new, or may be; may be NULL */
-    void (*on_users)(void *ctx);    /* the users have changed while this link was up; may be NULL */
+    /* Any push other than a map or a heartbeat, borrowed for the call. May be NULL. */
+    void (*on_push)(void *ctx, const struct kw_meta_push *push);
     void *ctx;
 };
 
@@ -114,6 +102,13 @@ struct kw_meta_client_ask {
  * runs.
  */
 int kw_meta_client_ask(struct kw_meta_client *client, const struct kw_meta_client_ask *ask);
+
+/*
+ * As kw_meta_client_ask(), for a repeatable command with a RESP2 reply. `format` is that of kw_resp_command(). `fn` may
+ * be NULL.
+ */
+int kw_meta_client_command(struct kw_meta_client *client, kw_meta_client_reply_fn *fn, void *ctx, const char *format,
+                           ...) KW_PRINTF(4, 5);
 
 /* The report on cluster-wide settings that goes with the next registration, which is sent soon
  * (raft/commands/cluster_config.c). NULL: none. */

@@ -3,8 +3,9 @@
 
 #include <string.h>
 
+#include "base/base.h"
 #include "base/error.h"
-#include "base/resp/cursor.h"
+#include "base/resp/reader.h"
 
 static bool arg_is(const struct kw_arg *arg, const char *text) {
     return arg->len == strlen(text) && memcmp(arg->data, text, arg->len) == 0;
@@ -28,47 +29,42 @@ static bool next_number(struct kw_resp_cursor *c, uint64_t *out) {
 
 /* ---- pushes ---- */
 
-static int parse_map(struct kw_meta_push *out, struct kw_resp_cursor *c, uint64_t fields) {
-    struct kw_arg how;
-    if (fields < 3 || !next_number(c, &out->number) || !next_text(c, &how) || !next_text(c, &out->bytes)) {
-        return KW_EPROTOCOL;
+/* Reads the fields of a push into `out`, as described by `layout` in push_types. */
+static bool parse_fields(struct kw_meta_push *out, struct kw_resp_cursor *c, const char *layout) {
+    bool ok = true;
+    for (; ok && *layout; layout++) {
+        switch (*layout) {
+        case 'n': ok = next_number(c, &out->number); break;
+        case 'i': ok = next_number(c, &out->leader_id); break;
+        case 'l': ok = next_text(c, &out->leader); break;
+        case 'b': ok = next_text(c, &out->bytes); break;
+        default: ok = next_text(c, &out->text); break;
+        }
     }
-    if (arg_is(&how, "full")) {
-        out->kind = KW_META_PUSH_MAP;
-    } else if (arg_is(&how, "diff")) {
-        out->kind = KW_META_PUSH_DIFF;
-    } else {
-        return KW_EPROTOCOL;
-    }
-    return 0;
+    return ok;
 }
 
-static int parse_alive(struct kw_meta_push *out, struct kw_resp_cursor *c, uint64_t fields) {
-    if (fields < 3 || !next_number(c, &out->number) || !next_number(c, &out->leader_id) ||
-        !next_text(c, &out->leader) || (fields > 3 && !next_number(c, &out->term))) {
-        return KW_EPROTOCOL;
-    }
-    out->kind = KW_META_PUSH_ALIVE;
-    return 0;
-}
+/* The layout has one letter per required field: number, leader ID, leader, bytes or text. */
+static const struct push_type {
+    const char *name, *layout;
+    enum kw_meta_push_kind kind;
+} push_types[] = {
+    {"alive", "nil", KW_META_PUSH_ALIVE},    {"lock", "bt", KW_META_PUSH_LOCK},
+    {"map", "ntb", KW_META_PUSH_MAP},        {"fence", "nb", KW_META_PUSH_FENCE},
+    {"leaving", "nb", KW_META_PUSH_LEAVING}, {"flush", "n", KW_META_PUSH_FLUSH},
+    {"move", "n", KW_META_PUSH_MOVE},        {"report", "", KW_META_PUSH_REPORT},
+    {"config", "", KW_META_PUSH_CONFIG},     {"families", "", KW_META_PUSH_FAMILIES},
+    {"users", "", KW_META_PUSH_USERS},
+};
 
-static int parse_fence(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct kw_resp_cursor *c,
-                       uint64_t fields) {
-    if (fields < 2 || !next_number(c, &out->number) || !next_text(c, &out->bytes)) return KW_EPROTOCOL;
-    out->kind = kind;
-    return 0;
-}
-
-static int parse_lock(struct kw_meta_push *out, struct kw_resp_cursor *c, uint64_t fields) {
-    if (fields < 2 || !next_text(c, &out->bytes) || !next_text(c, &out->text)) return KW_EPROTOCOL;
-    out->kind = KW_META_PUSH_LOCK;
-    return 0;
-}
-
-static int parse_number(struct kw_meta_push *out, enum kw_meta_push_kind kind, struct kw_resp_cursor *c,
-                        uint64_t fields) {
-    if (fields < 1 || !next_number(c, &out->number)) return KW_EPROTOCOL;
-    out->kind = kind;
+static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const struct push_type *type,
+                      uint64_t fields) {
+    size_t required = strlen(type->layout);
+    if (fields < required || !parse_fields(out, c, type->layout)) return KW_EPROTOCOL;
+    if (type->kind == KW_META_PUSH_ALIVE && fields > required && !next_number(c, &out->term)) return KW_EPROTOCOL;
+    bool diff = type->kind == KW_META_PUSH_MAP && !arg_is(&out->text, "full");
+    if (diff && !arg_is(&out->text, "diff")) return KW_EPROTOCOL;
+    out->kind = diff ? KW_META_PUSH_DIFF : type->kind;
     return 0;
 }
 
@@ -80,17 +76,9 @@ int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) 
     if (!kw_resp_next(&c, &head) || head.type != '>' || head.count < 1 || !next_text(&c, &subject)) return KW_EPROTOCOL;
     if (!arg_is(&subject, "keyway")) return 0;
     if (head.count < 2 || !next_text(&c, &what)) return KW_EPROTOCOL;
-    if (arg_is(&what, "map")) return parse_map(out, &c, head.count - 2);
-    if (arg_is(&what, "report")) out->kind = KW_META_PUSH_REPORT;
-    if (arg_is(&what, "config")) out->kind = KW_META_PUSH_CONFIG;
-    if (arg_is(&what, "families")) out->kind = KW_META_PUSH_FAMILIES;
-    if (arg_is(&what, "users")) out->kind = KW_META_PUSH_USERS;
-    if (arg_is(&what, "alive")) return parse_alive(out, &c, head.count - 2);
-    if (arg_is(&what, "lock")) return parse_lock(out, &c, head.count - 2);
-    if (arg_is(&what, "flush")) return parse_number(out, KW_META_PUSH_FLUSH, &c, head.count - 2);
-    if (arg_is(&what, "move")) return parse_number(out, KW_META_PUSH_MOVE, &c, head.count - 2);
-    if (arg_is(&what, "fence")) return parse_fence(out, KW_META_PUSH_FENCE, &c, head.count - 2);
-    if (arg_is(&what, "leaving")) return parse_fence(out, KW_META_PUSH_LEAVING, &c, head.count - 2);
+    for (size_t i = 0; i < KW_ARRAY_LEN(push_types); i++) {
+        if (arg_is(&what, push_types[i].name)) return parse_push(out, &c, &push_types[i], head.count - 2);
+    }
     return 0;
 }
 
@@ -123,19 +111,12 @@ void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, 
     }
 }
 
-bool kw_meta_is_error(const char *frame, size_t len, const char *code) {
-    size_t code_len = strlen(code);
-    return len > code_len + 1 && frame[0] == '-' && memcmp(frame + 1, code, code_len) == 0 &&
-           (frame[code_len + 1] == ' ' || frame[code_len + 1] == '\r');
-}
-
 bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address) {
     static const char code[] = "-NOTLEADER ";
     size_t code_len = sizeof(code) - 1;
-    if (!kw_meta_is_error(frame, len, "NOTLEADER") || len <= code_len) return false;
-    const char *at = frame + code_len, *end = at;
-    while (end<frame + len && * end> ' ') end++;
-    *address = (struct kw_arg){at, (size_t)(end - at)};
+    if (!kw_resp_is_error(frame, len, "NOTLEADER") || len <= code_len) return false;
+    *address = (struct kw_arg){frame + code_len, 0};
+    while (code_len + address->len < len && address->data[address->len] > ' ') address->len++;
     return true;
 }
 

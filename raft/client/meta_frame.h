@@ -49,8 +49,6 @@ void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, 
 
 /* True for -NOTLEADER; `*address` is "host:port", borrowed. */
 bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address);
-/* True for an error reply with that code ("WRONGPASS"). */
-bool kw_meta_is_error(const char *frame, size_t len, const char *code);
 
 /* Appends the value as RESP2 has it. 0, or KW_EPROTOCOL. */
 int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len);

@@ -1,13 +1,12 @@
 /*
- * Happy path: dial, read. A value that
- * was read whole is passed on in place; one in pieces is collected, up to
- * KW_META_CLIENT_REPLY_MAX; a longer one is skipped. What can fail: resolving,
- * connecting, the end of the stream, bytes that are not RESP; on_end reports it
- * once. The link's memory is freed when its stream has closed, or at once where
- * there is none yet.
+ * See meta_link.h. The link dials, sends the greeting, and reads. A value that arrives in one piece is passed on in
+ * place. Others are collected up to KW_META_CLIENT_REPLY_MAX, and longer ones are skipped. Resolving, connecting,
+ * reading and parsing can fail, which on_end reports once. The link is freed when its stream has closed, or at once if
+ * it has none.
  */
 #include "raft/client/meta_link.h"
 
+#include <stdatomic.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -15,49 +14,106 @@
 #include "base/error.h"
 #include "base/net/dial.h"
 #include "base/net/stream.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "raft/client/meta_client.h"
 
 enum { READ_SIZE = 64 * 1024, KEEP_MAX = 256 * 1024, KEEPALIVE_S = 15 };
 
 struct kw_meta_link {
     uv_loop_t *loop;
-    struct kw_meta_link_hooks hooks;
+    const struct kw_meta_link_hooks *hooks;
+    void *ctx;
+    const char *secret;
     char *host;           /* own */
     struct kw_dial *dial; /* while it connects */
     struct kw_dial_memory memory;
     struct kw_stream stream;
     bool streams; /* there is a stream, to be closed */
     bool open;
-    bool ended;   /* on_end was called */
-    bool closing; /* hooks are silent */
+    bool awaits_hello, awaits_guard; /* replies to the greeting */
+    bool ended;                      /* on_end was called */
+    bool closing;                    /* hooks are silent */
     struct kw_reply_scan scan;
     struct kw_str partial; /* own; the beginning of a value */
     bool dropping;         /* the value being read is too large */
     char buffer[READ_SIZE];
 };
 
+static _Atomic enum kw_meta_guard guard_policy = KW_META_GUARD_OFF;
+
+void kw_meta_guard_set(enum kw_meta_guard guard) {
+    atomic_store(&guard_policy, guard);
+}
+
+enum kw_meta_guard kw_meta_guard_get(void) {
+    return atomic_load(&guard_policy);
+}
+
 static void end(struct kw_meta_link *link, int err, const char *why) {
     if (link->closing || link->ended) return;
     link->ended = true;
     link->open = false;
-    link->hooks.on_end(link->hooks.ctx, err, why);
+    link->hooks->on_end(link->ctx, err, why);
+}
+
+/* ---- the greeting ---- */
+
+static void send_greeting(struct kw_meta_link *link) {
+    struct kw_str out = {0};
+    link->awaits_hello = true;
+    link->awaits_guard = kw_meta_guard_get() != KW_META_GUARD_OFF;
+    if (link->secret) {
+        kw_resp_command(&out, "HELLO 3 AUTH default %s", link->secret);
+    } else {
+        kw_resp_command(&out, "HELLO 3");
+    }
+    if (link->awaits_guard) kw_resp_command(&out, "KEYWAY INITIALIZED");
+    (void)kw_meta_link_send(link, out.data, out.len); /* a broken connection fails the next read, or times out */
+    kw_str_deinit(&out);
+}
+
+static void on_greeting_reply(struct kw_meta_link *link, const char *reply, size_t len) {
+    if (link->awaits_hello) {
+        link->awaits_hello = false;
+        if (reply[0] == '-') link->hooks->on_rejected(link->ctx, reply, len, false);
+        return;
+    }
+    link->awaits_guard = false;
+    bool unusable = kw_resp_is_error(reply, len, "EMPTY") || kw_resp_is_error(reply, len, "LOADING");
+    if (unusable && kw_meta_guard_get() != KW_META_GUARD_OFF) link->hooks->on_rejected(link->ctx, reply, len, true);
 }
 
 /* ---- reading ---- */
 
+/* `bytes` is NULL if the value was too large. */
+static void dispatch(struct kw_meta_link *link, const char *bytes, size_t len) {
+    struct kw_meta_push push;
+    bool is_push = link->scan.first == '>';
+    if (!is_push && !link->awaits_hello && !link->awaits_guard) {
+        link->hooks->on_reply(link->ctx, bytes, len);
+    } else if (!bytes) {
+        end(link, KW_ELIMIT, is_push ? "received an oversized push message" : "received an oversized reply");
+    } else if (!is_push) {
+        on_greeting_reply(link, bytes, len);
+    } else if (kw_meta_push_parse(&push, bytes, len) == 0) {
+        link->hooks->on_push(link->ctx, &push);
+    } else {
+        end(link, KW_EPROTOCOL, "received a malformed push message");
+    }
+}
+
 /* A whole value, or its last piece. */
 static void hand_over(struct kw_meta_link *link, const char *piece, size_t len) {
-    char type = link->scan.first;
     if (link->dropping || link->partial.len + len > KW_META_CLIENT_REPLY_MAX) {
         link->dropping = false;
-        link->hooks.on_value(link->hooks.ctx, type, NULL, 0);
+        dispatch(link, NULL, 0);
     } else if (link->partial.len == 0) {
-        link->hooks.on_value(link->hooks.ctx, type, piece, len);
+        dispatch(link, piece, len);
     } else {
         kw_str_append(&link->partial, piece, len);
-        link->hooks.on_value(link->hooks.ctx, type, link->partial.data, link->partial.len);
+        dispatch(link, link->partial.data, link->partial.len);
     }
     kw_str_clear(&link->partial);
     if (link->partial.cap > KEEP_MAX) kw_str_deinit(&link->partial);
@@ -128,16 +184,20 @@ static void on_dialled(void *ctx, int fd, int err) {
         return;
     }
     link->open = true;
-    link->hooks.on_open(link->hooks.ctx);
+    send_greeting(link);
+    link->hooks->on_open(link->ctx);
 }
 
-struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const char *host, unsigned port, unsigned attempt,
-                                       const struct kw_meta_link_hooks *hooks) {
+struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const struct kw_meta_node *node, const char *secret,
+                                       unsigned attempt, const struct kw_meta_link_hooks *hooks, void *ctx) {
     struct kw_meta_link *link = kw_calloc(1, sizeof(*link));
-    struct kw_dial_options options = {.host = host, .port = port, .keepalive_s = KEEPALIVE_S, .memory = &link->memory};
+    struct kw_dial_options options = {
+        .host = node->host, .port = node->port, .keepalive_s = KEEPALIVE_S, .memory = &link->memory};
     link->loop = loop;
-    link->host = kw_strdup(host);
-    link->hooks = *hooks;
+    link->host = kw_strdup(node->host);
+    link->secret = secret;
+    link->hooks = hooks;
+    link->ctx = ctx;
     link->memory.turn = attempt;
     link->dial = kw_dial_start(loop, &options, on_dialled, link);
     return link;

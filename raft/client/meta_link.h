@@ -1,7 +1,7 @@
 /*
- * One connection to one metadata node: resolves, connects, sends, and splits
- * what it receives into RESP values. Timeouts and reconnecting are the business
- * of meta_client.c. Loop thread.
+ * One connection to one metadata node, used by both meta_client.h and leader_client.h. It resolves, connects,
+ * authenticates, rejects an empty service, and splits the input into replies and parsed pushes. The owner decides on
+ * deadlines and reconnects. Loop thread, except for the guard policy.
  */
 #ifndef KW_RAFT_CLIENT_META_LINK_H
 #define KW_RAFT_CLIENT_META_LINK_H
@@ -10,20 +10,46 @@
 #include <stddef.h>
 #include <uv.h>
 
-struct kw_meta_link;
+#include "raft/client/meta_frame.h"
+#include "raft/client/meta_nodes.h"
 
-struct kw_meta_link_hooks {
-    void (*on_open)(void *ctx);
-    /* One RESP value, borrowed; NULL bytes: it was larger than allowed and has been dropped. */
-    void (*on_value)(void *ctx, char type, const char *bytes, size_t len);
-    /* It failed or ended: the owner must close it. */
-    void (*on_end)(void *ctx, int err, const char *why);
-    void *ctx;
+/*
+ * The guard keeps a process away from an empty metadata service that has replaced a lost one. Such a service would
+ * grant locks that are still held, and would report that there are no users, key families or settings.
+ *
+ * Every connection sends KEYWAY INITIALIZED in its greeting, and treats an empty node as unreachable. A node cannot
+ * lose its data without a restart, so one check per connection is enough. An older node without the command passes.
+ */
+enum kw_meta_guard {
+    KW_META_GUARD_OFF,       /* an empty service is acceptable; the default */
+    KW_META_GUARD_UNDECIDED, /* reject it for now, but do not report an outage */
+    KW_META_GUARD_ON,        /* reject it */
 };
 
-/* Begins to connect. `attempt` says with which of several addresses of a name. */
-struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const char *host, unsigned port, unsigned attempt,
-                                       const struct kw_meta_link_hooks *hooks);
+/* Sets the policy for all future connections of the process. Any thread. */
+void kw_meta_guard_set(enum kw_meta_guard guard);
+enum kw_meta_guard kw_meta_guard_get(void);
+
+struct kw_meta_link;
+
+/* All arguments are borrowed for the call. After on_rejected or on_end, the owner must close the link. */
+struct kw_meta_link_hooks {
+    /* The greeting has been sent. The owner may pipeline commands, and gets their replies only if it succeeds. */
+    void (*on_open)(void *ctx);
+    /* The greeting failed with this RESP error: that of HELLO, or if `by_guard`, that of KEYWAY INITIALIZED. */
+    void (*on_rejected)(void *ctx, const char *reply, size_t len, bool by_guard);
+    /* `reply` is NULL if it exceeded KW_META_CLIENT_REPLY_MAX and was skipped. */
+    void (*on_reply)(void *ctx, const char *reply, size_t len);
+    void (*on_push)(void *ctx, const struct kw_meta_push *push);
+    void (*on_end)(void *ctx, int err, const char *why);
+};
+
+/*
+ * Starts to connect. `secret` (NULL: none) and `hooks` are borrowed until the link is closed. `attempt` selects among
+ * the addresses of a hostname. Hooks never run inline.
+ */
+struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const struct kw_meta_node *node, const char *secret,
+                                       unsigned attempt, const struct kw_meta_link_hooks *hooks, void *ctx);
 
 /* Sends a copy. 0, KW_ELIMIT (the node does not read), KW_EUNREACHABLE (not open). */
 int kw_meta_link_send(struct kw_meta_link *link, const void *bytes, size_t len);

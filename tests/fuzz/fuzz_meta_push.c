@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/resp/reader.h"
 #include "base/resp/reply.h"
 #include "raft/client/meta_frame.h"
 #include "raft/client/meta_nodes.h"
@@ -86,8 +87,8 @@ static void read_members(const struct value *value, struct kw_meta_nodes *nodes)
 static void read_error(const struct value *value, struct kw_meta_nodes *nodes) {
     struct kw_arg address = {0};
     if (!kw_meta_is_notleader(value->data, value->len, &address)) return;
-    KW_ASSERT(kw_meta_is_error(value->data, value->len, "NOTLEADER"));
-    KW_ASSERT(!kw_meta_is_error(value->data, value->len, "NOLEADER"));
+    KW_ASSERT(kw_resp_is_error(value->data, value->len, "NOTLEADER"));
+    KW_ASSERT(!kw_resp_is_error(value->data, value->len, "NOLEADER"));
     must_lie_within(value, address.data, address.len);
     kw_meta_nodes_learn(nodes, address.data, address.len);
 }
