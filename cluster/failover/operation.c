@@ -17,6 +17,36 @@ static const char *const reasons[KW_FAILOVER_REASONS] = {
     [KW_FAILOVER_FORCED] = "forced",
 };
 
+enum { IDLE = KW_FAILOVER_STEPS, ANY_REASON = (1 << KW_FAILOVER_REASONS) - 1 };
+
+/*
+ * transitions[from][to] has a bit for each reason that the new record may have. Any step may end. Once a replica is
+ * chosen, there is no way back to FENCE, because that would forget a promotion that may still take effect.
+ */
+static const unsigned transitions[KW_FAILOVER_STEPS + 1][KW_FAILOVER_STEPS] = {
+    [IDLE] = {[KW_FAILOVER_FENCE] = ANY_REASON, [KW_FAILOVER_PROMOTE] = 1 << KW_FAILOVER_DEAD},
+    [KW_FAILOVER_FENCE] = {[KW_FAILOVER_FENCE] = 1 << KW_FAILOVER_FORCED, [KW_FAILOVER_PROMOTE] = ANY_REASON},
+    [KW_FAILOVER_PROMOTE] = {[KW_FAILOVER_PROMOTE] = ANY_REASON},
+};
+
+/* The invariant of a single record. The parser enforces it too, because clients can write the record. */
+static bool is_valid(const struct kw_failover_op *op) {
+    return op->step < KW_FAILOVER_STEPS && op->reason < KW_FAILOVER_REASONS && op->from[0] &&
+           (op->to[0] || op->step == KW_FAILOVER_FENCE);
+}
+
+bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct kw_failover_op *after) {
+    if (!after) return before != NULL;
+    if (!is_valid(after) || !(transitions[before ? before->step : IDLE][after->step] & 1U << after->reason))
+        return false;
+    if (before && strcmp(before->from, after->from) != 0) return false;
+    if (!before || after->step == KW_FAILOVER_FENCE) return after->before == 0;
+    /* The new primary's epoch must exceed that of every replica that was chosen earlier, so none may go uncounted. */
+    bool replaced = before->step == KW_FAILOVER_PROMOTE && strcmp(before->to, after->to) != 0;
+    bool escalated = before->reason == KW_FAILOVER_PLANNED && after->reason == KW_FAILOVER_SILENT;
+    return after->before == before->before + replaced && (after->reason == before->reason || escalated);
+}
+
 const char *kw_failover_reason_text(enum kw_failover_reason reason) {
     static const char *const texts[KW_FAILOVER_REASONS] = {
         [KW_FAILOVER_DEAD] = "down",
@@ -48,8 +78,7 @@ bool kw_failover_op_parse(struct kw_failover_op *op, const char *text, size_t le
     int fields = sscanf(line, "failover %15s reason=%15s from=%40s to=%40s before=%u", step, reason, op->from, op->to,
                         &op->before);
     if (fields < 3) return false;
-    int nth_step = index_of(steps, KW_FAILOVER_STEPS, step), nth = index_of(reasons, KW_FAILOVER_REASONS, reason);
-    op->step = (enum kw_failover_step)nth_step;
-    op->reason = (enum kw_failover_reason)nth;
-    return nth_step < KW_FAILOVER_STEPS && nth < KW_FAILOVER_REASONS && (op->to[0] || op->step == KW_FAILOVER_FENCE);
+    op->step = (enum kw_failover_step)index_of(steps, KW_FAILOVER_STEPS, step);
+    op->reason = (enum kw_failover_reason)index_of(reasons, KW_FAILOVER_REASONS, reason);
+    return is_valid(op);
 }

@@ -40,6 +40,12 @@ void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op);
 /* False when the text is no failover that this version can go on with. */
 bool kw_failover_op_parse(struct kw_failover_op *op, const char *text, size_t len);
 
+/*
+ * Returns true if the record `after` may replace `before`, and satisfies the invariants. NULL stands for no failover.
+ * `before` may be anything that kw_failover_op_parse() accepts.
+ */
+bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct kw_failover_op *after);
+
 /* For the log: "the primary is ...". */
 const char *kw_failover_reason_text(enum kw_failover_reason reason);
 

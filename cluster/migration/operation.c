@@ -16,6 +16,31 @@ static const char *const steps[KW_MOVE_STEPS] = {
     [KW_MOVE_ATOMIC] = "atomic", [KW_MOVE_ENDED] = "ended",
 };
 
+/*
+ * For each step, the steps that may follow it. An open window cannot be abandoned, because its keys are on two shards.
+ * ATOMIC also returns to READY if the nodes could not move the window. After ENDED, a new operation begins.
+ */
+static const unsigned transitions[KW_MOVE_STEPS] = {
+    [KW_MOVE_READY] = 1 << KW_MOVE_READY | 1 << KW_MOVE_OPEN | 1 << KW_MOVE_ATOMIC | 1 << KW_MOVE_ENDED,
+    [KW_MOVE_OPEN] = 1 << KW_MOVE_CLAIM,
+    [KW_MOVE_CLAIM] = 1 << KW_MOVE_READY,
+    [KW_MOVE_ATOMIC] = 1 << KW_MOVE_READY,
+};
+
+/* The invariant: a window has slots, and a leg that names its shards. Clients can write the record, so the parser
+ * enforces it too. */
+static bool is_valid(const struct kw_move_op *op) {
+    return !kw_move_op_has_window(op) || (op->leg_count > 0 && kw_slot_set_next(&op->window, 0) < KW_SLOT_COUNT);
+}
+
+void kw_move_op_transition(struct kw_move_op *op, enum kw_move_step step) {
+    KW_ASSERT(transitions[op->step] & 1U << step);
+    KW_ASSERT(step != KW_MOVE_ENDED || op->leg_count == 0);
+    op->step = step;
+    if (!kw_move_op_has_window(op)) op->window = (struct kw_slot_set){0};
+    KW_ASSERT(is_valid(op));
+}
+
 void kw_move_op_deinit(struct kw_move_op *op) {
     kw_free(op->legs);
     *op = (struct kw_move_op){0};
@@ -71,23 +96,17 @@ static bool parse_leg(struct kw_move_op *op, const char *at, const char *end) {
 }
 
 static bool parse_word(struct kw_move_op *op, const char *at, const char *end) {
-    static const struct {
-        const char *name;
-        size_t at;
-    } numbers[] = {{"total", offsetof(struct kw_move_op, total)},
-                   {"moved", offsetof(struct kw_move_op, moved)},
-                   {"left", offsetof(struct kw_move_op, left)}};
-    const char *value = value_of(at, end, "keys");
-    if (value) op->keys = kw_digits(value, end);
-    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
-        value = value_of(at, end, numbers[i].name);
-        if (value) *(unsigned *)(void *)((char *)op + numbers[i].at) = (unsigned)kw_digits(value, end);
-    }
+    const char *keys = value_of(at, end, "keys"), *total = value_of(at, end, "total");
+    const char *moved = value_of(at, end, "moved"), *left = value_of(at, end, "left");
+    if (keys) op->keys = kw_digits(keys, end);
+    if (total) op->total = (unsigned)kw_digits(total, end);
+    if (moved) op->moved = (unsigned)kw_digits(moved, end);
+    if (left) op->left = (unsigned)kw_digits(left, end);
     op->cancelled = op->cancelled || value_of(at, end, "cancelled");
     op->paused = op->paused || value_of(at, end, "paused");
     op->large = op->large || value_of(at, end, "large");
-    value = value_of(at, end, "window");
-    if (value) return kw_slot_set_parse(&op->window, value, end) == end;
+    const char *window = value_of(at, end, "window");
+    if (window) return kw_slot_set_parse(&op->window, window, end) == end;
     return !memchr(at, '>', (size_t)(end - at)) || parse_leg(op, at, end);
 }
 
@@ -119,8 +138,7 @@ static bool parse(struct kw_move_op *op, const char *at, const char *end) {
         }
         if (!parse_word(op, at, stop)) return false;
     }
-    bool open = kw_move_op_has_window(op);
-    return !open || (op->leg_count > 0 && kw_slot_set_next(&op->window, 0) < KW_SLOT_COUNT);
+    return is_valid(op);
 }
 
 bool kw_move_op_parse(struct kw_move_op *op, const char *text, size_t len) {
@@ -156,18 +174,15 @@ void kw_move_op_refuse(struct kw_move_op *op, const struct kw_slot_set *slots, c
 }
 
 void kw_move_op_done(struct kw_move_op *op, unsigned long long keys) {
-    struct kw_slot_set window = op->window;
-    op->step = KW_MOVE_READY;
-    op->moved += kw_slot_set_count(&window);
+    op->moved += kw_slot_set_count(&op->window);
     op->keys += keys;
-    op->window = (struct kw_slot_set){0};
-    take_out(op, &window);
+    take_out(op, &op->window);
+    kw_move_op_transition(op, KW_MOVE_READY);
 }
 
 void kw_move_op_end(struct kw_move_op *op, const char *why) {
-    op->step = KW_MOVE_ENDED;
-    op->window = (struct kw_slot_set){0};
     if (why) set_why(op, why);
     for (unsigned i = 0; i < op->leg_count; i++) op->left += kw_slot_set_count(&op->legs[i].slots);
     op->leg_count = 0;
+    kw_move_op_transition(op, KW_MOVE_ENDED);
 }

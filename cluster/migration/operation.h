@@ -57,6 +57,12 @@ void kw_move_op_print(struct kw_str *out, const struct kw_move_op *op);
 /* False when the text is no operation that this version can go on with; `op` is empty then. */
 bool kw_move_op_parse(struct kw_move_op *op, const char *text, size_t len);
 
+/*
+ * Changes the step, and asserts that the transition is allowed and that the invariants hold. Every change of step goes
+ * through here. Set the window before entering OPEN or ATOMIC. READY and ENDED clear it.
+ */
+void kw_move_op_transition(struct kw_move_op *op, enum kw_move_step step);
+
 /* A further leg, without slots. Borrowed until the next one. */
 struct kw_move_leg *kw_move_op_add(struct kw_move_op *op, const char *from, const char *to);
 /* Slots of the first leg stay where they are. `why` is cut where it is long. */

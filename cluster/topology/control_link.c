@@ -305,7 +305,7 @@ static void on_ping(void *ctx, const redisReply *reply) {
     link->state = UP;
     kw_backoff_reset(&link->backoff);
     uv_timer_stop(&link->timer);
-    link->opts.on_up(link->opts.ctx);
+    if (link->opts.on_up) link->opts.on_up(link->opts.ctx);
 }
 
 static int authenticate(struct kw_control_link *link) {
@@ -376,7 +376,7 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
     disconnect(link);
     uv_timer_start(&link->timer, on_timer, kw_backoff_next(&link->backoff, kw_clock_us()), 0);
     pending_fail_all(link);
-    if (link->state == WAITING) link->opts.on_down(link->opts.ctx, err, why, was_up);
+    if (link->state == WAITING && link->opts.on_down) link->opts.on_down(link->opts.ctx, err, why, was_up);
 }
 
 static void on_timer(uv_timer_t *timer) {
@@ -396,7 +396,7 @@ static void on_timer(uv_timer_t *timer) {
 /* ---- public functions ---- */
 
 struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_control_link_options *opts) {
-    KW_ASSERT(opts->on_up && opts->on_down && opts->port <= UINT16_MAX);
+    KW_ASSERT(opts->port <= UINT16_MAX);
     struct kw_control_link *link = kw_calloc(1, sizeof(*link));
     link->loop = loop;
     link->opts = *opts;

@@ -49,9 +49,9 @@ struct kw_control_link_options {
     const struct kw_control_link_auth *auth; /* borrowed as long as the link lives; may be NULL */
     unsigned connect_timeout_ms;             /* resolve, connect, AUTH and PING together; 0: 500 */
     unsigned command_timeout_ms;             /* per command; 0: 1000. A command without reply in time ends the link */
-    bool any_reply;   /* a node that wants a password, and is given none or a wrong one, is up too */
-    size_t reply_max; /* bytes of one reply; 0: 8 MiB. A larger one ends the link */
-    void (*on_up)(void *ctx);
+    bool any_reply;           /* a node that wants a password, and is given none or a wrong one, is up too */
+    size_t reply_max;         /* bytes of one reply; 0: 8 MiB. A larger one ends the link */
+    void (*on_up)(void *ctx); /* may be NULL, as may on_down */
     /* Lost (`was_up`) or an attempt failed. `why` is for people. The next attempt is already planned. */
     void (*on_down)(void *ctx, int err, const char *why, bool was_up);
     void *ctx;

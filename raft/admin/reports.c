@@ -131,7 +131,7 @@ json_t *kw_api_reports_json(const struct kw_api *api) {
 
 static void deactivate(struct kw_api *api) {
     struct reports *all = state_of(api);
-    if (all->leader) kw_reporter_close(all->leader, NULL, NULL);
+    if (all->leader) kw_reporter_free(all->leader);
     drop_older(api, 0);
     kw_table_deinit(&all->by_proxy);
     *all = (struct reports){0};

@@ -20,10 +20,6 @@ enum {
     VOTE_OVERDUE_MS = 10000, /* followers vote four times per second */
 };
 
-static const struct kw_probe *probe_of(const struct kw_failover *failover, unsigned node) {
-    return kw_failover_probe(failover, failover->map->nodes[node].id);
-}
-
 static bool is_down(const struct kw_probe *probe) {
     return probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE;
 }
@@ -36,7 +32,7 @@ static unsigned not_needed(const struct kw_failover *failover, const struct kw_p
 }
 
 static bool prevents_failover(const struct kw_failover *failover, unsigned node) {
-    const struct kw_probe *probe = probe_of(failover, node);
+    const struct kw_probe *probe = kw_failover_probe_at(failover, node);
     if (!probe || !probe->access.denied || (is_down(probe) && !failover->map->nodes[node].primary)) return false;
     return kw_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, probe));
 }
@@ -66,15 +62,15 @@ enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover
 }
 
 void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node) {
-    const struct kw_probe *probe = probe_of(failover, index);
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
     if (!probe || failover->map->nodes[index].primary) return;
     enum kw_failover_reason reason = failover->op.reason;
     bool manual = failover->op_version && (reason == KW_FAILOVER_PLANNED || reason == KW_FAILOVER_FORCED);
     bool inaccessible = probe->access.login_error[0] || kw_access_denies(&probe->access, KW_CAN_MONITOR);
     /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
     if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
-    node->needs_module = kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node)) &&
-                         !(manual && reason == KW_FAILOVER_FORCED);
+    node->needs_module =
+        kw_cross_slot_is_enabled(kw_failover_state(failover)) && !(manual && reason == KW_FAILOVER_FORCED);
     node->restricted = manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->memories[index].delegated;
 }
 
@@ -93,7 +89,7 @@ static void print_denial(struct kw_str *out, const struct kw_probe *probe, unsig
 bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
                                struct kw_str *out) {
     for (unsigned i = 0; failover && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = probe_of(failover, i);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (!probe || is_down(probe) || (id && strcmp(id, probe->id) != 0)) continue;
         if (probe->access.login_error[0] && !probe->info_ms) {
             print_node(out, probe);
@@ -112,7 +108,7 @@ bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *i
 static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *failover) {
     const struct kw_probe *found = NULL;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = probe_of(failover, i);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (probe && probe->health == KW_HEALTH_UP) return NULL;
         if (probe && probe->never_replied && probe->health == KW_HEALTH_SILENT) found = probe;
     }
@@ -138,7 +134,7 @@ struct survey {
 static struct survey take_survey(const struct kw_failover *failover) {
     struct survey survey = {.capabilities = kw_failover_enabled(failover) ? KW_CAN_FAIL_OVER : KW_CAN_MONITOR};
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = probe_of(failover, i);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (!probe) continue;
         if (is_down(probe)) {
             survey.down++;

@@ -41,25 +41,24 @@ static bool lacks_module(const struct kw_probe *probe) {
 }
 
 bool kw_cross_slot_excludes(const struct kw_failover *failover, const char *id) {
-    return lacks_module(kw_failover_probe(failover, id)) &&
-           kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node));
+    return lacks_module(kw_failover_probe(failover, id)) && kw_cross_slot_is_enabled(kw_failover_state(failover));
 }
 
 unsigned kw_cross_slot_count_missing(const struct kw_failover *failover) {
     unsigned count = 0;
     for (unsigned i = 0; failover && i < failover->map->node_count; i++)
-        count += lacks_module(kw_failover_probe(failover, failover->map->nodes[i].id));
+        count += lacks_module(kw_failover_probe_at(failover, i));
     return count;
 }
 
 /* Sets `*node` to the node that the obstacle concerns, if any. A node that is down counts as it was last seen. */
 static enum obstacle find_obstacle(const struct kw_failover *failover, const struct kw_map_node **node) {
     if (!failover || !failover->prober) return NO_CLUSTER;
-    const struct kw_meta_state *state = kw_raft_node_state(failover->options.raft_node);
+    const struct kw_meta_state *state = kw_failover_state(failover);
     enum obstacle found = kw_meta_state_level(state) < FORMAT_LEVEL ? OLD_SERVICE : NO_OBSTACLE;
     if (is_turned_off(state)) return TURNED_OFF;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe(failover, failover->map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (probe && probe->info.has_module) continue;
         *node = &failover->map->nodes[i];
         if (lacks_module(probe)) return NO_MODULE;
@@ -70,15 +69,14 @@ static enum obstacle find_obstacle(const struct kw_failover *failover, const str
 
 static bool all_primaries_lack_module(const struct kw_failover *failover) {
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        if (failover->memories[i].slots && !lacks_module(kw_failover_probe(failover, failover->map->nodes[i].id)))
-            return false;
+        if (failover->memories[i].slots && !lacks_module(kw_failover_probe_at(failover, i))) return false;
     }
     return true;
 }
 
 void kw_cross_slot_explain(const struct kw_failover *failover, struct kw_str *out) {
     const struct kw_map_node *node = NULL;
-    if (failover && kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node))) return;
+    if (failover && kw_cross_slot_is_enabled(kw_failover_state(failover))) return;
     switch (find_obstacle(failover, &node)) {
     case NO_OBSTACLE: kw_str_append_text(out, "The metadata leader is about to enable them."); break;
     case NO_CLUSTER: kw_str_append_text(out, "No Redis Cluster is attached."); break;
@@ -94,19 +92,9 @@ void kw_cross_slot_explain(const struct kw_failover *failover, struct kw_str *ou
 
 /* ---- the record */
 
-static struct kw_record make_record(const char *value, uint64_t expect) {
-    return (struct kw_record){.type = value ? KW_RECORD_PUT : KW_RECORD_DELETE,
-                              .table = KW_META_FAMILIES,
-                              .expect = expect,
-                              .key = KW_CROSS_SLOT_KEY,
-                              .key_len = strlen(KW_CROSS_SLOT_KEY),
-                              .value = value,
-                              .value_len = value ? strlen(value) : 0};
-}
-
 void kw_cross_slot_reset(struct kw_raft_node *raft_node) {
     struct kw_ptable_item item;
-    struct kw_record record = make_record(NULL, KW_EXPECT_ANY);
+    struct kw_record record = kw_record_set(KW_META_FAMILIES, KW_CROSS_SLOT_KEY, NULL, 0, KW_EXPECT_ANY);
     /* If this fails, so does the map that follows it. */
     if (find(kw_raft_node_state(raft_node), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item))
         (void)kw_raft_node_submit(raft_node, &record, NULL, NULL);
@@ -115,14 +103,14 @@ void kw_cross_slot_reset(struct kw_raft_node *raft_node) {
 static void on_saved(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover *failover = ctx;
     failover->saving_cross_slot = false;
-    if (!code && !result->code && !failover->closing && failover->prober) {
+    if (!code && !result->code && !failover->task.closing && failover->prober) {
         struct kw_str why = {0};
         kw_cross_slot_explain(failover, &why);
         kw_log(KW_LOG_NOTICE, "Cross-slot writes are %s. %s", why.len ? "disabled" : "enabled",
                why.len ? why.data : "Every Redis node has loaded the Keyway module.");
         kw_str_deinit(&why);
     }
-    kw_failover_part_closed(failover);
+    kw_task_unref(&failover->task);
 }
 
 /* Returns the value that the record should have, or NULL if it should be absent. */
@@ -133,7 +121,7 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
     if (obstacle == NO_CLUSTER) return NULL;
     if (obstacle == NO_OBSTACLE) return KW_CROSS_SLOT_ENABLED;
     if (obstacle == TURNED_OFF) return KW_CROSS_SLOT_DISABLED;
-    if (kw_cross_slot_is_enabled(kw_raft_node_state(failover->options.raft_node)))
+    if (kw_cross_slot_is_enabled(kw_failover_state(failover)))
         return all_primaries_lack_module(failover) ? KW_CROSS_SLOT_DISABLED : KW_CROSS_SLOT_ENABLED;
     if (recorded || obstacle == NO_MODULE) return KW_CROSS_SLOT_DISABLED;
     if (!failover->cross_slot_undecided_ms) failover->cross_slot_undecided_ms = kw_clock_ms();
@@ -142,13 +130,13 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
 
 void kw_cross_slot_review(struct kw_failover *failover) {
     struct kw_ptable_item item;
-    bool recorded = find(kw_raft_node_state(failover->options.raft_node), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
+    bool recorded = find(kw_failover_state(failover), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
     const char *value = wanted_value(failover, recorded);
     bool current = value ? recorded && has_value(&item, value) : !recorded;
     if (current || failover->saving_cross_slot) return;
-    struct kw_record record = make_record(value, recorded ? item.version : KW_EXPECT_ABSENT);
-    if (kw_raft_node_submit(failover->options.raft_node, &record, on_saved, failover))
-        return; /* retried on the next call */
-    failover->saving_cross_slot = true;
-    failover->open++;
+    uint64_t expect = recorded ? item.version : KW_EXPECT_ABSENT;
+    struct kw_record record =
+        kw_record_set(KW_META_FAMILIES, KW_CROSS_SLOT_KEY, value, value ? strlen(value) : 0, expect);
+    /* If this fails, the next call retries. */
+    failover->saving_cross_slot = kw_task_submit(&failover->task, &record, NULL, 0, on_saved, failover) == 0;
 }

@@ -25,32 +25,9 @@
 
 enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, STEP_PATIENCE_MS = 10000 };
 
-static void on_soon(uv_timer_t *timer);
-
-static void look_soon(struct kw_failover *failover, unsigned ms) {
-    if (failover->closing) return;
-    uv_update_time(failover->loop);
-    if (uv_is_active((uv_handle_t *)&failover->soon) && uv_timer_get_due_in(&failover->soon) <= ms) return;
-    uv_timer_start(&failover->soon, on_soon, ms, 0);
-}
-
-void kw_failover_free_when_done(struct kw_failover *failover) {
-    if (!failover->closing || failover->open > 0) return;
-    void (*closed)(void *) = failover->closed;
-    void *ctx = failover->ctx;
-    kw_votes_clear(&failover->votes);
-    kw_str_deinit(&failover->vote);
-    kw_str_deinit(&failover->alarm);
-    kw_str_deinit(&failover->step_error);
-    kw_map_unref(failover->map);
-    kw_free(failover->memories);
-    kw_free(failover);
-    if (closed) closed(ctx);
-}
-
 void kw_failover_done_step(struct kw_failover *failover, bool good) {
     failover->busy = false;
-    look_soon(failover, good ? 0 : AGAIN_MS);
+    kw_task_schedule(&failover->task, good ? 0 : AGAIN_MS);
 }
 
 /* ---- the picture */
@@ -78,7 +55,7 @@ static struct kw_vote_count *count_votes(const struct kw_failover *failover, uin
             continue;
         }
         for (unsigned n = 0; n < map->node_count; n++) {
-            const struct kw_probe *probe = kw_prober_find(failover->prober, map->nodes[n].id);
+            const struct kw_probe *probe = kw_failover_probe_at(failover, n);
             if (probe) kw_vote_count(&counts[n], probe->health);
         }
     }
@@ -96,7 +73,7 @@ static void judge_nodes(struct kw_failover *failover, uint64_t now) {
     unsigned voters;
     struct kw_vote_count *counts = count_votes(failover, now, &voters);
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         struct kw_failover_memory *memory = &failover->memories[i];
         enum kw_health health = kw_votes_judge(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
         if (memory->process.restarted) health = KW_HEALTH_GONE;
@@ -111,7 +88,7 @@ static void judge_nodes(struct kw_failover *failover, uint64_t now) {
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         const struct kw_failover_memory *memory = &failover->memories[i];
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
@@ -128,10 +105,6 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
         };
         kw_failover_restrict(failover, i, &nodes[i]);
     }
-}
-
-static unsigned weakest_durable(const struct kw_failover *failover) {
-    return kw_durability_weakest(kw_raft_node_state(failover->options.raft_node));
 }
 
 /*
@@ -157,8 +130,9 @@ static void review_restarts(struct kw_failover *failover) {
     for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->memories[i].process.restarted;
     if (!any || !failover->leads || !failover->prober) return;
     struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
-    struct kw_failover_world world = {
-        .nodes = nodes, .count = failover->map->node_count, .durable = weakest_durable(failover)};
+    struct kw_failover_world world = {.nodes = nodes,
+                                      .count = failover->map->node_count,
+                                      .durable = kw_durability_weakest(kw_failover_state(failover))};
     fill_nodes(failover, nodes);
     accept_restarts(failover, &world);
     kw_free(nodes);
@@ -185,23 +159,21 @@ static void act(struct kw_failover *failover, const struct kw_failover_next *nex
                 kw_prober_ask(failover->prober, replica->id);
             }
         }
-        look_soon(failover, ANSWER_MS);
+        kw_task_schedule(&failover->task, ANSWER_MS);
         break;
     case KW_DO_RECORD: failover->busy = kw_failover_record_op(failover, &next->op); break;
     case KW_DO_FINISH: failover->busy = kw_failover_finish(failover, next->node); break;
-    case KW_DO_CANCEL: {
-        struct kw_record forget = kw_failover_record(failover, KW_RECORD_DELETE);
+    case KW_DO_CANCEL:
         failover->cancelled = next->why;
-        failover->busy = kw_failover_submit(failover, &forget);
+        failover->busy = kw_failover_record_op(failover, NULL);
         break;
-    }
     case KW_DO_TAKEOVER: failover->busy = kw_failover_take_over(failover); break;
     case KW_DO_PAUSE:
     case KW_DO_RESUME:
     case KW_DO_VIEW:
     case KW_DO_BUMP: failover->busy = kw_failover_send_step(failover, node->id, next->action); break;
     }
-    if (next->wait_ms) look_soon(failover, next->wait_ms);
+    if (next->wait_ms) kw_task_schedule(&failover->task, next->wait_ms);
 }
 
 /* A proxy that cannot be told anything has seen for itself that it is cut off when its lease is over. */
@@ -228,10 +200,9 @@ static void look(struct kw_failover *failover) {
         .highest_epoch = failover->map->highest_epoch,
         .nodes = nodes,
         .count = failover->map->node_count,
-        .durable = weakest_durable(failover),
+        .durable = kw_durability_weakest(kw_failover_state(failover)),
         .op = failover->op_version ? &failover->op : NULL,
-        .move_first = failover->op_version &&
-                      kw_handover_comes_first(kw_raft_node_state(failover->options.raft_node), &failover->op),
+        .move_first = failover->op_version && kw_handover_comes_first(kw_failover_state(failover), &failover->op),
         .progress = failover->progress,
     };
     kw_failover_plan(&next, &world);
@@ -258,15 +229,9 @@ static void log_begin(const struct kw_failover *failover) {
     }
 }
 
-static bool owns_slots(const struct kw_map *map, int node) {
-    unsigned slot = 0;
-    while (slot < KW_SLOT_COUNT && map->owner[slot] != node) slot++;
-    return slot < KW_SLOT_COUNT;
-}
-
 static void count_lost(struct kw_failover *failover, int from, int to) {
     const struct kw_map_node *old = &failover->map->nodes[from];
-    const struct kw_probe *probe = failover->prober ? kw_prober_find(failover->prober, old->id) : NULL;
+    const struct kw_probe *probe = kw_failover_probe(failover, old->id);
     if (!probe || failover->op.reason == KW_FAILOVER_PLANNED) return;
     kw_lost_begin(failover->lost, old, &failover->map->nodes[to], &probe->info);
 }
@@ -274,7 +239,7 @@ static void count_lost(struct kw_failover *failover, int from, int to) {
 /* The operation is over: by FINISH, when the map has another primary, or by CANCEL. */
 static void conclude(struct kw_failover *failover) {
     int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
-    bool done = from >= 0 && to >= 0 && owns_slots(failover->map, to) && !owns_slots(failover->map, from);
+    bool done = from >= 0 && kw_map_owns_slots(failover->map, to) && !kw_map_owns_slots(failover->map, from);
     struct kw_str why = {0};
     if (done) {
         failover->ended_ms = kw_clock_ms();
@@ -303,8 +268,7 @@ static uint64_t still_fenced(const struct kw_failover *failover, const struct kw
 }
 
 void kw_failover_take_op(struct kw_failover *failover) {
-    const struct kw_ptable *table =
-        kw_meta_state_table(kw_raft_node_state(failover->options.raft_node), KW_META_OPERATIONS);
+    const struct kw_ptable *table = kw_meta_state_table(kw_failover_state(failover), KW_META_OPERATIONS);
     struct kw_ptable_item item;
     struct kw_failover_op before = failover->op;
     bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
@@ -336,7 +300,7 @@ static void vote(struct kw_failover *failover) {
     kw_str_deinit(&problem);
     kw_str_clear(&failover->vote);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (probe) kw_vote_add(&failover->vote, probe->id, probe->health);
     }
     kw_reporter_send(failover->reporter, &failover->vote);
@@ -347,7 +311,7 @@ static void compare_sight(struct kw_failover *failover) {
     unsigned down = kw_failover_describe_access(failover, &problem);
     kw_str_deinit(&problem);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
     }
     if (kw_failover_enabled(failover)) {
@@ -381,13 +345,13 @@ static void on_soon(uv_timer_t *timer) {
 }
 
 void kw_failover_news(void *ctx, const struct kw_probe *probe KW_UNUSED) {
-    look_soon(ctx, 0);
+    kw_task_schedule(&((struct kw_failover *)ctx)->task, 0);
 }
 
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len) {
     if (!failover) return;
     kw_votes_take(&failover->votes, voter, text, len, kw_clock_ms());
-    look_soon(failover, 0);
+    kw_task_schedule(&failover->task, 0);
 }
 
 void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
@@ -401,7 +365,7 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
 
 static void on_tick(uv_timer_t *timer) {
     kw_failover_log_access(timer->data);
-    look_soon(timer->data, 0);
+    kw_failover_news(timer->data, NULL);
 }
 
 void kw_failover_update(struct kw_failover *failover) {
@@ -427,7 +391,7 @@ void kw_failover_update(struct kw_failover *failover) {
     }
     kw_reporter_follow(failover->reporter);
     kw_failover_take_op(failover);
-    look_soon(failover, 0);
+    kw_task_schedule(&failover->task, 0);
 }
 
 const char *kw_failover_alarm(const struct kw_failover *failover) {
@@ -455,6 +419,17 @@ int kw_failover_command(const struct kw_failover *failover, const char *id, kw_c
 
 /* ---- life */
 
+static void destroy(void *owner) {
+    struct kw_failover *failover = owner;
+    kw_votes_clear(&failover->votes);
+    kw_str_deinit(&failover->vote);
+    kw_str_deinit(&failover->alarm);
+    kw_str_deinit(&failover->step_error);
+    kw_map_unref(failover->map);
+    kw_free(failover->memories);
+    kw_free(failover);
+}
+
 struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options) {
     struct kw_failover *failover = kw_calloc(1, sizeof(*failover));
     failover->loop = loop;
@@ -465,24 +440,17 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     failover->map = kw_map_empty();
     failover->memories = kw_calloc(1, sizeof(*failover->memories));
     uv_timer_init(loop, &failover->tick);
-    uv_timer_init(loop, &failover->soon);
-    failover->tick.data = failover->soon.data = failover;
+    failover->tick.data = failover;
+    kw_task_init(&failover->task, loop, options->raft_node, on_soon, destroy, failover);
     uv_timer_start(&failover->tick, on_tick, TICK_MS, TICK_MS);
     return failover;
 }
 
-void kw_failover_part_closed(void *ctx) {
-    struct kw_failover *failover = ctx;
-    failover->open--;
-    kw_failover_free_when_done(failover);
-}
-
 static void on_timer_closed(uv_handle_t *handle) {
-    kw_failover_part_closed(handle->data);
+    kw_task_unref(&((struct kw_failover *)handle->data)->task);
 }
 
-static void on_published(void *ctx, const redisReply *reply) {
-    (void)ctx, (void)reply;
+static void on_published(void *ctx KW_UNUSED, const redisReply *reply KW_UNUSED) {
 }
 
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
@@ -497,17 +465,14 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
 }
 
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx) {
-    failover->closing = true;
-    failover->closed = closed;
-    failover->ctx = ctx;
-    failover->open += failover->prober ? 5 : 4;
+    failover->task.refs += failover->prober ? 2 : 1; /* for the prober and for `tick` */
+    kw_task_close(&failover->task, closed, ctx);
     kw_failover_answer_all(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
-    if (failover->prober) kw_prober_close(failover->prober, kw_failover_part_closed, failover);
+    if (failover->prober) kw_prober_close(failover->prober, kw_task_unref, &failover->task);
     failover->prober = NULL;
     kw_tender_free(failover->tender);
     failover->tender = NULL;
+    kw_reporter_free(failover->reporter);
+    kw_lost_free(failover->lost);
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
-    uv_close((uv_handle_t *)&failover->soon, on_timer_closed);
-    kw_reporter_close(failover->reporter, kw_failover_part_closed, failover);
-    kw_lost_close(failover->lost, kw_failover_part_closed, failover);
 }

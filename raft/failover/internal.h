@@ -2,6 +2,8 @@
 #ifndef KW_RAFT_FAILOVER_INTERNAL_H
 #define KW_RAFT_FAILOVER_INTERNAL_H
 
+#include <sys/queue.h>
+
 #include "cluster/failover/plan.h"
 #include "raft/failover/failover.h"
 #include "raft/failover/lost_writes.h"
@@ -9,6 +11,7 @@
 #include "raft/failover/reporter.h"
 #include "raft/failover/visibility.h"
 #include "raft/failover/votes.h"
+#include "raft/leader/task.h"
 #include "raft/state/map.h"
 #include "raft/store/node.h"
 
@@ -35,9 +38,8 @@ struct kw_failover_memory {
     bool delegated;                     /* failover of its shard is left to Redis Cluster (failover/access.c) */
 };
 
-struct kw_failover_waiter;
-
 struct kw_failover {
+    struct kw_task task;
     uv_loop_t *loop;
     struct kw_failover_options options;
     struct kw_prober *prober; /* own; NULL: no cluster is attached */
@@ -48,7 +50,6 @@ struct kw_failover {
     struct kw_sight sight;
     struct kw_str vote; /* own; what this node sees */
     uv_timer_t tick;
-    uv_timer_t soon;    /* the next look */
     struct kw_map *map; /* own reference; `memories` belong to its nodes */
     struct kw_failover_memory *memories;
     struct kw_failover_op op;
@@ -60,7 +61,7 @@ struct kw_failover {
     uint64_t doing_version;        /* for which operation */
     bool busy;
     uint64_t ended_ms;
-    struct kw_failover_waiter *waiters;
+    LIST_HEAD(, kw_failover_waiter) waiters;
     const char *cancelled;    /* why the last operation was given up; static */
     struct kw_str alarm;      /* own; "": there is none */
     struct kw_str step_error; /* own; the last error reply in the running operation, empty if there is none */
@@ -68,22 +69,25 @@ struct kw_failover {
     uint64_t leads_since_ms;
     uint64_t cross_slot_undecided_ms; /* since when the cross-slot record has been absent; 0: it exists */
     bool saving_cross_slot;           /* a write of that record is in flight */
-    bool leads, closing;
-    unsigned open;
-    void (*closed)(void *ctx);
-    void *ctx;
+    bool leads;
 };
 
 static inline bool kw_failover_enabled(const struct kw_failover *failover) {
     return *failover->options.enabled;
 }
 
-void kw_failover_free_when_done(struct kw_failover *failover);
+static inline const struct kw_meta_state *kw_failover_state(const struct kw_failover *failover) {
+    return kw_raft_node_state(failover->options.raft_node);
+}
+
+/* Returns the probe of the node at that index of the map, or NULL. Borrowed until the next turn. */
+static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failover *failover, unsigned index) {
+    return kw_failover_probe(failover, failover->map->nodes[index].id);
+}
+
 /* Reads the operation that is committed, if it has changed. */
 void kw_failover_take_op(struct kw_failover *failover);
 
-/* Something that belongs to it is closed. `ctx`: the failover. */
-void kw_failover_part_closed(void *ctx);
 /* The prober has news. `ctx`: the failover. */
 void kw_failover_news(void *ctx, const struct kw_probe *probe);
 
@@ -121,9 +125,15 @@ void kw_failover_log_access(const struct kw_failover *failover);
 
 /* The step is over. What did not succeed is not tried again at once. */
 void kw_failover_done_step(struct kw_failover *failover, bool good);
-/* Of the running operation; the caller adds the value. */
-struct kw_record kw_failover_record(const struct kw_failover *failover, enum kw_record_type type);
-bool kw_failover_submit(struct kw_failover *failover, const struct kw_record *record);
+/*
+ * Submits the change from the committed operation `before` to `after`, with `map` unless that is NULL. A NULL operation
+ * stands for no failover. Every change of step goes through here, and must satisfy kw_failover_op_may_follow(). Returns
+ * as kw_task_submit() does.
+ */
+int kw_failover_transition(struct kw_failover *failover, const struct kw_failover_op *before,
+                           const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
+                           void *ctx);
+/* Commits the planner's next operation, or cancels the running one if `op` is NULL. */
 bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
 /* Commits the map in which node `to` is the primary, and the end of the operation. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to);

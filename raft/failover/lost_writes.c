@@ -3,7 +3,7 @@
  * the old primary. That one is asked again until it says that it is a replica: then no write can follow any more, and
  * it is time to keep what it has.
  *
- * Links close later than their case is over. A case is freed with its second link.
+ * A case is freed when its timer has closed.
  */
 #include "raft/failover/lost_writes.h"
 
@@ -11,6 +11,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -33,7 +34,7 @@ struct end {
 };
 
 struct loss_case {
-    struct loss_case *next;
+    LIST_ENTRY(loss_case) entry;
     struct kw_lost *lost;
     char id[KW_TOPO_ID_LEN + 1]; /* of the old primary */
     char from[KW_TOPO_HOST_MAX + 16], to[KW_TOPO_HOST_MAX + 16];
@@ -44,8 +45,7 @@ struct loss_case {
     uint64_t told_ms;    /* 0: not yet */
     char text[2 * KW_TOPO_HOST_MAX + 300];
     unsigned asked;
-    unsigned open; /* links and the timer */
-    bool keeping;  /* the old primary was told to keep its data */
+    bool keeping; /* the old primary was told to keep its data */
     bool over;
 };
 
@@ -53,42 +53,19 @@ struct kw_lost {
     uv_loop_t *loop;
     const struct kw_control_link_auth *auth;
     const bool *keep;
-    struct loss_case *cases; /* own; the newest first */
-    unsigned open;           /* cases that are not freed */
-    void (*closed)(void *ctx);
-    void *ctx;
+    LIST_HEAD(, loss_case) cases; /* own; the newest first */
 };
-
-static void free_when_done(struct kw_lost *lost) {
-    if (!lost->closed || lost->open > 0) return;
-    void (*closed)(void *) = lost->closed;
-    void *ctx = lost->ctx;
-    kw_free(lost);
-    closed(ctx);
-}
 
 /* ---- a case ends */
 
-static void closed_one(struct loss_case *one) {
-    struct kw_lost *lost = one->lost;
-    if (--one->open > 0) return;
-    kw_free(one);
-    lost->open--;
-    free_when_done(lost);
-}
-
-static void on_link_closed(void *ctx) {
-    closed_one(ctx);
-}
-
 static void on_timer_closed(uv_handle_t *timer) {
-    closed_one(timer->data);
+    kw_free(timer->data);
 }
 
 static void hang_up(struct end *end) {
     struct kw_control_link *link = end->link;
     end->link = NULL;
-    if (link) kw_control_link_close(link, on_link_closed, end->owner);
+    if (link) kw_control_link_close(link, NULL, NULL);
 }
 
 /* Nothing more can be found out. What was found is still shown. */
@@ -99,9 +76,8 @@ static void finish(struct loss_case *one) {
     hang_up(&one->fresh);
 }
 
-static void forget(struct loss_case **at) {
-    struct loss_case *one = *at;
-    *at = one->next;
+static void forget(struct loss_case *one) {
+    LIST_REMOVE(one, entry);
     finish(one);
     uv_close((uv_handle_t *)&one->again, on_timer_closed);
 }
@@ -139,13 +115,11 @@ static void on_kept(void *ctx, const redisReply *reply) {
  * node writes its data to such a file now: a dump.rdb would be overwritten. False: there is nothing to keep.
  */
 static bool keep(struct loss_case *one, const struct kw_loss *loss) {
-    static const char *const spare[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *const save[] = {
-                                                                                            "BGREWRITEAOF"};
+    const char *spare[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *save[] = {"BGREWRITEAOF"};
     const struct kw_node_info *info = &one->old.info;
-    const char *argv[KW_ARRAY_LEN(spare)];
     bool there = info->appending || loss->how == KW_LOSS_EXACT;
     if (!*one->lost->keep || loss->bytes == 0 || !there) return false;
-    memcpy(argv, info->appending ? spare : save, info->appending ? sizeof(spare) : sizeof(save));
+    const char **argv = info->appending ? spare : save;
     int argc = info->appending ? KW_ARRAY_LEN(spare) : KW_ARRAY_LEN(save);
     one->keeping = kw_control_link_command(one->old.link, on_kept, one, argc, argv, NULL) == 0;
     return one->keeping;
@@ -190,12 +164,9 @@ static void on_up(void *ctx) {
     ask(ctx);
 }
 
-/* It is tried again without an end: a dead primary may be started hours later. */
-static void on_down(void *ctx KW_UNUSED, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
-}
-
 /* ---- a case begins */
 
+/* The link reconnects indefinitely, because a dead primary may be started hours later. */
 static void call(struct loss_case *one, struct end *end, const struct kw_map_node *node) {
     struct kw_control_link_options options = {
         .host = node->host,
@@ -204,52 +175,41 @@ static void call(struct loss_case *one, struct end *end, const struct kw_map_nod
         .connect_timeout_ms = INT_MAX, /* a frozen node answers when it wakes up */
         .any_reply = true,
         .on_up = on_up,
-        .on_down = on_down,
         .ctx = end,
     };
     end->owner = one;
     end->link = kw_control_link_new(one->lost->loop, &options);
-    one->open++;
 }
 
 void kw_lost_begin(struct kw_lost *lost, const struct kw_map_node *from, const struct kw_map_node *to,
                    const struct kw_node_info *last) {
-    struct loss_case *one = kw_calloc(1, sizeof(*one)), **at = &lost->cases;
-    for (unsigned i = 0; *at; i++) {
-        if (strcmp((*at)->id, from->id) == 0 || i + 1 >= CASES_MAX) {
-            forget(at);
-        } else {
-            at = &(*at)->next;
-        }
+    struct loss_case *one = kw_calloc(1, sizeof(*one)), *older = LIST_FIRST(&lost->cases);
+    for (unsigned count = 1; older; count++) {
+        struct loss_case *next = LIST_NEXT(older, entry);
+        if (strcmp(older->id, from->id) == 0 || count >= CASES_MAX) forget(older);
+        older = next;
     }
     one->lost = lost;
     one->last = *last;
-    one->next = lost->cases;
-    lost->cases = one;
-    lost->open++;
+    LIST_INSERT_HEAD(&lost->cases, one, entry);
     memcpy(one->id, from->id, sizeof(one->id));
     snprintf(one->from, sizeof(one->from), "%s:%u", from->host, from->port);
     snprintf(one->to, sizeof(one->to), "%s:%u", to->host, to->port);
     uv_timer_init(lost->loop, &one->again);
     one->again.data = one;
-    one->open = 1;
     call(one, &one->fresh, to);
     call(one, &one->old, from);
 }
 
 void kw_lost_keep(struct kw_lost *lost, const struct kw_map *map) {
-    struct loss_case **at = &lost->cases;
-    while (*at) {
-        if (map && kw_map_find(map, (*at)->id) >= 0) {
-            at = &(*at)->next;
-        } else {
-            forget(at);
-        }
+    for (struct loss_case *one = LIST_FIRST(&lost->cases), *next; one; one = next) {
+        next = LIST_NEXT(one, entry);
+        if (!map || kw_map_find(map, one->id) < 0) forget(one);
     }
 }
 
 const char *kw_lost_text(const struct kw_lost *lost, unsigned nth) {
-    for (const struct loss_case *one = lost->cases; one; one = one->next) {
+    for (const struct loss_case *one = LIST_FIRST(&lost->cases); one; one = LIST_NEXT(one, entry)) {
         bool shown = one->told_ms && kw_clock_ms() - one->told_ms < SHOWN_MS;
         if (shown && nth-- == 0) return one->text;
     }
@@ -266,9 +226,7 @@ struct kw_lost *kw_lost_new(uv_loop_t *loop, const struct kw_control_link_auth *
     return lost;
 }
 
-void kw_lost_close(struct kw_lost *lost, void (*closed)(void *ctx), void *ctx) {
+void kw_lost_free(struct kw_lost *lost) {
     kw_lost_keep(lost, NULL);
-    lost->closed = closed;
-    lost->ctx = ctx;
-    free_when_done(lost);
+    kw_free(lost);
 }

@@ -33,7 +33,6 @@ void kw_lost_keep(struct kw_lost *lost, const struct kw_map *map);
  */
 const char *kw_lost_text(const struct kw_lost *lost, unsigned nth);
 
-/* `closed` runs once, perhaps at once, when all memory is freed. */
-void kw_lost_close(struct kw_lost *lost, void (*closed)(void *ctx), void *ctx);
+void kw_lost_free(struct kw_lost *lost);
 
 #endif

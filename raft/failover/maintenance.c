@@ -223,13 +223,8 @@ static void save_progress(struct node *node) {
     for (size_t i = 0; i < process->due_count; i++) {
         kw_str_printf(&value, " %llu", (unsigned long long)process->due[i].version);
     }
-    struct kw_record record = {.type = KW_RECORD_PUT,
-                               .table = KW_META_NODE_CONFIG,
-                               .expect = KW_EXPECT_ANY,
-                               .key = key,
-                               .key_len = progress_key(key, node->id),
-                               .value = value.data,
-                               .value_len = value.len};
+    progress_key(key, node->id);
+    struct kw_record record = kw_record_set(KW_META_NODE_CONFIG, key, value.data, value.len, KW_EXPECT_ANY);
     bool saved = kw_ptable_get(stored_settings(node->tender), key, record.key_len, &item) &&
                  item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0;
     if (!saved) {
@@ -565,9 +560,6 @@ static void on_link_up(void *ctx) {
     advance(ctx);
 }
 
-static void on_link_down(void *ctx KW_UNUSED, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
-}
-
 static void disconnect(struct node *node) {
     node->closing = true;
     if (node->link) kw_control_link_close(node->link, NULL, NULL);
@@ -583,7 +575,6 @@ static void connect_to(struct node *node, const struct kw_probe *probe) {
         .command_timeout_ms = COMMAND_TIMEOUT_MS,
         .any_reply = true, /* a node that is loading its data already accepts CONFIG */
         .on_up = on_link_up,
-        .on_down = on_link_down,
         .ctx = node,
     };
     disconnect(node);

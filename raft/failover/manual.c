@@ -7,7 +7,7 @@
 #include "raft/failover/internal.h"
 
 struct kw_failover_waiter {
-    struct kw_failover_waiter *next;
+    LIST_ENTRY(kw_failover_waiter) entry;
     struct kw_failover *failover;
     char from[KW_TOPO_ID_LEN + 1];
     kw_failover_done *done;
@@ -16,17 +16,15 @@ struct kw_failover_waiter {
 };
 
 static void answer(struct kw_failover_waiter *waiter, const char *why) {
-    struct kw_failover_waiter **at = &waiter->failover->waiters;
-    while (*at != waiter) at = &(*at)->next;
-    *at = waiter->next;
+    LIST_REMOVE(waiter, entry);
     waiter->done(waiter->ctx, why);
     kw_free(waiter);
 }
 
 void kw_failover_answer_all(struct kw_failover *failover, const char *from, const char *why) {
     struct kw_failover_waiter *next;
-    for (struct kw_failover_waiter *waiter = failover->waiters; waiter; waiter = next) {
-        next = waiter->next;
+    for (struct kw_failover_waiter *waiter = LIST_FIRST(&failover->waiters); waiter; waiter = next) {
+        next = LIST_NEXT(waiter, entry);
         if (waiter->begun && (!from || strcmp(waiter->from, from) == 0)) answer(waiter, why);
     }
 }
@@ -35,13 +33,12 @@ static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover_waiter *waiter = ctx;
     struct kw_failover *failover = waiter->failover;
     if (!code) code = result->code;
-    failover->open--;
     if (code) {
         answer(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));
     } else {
         waiter->begun = true;
     }
-    kw_failover_free_when_done(failover);
+    kw_task_unref(&failover->task);
 }
 
 /* Rejects the request, and returns true, if it is already known that one of its steps would fail. */
@@ -70,26 +67,16 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
     }
     if (reject_if_denied(failover, from, to, force, done, ctx)) return;
     struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
-    struct kw_str text = {0};
     struct kw_failover_waiter *waiter = kw_calloc(1, sizeof(*waiter));
     snprintf(op.from, sizeof(op.from), "%s", from);
     snprintf(op.to, sizeof(op.to), "%s", to ? to : "");
-    *waiter = (struct kw_failover_waiter){.next = failover->waiters, .failover = failover, .done = done, .ctx = ctx};
+    *waiter = (struct kw_failover_waiter){.failover = failover, .done = done, .ctx = ctx};
     memcpy(waiter->from, op.from, sizeof(waiter->from));
-    failover->waiters = waiter;
-    kw_failover_op_print(&text, &op);
-    struct kw_record record = kw_failover_record(failover, KW_RECORD_PUT);
+    LIST_INSERT_HEAD(&failover->waiters, waiter, entry);
     /* A forced failover replaces a blocked one of the same primary, as long as that has not chosen a replica. */
     bool blocked =
         failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;
-    if (!force || !blocked) record.expect = KW_EXPECT_ABSENT;
-    record.value = text.data;
-    record.value_len = text.len;
-    int err = kw_raft_node_submit(failover->options.raft_node, &record, on_asked, waiter);
-    kw_str_deinit(&text);
-    if (err) {
-        answer(waiter, kw_error_text(err));
-    } else {
-        failover->open++;
-    }
+    const struct kw_failover_op *before = force && blocked && failover->op_version ? &failover->op : NULL;
+    int err = kw_failover_transition(failover, before, &op, NULL, on_asked, waiter);
+    if (err) answer(waiter, kw_error_text(err));
 }

@@ -38,7 +38,7 @@ static void follow_nodes(struct kw_failover *failover) {
 }
 
 void kw_failover_take_map(struct kw_failover *failover) {
-    struct kw_map *map = kw_meta_state_map(kw_raft_node_state(failover->options.raft_node));
+    struct kw_map *map = kw_meta_state_map(kw_failover_state(failover));
     if (map == failover->map) return;
     keep_memories(failover, map);
     kw_lost_keep(failover->lost, map);
@@ -50,8 +50,8 @@ void kw_failover_take_map(struct kw_failover *failover) {
                                             .ctx = failover};
         failover->prober = kw_prober_new(failover->loop, &options);
     } else if (!wanted && failover->prober) {
-        failover->open++;
-        kw_prober_close(failover->prober, kw_failover_part_closed, failover);
+        failover->task.refs++;
+        kw_prober_close(failover->prober, kw_task_unref, &failover->task);
         failover->prober = NULL;
     }
     if (failover->prober) follow_nodes(failover);

@@ -17,34 +17,10 @@ struct kw_reporter {
     struct kw_control_link *link; /* own; NULL: this node leads, or there is no leader */
     struct kw_meta_address to;
     uint64_t own_id;
-    unsigned open;
-    bool closing;
-    void (*closed)(void *ctx);
-    void *ctx;
 };
 
-static void free_when_done(struct kw_reporter *reporter) {
-    if (reporter->open > 0 || !reporter->closing) return;
-    void (*closed)(void *) = reporter->closed;
-    void *ctx = reporter->ctx;
-    kw_free(reporter);
-    if (closed) closed(ctx);
-}
-
-static void on_link_closed(void *ctx) {
-    struct kw_reporter *reporter = ctx;
-    reporter->open--;
-    free_when_done(reporter);
-}
-
-static void on_up(void *ctx KW_UNUSED) {
-}
-static void on_down(void *ctx KW_UNUSED, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
-}
-
 static void drop(struct kw_reporter *reporter) {
-    if (!reporter->link) return;
-    kw_control_link_close(reporter->link, on_link_closed, reporter);
+    if (reporter->link) kw_control_link_close(reporter->link, NULL, NULL);
     reporter->link = NULL;
 }
 
@@ -58,16 +34,8 @@ void kw_reporter_follow(struct kw_reporter *reporter) {
     if (!wanted) return;
     reporter->to = leader;
     struct kw_control_link_options options = {
-        .host = leader.host,
-        .port = leader.port,
-        .peer = KW_TLS_META,
-        .auth = &reporter->auth,
-        .on_up = on_up,
-        .on_down = on_down,
-        .ctx = reporter,
-    };
+        .host = leader.host, .port = leader.port, .peer = KW_TLS_META, .auth = &reporter->auth};
     reporter->link = kw_control_link_new(reporter->loop, &options);
-    reporter->open++;
 }
 
 int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc,
@@ -107,12 +75,7 @@ struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_n
     return reporter;
 }
 
-void kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx) {
-    reporter->closing = true;
-    reporter->closed = closed;
-    reporter->ctx = ctx;
-    reporter->open++; /* so that `closed` never runs from here when there is a link */
+void kw_reporter_free(struct kw_reporter *reporter) {
     drop(reporter);
-    reporter->open--;
-    free_when_done(reporter);
+    kw_free(reporter);
 }

@@ -23,7 +23,7 @@ void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote);
 void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text);
 /* Sends the leader any other command. Returns as kw_control_link_command does. */
 int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv);
-/* `closed` runs from the loop, when all memory is freed. */
-void kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx);
+/* Commands in flight get a NULL reply before this returns. */
+void kw_reporter_free(struct kw_reporter *reporter);
 
 #endif

@@ -34,13 +34,7 @@ static void save_process(struct kw_failover *failover, struct kw_failover_proces
     size_t len = (size_t)snprintf(value, sizeof(value), "%s%s", process->run_id, process->history);
     if (len == item->value_len && (len == 0 || memcmp(value, item->value, len) == 0)) return;
     if (process->save_ms && kw_clock_ms() - process->save_ms < SAVE_RETRY_MS) return;
-    struct kw_record record = {.type = len ? KW_RECORD_PUT : KW_RECORD_DELETE,
-                               .table = KW_META_FAMILIES,
-                               .expect = item->version,
-                               .key = key,
-                               .key_len = strlen(key),
-                               .value = len ? value : NULL,
-                               .value_len = len};
+    struct kw_record record = kw_record_set(KW_META_FAMILIES, key, len ? value : NULL, len, item->version);
     process->save_ms = kw_clock_ms();
     (void)kw_raft_node_submit(failover->options.raft_node, &record, NULL, NULL); /* repeated until the record matches */
 }
@@ -61,10 +55,10 @@ static void observe_process(struct kw_failover_process *process, const struct kw
 }
 
 void kw_failover_track_processes(struct kw_failover *failover) {
-    const struct kw_meta_state *state = kw_raft_node_state(failover->options.raft_node);
+    const struct kw_meta_state *state = kw_failover_state(failover);
     bool compares = kw_durability_weakest(state) && kw_failover_enabled(failover);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_prober_find(failover->prober, failover->map->nodes[i].id);
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         struct kw_failover_process *process = &failover->memories[i].process;
         struct kw_ptable_item item;
         char key[sizeof(KEY_PREFIX) + KW_TOPO_ID_LEN];

@@ -18,73 +18,45 @@ static void on_recorded(void *ctx, int code, const struct kw_meta_result *result
     struct kw_failover *failover = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_NOTICE, "failover: Cannot record a step: %s.", kw_error_text(code));
-    failover->open--;
-    if (failover->closing) {
-        kw_failover_free_when_done(failover);
-    } else {
-        kw_failover_done_step(failover, code == 0);
-    }
+    kw_failover_done_step(failover, code == 0);
+    kw_task_unref(&failover->task);
 }
 
-bool kw_failover_submit(struct kw_failover *failover, const struct kw_record *record) {
-    if (kw_raft_node_submit(failover->options.raft_node, record, on_recorded, failover)) return false;
-    failover->open++;
-    return true;
-}
-
-struct kw_record kw_failover_record(const struct kw_failover *failover, enum kw_record_type type) {
-    return (struct kw_record){.type = type,
-                              .table = KW_META_OPERATIONS,
-                              .expect = failover->op_version ? failover->op_version : KW_EXPECT_ABSENT,
-                              .key = KW_FAILOVER_KEY,
-                              .key_len = sizeof(KW_FAILOVER_KEY) - 1};
+int kw_failover_transition(struct kw_failover *failover, const struct kw_failover_op *before,
+                           const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
+                           void *ctx) {
+    KW_ASSERT(kw_failover_op_may_follow(before, after));
+    KW_ASSERT(!map || (!after && before->step == KW_FAILOVER_PROMOTE));
+    struct kw_str text = {0};
+    if (after) kw_failover_op_print(&text, after);
+    uint64_t expect = before ? failover->op_version : KW_EXPECT_ABSENT;
+    struct kw_record record = kw_record_set(KW_META_OPERATIONS, KW_FAILOVER_KEY, text.data, text.len, expect);
+    int err = kw_task_submit(&failover->task, &record, map, failover->map->version, done, ctx);
+    kw_str_deinit(&text);
+    return err;
 }
 
 bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op) {
-    struct kw_str text = {0};
-    kw_failover_op_print(&text, op);
-    struct kw_record record = kw_failover_record(failover, KW_RECORD_PUT);
-    record.value = text.data;
-    record.value_len = text.len;
-    bool sent = kw_failover_submit(failover, &record);
-    kw_str_deinit(&text);
-    return sent;
+    const struct kw_failover_op *before = failover->op_version ? &failover->op : NULL;
+    return kw_failover_transition(failover, before, op, NULL, on_recorded, failover) == 0;
 }
 
 /* The observer may have seen the new primary first. Then its map does not say whose place that one has taken. */
 static void demote(struct kw_map *map, const char *id, unsigned to, bool dead) {
     int old = kw_map_find(map, id);
-    bool owns = old < 0 || old == (int)to;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT && !owns; slot++) owns = map->owner[slot] == old;
-    if (owns || !map->nodes[old].primary) return;
+    if (old < 0 || old == (int)to || kw_map_owns_slots(map, old) || !map->nodes[old].primary) return;
     map->nodes[old].primary = false;
     map->nodes[old].failed = dead;
     map->nodes[old].primary_index = (int)to;
     map->nodes[old].config_epoch = map->nodes[to].config_epoch;
 }
 
-/*
- * Both or neither: the map may have changed meanwhile, and then the step is done again. While a member of an older
- * version is there, the two are submitted in one turn, which makes them one entry of the log.
- */
+/* If the map has changed in the meantime, nothing is committed and the step is repeated. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
-    struct kw_raft_node *raft_node = failover->options.raft_node;
     bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
     struct kw_map *fresh = kw_map_promote(failover->map, to, failover->progress.epoch, dead);
-    struct kw_str bytes = {0}, both = {0};
     demote(fresh, failover->op.from, to, dead);
-    kw_map_encode(&bytes, fresh);
-    struct kw_record map = {
-        .type = KW_RECORD_MAP, .expect = failover->map->version, .value = bytes.data, .value_len = bytes.len};
-    struct kw_record forget = kw_failover_record(failover, KW_RECORD_DELETE);
-    kw_record_encode(&both, &map, kw_raft_node_level(raft_node));
-    kw_record_encode(&both, &forget, kw_raft_node_level(raft_node));
-    struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    bool sent = kw_record_allowed(&group, kw_raft_node_level(raft_node))
-                    ? kw_failover_submit(failover, &group)
-                    : kw_raft_node_submit(raft_node, &map, NULL, NULL) == 0 && kw_failover_submit(failover, &forget);
-    kw_str_deinit(&bytes);
-    kw_str_deinit(&both);
+    bool sent = kw_failover_transition(failover, &failover->op, NULL, fresh, on_recorded, failover) == 0;
     kw_map_unref(fresh);
     return sent;
 }
@@ -114,7 +86,7 @@ static void note_step_error(struct kw_failover *failover, const char *error) {
 static void on_answer(void *ctx, const redisReply *reply) {
     struct kw_failover *failover = ctx;
     struct kw_failover_progress *progress = &failover->progress;
-    if (failover->closing) return;
+    if (failover->task.closing) return;
     bool good = reply && reply->type != REDIS_REPLY_ERROR;
     if (reply && !good) note_step_error(failover, reply->str);
     bool counts = good && failover->doing_version == failover->op_version;
@@ -161,7 +133,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
     if (action == KW_DO_BUMP) return send_bump(failover, id);
     if (action == KW_DO_TAKEOVER) {
-        const struct kw_meta_state *state = kw_raft_node_state(failover->options.raft_node);
+        const struct kw_meta_state *state = kw_failover_state(failover);
         return kw_takeover_send(failover->prober, id, state, on_answer, failover) == 0;
     }
     const char *argv[KW_ARRAY_LEN(commands[0].argv)];
@@ -172,16 +144,13 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     uint64_t version = failover->op_version;
-    failover->open--;
-    if (failover->closing) {
-        kw_failover_free_when_done(failover);
-        return;
-    }
+    if (failover->task.closing) code = KW_ECLOSED;
     if (!code) kw_failover_take_op(failover);
     bool still = !code && failover->leads && version == failover->op_version &&
                  kw_clock_ms() - failover->doing_ms < ANSWER_MS; /* what the plan knew may not hold for longer */
     if (!still || !kw_failover_send_step(failover, failover->op.to, KW_DO_TAKEOVER))
         kw_failover_done_step(failover, false);
+    kw_task_unref(&failover->task);
 }
 
 /*
@@ -189,8 +158,9 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
  * undone a majority has to confirm that it leads.
  */
 bool kw_failover_take_over(struct kw_failover *failover) {
+    KW_ASSERT(failover->op_version && failover->op.step == KW_FAILOVER_PROMOTE);
     failover->doing_ms = kw_clock_ms();
     if (kw_raft_node_read(failover->options.raft_node, on_confirmed, failover)) return false;
-    failover->open++;
+    failover->task.refs++;
     return true;
 }

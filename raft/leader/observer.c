@@ -26,7 +26,6 @@ struct kw_observer {
     struct kw_raft_node *raft_node; /* borrowed */
     struct kw_discovery *discovery; /* own; NULL: not observing */
     char *user, *password;          /* own */
-    bool leader;
     bool submitting;
     bool closing;
     struct kw_map *begun_with; /* own reference: the map whose nodes were asked first */
@@ -97,9 +96,7 @@ static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
         const struct kw_map_node *recorded = &map->nodes[before];
         int successor = recorded->primary_index >= 0 ? kw_map_find(fresh, map->nodes[recorded->primary_index].id) : -1;
         if (successor < 0 || !fresh->nodes[successor].primary || node->config_epoch >= recorded->config_epoch) continue;
-        unsigned slot = 0;
-        while (slot < KW_SLOT_COUNT && fresh->owner[slot] != (int)i) slot++;
-        if (slot < KW_SLOT_COUNT) continue;
+        if (kw_map_owns_slots(fresh, (int)i)) continue;
         node->primary = false;
         node->primary_index = successor;
         node->config_epoch = recorded->config_epoch;
@@ -283,7 +280,6 @@ static void note_change(struct kw_observer *observer, struct kw_map *map) {
 void kw_observer_update(struct kw_observer *observer, bool leader) {
     struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
     bool wanted = leader && map->node_count > 0;
-    observer->leader = leader;
     if (!wanted || watches_another(observer, map)) stop(observer);
     if (wanted && !observer->discovery) start(observer, map);
     note_change(observer, map);
@@ -292,25 +288,21 @@ void kw_observer_update(struct kw_observer *observer, bool leader) {
 
 /* ---- life */
 
-static void set_auth(struct kw_observer *observer, const char *user, const char *password) {
-    char *old_user = observer->user, *old_password = observer->password;
-    observer->user = kw_strdup(user);
-    observer->password = kw_strdup(password);
-    kw_free(old_user);
-    kw_free(old_password);
-}
-
 struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
                                     const char *password) {
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
     observer->loop = loop;
     observer->raft_node = raft_node;
-    set_auth(observer, user, password);
+    kw_observer_set_auth(observer, user, password);
     return observer;
 }
 
 void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password) {
-    set_auth(observer, user, password);
+    char *old_user = observer->user, *old_password = observer->password;
+    observer->user = kw_strdup(user);
+    observer->password = kw_strdup(password);
+    kw_free(old_user);
+    kw_free(old_password);
     if (observer->discovery) kw_discovery_set_auth(observer->discovery, user, password);
 }
 
@@ -324,8 +316,7 @@ void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), 
     observer->ctx = ctx;
     observer->open++; /* until all closes are begun, so that `closed` runs from the loop */
     stop(observer);
-    observer->open--;
-    free_when_done(observer);
+    on_part_closed(observer);
 }
 
 const struct kw_topology *kw_observer_topology(const struct kw_observer *observer) {

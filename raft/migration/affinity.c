@@ -62,13 +62,6 @@ static bool add_move(struct kw_move_op *op, const char *from, const char *to, un
     return true;
 }
 
-/* A shard that has been emptied is about to leave. */
-static bool has_slots(const struct kw_map *map, int shard) {
-    unsigned slot = 0;
-    while (slot < KW_SLOT_COUNT && map->owner[slot] != shard) slot++;
-    return slot < KW_SLOT_COUNT;
-}
-
 bool kw_together_plan(struct kw_together *together, const struct kw_map *map, uint64_t apart_ms, uint64_t now_ms,
                       struct kw_move_op *op) {
     if (map->node_count == 0) together->count = 0;
@@ -78,7 +71,8 @@ bool kw_together_plan(struct kw_together *together, const struct kw_map *map, ui
         int from = map->owner[guest->slot];
         int to = leaves ? kw_handover_primary(map, guest->home) : map->owner[guest->anchor];
         if (from >= 0 && to >= 0 && from != to && (leaves || now_ms >= guest->rests_ms)) {
-            bool goes = leaves ? has_slots(map, to) : has_room(together, map, to, op->total + 1);
+            /* A shard without slots is about to leave. */
+            bool goes = leaves ? kw_map_owns_slots(map, to) : has_room(together, map, to, op->total + 1);
             if (goes && !add_move(op, map->nodes[from].id, map->nodes[to].id, guest->slot)) continue;
             guest->rests_ms = now_ms + REST_MS;
         }

@@ -24,17 +24,6 @@ bool kw_moves_are_atomic(const struct kw_moves *moves) {
            is_able(kw_moves_probe(moves, &moves->to));
 }
 
-static void ask(struct kw_moves *moves, struct kw_move_end *end, const char *what, kw_control_link_reply_fn *fn) {
-    struct kw_move_call call = {0};
-    kw_move_call_text(&call, "CLUSTER");
-    kw_move_call_text(&call, what);
-    kw_moves_say(moves, end, &call, fn);
-}
-
-static void on_begun(void *ctx, const redisReply *reply) {
-    kw_moves_answered(ctx, kw_moves_is_good(ctx, reply));
-}
-
 static void begin(struct kw_moves *moves) {
     const struct kw_slot_set *window = &moves->op.window;
     struct kw_move_call call = {0};
@@ -55,7 +44,7 @@ static void begin(struct kw_moves *moves) {
     }
     kw_move_call_text(&call, "NODE");
     kw_move_call_text(&call, moves->to.id);
-    kw_moves_say(moves, &moves->from, &call, on_begun);
+    kw_moves_say(moves, &moves->from, &call, kw_moves_expect_success);
 }
 
 /* Whether the node says that the window is its own. False: the reply does not tell. */
@@ -85,7 +74,7 @@ static void on_target(void *ctx, const redisReply *reply) {
 static void on_source(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
     bool good = moves->op.step == KW_MOVE_ATOMIC && read_owner(&moves->from, reply, &moves->survey.kept);
-    if (good) ask(moves, &moves->to, "NODES", on_target);
+    if (good) kw_moves_command(moves, &moves->to, on_target, "CLUSTER NODES");
     kw_moves_answered(moves, good);
 }
 
@@ -105,10 +94,10 @@ static void on_jobs(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
     bool at_work = false;
     for (size_t i = 0; reply && i < reply->elements; i++) at_work |= runs(reply->element[i]);
-    if (reply && !at_work) ask(moves, &moves->from, "NODES", on_source);
+    if (reply && !at_work) kw_moves_command(moves, &moves->from, on_source, "CLUSTER NODES");
     kw_moves_answered(moves, reply != NULL);
 }
 
 void kw_moves_survey(struct kw_moves *moves) {
-    ask(moves, &moves->from, "GETSLOTMIGRATIONS", on_jobs);
+    kw_moves_command(moves, &moves->from, on_jobs, "CLUSTER GETSLOTMIGRATIONS");
 }

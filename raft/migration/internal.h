@@ -5,6 +5,7 @@
 
 #include "cluster/migration/plan.h"
 #include "raft/failover/failover.h"
+#include "raft/leader/task.h"
 #include "raft/migration/affinity.h"
 #include "raft/migration/calls.h"
 #include "raft/migration/migration.h"
@@ -32,9 +33,8 @@ struct kw_move_stall {
 };
 
 struct kw_moves {
-    uv_loop_t *loop;
+    struct kw_task task;
     struct kw_moves_options options;
-    uv_timer_t soon;
     struct kw_move_op op;        /* own */
     uint64_t op_version;         /* of its record; 0: none */
     uint64_t failover;           /* version of a failover's record; 0: none runs, or it waits for this move */
@@ -63,13 +63,10 @@ struct kw_moves {
     uint64_t epoch;    /* by SETTLE: of the target */
     const char *alarm; /* static, or stall.reason; NULL: none */
     struct kw_move_stall stall;
-    const struct kw_move_end *replying; /* the sender of the latest reply */
+    struct kw_move_end *replying; /* the sender of the latest reply */
     struct kw_together together;
     struct kw_slot_set unasked; /* these move for its sake */
-    bool leads, closing;
-    unsigned open;
-    void (*closed)(void *ctx);
-    void *ctx;
+    bool leads;
 };
 
 static inline struct kw_map *kw_moves_map(const struct kw_moves *moves) {
@@ -97,7 +94,6 @@ void kw_moves_act(struct kw_moves *moves);
 void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms);
 /* What was sent may still take effect: the window begins anew when that is over. */
 void kw_moves_doubt(struct kw_moves *moves);
-void kw_moves_free_when_done(struct kw_moves *moves);
 
 /* ---- migration/steps.c, for the steps in other files */
 
@@ -108,7 +104,12 @@ void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call);
 /* Sends a command as a part of the step; `fn` ends with kw_moves_answered. */
 void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
                   kw_control_link_reply_fn *fn);
-/* The same for a script at the target that uses keys of the window. */
+/* The same for a short command, whose arguments are separated by single spaces and contain none. */
+void kw_moves_command(struct kw_moves *moves, struct kw_move_end *end, kw_control_link_reply_fn *fn, const char *format,
+                      ...) KW_PRINTF(4, 5);
+/* The reply handler for a command that only has to succeed. */
+void kw_moves_expect_success(void *ctx, const redisReply *reply);
+/* As kw_moves_say(), for a script at the target that uses keys of the window. */
 void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call);
 /* Returns false if the reply is missing or an error, and records the error. */
 bool kw_moves_is_good(struct kw_moves *moves, const redisReply *reply);

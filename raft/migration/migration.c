@@ -23,38 +23,10 @@
 enum { AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
-static void on_soon(uv_timer_t *timer);
-
-static void look_soon(struct kw_moves *moves, uint64_t ms) {
-    if (moves->closing) return;
-    uv_update_time(moves->loop);
-    if (uv_is_active((uv_handle_t *)&moves->soon) && uv_timer_get_due_in(&moves->soon) <= ms) return;
-    uv_timer_start(&moves->soon, on_soon, ms, 0);
-}
-
-void kw_moves_free_when_done(struct kw_moves *moves) {
-    if (!moves->closing || moves->open > 0) return;
-    void (*closed)(void *) = moves->closed;
-    void *ctx = moves->ctx;
-    kw_move_call_deinit(&moves->repairs);
-    kw_move_op_deinit(&moves->op);
-    kw_free(moves);
-    if (closed) closed(ctx);
-}
-
-static void close_one(void *ctx) {
-    struct kw_moves *moves = ctx;
-    moves->open--;
-    kw_moves_free_when_done(moves);
-}
-
 /* ---- links to the two primaries */
 
 static void on_up(void *ctx) {
-    look_soon(((struct kw_move_end *)ctx)->moves, 0);
-}
-
-static void on_down(void *ctx KW_UNUSED, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
+    kw_task_schedule(&((struct kw_moves *)ctx)->task, 0);
 }
 
 /* The link is to the present primary of the shard of `node`; none where that is not known. */
@@ -63,10 +35,7 @@ static void follow(struct kw_moves *moves, struct kw_move_end *end, const char *
     int index = node ? kw_handover_primary(map, node) : -1;
     const char *id = index >= 0 ? map->nodes[index].id : "";
     if (strcmp(id, end->id) == 0) return;
-    if (end->link) {
-        moves->open++;
-        kw_control_link_close(end->link, close_one, moves);
-    }
+    if (end->link) kw_control_link_close(end->link, NULL, NULL);
     end->link = NULL;
     snprintf(end->id, sizeof(end->id), "%s", id);
     if (index < 0) return;
@@ -76,10 +45,9 @@ static void follow(struct kw_moves *moves, struct kw_move_end *end, const char *
         .auth = moves->options.auth,
         .command_timeout_ms = LINK_MS,
         .on_up = on_up,
-        .on_down = on_down,
-        .ctx = end,
+        .ctx = moves,
     };
-    end->link = kw_control_link_new(moves->loop, &options);
+    end->link = kw_control_link_new(moves->task.timer.loop, &options);
 }
 
 static bool is_up(const struct kw_moves *moves, const struct kw_move_end *end) {
@@ -87,15 +55,21 @@ static bool is_up(const struct kw_moves *moves, const struct kw_move_end *end) {
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && end->link && kw_control_link_is_up(end->link);
 }
 
+/* Reads the failover's record. Sets `*version`, to 0 if there is none. Returns false unless it could be parsed. */
+static bool read_failover(const struct kw_moves *moves, struct kw_failover_op *op, uint64_t *version) {
+    const struct kw_ptable *table =
+        kw_meta_state_table(kw_raft_node_state(moves->options.raft_node), KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    *version = there ? item.version : 0;
+    return there && kw_failover_op_parse(op, item.value, item.value_len);
+}
+
 /* Whether a failover runs that replaces this primary. */
 static bool fails_over(const struct kw_moves *moves, const struct kw_move_end *end) {
     struct kw_failover_op op;
-    struct kw_ptable_item item;
-    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
-    return moves->failover &&
-           kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1,
-                         &item) &&
-           kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, end->id) == 0;
+    uint64_t version;
+    return moves->failover && read_failover(moves, &op, &version) && strcmp(op.from, end->id) == 0;
 }
 
 /* ---- the end of a step */
@@ -107,7 +81,7 @@ void kw_moves_doubt(struct kw_moves *moves) {
 /* tests/chaos/steps.py has its breakpoint here. */
 __attribute__((noinline, used)) void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms) {
     moves->busy = false;
-    look_soon(moves, pause_ms);
+    kw_task_schedule(&moves->task, pause_ms);
 }
 
 /* ---- records */
@@ -116,49 +90,18 @@ static void on_recorded(void *ctx, int code, const struct kw_meta_result *result
     struct kw_moves *moves = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_VERBOSE, "migration: Cannot record a step: %s.", kw_error_text(code));
-    moves->open--;
-    if (moves->closing) {
-        kw_moves_free_when_done(moves);
-    } else {
-        kw_moves_done_step(moves, code ? AGAIN_MS : 0);
-    }
+    kw_moves_done_step(moves, code ? AGAIN_MS : 0);
+    kw_task_unref(&moves->task);
 }
 
-static bool submit(struct kw_moves *moves, const struct kw_record *record) {
-    if (kw_raft_node_submit(moves->options.raft_node, record, on_recorded, moves)) return false;
-    moves->open++;
-    return true;
-}
-
-/* `map`, if any, and the operation: both or neither, as in failover.c. */
+/* Submits the operation, atomically with `map` unless that is NULL. */
 static bool record(struct kw_moves *moves, const struct kw_move_op *op, const struct kw_map *map) {
-    struct kw_raft_node *raft_node = moves->options.raft_node;
-    struct kw_str text = {0}, bytes = {0}, both = {0};
+    struct kw_str text = {0};
     kw_move_op_print(&text, op);
-    struct kw_record put = {.type = KW_RECORD_PUT,
-                            .table = KW_META_OPERATIONS,
-                            .expect = moves->op_version ? moves->op_version : KW_EXPECT_ABSENT,
-                            .key = KW_MOVE_KEY,
-                            .key_len = sizeof(KW_MOVE_KEY) - 1,
-                            .value = text.data,
-                            .value_len = text.len};
-    bool sent;
-    if (map) {
-        kw_map_encode(&bytes, map);
-        struct kw_record change = {
-            .type = KW_RECORD_MAP, .expect = kw_moves_map(moves)->version, .value = bytes.data, .value_len = bytes.len};
-        kw_record_encode(&both, &change, kw_raft_node_level(raft_node));
-        kw_record_encode(&both, &put, kw_raft_node_level(raft_node));
-        struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-        sent = kw_record_allowed(&group, kw_raft_node_level(raft_node))
-                   ? submit(moves, &group)
-                   : kw_raft_node_submit(raft_node, &change, NULL, NULL) == 0 && submit(moves, &put);
-    } else {
-        sent = submit(moves, &put);
-    }
+    uint64_t expect = moves->op_version ? moves->op_version : KW_EXPECT_ABSENT;
+    struct kw_record put = kw_record_set(KW_META_OPERATIONS, KW_MOVE_KEY, text.data, text.len, expect);
+    bool sent = kw_task_submit(&moves->task, &put, map, kw_moves_map(moves)->version, on_recorded, moves) == 0;
     kw_str_deinit(&text);
-    kw_str_deinit(&bytes);
-    kw_str_deinit(&both);
     return sent;
 }
 
@@ -182,15 +125,20 @@ static bool record_next(struct kw_moves *moves) {
             kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
         }
         next.window = moves->fit;
-        if (kw_slot_set_count(&next.window)) next.step = moves->atomic ? KW_MOVE_ATOMIC : KW_MOVE_OPEN;
+        /* The window comes from a node's reply, so it may name slots that no remaining leg has. */
+        if (next.leg_count == 0 || kw_slot_set_count(&next.window) == 0) {
+            kw_move_op_transition(&next, KW_MOVE_READY);
+        } else {
+            kw_move_op_transition(&next, moves->atomic ? KW_MOVE_ATOMIC : KW_MOVE_OPEN);
+        }
         break;
     case KW_MOVE_OPEN:
-        next.step = KW_MOVE_CLAIM;
+        kw_move_op_transition(&next, KW_MOVE_CLAIM);
         next.keys += moves->keys;
         break;
     default:
         if (moves->progress.unable) {
-            next.step = KW_MOVE_READY;
+            kw_move_op_transition(&next, KW_MOVE_READY);
             break;
         }
         map = kw_map_move(kw_moves_map(moves), &next.window, (unsigned)to, moves->epoch);
@@ -234,7 +182,7 @@ static void act(struct kw_moves *moves, const struct kw_move_next *next) {
         kw_trouble_end("migration");
     }
     if (next->action == KW_MOVE_WAIT) {
-        if (next->wait_ms) look_soon(moves, next->wait_ms);
+        if (next->wait_ms) kw_task_schedule(&moves->task, next->wait_ms);
         return;
     }
     moves->busy = true;
@@ -266,9 +214,7 @@ static const char *source_of(const struct kw_moves *moves) {
     const struct kw_map *map = kw_moves_map(moves);
     const struct kw_move_leg *leg = &moves->op.legs[0];
     int source = kw_handover_primary(map, leg->from), now = map->owner[kw_slot_set_next(&leg->slots, 0)];
-    unsigned slot = 0;
-    while (slot < KW_SLOT_COUNT && (source < 0 || map->owner[slot] != source)) slot++;
-    bool gone = slot == KW_SLOT_COUNT && now >= 0 && now != kw_handover_primary(map, leg->to);
+    bool gone = !kw_map_owns_slots(map, source) && now >= 0 && now != kw_handover_primary(map, leg->to);
     return gone ? map->nodes[now].id : leg->from;
 }
 
@@ -293,7 +239,7 @@ static bool formats_differ(const struct kw_moves *moves) {
 static void bring_together(struct kw_moves *moves) {
     struct kw_move_op op = {0};
     uint64_t now_ms = kw_clock_ms(), apart_ms = (uint64_t)*moves->options.together_s * 1000;
-    look_soon(moves, TOGETHER_MS);
+    kw_task_schedule(&moves->task, TOGETHER_MS);
     if (moves->failover || now_ms - moves->step_ms < TOGETHER_MS) return;
     if (kw_together_plan(&moves->together, kw_moves_map(moves), apart_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
@@ -305,7 +251,7 @@ static void bring_together(struct kw_moves *moves) {
 }
 
 static void look(struct kw_moves *moves) {
-    if (!moves->leads || moves->busy || moves->closing) return;
+    if (!moves->leads || moves->busy || moves->task.closing) return;
     const struct kw_move_op *op = moves->op_version ? &moves->op : NULL;
     bool runs = op && op->step != KW_MOVE_ENDED && op->leg_count > 0;
     struct kw_move_next next;
@@ -384,15 +330,11 @@ static void take_op(struct kw_moves *moves) {
 
 /* Before and after a failover the nodes are asked anew. */
 static void take_failover(struct kw_moves *moves) {
-    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
-    struct kw_ptable_item item;
-    bool there = kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_FAILOVER_KEY,
-                               sizeof(KW_FAILOVER_KEY) - 1, &item);
     struct kw_failover_op op;
-    if (there && kw_failover_op_parse(&op, item.value, item.value_len)) there = !kw_handover_comes_first(state, &op);
     bool was = moves->failover != 0;
-    moves->failover = there ? item.version : 0;
-    if (was != there) kw_moves_doubt(moves);
+    bool known = read_failover(moves, &op, &moves->failover);
+    if (known && kw_handover_comes_first(kw_raft_node_state(moves->options.raft_node), &op)) moves->failover = 0;
+    if (was != (moves->failover != 0)) kw_moves_doubt(moves);
 }
 
 void kw_moves_update(struct kw_moves *moves) {
@@ -406,7 +348,7 @@ void kw_moves_update(struct kw_moves *moves) {
     }
     take_op(moves);
     take_failover(moves);
-    look_soon(moves, 0);
+    kw_task_schedule(&moves->task, 0);
 }
 
 const char *kw_moves_alarm(const struct kw_moves *moves) {
@@ -424,7 +366,7 @@ unsigned long long kw_moves_keys(const struct kw_moves *moves) {
 void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor) {
     if (!moves || !moves->leads || *moves->options.together_s == 0) return;
     kw_together_hear(&moves->together, kw_moves_map(moves), slot, anchor, kw_clock_ms());
-    look_soon(moves, AGAIN_MS); /* its fellows are heard of at the same moment */
+    kw_task_schedule(&moves->task, AGAIN_MS); /* its fellows are heard of at the same moment */
 }
 
 void kw_moves_hear_latency(struct kw_moves *moves, const struct kw_pace_report *report) {
@@ -441,31 +383,23 @@ void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *sl
 
 /* ---- life */
 
+static void destroy(void *owner) {
+    struct kw_moves *moves = owner;
+    kw_move_call_deinit(&moves->repairs);
+    kw_move_op_deinit(&moves->op);
+    kw_free(moves);
+}
+
 struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *options) {
     struct kw_moves *moves = kw_calloc(1, sizeof(*moves));
-    moves->loop = loop;
     moves->options = *options;
     moves->from.moves = moves->to.moves = moves;
-    uv_timer_init(loop, &moves->soon);
-    moves->soon.data = moves;
+    kw_task_init(&moves->task, loop, options->raft_node, on_soon, destroy, moves);
     return moves;
 }
 
-static void on_timer_closed(uv_handle_t *handle) {
-    close_one(handle->data);
-}
-
 void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx) {
-    struct kw_move_end *ends[] = {&moves->from, &moves->to};
-    moves->closing = true;
-    moves->closed = closed;
-    moves->ctx = ctx;
-    moves->open++;
-    uv_close((uv_handle_t *)&moves->soon, on_timer_closed);
-    for (size_t i = 0; i < KW_ARRAY_LEN(ends); i++) {
-        if (!ends[i]->link) continue;
-        moves->open++;
-        kw_control_link_close(ends[i]->link, close_one, moves);
-        ends[i]->link = NULL;
-    }
+    kw_task_close(&moves->task, closed, ctx);
+    follow(moves, &moves->from, NULL);
+    follow(moves, &moves->to, NULL);
 }

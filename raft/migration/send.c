@@ -28,17 +28,6 @@ static bool is_array(const redisReply *reply, size_t elements) {
     return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
 }
 
-/* `text`: words between single blanks. */
-static void say_to_source(struct kw_moves *moves, const char *text, kw_control_link_reply_fn *fn) {
-    struct kw_move_call call = {0};
-    do {
-        size_t len = strcspn(text, " ");
-        kw_move_call_word(&call, text, len);
-        text += len;
-    } while (*text++);
-    kw_moves_say(moves, &moves->from, &call, fn);
-}
-
 /* EXEC will tell of a refusal. */
 static void on_queued(void *ctx, const redisReply *reply) {
     kw_moves_answered(ctx, reply != NULL);
@@ -55,9 +44,9 @@ static void on_setting(void *ctx, const redisReply *reply) {
 /* In a transaction, to see whether there may be one. */
 void kw_moves_prepare_sending(struct kw_moves *moves) {
     moves->next_slot = 0;
-    say_to_source(moves, "MULTI", on_queued);
-    say_to_source(moves, "CONFIG GET rdbcompression", on_queued);
-    say_to_source(moves, "EXEC", on_setting);
+    kw_moves_command(moves, &moves->from, on_queued, "MULTI");
+    kw_moves_command(moves, &moves->from, on_queued, "CONFIG GET rdbcompression");
+    kw_moves_command(moves, &moves->from, on_setting, "EXEC");
 }
 
 /* MIGRATE says how long a key has to live, not until when: so it lives longer by the time of its way. */
@@ -111,10 +100,6 @@ static void on_sent(void *ctx, const redisReply *reply) {
     kw_moves_answered(moves, good);
 }
 
-static void on_multi(void *ctx, const redisReply *reply) {
-    kw_moves_answered(ctx, kw_moves_is_good(ctx, reply));
-}
-
 static void on_executed(void *ctx, const redisReply *reply) {
     struct kw_moves *moves = ctx;
     if (is_array(reply, 3)) {
@@ -153,11 +138,11 @@ static void send_to_source(struct kw_moves *moves) {
         send_batch(moves, on_sent);
         return;
     }
-    say_to_source(moves, "MULTI", on_multi);
-    say_to_source(moves, "CONFIG SET rdbcompression no", on_queued);
+    kw_moves_command(moves, &moves->from, kw_moves_expect_success, "MULTI");
+    kw_moves_command(moves, &moves->from, on_queued, "CONFIG SET rdbcompression no");
     send_batch(moves, on_queued);
-    say_to_source(moves, "CONFIG SET rdbcompression yes", on_queued);
-    say_to_source(moves, "EXEC", on_executed);
+    kw_moves_command(moves, &moves->from, on_queued, "CONFIG SET rdbcompression yes");
+    kw_moves_command(moves, &moves->from, on_executed, "EXEC");
 }
 
 static void on_held(void *ctx, const redisReply *reply) {

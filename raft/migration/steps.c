@@ -3,6 +3,7 @@
  * progress is noted.
  */
 #include <hiredis/hiredis.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -16,6 +17,7 @@
 #include "raft/migration/internal.h"
 
 enum {
+    COMMAND_SIZE = 128,
     WAIT_MS = 500,
     AGAIN_MS = 20,
     SOON_MS = 5,
@@ -79,17 +81,15 @@ static void note_progress(struct kw_moves *moves) {
 
 void kw_moves_answered(struct kw_moves *moves, bool good) {
     moves->good = moves->good && good;
-    moves->open--;
-    moves->waiting--;
-    if (moves->closing) {
-        kw_moves_free_when_done(moves);
-    } else if (moves->waiting == 0 && moves->good) {
+    bool finished = --moves->waiting == 0 && !moves->task.closing;
+    if (finished && moves->good) {
         note_progress(moves);
-    } else if (moves->waiting == 0) {
+    } else if (finished) {
         if (!moves->step_rejected) note_stall(moves, false, "a primary did not respond as expected");
         kw_moves_doubt(moves);
         kw_moves_done_step(moves, AGAIN_MS);
     }
+    kw_task_unref(&moves->task);
 }
 
 /* Somebody else has done it already. */
@@ -99,7 +99,8 @@ static bool is_harmless(const redisReply *reply) {
 
 /* Keeps the first error of a step, because later ones are usually its consequence. */
 static void note_rejection(struct kw_moves *moves, const redisReply *error) {
-    const struct kw_probe *probe = moves->closing || !moves->replying ? NULL : kw_moves_probe(moves, moves->replying);
+    const struct kw_probe *probe =
+        moves->task.closing || !moves->replying ? NULL : kw_moves_probe(moves, moves->replying);
     char reason[sizeof(moves->stall.reason)];
     if (!probe || moves->step_rejected) return;
     snprintf(reason, sizeof(reason), "node %s:%u rejected a step (%.*s)", probe->host, probe->port,
@@ -121,7 +122,7 @@ bool kw_moves_is_good(struct kw_moves *moves, const redisReply *reply) {
     return false;
 }
 
-static void on_answer(void *ctx, const redisReply *reply) {
+void kw_moves_expect_success(void *ctx, const redisReply *reply) {
     kw_moves_answered(ctx, kw_moves_is_good(ctx, reply));
 }
 
@@ -130,7 +131,7 @@ static void expect(struct kw_moves *moves, int err) {
     if (err) {
         moves->good = false;
     } else {
-        moves->open++;
+        moves->task.refs++;
         moves->waiting++;
     }
 }
@@ -157,25 +158,27 @@ void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_mov
     expect(moves, err);
 }
 
-/* ---- steps at the nodes */
-
-/* `id` NULL: none. */
-static void set_slot(struct kw_moves *moves, struct kw_move_end *end, unsigned slot, const char *state, const char *id,
-                     kw_control_link_reply_fn *fn) {
+void kw_moves_command(struct kw_moves *moves, struct kw_move_end *end, kw_control_link_reply_fn *fn, const char *format,
+                      ...) {
+    char text[COMMAND_SIZE];
     struct kw_move_call call = {0};
-    kw_move_call_text(&call, "CLUSTER");
-    kw_move_call_text(&call, "SETSLOT");
-    kw_move_call_number(&call, slot);
-    kw_move_call_text(&call, state);
-    if (id) kw_move_call_text(&call, id);
+    va_list values;
+    va_start(values, format);
+    int len = vsnprintf(text, sizeof(text), format, values);
+    va_end(values);
+    KW_ASSERT(len > 0 && len < COMMAND_SIZE);
+    for (const char *at = text; at <= text + len; at += strcspn(at, " ") + 1)
+        kw_move_call_word(&call, at, strcspn(at, " "));
     kw_moves_say(moves, end, &call, fn);
 }
+
+/* ---- steps at the nodes */
 
 static void set_slots(struct kw_moves *moves, struct kw_move_end *end, const struct kw_slot_set *slots,
                       const char *state, const char *id) {
     unsigned slot = kw_slot_set_next(slots, 0);
     for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
-        set_slot(moves, end, slot, state, id, on_answer);
+        kw_moves_command(moves, end, kw_moves_expect_success, "CLUSTER SETSLOT %u %s %s", slot, state, id);
 }
 
 struct kw_topo_view *kw_moves_view(const redisReply *reply) {
@@ -195,10 +198,8 @@ void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call) {
 }
 
 void kw_moves_say_asking(struct kw_moves *moves, struct kw_move_call *call) {
-    struct kw_move_call asking = {0};
-    kw_move_call_text(&asking, "ASKING");
-    kw_moves_say(moves, &moves->to, &asking, on_answer);
-    kw_moves_say(moves, &moves->to, call, on_answer);
+    kw_moves_command(moves, &moves->to, kw_moves_expect_success, "ASKING");
+    kw_moves_say(moves, &moves->to, call, kw_moves_expect_success);
 }
 
 static void on_begun(void *ctx, const redisReply *reply) {
@@ -234,10 +235,8 @@ static void on_owners(void *ctx, const redisReply *reply) {
 }
 
 static void begin(struct kw_moves *moves) {
-    struct kw_move_call owners = {0}, call = {0};
-    kw_move_call_text(&owners, "CLUSTER");
-    kw_move_call_text(&owners, "NODES");
-    kw_moves_say(moves, &moves->to, &owners, on_owners);
+    struct kw_move_call call = {0};
+    kw_moves_command(moves, &moves->to, on_owners, "CLUSTER NODES");
     kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_BEGIN);
     kw_moves_put_spare(moves, &call);
     kw_move_call_text(&call, kw_moves_probe(moves, &moves->to)->info.run_id);
@@ -273,12 +272,13 @@ static void send_mark_script(struct kw_moves *moves, const char *target, kw_cont
 enum { MARK_LOCKED, MARK_STUCK, MARK_MARKED, MARK_FIELDS };
 
 bool kw_moves_can_continue(const struct kw_moves *moves, const struct kw_move_end *end) {
-    return !moves->closing && end->link && kw_moves_probe(moves, end);
+    return !moves->task.closing && end->link && kw_moves_probe(moves, end);
 }
 
 static void unmark(struct kw_moves *moves, const redisReply *slots) {
     for (size_t i = 0; i < slots->elements; i++)
-        set_slot(moves, &moves->from, (unsigned)slots->element[i]->integer, "STABLE", NULL, on_answer);
+        kw_moves_command(moves, &moves->from, kw_moves_expect_success, "CLUSTER SETSLOT %u STABLE",
+                         (unsigned)slots->element[i]->integer);
 }
 
 static void on_empty_slots(void *ctx, const redisReply *reply) {
@@ -340,13 +340,11 @@ static void on_reserved(void *ctx, const redisReply *reply) {
     bool good = read_locked_slots(moves, reply);
     if (good && moves->heard) {
         const struct kw_slot_set *window = &moves->op.window;
-        struct kw_move_call ping = {0};
         kw_control_link_gather(moves->from.link, true);
         for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT;
              slot = kw_slot_set_next(window, slot + 1))
-            set_slot(moves, &moves->from, slot, "MIGRATING", moves->to.id, on_slot_set);
-        kw_move_call_text(&ping, "PING");
-        kw_moves_say(moves, &moves->from, &ping, on_slots_set);
+            kw_moves_command(moves, &moves->from, on_slot_set, "CLUSTER SETSLOT %u MIGRATING %s", slot, moves->to.id);
+        kw_moves_command(moves, &moves->from, on_slots_set, "PING");
         kw_control_link_gather(moves->from.link, false);
     }
     kw_moves_answered(moves, good);
@@ -403,31 +401,21 @@ static void touch_target(struct kw_moves *moves) {
  * arrive, and would be the first to be missing.
  */
 static void on_replicas(void *ctx, const redisReply *reply) {
-    struct kw_move_end *end = ctx;
+    struct kw_moves *moves = ctx;
+    struct kw_move_end *end = moves->replying;
     struct kw_node_info info;
     bool good = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len) &&
-                end->link && kw_moves_probe(end->moves, end);
+                end->link && kw_moves_probe(moves, end);
     if (good && info.replicas > 0) {
-        struct kw_move_call wait = {0};
-        bool target = end == &end->moves->to;
+        bool target = end == &moves->to;
         if (target) {
-            end->moves->target_replicas = replicas_to_confirm(end->moves, info.replicas);
-            touch_target(end->moves);
+            moves->target_replicas = replicas_to_confirm(moves, info.replicas);
+            touch_target(moves);
         }
-        kw_move_call_text(&wait, "WAIT");
-        kw_move_call_number(&wait, target ? end->moves->target_replicas : 1);
-        kw_move_call_number(&wait, WAIT_MS);
-        kw_moves_say(end->moves, end, &wait, target ? on_target_confirmed : on_confirmed);
+        kw_moves_command(moves, end, target ? on_target_confirmed : on_confirmed, "WAIT %lld %d",
+                         target ? moves->target_replicas : 1, WAIT_MS);
     }
-    kw_moves_answered(end->moves, good);
-}
-
-/* Asked anew each time: a replica may have come a moment ago. */
-static void confirm(struct kw_moves *moves, struct kw_move_end *end) {
-    struct kw_move_call info = {0};
-    kw_move_call_text(&info, "INFO");
-    kw_move_call_text(&info, "replication");
-    expect(moves, kw_move_call_send(&info, end->link, on_replicas, end));
+    kw_moves_answered(moves, good);
 }
 
 static void on_cleared(void *ctx, const redisReply *reply) {
@@ -461,14 +449,13 @@ static void on_awake(void *ctx, const redisReply *reply) {
 static void take(struct kw_moves *moves) {
     struct kw_move_call call = {0};
     if (kw_moves_is_valkey(moves, &moves->to)) {
-        kw_move_call_text(&call, "PING");
-        kw_moves_say(moves, &moves->to, &call, on_awake);
+        kw_moves_command(moves, &moves->to, on_awake, "PING");
         return;
     }
     kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_TAKE);
     kw_move_call_text(&call, moves->to.id);
     kw_move_call_slots(&call, &moves->op.window);
-    kw_moves_say(moves, &moves->to, &call, on_answer);
+    kw_moves_say(moves, &moves->to, &call, kw_moves_expect_success);
 }
 
 /* A node with a higher epoch would win where both claim a slot. */
@@ -481,7 +468,7 @@ static void on_epoch(void *ctx, const redisReply *reply) {
         if (moves->epoch < kw_topo_view_highest_epoch(view)) {
             struct kw_move_call bump = {0};
             kw_moves_script(moves, &moves->to, &bump, KW_SCRIPT_BUMP);
-            kw_moves_say(moves, &moves->to, &bump, on_answer);
+            kw_moves_say(moves, &moves->to, &bump, kw_moves_expect_success);
             moves->heard = false;
         }
         kw_topo_view_free(view);
@@ -504,11 +491,8 @@ static void settle(struct kw_moves *moves) {
     const struct kw_map *map = kw_moves_map(moves);
     int source = kw_map_find(map, moves->from.id), target = kw_map_find(map, moves->to.id);
     const char *argv[] = {"CLUSTER", "NODES"};
-    struct kw_move_call call = {0};
     moves->heard = true;
-    kw_move_call_text(&call, argv[0]);
-    kw_move_call_text(&call, argv[1]);
-    kw_moves_say(moves, &moves->to, &call, on_epoch);
+    kw_moves_command(moves, &moves->to, on_epoch, "CLUSTER NODES");
     for (unsigned i = 0; i < map->node_count; i++) {
         int primary = map->nodes[i].primary_index;
         if (map->nodes[i].primary || (primary != source && primary != target)) continue;
@@ -523,7 +507,7 @@ void kw_moves_act(struct kw_moves *moves) {
     moves->good = true;
     moves->step_rejected = false;
     moves->waiting = 1; /* until all is sent */
-    moves->open++;
+    moves->task.refs++;
     kw_control_link_gather(moves->from.link, true);
     kw_control_link_gather(moves->to.link, true);
     switch (moves->doing.action) {
@@ -534,8 +518,9 @@ void kw_moves_act(struct kw_moves *moves) {
     case KW_MOVE_SEND: kw_moves_send(moves); break;
     case KW_MOVE_CONFIRM:
         moves->heard = true;
-        confirm(moves, &moves->to);
-        confirm(moves, &moves->from);
+        /* Queried each time, because a replica may have just connected. */
+        kw_moves_command(moves, &moves->to, on_replicas, "INFO replication");
+        kw_moves_command(moves, &moves->from, on_replicas, "INFO replication");
         break;
     case KW_MOVE_CLEAR: clear(moves); break;
     case KW_MOVE_SURVEY: kw_moves_survey(moves); break;

@@ -70,7 +70,7 @@ static void on_measured(void *ctx, const redisReply *reply) {
         judge_slot(moves, moves->looked - 1, row);
     }
     if (good) kw_moves_worked(moves, 0);
-    moves->progress.measured = good && is_whole(moves);
+    moves->progress.measured = good && moves->op.leg_count > 0 && is_whole(moves);
     kw_moves_answered(moves, good);
 }
 
@@ -99,26 +99,16 @@ static void on_event_classes(void *ctx, const redisReply *reply) {
  * they end and the clients' writes begin. So keys are migrated individually while clients receive notifications.
  */
 static void check_subscribers(struct kw_moves *moves) {
-    struct kw_move_call call = {0};
-    kw_move_call_text(&call, "PUBSUB");
-    kw_move_call_text(&call, "NUMSUB");
-    kw_move_call_text(&call, KW_EVENTS_CHANNEL);
-    kw_moves_say(moves, &moves->to, &call, on_subscribers);
-    kw_move_call_text(&call, "CONFIG");
-    kw_move_call_text(&call, "GET");
-    kw_move_call_text(&call, "notify-keyspace-events");
-    kw_moves_say(moves, &moves->to, &call, on_event_classes);
+    kw_moves_command(moves, &moves->to, on_subscribers, "PUBSUB NUMSUB %s", KW_EVENTS_CHANNEL);
+    kw_moves_command(moves, &moves->to, on_event_classes, "CONFIG GET notify-keyspace-events");
 }
 
 static void begin(struct kw_moves *moves) {
-    struct kw_move_call state = {0};
     moves->fit = moves->refused = (struct kw_slot_set){0};
     moves->looked = moves->fit_keys = 0;
     moves->atomic = kw_moves_are_atomic(moves);
     if (moves->atomic) check_subscribers(moves);
-    kw_move_call_text(&state, "CLUSTER");
-    kw_move_call_text(&state, "INFO");
-    kw_moves_say(moves, &moves->to, &state, on_state);
+    kw_moves_command(moves, &moves->to, on_state, "CLUSTER INFO");
 }
 
 /* Adds slots to the window. Those that somebody else has moved meanwhile are none of ours. */

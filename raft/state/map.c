@@ -137,6 +137,13 @@ bool kw_map_shares_a_node(const struct kw_map *a, const struct kw_map *b) {
     return false;
 }
 
+bool kw_map_owns_slots(const struct kw_map *map, int node) {
+    for (unsigned slot = 0; node >= 0 && slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] == node) return true;
+    }
+    return false;
+}
+
 int kw_map_find(const struct kw_map *map, const char *id) {
     unsigned low = 0, high = map->node_count;
     while (low < high) {

@@ -61,6 +61,8 @@ int kw_map_patch(struct kw_map **out, const struct kw_map *from, const void *byt
 
 /* Index of a node by its id; -1: there is none. */
 int kw_map_find(const struct kw_map *map, const char *id);
+/* Returns true if the node at that index owns a slot, and false for -1. */
+bool kw_map_owns_slots(const struct kw_map *map, int node);
 /*
  * The map after a failover: replica `to` has the slots of its primary, and a new epoch; the old primary and its other
  * replicas follow it. `dead`: the old one counts as failed until it is seen again. The caller holds the only reference.

@@ -11,6 +11,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include "base/str.h"
 #include "raft/state/level.h"
@@ -76,6 +77,18 @@ struct kw_record {
     const void *value; /* borrowed */
     size_t value_len;
 };
+
+/* Returns a PUT of `value` under the C string `key`, or a DELETE if `value` is NULL. Both are borrowed. */
+static inline struct kw_record kw_record_set(enum kw_meta_table table, const char *key, const void *value, size_t len,
+                                             uint64_t expect) {
+    return (struct kw_record){.type = value ? KW_RECORD_PUT : KW_RECORD_DELETE,
+                              .table = table,
+                              .expect = expect,
+                              .key = key,
+                              .key_len = strlen(key),
+                              .value = value,
+                              .value_len = len};
+}
 
 /*
  * Whether the record may be written: 0; KW_EINVALID for a type or table that there is not, an empty or too long key, a

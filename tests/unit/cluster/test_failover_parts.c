@@ -62,6 +62,32 @@ static void operation_of_a_newer_version(void **state) {
     assert_int_equal(op.before, 2);
 }
 
+static void only_safe_transitions_are_allowed(void **state) {
+    (void)state;
+    static const struct {
+        const char *before, *after; /* NULL: no failover */
+        bool allowed;
+    } cases[] = {
+        {NULL, "failover promote reason=dead from=a to=b", true},
+        {NULL, "failover promote reason=silent from=a to=b", false},
+        {NULL, NULL, false},
+        {"failover fence reason=dead from=a", "failover fence reason=forced from=a", true},
+        {"failover fence reason=dead from=a", "failover promote reason=dead from=c to=b", false},
+        {"failover promote reason=dead from=a to=b", "failover fence reason=forced from=a", false},
+        {"failover promote reason=dead from=a to=b", "failover promote reason=dead from=a to=c", false},
+        {"failover promote reason=dead from=a to=b", "failover promote reason=dead from=a to=c before=1", true},
+        {"failover promote reason=planned from=a to=b", "failover promote reason=silent from=a to=b", true},
+        {"failover promote reason=silent from=a to=b", "failover promote reason=planned from=a to=b", false},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        struct kw_failover_op before, after;
+        if (cases[i].before) assert_true(parse(&before, cases[i].before));
+        if (cases[i].after) assert_true(parse(&after, cases[i].after));
+        bool allowed = kw_failover_op_may_follow(cases[i].before ? &before : NULL, cases[i].after ? &after : NULL);
+        if (allowed != cases[i].allowed) fail_msg("case %zu", i);
+    }
+}
+
 static void garbage_is_no_operation(void **state) {
     (void)state;
     static const char *const texts[] = {
@@ -344,21 +370,14 @@ static void the_majority_judges(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(operation_comes_back),
-        cmocka_unit_test(operation_of_a_newer_version),
-        cmocka_unit_test(garbage_is_no_operation),
-        cmocka_unit_test(info_of_a_primary),
-        cmocka_unit_test(info_of_a_replica),
-        cmocka_unit_test(info_of_a_replica_in_sync),
-        cmocka_unit_test(info_without_a_role),
-        cmocka_unit_test(what_a_thawed_primary_had),
-        cmocka_unit_test(what_a_killed_primary_had),
-        cmocka_unit_test(promotion_changes_one_shard),
-        cmocka_unit_test(promotion_of_a_living_primarys_replica),
-        cmocka_unit_test(votes_are_counted),
-        cmocka_unit_test(who_sees_most_is_known),
-        cmocka_unit_test(garbage_is_no_vote),
-        cmocka_unit_test(votes_of_many),
+        cmocka_unit_test(operation_comes_back),        cmocka_unit_test(operation_of_a_newer_version),
+        cmocka_unit_test(garbage_is_no_operation),     cmocka_unit_test(only_safe_transitions_are_allowed),
+        cmocka_unit_test(info_of_a_primary),           cmocka_unit_test(info_of_a_replica),
+        cmocka_unit_test(info_of_a_replica_in_sync),   cmocka_unit_test(info_without_a_role),
+        cmocka_unit_test(what_a_thawed_primary_had),   cmocka_unit_test(what_a_killed_primary_had),
+        cmocka_unit_test(promotion_changes_one_shard), cmocka_unit_test(promotion_of_a_living_primarys_replica),
+        cmocka_unit_test(votes_are_counted),           cmocka_unit_test(who_sees_most_is_known),
+        cmocka_unit_test(garbage_is_no_vote),          cmocka_unit_test(votes_of_many),
         cmocka_unit_test(the_majority_judges),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

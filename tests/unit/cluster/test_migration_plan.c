@@ -275,12 +275,14 @@ static void commit(enum kw_move_action action, const char *why) {
         kw_move_op_end(&world.op, why);
     } else if (world.op.step == KW_MOVE_READY) {
         world.op.window = world.fit;
-        world.op.step = KW_MOVE_OPEN;
+        kw_move_op_transition(&world.op, KW_MOVE_OPEN);
     } else if (world.op.step == KW_MOVE_OPEN) {
-        world.op.step = KW_MOVE_CLAIM;
+        kw_move_op_transition(&world.op, KW_MOVE_CLAIM);
     } else {
         kw_move_op_done(&world.op, 0);
     }
+    unsigned remaining = world.op.leg_count ? kw_slot_set_count(&world.op.legs[0].slots) : 0;
+    if (world.op.moved + world.op.left + remaining != SLOTS) world.wrong = "the slot counts do not add up";
     trace("step", (int)world.op.step);
 }
 

@@ -190,6 +190,7 @@ static void the_text_is_read_again(void **state) {
     assert_memory_equal(&read.window, &op.window, sizeof(op.window));
     assert_true(read.large && !read.cancelled && read.total == 100 && read.keys == 77);
 
+    kw_move_op_transition(&read, KW_MOVE_CLAIM);
     kw_move_op_done(&read, 3);
     assert_int_equal(read.moved, 4);
     assert_int_equal(kw_slot_set_count(&read.legs[0].slots), 96);

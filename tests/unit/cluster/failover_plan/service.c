@@ -91,8 +91,11 @@ static void note_op(void) {
     uint64_t version = there ? item.version : 0;
     if (version == sim.op_version) return;
     bool fresh = !sim.op_version;
+    struct kw_failover_op before = sim.op;
     sim.op_version = version;
     if (there) KW_ASSERT(kw_failover_op_parse(&sim.op, item.value, item.value_len));
+    /* The leader has checked its proposal. This checks the committed sequence, across all leaders. */
+    KW_ASSERT(kw_failover_op_may_follow(fresh ? NULL : &before, there ? &sim.op : NULL));
     sim_trace("  = %.*s", there ? (int)item.value_len : 12, there ? (const char *)item.value : "no operation");
     if (fresh) sim.begun++;
     sim.steps = fresh ? 1 : sim.steps + 1;
@@ -370,10 +373,9 @@ void __wrap_kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *
     sim_post(META(sim.leader), 1 + sim_way(), on_vote, raft_node->nth, sim.leader, 0);
 }
 
-void __wrap_kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx);
-void __wrap_kw_reporter_close(struct kw_reporter *reporter, void (*closed)(void *ctx), void *ctx) {
+void __wrap_kw_reporter_free(struct kw_reporter *reporter);
+void __wrap_kw_reporter_free(struct kw_reporter *reporter) {
     (void)reporter;
-    closed(ctx);
 }
 
 /* ---- the prober: what a metadata node sees of a Redis node */
