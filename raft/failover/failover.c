@@ -369,7 +369,7 @@ static void on_tick(uv_timer_t *timer) {
 }
 
 void kw_failover_update(struct kw_failover *failover) {
-    if (!failover) return;
+    if (!failover || failover->task.closing) return;
     bool leads = kw_raft_node_role(failover->options.raft_node) == KW_ROLE_LEADER;
     kw_failover_take_map(failover);
     if (leads != failover->leads) {
