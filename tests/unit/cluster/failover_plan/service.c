@@ -84,6 +84,26 @@ static bool runs(int meta) {
     return sim.processes[META(meta)].state == RUNS;
 }
 
+static struct kw_failover_op checked_op;
+static uint64_t checked_version; /* 0: no failover */
+
+/*
+ * Each leader checks what it proposes. This checks the committed sequence across all leaders. It runs for each record,
+ * because one entry can end a failover and begin the next.
+ */
+static void check_transition(void *ctx KW_UNUSED, unsigned nth KW_UNUSED,
+                             const struct kw_meta_result *result KW_UNUSED) {
+    struct kw_ptable_item item;
+    struct kw_failover_op before = checked_op;
+    const struct kw_ptable *table = kw_meta_state_table(truth, KW_META_OPERATIONS);
+    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    uint64_t version = there ? item.version : 0;
+    if (version == checked_version) return;
+    if (there) KW_ASSERT(kw_failover_op_parse(&checked_op, item.value, item.value_len));
+    KW_ASSERT(kw_failover_op_may_follow(checked_version ? &before : NULL, there ? &checked_op : NULL));
+    checked_version = version;
+}
+
 static void note_op(void) {
     struct kw_ptable_item item;
     const struct kw_ptable *table = kw_meta_state_table(truth, KW_META_OPERATIONS);
@@ -91,11 +111,8 @@ static void note_op(void) {
     uint64_t version = there ? item.version : 0;
     if (version == sim.op_version) return;
     bool fresh = !sim.op_version;
-    struct kw_failover_op before = sim.op;
     sim.op_version = version;
     if (there) KW_ASSERT(kw_failover_op_parse(&sim.op, item.value, item.value_len));
-    /* The leader has checked its proposal. This checks the committed sequence, across all leaders. */
-    KW_ASSERT(kw_failover_op_may_follow(fresh ? NULL : &before, there ? &sim.op : NULL));
     sim_trace("  = %.*s", there ? (int)item.value_len : 12, there ? (const char *)item.value : "no operation");
     if (fresh) sim.begun++;
     sim.steps = fresh ? 1 : sim.steps + 1;
@@ -114,7 +131,7 @@ static void note_map(void) {
 static void commit(const struct kw_str *entry) {
     KW_ASSERT(log_count < LOG_MAX);
     kw_str_append(&entries[log_count++], entry->data, entry->len);
-    KW_ASSERT(kw_meta_state_apply(truth, log_count, entry->data, entry->len, NULL, NULL) == 0);
+    KW_ASSERT(kw_meta_state_apply(truth, log_count, entry->data, entry->len, check_transition, NULL) == 0);
     uint64_t op = sim.op_version;
     const struct kw_map *map = sim.map;
     note_map();
@@ -936,6 +953,7 @@ static void submit_first_map(void) {
 
 void service_begin(void) {
     truth = kw_meta_state_new();
+    checked_version = 0;
     term = 1;
     sim.leader = NOBODY;
     for (int i = 0; i < METAS; i++) sim.processes[META(i)] = (struct process){RUNS, 1};
