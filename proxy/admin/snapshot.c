@@ -111,11 +111,11 @@ static void on_overview(void *ctx, int err, const char *reply, size_t len) {
 }
 
 static void ask_service(struct round *round) {
-    static const char *const argv[] = {"KEYWAY", "OVERVIEW"};
     struct kw_follow *follow = round->order.server->follow;
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .resp = 3, .fn = on_overview, .ctx = round};
-    round->awaited += follow && kw_follow_ask(follow, &ask) == 0;
+    struct kw_meta_client_ask ask = {.resp = 3, .fn = on_overview, .ctx = round};
+    if (!follow) return;
+    kw_resp_command(&ask.command, "KEYWAY OVERVIEW");
+    round->awaited += kw_meta_client_ask(kw_follow_client(follow), &ask) == 0;
 }
 
 void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_order *order) {

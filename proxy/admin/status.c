@@ -147,11 +147,9 @@ static void send_report(void *arg, bool good) {
     struct kw_str report = {0};
     if (!good) return;
     kw_status_put_traffic(&report, status->snapshot);
-    const char *argv[] = {"KEYWAY", "PROXY", "REPORT", server->facts.run_id, report.data};
-    size_t lens[] = {strlen(argv[0]), strlen(argv[1]), strlen(argv[2]), strlen(argv[3]), report.len};
-    struct kw_meta_client_ask ask = {
-        .argc = KW_ARRAY_LEN(argv), .argv = argv, .argv_len = lens, .resp = 2, .fn = on_reported, .ctx = status};
-    status->reporting = kw_follow_ask(server->follow, &ask) == 0;
+    struct kw_meta_client_ask ask = {.resp = 2, .fn = on_reported, .ctx = status};
+    kw_resp_command(&ask.command, "KEYWAY PROXY REPORT %s %.*s", server->facts.run_id, KW_ARG(report));
+    status->reporting = kw_meta_client_ask(kw_follow_client(server->follow), &ask) == 0;
     kw_str_deinit(&report);
 }
 

@@ -62,25 +62,11 @@ static void on_answer(void *ctx, int err, const char *reply, size_t len) {
 static void question_ask(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct question *question = ctx;
     const struct kw_job *job = &question->job;
-    const char **argv = (const char **)kw_calloc(job->argc, sizeof(char *));
-    size_t *argv_len = kw_calloc(job->argc, sizeof(*argv_len));
-    for (size_t i = 0; i < job->argc; i++) {
-        argv[i] = job->argv[i].data;
-        argv_len[i] = job->argv[i].len;
-    }
     struct kw_meta_client_ask ask = {
-        .argc = job->argc,
-        .argv = argv,
-        .argv_len = argv_len,
-        .resp = question->on_reply ? 2 : job->resp,
-        .repeatable = true,
-        .fn = on_answer,
-        .ctx = question,
-    };
-    int err = kw_follow_ask(job->home->server->follow, &ask);
+        .resp = question->on_reply ? 2 : job->resp, .repeatable = true, .fn = on_answer, .ctx = question};
+    kw_resp_command_argv(&ask.command, job->argv, job->argc);
+    int err = kw_meta_client_ask(kw_follow_client(job->home->server->follow), &ask);
     if (err) on_answer(question, err, NULL, 0);
-    kw_free((void *)argv);
-    kw_free(argv_len);
 }
 
 /* Sends the command, with a request ID after KEYWAY if it is a write. */

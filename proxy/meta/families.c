@@ -36,17 +36,10 @@ void kw_families_state_deinit(struct kw_families_state *state) {
     *state = (struct kw_families_state){0};
 }
 
-static enum kw_family_phase phase_of(const char *text, size_t len) {
-    static const struct {
-        const char *word;
-        enum kw_family_phase phase;
-    } phases[] = {{KW_FAMILIES_WATCHING, KW_FAMILIES_WATCHED},
-                  {KW_FAMILIES_HOLDING, KW_FAMILIES_HELD},
-                  {KW_FAMILIES_FORCING, KW_FAMILIES_FORCED}};
-    for (size_t i = 0; i < KW_ARRAY_LEN(phases); i++) {
-        if (strlen(phases[i].word) == len && memcmp(text, phases[i].word, len) == 0) return phases[i].phase;
-    }
-    return KW_FAMILIES_SETTLED;
+static enum kw_family_phase phase_of(struct kw_arg word) {
+    if (kw_arg_equals(word, KW_FAMILIES_WATCHING)) return KW_FAMILIES_WATCHED;
+    if (kw_arg_equals(word, KW_FAMILIES_HOLDING)) return KW_FAMILIES_HELD;
+    return kw_arg_equals(word, KW_FAMILIES_FORCING) ? KW_FAMILIES_FORCED : KW_FAMILIES_SETTLED;
 }
 
 bool kw_families_read_state(struct kw_families_state *state, const char *text, size_t len) {
@@ -59,15 +52,12 @@ bool kw_families_read_state(struct kw_families_state *state, const char *text, s
     long long others = kw_resp_take_integer(&reader);
     if (reader.failed || fields != STATE_FIELDS) return false;
 
-    /* The change record has the phase on its first line, and then the new families. */
-    const char *end = change.data + strnlen(change.data, change.len);
-    const char *newline = memchr(change.data, '\n', (size_t)(end - change.data));
     kw_families_state_deinit(state);
     state->version = (uint64_t)version;
     state->lines = kw_strndup(lines.data, lines.len);
     state->change = (uint64_t)change_version;
-    state->phase = phase_of(change.data, (size_t)((newline ? newline : end) - change.data));
-    state->next = newline ? kw_strndup(newline + 1, (size_t)(end - newline - 1)) : kw_strdup("");
+    state->phase = phase_of(kw_arg_cut(&change, '\n')); /* the new families follow on the next lines */
+    state->next = kw_strndup(change.data, change.len);
     state->others = others > 0;
     return true;
 }

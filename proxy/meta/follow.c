@@ -285,7 +285,7 @@ static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply
 
 /* The first proxy that has a lock prefix makes it a cluster-wide setting. */
 static void register_prefix(struct kw_follow *follow) {
-    char *value = kw_live_unsaid(follow->live, KW_RECIPE_PREFIX_SETTING, "");
+    char *value = kw_live_unsaid(follow->live, KW_RECIPE_PREFIX_SETTING);
     if (!value) return;
     kw_meta_client_command(follow->client, on_prefix_registered, NULL, "KEYWAY PUT config %s %s EXPECT ABSENT",
                            KW_RECIPE_PREFIX_SETTING, value);
@@ -317,10 +317,6 @@ static void ask_settings(struct kw_follow *follow) {
     follow->ask_again = follow->asked;
     if (follow->asked) return;
     follow->asked = kw_meta_client_command(follow->client, on_settings, follow, "KEYWAY SCAN config 0 COUNT 1000") == 0;
-}
-
-void kw_follow_settings(struct kw_follow *follow) {
-    if (!follow->closed) ask_settings(follow);
 }
 
 /* ---- the link to the service ---- */
@@ -416,8 +412,8 @@ bool kw_follow_has_leader(const struct kw_follow *follow) {
     return follow->facts.up && follow->facts.leader_id != 0;
 }
 
-int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask) {
-    return kw_meta_client_ask(follow->client, ask);
+struct kw_meta_client *kw_follow_client(const struct kw_follow *follow) {
+    return follow->client;
 }
 
 void kw_follow_print(struct kw_follow *follow, struct kw_str *out) {

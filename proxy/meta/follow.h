@@ -43,14 +43,11 @@ int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_fol
  */
 void kw_follow_record_durable(struct kw_follow *follow);
 
-/* Sends a command. See kw_meta_client_ask. Main thread. */
-int kw_follow_ask(struct kw_follow *follow, const struct kw_meta_client_ask *ask);
+/* Returns the client, for sending commands. Borrowed. Main thread. */
+struct kw_meta_client *kw_follow_client(const struct kw_follow *follow);
 
 /* The size, with the NUL, of a random ID for KEYWAY ID, which makes a write safe to retry. */
 enum { KW_REQUEST_ID_TEXT = 33 };
-
-/* Reads the cluster-wide settings again, and tells the service those of this proxy that it lacks. Main thread. */
-void kw_follow_settings(struct kw_follow *follow);
 
 /* For changes of families that begin here. Main thread. */
 struct kw_families_follow *kw_follow_families(struct kw_follow *follow);

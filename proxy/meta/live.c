@@ -4,7 +4,6 @@
  */
 #include "proxy/meta/live.h"
 
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -59,8 +58,7 @@ void kw_live_free(struct kw_live *live) {
     kw_free(live);
 }
 
-static void keep_value(void *ctx, const char *name, const char *value) {
-    (void)name;
+static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value) {
     *(char **)ctx = kw_strdup(value);
 }
 
@@ -133,13 +131,10 @@ static struct setting *find(const struct kw_live *live, const char *name) {
     return one;
 }
 
-bool kw_live_has(const struct kw_live *live, const char *name) {
-    return find(live, name) || (live->prefix_seen && strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0);
-}
-
-char *kw_live_unsaid(struct kw_live *live, const char *name, const char *nothing) {
-    char *own = kw_live_has(live, name) ? NULL : value_now(live, name);
-    if (own && strcmp(own, nothing) != 0) return own;
+char *kw_live_unsaid(struct kw_live *live, const char *name) {
+    bool shared = find(live, name) || (live->prefix_seen && strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0);
+    char *own = shared ? NULL : value_now(live, name);
+    if (own && own[0]) return own;
     kw_free(own);
     return NULL;
 }

@@ -5,7 +5,6 @@
 #ifndef KW_PROXY_META_LIVE_H
 #define KW_PROXY_META_LIVE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/str.h"
@@ -24,11 +23,8 @@ void kw_live_free(struct kw_live *live);
  */
 int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report);
 
-/* Whether the service had this setting at the last kw_live_take(). */
-bool kw_live_has(const struct kw_live *live, const char *name);
-
-/* The value that this proxy has itself, own. NULL: it has none, or `nothing`, or the service has one. */
-char *kw_live_unsaid(struct kw_live *live, const char *name, const char *nothing);
+/* The value that this proxy has itself, own. NULL: it has none, an empty one, or the service has one. */
+char *kw_live_unsaid(struct kw_live *live, const char *name);
 
 /* A RESP2 reply to KEYWAY SCAN: a cursor, and a list of key, value, version. Own; NULL: it has another form. */
 struct redisReply *kw_live_parse_scan(const char *reply, size_t len);

@@ -6,7 +6,6 @@
 
 #include <hiredis/hiredis.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "base/random.h"
 #include "base/resp/reader.h"
@@ -16,14 +15,6 @@
 static const char key[] = "of-all-proxies";
 static const char no_leader[] =
     "NOQUORUM Cannot change users because no metadata leader is reachable. No changes were made. Try again.";
-
-static void ask(struct kw_users_record *record, struct kw_follow *follow, const char *const *argv, size_t argc,
-                kw_meta_client_reply_fn *fn) {
-    struct kw_meta_client_ask question = {
-        .argc = argc, .argv = argv, .resp = 2, .repeatable = true, .fn = fn, .ctx = record};
-    int err = kw_follow_ask(follow, &question);
-    if (err) fn(record, err, NULL, 0);
-}
 
 static void on_read(void *ctx, int err, const char *reply, size_t len) {
     static const char older[] = "-ERR there is no table"; /* a version from before users has none */
@@ -47,8 +38,8 @@ static void on_read(void *ctx, int err, const char *reply, size_t len) {
 }
 
 void kw_users_record_read(struct kw_users_record *record, struct kw_follow *follow) {
-    static const char *const argv[] = {"KEYWAY", "LINEAR", "SCAN", "users", "0"};
-    ask(record, follow, argv, KW_ARRAY_LEN(argv), on_read);
+    int err = kw_meta_client_command(kw_follow_client(follow), on_read, record, "KEYWAY LINEAR SCAN users 0");
+    if (err) on_read(record, err, NULL, 0);
 }
 
 static void on_written(void *ctx, int err, const char *reply, size_t len) {
@@ -73,8 +64,9 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
 
 void kw_users_record_write(struct kw_users_record *record, struct kw_follow *follow, const struct kw_str *text) {
     char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
-    const char *argv[] = {"KEYWAY", "ID", id, "PUT", "users", key, text->data, "EXPECT", expect};
     kw_random_hex(id, sizeof(id));
     if (record->version) snprintf(expect, sizeof(expect), "%llu", (unsigned long long)record->version);
-    ask(record, follow, argv, KW_ARRAY_LEN(argv), on_written);
+    int err = kw_meta_client_command(kw_follow_client(follow), on_written, record,
+                                     "KEYWAY ID %s PUT users %s %s EXPECT %s", id, key, text->data, expect);
+    if (err) on_written(record, err, NULL, 0);
 }

@@ -213,14 +213,6 @@ static void refused(struct kw_leader_client *client) {
 
 /* ---- replies ---- */
 
-static bool is_refusal(const char *reply, size_t len) {
-    static const char *const codes[] = {"NOTLEADER", "NOLEADER", "NOQUORUM", "LOADING"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
-        if (kw_resp_is_error(reply, len, codes[i])) return true;
-    }
-    return false;
-}
-
 /* A token, or whatever says yes in the reply to a lock library. */
 static bool is_grant(const struct kw_leader_call *call, const char *reply) {
     return call->grants && (call->any_reply ? reply[0] != '-' : reply[0] == ':' && reply[1] != '0');
@@ -275,7 +267,8 @@ static void answer(struct kw_leader_client *client, struct kw_leader_call *call,
 }
 
 static void on_tagged_reply(struct kw_leader_client *client, uint64_t tag, const char *reply, size_t len) {
-    bool refusal = is_refusal(reply, len), doubt = kw_resp_is_error(reply, len, "INDOUBT");
+    bool refusal = kw_meta_is_unavailable(reply, len) || kw_resp_is_error(reply, len, "NOQUORUM");
+    bool doubt = kw_resp_is_error(reply, len, "INDOUBT");
     if (tag == client->probe) {
         client->probe = 0;
         client->ready = !refusal;

@@ -24,7 +24,6 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/backoff.h"
-#include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/topology/lease.h"
 #include "raft/client/meta_calls.h"
@@ -48,7 +47,8 @@ enum {
     LEADERLESS_MAX_MS = 16000, /* ... and after twice as long the next time */
     UNANSWERED_MS = 10 * 1000, /* beyond its time a command may stay unanswered before the link is given up */
     LEAVE_MS = 300,
-    MOVES_MAX = 3, /* of one command */
+    MOVES_MAX = 3,     /* of one command */
+    ARG_OVERHEAD = 16, /* bytes that each argument counts toward the size limit */
 };
 
 enum state { WAITING, CONNECTING, GREETING, FOLLOWING, LEAVING, CLOSED };
@@ -421,11 +421,7 @@ static void on_following(struct kw_meta_client *c) {
 
 /* The node did nothing of what it was asked. */
 static bool is_refusal(const char *bytes, size_t len) {
-    static const char *const words[] = {"NOTLEADER", "NOLEADER", "BUSY", "LOADING"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(words); i++) {
-        if (kw_resp_is_error(bytes, len, words[i])) return true;
-    }
-    return false;
+    return kw_meta_is_unavailable(bytes, len) || kw_resp_is_error(bytes, len, "BUSY");
 }
 
 static void deliver(struct kw_meta_client *c, struct kw_meta_call *call, const char *bytes, size_t len) {
@@ -610,14 +606,6 @@ static void on_timer(uv_timer_t *timer) {
 
 /* ---- public ---- */
 
-static void copy_identity(struct kw_meta_client *c, const struct kw_meta_client_identity *identity) {
-    if (!identity) return;
-    c->id = kw_strdup(identity->id);
-    c->address = kw_strdup(identity->address);
-    c->proxy_version = kw_strdup(identity->version);
-    c->workers = identity->workers;
-}
-
 static void or_default(unsigned *value, unsigned standard) {
     if (*value == 0) *value = standard;
 }
@@ -634,7 +622,12 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
     c->opts = *opts;
     c->opts.nodes = c->opts.secret = NULL;
     c->opts.identity = NULL;
-    copy_identity(c, opts->identity);
+    if (opts->identity) {
+        c->id = kw_strdup(opts->identity->id);
+        c->address = kw_strdup(opts->identity->address);
+        c->proxy_version = kw_strdup(opts->identity->version);
+        c->workers = opts->identity->workers;
+    }
     if (opts->secret && opts->secret[0]) c->secret = kw_strdup(opts->secret);
     or_default(&c->opts.connect_timeout_ms, CONNECT_TIMEOUT_MS);
     or_default(&c->opts.overdue_ms, KW_LEASE_OVERDUE_MS);
@@ -657,18 +650,21 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
     return 0;
 }
 
-/* Returns 0 if a caller's command of this size can be accepted now, or the error of kw_meta_client_ask(). */
-static int admit(const struct kw_meta_client *c, size_t bytes) {
-    if (c->state == LEAVING || c->state == CLOSED || c->told_down) return KW_EUNREACHABLE;
-    return c->calls.asks >= KW_META_CLIENT_ASKS_MAX || bytes > KW_META_CLIENT_ASK_BYTES_MAX ? KW_ELIMIT : 0;
+static bool is_too_large(const struct kw_str *command) {
+    struct kw_resp_reader reader = kw_resp_reader_over(command->data, command->len);
+    size_t bytes = 0;
+    for (size_t argc = kw_resp_take_array(&reader); argc > 0; argc--)
+        bytes += ARG_OVERHEAD + kw_resp_take_string(&reader).len;
+    return bytes > KW_META_CLIENT_ASK_BYTES_MAX;
 }
 
-/* Sends or queues `frame`, and takes ownership of it. The arguments in `ask` are not used. */
-static int submit(struct kw_meta_client *c, struct kw_str frame, const struct kw_meta_client_ask *ask) {
+int kw_meta_client_ask(struct kw_meta_client *c, const struct kw_meta_client_ask *ask) {
+    KW_ASSERT(ask->fn && ask->command.len > 0 && (ask->resp == 2 || ask->resp == 3));
     struct kw_meta_call *call = new_call(c, KW_META_CALL_ASK);
-    call->frame = frame;
+    call->frame = ask->command;
     bool now = c->state == FOLLOWING && c->move_to < 0 && TAILQ_EMPTY(&c->calls.waiting);
-    int err = admit(c, frame.len);
+    int err = c->calls.asks >= KW_META_CLIENT_ASKS_MAX || is_too_large(&call->frame) ? KW_ELIMIT : 0;
+    if (c->state == LEAVING || c->state == CLOSED || c->told_down) err = KW_EUNREACHABLE;
     if (!err && now) err = send_call(c, call);
     if (err) {
         kw_meta_call_finish(&c->calls, call, err, NULL, 0); /* it has no callback yet */
@@ -684,31 +680,16 @@ static int submit(struct kw_meta_client *c, struct kw_str frame, const struct kw
     return 0;
 }
 
-int kw_meta_client_ask(struct kw_meta_client *c, const struct kw_meta_client_ask *ask) {
-    KW_ASSERT(ask->fn && ask->argc > 0 && (ask->resp == 2 || ask->resp == 3));
-    struct kw_str frame = {0};
-    size_t bytes = 0;
-    for (size_t i = 0; i < ask->argc; i++) bytes += 16 + (ask->argv_len ? ask->argv_len[i] : strlen(ask->argv[i]));
-    int err = admit(c, bytes); /* before a large command is copied */
-    if (err) return err;
-    kw_str_resp_array(&frame, ask->argc);
-    for (size_t i = 0; i < ask->argc; i++) {
-        kw_str_resp_bulk(&frame, ask->argv[i], ask->argv_len ? ask->argv_len[i] : strlen(ask->argv[i]));
-    }
-    return submit(c, frame, ask);
-}
-
 static void ignore_reply(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
 }
 
 int kw_meta_client_command(struct kw_meta_client *c, kw_meta_client_reply_fn *fn, void *ctx, const char *format, ...) {
     struct kw_meta_client_ask ask = {.resp = 2, .repeatable = true, .fn = fn ? fn : ignore_reply, .ctx = ctx};
-    struct kw_str frame = {0};
     va_list values;
     va_start(values, format);
-    kw_resp_command_vstart(&frame, 0, format, values);
+    kw_resp_command_vstart(&ask.command, 0, format, values);
     va_end(values);
-    return submit(c, frame, &ask);
+    return kw_meta_client_ask(c, &ask);
 }
 
 void kw_meta_client_report(struct kw_meta_client *c, const char *settings) {

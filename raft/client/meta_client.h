@@ -15,6 +15,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "base/resp/command.h"
 #include "raft/client/meta_frame.h"
 #include "raft/state/map.h"
 
@@ -86,10 +87,8 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
 typedef void kw_meta_client_reply_fn(void *ctx, int err, const char *reply, size_t len);
 
 struct kw_meta_client_ask {
-    size_t argc;
-    const char *const *argv;
-    const size_t *argv_len; /* NULL: texts */
-    int resp;               /* of the reply: 2 or 3 */
+    struct kw_str command; /* one command in RESP (base/resp/command.h); kw_meta_client_ask() always takes ownership */
+    int resp;              /* of the reply: 2 or 3 */
     /* It may run twice (a read, a write with a request id): sent again when the link is lost. */
     bool repeatable;
     kw_meta_client_reply_fn *fn;

@@ -7,10 +7,6 @@
 #include "base/error.h"
 #include "base/resp/reader.h"
 
-static bool arg_is(const struct kw_arg *arg, const char *text) {
-    return arg->len == strlen(text) && memcmp(arg->data, text, arg->len) == 0;
-}
-
 static bool next_text(struct kw_resp_cursor *c, struct kw_arg *out) {
     struct kw_resp_item item;
     if (!kw_resp_next(c, &item) || item.null || (item.type != '$' && item.type != '+')) return false;
@@ -62,8 +58,8 @@ static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const 
     size_t required = strlen(type->layout);
     if (fields < required || !parse_fields(out, c, type->layout)) return KW_EPROTOCOL;
     if (type->kind == KW_META_PUSH_ALIVE && fields > required && !next_number(c, &out->term)) return KW_EPROTOCOL;
-    bool diff = type->kind == KW_META_PUSH_MAP && !arg_is(&out->text, "full");
-    if (diff && !arg_is(&out->text, "diff")) return KW_EPROTOCOL;
+    bool diff = type->kind == KW_META_PUSH_MAP && !kw_arg_equals(out->text, "full");
+    if (diff && !kw_arg_equals(out->text, "diff")) return KW_EPROTOCOL;
     out->kind = diff ? KW_META_PUSH_DIFF : type->kind;
     return 0;
 }
@@ -74,10 +70,10 @@ int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) 
     struct kw_arg subject, what;
     *out = (struct kw_meta_push){.kind = KW_META_PUSH_OTHER};
     if (!kw_resp_next(&c, &head) || head.type != '>' || head.count < 1 || !next_text(&c, &subject)) return KW_EPROTOCOL;
-    if (!arg_is(&subject, "keyway")) return 0;
+    if (!kw_arg_equals(subject, "keyway")) return 0;
     if (head.count < 2 || !next_text(&c, &what)) return KW_EPROTOCOL;
     for (size_t i = 0; i < KW_ARRAY_LEN(push_types); i++) {
-        if (arg_is(&what, push_types[i].name)) return parse_push(out, &c, &push_types[i], head.count - 2);
+        if (kw_arg_equals(what, push_types[i].name)) return parse_push(out, &c, &push_types[i], head.count - 2);
     }
     return 0;
 }
@@ -90,7 +86,7 @@ static bool find_field(struct kw_resp_cursor *c, const struct kw_resp_item *map,
     for (uint64_t i = 0; i < map->count; i += 2) {
         struct kw_resp_item key;
         if (!kw_resp_next(c, &key) || key.count > 0) return false;
-        if ((key.type == '$' || key.type == '+') && arg_is(&key.at, name)) return true;
+        if ((key.type == '$' || key.type == '+') && kw_arg_equals(key.at, name)) return true;
         if (!kw_resp_skip(c, 1)) return false;
     }
     return false;
@@ -118,6 +114,11 @@ bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address)
     *address = (struct kw_arg){frame + code_len, 0};
     while (code_len + address->len < len && address->data[address->len] > ' ') address->len++;
     return true;
+}
+
+bool kw_meta_is_unavailable(const char *frame, size_t len) {
+    return kw_resp_is_error(frame, len, "NOTLEADER") || kw_resp_is_error(frame, len, "NOLEADER") ||
+           kw_resp_is_error(frame, len, "LOADING");
 }
 
 /* ---- RESP2 ---- */

@@ -49,6 +49,8 @@ void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, 
 
 /* True for -NOTLEADER; `*address` is "host:port", borrowed. */
 bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address);
+/* Returns true for the errors of a node that does not lead or is still loading. It has not run the command. */
+bool kw_meta_is_unavailable(const char *frame, size_t len);
 
 /* Appends the value as RESP2 has it. 0, or KW_EPROTOCOL. */
 int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len);

@@ -7,7 +7,6 @@
 #include "raft/client/meta_link.h"
 
 #include <stdatomic.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/error.h"
 #include "base/log.h"
 
 enum { AVOID_MIN_MS = 2 * 1000, AVOID_MAX_MS = 60 * 1000 };

@@ -5,10 +5,8 @@
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
  * automatic failover there, and enables Redis Cluster's own failover on the nodes that let it.
  */
-#include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/warning.h"
 #include "raft/failover/cross_slot.h"

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/topology/lock_module.h"

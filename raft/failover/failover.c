@@ -8,7 +8,6 @@
  */
 #include "raft/failover/internal.h"
 
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -24,6 +23,10 @@
 #include "raft/leader/handover.h"
 
 enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, STEP_PATIENCE_MS = 10000 };
+enum {
+    OUTSEEN_MS = 2000,         /* a vote may be older than what the leader sees */
+    TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
+};
 
 void kw_failover_done_step(struct kw_failover *failover, bool good) {
     failover->busy = false;
@@ -294,29 +297,45 @@ void kw_failover_take_op(struct kw_failover *failover) {
 /* ---- news */
 
 static void vote(struct kw_failover *failover) {
-    struct kw_str problem = {0};
+    struct kw_str problem = {0}, text = {0};
     unsigned inaccessible = kw_failover_describe_access(failover, &problem);
     if (problem.len) kw_reporter_send_problem(failover->reporter, inaccessible, problem.data);
     kw_str_deinit(&problem);
-    kw_str_clear(&failover->vote);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        if (probe) kw_vote_add(&failover->vote, probe->id, probe->health);
+        if (probe) kw_vote_add(&text, probe->id, probe->health);
     }
-    kw_reporter_send(failover->reporter, &failover->vote);
+    kw_reporter_send(failover->reporter, &text);
+    kw_str_deinit(&text);
 }
 
+/*
+ * The leader can promote only a replica that it reaches. If another metadata node reaches more Redis nodes for a while,
+ * that one should lead. If the transfer fails, it is retried later.
+ */
 static void compare_sight(struct kw_failover *failover) {
+    if (!kw_failover_enabled(failover)) return;
     struct kw_str problem = {0};
-    unsigned down = kw_failover_describe_access(failover, &problem);
+    unsigned down = kw_failover_describe_access(failover, &problem), fewer;
     kw_str_deinit(&problem);
-    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
     }
-    if (kw_failover_enabled(failover)) {
-        kw_sight_compare(&failover->sight, failover->options.raft_node, &failover->votes, down, kw_clock_ms());
+    uint64_t now = kw_clock_ms(), other = kw_votes_best(&failover->votes, now, &fewer);
+    if (!other || fewer >= down) {
+        failover->outseen_ms = 0;
+        return;
     }
+    if (!failover->outseen_ms) failover->outseen_ms = now;
+    if (now - failover->outseen_ms < OUTSEEN_MS) return;
+    if (failover->transfer_ms && now - failover->transfer_ms < TRANSFER_PAUSE_MS) return;
+    failover->transfer_ms = now;
+    kw_log(KW_LOG_WARNING,
+           "failover: Transferring leadership because of unreachable Redis nodes: %u from this node, but %u from "
+           "metadata node %llu. Check the network between this host and the Redis nodes.",
+           down, fewer, (unsigned long long)other);
+    (void)kw_raft_node_transfer(failover->options.raft_node, other, NULL, NULL);
 }
 
 /* The failover continues, but clients that wait for it get the node's error. */
@@ -375,7 +394,7 @@ void kw_failover_update(struct kw_failover *failover) {
     if (leads != failover->leads) {
         failover->leads = leads;
         failover->leads_since_ms = kw_clock_ms();
-        failover->sight = (struct kw_sight){0};
+        failover->outseen_ms = failover->transfer_ms = 0;
         failover->ended_ms = kw_clock_ms();
         failover->op_version = 0; /* to be taken up anew */
         failover->foreign = false;
@@ -422,7 +441,6 @@ int kw_failover_command(const struct kw_failover *failover, const char *id, kw_c
 static void destroy(void *owner) {
     struct kw_failover *failover = owner;
     kw_votes_clear(&failover->votes);
-    kw_str_deinit(&failover->vote);
     kw_str_deinit(&failover->alarm);
     kw_str_deinit(&failover->step_error);
     kw_map_unref(failover->map);
@@ -450,17 +468,13 @@ static void on_timer_closed(uv_handle_t *handle) {
     kw_task_unref(&((struct kw_failover *)handle->data)->task);
 }
 
-static void on_published(void *ctx KW_UNUSED, const redisReply *reply KW_UNUSED) {
-}
-
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
     const char *argv[] = {"PUBLISH", channel->data, text->data};
     const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
     if (!failover || !failover->prober) return;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const char *id = failover->map->nodes[i].id;
-        if (kw_prober_command(failover->prober, id, on_published, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0)
-            return;
+        if (kw_prober_command(failover->prober, id, NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
     }
 }
 

@@ -9,7 +9,6 @@
 #include "raft/failover/lost_writes.h"
 #include "raft/failover/maintenance.h"
 #include "raft/failover/reporter.h"
-#include "raft/failover/visibility.h"
 #include "raft/failover/votes.h"
 #include "raft/leader/task.h"
 #include "raft/state/map.h"
@@ -47,8 +46,8 @@ struct kw_failover {
     struct kw_lost *lost;     /* own */
     struct kw_tender *tender; /* own; NULL while closing */
     struct kw_votes votes;
-    struct kw_sight sight;
-    struct kw_str vote; /* own; what this node sees */
+    uint64_t outseen_ms;  /* since when another node reaches more Redis nodes than this leader; 0: none does */
+    uint64_t transfer_ms; /* when this leader last tried to transfer the leadership; 0: never */
     uv_timer_t tick;
     struct kw_map *map; /* own reference; `memories` belong to its nodes */
     struct kw_failover_memory *memories;

@@ -26,6 +26,7 @@
 #include "base/log.h"
 #include "base/secret.h"
 #include "base/table.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/node_config.h"
 #include "lua/rewrite/probe.h"
 #include "raft/store/node.h"
@@ -305,15 +306,11 @@ static void send_command(struct node *node, kw_control_link_reply_fn *on_reply, 
     }
 }
 
-static bool has_code(const redisReply *error, const char *code) {
-    return strncmp(error->str, code, strlen(code)) == 0;
-}
-
 /* Records a failure in the running step. Returns true if the command succeeded. */
 static bool check_reply(struct node *node, const redisReply *reply) {
     if (reply && reply->type != REDIS_REPLY_ERROR) return true;
-    if (reply && has_code(reply, "NOAUTH ")) node->reconnect = true; /* the password may have been corrected */
-    if (!reply || has_code(reply, "BUSY ") || has_code(reply, "LOADING ")) {
+    if (kw_redis_is_error(reply, "NOAUTH ")) node->reconnect = true; /* the password may have been corrected */
+    if (!reply || kw_redis_is_error(reply, "BUSY ") || kw_redis_is_error(reply, "LOADING ")) {
         node->interrupted = true;
     } else if (!node->error[0]) {
         snprintf(node->error, sizeof(node->error), "%.*s", (int)kw_secret_error_len(reply->str, reply->len),

@@ -1,9 +1,7 @@
 /* See failover.h: the Redis nodes that the map has are watched, have the settings that they need, and follow whom they
  * should. */
-#include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "raft/failover/internal.h"
 #include "raft/failover/maintenance.h"
 #include "raft/failover/rejoin.h"

@@ -16,7 +16,7 @@ struct kw_reporter {
     struct kw_control_link_auth auth;
     struct kw_control_link *link; /* own; NULL: this node leads, or there is no leader */
     struct kw_meta_address to;
-    uint64_t own_id;
+    char own_id[24]; /* in decimal */
 };
 
 static void drop(struct kw_reporter *reporter) {
@@ -43,24 +43,17 @@ int kw_reporter_ask(struct kw_reporter *reporter, kw_control_link_reply_fn *fn, 
     return reporter->link ? kw_control_link_command(reporter->link, fn, ctx, argc, argv, NULL) : KW_EUNREACHABLE;
 }
 
-static void on_reply(void *ctx KW_UNUSED, const struct redisReply *reply KW_UNUSED) {
-}
-
 void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
-    char own[24];
-    if (!reporter->link) return;
-    snprintf(own, sizeof(own), "%llu", (unsigned long long)reporter->own_id);
-    const char *argv[] = {"KEYWAY", "VOTE", own, vote->len ? vote->data : " "};
-    kw_control_link_command(reporter->link, on_reply, reporter, KW_ARRAY_LEN(argv), argv, NULL);
+    const char *argv[] = {"KEYWAY", "VOTE", reporter->own_id, vote->len ? vote->data : " "};
+    (void)kw_reporter_ask(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
 }
 
 /* This is not part of the vote, because an older leader would count any node that a vote lists as down. */
 void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
-    char own[24], count[16];
-    snprintf(own, sizeof(own), "%llu", (unsigned long long)reporter->own_id);
+    char count[16];
     snprintf(count, sizeof(count), "%u", inaccessible);
-    const char *argv[] = {"KEYWAY", "ACCESS", own, count, text};
-    (void)kw_reporter_ask(reporter, on_reply, reporter, KW_ARRAY_LEN(argv), argv);
+    const char *argv[] = {"KEYWAY", "ACCESS", reporter->own_id, count, text};
+    (void)kw_reporter_ask(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
 }
 
 struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
@@ -69,7 +62,7 @@ struct kw_reporter *kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_n
     kw_raft_node_facts(raft_node, &facts);
     reporter->loop = loop;
     reporter->raft_node = raft_node;
-    reporter->own_id = facts.id;
+    snprintf(reporter->own_id, sizeof(reporter->own_id), "%llu", (unsigned long long)facts.id);
     reporter->auth = (struct kw_control_link_auth){.password = secret};
     kw_reporter_follow(reporter);
     return reporter;

@@ -9,7 +9,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/clock.h"
 #include "raft/failover/internal.h"
 #include "raft/leader/durability.h"

@@ -87,12 +87,8 @@ static void count_text(const struct kw_str *text, const struct kw_map *map, stru
 
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
                     struct kw_vote_count *counts, uint64_t now_ms) {
-    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
-        const struct kw_vote *vote = &votes->list[i];
-        if (vote->voter == voter && now_ms - vote->at_ms <= VALID_MS && vote->text.len) {
-            count_text(&vote->text, map, counts);
-        }
-    }
+    const struct kw_vote *vote = kw_votes_find(votes, voter);
+    if (vote && now_ms - vote->at_ms <= VALID_MS && vote->text.len) count_text(&vote->text, map, counts);
 }
 
 /* Two words for each node that is down. */

@@ -1,10 +1,6 @@
 /* See handover.h. */
 #include "raft/leader/handover.h"
 
-#include <string.h>
-
-#include "base/base.h"
-
 bool kw_handover_read(struct kw_move_op *op, const struct kw_meta_state *state) {
     struct kw_ptable_item item;
     const struct kw_ptable *table = kw_meta_state_table(state, KW_META_OPERATIONS);

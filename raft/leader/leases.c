@@ -11,8 +11,6 @@
  */
 #include "raft/leader/leases.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"

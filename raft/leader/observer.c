@@ -9,7 +9,6 @@
  */
 #include "raft/leader/observer.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -317,8 +316,4 @@ void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), 
     observer->open++; /* until all closes are begun, so that `closed` runs from the loop */
     stop(observer);
     on_part_closed(observer);
-}
-
-const struct kw_topology *kw_observer_topology(const struct kw_observer *observer) {
-    return observer ? observer->seen : NULL;
 }

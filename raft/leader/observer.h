@@ -34,9 +34,4 @@ void kw_observer_refresh(struct kw_observer *observer);
 /* No callback but `closed` runs afterwards; `observer` is gone then. */
 void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx);
 
-/* The topology seen last; borrowed until the next turn; NULL: this node does not observe. `observer` may be NULL. */
-const struct kw_topology *kw_observer_topology(const struct kw_observer *observer);
-/* Why a topology must not replace the map; NULL: it may. Pure. */
-const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh);
-
 #endif

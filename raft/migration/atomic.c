@@ -9,8 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "base/log.h"
+#include "cluster/redis_reply.h"
 #include "raft/migration/internal.h"
 
 enum { FIRST_VERSION = 9, TRIES = 5 };
@@ -79,14 +79,9 @@ static void on_source(void *ctx, const redisReply *reply) {
 }
 
 static bool runs(const redisReply *job) {
-    static const char *const ends[] = {"success", "failed", "cancelled"};
-    for (size_t i = 0; i + 1 < job->elements; i += 2) {
-        const char *name = job->element[i]->str, *value = job->element[i + 1]->str;
-        for (size_t end = 0; name && value && strcmp(name, "state") == 0 && end < KW_ARRAY_LEN(ends); end++) {
-            if (strcmp(value, ends[end]) == 0) return false;
-        }
-    }
-    return true;
+    const redisReply *state = kw_redis_map_get(job, "state");
+    return !kw_redis_text_is(state, "success") && !kw_redis_text_is(state, "failed") &&
+           !kw_redis_text_is(state, "cancelled");
 }
 
 /* An error is that of an older server, which has been promoted: none runs there. */

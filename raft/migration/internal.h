@@ -100,7 +100,9 @@ void kw_moves_doubt(struct kw_moves *moves);
 /* Begins a script, which does nothing when it comes too late. */
 void kw_moves_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
                      enum kw_move_script script);
-void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call);
+/* The same for a script whose first argument is the name of the spare. */
+void kw_moves_spare_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
+                           enum kw_move_script script);
 /* Sends a command as a part of the step; `fn` ends with kw_moves_answered. */
 void kw_moves_say(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
                   kw_control_link_reply_fn *fn);

@@ -116,8 +116,7 @@ static void send_batch(struct kw_moves *moves, kw_control_link_reply_fn *fn) {
     const struct kw_probe *target = kw_moves_probe(moves, &moves->to);
     long long keys = kw_pace_keys(&moves->pace), bytes = keys * KEY_BYTES;
     long long bytes_most = kw_moves_bytes_most(moves) / 2; /* the last key comes on top */
-    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_SEND);
-    kw_moves_put_spare(moves, &call);
+    kw_moves_spare_script(moves, &moves->from, &call, KW_SCRIPT_SEND);
     kw_move_call_text(&call, target->info.run_id);
     kw_move_call_text(&call, target->host);
     kw_move_call_number(&call, target->port);

@@ -192,7 +192,9 @@ void kw_moves_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_
     kw_move_call_script(call, script, kw_moves_probe(moves, end));
 }
 
-void kw_moves_put_spare(struct kw_moves *moves, struct kw_move_call *call) {
+void kw_moves_spare_script(struct kw_moves *moves, struct kw_move_end *end, struct kw_move_call *call,
+                           enum kw_move_script script) {
+    kw_moves_script(moves, end, call, script);
     if (!moves->spare[0]) kw_move_spare(moves->spare, kw_slot_set_next(&moves->op.window, 0));
     kw_move_call_text(call, moves->spare);
 }
@@ -209,8 +211,7 @@ static void on_begun(void *ctx, const redisReply *reply) {
     kw_move_call_deinit(&moves->repairs);
     moves->repair_count = 0;
     if (good) {
-        kw_moves_script(moves, &moves->to, &moves->repairs, KW_SCRIPT_REPAIR);
-        kw_moves_put_spare(moves, &moves->repairs);
+        kw_moves_spare_script(moves, &moves->to, &moves->repairs, KW_SCRIPT_REPAIR);
         moves->repair_count = kw_move_call_repairs(&moves->repairs, reply, target->info.run_id);
     }
     kw_moves_answered(moves, good);
@@ -237,8 +238,7 @@ static void on_owners(void *ctx, const redisReply *reply) {
 static void begin(struct kw_moves *moves) {
     struct kw_move_call call = {0};
     kw_moves_command(moves, &moves->to, on_owners, "CLUSTER NODES");
-    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_BEGIN);
-    kw_moves_put_spare(moves, &call);
+    kw_moves_spare_script(moves, &moves->from, &call, KW_SCRIPT_BEGIN);
     kw_move_call_text(&call, kw_moves_probe(moves, &moves->to)->info.run_id);
     kw_moves_say(moves, &moves->from, &call, on_begun);
     kw_moves_prepare_sending(moves);
@@ -391,8 +391,7 @@ static long long replicas_to_confirm(const struct kw_moves *moves, long long con
 /* Since Redis 7.2, WAIT waits for the last write of its own connection only; the keys came by another. */
 static void touch_target(struct kw_moves *moves) {
     struct kw_move_call call = {0};
-    kw_moves_script(moves, &moves->to, &call, KW_SCRIPT_TOUCH);
-    kw_moves_put_spare(moves, &call);
+    kw_moves_spare_script(moves, &moves->to, &call, KW_SCRIPT_TOUCH);
     kw_moves_say_asking(moves, &call);
 }
 
@@ -429,8 +428,7 @@ static void on_cleared(void *ctx, const redisReply *reply) {
 
 static void clear(struct kw_moves *moves) {
     struct kw_move_call call = {0};
-    kw_moves_script(moves, &moves->from, &call, KW_SCRIPT_CLEAR);
-    kw_moves_put_spare(moves, &call);
+    kw_moves_spare_script(moves, &moves->from, &call, KW_SCRIPT_CLEAR);
     kw_move_call_slots(&call, &moves->op.window);
     kw_moves_say(moves, &moves->from, &call, on_cleared);
 }

@@ -6,7 +6,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/events.h"
 #include "raft/migration/internal.h"

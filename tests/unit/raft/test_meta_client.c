@@ -804,10 +804,9 @@ static void on_answer(void *ctx KW_UNUSED, int err, const char *reply, size_t le
 }
 
 static int ask_as(const char *word, int resp, bool repeatable) {
-    const char *argv[] = {"KEYWAY", word};
-    return kw_meta_client_ask(
-        client,
-        &(struct kw_meta_client_ask){.argc = 2, .argv = argv, .resp = resp, .repeatable = repeatable, .fn = on_answer});
+    struct kw_meta_client_ask ask = {.resp = resp, .repeatable = repeatable, .fn = on_answer};
+    kw_resp_command(&ask.command, "KEYWAY %s", word);
+    return kw_meta_client_ask(client, &ask);
 }
 
 static int set_up_asking(void **state) {
