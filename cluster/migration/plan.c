@@ -10,7 +10,7 @@
  *
  * What each failure would break, and why it does not:
  *   The target dies with keys that only it had: until CONFIRM the source keeps copies; BEGIN and ACCEPT bring them
- * back. The source dies: its successor is promoted and marked in one step (raft/failover/takeover.h). The source dies
+ * back. The source dies: its successor is promoted and marked in one step (raft/failover/takeover.c). The source dies
  * when the target has claimed the window: a successor that has not heard of it would take the slots back, and the
  * target would drop their keys. So it forgets them in that same step.
  */

@@ -5,6 +5,7 @@
 #include "proxy/meta/live.h"
 
 #include <string.h>
+#include <sys/queue.h>
 #include <unistd.h>
 
 #include <hiredis/hiredis.h>
@@ -25,7 +26,7 @@ static const struct {
 enum { WHY_SHOWN = 160, REPORT_BYTES_MAX = 3000 };
 
 struct setting {
-    struct setting *next;
+    LIST_ENTRY(setting) entry;
     char *name;   /* own */
     char *before; /* own */
     unsigned long long version;
@@ -34,9 +35,9 @@ struct setting {
 
 struct kw_live {
     struct kw_config *cfg;
-    bool prefix_seen;         /* the service has a lock-prefix */
-    bool databases_judged;    /* they are those of the whole */
-    struct setting *settings; /* own; the cluster-wide settings that are applied */
+    bool prefix_seen;              /* the service has a lock-prefix */
+    bool databases_judged;         /* they are those of the whole */
+    LIST_HEAD(, setting) settings; /* own; the cluster-wide settings that are applied */
 };
 
 struct kw_live *kw_live_new(struct kw_config *cfg) {
@@ -45,16 +46,15 @@ struct kw_live *kw_live_new(struct kw_config *cfg) {
     return live;
 }
 
-static void drop(struct setting **at) {
-    struct setting *one = *at;
-    *at = one->next;
+static void drop(struct setting *one) {
+    LIST_REMOVE(one, entry);
     kw_free(one->name);
     kw_free(one->before);
     kw_free(one);
 }
 
 void kw_live_free(struct kw_live *live) {
-    while (live->settings) drop(&live->settings);
+    while (!LIST_EMPTY(&live->settings)) drop(LIST_FIRST(&live->settings));
     kw_free(live);
 }
 
@@ -126,8 +126,8 @@ static bool is_compared(const char *name) {
 }
 
 static struct setting *find(const struct kw_live *live, const char *name) {
-    struct setting *one = live->settings;
-    while (one && strcmp(one->name, name) != 0) one = one->next;
+    struct setting *one = LIST_FIRST(&live->settings);
+    while (one && strcmp(one->name, name) != 0) one = LIST_NEXT(one, entry);
     return one;
 }
 
@@ -158,8 +158,7 @@ static int take(struct kw_live *live, const char *name, const char *value, unsig
         one->name = kw_strdup(name);
         one->before = before;
         one->seen = true;
-        one->next = live->settings;
-        live->settings = one;
+        LIST_INSERT_HEAD(&live->settings, one, entry);
     }
     one->version = version;
     return 0;
@@ -167,16 +166,13 @@ static int take(struct kw_live *live, const char *name, const char *value, unsig
 
 static void give_back_removed(struct kw_live *live) {
     struct kw_config_error err;
-    for (struct setting **at = &live->settings; *at;) {
-        struct setting *one = *at;
-        if (one->seen) {
-            at = &one->next;
-            continue;
-        }
+    for (struct setting *one = LIST_FIRST(&live->settings), *next; one; one = next) {
+        next = LIST_NEXT(one, entry);
+        if (one->seen) continue;
         int rc = kw_config_set(live->cfg, one->name, one->before, &err);
         kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", one->name,
                rc ? "Cannot restore this proxy's own value: " : "Restored this proxy's own value.", rc ? err.text : "");
-        drop(at);
+        drop(one);
     }
 }
 
@@ -202,7 +198,7 @@ static bool is_scan(const redisReply *reply) {
 }
 
 static void take_all(struct kw_live *live, const redisReply *items, struct kw_str *report) {
-    for (struct setting *one = live->settings; one; one = one->next) one->seen = false;
+    for (struct setting *one = LIST_FIRST(&live->settings); one; one = LIST_NEXT(one, entry)) one->seen = false;
     live->prefix_seen = false;
     judge_databases(live, items);
     for (size_t i = 0; i < items->elements; i += 3) {

@@ -33,7 +33,7 @@ struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request
 /* Marks a write for which so many replicas are wanted, or as many as the setting says, if these are more. */
 void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, unsigned replicas);
 
-/* Returns true if failovers protect a write that `replicas` replicas have: see raft/leader/durability.h. */
+/* Returns true if failovers protect a write that `replicas` replicas have: see kw_durability_weakest(). */
 static inline bool kw_durable_is_recorded(const struct kw_worker *worker, unsigned replicas) {
     unsigned recorded = worker->server->durable_recorded;
     return !worker->server->follow || (recorded && recorded <= replicas);

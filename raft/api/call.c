@@ -28,8 +28,7 @@ struct kw_map *kw_api_slot_map(const struct kw_api *api) {
 }
 
 bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const char *key, struct kw_ptable_item *item) {
-    *item = (struct kw_ptable_item){.value = ""};
-    return kw_ptable_get(kw_api_table(api, table), key, strlen(key), item);
+    return kw_meta_state_get(kw_api_state(api), table, key, item);
 }
 
 /* ---- words */

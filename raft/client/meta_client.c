@@ -226,23 +226,19 @@ static void drop_link(struct kw_meta_client *c) {
     kw_meta_calls_lost(&c->calls);
 }
 
-static void move_now(struct kw_meta_client *c) {
-    int to = c->move_to;
-    c->moved_ms = kw_clock_ms();
-    c->state = WAITING;
-    drop_link(c);
-    c->nodes.at = (unsigned)to;
-    c->hinted = c->move_hinted;
-    c->failures = 0;
-    begin_attempt(c);
-}
-
 static void move_if_due(struct kw_meta_client *c) {
     if (c->state != FOLLOWING || c->move_to < 0) return;
     uint64_t now = kw_clock_ms();
     if (now < c->move_due_ms) return;
     if (kw_meta_calls_awaited(&c->calls) && now < c->move_due_ms + MOVE_PATIENCE_MS) return;
-    move_now(c);
+    unsigned to = (unsigned)c->move_to;
+    c->moved_ms = now;
+    c->state = WAITING;
+    drop_link(c);
+    c->nodes.at = to;
+    c->hinted = c->move_hinted;
+    c->failures = 0;
+    begin_attempt(c);
 }
 
 /* ---- what the node says ---- */

@@ -11,7 +11,6 @@
 #include "base/warning.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/internal.h"
-#include "raft/failover/maintenance.h"
 
 enum {
     LOG_GRACE_MS = 1000,

@@ -16,23 +16,20 @@ enum {
 /* What keeps the latch from turning on. The last two often resolve within moments. */
 enum obstacle { NO_OBSTACLE, NO_CLUSTER, TURNED_OFF, NO_MODULE, NOT_REPORTED, OLD_SERVICE };
 
-static bool find(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
-                 struct kw_ptable_item *item) {
-    return kw_ptable_get(kw_meta_state_table(state, table), key, strlen(key), item);
-}
-
 static bool has_value(const struct kw_ptable_item *item, const char *lowercase) {
     return kw_arg_is(&(struct kw_arg){item->value, item->value_len}, lowercase);
 }
 
 bool kw_cross_slot_is_enabled(const struct kw_meta_state *state) {
     struct kw_ptable_item item;
-    return find(state, KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item) && has_value(&item, KW_CROSS_SLOT_ENABLED);
+    return kw_meta_state_get(state, KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item) &&
+           has_value(&item, KW_CROSS_SLOT_ENABLED);
 }
 
 static bool is_turned_off(const struct kw_meta_state *state) {
     struct kw_ptable_item item;
-    return find(state, KW_META_CONFIG, "cross-slot", &item) && (has_value(&item, "no") || has_value(&item, "off"));
+    return kw_meta_state_get(state, KW_META_CONFIG, "cross-slot", &item) &&
+           (has_value(&item, "no") || has_value(&item, "off"));
 }
 
 static bool lacks_module(const struct kw_probe *probe) {
@@ -95,7 +92,7 @@ void kw_cross_slot_reset(struct kw_raft_node *raft_node) {
     struct kw_ptable_item item;
     struct kw_record record = kw_record_set(KW_META_FAMILIES, KW_CROSS_SLOT_KEY, NULL, 0, KW_EXPECT_ANY);
     /* If this fails, so does the map that follows it. */
-    if (find(kw_raft_node_state(raft_node), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item))
+    if (kw_meta_state_get(kw_raft_node_state(raft_node), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item))
         (void)kw_raft_node_submit(raft_node, &record, NULL, NULL);
 }
 
@@ -129,7 +126,7 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
 
 void kw_cross_slot_review(struct kw_failover *failover) {
     struct kw_ptable_item item;
-    bool recorded = find(kw_failover_state(failover), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
+    bool recorded = kw_meta_state_get(kw_failover_state(failover), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
     const char *value = wanted_value(failover, recorded);
     bool current = value ? recorded && has_value(&item, value) : !recorded;
     if (current || failover->saving_cross_slot) return;

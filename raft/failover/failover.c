@@ -17,9 +17,9 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/warning.h"
+#include "cluster/failover/witness.h"
 #include "cluster/topology/lease.h"
 #include "raft/failover/cross_slot.h"
-#include "raft/leader/durability.h"
 #include "raft/leader/handover.h"
 
 enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, STEP_PATIENCE_MS = 10000 };
@@ -271,14 +271,12 @@ static uint64_t still_fenced(const struct kw_failover *failover, const struct kw
 }
 
 void kw_failover_take_op(struct kw_failover *failover) {
-    const struct kw_ptable *table = kw_meta_state_table(kw_failover_state(failover), KW_META_OPERATIONS);
     struct kw_ptable_item item;
     struct kw_failover_op before = failover->op;
-    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
-    uint64_t version = there ? item.version : 0;
-    if (version == failover->op_version) return;
+    bool there = kw_meta_state_get(kw_failover_state(failover), KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
+    if (item.version == failover->op_version) return;
     bool was = failover->op_version != 0;
-    failover->op_version = version;
+    failover->op_version = item.version;
     failover->foreign = there && !kw_failover_op_parse(&failover->op, item.value, item.value_len);
     if (!there) {
         if (was && failover->leads) conclude(failover);

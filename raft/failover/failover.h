@@ -18,6 +18,7 @@
 #include "cluster/topology/prober.h"
 
 struct kw_failover;
+struct kw_meta_state;
 struct kw_raft_node;
 
 struct kw_failover_options {
@@ -99,6 +100,13 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
 
 /* Returns the error with which a node rejects the running failover, or NULL. Borrowed until the next turn. */
 const char *kw_failover_step_error(const struct kw_failover *failover);
+
+/*
+ * Returns the weakest durability that clients have been promised, in replicas, or 0 if there is none. A proxy stores a
+ * record for its level of "durable" before it sends the first such write. The record outlives the proxy and the
+ * setting, as the writes do. Only an operator deletes it.
+ */
+unsigned kw_durability_weakest(const struct kw_meta_state *state);
 
 /* What was lost in failovers: see lost_writes.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);

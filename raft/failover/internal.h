@@ -94,7 +94,7 @@ void kw_failover_news(void *ctx, const struct kw_probe *probe);
 
 /* Watches those of the committed map, if that has changed. */
 void kw_failover_take_map(struct kw_failover *failover);
-/* Replaced primaries that are back become replicas. */
+/* Replaced primaries that are back become replicas (rejoin.c). */
 void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
 
 /* ---- restarted primaries (restart.c) */
@@ -138,6 +138,13 @@ bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failove
 bool kw_failover_finish(struct kw_failover *failover, unsigned to);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
+/*
+ * Promotes `replica`. `fn` gets an integer when the replica had missed so many slots. It has no effect when it arrives
+ * late (KW_FAILOVER_EXPIRE_MS), or where the node was started anew: it may have lost its data. 0, or as
+ * kw_prober_command.
+ */
+int kw_takeover_send(struct kw_prober *prober, const char *replica, const struct kw_meta_state *state,
+                     kw_control_link_reply_fn *fn, void *ctx);
 /* TAKEOVER, once a majority has confirmed that this node leads. */
 bool kw_failover_take_over(struct kw_failover *failover);
 

@@ -10,12 +10,22 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/failover/witness.h"
 #include "raft/failover/internal.h"
-#include "raft/leader/durability.h"
 
 #define KEY_PREFIX "primary-"
 
 enum { SAVE_RETRY_MS = 1000 };
+
+unsigned kw_durability_weakest(const struct kw_meta_state *state) {
+    for (unsigned level = 1; level <= KW_DURABLE_MAX; level++) {
+        char key[KW_DURABLE_KEY_SIZE];
+        struct kw_ptable_item item;
+        snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+        if (kw_meta_state_get(state, KW_META_FAMILIES, key, &item)) return level;
+    }
+    return 0;
+}
 
 /* The value is the run ID, followed by the replication ID if that is known. */
 static void load_process(struct kw_failover_process *process, const struct kw_ptable_item *item) {
@@ -62,8 +72,7 @@ void kw_failover_track_processes(struct kw_failover *failover) {
         struct kw_ptable_item item;
         char key[sizeof(KEY_PREFIX) + KW_TOPO_ID_LEN];
         snprintf(key, sizeof(key), KEY_PREFIX "%s", failover->map->nodes[i].id);
-        if (!kw_ptable_get(kw_meta_state_table(state, KW_META_FAMILIES), key, strlen(key), &item))
-            item = (struct kw_ptable_item){0};
+        kw_meta_state_get(state, KW_META_FAMILIES, key, &item);
         if (item.version != process->version) load_process(process, &item);
         if (compares && probe && failover->memories[i].slots) {
             observe_process(process, probe);

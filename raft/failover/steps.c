@@ -1,7 +1,6 @@
 /* See failover.h: the steps of a failover, as records and as commands to the Redis nodes. */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "base/clock.h"
@@ -9,7 +8,6 @@
 #include "base/log.h"
 #include "lua/scripts/embedded.h"
 #include "raft/failover/internal.h"
-#include "raft/failover/takeover.h"
 #include "raft/leader/expiry.h"
 
 enum { ANSWER_MS = 100 };
@@ -117,14 +115,8 @@ static bool send_bump(struct kw_failover *failover, const char *id) {
 }
 
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
-    static const struct {
-        int argc;
-        const char *argv[4];
-    } commands[] = {
-        [KW_DO_PAUSE] = {4, {"CLIENT", "PAUSE", "7000", "WRITE"}}, /* KW_FAILOVER_HOLD_MS */
-        [KW_DO_RESUME] = {2, {"CLIENT", "UNPAUSE"}},
-        [KW_DO_VIEW] = {2, {"CLUSTER", "NODES"}},
-    };
+    const char *pause[] = {"CLIENT", "PAUSE", "7000", "WRITE"}; /* KW_FAILOVER_HOLD_MS */
+    const char *resume[] = {"CLIENT", "UNPAUSE"}, *view[] = {"CLUSTER", "NODES"};
     struct kw_failover_progress *progress = &failover->progress;
     failover->doing_ms = kw_clock_ms();
     failover->doing_version = failover->op_version;
@@ -132,13 +124,10 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_TAKEOVER) progress->tried_ms = failover->doing_ms;
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
     if (action == KW_DO_BUMP) return send_bump(failover, id);
-    if (action == KW_DO_TAKEOVER) {
-        const struct kw_meta_state *state = kw_failover_state(failover);
-        return kw_takeover_send(failover->prober, id, state, on_answer, failover) == 0;
-    }
-    const char *argv[KW_ARRAY_LEN(commands[0].argv)];
-    memcpy(argv, commands[action].argv, sizeof(argv));
-    return kw_prober_command(failover->prober, id, on_answer, failover, commands[action].argc, argv, NULL) == 0;
+    if (action == KW_DO_TAKEOVER)
+        return kw_takeover_send(failover->prober, id, kw_failover_state(failover), on_answer, failover) == 0;
+    const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;
+    return kw_failover_command(failover, id, on_answer, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
 }
 
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {

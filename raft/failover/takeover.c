@@ -1,12 +1,22 @@
-/* See takeover.h. A replica may not SETSLOT, but DELSLOTS: so it forgets what it would claim wrongly. */
-#include "raft/failover/takeover.h"
-
+/*
+ * The promotion of a replica, with all that has to happen in the same moment: in one script at that node.
+ *
+ * The replica claims the slots that its primary had, as far as it has heard. The map knows better where slots have
+ * moved lately: the script takes those that the replica missed, unless somebody has taken them since the map was
+ * written, and leaves those that are another shard's, or that another is claiming in a move. A slot that both claimed
+ * would be the new primary's, whose epoch is the higher one, and the other shard would drop its keys.
+ *
+ * Some keys of slots that are on their way are at their new shard already. So the new primary sends its clients there
+ * for keys that it lacks. Otherwise they would make them anew.
+ *
+ * A replica may not run SETSLOT, so it uses DELSLOTS to forget what it would claim wrongly.
+ */
 #include <stdio.h>
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/failover/plan.h"
 #include "lua/scripts/embedded.h"
+#include "raft/failover/internal.h"
 #include "raft/leader/expiry.h"
 #include "raft/leader/handover.h"
 

@@ -3,8 +3,7 @@
 
 bool kw_handover_read(struct kw_move_op *op, const struct kw_meta_state *state) {
     struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(state, KW_META_OPERATIONS);
-    return kw_ptable_get(table, KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item) &&
+    return kw_meta_state_get(state, KW_META_OPERATIONS, KW_MOVE_KEY, &item) &&
            kw_move_op_parse(op, item.value, item.value_len);
 }
 

@@ -85,7 +85,7 @@ const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topolo
 
 /*
  * A replaced primary that is back may call itself one for a while, with the epoch that it had. It stays the replica
- * that the map has made it, and the leader sees to it that this comes true (rejoin.h).
+ * that the map has made it, and the leader sees to it that this comes true (rejoin.c).
  */
 static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
     for (unsigned i = 0; i < fresh->node_count; i++) {

@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "cluster/migration/plan.h"
+#include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "raft/leader/expiry.h"
@@ -98,16 +98,8 @@ void kw_move_call_login(struct kw_move_call *call, const struct kw_control_link_
     kw_str_deinit(&words);
 }
 
-/* The field "" of the spare. */
-static const redisReply *state_of(const redisReply *spare) {
-    for (size_t i = 0; i + 1 < spare->elements; i += 2) {
-        if (spare->element[i]->len == 0) return spare->element[i + 1];
-    }
-    return NULL;
-}
-
 unsigned kw_move_call_repairs(struct kw_move_call *call, const redisReply *spare, const char *run) {
-    const redisReply *state = spare->type == REDIS_REPLY_ARRAY ? state_of(spare) : NULL;
+    const redisReply *state = spare->type == REDIS_REPLY_ARRAY ? kw_redis_map_get(spare, "") : NULL;
     const char *blank = state && state->type == REDIS_REPLY_STRING ? strchr(state->str, ' ') : NULL;
     if (!blank) return 0;
     bool same = strlen(run) == (size_t)(blank - state->str) && memcmp(state->str, run, strlen(run)) == 0;

@@ -54,21 +54,13 @@ static bool is_up(const struct kw_moves *moves, const struct kw_move_end *end) {
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && end->link && kw_control_link_is_up(end->link);
 }
 
-/* Reads the failover's record. Sets `*version`, to 0 if there is none. Returns false unless it could be parsed. */
-static bool read_failover(const struct kw_moves *moves, struct kw_failover_op *op, uint64_t *version) {
-    const struct kw_ptable *table =
-        kw_meta_state_table(kw_raft_node_state(moves->options.raft_node), KW_META_OPERATIONS);
-    struct kw_ptable_item item;
-    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
-    *version = there ? item.version : 0;
-    return there && kw_failover_op_parse(op, item.value, item.value_len);
-}
-
 /* Whether a failover runs that replaces this primary. */
 static bool fails_over(const struct kw_moves *moves, const struct kw_move_end *end) {
     struct kw_failover_op op;
-    uint64_t version;
-    return moves->failover && read_failover(moves, &op, &version) && strcmp(op.from, end->id) == 0;
+    struct kw_ptable_item item;
+    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
+    return moves->failover && kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
+           kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, end->id) == 0;
 }
 
 /* ---- the end of a step */
@@ -298,17 +290,15 @@ static void take_op(struct kw_moves *moves) {
     const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
     struct kw_ptable_item item;
     struct kw_move_op before = moves->op;
-    bool there =
-        kw_ptable_get(kw_meta_state_table(state, KW_META_OPERATIONS), KW_MOVE_KEY, sizeof(KW_MOVE_KEY) - 1, &item);
-    uint64_t version = there ? item.version : 0;
-    if (version == moves->op_version) return;
+    bool there = kw_meta_state_get(state, KW_META_OPERATIONS, KW_MOVE_KEY, &item);
+    if (item.version == moves->op_version) return;
     bool known = kw_handover_read(&moves->op, state);
     if (!known) moves->op = (struct kw_move_op){.step = KW_MOVE_ENDED};
     if (there && !known)
         kw_log(KW_LOG_WARNING,
                "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
     if (moves->op_version == 0) before.step = KW_MOVE_ENDED;
-    moves->op_version = version;
+    moves->op_version = item.version;
     log_change(moves, &before);
     if (before.step == KW_MOVE_ENDED) kw_pace_begin(&moves->pace, kw_clock_us());
     if (moves->op.step == KW_MOVE_ENDED) {
@@ -329,11 +319,13 @@ static void take_op(struct kw_moves *moves) {
 
 /* Before and after a failover the nodes are asked anew. */
 static void take_failover(struct kw_moves *moves) {
+    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
+    struct kw_ptable_item item;
     struct kw_failover_op op;
-    bool was = moves->failover != 0;
-    bool known = read_failover(moves, &op, &moves->failover);
-    if (known && kw_handover_comes_first(kw_raft_node_state(moves->options.raft_node), &op)) moves->failover = 0;
-    if (was != (moves->failover != 0)) kw_moves_doubt(moves);
+    bool there = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
+    if (there && kw_failover_op_parse(&op, item.value, item.value_len)) there = !kw_handover_comes_first(state, &op);
+    if (there != (moves->failover != 0)) kw_moves_doubt(moves);
+    moves->failover = there ? item.version : 0;
 }
 
 void kw_moves_update(struct kw_moves *moves) {

@@ -13,7 +13,6 @@
 #include "base/log.h"
 #include "base/secret.h"
 #include "cluster/topology/lock_module.h"
-#include "raft/leader/durability.h"
 #include "raft/migration/internal.h"
 
 enum {

@@ -90,6 +90,12 @@ const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, e
     return state->tables[table];
 }
 
+bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
+                       struct kw_ptable_item *item) {
+    *item = (struct kw_ptable_item){.value = ""};
+    return kw_ptable_get(kw_meta_state_table(state, table), key, strlen(key), item);
+}
+
 size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
     size_t bytes = sizeof(*state) + kw_ptable_bytes(state->parts) + kw_requests_bytes(&state->requests);
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) bytes += kw_ptable_bytes(state->tables[i]);

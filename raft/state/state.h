@@ -51,6 +51,9 @@ uint64_t kw_meta_state_recovery_epoch(const struct kw_meta_state *state); /* ris
 unsigned kw_meta_state_level(const struct kw_meta_state *state); /* the format level in force (level.h); never falls */
 struct kw_map *kw_meta_state_map(const struct kw_meta_state *state); /* kw_map_ref to keep it */
 const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table);
+/* Looks up the C string `key`. If it is absent, returns false and sets `item` to an empty value of version 0. */
+bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
+                       struct kw_ptable_item *item);
 size_t kw_meta_state_bytes(const struct kw_meta_state *state);
 /* Returns true if no cluster was ever attached and no backup was restored. */
 bool kw_meta_state_is_new(const struct kw_meta_state *state);
