@@ -34,4 +34,7 @@ void kw_observer_refresh(struct kw_observer *observer);
 /* No callback but `closed` runs afterwards; `observer` is gone then. */
 void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx);
 
+/* Why a topology must not replace the map; NULL: it may. Pure. */
+const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh);
+
 #endif
