@@ -67,7 +67,6 @@ static void print_members(const struct kw_raft_node_facts *facts, struct kw_str 
 }
 
 static void print_raft(struct kw_api *api, struct kw_str *out) {
-    static const char *const roles[] = {"follower", "candidate", "leader", "stopped"};
     struct kw_raft_node_facts facts;
     kw_raft_node_facts(api->raft_node, &facts);
     const struct {
@@ -100,7 +99,8 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
         {"longest_turn_cpu_us", facts.longest_turn_cpu_us},
     };
     kw_str_printf(out, "# Raft\r\ncluster_name:%s\r\nrole:%s\r\nleader_address:%s\r\n",
-                  api->options.settings->cluster_name, roles[facts.role], kw_api_leader_address(&facts).text);
+                  api->options.settings->cluster_name, kw_raft_node_role_name(facts.role),
+                  kw_api_leader_address(&facts).text);
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         kw_str_printf(out, "%s:%llu\r\n", numbers[i].name, (ull)numbers[i].value);
     }

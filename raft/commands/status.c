@@ -21,16 +21,6 @@ unsigned kw_api_op_count(const struct kw_api *api) {
     return count;
 }
 
-static const char *role_name(enum kw_raft_node_role role) {
-    switch (role) {
-    case KW_ROLE_LEADER: return "leader";
-    case KW_ROLE_CANDIDATE: return "candidate";
-    case KW_ROLE_FOLLOWER:
-    case KW_ROLE_STOPPED: break;
-    }
-    return "follower";
-}
-
 static void status_cluster(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     const struct kw_map *map = kw_meta_state_map(state);
@@ -67,7 +57,8 @@ void kw_api_status(struct kw_api_call *call) {
     kw_raft_node_facts(call->api->raft_node, &facts);
     kw_str_resp_map(call->out, call->resp, 23);
     kw_str_resp_named_int(call->out, "id", (long long)facts.id);
-    kw_api_pair_text(call->out, "role", role_name(facts.role));
+    kw_api_pair_text(call->out, "role",
+                     kw_raft_node_role_name(facts.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : facts.role));
     kw_str_resp_named_int(call->out, "term", (long long)facts.term);
     kw_str_resp_named_int(call->out, "leader", (long long)facts.leader_id);
     kw_api_pair_text(call->out, "leader_address", kw_api_leader_address(&facts).text);

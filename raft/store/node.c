@@ -37,13 +37,13 @@ void kw_raft_node_fail(struct kw_raft_node *node, unsigned delay_ms, const char 
     if (node->failed) return;
     va_list args;
     va_start(args, fmt);
-    vsnprintf(node->fatal, sizeof(node->fatal), fmt, args);
+    vsnprintf(node->fatal.text, sizeof(node->fatal.text), fmt, args);
     va_end(args);
     node->failed = true;
-    node->fatal_due = true;
-    node->fatal_code = KW_EIO;
-    node->fatal_at_ms = kw_clock_ms() + delay_ms;
-    kw_log(KW_LOG_WARNING, "raft: Node %llu is stopping. %s", (unsigned long long)node->options.id, node->fatal);
+    node->fatal.due = true;
+    node->fatal.code = KW_EIO;
+    node->fatal.at_ms = kw_clock_ms() + delay_ms;
+    kw_log(KW_LOG_WARNING, "raft: Node %llu is stopping. %s", (unsigned long long)node->options.id, node->fatal.text);
     if (node->handles_up) kw_raft_node_wake(node);
 }
 
@@ -61,12 +61,12 @@ static void on_append(void *ctx, bool started) {
     struct kw_raft_node *node = ctx;
     uint64_t now = kw_clock_us();
     kw_disk_append(node->disk, started);
-    if (!started || node->appends_open == 0) node->append_since_us = now;
-    node->appends_open = started ? node->appends_open + 1 : node->appends_open - 1;
+    if (!started || node->appends.open == 0) node->appends.since_us = now;
+    node->appends.open = started ? node->appends.open + 1 : node->appends.open - 1;
     if (started)
-        node->append_start_us = now;
+        node->appends.start_us = now;
     else
-        node->append_us += ((int64_t)(now - node->append_start_us) - node->append_us) / 8;
+        node->appends.average_us += ((int64_t)(now - node->appends.start_us) - node->appends.average_us) / 8;
 }
 
 /*
@@ -76,8 +76,8 @@ static void on_append(void *ctx, bool started) {
  */
 static bool is_silent(void *ctx) {
     const struct kw_raft_node *node = ctx;
-    if (node->appends_open == 0) return false;
-    return kw_clock_us() - node->append_since_us > (uint64_t)node->options.election_ms * 1000;
+    if (node->appends.open == 0) return false;
+    return kw_clock_us() - node->appends.since_us > (uint64_t)node->options.election_ms * 1000;
 }
 
 static void on_peer(void *ctx, uint64_t id, bool up) {
@@ -119,7 +119,7 @@ static void on_disowned(void *ctx, uint64_t by) {
         "data directory, a new 'id' and 'join yes'. Then run `keyway-cli meta remove %llu` and `keyway-cli "
         "meta add NEW HOST:PORT`. Data directory: %s",
         id, (unsigned long long)by, id, node->options.dir);
-    node->fatal_code = KW_EINVALID;
+    node->fatal.code = KW_EINVALID;
 }
 
 static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_node_options *in) {
@@ -185,7 +185,7 @@ static int refuse_raft(struct kw_raft_node *node, const char *what, int code, ch
     const char *detail = node->raft_up ? raft_errmsg(&node->raft) : node->io->errmsg;
     if (!detail[0]) detail = kw_meta_transport_raft(node->transport)->errmsg;
     if (node->failed)
-        snprintf(why, why_size, "%s", node->fatal);
+        snprintf(why, why_size, "%s", node->fatal.text);
     else
         snprintf(why, why_size, "%s: %s%s%s.", what, raft_strerror(code), detail[0] ? ": " : "", detail);
     return node->failed ? KW_EPROTOCOL : KW_EIO;
@@ -381,8 +381,10 @@ int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw
     struct kw_raft_node *node = kw_calloc(1, sizeof(*node));
     options_copy(&node->options, options);
     node->loop = loop;
+    TAILQ_INIT(&node->queue);
+    TAILQ_INIT(&node->sent);
     kw_aio_offload();
-    node->seen_state = RAFT_FOLLOWER;
+    node->seen.state = RAFT_FOLLOWER;
     why[0] = '\0';
     int code = open_all(node, options, why, why_size);
     if (code) {

@@ -104,6 +104,7 @@ unsigned kw_raft_node_level(const struct kw_raft_node *node);
 /* The leader that this node knows: its id, with its address in `out` (may be NULL); 0: none is known. Cheap. */
 uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out);
 enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node);
+const char *kw_raft_node_role_name(enum kw_raft_node_role role);
 
 struct kw_raft_node_member {
     struct kw_meta_peer peer;

@@ -16,14 +16,10 @@ enum {
     AGAIN_MIB = 128, /* the reserve fits, and then some */
 };
 
-static void hand_on(struct kw_raft_node *node) {
-    if (kw_raft_node_leads(node)) kw_raft_node_transfer(node, 0, NULL, NULL);
-}
-
 void kw_raft_node_space_check(struct kw_raft_node *node) {
     static struct kw_log_limit limit;
     uint64_t free_bytes = kw_disk_free_bytes(node->disk);
-    node->disk_free = free_bytes;
+    node->stats.disk_free_bytes = free_bytes;
     if (node->failed) return;
     if (free_bytes >= AGAIN_MIB * MIB && node->short_of_space) {
         node->short_of_space = kw_disk_reserve_make(node->disk) != 0;
@@ -35,7 +31,7 @@ void kw_raft_node_space_check(struct kw_raft_node *node) {
                        "Free some space.",
                        node->options.dir, (unsigned long long)(free_bytes / MIB),
                        had ? " Released the reserved space." : "");
-        hand_on(node);
+        if (kw_raft_node_leads(node)) kw_raft_node_transfer(node, 0, NULL, NULL);
     } else if (free_bytes < END_MIB * MIB && node->short_of_space) {
         kw_raft_node_fail(node, 0, "The disk is full at %s (%llu MiB free). Free some space, then restart this node.",
                           node->options.dir, (unsigned long long)(free_bytes / MIB));

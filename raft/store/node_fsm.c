@@ -114,7 +114,7 @@ static int fsm_snapshot_done(struct raft_fsm *fsm, struct raft_buffer *bufs[], u
     *bufs = NULL;
     *n_bufs = 0;
     release_image(node);
-    if (!node->closing) node->snapshots++;
+    if (!node->closing) node->stats.snapshots++;
     return 0;
 }
 

@@ -43,7 +43,6 @@ static void stand(struct kw_raft_node *node) {
     kw_log(KW_LOG_NOTICE, "raft: Leader %llu is down. Node %llu is starting an election.",
            (unsigned long long)node->hint.leader, (unsigned long long)node->options.id);
     node->hint.leader = 0;
-    node->hint.followed++;
     kw_guard_inject(node->guard, &message);
 }
 
@@ -59,7 +58,7 @@ static void again(struct kw_raft_node *node, uint64_t delay_ms) {
 
 /* A candidate writes its term and its vote before it asks, a voter its vote before it answers: three more writes. */
 static uint64_t slow_disk_ms(const struct kw_raft_node *node) {
-    uint64_t slow_ms = (uint64_t)node->append_us * 3 / 1000;
+    uint64_t slow_ms = (uint64_t)node->appends.average_us * 3 / 1000;
     return slow_ms < SLOW_DISK_MAX_MS ? slow_ms : SLOW_DISK_MAX_MS;
 }
 

@@ -1,6 +1,6 @@
 /*
- * The body of a replica, shared by the files replica*.c:
- *   store/node.c          life: what is opened, in which order, and how it ends
+ * The state of a Raft node, shared by these files:
+ *   node.c          life: what is opened, in which order, and how it ends
  *   node_loop.c     what is done in each turn of the loop, and how long turns take
  *   node_fsm.c      libraft's callbacks into the state machine
  *   node_submit.c   the queue, and the entries that are made of it
@@ -19,6 +19,7 @@
 
 #include <raft.h>
 #include <raft/uv.h>
+#include <sys/queue.h>
 
 #include "base/base.h"
 #include "base/str.h"
@@ -52,7 +53,7 @@ struct kw_batch_waiter {
 
 /* Records that travel as one entry. Filled at the end of the queue, sent from its head. */
 struct kw_batch {
-    struct kw_batch *next;
+    TAILQ_ENTRY(kw_batch) link;
     struct kw_raft_node *node;
     struct raft_apply apply; /* apply.index: 0 until it is sent */
     struct kw_str entry;     /* empty once it is sent */
@@ -64,10 +65,7 @@ struct kw_batch {
     uint64_t begun_us;               /* when its first record came */
 };
 
-struct kw_batch_list {
-    struct kw_batch *head, *tail;
-    unsigned count;
-};
+TAILQ_HEAD(kw_batch_list, kw_batch);
 
 struct kw_barrier {
     struct raft_barrier request;
@@ -93,7 +91,6 @@ struct kw_raft_node_hint {
     bool yielded;           /* waited once for the one that has our vote */
     bool due;               /* the time has come: after the next poll */
     uint64_t last, last_ms; /* the last one that was followed */
-    uint64_t followed;
 };
 
 enum kw_change_step {
@@ -120,6 +117,41 @@ struct kw_change {
     void *ctx;
 };
 
+/* Linearizable reads. */
+struct kw_read_queue {
+    struct kw_reads waiting; /* came since the last turn's end */
+    uint64_t open;           /* waiting or under way */
+    unsigned barriers_open;
+    struct kw_round rounds[KW_RAFT_NODE_ROUNDS_MAX]; /* the oldest first */
+    unsigned round_count;
+    uint64_t round_number;
+};
+
+/* libraft's state at the end of the last loop iteration. */
+struct kw_role_tracker {
+    int state;
+    uint64_t term, leader;
+    uint64_t committed, uncommitted; /* configuration indexes */
+    uint64_t candidate_term;         /* the last term in which this node was a candidate */
+    bool was_member;
+};
+
+/* The latency of appends to the log. */
+struct kw_append_timer {
+    unsigned open;
+    uint64_t start_us; /* of the last one */
+    uint64_t since_us; /* since when none has ended while some are under way */
+    int64_t average_us;
+};
+
+/* The reason why the node has failed. */
+struct kw_fatal_error {
+    bool due;       /* on_fatal has not run yet */
+    uint64_t at_ms; /* not before */
+    int code;
+    char text[KW_DISK_WHY_SIZE];
+};
+
 struct kw_raft_node {
     struct kw_raft_node_options options; /* the texts are own; peers are not kept */
     uv_loop_t *loop;
@@ -143,27 +175,19 @@ struct kw_raft_node {
 
     struct kw_batch_list queue; /* filled at its tail */
     struct kw_batch_list sent;  /* under way */
-    uint64_t records;           /* waiting or under way */
+    unsigned sent_count;
+    uint64_t records; /* waiting or under way */
     size_t bytes;
-    struct kw_reads reads; /* came since the last turn's end */
-    uint64_t reads_open;   /* waiting or under way */
-    unsigned barriers_open;
-    struct kw_round rounds[KW_RAFT_NODE_ROUNDS_MAX]; /* the oldest first */
-    unsigned round_count;
-    uint64_t round_number;
     uint64_t settled_term; /* the last term in which an entry of ours was committed */
     uint64_t no_space_ms;  /* since when libraft refuses entries for want of room; 0: it does not */
 
+    struct kw_read_queue reads;
+    struct kw_role_tracker seen;
+    struct kw_append_timer appends;
+    struct kw_fatal_error fatal;
+    struct kw_raft_node_facts stats; /* only the counters; kw_raft_node_facts() adds the rest */
     struct kw_raft_node_hint hint;
     struct kw_change change;
-
-    /* As seen at the last turn's end. */
-    int seen_state;
-    uint64_t seen_term, seen_leader;
-    uint64_t told_leader;                      /* in the last line of the log about it */
-    uint64_t seen_committed, seen_uncommitted; /* configuration indexes */
-    uint64_t stood_term;                       /* the last term in which this node was a candidate */
-    bool was_member;
 
     bool own;        /* the entry that is being applied was submitted here */
     bool applied;    /* on_applied is due */
@@ -172,24 +196,13 @@ struct kw_raft_node {
     bool raft_up;    /* raft_init succeeded */
     bool closing;
     bool failed; /* nothing is applied any more */
-    bool fatal_due;
-    uint64_t fatal_at_ms; /* not before */
-    int fatal_code;
-    char fatal[KW_DISK_WHY_SIZE];
     void (*closed)(void *ctx);
     void *closed_ctx;
 
     bool level_rises; /* a LEVEL record is under way */
     bool short_of_space;
-    uint64_t append_start_us; /* of the last one */
-    uint64_t append_since_us; /* since when none has ended while some are under way */
-    unsigned appends_open;
-    int64_t append_us; /* smoothed */
-    uint64_t disk_free;
-    uint64_t turn_start_us, turn_idle_us, turn_cpu_us, turn_longest_us, turn_longest_cpu_us;
-    uint64_t replay_us; /* time spent applying the entries since the last snapshot */
-    uint64_t submitted, rejected, entries, reads_total, barriers, rounds_total, snapshots, elections;
-    struct kw_histogram commit_times;
+    uint64_t turn_start_us, turn_idle_us, turn_cpu_us; /* the clocks when this loop iteration began */
+    uint64_t replay_us;                                /* time spent applying the entries since the last snapshot */
 };
 
 /* store/node.c */
@@ -253,6 +266,7 @@ void kw_raft_node_round_fail(struct kw_raft_node *node, int code);
 /* node_role.c */
 void kw_raft_node_role_poll(struct kw_raft_node *node);
 const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id);
+unsigned kw_raft_node_voters(const struct kw_raft_node *node);
 
 /* node_level.c */
 /* The level that a member reads; 0: not connected. */

@@ -37,10 +37,10 @@ static void tell_applied(struct kw_raft_node *node) {
 }
 
 static void tell_fatal(struct kw_raft_node *node) {
-    if (!node->fatal_due || node->closing || kw_clock_ms() < node->fatal_at_ms) return;
-    node->fatal_due = false;
+    if (!node->fatal.due || node->closing || kw_clock_ms() < node->fatal.at_ms) return;
+    node->fatal.due = false;
     node->called_out = true;
-    if (node->options.on_fatal) node->options.on_fatal(node->options.ctx, node->fatal_code, node->fatal);
+    if (node->options.on_fatal) node->options.on_fatal(node->options.ctx, node->fatal.code, node->fatal.text);
 }
 
 static void turn_end(struct kw_raft_node *node) {
@@ -64,9 +64,9 @@ static void measure(struct kw_raft_node *node) {
     if (node->turn_start_us) {
         uint64_t whole = now - node->turn_start_us, idle = blocked - node->turn_idle_us;
         uint64_t busy = whole > idle ? whole - idle : 0;
-        if (busy > node->turn_longest_us) node->turn_longest_us = busy;
-        if (cpu - node->turn_cpu_us > node->turn_longest_cpu_us) {
-            node->turn_longest_cpu_us = cpu - node->turn_cpu_us;
+        if (busy > node->stats.longest_turn_us) node->stats.longest_turn_us = busy;
+        if (cpu - node->turn_cpu_us > node->stats.longest_turn_cpu_us) {
+            node->stats.longest_turn_cpu_us = cpu - node->turn_cpu_us;
         }
     }
     node->turn_cpu_us = cpu;
@@ -106,5 +106,5 @@ void kw_raft_node_turn_start(struct kw_raft_node *node) {
 }
 
 void kw_raft_node_turn_reset(struct kw_raft_node *node) {
-    node->turn_longest_us = node->turn_longest_cpu_us = 0;
+    node->stats.longest_turn_us = node->stats.longest_turn_cpu_us = 0;
 }

@@ -156,12 +156,6 @@ static int begun(struct kw_raft_node *node, int code) {
     return code;
 }
 
-static unsigned voters(const struct raft_configuration *conf) {
-    unsigned count = 0;
-    for (unsigned i = 0; i < conf->n; i++) count += conf->servers[i].role == RAFT_VOTER;
-    return count;
-}
-
 int kw_raft_node_add(struct kw_raft_node *node, const struct kw_meta_peer *peer, kw_raft_node_done *done, void *ctx) {
     char address[KW_META_ADDRESS_SIZE];
     const struct raft_configuration *conf = &node->raft.configuration;
@@ -185,7 +179,7 @@ int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_don
     const struct raft_server *server = kw_raft_node_server(conf, id);
     if (!server) return begun(node, KW_EINVALID);
     bool voter = server->role == RAFT_VOTER;
-    if (voter && voters(conf) == 1) return begun(node, KW_EINVALID);
+    if (voter && kw_raft_node_voters(node) == 1) return begun(node, KW_EINVALID);
     if (voter && id != node->options.id) return begun(node, assign(node, KW_CHANGE_DEMOTING, RAFT_STANDBY));
     return begun(node, take_out(node, KW_CHANGE_REMOVING));
 }

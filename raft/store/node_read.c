@@ -17,14 +17,14 @@ static void reads_add(struct kw_reads *reads, kw_raft_node_done *done, void *ctx
 }
 
 void kw_raft_node_read_take(struct kw_raft_node *node, struct kw_reads *to) {
-    *to = node->reads;
-    node->reads = (struct kw_reads){0};
+    *to = node->reads.waiting;
+    node->reads.waiting = (struct kw_reads){0};
 }
 
 void kw_raft_node_read_give(struct kw_raft_node *node, struct kw_reads *reads, int code) {
     struct kw_reads given = *reads;
     *reads = (struct kw_reads){0};
-    node->reads_open -= given.count;
+    node->reads.open -= given.count;
     for (size_t i = 0; i < given.count; i++) {
         kw_raft_node_call(node, given.list[i].done, given.list[i].ctx, code, NULL);
     }
@@ -32,7 +32,7 @@ void kw_raft_node_read_give(struct kw_raft_node *node, struct kw_reads *reads, i
 }
 
 void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads) {
-    for (size_t i = 0; i < reads->count; i++) reads_add(&node->reads, reads->list[i].done, reads->list[i].ctx);
+    for (size_t i = 0; i < reads->count; i++) reads_add(&node->reads.waiting, reads->list[i].done, reads->list[i].ctx);
     kw_free(reads->list);
     *reads = (struct kw_reads){0};
     kw_raft_node_wake(node);
@@ -40,13 +40,13 @@ void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads)
 
 void kw_raft_node_read_fail(struct kw_raft_node *node, int code) {
     kw_raft_node_round_fail(node, code);
-    kw_raft_node_read_give(node, &node->reads, code);
+    kw_raft_node_read_give(node, &node->reads.waiting, code);
 }
 
 static void on_barrier(struct raft_barrier *request, int status) {
     struct kw_barrier *barrier = KW_CONTAINER_OF(request, struct kw_barrier, request);
     struct kw_raft_node *node = barrier->node;
-    node->barriers_open--;
+    node->reads.barriers_open--;
     int code = node->closing ? KW_ECLOSED : KW_ENOTLEADER;
     kw_raft_node_read_give(node, &barrier->reads, status == 0 && !node->failed ? 0 : code);
     kw_free(barrier);
@@ -54,9 +54,9 @@ static void on_barrier(struct raft_barrier *request, int status) {
 
 void kw_raft_node_read_flush(struct kw_raft_node *node) {
     kw_raft_node_round_settle(node);
-    if (node->reads.count == 0) return;
+    if (node->reads.waiting.count == 0) return;
     if (!kw_raft_node_leads(node) || kw_raft_node_hands_on(node)) return;
-    if (kw_raft_node_round_begin(node) || node->barriers_open == KW_RAFT_NODE_BARRIERS_MAX) return;
+    if (kw_raft_node_round_begin(node) || node->reads.barriers_open == KW_RAFT_NODE_BARRIERS_MAX) return;
     struct kw_barrier *barrier = kw_calloc(1, sizeof(*barrier));
     barrier->node = node;
     int code = raft_barrier(&node->raft, &barrier->request, on_barrier);
@@ -67,20 +67,20 @@ void kw_raft_node_read_flush(struct kw_raft_node *node) {
         return;
     }
     node->no_space_ms = 0;
-    node->barriers++;
-    node->barriers_open++;
+    node->stats.barriers++;
+    node->reads.barriers_open++;
     kw_raft_node_read_take(node, &barrier->reads);
 }
 
 int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx) {
-    int code = !kw_raft_node_leads(node) ? KW_ENOTLEADER : node->reads_open >= node->options.queue_max ? KW_ELIMIT : 0;
+    int code = !kw_raft_node_leads(node) ? KW_ENOTLEADER : node->reads.open >= node->options.queue_max ? KW_ELIMIT : 0;
     if (code) {
-        node->rejected++;
+        node->stats.rejected++;
         return code;
     }
-    reads_add(&node->reads, done, ctx);
-    node->reads_open++;
-    node->reads_total++;
+    reads_add(&node->reads.waiting, done, ctx);
+    node->reads.open++;
+    node->stats.reads++;
     kw_raft_node_wake(node);
     return 0;
 }

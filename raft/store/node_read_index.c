@@ -15,16 +15,9 @@
 
 enum { PATIENCE_MS = 100 };
 
-static unsigned voters(const struct kw_raft_node *node, bool *self) {
-    const struct raft_configuration *conf = &node->raft.configuration;
-    unsigned count = 0;
-    *self = false;
-    for (unsigned i = 0; i < conf->n; i++) {
-        if (conf->servers[i].role != RAFT_VOTER) continue;
-        count++;
-        if (conf->servers[i].id == node->options.id) *self = true;
-    }
-    return count;
+static bool is_voter(const struct kw_raft_node *node, uint64_t id) {
+    const struct raft_server *server = kw_raft_node_server(&node->raft.configuration, id);
+    return server && server->role == RAFT_VOTER;
 }
 
 bool kw_raft_node_round_possible(const struct kw_raft_node *node) {
@@ -32,45 +25,40 @@ bool kw_raft_node_round_possible(const struct kw_raft_node *node) {
 }
 
 static bool round_is_won(const struct kw_raft_node *node, const struct kw_round *round) {
-    bool self;
-    unsigned all = voters(node, &self), ours = self ? 1 : 0;
-    for (unsigned i = 0; i < round->heard_count; i++) {
-        const struct raft_server *server = kw_raft_node_server(&node->raft.configuration, round->heard[i]);
-        if (server && server->role == RAFT_VOTER) ours++;
-    }
-    return ours > all / 2;
+    unsigned ours = is_voter(node, node->options.id);
+    for (unsigned i = 0; i < round->heard_count; i++) ours += is_voter(node, round->heard[i]);
+    return ours > kw_raft_node_voters(node) / 2;
 }
 
 static struct kw_reads round_pop(struct kw_raft_node *node) {
-    struct kw_reads reads = node->rounds[0].reads;
-    node->round_count--;
-    for (unsigned i = 0; i < node->round_count; i++) node->rounds[i] = node->rounds[i + 1];
-    node->rounds[node->round_count] = (struct kw_round){0};
+    struct kw_reads reads = node->reads.rounds[0].reads;
+    node->reads.round_count--;
+    for (unsigned i = 0; i < node->reads.round_count; i++) node->reads.rounds[i] = node->reads.rounds[i + 1];
+    node->reads.rounds[node->reads.round_count] = (struct kw_round){0};
     return reads;
 }
 
 /* Answers to a later question count for the earlier ones, so rounds are won in order. */
 void kw_raft_node_round_settle(struct kw_raft_node *node) {
-    while (node->round_count > 0 && round_is_won(node, &node->rounds[0])) {
-        if (node->raft.last_applied < node->rounds[0].index) return;
-        bool holds = kw_raft_node_round_possible(node) && node->rounds[0].term == node->raft.current_term;
+    while (node->reads.round_count > 0 && round_is_won(node, &node->reads.rounds[0])) {
+        if (node->raft.last_applied < node->reads.rounds[0].index) return;
+        bool holds = kw_raft_node_round_possible(node) && node->reads.rounds[0].term == node->raft.current_term;
         struct kw_reads reads = round_pop(node);
         kw_raft_node_read_give(node, &reads, holds ? 0 : KW_ENOTLEADER);
     }
 }
 
 bool kw_raft_node_round_begin(struct kw_raft_node *node) {
-    bool self;
     if (!kw_raft_node_round_possible(node)) return false;
-    if (node->round_count == KW_RAFT_NODE_ROUNDS_MAX) return true; /* they gather for the next one */
-    uint64_t number = ++node->round_number;
-    unsigned all = voters(node, &self);
-    if (kw_meta_transport_ask(node->transport, number) + (self ? 1 : 0) <= all / 2) return false;
-    struct kw_round *round = &node->rounds[node->round_count++];
+    if (node->reads.round_count == KW_RAFT_NODE_ROUNDS_MAX) return true; /* they gather for the next one */
+    uint64_t number = ++node->reads.round_number;
+    unsigned all = kw_raft_node_voters(node), self = is_voter(node, node->options.id);
+    if (kw_meta_transport_ask(node->transport, number) + self <= all / 2) return false;
+    struct kw_round *round = &node->reads.rounds[node->reads.round_count++];
     *round = (struct kw_round){
         .number = number, .term = node->raft.current_term, .index = node->raft.commit_index, .began_ms = kw_clock_ms()};
     kw_raft_node_read_take(node, &round->reads);
-    node->rounds_total++;
+    node->stats.rounds++;
     kw_raft_node_round_settle(node); /* alone, this node is the majority */
     return true;
 }
@@ -84,30 +72,30 @@ static bool round_has(const struct kw_round *round, uint64_t id) {
 
 void kw_raft_node_round_answer(struct kw_raft_node *node, uint64_t id, uint64_t number, uint64_t term) {
     if (node->closing) return;
-    for (unsigned i = 0; i < node->round_count; i++) {
-        struct kw_round *round = &node->rounds[i];
+    for (unsigned i = 0; i < node->reads.round_count; i++) {
+        struct kw_round *round = &node->reads.rounds[i];
         if (round->number > number || round->term != term || round_has(round, id)) continue;
         if (round->heard_count < KW_META_PEERS_MAX) round->heard[round->heard_count++] = id;
     }
     kw_raft_node_round_settle(node);
-    if (node->reads.count > 0) kw_raft_node_wake(node);
+    if (node->reads.waiting.count > 0) kw_raft_node_wake(node);
 }
 
 void kw_raft_node_round_retry(struct kw_raft_node *node) {
     if (node->closing) return;
-    while (node->round_count > 0) {
+    while (node->reads.round_count > 0) {
         struct kw_reads reads = round_pop(node);
         kw_raft_node_read_return(node, &reads);
     }
 }
 
 void kw_raft_node_round_check(struct kw_raft_node *node) {
-    if (node->round_count == 0 || kw_clock_ms() - node->rounds[0].began_ms < PATIENCE_MS) return;
+    if (node->reads.round_count == 0 || kw_clock_ms() - node->reads.rounds[0].began_ms < PATIENCE_MS) return;
     kw_raft_node_round_retry(node);
 }
 
 void kw_raft_node_round_fail(struct kw_raft_node *node, int code) {
-    while (node->round_count > 0) {
+    while (node->reads.round_count > 0) {
         struct kw_reads reads = round_pop(node);
         kw_raft_node_read_give(node, &reads, code);
     }

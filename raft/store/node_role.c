@@ -20,6 +20,18 @@ const struct raft_server *kw_raft_node_server(const struct raft_configuration *c
     return NULL;
 }
 
+unsigned kw_raft_node_voters(const struct kw_raft_node *node) {
+    const struct raft_configuration *conf = &node->raft.configuration;
+    unsigned count = 0;
+    for (unsigned i = 0; i < conf->n; i++) count += conf->servers[i].role == RAFT_VOTER;
+    return count;
+}
+
+const char *kw_raft_node_role_name(enum kw_raft_node_role role) {
+    static const char *const names[] = {"follower", "candidate", "leader", "stopped"};
+    return names[role];
+}
+
 enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node) {
     if (node->closing || node->failed) return KW_ROLE_STOPPED;
     switch (node->raft.state) {
@@ -55,16 +67,12 @@ static void leader_begin(struct kw_raft_node *node) {
 }
 
 static void role_changed(struct kw_raft_node *node, uint64_t term, uint64_t leader) {
-    static const char *const names[] = {[KW_ROLE_FOLLOWER] = "follower",
-                                        [KW_ROLE_CANDIDATE] = "candidate",
-                                        [KW_ROLE_LEADER] = "leader",
-                                        [KW_ROLE_STOPPED] = "stopped"};
     /* Without a majority a node stands for election again and again: INFO shows that. */
-    bool news = leader != 0 || node->told_leader != 0;
-    node->told_leader = leader;
+    bool news = leader != 0 || node->seen.leader != 0;
+    node->seen.leader = leader;
     kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "raft: Node %llu is %s in term %llu (leader: %llu).",
-           (unsigned long long)node->options.id, names[kw_raft_node_role(node)], (unsigned long long)term,
-           (unsigned long long)leader);
+           (unsigned long long)node->options.id, kw_raft_node_role_name(kw_raft_node_role(node)),
+           (unsigned long long)term, (unsigned long long)leader);
     if (kw_raft_node_leads(node)) leader_begin(node);
     node->called_out = true;
     if (node->options.on_role) node->options.on_role(node->options.ctx);
@@ -74,14 +82,13 @@ static void state_poll(struct kw_raft_node *node) {
     const char *address;
     int state = node->raft.state;
     uint64_t term = node->raft.current_term, leader = leader_of(node, &address);
-    if (state != RAFT_FOLLOWER && term != node->stood_term) {
-        node->stood_term = term;
-        node->elections++;
+    if (state != RAFT_FOLLOWER && term != node->seen.candidate_term) {
+        node->seen.candidate_term = term;
+        node->stats.elections++;
     }
-    if (state == node->seen_state && term == node->seen_term && leader == node->seen_leader) return;
-    node->seen_state = state;
-    node->seen_term = term;
-    node->seen_leader = leader;
+    if (state == node->seen.state && term == node->seen.term && leader == node->seen.leader) return;
+    node->seen.state = state;
+    node->seen.term = term;
     role_changed(node, term, leader);
 }
 
@@ -91,24 +98,24 @@ static void removed(struct kw_raft_node *node) {
     kw_raft_node_fail(node, PARTING_MS, "Node %llu was removed from the metadata service.%s",
                       (unsigned long long)node->options.id,
                       code ? " The removal could not be recorded on disk. Delete the data directory." : "");
-    node->fatal_code = KW_EINVALID; /* as a start on this folder is refused from now on */
+    node->fatal.code = KW_EINVALID; /* as a start on this folder is refused from now on */
 }
 
 /* Of what is committed. A standby is on its way out: members are spares first, then voters. */
 static void membership_check(struct kw_raft_node *node) {
     const struct raft_server *self = kw_raft_node_server(&node->raft.configuration_committed, node->options.id);
-    if ((!self && node->was_member) || (self && self->role == RAFT_STANDBY)) removed(node);
+    if ((!self && node->seen.was_member) || (self && self->role == RAFT_STANDBY)) removed(node);
     /* A spare that did not come in time is taken out again and may be added anew: its log then holds its own removal.
      */
-    if (self && self->role == RAFT_VOTER) node->was_member = true;
+    if (self && self->role == RAFT_VOTER) node->seen.was_member = true;
 }
 
 static void configuration_poll(struct kw_raft_node *node) {
     uint64_t committed = node->raft.configuration_committed_index;
     uint64_t uncommitted = node->raft.configuration_uncommitted_index;
-    if (committed == node->seen_committed && uncommitted == node->seen_uncommitted) return;
-    node->seen_committed = committed;
-    node->seen_uncommitted = uncommitted;
+    if (committed == node->seen.committed && uncommitted == node->seen.uncommitted) return;
+    node->seen.committed = committed;
+    node->seen.uncommitted = uncommitted;
     kw_meta_transport_peers(node->transport, &node->raft.configuration);
     kw_raft_node_warm_all(node);
     membership_check(node);

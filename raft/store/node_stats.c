@@ -63,25 +63,12 @@ static uint64_t refused_peers(const struct kw_raft_node *node) {
 }
 
 void kw_raft_node_facts(struct kw_raft_node *node, struct kw_raft_node_facts *out) {
-    *out = (struct kw_raft_node_facts){
-        .id = node->options.id,
-        .role = kw_raft_node_role(node),
-        .submitted = node->submitted,
-        .rejected = node->rejected,
-        .entries = node->entries,
-        .commit_times = node->commit_times,
-        .reads = node->reads_total,
-        .barriers = node->barriers,
-        .rounds = node->rounds_total,
-        .snapshots = node->snapshots,
-        .elections = node->elections,
-        .queue_records = node->records,
-        .queue_bytes = node->bytes,
-        .disk_free_bytes = node->disk_free,
-        .longest_turn_us = node->turn_longest_us,
-        .longest_turn_cpu_us = node->turn_longest_cpu_us,
-        .refused_peers = refused_peers(node),
-    };
+    *out = node->stats;
+    out->id = node->options.id;
+    out->role = kw_raft_node_role(node);
+    out->queue_records = node->records;
+    out->queue_bytes = node->bytes;
+    out->refused_peers = refused_peers(node);
     if (node->closing) return; /* libraft's own parts are going */
     out->leader_id = kw_raft_node_leader(node, &out->leader);
     fill_raft(node, out);

@@ -24,44 +24,8 @@ bool kw_raft_node_hands_on(const struct kw_raft_node *node) {
     return node->raft.state == RAFT_LEADER && node->raft.leader_state.transferee != 0;
 }
 
-static void list_push(struct kw_batch_list *list, struct kw_batch *batch) {
-    batch->next = NULL;
-    if (list->tail)
-        list->tail->next = batch;
-    else
-        list->head = batch;
-    list->tail = batch;
-    list->count++;
-}
-
-static struct kw_batch *list_pop(struct kw_batch_list *list) {
-    struct kw_batch *batch = list->head;
-    list->head = batch->next;
-    if (!list->head) list->tail = NULL;
-    list->count--;
-    return batch;
-}
-
-static void list_unpop(struct kw_batch_list *list, struct kw_batch *batch) {
-    batch->next = list->head;
-    list->head = batch;
-    if (!list->tail) list->tail = batch;
-    list->count++;
-}
-
-static void list_remove(struct kw_batch_list *list, struct kw_batch *batch) {
-    struct kw_batch *before = NULL;
-    for (struct kw_batch *at = list->head; at != batch; at = at->next) before = at;
-    if (before)
-        before->next = batch->next;
-    else
-        list->head = batch->next;
-    if (list->tail == batch) list->tail = before;
-    list->count--;
-}
-
 struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t index) {
-    for (struct kw_batch *at = node->sent.head; at; at = at->next) {
+    for (struct kw_batch *at = TAILQ_FIRST(&node->sent); at; at = TAILQ_NEXT(at, link)) {
         if (at->apply.index == index) return at;
     }
     return NULL;
@@ -72,13 +36,13 @@ static struct kw_batch *batch_new(struct kw_raft_node *node) {
     batch->node = node;
     batch->begun_us = kw_clock_us();
     kw_entry_begin(&batch->entry, kw_clock_wall_us() / 1000);
-    list_push(&node->queue, batch);
+    TAILQ_INSERT_TAIL(&node->queue, batch, link);
     return batch;
 }
 
 /* The batch that a record of about `len` bytes joins. */
 static struct kw_batch *batch_with_room(struct kw_raft_node *node, size_t len) {
-    struct kw_batch *batch = node->queue.tail;
+    struct kw_batch *batch = TAILQ_LAST(&node->queue, kw_batch_list);
     if (!batch) return batch_new(node);
     bool full = batch->count == KW_RAFT_NODE_BATCH_MAX;
     if (full || (batch->count > 0 && batch->entry.len + len > KW_RECORD_ENTRY_MAX)) return batch_new(node);
@@ -117,11 +81,12 @@ static void batch_give(struct kw_batch *batch, int code) {
 static void on_applied(struct raft_apply *apply, int status, void *result) {
     struct kw_batch *batch = KW_CONTAINER_OF(apply, struct kw_batch, apply);
     struct kw_raft_node *node = batch->node;
-    list_remove(&node->sent, batch);
+    TAILQ_REMOVE(&node->sent, batch, link);
+    node->sent_count--;
     KW_ASSERT(status != 0 || node->failed || result == batch);
     if (status == 0) {
         node->settled_term = batch->term;
-        kw_histogram_observe(&node->commit_times, kw_clock_us() - batch->begun_us);
+        kw_histogram_observe(&node->stats.commit_times, kw_clock_us() - batch->begun_us);
     }
     int code = node->closing ? KW_ECLOSED : KW_EINDOUBT;
     batch_give(batch, status == 0 && !node->failed ? 0 : code);
@@ -155,22 +120,24 @@ static int batch_hand_over(struct kw_batch *batch) {
 
 /* False: nothing more can be sent now. */
 static bool batch_send(struct kw_raft_node *node) {
-    struct kw_batch *batch = list_pop(&node->queue);
-    unsigned count = batch->count;
+    struct kw_batch *batch = TAILQ_FIRST(&node->queue);
     struct kw_str *entry = &batch->entry;
     size_t open_len = entry->len;
-    kw_entry_end(entry, count);
-    list_push(&node->sent, batch);
+    kw_entry_end(entry, batch->count);
+    TAILQ_REMOVE(&node->queue, batch, link);
+    TAILQ_INSERT_TAIL(&node->sent, batch, link);
+    node->sent_count++;
     int code = batch_hand_over(batch);
     if (code == 0) {
-        node->entries++;
+        node->stats.entries++;
         node->no_space_ms = 0;
         batch->term = node->raft.current_term;
         if (!kw_raft_node_round_possible(node)) kw_raft_node_read_take(node, &batch->reads);
         kw_str_deinit(entry);
         return true;
     }
-    list_remove(&node->sent, batch);
+    TAILQ_REMOVE(&node->sent, batch, link);
+    node->sent_count--;
     int refusal = code == KW_EINDOUBT ? code : kw_raft_node_refusal(node, code);
     if (refusal) {
         batch_give(batch, refusal);
@@ -178,20 +145,23 @@ static bool batch_send(struct kw_raft_node *node) {
     }
     entry->len = open_len; /* without the padding: more may join it */
     batch->apply.index = 0;
-    list_unpop(&node->queue, batch);
+    TAILQ_INSERT_HEAD(&node->queue, batch, link);
     return false;
 }
 
 void kw_raft_node_submit_flush(struct kw_raft_node *node) {
-    while (node->queue.head && node->sent.count < KW_RAFT_NODE_ENTRIES_MAX) {
+    while (!TAILQ_EMPTY(&node->queue) && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX) {
         if (!kw_raft_node_leads(node) || kw_raft_node_hands_on(node) || !batch_send(node)) return;
     }
 }
 
 void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
-    struct kw_batch_list failed = node->queue;
-    node->queue = (struct kw_batch_list){0};
-    while (failed.head) batch_give(list_pop(&failed), code);
+    struct kw_batch *next = TAILQ_FIRST(&node->queue);
+    TAILQ_INIT(&node->queue); /* callbacks may submit again */
+    for (struct kw_batch *batch = next; batch; batch = next) {
+        next = TAILQ_NEXT(batch, link);
+        batch_give(batch, code);
+    }
 }
 
 int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *record, unsigned level,
@@ -202,17 +172,15 @@ int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *re
         code = KW_ENOTLEADER;
     else if (len > KW_RAFT_NODE_RECORD_MAX)
         code = KW_EINVALID;
-    else if (node->records >= node->options.queue_max)
-        code = KW_ELIMIT;
-    else if (node->bytes + len > node->options.queue_bytes_max)
+    else if (node->records >= node->options.queue_max || node->bytes + len > node->options.queue_bytes_max)
         code = KW_ELIMIT;
     if (code) {
-        node->rejected++;
+        node->stats.rejected++;
         return code;
     }
     batch_add(batch_with_room(node, len), record, level, done, ctx);
     node->records++;
-    node->submitted++;
+    node->stats.submitted++;
     kw_raft_node_wake(node);
     return 0;
 }
@@ -222,7 +190,7 @@ int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *recor
     if (!kw_raft_node_leads(node) || kw_record_allowed(record, level)) {
         return kw_raft_node_submit_at(node, record, level, done, ctx);
     }
-    node->rejected++;
+    node->stats.rejected++;
     /* Right after an election the entry that raised the level may not be applied yet. */
     bool known = node->settled_term == node->raft.current_term;
     return known ? KW_EOLDMEMBER : KW_ENOTLEADER;
