@@ -33,13 +33,13 @@ static bool host_valid(const char *host, size_t len, bool bracketed) {
     return true;
 }
 
-/* A number from 1 to 65535 of nothing but digits; 0: it is none. */
-static unsigned port_parse(const char *at, const char *end) {
+/* Returns the number from 1 to `max` that the text consists of, or 0. */
+static size_t number_parse(const char *at, const char *end, size_t max) {
     for (const char *digit = at; digit < end; digit++) {
         if (*digit < '0' || *digit > '9') return 0;
     }
-    size_t port = kw_digits(at, end);
-    return port <= PORT_MAX ? (unsigned)port : 0;
+    size_t number = kw_digits(at, end);
+    return number <= max ? number : 0;
 }
 
 /* Where the host ends and its colon begins; NULL: nowhere. */
@@ -59,8 +59,8 @@ int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t 
     if (!host_valid(host, host_len, bracketed)) return refuse(why, why_size, text, len, "invalid host");
 
     const char *second = memchr(colon + 1, ':', (size_t)(end - colon) - 1);
-    unsigned port = port_parse(colon + 1, second ? second : end);
-    unsigned raft_port = second ? port_parse(second + 1, end) : port + KW_META_RAFT_PORT_OFFSET;
+    unsigned port = (unsigned)number_parse(colon + 1, second ? second : end, PORT_MAX);
+    unsigned raft_port = second ? (unsigned)number_parse(second + 1, end, PORT_MAX) : port + KW_META_RAFT_PORT_OFFSET;
     if (port == 0 || raft_port == 0) return refuse(why, why_size, text, len, "the port must be between 1 and 65535");
     if (raft_port > PORT_MAX) {
         return refuse(why, why_size, text, len,
@@ -89,12 +89,8 @@ static bool collides(const struct kw_meta_address *a, const struct kw_meta_addre
 static int peer_parse(struct kw_meta_peer *out, const char *word, size_t len, char *why, size_t why_size) {
     const char *equals = memchr(word, '=', len);
     if (!equals) return refuse(why, why_size, word, len, "expected id=host:port");
-    for (const char *digit = word; digit < equals; digit++) {
-        if (*digit < '0' || *digit > '9') return refuse(why, why_size, word, len, "the ID must be a positive integer");
-    }
-    size_t id = kw_digits(word, equals);
-    if (id == 0 || id == SIZE_MAX) return refuse(why, why_size, word, len, "the ID must be a positive integer");
-    out->id = id;
+    out->id = number_parse(word, equals, SIZE_MAX - 1);
+    if (out->id == 0) return refuse(why, why_size, word, len, "the ID must be a positive integer");
     return kw_meta_address_parse(&out->address, equals + 1, len - (size_t)(equals + 1 - word), why, why_size);
 }
 

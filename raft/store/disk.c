@@ -39,6 +39,11 @@ int kw_disk_refuse(const struct kw_disk_why *why, int code, const char *fmt, ...
     return code;
 }
 
+int kw_disk_refuse_io(const struct kw_disk_why *why, const char *verb, const char *file) {
+    if (!file) return kw_disk_refuse(why, KW_EIO, "Cannot %s data directory %s: %s.", verb, why->dir, strerror(errno));
+    return kw_disk_refuse(why, KW_EIO, "Cannot %s %s/%s: %s.", verb, why->dir, file, strerror(errno));
+}
+
 int kw_disk_refuse_damage(const struct kw_disk_why *why, const char *file, uint64_t at, const char *fmt, ...) {
     char what[256];
     va_list args;
@@ -66,12 +71,10 @@ static int folder_open(struct kw_disk *disk, const struct kw_disk_why *why) {
     if (!why->only_look && mkdir(why->dir, 0700) == 0) {
         (void)kw_file_sync_parent(why->dir);
     } else if (!why->only_look && errno != EEXIST) {
-        return kw_disk_refuse(why, KW_EIO, "Cannot create data directory %s: %s.", why->dir, strerror(errno));
+        return kw_disk_refuse_io(why, "create", NULL);
     }
     disk->dir_fd = open(why->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (disk->dir_fd < 0) {
-        return kw_disk_refuse(why, KW_EIO, "Cannot open data directory %s: %s.", why->dir, strerror(errno));
-    }
+    if (disk->dir_fd < 0) return kw_disk_refuse_io(why, "open", NULL);
     return 0;
 }
 
@@ -81,13 +84,9 @@ static int folder_lock(struct kw_disk *disk, const struct kw_disk_why *why) {
     int how = why->only_look ? O_RDONLY : O_RDWR | O_CREAT;
     disk->lock_fd = openat(disk->dir_fd, KW_DISK_FILE_LOCK, how | O_CLOEXEC, 0600);
     if (disk->lock_fd < 0 && why->only_look && errno == ENOENT) return 0;
-    if (disk->lock_fd < 0) {
-        return kw_disk_refuse(why, KW_EIO, "Cannot open %s/%s: %s.", why->dir, KW_DISK_FILE_LOCK, strerror(errno));
-    }
+    if (disk->lock_fd < 0) return kw_disk_refuse_io(why, "open", KW_DISK_FILE_LOCK);
     if (flock(disk->lock_fd, LOCK_EX | LOCK_NB) != 0) {
-        if (errno != EWOULDBLOCK) {
-            return kw_disk_refuse(why, KW_EIO, "Cannot lock %s/%s: %s.", why->dir, KW_DISK_FILE_LOCK, strerror(errno));
-        }
+        if (errno != EWOULDBLOCK) return kw_disk_refuse_io(why, "lock", KW_DISK_FILE_LOCK);
         ssize_t got = pread(disk->lock_fd, text, sizeof(text) - 1, 0);
         if (got > 0) text[strcspn(text, "\n")] = '\0';
         return kw_disk_refuse(
@@ -104,32 +103,15 @@ static int folder_lock(struct kw_disk *disk, const struct kw_disk_why *why) {
 }
 
 /* Files that may be in a folder that no node has used: those of an interrupted start, and the file system's own. */
-static bool name_is_harmless(const char *name) {
+static int reject_unless_harmless(void *ctx KW_UNUSED, const char *name, const struct kw_disk_why *why) {
     static const char *const harmless[] = {".", "..", KW_DISK_FILE_LOCK, KW_DISK_FILE_IDENTITY_NEW, "lost+found", NULL};
     for (unsigned i = 0; harmless[i]; i++) {
-        if (strcmp(name, harmless[i]) == 0) return true;
+        if (strcmp(name, harmless[i]) == 0) return 0;
     }
-    return false;
-}
-
-static int folder_must_be_empty(const struct kw_disk *disk, const struct kw_disk_why *why) {
-    char stranger[NAME_MAX + 1] = "";
-    int fd = openat(disk->dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    if (!dir) {
-        int saved = errno;
-        if (fd >= 0) close(fd);
-        return kw_disk_refuse(why, KW_EIO, "Cannot list data directory %s: %s.", why->dir, strerror(saved));
-    }
-    for (const struct dirent *entry; !stranger[0] && (entry = readdir(dir));) {
-        if (!name_is_harmless(entry->d_name)) snprintf(stranger, sizeof(stranger), "%s", entry->d_name);
-    }
-    closedir(dir);
-    if (!stranger[0]) return 0;
     return kw_disk_refuse(why, KW_EINVALID,
                           "Data directory %s contains '%.64s' but no '%s' file. Set 'dir' to an empty directory. If "
                           "this node has lost that file, it also needs a new 'id'.",
-                          why->dir, stranger, KW_DISK_FILE_IDENTITY);
+                          why->dir, name, KW_DISK_FILE_IDENTITY);
 }
 
 /* Returns a random number other than 0, which identifies a data directory. */
@@ -140,12 +122,12 @@ static uint64_t draw_incarnation(void) {
 }
 
 static int identity_begin(struct kw_disk *disk, const char *cluster, const struct kw_disk_why *why) {
-    int code = folder_must_be_empty(disk, why);
+    int code = kw_disk_each_name(disk->dir_fd, reject_unless_harmless, NULL, why);
     if (code) return code;
     disk->identity = (struct kw_disk_identity){.id = why->id, .incarnation = draw_incarnation()};
     snprintf(disk->identity.cluster, sizeof(disk->identity.cluster), "%s", cluster);
     if (kw_disk_identity_write(disk->dir_fd, &disk->identity) == 0) return 0;
-    return kw_disk_refuse(why, KW_EIO, "Cannot write %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
+    return kw_disk_refuse_io(why, "write", KW_DISK_FILE_IDENTITY);
 }
 
 static int identity_compare(const struct kw_disk *disk, const char *cluster, const struct kw_disk_why *why) {
@@ -178,7 +160,7 @@ static int identity_compare(const struct kw_disk *disk, const char *cluster, con
 static int first_start_again(const struct kw_disk *disk, const struct kw_disk_log *log, const struct kw_disk_why *why) {
     if (!log->is_first_term || why->only_look) return 0;
     if ((unlinkat(disk->dir_fd, "metadata1", 0) != 0 && errno != ENOENT) || fsync(disk->dir_fd) != 0) {
-        return kw_disk_refuse(why, KW_EIO, "Cannot remove %s/metadata1: %s.", why->dir, strerror(errno));
+        return kw_disk_refuse_io(why, "remove", "metadata1");
     }
     return 0;
 }
@@ -190,7 +172,7 @@ static int log_compare(struct kw_disk *disk, const struct kw_disk_log *log, enum
         if (disk->identity.begun || why->only_look) return 0;
         disk->identity.begun = true;
         if (kw_disk_identity_write(disk->dir_fd, &disk->identity) == 0) return 0;
-        return kw_disk_refuse(why, KW_EIO, "Cannot write %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
+        return kw_disk_refuse_io(why, "write", KW_DISK_FILE_IDENTITY);
     }
     if (disk->identity.begun) {
         return kw_disk_refuse_damage(why, "all log files", 0,
@@ -265,7 +247,7 @@ int kw_disk_look(const char *dir, uint64_t id, const char *cluster, enum kw_disk
 void kw_disk_close(struct kw_disk *disk) {
     if (!disk) return;
     kw_disk_watch_deinit(&disk->watch);
-    kw_disk_peers_deinit(&disk->peers);
+    kw_free(disk->peers.peer);
     if (disk->lock_fd >= 0) close(disk->lock_fd);
     if (disk->dir_fd >= 0) close(disk->dir_fd);
     kw_free(disk);

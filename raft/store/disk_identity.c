@@ -85,9 +85,7 @@ int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct
     unsigned version;
     ssize_t got = kw_file_read_text(dir_fd, KW_DISK_FILE_IDENTITY, text, sizeof(text));
     if (got < 0 && errno == ENOENT) return KW_EUNKNOWN;
-    if (got < 0) {
-        return kw_disk_refuse(why, KW_EIO, "Cannot read %s/%s: %s.", why->dir, KW_DISK_FILE_IDENTITY, strerror(errno));
-    }
+    if (got < 0) return kw_disk_refuse_io(why, "read", KW_DISK_FILE_IDENTITY);
     if (parse(text, (size_t)got, out)) return 0;
     if (other_version(text, (size_t)got, &version)) {
         return kw_disk_refuse(

@@ -64,7 +64,6 @@ struct kw_disk_peers {
 
 /* 0, also where there is no file; KW_EPROTOCOL: not one that we wrote; KW_EIO. */
 int kw_disk_peers_read(int dir_fd, struct kw_disk_peers *out, const struct kw_disk_why *why);
-void kw_disk_peers_deinit(struct kw_disk_peers *peers);
 
 /* ---- one segment in memory: disk_segment.c ---- */
 
@@ -110,6 +109,9 @@ struct kw_disk_list {
     struct kw_disk_files of[KW_FILE_KINDS];
 };
 
+/* Calls `fn` for each name in the directory, until it returns an error. Returns 0, that error, or KW_EIO. */
+typedef int kw_disk_name_fn(void *ctx, const char *name, const struct kw_disk_why *why);
+int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct kw_disk_why *why);
 /* 0; KW_EIO; KW_EPROTOCOL for a name that libraft would take for one of its own and never writes. */
 int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk_why *why);
 void kw_disk_list_deinit(struct kw_disk_list *list);
@@ -134,7 +136,7 @@ struct kw_disk_repair {
     char name[KW_DISK_NAME_SIZE];
     enum kw_disk_repair_kind kind;
     uint64_t place; /* cut here; put here */
-    uint64_t value;
+    uint64_t value; /* put: eight bytes, little endian */
     const char *reason;
 };
 
@@ -144,13 +146,10 @@ struct kw_disk_repairs {
 };
 
 void kw_disk_repairs_remove(struct kw_disk_repairs *repairs, const char *name, const char *reason);
-void kw_disk_repairs_cut(struct kw_disk_repairs *repairs, const char *name, uint64_t length, const char *reason);
-/* Eight bytes, little endian. */
-void kw_disk_repairs_put(struct kw_disk_repairs *repairs, const char *name, uint64_t place, uint64_t value,
-                         const char *reason);
+/* Queues a repair. The `name` argument is copied into it. */
+void kw_disk_repairs_add(struct kw_disk_repairs *repairs, const char *name, struct kw_disk_repair repair);
 /* Makes all repairs, logs them, and syncs them to the disk. 0, KW_EIO. */
 int kw_disk_repairs_apply(const struct kw_disk_repairs *repairs, int dir_fd, const struct kw_disk_why *why);
-void kw_disk_repairs_deinit(struct kw_disk_repairs *repairs);
 
 /* ---- term, vote and snapshots: disk_meta.c ---- */
 
@@ -215,6 +214,8 @@ struct kw_disk {
 
 /* Fills `why` and returns `code`. */
 int kw_disk_refuse(const struct kw_disk_why *why, int code, const char *fmt, ...) KW_PRINTF(3, 4);
+/* The same for a failed system call on `file`, or on the directory if it is NULL. Reports errno, returns KW_EIO. */
+int kw_disk_refuse_io(const struct kw_disk_why *why, const char *verb, const char *file);
 /* The same for damage: "FILE, byte AT: ..." with the advice to begin anew under a new id. Returns KW_EPROTOCOL. */
 int kw_disk_refuse_damage(const struct kw_disk_why *why, const char *file, uint64_t at, const char *fmt, ...)
     KW_PRINTF(4, 5);

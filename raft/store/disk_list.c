@@ -62,7 +62,8 @@ static void add(struct kw_disk_files *files, const struct kw_disk_file *file) {
     files->file[files->count++] = *file;
 }
 
-static int take_name(struct kw_disk_list *list, const char *name, const struct kw_disk_why *why) {
+static int take_name(void *ctx, const char *name, const struct kw_disk_why *why) {
+    struct kw_disk_list *list = ctx;
     for (enum kw_disk_kind kind = 0; kind < KW_FILE_KINDS; kind++) {
         struct kw_disk_file file;
         char canonical[KW_DISK_NAME_SIZE];
@@ -84,26 +85,25 @@ static int compare(const void *a, const void *b) {
     return 0;
 }
 
-int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk_why *why) {
+int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct kw_disk_why *why) {
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    memset(out, 0, sizeof(*out));
-    if (!dir) {
-        int saved = errno;
-        if (fd >= 0) close(fd);
-        return kw_disk_refuse(why, KW_EIO, "Cannot list data directory %s: %s.", why->dir, strerror(saved));
-    }
-    int code = 0;
+    int code = dir ? 0 : kw_disk_refuse_io(why, "list", NULL);
     while (code == 0) {
         errno = 0;
         const struct dirent *entry = readdir(dir);
         if (!entry) break;
-        code = take_name(out, entry->d_name, why);
+        code = fn(ctx, entry->d_name, why);
     }
-    if (code == 0 && errno != 0) {
-        code = kw_disk_refuse(why, KW_EIO, "Cannot list data directory %s: %s.", why->dir, strerror(errno));
-    }
-    closedir(dir);
+    if (code == 0 && errno != 0) code = kw_disk_refuse_io(why, "list", NULL);
+    if (dir) closedir(dir);
+    if (!dir && fd >= 0) close(fd);
+    return code;
+}
+
+int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk_why *why) {
+    memset(out, 0, sizeof(*out));
+    int code = kw_disk_each_name(dir_fd, take_name, out, why);
     for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) {
         if (out->of[kind].count > 1) qsort(out->of[kind].file, out->of[kind].count, sizeof(*out->of[0].file), compare);
     }

@@ -22,6 +22,7 @@
 #include "base/crc32.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "raft/state/bytes.h"
 #include "raft/store/disk_internal.h"
 
 enum { METADATA_BYTES = 32, VOTE_AT = 24, SNAPSHOT_HEAD_BYTES = 32, CONFIGURATION_MAX = 1024 * 1024, FORMAT = 1 };
@@ -32,12 +33,6 @@ struct metadata {
     bool written;
     uint64_t version, term, vote;
 };
-
-static uint64_t get64(const uint8_t *p) {
-    uint64_t value = 0;
-    for (int i = 7; i >= 0; i--) value = value << 8 | p[i];
-    return value;
-}
 
 static bool all_zero(const struct kw_disk_bytes *bytes) {
     for (size_t i = 0; i < bytes->len; i++) {
@@ -59,8 +54,8 @@ static int metadata_read(struct kw_disk_scan *scan, unsigned nth, struct metadat
         return 0;
     }
     const uint8_t *at = scan->bytes.data;
-    *out = (struct metadata){true, get64(at + 8), get64(at + 16), get64(at + VOTE_AT)};
-    if (get64(at) != FORMAT) return kw_disk_refuse_damage(scan->why, name, 0, "unknown format");
+    *out = (struct metadata){true, kw_get64(at + 8), kw_get64(at + 16), kw_get64(at + VOTE_AT)};
+    if (kw_get64(at) != FORMAT) return kw_disk_refuse_damage(scan->why, name, 0, "unknown format");
     if (out->version == 0 || out->version % 2 != (nth + 1) % 2) {
         return kw_disk_refuse_damage(scan->why, name, 8, "the version does not match the file name");
     }
@@ -98,8 +93,9 @@ int kw_disk_scan_metadata(struct kw_disk_scan *scan) {
             (unsigned long long)both[newer].term, (unsigned long long)both[!newer].term);
     }
     if (both[newer].term == both[!newer].term && both[newer].vote == 0 && both[!newer].vote != 0) {
-        kw_disk_repairs_put(&scan->repairs, metadata_names[newer], VOTE_AT, both[!newer].vote,
-                            "a rewrite of this term's vote was interrupted");
+        kw_disk_repairs_add(&scan->repairs, metadata_names[newer],
+                            (struct kw_disk_repair){"", KW_REPAIR_PUT, VOTE_AT, both[!newer].vote,
+                                                    "a rewrite of this term's vote was interrupted"});
     }
     scan->log->term = both[newer].term;
     scan->log->is_first_term = !both[1].written && both[0].term == 1 && both[0].vote == 0;
@@ -111,15 +107,15 @@ static const char *meta_flaw(const struct kw_disk_bytes *bytes, uint64_t index, 
     const uint8_t *head = bytes->data;
     *at = 0;
     if (bytes->len < SNAPSHOT_HEAD_BYTES) return "the file is too short";
-    if (get64(head) != FORMAT) return "unknown format";
+    if (kw_get64(head) != FORMAT) return "unknown format";
     *at = 24;
-    if (get64(head + 24) == 0 || get64(head + 24) != bytes->len - SNAPSHOT_HEAD_BYTES) {
+    if (kw_get64(head + 24) == 0 || kw_get64(head + 24) != bytes->len - SNAPSHOT_HEAD_BYTES) {
         return "the file size does not match its header";
     }
     *at = 8;
-    if (get64(head + 8) != kw_crc32(0, head + 16, bytes->len - 16)) return "checksum mismatch";
+    if (kw_get64(head + 8) != kw_crc32(0, head + 16, bytes->len - 16)) return "checksum mismatch";
     *at = 16;
-    return get64(head + 16) > index ? "the configuration is newer than the snapshot" : NULL;
+    return kw_get64(head + 16) > index ? "the configuration is newer than the snapshot" : NULL;
 }
 
 /* 0; KW_EPROTOCOL, KW_EIO with the reason in `why`. */
@@ -128,9 +124,7 @@ static int snapshot_check(struct kw_disk_scan *scan, const struct kw_disk_file *
     struct stat facts;
     uint64_t at;
     kw_disk_file_name(name, KW_FILE_SNAPSHOT, file);
-    if (fstatat(scan->dir_fd, name, &facts, 0) != 0) {
-        return kw_disk_refuse(scan->why, KW_EIO, "Cannot read %s/%s: %s.", scan->why->dir, name, strerror(errno));
-    }
+    if (fstatat(scan->dir_fd, name, &facts, 0) != 0) return kw_disk_refuse_io(scan->why, "read", name);
     if (!S_ISREG(facts.st_mode)) return kw_disk_refuse_damage(scan->why, name, 0, "not a regular file");
     if (facts.st_size == 0) return kw_disk_refuse_damage(scan->why, name, 0, "the file is empty");
     kw_disk_file_name(name, KW_FILE_SNAPSHOT_META, file);

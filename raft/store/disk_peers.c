@@ -26,15 +26,11 @@ enum { LINE_MAX_BYTES = 40, FILE_MAX_BYTES = (KW_DISK_KNOWN_PEERS_MAX + 2) * LIN
 static const char head[] = "keyway-meta-peers 1\n";
 
 static void print(struct kw_str *out, const struct kw_disk_peers *peers) {
-    char text[LINE_MAX_BYTES + 1];
-    kw_str_append(out, head, sizeof(head) - 1);
+    kw_str_append_text(out, head);
     for (size_t i = 0; i < peers->count; i++) {
-        const struct kw_disk_peer *peer = &peers->peer[i];
-        int len = snprintf(text, sizeof(text), "%" PRIu64 " %016" PRIx64 "\n", peer->id, peer->incarnation);
-        kw_str_append(out, text, (size_t)len);
+        kw_str_printf(out, "%" PRIu64 " %016" PRIx64 "\n", peers->peer[i].id, peers->peer[i].incarnation);
     }
-    int len = snprintf(text, sizeof(text), "check %08" PRIx32 "\n", kw_crc32(0, out->data, out->len));
-    kw_str_append(out, text, (size_t)len);
+    kw_str_printf(out, "check %08" PRIx32 "\n", kw_crc32(0, out->data, out->len));
 }
 
 static void add(struct kw_disk_peers *peers, uint64_t id, uint64_t incarnation) {
@@ -68,10 +64,6 @@ int kw_disk_peers_read(int dir_fd, struct kw_disk_peers *out, const struct kw_di
     }
     kw_free(bytes.data);
     return code == KW_EUNKNOWN ? 0 : code;
-}
-
-void kw_disk_peers_deinit(struct kw_disk_peers *peers) {
-    kw_free(peers->peer);
 }
 
 uint64_t kw_disk_incarnation(const struct kw_disk *disk) {

@@ -12,9 +12,10 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "raft/state/bytes.h"
 #include "raft/store/disk_internal.h"
 
-static void add(struct kw_disk_repairs *repairs, const char *name, struct kw_disk_repair repair) {
+void kw_disk_repairs_add(struct kw_disk_repairs *repairs, const char *name, struct kw_disk_repair repair) {
     if (repairs->count == repairs->cap) {
         repairs->cap = repairs->cap ? repairs->cap * 2 : 4;
         repairs->repair = kw_realloc(repairs->repair, repairs->cap * sizeof(*repairs->repair));
@@ -24,22 +25,12 @@ static void add(struct kw_disk_repairs *repairs, const char *name, struct kw_dis
 }
 
 void kw_disk_repairs_remove(struct kw_disk_repairs *repairs, const char *name, const char *reason) {
-    add(repairs, name, (struct kw_disk_repair){.kind = KW_REPAIR_REMOVE, .reason = reason});
-}
-
-void kw_disk_repairs_cut(struct kw_disk_repairs *repairs, const char *name, uint64_t length, const char *reason) {
-    add(repairs, name, (struct kw_disk_repair){.kind = KW_REPAIR_CUT, .place = length, .reason = reason});
-}
-
-void kw_disk_repairs_put(struct kw_disk_repairs *repairs, const char *name, uint64_t place, uint64_t value,
-                         const char *reason) {
-    add(repairs, name,
-        (struct kw_disk_repair){.kind = KW_REPAIR_PUT, .place = place, .value = value, .reason = reason});
+    kw_disk_repairs_add(repairs, name, (struct kw_disk_repair){.kind = KW_REPAIR_REMOVE, .reason = reason});
 }
 
 static bool put(int fd, uint64_t place, uint64_t value) {
     uint8_t bytes[8];
-    for (unsigned i = 0; i < sizeof(bytes); i++) bytes[i] = (uint8_t)(value >> 8 * i);
+    kw_put64(bytes, value);
     return pwrite(fd, bytes, sizeof(bytes), (off_t)place) == (ssize_t)sizeof(bytes);
 }
 
@@ -73,9 +64,5 @@ int kw_disk_repairs_apply(const struct kw_disk_repairs *repairs, int dir_fd, con
                repair->name, did[repair->kind], repair->reason);
     }
     if (repairs->count == 0 || why->only_look || fsync(dir_fd) == 0) return 0;
-    return kw_disk_refuse(why, KW_EIO, "Cannot sync data directory %s: %s.", why->dir, strerror(errno));
-}
-
-void kw_disk_repairs_deinit(struct kw_disk_repairs *repairs) {
-    kw_free(repairs->repair);
+    return kw_disk_refuse_io(why, "sync", NULL);
 }

@@ -204,7 +204,10 @@ static int open_check(struct kw_disk_scan *scan, const struct kw_disk_file *file
         order->ended = "the previous segment is empty";
     }
     if (segment.keep != scan->bytes.len) {
-        kw_disk_repairs_cut(&scan->repairs, name, segment.keep, "libraft cannot read the data after the last entry");
+        kw_disk_repairs_add(&scan->repairs, name,
+                            (struct kw_disk_repair){.kind = KW_REPAIR_CUT,
+                                                    .place = segment.keep,
+                                                    .reason = "libraft cannot read the data after the last entry"});
     }
     return entries_follow(scan, name, &segment);
 }
@@ -263,7 +266,7 @@ int kw_disk_scan(int dir_fd, struct kw_disk_log *out, const struct kw_disk_why *
     memset(out, 0, sizeof(*out));
     int code = scan_all(&scan);
     kw_disk_list_deinit(&scan.list);
-    kw_disk_repairs_deinit(&scan.repairs);
+    kw_free(scan.repairs.repair);
     kw_free(scan.bytes.data);
     return code;
 }

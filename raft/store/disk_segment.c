@@ -21,6 +21,7 @@
 #include <string.h>
 
 #include "base/crc32.h"
+#include "raft/state/bytes.h"
 #include "raft/store/disk_internal.h"
 
 enum {
@@ -51,26 +52,16 @@ struct batch {
     uint64_t count;
 };
 
-static uint64_t get64(const uint8_t *p) {
-    uint64_t value = 0;
-    for (int i = 7; i >= 0; i--) value = value << 8 | p[i];
-    return value;
-}
-
-static uint32_t get32(const uint8_t *p) {
-    return (uint32_t)p[0] | (uint32_t)p[1] << 8 | (uint32_t)p[2] << 16 | (uint32_t)p[3] << 24;
-}
-
 static const uint8_t *entry_at(const uint8_t *bytes, const struct batch *batch, uint64_t nth) {
     return bytes + batch->header + COUNT_BYTES + nth * ENTRY_BYTES;
 }
 
 static uint64_t entry_term(const uint8_t *entry) {
-    return get64(entry);
+    return kw_get64(entry);
 }
 
 static uint32_t entry_length(const uint8_t *entry) {
-    return get32(entry + 12);
+    return kw_get32(entry + 12);
 }
 
 /* libraft's types: command, barrier, change. */
@@ -83,7 +74,7 @@ static enum batch_state batch_frame(const uint8_t *bytes, size_t len, size_t at,
     out->at = at;
     out->header = at + CHECKSUM_BYTES;
     if (len - at < CHECKSUM_BYTES + COUNT_BYTES) return BATCH_SHORT;
-    out->count = get64(bytes + out->header);
+    out->count = kw_get64(bytes + out->header);
     if (out->count == 0) return BATCH_NONE;
     if (out->count > COUNT_MAX) return BATCH_COUNT;
     out->header_end = out->header + COUNT_BYTES + (size_t)out->count * ENTRY_BYTES;
@@ -102,11 +93,11 @@ static bool batch_extent(const uint8_t *bytes, size_t len, struct batch *batch) 
 }
 
 static bool header_matches(const uint8_t *bytes, const struct batch *batch) {
-    return get32(bytes + batch->at) == kw_crc32(0, bytes + batch->header, batch->header_end - batch->header);
+    return kw_get32(bytes + batch->at) == kw_crc32(0, bytes + batch->header, batch->header_end - batch->header);
 }
 
 static bool data_matches(const uint8_t *bytes, const struct batch *batch) {
-    return get32(bytes + batch->at + 4) == kw_crc32(0, bytes + batch->header_end, batch->end - batch->header_end);
+    return kw_get32(bytes + batch->at + 4) == kw_crc32(0, bytes + batch->header_end, batch->end - batch->header_end);
 }
 
 static enum batch_state batch_read(const uint8_t *bytes, size_t len, size_t at, struct batch *out) {
@@ -166,7 +157,7 @@ static bool count_was_flipped(const uint8_t *bytes, size_t len, const struct bat
         uint8_t count[COUNT_BYTES] = {(uint8_t)batch.count, (uint8_t)(batch.count >> 8), (uint8_t)(batch.count >> 16)};
         uint32_t crc = kw_crc32(0, count, sizeof(count));
         crc = kw_crc32(crc, bytes + batch.header + COUNT_BYTES, batch.header_end - batch.header - COUNT_BYTES);
-        if (crc == get32(bytes + batch.at)) return true;
+        if (crc == kw_get32(bytes + batch.at)) return true;
     }
     return false;
 }
@@ -261,7 +252,7 @@ static const char *batch_text(enum batch_state state) {
 
 void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, bool open) {
     *out = (struct kw_segment){.verdict = KW_SEGMENT_WHOLE, .keep = len};
-    uint64_t format = len < FORMAT_BYTES ? 0 : get64(bytes);
+    uint64_t format = len < FORMAT_BYTES ? 0 : kw_get64(bytes);
     if (open && format == 0) {
         check_unformatted(out, bytes, len);
         return;

@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "raft/state/bytes.h"
 #include "raft/store/transport_internal.h"
 
 enum { RETRY_MS = 150, QUESTION_BYTES = 8, ANSWER_BYTES = 16, FRAMES_MAX = 8 };
@@ -38,16 +39,6 @@ struct kw_heard {
 };
 
 static void hint_dial(struct kw_hint *hint);
-
-static void number_write(unsigned char *to, uint64_t number) {
-    for (unsigned i = 0; i < 8; i++) to[i] = (unsigned char)(number >> (8 * i));
-}
-
-static uint64_t number_read(const unsigned char *from) {
-    uint64_t number = 0;
-    for (unsigned i = 0; i < 8; i++) number |= (uint64_t)from[i] << (8 * i);
-    return number;
-}
 
 /* What is left of a frame moves to the front. */
 static void consume(unsigned char *in, size_t *in_len, size_t done) {
@@ -93,7 +84,7 @@ static void hint_lost(struct kw_hint *hint) {
     close_tcp(transport, hint->tcp);
     hint->tcp = NULL;
     hint_wait(hint);
-    if (transport->on_peer) transport->on_peer(transport->ctx, hint->id, false);
+    if (transport->options.on_peer) transport->options.on_peer(transport->options.ctx, hint->id, false);
 }
 
 /* An answer counts for all earlier questions, too. */
@@ -110,28 +101,28 @@ static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf
     size_t whole = hint->in_len - hint->in_len % ANSWER_BYTES;
     if (whole == 0) return;
     const unsigned char *last = hint->in + whole - ANSWER_BYTES;
-    uint64_t number = number_read(last), term = number_read(last + 8);
+    uint64_t number = kw_get64(last), term = kw_get64(last + 8);
     consume(hint->in, &hint->in_len, whole);
-    if (transport->on_term) transport->on_term(transport->ctx, hint->id, number, term);
+    if (transport->options.on_term) transport->options.on_term(transport->options.ctx, hint->id, number, term);
 }
 
 /* What the kernel does not take at all is for a peer that has not read for long: the next question may reach it. */
 static bool hint_ask(struct kw_hint *hint, uint64_t number) {
     unsigned char question[QUESTION_BYTES];
-    number_write(question, number);
+    kw_put64(question, number);
     uv_buf_t buf = uv_buf_init((char *)question, sizeof(question));
     int sent = hint->tcp ? uv_try_write((uv_stream_t *)hint->tcp, &buf, 1) : UV_ENOTCONN;
     if (sent > 0 && sent < QUESTION_BYTES) hint_lost(hint); /* the rest would be taken for the next one */
     return sent == QUESTION_BYTES;
 }
 
-unsigned kw_hints_ask(struct kw_meta_transport *transport, uint64_t number) {
+unsigned kw_meta_transport_ask(struct kw_meta_transport *transport, uint64_t number) {
     unsigned asked = 0;
     for (struct kw_hint *hint = transport->hints.dialled; hint; hint = hint->next) asked += hint_ask(hint, number);
     return asked;
 }
 
-unsigned kw_hints_level(const struct kw_meta_transport *transport, uint64_t id) {
+unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id) {
     const struct kw_hint *hint = transport->hints.dialled;
     while (hint && hint->id != id) hint = hint->next;
     return hint && hint->tcp ? hint->level : 0;
@@ -156,7 +147,7 @@ static void on_dialled(void *ctx, uv_tcp_t *tcp, bool canceled) {
         hint->in_len = 0;
         if (uv_read_start((uv_stream_t *)tcp, on_hint_alloc, on_hint_read) == 0) {
             hint->tcp = tcp;
-            if (transport->on_peer) transport->on_peer(transport->ctx, hint->id, true);
+            if (transport->options.on_peer) transport->options.on_peer(transport->options.ctx, hint->id, true);
             return;
         }
     }
@@ -223,8 +214,10 @@ static struct kw_hint *find(struct kw_hints *hints, uint64_t id, const char *add
     return NULL;
 }
 
-void kw_hints_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf) {
+void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf) {
     struct kw_hints *hints = &transport->hints;
+    if (transport->closing) return;
+    KW_ASSERT(transport->opened);
     for (struct kw_hint *hint = hints->dialled; hint; hint = hint->next) hint->listed = false;
     for (unsigned i = 0; i < conf->n; i++) {
         struct kw_hint *known = find(hints, conf->servers[i].id, conf->servers[i].address);
@@ -249,10 +242,10 @@ static bool heard_answer(struct kw_heard *heard) {
     const struct kw_meta_transport *transport = heard->transport;
     unsigned char answers[ANSWER_BYTES * FRAMES_MAX];
     size_t whole = heard->in_len - heard->in_len % QUESTION_BYTES, len = 0;
-    uint64_t term = transport->term ? transport->term(transport->ctx) : 0;
-    for (size_t at = 0; transport->term && at < whole; at += QUESTION_BYTES, len += ANSWER_BYTES) {
+    uint64_t term = transport->options.term ? transport->options.term(transport->options.ctx) : 0;
+    for (size_t at = 0; transport->options.term && at < whole; at += QUESTION_BYTES, len += ANSWER_BYTES) {
         memcpy(answers + len, heard->in + at, QUESTION_BYTES);
-        number_write(answers + len + QUESTION_BYTES, term);
+        kw_put64(answers + len + QUESTION_BYTES, term);
     }
     consume(heard->in, &heard->in_len, whole);
     if (len == 0) return true;

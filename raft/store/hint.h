@@ -18,21 +18,15 @@
 struct kw_hint;
 struct kw_heard;
 struct kw_meta_transport;
-struct raft_configuration;
 
 struct kw_hints {
     struct kw_hint *dialled; /* own: one a peer */
     struct kw_heard *heard;  /* own: what peers have dialled, one a peer */
 };
 
-/* The peers from now on. */
-void kw_hints_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf);
 /* A peer's connection, which is ours from here on; an older one of the same peer is closed. */
 void kw_hints_take(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp);
-/* Puts the question to all that are up; returns how many. */
-unsigned kw_hints_ask(struct kw_meta_transport *transport, uint64_t number);
-/* The format level that the peer reads; 0 while its connection is not up. */
-unsigned kw_hints_level(const struct kw_meta_transport *transport, uint64_t id);
+/* Closes all connections. kw_meta_transport_ask() and kw_meta_transport_level() return 0 from then on. */
 void kw_hints_close(struct kw_meta_transport *transport);
 
 #endif

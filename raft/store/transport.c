@@ -67,7 +67,8 @@ static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_cl
     transport->last.data = transport;
     uv_close((uv_handle_t *)&transport->last, on_last_closed);
     kw_hints_close(transport);
-    for (struct kw_meta_dial *dial = transport->dials; dial; dial = dial->next) kw_meta_dial_cancel(dial);
+    for (struct kw_meta_dial *dial = LIST_FIRST(&transport->dials); dial; dial = LIST_NEXT(dial, entry))
+        kw_meta_dial_cancel(dial);
     kw_listen_close(transport);
 }
 
@@ -80,24 +81,19 @@ int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
 
     struct kw_meta_transport *transport = kw_calloc(1, sizeof(*transport));
     transport->loop = loop;
-    transport->bind = kw_strdup(options->bind);
-    transport->secret = kw_strdup(options->secret);
+    transport->options = *options;
+    transport->options.bind = transport->bind = kw_strdup(options->bind);
+    transport->options.secret = transport->secret = kw_strdup(options->secret);
     transport->self.secret = transport->secret;
     transport->self.secret_len = secret_len;
     transport->self.secret_also = options->secret_also;
-    memcpy(transport->self.cluster, options->cluster, cluster_len + 1);
-    transport->raft_port = options->raft_port;
-    transport->handshake_timeout_ms =
-        options->handshake_timeout_ms ? options->handshake_timeout_ms : HANDSHAKE_TIMEOUT_MS;
-    transport->pending_max = options->pending_max ? options->pending_max : PENDING_MAX;
+    transport->options.cluster = memcpy(transport->self.cluster, options->cluster, cluster_len + 1);
+    if (!options->handshake_timeout_ms) transport->options.handshake_timeout_ms = HANDSHAKE_TIMEOUT_MS;
+    if (!options->pending_max) transport->options.pending_max = PENDING_MAX;
+    TAILQ_INIT(&transport->guests);
     transport->self.incarnation = options->incarnation;
     transport->self.judge = options->judge;
     transport->self.judge_ctx = options->ctx;
-    transport->on_peer = options->on_peer;
-    transport->term = options->term;
-    transport->on_term = options->on_term;
-    transport->on_disowned = options->on_disowned;
-    transport->ctx = options->ctx;
     transport->raft = (struct raft_uv_transport){
         .version = TRANSPORT_VERSION,
         .impl = transport,
@@ -121,20 +117,6 @@ void kw_meta_transport_free(struct kw_meta_transport *transport) {
     kw_free(transport->secret);
     kw_free(transport->bind);
     kw_free(transport);
-}
-
-void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf) {
-    if (transport->closing) return;
-    KW_ASSERT(transport->opened);
-    kw_hints_peers(transport, conf);
-}
-
-unsigned kw_meta_transport_ask(struct kw_meta_transport *transport, uint64_t number) {
-    return transport->closing ? 0 : kw_hints_ask(transport, number);
-}
-
-unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id) {
-    return transport->closing ? 0 : kw_hints_level(transport, id);
 }
 
 void kw_meta_transport_facts(const struct kw_meta_transport *transport, struct kw_meta_transport_facts *out) {

@@ -15,8 +15,7 @@ static void dial_begin(struct kw_meta_dial *dial);
 
 static void dial_finish(struct kw_meta_dial *dial, uv_tcp_t *tcp) {
     struct kw_meta_transport *transport = dial->transport;
-    *(dial->prev ? &dial->prev->next : &transport->dials) = dial->next;
-    if (dial->next) dial->next->prev = dial->prev;
+    LIST_REMOVE(dial, entry);
     dial->done(dial->ctx, tcp, dial->canceled);
     kw_free(dial);
     kw_transport_gone(transport);
@@ -85,7 +84,7 @@ static void dial_begin(struct kw_meta_dial *dial) {
     struct kw_meta_transport *transport = dial->transport;
     struct kw_dial_options options = {.host = dial->address.host,
                                       .port = dial->address.raft_port,
-                                      .address_timeout_ms = transport->handshake_timeout_ms,
+                                      .address_timeout_ms = transport->options.handshake_timeout_ms,
                                       .memory = &dial->memory};
     dial->connecting = kw_dial_start(transport->loop, &options, on_connected, dial);
 }
@@ -106,9 +105,7 @@ struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uin
     }
     dial_begin(dial);
     transport->objects++;
-    dial->next = transport->dials;
-    if (dial->next) dial->next->prev = dial;
-    transport->dials = dial;
+    LIST_INSERT_HEAD(&transport->dials, dial, entry);
     return dial;
 }
 

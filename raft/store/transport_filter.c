@@ -6,6 +6,7 @@
 
 #include "base/base.h"
 #include "base/log.h"
+#include "raft/state/bytes.h"
 
 /* Headers by type: the least that libraft reads of them. Those of a fixed size may grow by so much. */
 enum { GROWTH = 256, WORD = 8, ENTRIES_AT = 4 * WORD, ENTRY = 2 * WORD, CONF_LEN_AT = 4 * WORD, CONF_FORMAT = 1 };
@@ -15,16 +16,10 @@ static const unsigned least[] = {
     [RAFT_REQUEST_VOTE_RESULT] = 24,           [RAFT_INSTALL_SNAPSHOT] = CONF_LEN_AT + 16, [RAFT_TIMEOUT_NOW] = 24,
 };
 
-static uint64_t get_int(const unsigned char *at, unsigned bytes) {
-    uint64_t value = 0;
-    for (unsigned i = bytes; i > 0; i--) value = value << 8 | at[i - 1];
-    return value;
-}
-
 bool kw_filter_preamble(struct kw_filter *filter, const unsigned char bytes[KW_FILTER_PREAMBLE]) {
     filter->type = bytes[0];
     filter->version = bytes[2];
-    filter->header_len = get_int(bytes + WORD, WORD);
+    filter->header_len = kw_bytes_get(bytes + WORD, WORD);
     filter->payload_len = 0;
     if (filter->type >= KW_ARRAY_LEN(least) || least[filter->type] == 0) return false;
     bool grows = filter->type == RAFT_APPEND_ENTRIES || filter->type == RAFT_INSTALL_SNAPSHOT;
@@ -35,12 +30,12 @@ bool kw_filter_preamble(struct kw_filter *filter, const unsigned char bytes[KW_F
 /* Number of entries, then of each its term, type and length. What libraft does with others: it dereferences NULL at an
  * unknown type, leaves entries without a byte half made, and steps over the payload in eights, whatever its length. */
 static bool entries_pass(struct kw_filter *filter, const unsigned char *header) {
-    uint64_t count = get_int(header + ENTRIES_AT, WORD);
+    uint64_t count = kw_bytes_get(header + ENTRIES_AT, WORD);
     if (count > (filter->header_len - ENTRIES_AT - WORD) / ENTRY) return false;
     const unsigned char *at = header + ENTRIES_AT + WORD;
     for (uint64_t i = 0; i < count; i++, at += ENTRY) {
         unsigned type = at[WORD];
-        uint64_t len = get_int(at + WORD + 4, 4);
+        uint64_t len = kw_bytes_get(at + WORD + 4, 4);
         if (type < RAFT_COMMAND || type > RAFT_CHANGE || len == 0 || len % WORD != 0) return false;
         filter->payload_len += len;
     }
@@ -65,14 +60,14 @@ static bool configuration_passes(const unsigned char *at, uint64_t len) {
     struct server servers[KW_FILTER_SERVERS_MAX];
     const unsigned char *end = at + len;
     if (len < 1 + WORD || at[0] != CONF_FORMAT) return false;
-    uint64_t count = get_int(at + 1, WORD);
+    uint64_t count = kw_bytes_get(at + 1, WORD);
     if (count > KW_FILTER_SERVERS_MAX) return false;
     at += 1 + WORD;
     for (uint64_t i = 0; i < count; i++) {
         if (end - at < WORD) return false;
         const unsigned char *nul = memchr(at + WORD, 0, (size_t)(end - at - WORD));
         if (!nul || end - nul < 2) return false;
-        servers[i] = (struct server){.id = get_int(at, WORD), .address = (const char *)at + WORD};
+        servers[i] = (struct server){.id = kw_bytes_get(at, WORD), .address = (const char *)at + WORD};
         int role = nul[1];
         bool sound = servers[i].id != 0 && (role == RAFT_STANDBY || role == RAFT_VOTER || role == RAFT_SPARE);
         if (!sound || known(servers, i, &servers[i])) return false;
@@ -82,10 +77,10 @@ static bool configuration_passes(const unsigned char *at, uint64_t len) {
 }
 
 static bool snapshot_passes(struct kw_filter *filter, const unsigned char *header) {
-    uint64_t left = filter->header_len - CONF_LEN_AT - WORD, conf_len = get_int(header + CONF_LEN_AT, WORD);
+    uint64_t left = filter->header_len - CONF_LEN_AT - WORD, conf_len = kw_bytes_get(header + CONF_LEN_AT, WORD);
     const unsigned char *conf = header + CONF_LEN_AT + WORD;
     if (conf_len > left - WORD || !configuration_passes(conf, conf_len)) return false;
-    filter->payload_len = get_int(conf + conf_len, WORD);
+    filter->payload_len = kw_bytes_get(conf + conf_len, WORD);
     return filter->payload_len <= KW_FILTER_SNAPSHOT_BYTES_MAX;
 }
 

@@ -10,6 +10,7 @@
 #define KW_RAFT_STORE_TRANSPORT_INTERNAL_H
 
 #include <stdbool.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "base/log.h"
@@ -54,18 +55,16 @@ void kw_link_accept(struct kw_meta_link *link);
 void kw_link_dial(struct kw_meta_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose);
 /* Ends it now, if nothing has. */
 void kw_link_fail(struct kw_meta_link *link, enum kw_link_end end);
-/* TCP_NODELAY, TCP_USER_TIMEOUT, keepalive. */
-void kw_link_tune(const uv_tcp_t *tcp);
 
 /* A connection that was accepted, until its link has ended. */
 struct kw_meta_guest {
     struct kw_meta_link link;
-    struct kw_meta_guest *older, *newer;
+    TAILQ_ENTRY(kw_meta_guest) entry;
 };
 
 struct kw_meta_dial {
     struct kw_meta_link link;
-    struct kw_meta_dial *prev, *next;
+    LIST_ENTRY(kw_meta_dial) entry;
     struct kw_meta_transport *transport; /* ref */
     uint64_t id;
     enum kw_handshake_purpose purpose;
@@ -98,20 +97,15 @@ struct kw_meta_transport {
     uv_loop_t *loop; /* ref */
     struct kw_handshake_self self;
     char *bind, *secret; /* own */
-    unsigned raft_port, handshake_timeout_ms, pending_max;
-    void (*on_peer)(void *ctx, uint64_t id, bool up);
-    uint64_t (*term)(void *ctx);
-    void (*on_term)(void *ctx, uint64_t id, uint64_t number, uint64_t term);
-    void (*on_disowned)(void *ctx, uint64_t by);
-    void *ctx;
+    struct kw_meta_transport_options options;
 
     raft_uv_accept_cb on_accept;
     raft_uv_transport_close_cb on_closed;
     uv_tcp_t listeners[KW_BIND_MAX];
     unsigned listener_count;
-    struct kw_meta_guest *oldest, *newest;
-    unsigned pending; /* guests that neither have proved themselves nor are being closed */
-    struct kw_meta_dial *dials;
+    TAILQ_HEAD(, kw_meta_guest) guests; /* oldest first */
+    unsigned pending;                   /* guests that neither have proved themselves nor are being closed */
+    LIST_HEAD(, kw_meta_dial) dials;
     struct kw_hints hints;
     uv_timer_t last; /* so that even a transport with nothing open closes on a later turn */
     unsigned objects;

@@ -18,7 +18,7 @@
 
 enum { USER_TIMEOUT_MS = 2000, KEEPALIVE_IDLE_S = 1, KEEPALIVE_EVERY_S = 1, KEEPALIVE_PROBES = 2 };
 
-void kw_link_tune(const uv_tcp_t *tcp) {
+static void tune_socket(const uv_tcp_t *tcp) {
     static const struct {
         int level, option, value;
     } options[] = {
@@ -69,12 +69,12 @@ static void tell(struct kw_meta_link *link) {
     if (link->end == KW_LINK_LATE) {
         kw_log_limited(&transport->lates, KW_LOG_NOTICE,
                        "metadata transport: Closed the connection with %s, which did not authenticate within %ums.",
-                       who, transport->handshake_timeout_ms);
+                       who, transport->options.handshake_timeout_ms);
     } else if (link->end == KW_LINK_CROWDED) {
         kw_log_limited(&transport->crowds, KW_LOG_WARNING,
                        "metadata transport: Dropped %s, the oldest of %u unauthenticated connections. Allow only "
                        "metadata nodes to reach the Raft port.",
-                       who, transport->pending_max);
+                       who, transport->options.pending_max);
     } else if (link->end == KW_LINK_REFUSED) {
         unsigned row = (unsigned)shake->reason < KW_REASON_COUNT ? shake->reason : KW_REASON_NONE;
         kw_log_limited(&transport->refusals[row], KW_LOG_WARNING, "metadata transport: %s %s: %s %s.",
@@ -115,7 +115,8 @@ static void finish(struct kw_meta_link *link, enum kw_link_end end) {
     if (end != KW_LINK_PROVED && end != KW_LINK_CANCELED) tell(link);
     uv_close((uv_handle_t *)&link->deadline, on_closed);
     const struct kw_meta_transport *transport = link->transport;
-    if (disowned(link) && transport->on_disowned) transport->on_disowned(transport->ctx, link->shake.peer_id);
+    if (disowned(link) && transport->options.on_disowned)
+        transport->options.on_disowned(transport->options.ctx, link->shake.peer_id);
 }
 
 void kw_link_fail(struct kw_meta_link *link, enum kw_link_end end) {
@@ -190,7 +191,7 @@ int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
     uv_timer_init(transport->loop, &link->deadline);
     link->deadline.data = link;
     link->open = 2;
-    uv_timer_start(&link->deadline, on_deadline, transport->handshake_timeout_ms, 0);
+    uv_timer_start(&link->deadline, on_deadline, transport->options.handshake_timeout_ms, 0);
     return 0;
 }
 
@@ -226,7 +227,7 @@ static int secure(struct kw_meta_link *link, const char *host) {
 /* `host` is what was dialled; NULL for a connection that was accepted. */
 static void start(struct kw_meta_link *link, const char *host) {
     name_host(link);
-    kw_link_tune(link->tcp);
+    tune_socket(link->tcp);
     if (secure(link, host) != 0 || uv_read_start((uv_stream_t *)link->tcp, on_alloc, on_read) != 0 || !flush(link)) {
         kw_link_fail(link, KW_LINK_GONE);
     }

@@ -17,8 +17,7 @@ static void on_ended(struct kw_meta_link *link, uv_tcp_t *tcp) {
     struct kw_meta_guest *guest = KW_CONTAINER_OF(link, struct kw_meta_guest, link);
     struct kw_meta_transport *transport = link->transport;
     struct kw_handshake *shake = &link->shake;
-    *(guest->older ? &guest->older->newer : &transport->oldest) = guest->newer;
-    *(guest->newer ? &guest->newer->older : &transport->newest) = guest->older;
+    TAILQ_REMOVE(&transport->guests, guest, entry);
     if (tcp && shake->purpose == KW_PURPOSE_HINT) {
         kw_hints_take(transport, shake->peer_id, tcp);
     } else if (tcp) {
@@ -30,8 +29,8 @@ static void on_ended(struct kw_meta_link *link, uv_tcp_t *tcp) {
 }
 
 static void drop_oldest(struct kw_meta_transport *transport) {
-    struct kw_meta_guest *guest = transport->oldest;
-    while (guest && guest->link.end != KW_LINK_OPEN) guest = guest->newer;
+    struct kw_meta_guest *guest = TAILQ_FIRST(&transport->guests);
+    while (guest && guest->link.end != KW_LINK_OPEN) guest = TAILQ_NEXT(guest, entry);
     if (guest) kw_link_fail(&guest->link, KW_LINK_CROWDED);
 }
 
@@ -48,14 +47,12 @@ static void on_connection(uv_stream_t *listener, int status) {
         return;
     }
     transport->objects++;
-    guest->older = transport->newest;
-    *(guest->older ? &guest->older->newer : &transport->oldest) = guest;
-    transport->newest = guest;
+    TAILQ_INSERT_TAIL(&transport->guests, guest, entry);
     if (uv_accept(listener, (uv_stream_t *)guest->link.tcp) != 0) {
         kw_link_fail(&guest->link, KW_LINK_CANCELED);
         return;
     }
-    if (transport->pending >= transport->pending_max) drop_oldest(transport);
+    if (transport->pending >= transport->options.pending_max) drop_oldest(transport);
     kw_link_accept(&guest->link);
 }
 
@@ -83,12 +80,12 @@ int kw_listen_open(struct kw_meta_transport *transport) {
     char *why = transport->raft.errmsg;
     size_t why_size = sizeof(transport->raft.errmsg);
     int err = 0;
-    int count = kw_bind_open(fds, transport->bind, transport->raft_port, BACKLOG, why, why_size);
+    int count = kw_bind_open(fds, transport->bind, transport->options.raft_port, BACKLOG, why, why_size);
     for (int i = 0; i < count; i++) {
         int rc = listen_on(transport, fds[i]);
         if (rc) err = rc;
     }
-    if (err) snprintf(why, why_size, "Cannot listen on port %u: %s.", transport->raft_port, uv_strerror(err));
+    if (err) snprintf(why, why_size, "Cannot listen on port %u: %s.", transport->options.raft_port, uv_strerror(err));
     return count < 0 || err ? RAFT_IOERR : 0;
 }
 
@@ -100,7 +97,7 @@ void kw_listen_close(struct kw_meta_transport *transport) {
     for (unsigned i = 0; i < transport->listener_count; i++) {
         uv_close((uv_handle_t *)&transport->listeners[i], on_listener_closed);
     }
-    for (struct kw_meta_guest *guest = transport->oldest; guest; guest = guest->newer) {
+    for (struct kw_meta_guest *guest = TAILQ_FIRST(&transport->guests); guest; guest = TAILQ_NEXT(guest, entry)) {
         kw_link_fail(&guest->link, KW_LINK_CANCELED);
     }
 }
