@@ -65,6 +65,10 @@ struct kw_reader {
     bool bad; /* something was not there */
 };
 
+static inline struct kw_reader kw_reader_of(const void *bytes, size_t len) {
+    return (struct kw_reader){bytes, (const unsigned char *)bytes + len, false};
+}
+
 static inline size_t kw_reader_left(const struct kw_reader *reader) {
     return (size_t)(reader->end - reader->at);
 }

@@ -234,12 +234,10 @@ static void acquire(struct kw_meta_state *state, const struct kw_record *record,
 
 /* ---- keeping and giving back ---- */
 
-static void renew(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                  struct kw_meta_result *result) {
+static uint64_t renew(struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_claim claim;
-    (void)record;
     for (unsigned i = 0; i < request->name_count; i++) {
-        if (!kw_claim_find(state, &request->names[i], &request->owner, &claim) || claim.token == 0) return;
+        if (!kw_claim_find(state, &request->names[i], &request->owner, &claim) || claim.token == 0) return 0;
     }
     uint64_t version = kw_meta_next_version(state);
     for (unsigned i = 0; i < request->name_count; i++) {
@@ -250,16 +248,14 @@ static void renew(struct kw_meta_state *state, const struct kw_record *record, c
         kw_claim_write(state, &claim);
         kw_claim_tell(state, KW_CLAIM_HOLDS, &claim, 0);
     }
-    result->version = request->name_count;
+    return request->name_count;
 }
 
-static void check(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                  struct kw_meta_result *result) {
+static uint64_t check(struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_claim claim;
-    (void)record;
-    if (!kw_claim_find(state, &request->names[0], &request->owner, &claim)) return;
+    if (!kw_claim_find(state, &request->names[0], &request->owner, &claim)) return 0;
     kw_grant_confirm(state, &claim);
-    result->version = claim.token;
+    return claim.token;
 }
 
 /* Releases one of several acquisitions. The claim keeps the request ID, in case a retry outlives the result cache. */
@@ -270,45 +266,47 @@ static void release_once(struct kw_meta_state *state, const struct kw_record *re
     kw_claim_write(state, claim);
 }
 
-static void release(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                    struct kw_meta_result *result) {
+static uint64_t release(struct kw_meta_state *state, const struct kw_record *record,
+                        const struct kw_lock_request *request) {
+    uint64_t count = 0;
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_claim claim;
         if (!kw_claim_find(state, &request->names[i], &request->owner, &claim)) continue;
         kw_meta_next_version(state);
-        result->version += claim.token != 0;
+        count += claim.token != 0;
         if (tracks_attempts(state) && is_repeated(&claim, record)) continue;
         if (claim.token && claim.count > 1 && !request->all)
             release_once(state, record, &claim);
         else
             kw_claim_end(state, &claim);
     }
+    return count;
 }
 
-static void cancel(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                   struct kw_meta_result *result) {
-    (void)record;
+static uint64_t cancel(struct kw_meta_state *state, const struct kw_lock_request *request) {
+    uint64_t count = 0;
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_claim claim;
         if (!kw_claim_find(state, &request->names[i], &request->owner, &claim) || claim.token) continue;
         kw_meta_next_version(state);
         kw_claim_end(state, &claim);
-        result->version++;
+        count++;
     }
+    return count;
 }
 
-static void force(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                  struct kw_meta_result *result) {
-    (void)record;
+static uint64_t force(struct kw_meta_state *state, const struct kw_lock_request *request) {
+    uint64_t count = 0;
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_lock lock;
         struct kw_claim claim;
         while (kw_lock_read(state, &request->names[i], &lock) && kw_claim_read(state, lock.first_holder, &claim)) {
             kw_meta_next_version(state);
             kw_claim_end(state, &claim);
-            result->version++;
+            count++;
         }
     }
+    return count;
 }
 
 /* ---- sessions, and what is over ---- */
@@ -319,9 +317,8 @@ static void session_tell(const struct kw_meta_state *state, uint64_t id, const s
     if (state->listener) state->listener(state->listener_ctx, &event);
 }
 
-static void session_open(struct kw_meta_state *state, const struct kw_record *record,
-                         const struct kw_lock_request *request, struct kw_meta_result *result) {
-    (void)record;
+static void session_open(struct kw_meta_state *state, const struct kw_lock_request *request,
+                         struct kw_meta_result *result) {
     if (!has_room(state, KW_META_SESSIONS, 1)) {
         result->code = KW_ELIMIT;
         return;
@@ -332,16 +329,14 @@ static void session_open(struct kw_meta_state *state, const struct kw_record *re
     session_tell(state, result->version, &session);
 }
 
-static void session_keep(struct kw_meta_state *state, const struct kw_record *record,
-                         const struct kw_lock_request *request, struct kw_meta_result *result) {
+static uint64_t session_keep(struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_lock_session session;
-    (void)record;
-    if (!kw_lock_session_read(state, request->session, &session)) return;
+    if (!kw_lock_session_read(state, request->session, &session)) return 0;
     session.version = kw_meta_next_version(state);
     if (request->ttl_ms) session.ttl_ms = request->ttl_ms;
     kw_lock_session_write(state, request->session, &session);
     session_tell(state, request->session, &session);
-    result->version = 1;
+    return 1;
 }
 
 static bool session_end(struct kw_meta_state *state, uint64_t id) {
@@ -357,12 +352,6 @@ static bool session_end(struct kw_meta_state *state, uint64_t id) {
     return true;
 }
 
-static void session_close(struct kw_meta_state *state, const struct kw_record *record,
-                          const struct kw_lock_request *request, struct kw_meta_result *result) {
-    (void)record;
-    result->version = session_end(state, request->session);
-}
-
 static bool end_one(struct kw_meta_state *state, const struct kw_lock_end *end) {
     struct kw_lock_session session;
     struct kw_claim claim;
@@ -376,29 +365,16 @@ static bool end_one(struct kw_meta_state *state, const struct kw_lock_end *end) 
     return true;
 }
 
-static void end(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                struct kw_meta_result *result) {
-    (void)record;
-    for (unsigned i = 0; i < request->end_count; i++) result->version += end_one(state, &request->ends[i]);
-}
-
-static void withdraw(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                     struct kw_meta_result *result) {
-    (void)record;
-    for (unsigned i = 0; i < request->end_count; i++) result->version += kw_grant_withdraw(state, &request->ends[i]);
+/* Serves END and WITHDRAW. */
+static uint64_t end_all(struct kw_meta_state *state, const struct kw_lock_request *request) {
+    uint64_t count = 0;
+    for (unsigned i = 0; i < request->end_count; i++) {
+        count += (request->op == KW_LOCK_END ? end_one : kw_grant_withdraw)(state, &request->ends[i]);
+    }
+    return count;
 }
 
 /* ---- what the state machine calls ---- */
-
-typedef void op_fn(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
-                   struct kw_meta_result *result);
-
-static op_fn *const ops[] = {
-    [KW_LOCK_ACQUIRE] = acquire,      [KW_LOCK_RENEW] = renew,          [KW_LOCK_RELEASE] = release,
-    [KW_LOCK_CANCEL] = cancel,        [KW_LOCK_FORCE] = force,          [KW_LOCK_END] = end,
-    [KW_SESSION_OPEN] = session_open, [KW_SESSION_KEEP] = session_keep, [KW_SESSION_CLOSE] = session_close,
-    [KW_LOCK_CHECK] = check,          [KW_LOCK_WITHDRAW] = withdraw,
-};
 
 /* Returns false and sets the error if the request is above the format level or names another user's session. */
 static bool admit(const struct kw_meta_state *state, const struct kw_lock_request *request,
@@ -418,7 +394,19 @@ void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, 
     KW_ASSERT(ok);
     if (!admit(state, &request, result)) return;
     state->lock_op = request.op;
-    ops[request.op](state, record, &request, result);
+    switch ((enum kw_lock_op)request.op) {
+    case KW_LOCK_ACQUIRE: acquire(state, record, &request, result); break;
+    case KW_LOCK_RENEW: result->version = renew(state, &request); break;
+    case KW_LOCK_RELEASE: result->version = release(state, record, &request); break;
+    case KW_LOCK_CANCEL: result->version = cancel(state, &request); break;
+    case KW_LOCK_FORCE: result->version = force(state, &request); break;
+    case KW_LOCK_CHECK: result->version = check(state, &request); break;
+    case KW_LOCK_END:
+    case KW_LOCK_WITHDRAW: result->version = end_all(state, &request); break;
+    case KW_SESSION_OPEN: session_open(state, &request, result); break;
+    case KW_SESSION_KEEP: result->version = session_keep(state, &request); break;
+    case KW_SESSION_CLOSE: result->version = session_end(state, request.session); break;
+    }
     kw_lock_settle(state);
 }
 

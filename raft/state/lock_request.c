@@ -90,7 +90,7 @@ static bool is_sound(const struct kw_lock_request *request) {
 }
 
 bool kw_lock_request_read(struct kw_lock_request *request, const void *bytes, size_t len) {
-    struct kw_reader reader = {bytes, (const unsigned char *)bytes + len, false};
+    struct kw_reader reader = kw_reader_of(bytes, len);
     kw_numbers_read(&reader, &form, request);
     read_lists(&reader, request);
     return !reader.bad && kw_reader_left(&reader) == 0 && is_sound(request);

@@ -61,13 +61,8 @@ bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const 
     return same(claim->name, claim->name_len, name) && same(claim->owner, claim->owner_len, owner);
 }
 
-static struct kw_reader reader_of(const struct kw_ptable_item *item) {
-    const unsigned char *value = item->value;
-    return (struct kw_reader){value, value + item->value_len, false};
-}
-
 bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) {
-    struct kw_reader reader = reader_of(item);
+    struct kw_reader reader = kw_reader_of(item->value, item->value_len);
     kw_numbers_read(&reader, &claim_form, claim);
     memset(claim->standby, 0, sizeof(claim->standby));
     claim->owner_len = (size_t)kw_reader_number(&reader, 1);
@@ -88,13 +83,13 @@ bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) 
 }
 
 bool kw_lock_decode(struct kw_lock *lock, const struct kw_ptable_item *item) {
-    struct kw_reader reader = reader_of(item);
+    struct kw_reader reader = kw_reader_of(item->value, item->value_len);
     kw_numbers_read(&reader, &lock_form, lock);
     return !reader.bad && kw_reader_left(&reader) == 0;
 }
 
 bool kw_lock_session_decode(struct kw_lock_session *session, uint64_t *id, const struct kw_ptable_item *item) {
-    struct kw_reader reader = reader_of(item);
+    struct kw_reader reader = kw_reader_of(item->value, item->value_len);
     kw_numbers_read(&reader, &session_form, session);
     session->version = item->version;
     if (item->key_len != ID_SIZE) return false;

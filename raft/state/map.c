@@ -5,6 +5,7 @@
 #include "raft/state/map.h"
 
 #include <stdatomic.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -125,14 +126,8 @@ bool kw_map_valid(const struct kw_map *map) {
 }
 
 bool kw_map_shares_a_node(const struct kw_map *a, const struct kw_map *b) {
-    for (unsigned i = 0, j = 0; i < a->node_count && j < b->node_count;) {
-        int cmp = strcmp(a->nodes[i].id, b->nodes[j].id); /* both are sorted by id */
-        if (cmp == 0) return true;
-        if (cmp < 0) {
-            i++;
-        } else {
-            j++;
-        }
+    for (unsigned i = 0; i < a->node_count; i++) {
+        if (kw_map_find(b, a->nodes[i].id) >= 0) return true;
     }
     return false;
 }
@@ -144,28 +139,29 @@ bool kw_map_owns_slots(const struct kw_map *map, int node) {
     return false;
 }
 
-int kw_map_find(const struct kw_map *map, const char *id) {
-    unsigned low = 0, high = map->node_count;
-    while (low < high) {
-        unsigned middle = low + (high - low) / 2;
-        int cmp = strcmp(map->nodes[middle].id, id);
-        if (cmp == 0) return (int)middle;
-        if (cmp < 0) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    return -1;
+static int compare_id(const void *id, const void *node) {
+    return strcmp(id, ((const struct kw_map_node *)node)->id);
 }
 
-struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t epoch, bool dead) {
+int kw_map_find(const struct kw_map *map, const char *id) {
+    if (map->node_count == 0) return -1;
+    const struct kw_map_node *node = bsearch(id, map->nodes, map->node_count, sizeof(*map->nodes), compare_id);
+    return node ? (int)(node - map->nodes) : -1;
+}
+
+/* Returns a copy with version 0 whose highest epoch is at least `epoch`. */
+static struct kw_map *copy_map(const struct kw_map *map, uint64_t epoch) {
     struct kw_map *fresh = kw_map_new_try(map->node_count);
     KW_ASSERT(fresh);
-    int from = map->nodes[to].primary_index;
     fresh->highest_epoch = epoch > map->highest_epoch ? epoch : map->highest_epoch;
     memcpy(fresh->owner, map->owner, sizeof(fresh->owner));
     memcpy(fresh->nodes, map->nodes, map->node_count * sizeof(*fresh->nodes));
+    return fresh;
+}
+
+struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t epoch, bool dead) {
+    struct kw_map *fresh = copy_map(map, epoch);
+    int from = map->nodes[to].primary_index;
     for (unsigned i = 0; i < fresh->node_count; i++) {
         if (fresh->nodes[i].primary_index != from) continue;
         fresh->nodes[i].primary_index = (int)to;
@@ -185,11 +181,7 @@ struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t ep
 }
 
 struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch) {
-    struct kw_map *fresh = kw_map_new_try(map->node_count);
-    KW_ASSERT(fresh);
-    fresh->highest_epoch = epoch > map->highest_epoch ? epoch : map->highest_epoch;
-    memcpy(fresh->owner, map->owner, sizeof(fresh->owner));
-    memcpy(fresh->nodes, map->nodes, map->node_count * sizeof(*fresh->nodes));
+    struct kw_map *fresh = copy_map(map, epoch);
     for (unsigned i = 0; i < fresh->node_count; i++) {
         if (fresh->nodes[i].primary_index == (int)to) fresh->nodes[i].config_epoch = epoch;
     }

@@ -219,11 +219,6 @@ unsigned char *kw_pages_push(struct kw_pages *pages, size_t len) {
     return page->wire + KW_PAGE_HEADER;
 }
 
-void kw_pages_pop(struct kw_pages *pages) {
-    KW_ASSERT(pages->count > 0);
-    kw_pages_drop(pages, pages->count - 1);
-}
-
 void kw_pages_drop(struct kw_pages *pages, size_t nth) {
     KW_ASSERT(nth < pages->count);
     size_t last = pages->count - 1;
@@ -285,7 +280,7 @@ static int load_page(struct kw_pages *pages, struct kw_reader *reader) {
 }
 
 int kw_pages_load(struct kw_pages *pages, size_t count, const void *bytes, size_t len, size_t *used) {
-    struct kw_reader reader = {bytes, (const unsigned char *)bytes + len, false};
+    struct kw_reader reader = kw_reader_of(bytes, len);
     KW_ASSERT(pages->count == 0);
     for (size_t i = 0; i < count; i++) {
         int rc = load_page(pages, &reader);

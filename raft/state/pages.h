@@ -39,7 +39,6 @@ void kw_pages_seal(struct kw_pages *pages, size_t nth); /* writes the checksum *
 
 /* A new last page with room for `len` bytes, to be filled and sealed. */
 unsigned char *kw_pages_push(struct kw_pages *pages, size_t len);
-void kw_pages_pop(struct kw_pages *pages);
 /* Puts the last page in the place of page `nth` (which is dropped). The list is one shorter. */
 void kw_pages_drop(struct kw_pages *pages, size_t nth);
 

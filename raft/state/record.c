@@ -197,7 +197,7 @@ static bool is_ahead(const struct kw_record *record) {
 }
 
 int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_t *used) {
-    struct kw_reader reader = {bytes, (const unsigned char *)bytes + len, false};
+    struct kw_reader reader = kw_reader_of(bytes, len);
     unsigned type = (unsigned)kw_reader_number(&reader, 1), version = (unsigned)kw_reader_number(&reader, 1);
     unsigned flags = (unsigned)kw_reader_number(&reader, 2);
     size_t body_len = (size_t)kw_reader_number(&reader, 4);

@@ -102,11 +102,6 @@ size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
     return bytes + sizeof(*state->map) + state->map->node_count * sizeof(*state->map->nodes);
 }
 
-uint64_t kw_meta_next_version(struct kw_meta_state *state) {
-    state->clock = state->clock + 1 > state->index ? state->clock + 1 : state->index;
-    return state->clock;
-}
-
 uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
     /* The year 2223. Even with an absurd clock, 10^15 versions remain below 2^53, the limit of JavaScript and Lua. */
     const uint64_t latest_ms = UINT64_C(8000000000000);
@@ -141,7 +136,8 @@ static void note_write(struct kw_meta_state *state, bool counts) {
 
 /*
  * What is done with a type of record: `judge` finds out whether it can be done, and changes nothing; NULL: always.
- * `group` is the number of records that are done together: a table must have room for all. `write` does it.
+ * `group` is the number of records that are done together: a table must have room for all. `write` does it;
+ * NULL: nothing.
  */
 typedef void judge_fn(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                       struct kw_meta_result *result);
@@ -255,10 +251,6 @@ static void write_level(struct kw_meta_state *state, const struct kw_record *rec
     result->version = state->level;
 }
 
-static void write_nothing(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
-    (void)state, (void)record, (void)result;
-}
-
 static void write_lock(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     uint64_t before = state->clock;
     kw_lock_apply(state, record, result);
@@ -283,7 +275,7 @@ static const struct action {
     [KW_RECORD_MAP] = {judge_map, write_map},
     [KW_RECORD_DETACH] = {judge_detach, write_detach},
     [KW_RECORD_RESTORE] = {NULL, kw_meta_apply_restore},
-    [KW_RECORD_NOP] = {NULL, write_nothing},
+    [KW_RECORD_NOP] = {NULL, NULL},
     [KW_RECORD_GROUP] = {judge_group, write_group},
     [KW_RECORD_LEVEL] = {NULL, write_level},
     [KW_RECORD_LOCK] = {NULL, write_lock},
@@ -340,7 +332,7 @@ static void apply_record(struct kw_meta_state *state, const struct kw_record *re
     }
     result->code = check_record(state, record);
     if (result->code == 0 && action->judge) action->judge(state, record, 1, result);
-    if (result->code == 0) action->write(state, record, result);
+    if (result->code == 0 && action->write) action->write(state, record, result);
     /* A restored backup may bring the id of the very record that restored it. */
     if (id && !kw_requests_find(&state->requests, record->request_id, &known)) {
         kw_requests_add(&state->requests, record->request_id, result);

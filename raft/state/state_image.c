@@ -123,8 +123,7 @@ struct loading {
 };
 
 static int refuse(struct loading *l, int rc, const char *why) {
-    snprintf(l->why, l->why_size, "%s", why);
-    return rc;
+    return kw_error_explain(rc, l->why, l->why_size, "%s", why);
 }
 
 static int refuse_newer(struct loading *l, uint32_t since) {
@@ -176,10 +175,7 @@ static int load_table(struct loading *l, unsigned nth) {
     char why[128];
     size_t used;
     int rc = kw_ptable_load(&table, l->reader.at, kw_reader_left(&l->reader), &used, why, sizeof(why));
-    if (rc != 0) {
-        snprintf(l->why, l->why_size, "%s: %s", name, why);
-        return rc;
-    }
+    if (rc != 0) return kw_error_explain(rc, l->why, l->why_size, "%s: %s", name, why);
     kw_ptable_free(*place);
     *place = table;
     kw_reader_take(&l->reader, used);
@@ -212,10 +208,7 @@ static int load_all(struct loading *l, size_t len) {
 
 int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size) {
     struct kw_meta_state fresh;
-    struct loading l = {.state = &fresh,
-                        .reader = {bytes, (const unsigned char *)bytes + len, false},
-                        .why = why,
-                        .why_size = why_size};
+    struct loading l = {.state = &fresh, .reader = kw_reader_of(bytes, len), .why = why, .why_size = why_size};
     kw_meta_state_init(&fresh);
     int rc = load_all(&l, len);
     if (rc != 0) {

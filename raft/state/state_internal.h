@@ -41,8 +41,13 @@ void kw_meta_state_init(struct kw_meta_state *state);
 void kw_meta_state_deinit(struct kw_meta_state *state);
 /* Puts `fresh`, which is gone then, in the place of what is in `state`; the listener stays. */
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh);
-/* The version of a write that is about to be done. */
-uint64_t kw_meta_next_version(struct kw_meta_state *state);
+
+/* Issues the version of the next write. */
+static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
+    state->clock = state->clock + 1 > state->index ? state->clock + 1 : state->index;
+    return state->clock;
+}
+
 /*
  * Returns a version above all that an earlier service can have issued: the current entry's time in microseconds since
  * 1970. That holds if the clocks agree and a service averages fewer than a million versions per second. Returns 0 below

@@ -52,8 +52,7 @@ bool kw_meta_restore_part(struct kw_record *out, struct kw_str *scratch, const v
 }
 
 static bool read_part(struct part *part, const struct kw_record *record) {
-    const unsigned char *value = record->value;
-    struct kw_reader reader = {value, value + record->value_len, false};
+    struct kw_reader reader = kw_reader_of(record->value, record->value_len);
     part->nth = kw_reader_number(&reader, 4);
     part->parts = kw_reader_number(&reader, 4);
     part->total = kw_reader_number(&reader, 8);
@@ -77,16 +76,20 @@ static void keep_part(struct kw_meta_state *state, const struct part *part) {
     state->parts_total = part->total;
 }
 
+/* Returns false if the part is missing or has the wrong size. */
+static bool find_part(const struct kw_meta_state *state, uint64_t nth, struct kw_ptable_item *item) {
+    unsigned char key[4];
+    kw_put32(key, (uint32_t)nth);
+    return kw_ptable_get(state->parts, key, sizeof(key), item) && item->value_len == part_len(state->parts_total, nth);
+}
+
 bool kw_meta_parts_valid(const struct kw_meta_state *state) {
     uint64_t count = kw_ptable_count(state->parts), parts = parts_of(state->parts_total);
     if (count == 0) return state->parts_total == 0;
     if (state->parts_total > TOTAL_MAX || count >= parts) return false;
     for (uint64_t nth = 0; nth < count; nth++) {
         struct kw_ptable_item item;
-        unsigned char key[4];
-        kw_put32(key, (uint32_t)nth);
-        if (!kw_ptable_get(state->parts, key, sizeof(key), &item)) return false;
-        if (item.value_len != part_len(state->parts_total, nth)) return false;
+        if (!find_part(state, nth, &item)) return false;
     }
     return true;
 }
@@ -96,10 +99,8 @@ static unsigned char *join_parts(const struct kw_meta_state *state) {
     unsigned char *bytes = kw_malloc((size_t)state->parts_total);
     for (uint64_t nth = 0; nth < parts_of(state->parts_total); nth++) {
         struct kw_ptable_item item;
-        unsigned char key[4];
-        kw_put32(key, (uint32_t)nth);
-        bool there = kw_ptable_get(state->parts, key, sizeof(key), &item);
-        KW_ASSERT(there && item.value_len == part_len(state->parts_total, nth));
+        bool there = find_part(state, nth, &item);
+        KW_ASSERT(there);
         memcpy(bytes + nth * PART_BYTES, item.value, item.value_len);
     }
     return bytes;

@@ -174,7 +174,7 @@ static void join(struct kw_ptable *table) {
     unsigned char *room = kw_pages_edit(&table->buckets, to, to_len, 0, len);
     copy(room, kw_pages_read(&table->buckets, last, &len), len);
     kw_pages_seal(&table->buckets, to);
-    kw_pages_pop(&table->buckets);
+    kw_pages_drop(&table->buckets, last);
     table->mask = kw_ptable_mask(last);
 }
 
@@ -197,11 +197,7 @@ static unsigned char *replace(struct kw_ptable *table, const struct spot *spot, 
 
 /* Has the item that refers to the large page `number` refer to `now`. */
 static void renumber(struct kw_ptable *table, uint32_t number, uint32_t now) {
-    size_t len;
-    struct kw_ptable_item record;
-    const unsigned char *page = kw_pages_read(&table->large, number, &len);
-    bool ok = kw_item_read_large(&record, page, len);
-    KW_ASSERT(ok);
+    struct kw_ptable_item record = item_record(table, &(struct kw_item){.large = true, .number = number});
     struct spot spot;
     find(table, record.key, record.key_len, &spot);
     KW_ASSERT(spot.found && spot.item.large && spot.item.number == number);

@@ -165,7 +165,7 @@ done:
     return rc;
 }
 
-static int check_records(struct loading *l, size_t count) {
+static int check_records(struct loading *l) {
     for (size_t i = 0; i < l->table->buckets.count; i++) {
         int rc = check_bucket(l, i);
         if (rc != 0) return rc;
@@ -173,11 +173,11 @@ static int check_records(struct loading *l, size_t count) {
     l->wrong = "unreferenced page";
     if (l->references != l->table->large.count) return KW_EPROTOCOL;
     l->wrong = "record count does not match the header";
-    return l->items == count ? 0 : KW_EPROTOCOL;
+    return l->items == l->table->count ? 0 : KW_EPROTOCOL;
 }
 
 /* Header and pages; the records are checked afterwards. */
-static int load_pages(struct loading *l, const unsigned char *bytes, size_t len, size_t *used, size_t *count) {
+static int load_pages(struct loading *l, const unsigned char *bytes, size_t len, size_t *used) {
     struct kw_ptable *table = l->table;
     l->wrong = "truncated header";
     if (len < HEADER) return KW_EPROTOCOL;
@@ -189,7 +189,7 @@ static int load_pages(struct loading *l, const unsigned char *bytes, size_t len,
     if (kw_get32(bytes + 4) != FORMAT) return KW_EUNKNOWN;
     size_t buckets = kw_get32(bytes + 8), large = kw_get32(bytes + 12), part;
     table->newest = kw_get64(bytes + 24);
-    *count = (size_t)kw_get64(bytes + 16);
+    table->count = (size_t)kw_get64(bytes + 16);
     l->wrong = "corrupt or truncated page";
     if (buckets == 0 || buckets + large > (len - HEADER) / KW_PAGE_HEADER) return KW_EPROTOCOL;
 
@@ -201,29 +201,22 @@ static int load_pages(struct loading *l, const unsigned char *bytes, size_t len,
     if (rc != 0) return rc;
     *used += part;
     table->mask = kw_ptable_mask(buckets);
-    table->count = *count;
     return 0;
 }
 
 int kw_ptable_load(struct kw_ptable **out, const void *bytes, size_t len, size_t *used, char *why, size_t why_size) {
     struct loading l = {.wrong = ""};
-    size_t count = 0;
-    int rc = KW_ENOMEM;
-
     l.table = kw_calloc_try(1, sizeof(*l.table));
-    if (!l.table) goto err;
-    rc = load_pages(&l, bytes, len, used, &count);
-    if (rc != 0) goto err_after_table;
-    l.referred = kw_calloc_try(l.table->large.count, 1);
-    rc = l.referred ? check_records(&l, count) : KW_ENOMEM;
-    kw_free(l.referred);
-    if (rc != 0) goto err_after_table;
+    int rc = l.table ? load_pages(&l, bytes, len, used) : KW_ENOMEM;
+    if (rc == 0) {
+        l.referred = kw_calloc_try(l.table->large.count, 1);
+        rc = l.referred ? check_records(&l) : KW_ENOMEM;
+        kw_free(l.referred);
+    }
+    if (rc != 0) {
+        kw_ptable_free(l.table);
+        return kw_error_explain(rc, why, why_size, "%s", rc == KW_ENOMEM ? kw_error_text(rc) : l.wrong);
+    }
     *out = l.table;
     return 0;
-
-err_after_table:
-    kw_ptable_free(l.table);
-err:
-    snprintf(why, why_size, "%s", rc == KW_ENOMEM ? kw_error_text(rc) : l.wrong);
-    return rc;
 }

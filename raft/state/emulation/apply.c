@@ -30,8 +30,7 @@ static const struct kw_numbers head_form = {
 /* ---- the head ---- */
 
 static bool head_decode(struct kw_recipe_head *head, const struct kw_ptable_item *item) {
-    const unsigned char *bytes = item->value;
-    struct kw_reader reader = {bytes, bytes + item->value_len, false};
+    struct kw_reader reader = kw_reader_of(item->value, item->value_len);
     kw_numbers_read(&reader, &head_form, head);
     return !reader.bad && kw_reader_left(&reader) == 0;
 }
@@ -73,8 +72,8 @@ bool kw_recipe_has_table(unsigned table) {
     return table == KW_META_RECIPE_KEYS || table == KW_META_RECIPE_SCRIPTS || table == KW_META_RECIPE_ANSWERS;
 }
 
-void kw_recipe_open(struct kw_recipe_run *run, const struct kw_meta_state *state, struct kw_meta_state *to,
-                    const struct kw_recipe_request *request) {
+static void run_init(struct kw_recipe_run *run, const struct kw_meta_state *state, struct kw_meta_state *to,
+                     const struct kw_recipe_request *request) {
     *run = (struct kw_recipe_run){.state = state, .to = to, .db = request->db};
     run->metered = state->level >= KW_RECIPE_LIMITS_LEVEL;
     if (run->metered) run->user = request->user;
@@ -83,7 +82,7 @@ void kw_recipe_open(struct kw_recipe_run *run, const struct kw_meta_state *state
     run->now_ms = run->head.clock_ms;
 }
 
-void kw_recipe_close(struct kw_recipe_run *run) {
+static void run_deinit(struct kw_recipe_run *run) {
     kw_str_deinit(&run->refusal);
     kw_str_deinit(&run->before);
     kw_str_deinit(&run->messages);
@@ -187,13 +186,13 @@ void kw_recipe_apply(struct kw_meta_state *state, const struct kw_record *record
     struct kw_recipe_run run;
     bool ok = kw_recipe_request_read(&request, record->value, record->value_len);
     KW_ASSERT(ok);
-    kw_recipe_open(&run, state, state, &request);
+    run_init(&run, state, state, &request);
     if (request.op == KW_RECIPE_RUN) carry_out(&run, &request, result);
     if (request.op == KW_RECIPE_TAKE_BACK) take_back(&run, &request, result);
     kw_recipe_clean(&run, request.op == KW_RECIPE_TICK ? CLEAN_MANY : CLEAN_SOME);
     head_write(state, &run.head);
     result->work = run.work;
-    kw_recipe_close(&run);
+    run_deinit(&run);
 }
 
 bool kw_recipe_must_wait(const struct kw_meta_state *state, const struct kw_record *record) {
@@ -207,7 +206,7 @@ bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_re
     size_t start = out->len;
     *work = 0;
     if (state->level < KW_RECIPE_LEVEL || request->op != KW_RECIPE_RUN) return false;
-    kw_recipe_open(&run, state, NULL, request);
+    run_init(&run, state, NULL, request);
     kw_recipe_perform(&run, request->words, request->count, out);
     if (run.refusal.len > 0) {
         out->len = start;
@@ -217,7 +216,7 @@ bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_re
     }
     bool idle = run.refusal.len > 0 || !run.changes;
     *work = run.work;
-    kw_recipe_close(&run);
+    run_deinit(&run);
     return idle;
 }
 

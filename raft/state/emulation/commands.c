@@ -11,7 +11,7 @@
 
 enum { SECOND = 1000, COMMAND_WORK = 2000, WORD_WORK = 100 };
 
-const char kw_recipe_no_integer[] = "ERR value is not an integer or out of range";
+static const char no_integer[] = "ERR value is not an integer or out of range";
 const char kw_recipe_overflow[] = "ERR increment or decrement would overflow";
 static const char syntax_error[] = "ERR syntax error";
 
@@ -22,16 +22,21 @@ bool kw_recipe_expect(struct kw_recipe_run *run, const struct kw_arg *name, unsi
     return false;
 }
 
+bool kw_recipe_int(const struct kw_recipe_call *call, unsigned index, long long *value) {
+    if (kw_arg_int(&call->words[index], value)) return true;
+    kw_str_resp_error(call->out, "%s", no_integer);
+    return false;
+}
+
 /* ---- strings ---- */
 
-static void get(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void get(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_value value;
-    (void)count;
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_STRING, &value, out)) return;
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_STRING, &value, call->out)) return;
     if (value.type)
-        kw_str_resp_bulk(out, value.content.data, value.content.len);
+        kw_str_resp_bulk(call->out, value.content.data, value.content.len);
     else
-        kw_str_resp_nil(out);
+        kw_str_resp_nil(call->out);
 }
 
 struct set_options {
@@ -64,7 +69,7 @@ static bool read_lease(const struct kw_recipe_run *run, const struct kw_arg *arg
                        const char *command, uint64_t *deadline_ms, struct kw_str *out) {
     long long lease;
     if (!kw_arg_int(arg, &lease)) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
+        kw_str_resp_error(out, "%s", no_integer);
         return false;
     }
     if (lease <= 0 || lease > (LLONG_MAX - (long long)run->now_ms) / unit_ms) {
@@ -75,53 +80,52 @@ static bool read_lease(const struct kw_recipe_run *run, const struct kw_arg *arg
     return true;
 }
 
-static void set(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void set(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct set_options options = {0};
-    struct kw_recipe_value old, value = {.type = KW_RECIPE_STRING, .content = words[2]};
-    if (!read_set_options(&options, words + 3, count - 3)) {
-        kw_str_resp_error(out, "%s", syntax_error);
+    struct kw_recipe_value old, value = {.type = KW_RECIPE_STRING, .content = call->words[2]};
+    if (!read_set_options(&options, call->words + 3, call->count - 3)) {
+        kw_str_resp_error(call->out, "%s", syntax_error);
         return;
     }
-    if (options.lease && !read_lease(run, options.lease, options.unit_ms, "set", &value.deadline_ms, out)) return;
+    if (options.lease && !read_lease(run, options.lease, options.unit_ms, "set", &value.deadline_ms, call->out)) return;
     run->blind = !run->scripted;
-    bool there = kw_recipe_get(run, &words[1], &old);
+    bool there = kw_recipe_get(run, &call->words[1], &old);
     if (there ? options.if_absent : options.if_there) {
-        kw_str_resp_nil(out);
+        kw_str_resp_nil(call->out);
         return;
     }
     if (options.keep) value.deadline_ms = old.deadline_ms;
     run->gives = run->gives || !there;
-    kw_recipe_put(run, &words[1], &value);
-    kw_str_resp_simple(out, "OK");
+    kw_recipe_put(run, &call->words[1], &value);
+    kw_str_resp_simple(call->out, "OK");
 }
 
-static void setnx(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    struct kw_recipe_value value = {.type = KW_RECIPE_STRING, .content = words[2]}, old;
-    (void)count;
+static void setnx(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    struct kw_recipe_value value = {.type = KW_RECIPE_STRING, .content = call->words[2]}, old;
     run->blind = !run->scripted;
-    bool there = kw_recipe_get(run, &words[1], &old);
-    if (!there) kw_recipe_put(run, &words[1], &value);
+    bool there = kw_recipe_get(run, &call->words[1], &old);
+    if (!there) kw_recipe_put(run, &call->words[1], &value);
     run->gives = run->gives || !there;
-    kw_str_resp_int(out, !there);
+    kw_str_resp_int(call->out, !there);
 }
 
 /* INCR and INCRBY. */
-static void incr(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void incr(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_value value;
     long long number = 0, by = 1;
     char text[24];
-    bool ok = count < 3 || kw_arg_int(&words[2], &by);
-    if (ok && !kw_recipe_expect(run, &words[1], KW_RECIPE_STRING, &value, out)) return;
+    bool ok = call->count < 3 || kw_arg_int(&call->words[2], &by);
+    if (ok && !kw_recipe_expect(run, &call->words[1], KW_RECIPE_STRING, &value, call->out)) return;
     if (!ok || (value.type && !kw_arg_int(&value.content, &number))) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
+        kw_str_resp_error(call->out, "%s", no_integer);
     } else if (__builtin_add_overflow(number, by, &number)) {
-        kw_str_resp_error(out, "%s", kw_recipe_overflow);
+        kw_str_resp_error(call->out, "%s", kw_recipe_overflow);
     } else {
         int len = snprintf(text, sizeof(text), "%lld", number);
         value.type = KW_RECIPE_STRING;
         value.content = (struct kw_arg){text, (size_t)len};
-        kw_recipe_put(run, &words[1], &value);
-        kw_str_resp_int(out, number);
+        kw_recipe_put(run, &call->words[1], &value);
+        kw_str_resp_int(call->out, number);
     }
 }
 
@@ -137,41 +141,37 @@ static void lower(char *out, size_t size, const struct kw_arg *word) {
     out[len] = '\0';
 }
 
-static void del(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void del(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     long long deleted = 0;
-    for (unsigned i = 1; i < count; i++) deleted += kw_recipe_delete(run, &words[i]);
+    for (unsigned i = 1; i < call->count; i++) deleted += kw_recipe_delete(run, &call->words[i]);
     run->takes = run->takes || deleted > 0;
-    kw_str_resp_int(out, deleted);
+    kw_str_resp_int(call->out, deleted);
 }
 
-static void exists(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void exists(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_value value;
     long long found = 0;
-    for (unsigned i = 1; i < count; i++) found += kw_recipe_get(run, &words[i], &value);
-    kw_str_resp_int(out, found);
+    for (unsigned i = 1; i < call->count; i++) found += kw_recipe_get(run, &call->words[i], &value);
+    kw_str_resp_int(call->out, found);
 }
 
-static void type(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void type(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     static const char *const names[] = {"none", "string", "hash", "zset"};
     struct kw_recipe_value value;
-    (void)count;
-    kw_recipe_get(run, &words[1], &value);
-    kw_str_resp_simple(out, names[value.type]);
+    kw_recipe_get(run, &call->words[1], &value);
+    kw_str_resp_simple(call->out, names[value.type]);
 }
 
 /* `time` counts in units from `base_ms` on. */
-static void expire(struct kw_recipe_run *run, const struct kw_arg *words, long long base_ms, long long unit_ms,
-                   struct kw_str *out) {
+static void expire(struct kw_recipe_run *run, const struct kw_recipe_call *call, long long base_ms, long long unit_ms) {
+    const struct kw_arg *words = call->words;
     struct kw_recipe_value value;
     long long time;
     char command[16];
     lower(command, sizeof(command), &words[0]);
-    if (!kw_arg_int(&words[2], &time)) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
-        return;
-    }
+    if (!kw_recipe_int(call, 2, &time)) return;
     if (time > (LLONG_MAX - base_ms) / unit_ms || time < LLONG_MIN / unit_ms) {
-        kw_str_resp_error(out, "ERR invalid expire time in '%s' command", command);
+        kw_str_resp_error(call->out, "ERR invalid expire time in '%s' command", command);
         return;
     }
     bool there = kw_recipe_get(run, &words[1], &value);
@@ -183,22 +183,19 @@ static void expire(struct kw_recipe_run *run, const struct kw_arg *words, long l
         value.deadline_ms = (uint64_t)deadline;
         kw_recipe_put(run, &words[1], &value);
     }
-    kw_str_resp_int(out, there);
+    kw_str_resp_int(call->out, there);
 }
 
-static void expire_s(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    (void)count;
-    expire(run, words, (long long)run->now_ms, SECOND, out);
+static void expire_s(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    expire(run, call, (long long)run->now_ms, SECOND);
 }
 
-static void pexpire(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    (void)count;
-    expire(run, words, (long long)run->now_ms, 1, out);
+static void pexpire(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    expire(run, call, (long long)run->now_ms, 1);
 }
 
-static void pexpireat(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    (void)count;
-    expire(run, words, 0, 1, out);
+static void pexpireat(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    expire(run, call, 0, 1);
 }
 
 /* Milliseconds; -1: it stays, -2: there is none. */
@@ -208,51 +205,42 @@ static long long time_left(struct kw_recipe_run *run, const struct kw_arg *name)
     return value.deadline_ms ? (long long)(value.deadline_ms - run->now_ms) : -1;
 }
 
-static void ttl(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    long long left = time_left(run, &words[1]);
-    (void)count;
-    kw_str_resp_int(out, left < 0 ? left : (left + SECOND / 2) / SECOND);
+static void ttl(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    long long left = time_left(run, &call->words[1]);
+    kw_str_resp_int(call->out, left < 0 ? left : (left + SECOND / 2) / SECOND);
 }
 
-static void pttl(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    (void)count;
-    kw_str_resp_int(out, time_left(run, &words[1]));
+static void pttl(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    kw_str_resp_int(call->out, time_left(run, &call->words[1]));
 }
 
 /* ---- no key ---- */
 
-static void tell_time(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    char text[24];
-    (void)words, (void)count;
-    kw_str_resp_array(out, 2);
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)(run->now_ms / SECOND));
-    kw_str_resp_text(out, text);
-    snprintf(text, sizeof(text), "%llu", (unsigned long long)(run->now_ms % SECOND * SECOND));
-    kw_str_resp_text(out, text);
+static void tell_time(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    kw_str_resp_array(call->out, 2);
+    kw_str_resp_count(call->out, run->now_ms / SECOND);
+    kw_str_resp_count(call->out, run->now_ms % SECOND * SECOND);
 }
 
 /* The message leaves when the command has been carried out. How many get it is not known here. */
-static void publish(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    (void)count;
+static void publish(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     run->changes = true;
     run->message_count++;
-    kw_str_resp_bulk(&run->messages, words[1].data, words[1].len);
-    kw_str_resp_bulk(&run->messages, words[2].data, words[2].len);
+    kw_str_resp_bulk(&run->messages, call->words[1].data, call->words[1].len);
+    kw_str_resp_bulk(&run->messages, call->words[2].data, call->words[2].len);
     if (run->messages.len > KW_RECIPE_REPLY_MAX)
         kw_recipe_refuse(run, "ERR the command publishes too much data on the lock prefix");
-    kw_str_resp_int(out, 0);
+    kw_str_resp_int(call->out, 0);
 }
 
-static void select_db(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static void select_db(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     long long db;
-    (void)count;
-    if (!kw_arg_int(&words[1], &db)) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
-    } else if (db < 0 || db >= KW_RECIPE_DATABASES) {
-        kw_str_resp_error(out, "ERR DB index is out of range");
+    if (!kw_recipe_int(call, 1, &db)) return;
+    if (db < 0 || db >= KW_RECIPE_DATABASES) {
+        kw_str_resp_error(call->out, "ERR DB index is out of range");
     } else {
         run->db = (unsigned)db;
-        kw_str_resp_simple(out, "OK");
+        kw_str_resp_simple(call->out, "OK");
     }
 }
 
@@ -325,7 +313,7 @@ void kw_recipe_perform(struct kw_recipe_run *run, const struct kw_arg *words, un
     if (!row)
         refuse(run, &words[0]);
     else if (arity_holds(row->arity, count))
-        row->run(run, words, count, out);
+        row->run(run, &(struct kw_recipe_call){words, count, out});
     else if (run->scripted)
         kw_str_resp_error(out, "ERR Wrong number of args calling Redis command from script");
     else

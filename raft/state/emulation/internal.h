@@ -54,11 +54,6 @@ struct kw_recipe_run {
     struct kw_str edit; /* a value that is being made */
 };
 
-/* ---- apply.c */
-void kw_recipe_open(struct kw_recipe_run *run, const struct kw_meta_state *state, struct kw_meta_state *to,
-                    const struct kw_recipe_request *request);
-void kw_recipe_close(struct kw_recipe_run *run);
-
 /* ---- store.c */
 enum kw_recipe_type { KW_RECIPE_NONE, KW_RECIPE_STRING, KW_RECIPE_HASH, KW_RECIPE_ZSET };
 
@@ -108,13 +103,20 @@ uint64_t kw_recipe_score_bits(double score);
 bool kw_recipe_comes_first(const struct kw_recipe_element *one, const struct kw_recipe_element *other);
 
 /* ---- commands.c */
-/* Carries out a command; its reply is appended to `out`. */
-typedef void kw_recipe_fn(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out);
-kw_recipe_fn kw_recipe_perform;
+/* A command of the client or of its script. The reply is appended to `out`. */
+struct kw_recipe_call {
+    const struct kw_arg *words;
+    unsigned count;
+    struct kw_str *out;
+};
+typedef void kw_recipe_fn(struct kw_recipe_run *run, const struct kw_recipe_call *call);
+void kw_recipe_perform(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out);
+/* Parses the word at `index` as an integer. Returns false after writing an error. */
+bool kw_recipe_int(const struct kw_recipe_call *call, unsigned index, long long *value);
 /* The value of a key that must be of this type, or not be there. False after an error was written. */
 bool kw_recipe_expect(struct kw_recipe_run *run, const struct kw_arg *name, unsigned type,
                       struct kw_recipe_value *value, struct kw_str *out);
-extern const char kw_recipe_no_integer[], kw_recipe_overflow[];
+extern const char kw_recipe_overflow[];
 
 /* ---- sets.c */
 kw_recipe_fn kw_recipe_hexists, kw_recipe_hincrby;

@@ -227,47 +227,44 @@ static void run_script(struct kw_recipe_run *run, struct kw_recipe_script *scrip
 
 /* ---- the commands ---- */
 
-static bool read_keys(struct kw_recipe_script *script, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+static bool read_keys(struct kw_recipe_script *script, const struct kw_recipe_call *call) {
     long long keys;
-    if (!kw_arg_int(&words[2], &keys)) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
-    } else if (keys > (long long)count - 3) {
-        kw_str_resp_error(out, "ERR Number of keys can't be greater than number of args");
-    } else if (keys < 0) {
-        kw_str_resp_error(out, "ERR Number of keys can't be negative");
-    } else {
-        script->keys = words + 3;
-        script->key_count = (unsigned)keys;
-        script->args = script->keys + keys;
-        script->arg_count = count - 3 - (unsigned)keys;
-        return true;
+    if (!kw_recipe_int(call, 2, &keys)) return false;
+    if (keys < 0 || keys > (long long)call->count - 3) {
+        kw_str_resp_error(call->out, "ERR Number of keys can't be %s",
+                          keys < 0 ? "negative" : "greater than number of args");
+        return false;
     }
-    return false;
+    script->keys = call->words + 3;
+    script->key_count = (unsigned)keys;
+    script->args = script->keys + keys;
+    script->arg_count = call->count - 3 - (unsigned)keys;
+    return true;
 }
 
-void kw_recipe_eval(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
-    struct kw_recipe_script script = {.text = words[1]};
-    if (!read_keys(&script, words, count, out)) return;
+void kw_recipe_eval(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+    struct kw_recipe_script script = {.text = call->words[1]};
+    if (!read_keys(&script, call)) return;
     if (script.text.len > KW_RECIPE_VALUE_MAX) {
         kw_recipe_refuse(run, "ERR a script on the lock prefix is limited to %d bytes", KW_RECIPE_VALUE_MAX);
         return;
     }
     kw_sha1_hex(script.text.data, script.text.len, script.sha1);
-    run_script(run, &script, out);
+    run_script(run, &script, call->out);
 }
 
-void kw_recipe_evalsha(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_evalsha(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_script script = {0};
     struct kw_ptable_item item;
-    if (!read_keys(&script, words, count, out)) return;
-    for (size_t i = 0; i < words[1].len && i < KW_SHA1_HEX; i++) {
-        char c = words[1].data[i];
+    if (!read_keys(&script, call)) return;
+    for (size_t i = 0; i < call->words[1].len && i < KW_SHA1_HEX; i++) {
+        char c = call->words[1].data[i];
         script.sha1[i] = (char)(c >= 'A' && c <= 'F' ? c + ('a' - 'A') : c);
     }
-    if (words[1].len != KW_SHA1_HEX || !find_text(run->state, script.sha1, &item)) {
-        kw_str_resp_error(out, "NOSCRIPT No matching script. Please use EVAL.");
+    if (call->words[1].len != KW_SHA1_HEX || !find_text(run->state, script.sha1, &item)) {
+        kw_str_resp_error(call->out, "NOSCRIPT No matching script. Please use EVAL.");
         return;
     }
     script.text = (struct kw_arg){item.value, item.value_len};
-    run_script(run, &script, out);
+    run_script(run, &script, call->out);
 }

@@ -31,36 +31,31 @@ static void copy_without(struct kw_recipe_run *run, const struct kw_arg *content
 
 /* ---- hashes ---- */
 
-void kw_recipe_hexists(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_hexists(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
-    (void)count;
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_HASH, &value, out)) return;
-    kw_str_resp_int(out, value.type && kw_recipe_element_find(&value.content, &words[2], &element));
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_HASH, &value, call->out)) return;
+    kw_str_resp_int(call->out, value.type && kw_recipe_element_find(&value.content, &call->words[2], &element));
 }
 
-void kw_recipe_hincrby(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_hincrby(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
     long long by, sum;
-    (void)count;
-    if (!kw_arg_int(&words[3], &by)) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
-        return;
-    }
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_HASH, &value, out)) return;
-    bool there = value.type && kw_recipe_element_find(&value.content, &words[2], &element);
+    if (!kw_recipe_int(call, 3, &by)) return;
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_HASH, &value, call->out)) return;
+    bool there = value.type && kw_recipe_element_find(&value.content, &call->words[2], &element);
     if (__builtin_add_overflow(there ? (long long)element.number : 0, by, &sum)) {
-        kw_str_resp_error(out, "%s", kw_recipe_overflow);
+        kw_str_resp_error(call->out, "%s", kw_recipe_overflow);
         return;
     }
     copy_without(run, &value.content, there ? &element : NULL);
-    kw_recipe_element_append(&run->edit, (uint64_t)sum, &words[2]);
+    kw_recipe_element_append(&run->edit, (uint64_t)sum, &call->words[2]);
     value.type = KW_RECIPE_HASH;
-    put_edited(run, &words[1], &value);
+    put_edited(run, &call->words[1], &value);
     run->gives = run->gives || by > 0;
     run->takes = run->takes || by < 0;
-    kw_str_resp_int(out, sum);
+    kw_str_resp_int(call->out, sum);
 }
 
 /* ---- scores ---- */
@@ -119,97 +114,96 @@ static bool add_one(struct kw_recipe_run *run, const struct kw_arg *name, double
     return !there;
 }
 
-void kw_recipe_zadd(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_zadd(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     static const char *const options[] = {"nx", "xx", "gt", "lt", "ch", "incr"};
     struct kw_recipe_value value;
     double score;
     long long added = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(options); i++) {
-        if (!kw_arg_is(&words[2], options[i])) continue;
+        if (!kw_arg_is(&call->words[2], options[i])) continue;
         kw_recipe_refuse(run, "ERR 'zadd' with '%s' is not supported on the lock prefix", options[i]);
         return;
     }
-    if (count % 2 != 0) {
-        kw_str_resp_error(out, "ERR syntax error");
+    if (call->count % 2 != 0) {
+        kw_str_resp_error(call->out, "ERR syntax error");
         return;
     }
-    for (unsigned i = 2; i < count; i += 2) {
-        if (read_double(&words[i], 0, &score)) continue;
-        kw_str_resp_error(out, "ERR value is not a valid float");
+    for (unsigned i = 2; i < call->count; i += 2) {
+        if (read_double(&call->words[i], 0, &score)) continue;
+        kw_str_resp_error(call->out, "ERR value is not a valid float");
         return;
     }
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
-    for (unsigned i = 2; i < count && run->refusal.len == 0; i += 2) {
-        read_double(&words[i], 0, &score);
-        added += add_one(run, &words[1], score, &words[i + 1]);
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out)) return;
+    for (unsigned i = 2; i < call->count && run->refusal.len == 0; i += 2) {
+        read_double(&call->words[i], 0, &score);
+        added += add_one(run, &call->words[1], score, &call->words[i + 1]);
     }
     run->gives = run->gives || added > 0;
-    kw_str_resp_int(out, added);
+    kw_str_resp_int(call->out, added);
 }
 
-void kw_recipe_zrem(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_zrem(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
     long long removed = 0;
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
-    for (unsigned i = 2; i < count; i++) {
-        kw_recipe_get(run, &words[1], &value);
-        if (!value.type || !kw_recipe_element_find(&value.content, &words[i], &element)) continue;
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out)) return;
+    for (unsigned i = 2; i < call->count; i++) {
+        kw_recipe_get(run, &call->words[1], &value);
+        if (!value.type || !kw_recipe_element_find(&value.content, &call->words[i], &element)) continue;
         copy_without(run, &value.content, &element);
-        put_edited(run, &words[1], &value);
+        put_edited(run, &call->words[1], &value);
         removed++;
     }
     run->takes = run->takes || removed > 0;
-    kw_str_resp_int(out, removed);
+    kw_str_resp_int(call->out, removed);
 }
 
-void kw_recipe_zcard(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_zcard(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_value value;
-    (void)count;
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
-    kw_str_resp_int(out, value.type ? (long long)kw_recipe_element_count(&value.content) : 0);
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out)) return;
+    kw_str_resp_int(call->out, value.type ? (long long)kw_recipe_element_count(&value.content) : 0);
 }
 
-void kw_recipe_zscore(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_zscore(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
-    (void)count;
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
-    if (value.type && kw_recipe_element_find(&value.content, &words[2], &element))
-        kw_str_resp_double(out, 2, kw_recipe_score(element.number));
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out)) return;
+    if (value.type && kw_recipe_element_find(&value.content, &call->words[2], &element))
+        kw_str_resp_double(call->out, 2, kw_recipe_score(element.number));
     else
-        kw_str_resp_nil(out);
+        kw_str_resp_nil(call->out);
 }
 
-void kw_recipe_zcount(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_zcount(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
     struct range range;
     long long found = 0;
-    (void)count;
-    if (!read_range(&range, &words[2], out) || !kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
+    if (!read_range(&range, &call->words[2], call->out) ||
+        !kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out))
+        return;
     for (size_t at = 0; value.type && kw_recipe_element_next(&value.content, &at, &element);)
         found += is_within(&range, &element);
-    kw_str_resp_int(out, found);
+    kw_str_resp_int(call->out, found);
 }
 
 /* What leaves by its score is over, as a rule: nothing that somebody still has. */
-void kw_recipe_zremrangebyscore(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count,
-                                struct kw_str *out) {
+void kw_recipe_zremrangebyscore(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
     struct range range;
     long long removed = 0;
-    (void)count;
-    if (!read_range(&range, &words[2], out) || !kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
+    if (!read_range(&range, &call->words[2], call->out) ||
+        !kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out))
+        return;
     kw_str_clear(&run->edit);
     for (size_t at = 0; value.type && kw_recipe_element_next(&value.content, &at, &element);) {
         bool goes = is_within(&range, &element);
         if (!goes) kw_recipe_element_append(&run->edit, element.number, &element.name);
         removed += goes;
     }
-    if (removed > 0) put_edited(run, &words[1], &value);
-    kw_str_resp_int(out, removed);
+    if (removed > 0) put_edited(run, &call->words[1], &value);
+    kw_str_resp_int(call->out, removed);
 }
 
 /* Elements from the `first` to the `last` one, counted from the end. */
@@ -229,25 +223,22 @@ static void write_backwards(const struct kw_arg *content, size_t count, size_t f
     kw_free(starts);
 }
 
-void kw_recipe_zrevrange(struct kw_recipe_run *run, const struct kw_arg *words, unsigned count, struct kw_str *out) {
+void kw_recipe_zrevrange(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_value value;
     long long first, last;
-    bool scores = count == 5 && kw_arg_is(&words[4], "withscores");
-    if (!kw_arg_int(&words[2], &first) || !kw_arg_int(&words[3], &last)) {
-        kw_str_resp_error(out, "%s", kw_recipe_no_integer);
+    bool scores = call->count == 5 && kw_arg_is(&call->words[4], "withscores");
+    if (!kw_recipe_int(call, 2, &first) || !kw_recipe_int(call, 3, &last)) return;
+    if (call->count > 4 && !scores) {
+        kw_str_resp_error(call->out, "ERR syntax error");
         return;
     }
-    if (count > 4 && !scores) {
-        kw_str_resp_error(out, "ERR syntax error");
-        return;
-    }
-    if (!kw_recipe_expect(run, &words[1], KW_RECIPE_ZSET, &value, out)) return;
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out)) return;
     long long there = value.type ? (long long)kw_recipe_element_count(&value.content) : 0;
     if (first < 0) first = first + there > 0 ? first + there : 0;
     if (last < 0) last += there;
     if (last >= there) last = there - 1;
     long long shown = first <= last ? last - first + 1 : 0;
     if (!kw_recipe_charge(run, (uint64_t)shown * (scores ? SCORE_REPLY_WORK : ELEMENT_REPLY_WORK))) shown = 0;
-    kw_str_resp_array(out, (size_t)shown * (scores ? 2 : 1));
-    if (shown > 0) write_backwards(&value.content, (size_t)there, (size_t)first, (size_t)last, scores, out);
+    kw_str_resp_array(call->out, (size_t)shown * (scores ? 2 : 1));
+    if (shown > 0) write_backwards(&value.content, (size_t)there, (size_t)first, (size_t)last, scores, call->out);
 }
