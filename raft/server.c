@@ -126,20 +126,9 @@ static void on_raft_node_closed(void *ctx) {
     kw_api_close(server->api, on_api_closed, server);
 }
 
-static void on_observer_closed(void *ctx) {
-    ((struct kw_meta_server *)ctx)->observer = NULL;
-}
-
-static void on_failover_closed(void *ctx) {
-    ((struct kw_meta_server *)ctx)->failover = NULL;
-}
-
-static void on_leases_closed(void *ctx) {
-    ((struct kw_meta_server *)ctx)->leases = NULL;
-}
-
-static void on_moves_closed(void *ctx) {
-    ((struct kw_meta_server *)ctx)->moves = NULL;
+/* `ctx` is the address of the pointer to the component that has closed. */
+static void on_component_closed(void *ctx) {
+    *(void **)ctx = NULL;
 }
 
 static void close_all(struct kw_meta_server *server) {
@@ -147,10 +136,10 @@ static void close_all(struct kw_meta_server *server) {
     server->closing = true;
     uv_timer_stop(&server->hand_on);
     kw_api_stop_serving(server->api);
-    kw_observer_close(server->observer, on_observer_closed, server);
-    kw_moves_close(server->moves, on_moves_closed, server);
-    kw_failover_close(server->failover, on_failover_closed, server);
-    kw_leases_close(server->leases, on_leases_closed, server);
+    kw_observer_close(server->observer, on_component_closed, &server->observer);
+    kw_moves_close(server->moves, on_component_closed, &server->moves);
+    kw_failover_close(server->failover, on_component_closed, &server->failover);
+    kw_leases_close(server->leases, on_component_closed, &server->leases);
     kw_raft_node_close(server->raft_node, on_raft_node_closed, server);
 }
 

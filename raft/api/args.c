@@ -10,15 +10,8 @@
 enum { SHOWN_MAX = 128 };
 
 bool kw_api_u64(const struct kw_arg *arg, uint64_t *out) {
-    if (arg->len == 0 || arg->len > 20 || (arg->len > 1 && arg->data[0] == '0')) return false;
-    uint64_t value = 0;
-    for (size_t i = 0; i < arg->len; i++) {
-        unsigned digit = (unsigned)(unsigned char)arg->data[i] - '0';
-        if (digit > 9 || value > (UINT64_MAX - digit) / 10) return false;
-        value = value * 10 + digit;
-    }
-    *out = value;
-    return true;
+    bool leading_zero = arg->len > 1 && arg->data[0] == '0';
+    return !leading_zero && kw_arg_uint(*arg, UINT64_MAX, out);
 }
 
 bool kw_api_int(const struct kw_arg *arg, long long *out) {

@@ -111,7 +111,7 @@ struct kw_api_session {
     const struct kw_api_row *last;
     int resp;
     bool authenticated;
-    bool no_evict, no_touch;
+    bool no_evict;
     bool dirty;
     bool closing;
     bool ending;              /* reads no more requests; closed when all replies are written */

@@ -61,22 +61,16 @@ static void handle_client_setinfo(struct kw_api_call *call) {
     }
 }
 
-static void take_switch(struct kw_api_call *call, bool *into) {
+enum client_flag { NO_EVICT, NO_TOUCH };
+
+static void handle_client_flag(struct kw_api_call *call) {
     bool on = kw_arg_is(&call->argv[2], "on");
     if (!on && !kw_arg_is(&call->argv[2], "off")) {
         kw_api_syntax(call);
         return;
     }
-    *into = on;
+    if (call->row->variant == NO_EVICT) call->session->no_evict = on; /* NO-TOUCH has no effect here */
     kw_str_resp_simple(call->out, "OK");
-}
-
-static void handle_client_no_evict(struct kw_api_call *call) {
-    take_switch(call, &call->session->no_evict);
-}
-
-static void handle_client_no_touch(struct kw_api_call *call) {
-    take_switch(call, &call->session->no_touch);
 }
 
 /* ---- LIST, INFO */
@@ -162,8 +156,8 @@ static const struct kw_api_row rows[] = {
     {"client|id", 2, KW_API_LOCAL, 0, handle_client_id, 0, NULL, NULL},
     {"client|info", 2, KW_API_LOCAL, 0, handle_client_info, 0, NULL, NULL},
     {"client|list", -2, KW_API_LOCAL, 0, handle_client_list, 0, NULL, NULL},
-    {"client|no-evict", 3, KW_API_LOCAL, 0, handle_client_no_evict, 0, NULL, NULL},
-    {"client|no-touch", 3, KW_API_LOCAL, 0, handle_client_no_touch, 0, NULL, NULL},
+    {"client|no-evict", 3, KW_API_LOCAL, 0, handle_client_flag, NO_EVICT, NULL, NULL},
+    {"client|no-touch", 3, KW_API_LOCAL, 0, handle_client_flag, NO_TOUCH, NULL, NULL},
     {"client|setinfo", 4, KW_API_LOCAL, 0, handle_client_setinfo, 0, NULL, NULL},
     {"client|setname", 3, KW_API_LOCAL, 0, handle_client_setname, 0, NULL, NULL},
 };

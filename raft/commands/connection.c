@@ -130,7 +130,7 @@ static void handle_reset(struct kw_api_call *call) {
     kw_api_watch_stop(session);
     session->authenticated = !kw_api_needs_secret(call->api);
     session->resp = 2;
-    session->no_evict = session->no_touch = false;
+    session->no_evict = false;
     kw_free(session->name);
     session->name = NULL;
     kw_str_resp_simple(call->out, "RESET");

@@ -36,15 +36,11 @@ static void drop(struct counts **at) {
     kw_free(one);
 }
 
-static bool is_same(const char *text, const struct kw_arg *word) {
-    return strlen(text) == word->len && memcmp(text, word->data, word->len) == 0;
-}
-
 static void store(struct kw_api *api, const struct kw_arg *args, size_t count) {
     struct counts **at = all_counts(api);
     size_t rows = 0;
     for (; *at; at = &(*at)->next, rows++) {
-        if (!is_same((*at)->id, &args[0]) || !is_same((*at)->worker, &args[1])) continue;
+        if (!kw_arg_equals(args[0], (*at)->id) || !kw_arg_equals(args[1], (*at)->worker)) continue;
         drop(at);
         break;
     }
@@ -62,7 +58,7 @@ static void store(struct kw_api *api, const struct kw_arg *args, size_t count) {
 
 /* Another proxy's, and not from before the families last changed. */
 static bool is_wanted(const struct kw_api *api, const struct counts *one, const struct kw_arg *asker) {
-    return one->families == kw_api_families_version(api) && !is_same(one->id, asker);
+    return one->families == kw_api_families_version(api) && !kw_arg_equals(*asker, one->id);
 }
 
 /* COUNTS id [worker [word ...]]: the words of a worker, in place of those before; without one, those of other proxies.

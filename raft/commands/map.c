@@ -27,35 +27,31 @@ struct picture {
     const struct kw_map *map;
     struct kw_api_range *ranges; /* own */
     size_t range_count;
-    unsigned *slots;    /* own; of each node */
-    unsigned *runs;     /* own; of each node */
-    unsigned *replicas; /* own; of each node */
+    struct node_totals {
+        unsigned slots, runs, replicas;
+    } * totals; /* owned; one per node */
 };
 
 static void picture_init(struct picture *p, const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     *p = (struct picture){.map = map};
     p->ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*p->ranges));
-    p->slots = kw_calloc(map->node_count + 1, sizeof(*p->slots));
-    p->runs = kw_calloc(map->node_count + 1, sizeof(*p->runs));
-    p->replicas = kw_calloc(map->node_count + 1, sizeof(*p->replicas));
+    p->totals = kw_calloc(map->node_count + 1, sizeof(*p->totals));
     p->range_count = kw_api_ranges(map, p->ranges);
     for (size_t i = 0; i < p->range_count; i++) {
         const struct kw_api_range *range = &p->ranges[i];
-        p->runs[range->owner]++;
-        p->slots[range->owner] += (unsigned)(range->last - range->first + 1);
+        p->totals[range->owner].runs++;
+        p->totals[range->owner].slots += (unsigned)(range->last - range->first + 1);
     }
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_map_node *node = &map->nodes[i];
-        if (!node->primary && node->primary_index >= 0) p->replicas[node->primary_index]++;
+        if (!node->primary && node->primary_index >= 0) p->totals[node->primary_index].replicas++;
     }
 }
 
 static void picture_deinit(struct picture *p) {
     kw_free(p->ranges);
-    kw_free(p->slots);
-    kw_free(p->runs);
-    kw_free(p->replicas);
+    kw_free(p->totals);
 }
 
 static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
@@ -69,16 +65,16 @@ static void add_shard(struct kw_api_call *call, const struct picture *p, unsigne
     kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
     kw_str_resp_text(call->out, "slots");
-    kw_str_resp_array(call->out, p->runs[index]);
+    kw_str_resp_array(call->out, p->totals[index].runs);
     for (size_t i = 0; i < p->range_count; i++) {
         if (p->ranges[i].owner != (int)index) continue;
         kw_str_resp_array(call->out, 2);
         kw_str_resp_int(call->out, p->ranges[i].first);
         kw_str_resp_int(call->out, p->ranges[i].last);
     }
-    kw_str_resp_named_int(call->out, "slot_count", p->slots[index]);
+    kw_str_resp_named_int(call->out, "slot_count", p->totals[index].slots);
     kw_str_resp_text(call->out, "replicas");
-    kw_str_resp_array(call->out, p->replicas[index]);
+    kw_str_resp_array(call->out, p->totals[index].replicas);
     for (unsigned i = 0; i < p->map->node_count; i++) {
         if (!is_replica_of(&p->map->nodes[i], index)) continue;
         kw_str_resp_text(call->out, kw_api_node_address(&p->map->nodes[i]).text);
@@ -92,10 +88,10 @@ void kw_api_shards(struct kw_api_call *call) {
     struct picture p;
     size_t shards = 0;
     picture_init(&p, call->api);
-    for (unsigned i = 0; i < p.map->node_count; i++) shards += p.slots[i] > 0;
+    for (unsigned i = 0; i < p.map->node_count; i++) shards += p.totals[i].slots > 0;
     kw_str_resp_array(call->out, shards);
     for (unsigned i = 0; i < p.map->node_count; i++) {
-        if (p.slots[i]) add_shard(call, &p, i);
+        if (p.totals[i].slots) add_shard(call, &p, i);
     }
     picture_deinit(&p);
 }
@@ -137,7 +133,7 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_api_pair_text(call->out, "role", node->primary ? "primary" : "replica");
         kw_api_pair_text(call->out, "primary", has_primary ? p.map->nodes[node->primary_index].id : "");
         kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
-        kw_str_resp_named_int(call->out, "slots", p.slots[i]);
+        kw_str_resp_named_int(call->out, "slots", p.totals[i].slots);
         kw_str_resp_named_int(call->out, "failed", node->failed);
         add_observed(call, p.map, node);
     }
@@ -158,11 +154,11 @@ static void handle_slots(struct kw_api_call *call) {
     for (size_t i = 0; i < p.range_count; i++) {
         const struct kw_api_range *range = &p.ranges[i];
         unsigned owner = (unsigned)range->owner;
-        kw_str_resp_array(call->out, 3 + p.replicas[owner]);
+        kw_str_resp_array(call->out, 3 + p.totals[owner].replicas);
         kw_str_resp_int(call->out, range->first);
         kw_str_resp_int(call->out, range->last);
         add_place(call->out, &p.map->nodes[owner]);
-        for (unsigned n = 0; n < p.map->node_count && p.replicas[owner]; n++) {
+        for (unsigned n = 0; n < p.map->node_count && p.totals[owner].replicas; n++) {
             if (is_replica_of(&p.map->nodes[n], owner)) add_place(call->out, &p.map->nodes[n]);
         }
     }

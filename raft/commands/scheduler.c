@@ -15,15 +15,11 @@ enum {
     QUEUE_BYTES_MAX = 32 * 1024 * 1024,
 };
 
-struct job_list {
-    struct kw_job *first, *last;
-};
-
 struct kw_job_queue {
     struct kw_table_node node;
     struct kw_scheduler *scheduler;
-    struct kw_job_queue *next;
-    struct job_list added, resumed;
+    STAILQ_ENTRY(kw_job_queue) link;
+    STAILQ_HEAD(job_list, kw_job) added, resumed;
     size_t bytes;           /* of all its jobs, waiting or in progress */
     uint64_t in_progress;   /* jobs that have started and not finished */
     uint64_t expected_work; /* per job: the recent maximum, which decays */
@@ -31,20 +27,8 @@ struct kw_job_queue {
     char user[];
 };
 
-static void list_push(struct job_list *list, struct kw_job *job) {
-    job->next = NULL;
-    *(list->first ? &list->last->next : &list->first) = job;
-    list->last = job;
-}
-
-static struct kw_job *list_pop(struct job_list *list) {
-    struct kw_job *job = list->first;
-    if (job) list->first = job->next;
-    return job;
-}
-
 static bool may_start(const struct kw_job_queue *queue) {
-    if (!queue->added.first) return false;
+    if (STAILQ_EMPTY(&queue->added)) return false;
     if (queue->in_progress == 0 || queue->scheduler->draining) return true;
     return (queue->in_progress + 1) * queue->expected_work <= WINDOW_WORK;
 }
@@ -58,24 +42,22 @@ static void wake(struct kw_scheduler *scheduler) {
 
 static void list_if_runnable(struct kw_job_queue *queue) {
     struct kw_scheduler *scheduler = queue->scheduler;
-    if (queue->listed || !(queue->resumed.first || may_start(queue))) return;
+    if (queue->listed || (STAILQ_EMPTY(&queue->resumed) && !may_start(queue))) return;
     queue->listed = true;
-    queue->next = NULL;
-    *(scheduler->first ? &scheduler->last->next : &scheduler->first) = queue;
-    scheduler->last = queue;
+    STAILQ_INSERT_TAIL(&scheduler->runnable, queue, link);
     wake(scheduler);
 }
 
 /* Takes a job from the first queue, which moves to the end. Returns NULL if that queue's window has closed since. */
 static struct kw_job *take_job(struct kw_scheduler *scheduler) {
-    struct kw_job_queue *queue = scheduler->first;
-    struct kw_job *job = list_pop(&queue->resumed);
-    scheduler->first = queue->next;
+    struct kw_job_queue *queue = STAILQ_FIRST(&scheduler->runnable);
+    bool starts = STAILQ_EMPTY(&queue->resumed) && may_start(queue);
+    struct job_list *list = starts ? &queue->added : &queue->resumed;
+    struct kw_job *job = STAILQ_FIRST(list);
+    if (job) STAILQ_REMOVE_HEAD(list, link);
+    STAILQ_REMOVE_HEAD(&scheduler->runnable, link);
     queue->listed = false;
-    if (!job && may_start(queue)) {
-        job = list_pop(&queue->added);
-        queue->in_progress++;
-    }
+    queue->in_progress += starts;
     list_if_runnable(queue);
     return job;
 }
@@ -83,7 +65,8 @@ static struct kw_job *take_job(struct kw_scheduler *scheduler) {
 static void run_jobs(struct kw_scheduler *scheduler) {
     if (scheduler->running) return;
     scheduler->running = true;
-    while (scheduler->first && (scheduler->turn_work < KW_RECIPE_BATCH_WORK || scheduler->draining)) {
+    while (!STAILQ_EMPTY(&scheduler->runnable) &&
+           (scheduler->turn_work < KW_RECIPE_BATCH_WORK || scheduler->draining)) {
         struct kw_job *job = take_job(scheduler);
         if (job) job->run(job->ctx);
     }
@@ -94,11 +77,12 @@ static void on_idle(uv_idle_t *idle) {
     struct kw_scheduler *scheduler = KW_CONTAINER_OF(idle, struct kw_scheduler, idle);
     scheduler->turn_work = 0;
     run_jobs(scheduler);
-    if (!scheduler->first && scheduler->turn_work == 0) uv_idle_stop(idle);
+    if (STAILQ_EMPTY(&scheduler->runnable) && scheduler->turn_work == 0) uv_idle_stop(idle);
 }
 
 void kw_scheduler_init(struct kw_scheduler *scheduler, uv_loop_t *loop) {
     *scheduler = (struct kw_scheduler){0};
+    STAILQ_INIT(&scheduler->runnable);
     uv_idle_init(loop, &scheduler->idle);
 }
 
@@ -119,6 +103,8 @@ static struct kw_job_queue *queue_of(struct kw_scheduler *scheduler, const struc
     if (node) return KW_CONTAINER_OF(node, struct kw_job_queue, node);
     struct kw_job_queue *queue = kw_calloc(1, sizeof(*queue) + user->len);
     queue->scheduler = scheduler;
+    STAILQ_INIT(&queue->added);
+    STAILQ_INIT(&queue->resumed);
     queue->expected_work = INITIAL_WORK;
     memcpy(queue->user, user->data, user->len);
     kw_table_add(&scheduler->queues, &queue->node, queue->user, user->len);
@@ -130,7 +116,7 @@ bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct
     if (queue->bytes >= QUEUE_BYTES_MAX) return false;
     queue->bytes += job->bytes + JOB_OVERHEAD;
     job->queue = queue;
-    list_push(&queue->added, job);
+    STAILQ_INSERT_TAIL(&queue->added, job, link);
     list_if_runnable(queue);
     run_jobs(scheduler);
     return true;
@@ -138,7 +124,7 @@ bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct
 
 void kw_job_resume(struct kw_job *job) {
     struct kw_job_queue *queue = job->queue;
-    list_push(&queue->resumed, job);
+    STAILQ_INSERT_TAIL(&queue->resumed, job, link);
     list_if_runnable(queue);
     run_jobs(queue->scheduler);
 }

@@ -14,6 +14,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "base/arg.h"
@@ -26,15 +27,15 @@ struct kw_job {
     void (*run)(void *ctx); /* called once per kw_job_add or kw_job_resume, possibly before these return */
     void *ctx;
     size_t bytes; /* memory that the request holds */
-    struct kw_job *next;
+    STAILQ_ENTRY(kw_job) link;
     struct kw_job_queue *queue; /* NULL: not added */
 };
 
 struct kw_scheduler {
     uv_idle_t idle; /* the owner closes this handle */
     struct kw_table queues;
-    struct kw_job_queue *first, *last; /* the queues that have a runnable job */
-    uint64_t turn_work;                /* units used in this iteration of the loop */
+    STAILQ_HEAD(, kw_job_queue) runnable; /* the queues that have a runnable job */
+    uint64_t turn_work;                   /* units used in this iteration of the loop */
     bool running, draining;
 };
 

@@ -8,8 +8,7 @@
 #include "raft/failover/cross_slot.h"
 
 bool kw_api_op_runs(const struct kw_ptable_item *item) {
-    static const char ended[] = "move ended";
-    return item->value_len < sizeof(ended) - 1 || memcmp(item->value, ended, sizeof(ended) - 1) != 0;
+    return !kw_starts_with(item->value, item->value_len, "move ended");
 }
 
 unsigned kw_api_op_count(const struct kw_api *api) {

@@ -20,30 +20,21 @@ enum {
 
 /* ---- reading */
 
-static bool find_record(struct kw_api_call *call, struct kw_ptable_item *item, bool *found) {
-    enum kw_meta_table table;
-    if (!kw_api_table_find(call->out, &call->args[0], &table)) return false;
-    const struct kw_arg *key = &call->args[1];
-    *found = kw_ptable_get(kw_api_table(call->api, table), key->data, key->len, item);
-    return true;
-}
+enum field { VALUE, VERSION };
 
+/* GET and VERSION. */
 static void handle_get(struct kw_api_call *call) {
     struct kw_ptable_item item;
-    bool found;
-    if (!find_record(call, &item, &found)) return;
-    if (found) {
+    enum kw_meta_table table;
+    if (!kw_api_table_find(call->out, &call->args[0], &table)) return;
+    bool found = kw_ptable_get(kw_api_table(call->api, table), call->args[1].data, call->args[1].len, &item);
+    if (call->row->variant == VERSION) {
+        kw_str_resp_int(call->out, found ? (long long)item.version : 0);
+    } else if (found) {
         kw_str_resp_bulk(call->out, item.value, item.value_len);
     } else {
         kw_str_resp_null(call->out, call->resp);
     }
-}
-
-static void handle_version(struct kw_api_call *call) {
-    struct kw_ptable_item item;
-    bool found;
-    if (!find_record(call, &item, &found)) return;
-    kw_str_resp_int(call->out, found ? (long long)item.version : 0);
 }
 
 static void handle_count(struct kw_api_call *call) {
@@ -195,11 +186,11 @@ static void handle_group(struct kw_api_call *call) {
 static const struct kw_api_row rows[] = {
     {"keyway|count", 3, KW_API_READ, 0, handle_count, 0, "<table>", "Return the number of records in a table."},
     {"keyway|delete", -4, KW_API_WRITE, 0, handle_delete, 0, "<table> <key> [EXPECT <version>]", "Delete a record."},
-    {"keyway|get", 4, KW_API_READ, 0, handle_get, 0, "<table> <key>", "Return a record's value."},
+    {"keyway|get", 4, KW_API_READ, 0, handle_get, VALUE, "<table> <key>", "Return a record's value."},
     {"keyway|group", -6, KW_API_WRITE, 0, handle_group, 0, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Apply several writes atomically."},
     {"keyway|put", -5, KW_API_WRITE, 0, handle_put, 0, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
     {"keyway|scan", -4, KW_API_READ, 0, handle_scan, 0, "<table> <cursor> [COUNT <n>]", "Iterate over a table, returning the key, value and version of each record."},
-    {"keyway|version", 4, KW_API_READ, 0, handle_version, 0, "<table> <key>", "Return a record's version, or 0 if the record does not exist."},
+    {"keyway|version", 4, KW_API_READ, 0, handle_get, VERSION, "<table> <key>", "Return a record's version, or 0 if the record does not exist."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_tables_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
