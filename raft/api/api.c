@@ -5,9 +5,7 @@
  */
 #include "raft/api/api.h"
 
-#include <errno.h>
 #include <stdio.h>
-#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"

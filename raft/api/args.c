@@ -2,8 +2,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/base.h"
-#include "base/error.h"
 #include "base/secret.h"
 #include "raft/api/api_internal.h"
 

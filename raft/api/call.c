@@ -9,8 +9,6 @@
  */
 #include <string.h>
 
-#include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/hash.h"

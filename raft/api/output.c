@@ -5,7 +5,6 @@
  * read from; one with more than KW_API_OUTPUT_MAX is closed. A backup may be
  * longer than that: it is sent piece by piece.
  */
-#include <string.h>
 
 #include "base/log.h"
 #include "raft/api/api_internal.h"

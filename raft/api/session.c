@@ -9,7 +9,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/warning.h"

@@ -12,7 +12,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 
 #include "base/hash.h"
 #include "cluster/failover/operation.h"

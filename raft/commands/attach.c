@@ -3,7 +3,6 @@
  * or forgets it. ATTACH makes the first map from the text of CLUSTER NODES; the
  * observer keeps it up to date. Each error says what to do.
  */
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

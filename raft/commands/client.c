@@ -1,12 +1,10 @@
 /* CLIENT: names and the list of connections, in the form of Redis 7.0. */
 #include <netinet/in.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/net/address.h"
-#include "base/warning.h"
 #include "raft/commands/connection.h"
 #include "raft/commands/features.h"
 

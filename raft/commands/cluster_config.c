@@ -9,9 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "base/glob.h"
-#include "base/secret.h"
 #include "raft/commands/features.h"
 
 /* ---- who has it */

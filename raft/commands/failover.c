@@ -1,8 +1,6 @@
 /* KEYWAY FAILOVER, for people; KEYWAY VOTE, by which metadata nodes tell the leader what they see. */
-#include <string.h>
 
 #include "base/base.h"
-#include "base/error.h"
 #include "raft/commands/features.h"
 
 /* VOTE id text */

@@ -2,11 +2,9 @@
  * KEYWAY FAMILY COUNTS: what the workers of all proxies count about families, so that any proxy can tell the sum. Only
  * the leader has it, in its memory: a worker says it again every few seconds, also to a new leader.
  */
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
 

@@ -5,7 +5,6 @@
 #include "raft/commands/health.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

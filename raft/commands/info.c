@@ -2,7 +2,6 @@
  * INFO in Redis's form: what this process is, who is connected, and all that
  * the replica counts. Answered from this node's own state, on any node.
  */
-#include <stdio.h>
 #include <string.h>
 #include <sys/utsname.h>
 #include <unistd.h>

@@ -1,5 +1,4 @@
 /* LOCK INFO, LOCK LIST, SESSION LIST and KEYWAY HOLDERS. These are linearizable reads, which only the leader serves. */
-#include <stdio.h>
 
 #include "base/base.h"
 #include "raft/commands/features.h"

@@ -1,6 +1,4 @@
 /* KEYWAY SHARDS, NODES, SLOTS and MAP: the cluster map, for people and for programs. */
-#include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

@@ -1,5 +1,4 @@
 /* KEYWAY META LIST, ADD, REMOVE and TRANSFER: who the metadata nodes are. */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"

@@ -6,7 +6,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/commands/features.h"

@@ -4,12 +4,10 @@
  * leader knows, by its own clock, when each proxy was last heard; after 30 s of silence it deletes the record. A new
  * leader counts from the start of its leadership.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "base/table.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"

@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/error.h"
 #include "base/table.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"

@@ -1,10 +1,9 @@
 /* KEYWAY STATUS and OPS: this node's role and counts, and the operations that are running. */
-#include <stdio.h>
 
+#include "raft/commands/status.h"
 #include "base/base.h"
 #include "raft/commands/features.h"
 #include "raft/commands/health.h"
-#include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
 
 bool kw_api_op_runs(const struct kw_ptable_item *item) {

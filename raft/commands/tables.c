@@ -2,11 +2,7 @@
  * KEYWAY GET, VERSION, COUNT, SCAN, PUT and DELETE: the tables of the
  * replicated state, record by record. KEYWAY GROUP: several writes, all or none.
  */
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/commands/features.h"

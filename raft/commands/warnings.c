@@ -6,7 +6,6 @@
  * What is not known yet is no fault. Nor is it one of a replica that its primary is down: the failover will say.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/clock.h"
 #include "cluster/failover/operation.h"
 #include "cluster/topology/lock_module.h"

@@ -4,7 +4,6 @@
  */
 #include <string.h>
 
-#include "base/base.h"
 #include "base/error.h"
 #include "raft/state/record.h"
 

@@ -14,7 +14,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "raft/state/map_internal.h"
 

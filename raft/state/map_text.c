@@ -3,7 +3,6 @@
  * the parser of nodes' views can read maps as well.
  */
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "raft/state/map.h"

@@ -1,8 +1,6 @@
 /* u16 mask, then each number in groups of seven bits, the lowest first; the top bit says that more follow. */
 #include "raft/state/numbers.h"
 
-#include "base/base.h"
-
 enum { GROUP_BITS = 7, GROUP_MASK = 127, MORE = 128, GROUPS_MAX = 10, MASK_SIZE = 2 };
 
 static size_t write_number(unsigned char *at, uint64_t value) {

@@ -11,8 +11,6 @@
  */
 #include "raft/state/state.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"

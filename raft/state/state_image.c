@@ -12,11 +12,9 @@
  * Loading builds a state beside the present one and puts it in its place at
  * the end, so that a failure changes nothing.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/error.h"
 #include "raft/state/bytes.h"
 #include "raft/state/hash.h"

@@ -5,7 +5,6 @@
  * header. Loading checks all that the operations rely on: each key is there
  * once and in its bucket, and each large page is referred to once.
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/error.h"
 
 enum { PORT_MAX = 65535, QUOTED_MAX = 80 };

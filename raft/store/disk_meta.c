@@ -13,15 +13,11 @@
  * of the configuration, its length, the configuration. libraft silently uses an
  * older snapshot when it cannot read the newest.
  */
-#include <errno.h>
-#include <fcntl.h>
-#include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 
 #include "base/crc32.h"
 #include "base/error.h"
-#include "base/log.h"
 #include "raft/state/bytes.h"
 #include "raft/store/disk_internal.h"
 

@@ -14,7 +14,6 @@
  *     other entries later.
  */
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

@@ -3,8 +3,6 @@
  * still fit, and leadership is transferred; when that space is used up too, the node ends before a write fails. When
  * there is room again the reserve is made anew.
  */
-#include "base/base.h"
-#include "base/error.h"
 #include "base/log.h"
 #include "raft/store/node_internal.h"
 

@@ -6,7 +6,6 @@
  * would lack what was not applied), and the process is asked to end.
  */
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"

@@ -7,7 +7,6 @@
  * What can fail: a member is away, then it stays as it is until that one is back or removed; an older version joins
  * later: it cannot read what it is sent, and ends with a message.
  */
-#include "base/error.h"
 #include "base/log.h"
 #include "raft/store/node_internal.h"
 

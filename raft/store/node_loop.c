@@ -10,7 +10,6 @@
  */
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/log.h"
 #include "raft/store/node_internal.h"
 
 enum { SECOND_MS = 1000 };

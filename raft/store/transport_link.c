@@ -3,7 +3,6 @@
  * on; all bytes after the handshake are still in the kernel. If it fails, socket and timer close. The frames are small
  * and the socket is new, so each leaves in one write or the link fails.
  */
-#include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>

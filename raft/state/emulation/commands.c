@@ -4,7 +4,6 @@
  */
 #include <limits.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "raft/state/emulation/internal.h"

@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/base.h"
 #include "raft/state/emulation/internal.h"
 
 enum { DEPTH_MAX = 32 };

@@ -11,7 +11,6 @@
  */
 #include <lauxlib.h>
 #include <lua.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"

@@ -1,5 +1,4 @@
 /* Commands about hashes, whose values are integers here, and sorted sets. Errors are in the words of Redis 7.0. */
-#include <limits.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
