@@ -73,7 +73,7 @@ static void on_heartbeat(uv_timer_t *timer) {
     if (api->raft_node && api->watcher_count) kw_api_watch_alive(api);
 }
 
-static void take_connection(uv_stream_t *listener, int status, bool tls) {
+static void on_connection(uv_stream_t *listener, int status) {
     struct kw_api *api = listener->data;
     if (status < 0) {
         kw_trouble("clients", 1,
@@ -82,15 +82,7 @@ static void take_connection(uv_stream_t *listener, int status, bool tls) {
                    uv_strerror(status));
         return;
     }
-    kw_api_accept(api, listener, tls);
-}
-
-static void on_plain_connection(uv_stream_t *listener, int status) {
-    take_connection(listener, status, false);
-}
-
-static void on_tls_connection(uv_stream_t *listener, int status) {
-    take_connection(listener, status, true);
+    kw_api_accept(api, listener, (uv_tcp_t *)listener >= api->listeners + api->plain_listener_count);
 }
 
 void kw_api_role(struct kw_api *api) {
@@ -104,7 +96,7 @@ void kw_api_role(struct kw_api *api) {
 
 /* ---- opening */
 
-static int listen_on(struct kw_api *api, int fd, uv_connection_cb on_connection) {
+static int listen_on(struct kw_api *api, int fd) {
     uv_tcp_t *tcp = &api->listeners[api->listener_count++];
     uv_tcp_init(api->loop, tcp);
     tcp->data = api;
@@ -116,14 +108,14 @@ static int listen_on(struct kw_api *api, int fd, uv_connection_cb on_connection)
     return uv_listen((uv_stream_t *)tcp, BACKLOG, on_connection);
 }
 
-static int open_port(struct kw_api *api, long long port, uv_connection_cb on_connection, char *why, size_t why_size) {
+static int open_port(struct kw_api *api, long long port, char *why, size_t why_size) {
     const struct kw_meta_settings *settings = api->options.settings;
     int fds[KW_BIND_MAX];
     int err = 0;
     if (port == 0) return 0;
     int count = kw_bind_open(fds, settings->bind, (unsigned)port, BACKLOG, why, why_size);
     for (int i = 0; i < count; i++) {
-        int rc = listen_on(api, fds[i], on_connection);
+        int rc = listen_on(api, fds[i]);
         if (rc) err = rc;
     }
     if (count < 0) return count;
@@ -163,8 +155,9 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     TAILQ_INIT(&api->sessions);
     open_features(api);
     *out = api;
-    int err = open_port(api, options->settings->port, on_plain_connection, why, why_size);
-    return err ? err : open_port(api, options->settings->tls.port, on_tls_connection, why, why_size);
+    int err = open_port(api, options->settings->port, why, why_size);
+    api->plain_listener_count = api->listener_count;
+    return err ? err : open_port(api, options->settings->tls.port, why, why_size);
 }
 
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,

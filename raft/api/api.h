@@ -6,9 +6,7 @@
 #ifndef KW_RAFT_API_API_H
 #define KW_RAFT_API_API_H
 
-#include <stdbool.h>
 #include <stddef.h>
-#include <stdint.h>
 #include <uv.h>
 
 #include "base/config/config.h"

@@ -37,6 +37,10 @@ bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64
     return kw_api_u64(arg, value) || KW_API_REJECT(call->out, "ERR value is not an integer or out of range");
 }
 
+bool kw_api_parse_number(struct kw_api_call *call, size_t index, uint64_t max, uint64_t *value) {
+    return (kw_api_u64(&call->args[index], value) && *value <= max) || kw_api_syntax(call);
+}
+
 bool kw_api_parse_flag(struct kw_api_call *call, size_t at, const char *keyword, bool *given) {
     *given = call->arg_count == at + 1 && kw_arg_is(&call->args[at], keyword);
     return call->arg_count == at + *given || kw_api_syntax(call);

@@ -188,8 +188,8 @@ struct kw_api_call {
 
 struct kw_api {
     uv_loop_t *loop;
-    uv_tcp_t listeners[2 * KW_BIND_MAX]; /* of port and tls-port */
-    unsigned listener_count;
+    uv_tcp_t listeners[2 * KW_BIND_MAX]; /* of port, then of tls-port */
+    unsigned listener_count, plain_listener_count;
     uv_prepare_t flush;
     uv_idle_t awake; /* active: the loop must not block, something is to be written */
     uv_timer_t tick, heartbeat;
@@ -306,6 +306,8 @@ bool kw_api_int(const struct kw_arg *arg, long long *out);
 bool kw_api_u64(const struct kw_arg *arg, uint64_t *out);
 bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]);
 bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64_t *value);
+/* Parses call->args[index] as a number up to `max`. Any other value is a syntax error. */
+bool kw_api_parse_number(struct kw_api_call *call, size_t index, uint64_t max, uint64_t *value);
 /* Parses an optional `keyword` as the last argument, at index `at`. */
 bool kw_api_parse_flag(struct kw_api_call *call, size_t at, const char *keyword, bool *given);
 /* Parses [EXPECT version|ABSENT]. */

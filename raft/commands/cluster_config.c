@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "raft/commands/features.h"
+#include "raft/state/bytes.h"
 
 /* ---- who has it */
 
@@ -81,9 +82,7 @@ static bool matches_any(const struct kw_api_call *call, const struct kw_ptable_i
 
 static int by_key(const void *a, const void *b) {
     const struct kw_ptable_item *one = a, *two = b;
-    size_t least = one->key_len < two->key_len ? one->key_len : two->key_len;
-    int cmp = memcmp(one->key, two->key, least);
-    return cmp ? cmp : (one->key_len > two->key_len) - (one->key_len < two->key_len);
+    return kw_bytes_compare(one->key, one->key_len, two->key, two->key_len);
 }
 
 static bool is_literal(const struct kw_arg *pattern) {

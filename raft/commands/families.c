@@ -17,6 +17,7 @@
 #include "base/base.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
+#include "raft/state/bytes.h"
 
 enum { ABANDONED_MS = 5000 };
 
@@ -57,16 +58,13 @@ static bool next_silent(const struct kw_api *api, uint64_t *cursor, struct kw_pt
     return false;
 }
 
-static bool is_same(const struct kw_arg *a, const void *bytes, size_t len) {
-    return a->len == len && memcmp(a->data, bytes, len) == 0;
-}
-
 void kw_api_families_found(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address) {
     struct kw_ptable_item item;
     struct kw_arg other;
     uint64_t cursor = 0;
     while (next_silent(api, &cursor, &item, &other)) {
-        if (!is_same(id, other.data, other.len) && !(address && is_same(address, item.value, item.value_len))) continue;
+        bool same_address = address && kw_bytes_equal(address, item.value, item.value_len);
+        if (!kw_bytes_equal(id, other.data, other.len) && !same_address) continue;
         kw_api_discard(api, KW_META_FAMILIES, (struct kw_arg){item.key, item.key_len}, item.version);
     }
 }

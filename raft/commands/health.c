@@ -147,10 +147,8 @@ static void handle_check(struct kw_api_call *call) {
 /* ACCESS id count text */
 static void handle_access(struct kw_api_call *call) {
     uint64_t voter, count;
-    if (!kw_api_u64(&call->args[0], &voter) || !kw_api_u64(&call->args[1], &count) || count > KW_TOPO_NODES_MAX) {
-        kw_api_syntax(call);
+    if (!kw_api_parse_number(call, 0, UINT64_MAX, &voter) || !kw_api_parse_number(call, 1, KW_TOPO_NODES_MAX, &count))
         return;
-    }
     kw_failover_report_access(call->api->failover, voter, (unsigned)count, &call->args[2]);
     kw_str_resp_simple(call->out, "OK");
 }

@@ -7,10 +7,6 @@ static const char *flag_of(const struct kw_api_row *row) {
     return row->kind == KW_API_WRITE ? "write" : row->kind == KW_API_READ ? "readonly" : "fast";
 }
 
-static bool is_top(const struct kw_api_row *row) {
-    return strchr(row->name, '|') == NULL;
-}
-
 static void describe(struct kw_str *out, int resp, const struct kw_api_row *row) {
     kw_str_resp_array(out, 10);
     kw_str_resp_text(out, row->name);
@@ -22,22 +18,23 @@ static void describe(struct kw_str *out, int resp, const struct kw_api_row *row)
     for (int i = 0; i < 3; i++) kw_str_resp_array(out, 0);
 }
 
-static size_t top_count(const struct kw_api_commands *table) {
-    size_t count = 0;
-    for (size_t i = 0; i < table->count; i++) count += is_top(&table->rows[i]);
-    return count;
-}
+enum listing { DETAILS, NAMES, COUNT };
 
+/* COMMAND, COMMAND LIST and COMMAND COUNT. They omit subcommands. */
 static void handle_command(struct kw_api_call *call) {
     const struct kw_api_commands *table = &call->api->table;
-    kw_str_resp_array(call->out, top_count(table));
-    for (size_t i = 0; i < table->count; i++) {
-        if (is_top(&table->rows[i])) describe(call->out, call->resp, &table->rows[i]);
+    struct kw_api_list list = {0};
+    for (const struct kw_api_row *row = table->rows; row < table->rows + table->count; row++) {
+        if (strchr(row->name, '|')) continue;
+        if (call->row->variant == DETAILS) describe(&list.items, call->resp, row);
+        if (call->row->variant == NAMES) kw_str_resp_text(&list.items, row->name);
+        list.count++;
     }
-}
-
-static void handle_command_count(struct kw_api_call *call) {
-    kw_str_resp_int(call->out, (long long)top_count(&call->api->table));
+    if (call->row->variant == COUNT) {
+        kw_str_resp_int(call->out, (long long)list.count);
+    } else {
+        kw_api_list_write(&list, call->out);
+    }
 }
 
 /* Nothing to tell that COMMAND does not: clients take an empty map for "no documentation". */
@@ -58,14 +55,6 @@ static void handle_command_info(struct kw_api_call *call) {
         } else {
             kw_str_resp_null_array(call->out, call->resp);
         }
-    }
-}
-
-static void handle_command_list(struct kw_api_call *call) {
-    const struct kw_api_commands *table = &call->api->table;
-    kw_str_resp_array(call->out, top_count(table));
-    for (size_t i = 0; i < table->count; i++) {
-        if (is_top(&table->rows[i])) kw_str_resp_text(call->out, table->rows[i].name);
     }
 }
 
@@ -115,11 +104,11 @@ static void handle_help(struct kw_api_call *call) {
 
 /* clang-format off */
 static const struct kw_api_row rows[] = {
-    {"command", -1, KW_API_LOCAL, KW_API_PARENT, handle_command, 0, NULL, NULL},
-    {"command|count", 2, KW_API_LOCAL, 0, handle_command_count, 0, NULL, NULL},
+    {"command", -1, KW_API_LOCAL, KW_API_PARENT, handle_command, DETAILS, NULL, NULL},
+    {"command|count", 2, KW_API_LOCAL, 0, handle_command, COUNT, NULL, NULL},
     {"command|docs", -2, KW_API_LOCAL, 0, handle_command_docs, 0, NULL, NULL},
-    {"command|info", -2, KW_API_LOCAL, 0, handle_command_info, 0, NULL, NULL},
-    {"command|list", -2, KW_API_LOCAL, 0, handle_command_list, 0, NULL, NULL},
+    {"command|info", -2, KW_API_LOCAL, 0, handle_command_info, DETAILS, NULL, NULL},
+    {"command|list", -2, KW_API_LOCAL, 0, handle_command, NAMES, NULL, NULL},
     {"keyway", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|help", 2, KW_API_LOCAL, 0, handle_help, 0, "", "Print this help."},
     {"lock|help", 2, KW_API_LOCAL, 0, handle_help, 0, "", "Print this help."},

@@ -21,18 +21,24 @@ enum {
 
 #define DAY_MS UINT64_C(86400000)
 
-/* Options with a number, and its bounds. */
-static const struct number {
+#define AT(member) offsetof(struct kw_lock_request, member)
+/* SESSION is last, because it also describes the first argument of SESSION KEEP and CLOSE. */
+static const struct option {
     const char *word;
     unsigned option;
-    size_t member;
+    size_t member; /* where its number goes, if it takes one */
     uint64_t least, most;
-} numbers[] = {
-    {"px", PX, offsetof(struct kw_lock_request, ttl_ms), 1, 366 * DAY_MS},
-    {"wait", WAIT, offsetof(struct kw_lock_request, wait_ms), 0, DAY_MS},
-    {"limit", LIMIT, offsetof(struct kw_lock_request, limit), 1, 1000000},
-    {"session", SESSION, offsetof(struct kw_lock_request, session), 1, UINT64_C(1) << 53},
+} options[] = {
+    {"owner", OWNER, 0, 0, 0},
+    {"req", REQ, 0, 0, 0},
+    {"shared", SHARED, 0, 0, 0},
+    {"all", ALL, 0, 0, 0},
+    {"px", PX, AT(ttl_ms), 1, 366 * DAY_MS},
+    {"wait", WAIT, AT(wait_ms), 0, DAY_MS},
+    {"limit", LIMIT, AT(limit), 1, 1000000},
+    {"session", SESSION, AT(session), 1, UINT64_C(1) << 53},
 };
+#undef AT
 
 static const struct command {
     unsigned options, needed;
@@ -51,11 +57,6 @@ static const struct command {
 
 /* ---- names ---- */
 
-static int compare(const struct kw_arg *a, const struct kw_arg *b) {
-    int order = memcmp(a->data, b->data, a->len < b->len ? a->len : b->len);
-    return order ? order : (a->len > b->len) - (a->len < b->len);
-}
-
 /* Keeps them sorted: the same locks are the same request, in whatever order they are named. */
 static bool add_name(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *name) {
     unsigned at = request->name_count;
@@ -65,8 +66,10 @@ static bool add_name(struct kw_str *out, struct kw_lock_request *request, const 
     if (at == KW_LOCK_NAMES_MAX) {
         return KW_API_REJECT(out, "ERR a command is limited to %d locks", KW_LOCK_NAMES_MAX);
     }
-    for (; at > 0 && compare(&request->names[at - 1], name) >= 0; at--) {
-        if (compare(&request->names[at - 1], name) == 0) return KW_API_REJECT(out, "ERR duplicate lock name");
+    for (; at > 0; at--) {
+        int order = kw_bytes_compare(request->names[at - 1].data, request->names[at - 1].len, name->data, name->len);
+        if (order < 0) break;
+        if (order == 0) return KW_API_REJECT(out, "ERR duplicate lock name");
         request->names[at] = request->names[at - 1];
     }
     request->names[at] = *name;
@@ -85,7 +88,7 @@ static size_t take_names(struct kw_str *out, struct kw_lock_request *request, co
 
 /* ---- options ---- */
 
-static bool take_number(struct kw_str *out, struct kw_lock_request *request, const struct number *row,
+static bool take_number(struct kw_str *out, struct kw_lock_request *request, const struct option *row,
                         const struct kw_arg *arg) {
     uint64_t value;
     if (!kw_api_u64(arg, &value) || value < row->least || value > row->most) {
@@ -102,44 +105,35 @@ static bool take_text(struct kw_str *out, struct kw_arg *to, const char *what, s
     return KW_API_REJECT(out, "ERR the %s must be 1 to %zu bytes long", what, most);
 }
 
-/* The option that a word is, 0 for none. */
-static unsigned option_of(const struct kw_arg *word) {
-    static const struct {
-        const char *word;
-        unsigned option;
-    } others[] = {{"owner", OWNER}, {"req", REQ}, {"shared", SHARED}, {"all", ALL}};
-    for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) {
-        if (kw_arg_is(word, others[i].word)) return others[i].option;
+/* Returns NULL if the word is not an option. */
+static const struct option *find_option(const struct kw_arg *word) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(options); i++) {
+        if (kw_arg_is(word, options[i].word)) return &options[i];
     }
-    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
-        if (kw_arg_is(word, numbers[i].word)) return numbers[i].option;
-    }
-    return 0;
+    return NULL;
 }
 
 /* False after an error was written. `value` is the word behind the option. */
-static bool take_option(struct kw_str *out, struct kw_api_lock_words *words, unsigned option,
+static bool take_option(struct kw_str *out, struct kw_api_lock_words *words, const struct option *row,
                         const struct kw_arg *value) {
-    switch (option) {
+    switch (row->option) {
     case SHARED: words->request.kind = KW_LOCK_SHARED; return true;
     case ALL: words->request.all = 1; return true;
     case OWNER: return take_text(out, &words->request.owner, "owner", KW_LOCK_OWNER_MAX, value);
     case REQ: return take_text(out, &words->req, "REQ ID", REQ_MAX, value);
-    default: break;
+    default: return take_number(out, &words->request, row, value);
     }
-    const struct number *row = numbers;
-    while (row->option != option) row++;
-    return take_number(out, &words->request, row, value);
 }
 
 static bool take_options(struct kw_str *out, const struct command *command, const struct kw_arg *args, size_t count,
                          struct kw_api_lock_words *words, unsigned *given) {
     for (size_t at = 0; at < count; at++) {
-        unsigned option = option_of(&args[at]) & command->options & ~*given;
+        const struct option *row = find_option(&args[at]);
+        unsigned option = row ? row->option & command->options & ~*given : 0;
         bool alone = option & (SHARED | ALL);
         if (option == 0 || (!alone && at + 1 == count)) return KW_API_REJECT(out, "ERR syntax error");
         *given |= option;
-        if (!take_option(out, words, option, alone ? NULL : &args[++at])) return false;
+        if (!take_option(out, words, row, alone ? NULL : &args[++at])) return false;
     }
     return true;
 }
@@ -166,7 +160,7 @@ bool kw_api_lock_read(struct kw_str *out, enum kw_lock_op op, const struct kw_ar
         used = take_names(out, &words->request, args, count);
         if (used == 0) return false;
     } else if (op != KW_SESSION_OPEN) {
-        if (!take_number(out, &words->request, &numbers[KW_ARRAY_LEN(numbers) - 1], &args[used++])) return false;
+        if (!take_number(out, &words->request, &options[KW_ARRAY_LEN(options) - 1], &args[used++])) return false;
     }
     return take_options(out, command, args + used, count - used, words, &given) &&
            judge(out, op, &words->request, given);

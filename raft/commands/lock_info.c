@@ -63,10 +63,7 @@ static void handle_lock_holders(struct kw_api_call *call) {
     bool holds = false;
     struct kw_lock lock;
     struct kw_claim claim;
-    if (!kw_api_u64(&call->args[1], &token)) {
-        kw_api_syntax(call);
-        return;
-    }
+    if (!kw_api_parse_number(call, 1, UINT64_MAX, &token)) return;
     (void)kw_lock_read(state, &call->args[0], &lock); /* a lock that does not exist has no holders */
     for (uint64_t id = lock.first_holder; count < lock.holders && kw_claim_read(state, id, &claim); id = claim.next) {
         if (count < LISTED_MAX) tokens[count] = claim.token;

@@ -292,12 +292,8 @@ static void handle_reshard(struct kw_api_call *call) {
 /* TOGETHER slot anchor */
 static void handle_together(struct kw_api_call *call) {
     uint64_t slot, anchor;
-    if (!is_new(call)) return;
-    if (!kw_api_u64(&call->args[0], &slot) || !kw_api_u64(&call->args[1], &anchor) ||
-        (slot | anchor) >= KW_SLOT_COUNT) {
-        kw_api_syntax(call);
-        return;
-    }
+    if (!is_new(call) || !kw_api_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
+    if (!kw_api_parse_number(call, 1, KW_SLOT_COUNT - 1, &anchor)) return;
     struct kw_str obstacle = {0};
     if (call->api->options.settings->failover && !is_denied(call->api, &obstacle))
         kw_moves_hear_meeting(call->api->moves, (unsigned)slot, (unsigned)anchor);
@@ -308,12 +304,9 @@ static void handle_together(struct kw_api_call *call) {
 /* PACE p99-us quiet-us waiting-percent */
 static void handle_pace(struct kw_api_call *call) {
     struct kw_pace_report report;
-    if (!is_new(call)) return;
-    if (!kw_api_u64(&call->args[0], &report.p99_us) || !kw_api_u64(&call->args[1], &report.quiet_us) ||
-        !kw_api_u64(&call->args[2], &report.waiting_percent)) {
-        kw_api_syntax(call);
-        return;
-    }
+    if (!is_new(call) || !kw_api_parse_number(call, 0, UINT64_MAX, &report.p99_us)) return;
+    if (!kw_api_parse_number(call, 1, UINT64_MAX, &report.quiet_us)) return;
+    if (!kw_api_parse_number(call, 2, UINT64_MAX, &report.waiting_percent)) return;
     kw_moves_hear_latency(call->api->moves, &report);
     kw_str_resp_simple(call->out, "OK");
 }

@@ -11,6 +11,7 @@
 #include "base/table.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
+#include "raft/state/bytes.h"
 
 enum { SILENCE_MAX_MS = 30 * 1000, LATELY_MS = 7 * 1000, DELETES_A_TICK = 256, TEXT_MAX = 256 };
 
@@ -72,10 +73,8 @@ static const struct heard *successor(const struct kw_api *api, const struct kw_p
     while (kw_ptable_next(table, &cursor, &other)) {
         struct kw_arg its = kw_api_proxy_address(&other);
         const struct heard *one = heard_find(api, other.key, other.key_len);
-        if (one && one != own && one->spoke && (!own || one->at_ms > own->at_ms) && its.len == address.len &&
-            memcmp(its.data, address.data, its.len) == 0) {
-            return one;
-        }
+        if (!one || one == own || !one->spoke || (own && one->at_ms <= own->at_ms)) continue;
+        if (kw_bytes_equal(&address, its.data, its.len)) return one;
     }
     return NULL;
 }
@@ -263,7 +262,7 @@ static void handle_proxy_register(struct kw_api_call *call) {
     one->spoke = true;
     bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
     if (!known) kw_api_families_found(api, id, &call->args[1]);
-    if (known && item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0) {
+    if (known && kw_bytes_equal(&whole, item.value, item.value_len)) {
         kw_str_resp_simple(call->out, "OK");
     } else {
         struct kw_record record = kw_api_record(KW_META_PROXIES, *id, &whole, KW_EXPECT_ANY);

@@ -64,18 +64,13 @@ static bool find_text(const struct kw_api *api, const struct kw_arg *sha1, struc
 
 /* ---- GET */
 
-static void on_ordered(void *ctx, int code, const struct kw_meta_result *result) {
-    struct kw_api_pending *pending = ctx;
+static void answer_script(struct kw_api_pending *pending, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_ptable_item item;
-    (void)result;
-    if (pending->session && code) {
-        kw_api_outcome(pending->api, &pending->reply, code);
-    } else if (pending->session && find_text(pending->api, &pending->argv[0], &item)) {
+    if (find_text(pending->api, &pending->argv[0], &item)) {
         kw_str_resp_bulk(&pending->reply, item.value, item.value_len);
     } else {
         kw_str_resp_null(&pending->reply, pending->resp);
     }
-    kw_api_pending_done(pending);
 }
 
 /*
@@ -85,7 +80,8 @@ static void on_ordered(void *ctx, int code, const struct kw_meta_result *result)
 static void handle_scripts_get(struct kw_api_call *call) {
     struct kw_record nothing = {.type = KW_RECORD_NOP};
     call->pending = kw_api_pending_new(call->session, call->args, 1);
-    kw_api_submit_for(call->pending, &nothing, on_ordered);
+    call->pending->answer = answer_script;
+    kw_api_submit_for(call->pending, &nothing, kw_api_on_submitted);
 }
 
 /* ---- FLUSH */
@@ -110,15 +106,11 @@ static void on_flushed(void *ctx, int code, const struct kw_meta_result *result)
     struct kw_api_pending *pending = ctx;
     struct kw_api *api = pending->api;
     if (code || !pending->session) {
-        if (pending->session) kw_api_outcome(api, &pending->reply, code);
-        kw_api_pending_done(pending);
+        kw_api_on_submitted(pending, code, result);
         return;
     }
-    struct flush *one = kw_calloc(1, sizeof(*one));
-    one->pending = pending;
-    one->version = result->version;
-    one->due_ms = uv_now(api->loop) + FLUSH_MS;
-    one->next = state_of(api)->flushes;
+    struct flush *one = kw_malloc(sizeof(*one));
+    *one = (struct flush){state_of(api)->flushes, pending, result->version, uv_now(api->loop) + FLUSH_MS};
     state_of(api)->flushes = one;
     if (api->raft_node) settle(api, false);
 }

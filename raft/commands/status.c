@@ -23,13 +23,12 @@ static void status_cluster(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     const struct kw_map *map = kw_meta_state_map(state);
     long long shards = 0, slots = 0;
-    unsigned char owns[KW_TOPO_NODES_MAX] = {0};
+    bool owns[KW_TOPO_NODES_MAX] = {0};
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = map->owner[slot];
-        if (owner < 0) continue;
-        slots++;
-        if (owner >= KW_TOPO_NODES_MAX || owns[owner]) continue;
-        owns[owner] = 1;
+        slots += owner >= 0;
+        if (owner < 0 || owner >= KW_TOPO_NODES_MAX || owns[owner]) continue;
+        owns[owner] = true;
         shards++;
     }
     kw_str_resp_named_int(call->out, "map_version", (long long)map->version);

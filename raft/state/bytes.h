@@ -11,6 +11,7 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "base/arg.h"
 #include "base/str.h"
 
 static inline uint64_t kw_bytes_get(const void *bytes, unsigned size) {
@@ -51,6 +52,16 @@ static inline void kw_put32(void *bytes, uint32_t value) {
 
 static inline void kw_put64(void *bytes, uint64_t value) {
     kw_bytes_put(bytes, 8, value);
+}
+
+/* Compares byte strings lexicographically, like memcmp. An empty one may be NULL. */
+static inline int kw_bytes_compare(const void *a, size_t a_len, const void *b, size_t b_len) {
+    int order = a_len && b_len ? memcmp(a, b, a_len < b_len ? a_len : b_len) : 0;
+    return order ? order : (a_len > b_len) - (a_len < b_len);
+}
+
+static inline bool kw_bytes_equal(const struct kw_arg *a, const void *b, size_t b_len) {
+    return a->len == b_len && (b_len == 0 || memcmp(a->data, b, b_len) == 0);
 }
 
 /* Appends a number of `size` bytes (at most 8). */

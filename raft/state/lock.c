@@ -348,7 +348,7 @@ static bool session_end(struct kw_meta_state *state, uint64_t id) {
         if (!kw_claim_promote_standby(state, &claim)) kw_claim_end(state, &claim);
         kw_lock_session_read(state, id, &session);
     }
-    kw_lock_session_delete(state, id);
+    kw_lock_delete_record(state, KW_META_SESSIONS, id);
     return true;
 }
 

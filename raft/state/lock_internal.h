@@ -19,13 +19,15 @@ struct kw_arg kw_claim_owner(const struct kw_claim *claim);
 bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const struct kw_arg *owner);
 /* Writes it as it is, with its own version. */
 void kw_claim_write(struct kw_meta_state *state, const struct kw_claim *claim);
-void kw_claim_delete(struct kw_meta_state *state, uint64_t id);
+/* Reads a claim that must exist. */
+void kw_claim_load(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim);
 /* Sets one number of a claim that is there: `member` is its offset in struct kw_claim. */
 void kw_claim_set(struct kw_meta_state *state, uint64_t id, size_t member, uint64_t value);
 /* A lock without claims is deleted. */
 void kw_lock_write(struct kw_meta_state *state, const struct kw_arg *name, const struct kw_lock *lock);
 void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session);
-void kw_lock_session_delete(struct kw_meta_state *state, uint64_t id);
+/* Deletes a claim or a session that must exist. */
+void kw_lock_delete_record(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id);
 /* Read a record of a table; false: it is none. */
 bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item);
 bool kw_lock_decode(struct kw_lock *lock, const struct kw_ptable_item *item);

@@ -181,24 +181,19 @@ static void stir(struct kw_meta_state *state, const struct kw_arg *name) {
     kw_str_append(&state->stirred, name->data, name->len);
 }
 
-static void read_there(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim) {
-    bool there = kw_claim_read(state, id, claim);
-    KW_ASSERT(there);
-}
-
 void kw_claim_end(struct kw_meta_state *state, const struct kw_claim *of) {
     uint64_t first = of->id, id = first;
     do {
         struct kw_claim claim;
         struct kw_lock lock;
-        read_there(state, id, &claim);
+        kw_claim_load(state, id, &claim);
         kw_grant_confirm(state, &claim); /* the other locks of a grant stay held */
         struct kw_arg name = kw_claim_name(&claim);
         kw_lock_read(state, &name, &lock);
         leave_list(state, &lock, &claim);
         if (claim.session) leave_session(state, &claim);
         for (unsigned i = 0; i < KW_CLAIM_STANDBY_MAX; i++) take_standby(state, &claim.standby[i]);
-        kw_claim_delete(state, id);
+        kw_lock_delete_record(state, KW_META_CLAIMS, id);
         kw_lock_write(state, &name, &lock);
         kw_claim_tell(state, KW_CLAIM_ENDED, &claim, claim.token ? 0 : waiter_of(&claim));
         stir(state, &name);
@@ -223,7 +218,7 @@ static bool siblings_may_go(const struct kw_meta_state *state, const struct kw_c
     for (uint64_t id = of->sibling; id && id != of->id;) {
         struct kw_claim claim;
         struct kw_lock lock;
-        read_there(state, id, &claim);
+        kw_claim_load(state, id, &claim);
         struct kw_arg name = kw_claim_name(&claim);
         kw_lock_read(state, &name, &lock);
         if (lock.first_waiter != id || !admits(&lock, claim.kind, claim.limit)) return false;
@@ -238,7 +233,7 @@ static void grant(struct kw_meta_state *state, uint64_t first) {
     do {
         struct kw_claim claim;
         struct kw_lock lock;
-        read_there(state, id, &claim);
+        kw_claim_load(state, id, &claim);
         struct kw_arg name = kw_claim_name(&claim);
         kw_lock_read(state, &name, &lock);
         leave_list(state, &lock, &claim);
@@ -259,7 +254,7 @@ static void serve(struct kw_meta_state *state, const struct kw_arg *name) {
     struct kw_lock lock;
     while (kw_lock_read(state, name, &lock) && lock.waiters > 0) {
         struct kw_claim claim;
-        read_there(state, lock.first_waiter, &claim);
+        kw_claim_load(state, lock.first_waiter, &claim);
         if (!admits(&lock, claim.kind, claim.limit) || !siblings_may_go(state, &claim)) return;
         grant(state, claim.id);
     }

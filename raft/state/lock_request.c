@@ -71,8 +71,7 @@ static bool names_are_sound(const struct kw_lock_request *request) {
         const struct kw_arg *name = &request->names[i];
         if (name->len == 0 || name->len > KW_LOCK_NAME_MAX) return false;
         for (unsigned j = 0; j < i; j++) {
-            const struct kw_arg *other = &request->names[j];
-            if (name->len == other->len && memcmp(name->data, other->data, name->len) == 0) return false;
+            if (kw_bytes_equal(name, request->names[j].data, request->names[j].len)) return false;
         }
     }
     return true;

@@ -53,12 +53,8 @@ struct kw_arg kw_claim_owner(const struct kw_claim *claim) {
     return (struct kw_arg){claim->owner, claim->owner_len};
 }
 
-static bool same(const char *text, size_t len, const struct kw_arg *other) {
-    return len == other->len && memcmp(text, other->data, len) == 0;
-}
-
 bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const struct kw_arg *owner) {
-    return same(claim->name, claim->name_len, name) && same(claim->owner, claim->owner_len, owner);
+    return kw_bytes_equal(name, claim->name, claim->name_len) && kw_bytes_equal(owner, claim->owner, claim->owner_len);
 }
 
 bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) {
@@ -116,6 +112,11 @@ bool kw_claim_read(const struct kw_meta_state *state, uint64_t id, struct kw_cla
     bool ok = kw_claim_decode(claim, &item);
     KW_ASSERT(ok);
     return true;
+}
+
+void kw_claim_load(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim) {
+    bool found = kw_claim_read(state, id, claim);
+    KW_ASSERT(found);
 }
 
 bool kw_claim_find(const struct kw_meta_state *state, const struct kw_arg *name, const struct kw_arg *owner,
@@ -179,7 +180,7 @@ static void put_id(struct kw_meta_state *state, enum kw_meta_table table, uint64
     kw_ptable_put(state->tables[table], key, sizeof(key), state->scratch.data, state->scratch.len, version);
 }
 
-static void delete_id(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id) {
+void kw_lock_delete_record(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id) {
     unsigned char key[ID_SIZE];
     kw_put64(key, id);
     bool there = kw_ptable_delete(state->tables[table], key, sizeof(key));
@@ -207,8 +208,7 @@ void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta) {
     size_t count = 0;
     for (uint64_t cursor = 0; kw_claim_next(state, &cursor, &claim);) ids[count++] = claim.id;
     for (size_t i = 0; i < count; i++) {
-        bool found = kw_claim_read(state, ids[i], &claim);
-        KW_ASSERT(found);
+        kw_claim_load(state, ids[i], &claim);
         claim.version += delta;
         if (claim.token) claim.token += delta;
         kw_claim_write(state, &claim);
@@ -216,14 +216,9 @@ void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta) {
     kw_free(ids);
 }
 
-void kw_claim_delete(struct kw_meta_state *state, uint64_t id) {
-    delete_id(state, KW_META_CLAIMS, id);
-}
-
 void kw_claim_set(struct kw_meta_state *state, uint64_t id, size_t member, uint64_t value) {
     struct kw_claim claim;
-    bool there = kw_claim_read(state, id, &claim);
-    KW_ASSERT(there);
+    kw_claim_load(state, id, &claim);
     memcpy((char *)&claim + member, &value, sizeof(value));
     kw_claim_write(state, &claim);
 }
@@ -243,8 +238,4 @@ void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struc
     kw_str_clear(&state->scratch);
     kw_numbers_write(&state->scratch, &session_form, session);
     put_id(state, KW_META_SESSIONS, id, session->version);
-}
-
-void kw_lock_session_delete(struct kw_meta_state *state, uint64_t id) {
-    delete_id(state, KW_META_SESSIONS, id);
 }

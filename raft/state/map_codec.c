@@ -25,11 +25,14 @@ void kw_map_seal(struct kw_str *out, size_t start) {
     kw_str_append_number(out, KW_MAP_SUM, kw_hash64(out->data + start, out->len - start, SEED));
 }
 
-bool kw_map_open(struct kw_reader *reader, const void *bytes, size_t len) {
-    const unsigned char *at = bytes;
-    if (len < KW_MAP_SUM) return false;
-    *reader = (struct kw_reader){at, at + len - KW_MAP_SUM, false};
-    return kw_get64(reader->end) == kw_hash64(at, len - KW_MAP_SUM, SEED);
+int kw_map_open(struct kw_reader *reader, const void *bytes, size_t len, const char expected[4], unsigned format) {
+    if (len < KW_MAP_SUM) return KW_EPROTOCOL;
+    *reader = kw_reader_of(bytes, len - KW_MAP_SUM);
+    if (kw_get64(reader->end) != kw_hash64(bytes, len - KW_MAP_SUM, SEED)) return KW_EPROTOCOL;
+    const unsigned char *start = kw_reader_take(reader, 4);
+    uint64_t found = kw_reader_number(reader, 1);
+    if (!start || memcmp(start, expected, 4) != 0 || found == 0) return KW_EPROTOCOL;
+    return found > format ? KW_EUNKNOWN : 0;
 }
 
 void kw_map_encode_node(struct kw_str *out, const struct kw_map_node *node) {
@@ -92,15 +95,10 @@ static bool decode_slots(struct kw_map *map, struct kw_reader *reader) {
 
 int kw_map_decode(struct kw_map **out, const void *bytes, size_t len) {
     struct kw_reader reader;
-    if (!kw_map_open(&reader, bytes, len)) return KW_EPROTOCOL;
-    const unsigned char *start = kw_reader_take(&reader, sizeof(mark));
-    if (!start || memcmp(start, mark, sizeof(mark)) != 0) return KW_EPROTOCOL;
-    unsigned format = (unsigned)kw_reader_number(&reader, 1), flags = (unsigned)kw_reader_number(&reader, 1);
-    if (format > FORMAT) return KW_EUNKNOWN;
-    unsigned nodes = (unsigned)kw_reader_number(&reader, 2);
-    if (format == 0 || flags > FLAG_STANDALONE || nodes > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) {
-        return KW_EPROTOCOL;
-    }
+    int rc = kw_map_open(&reader, bytes, len, mark, FORMAT);
+    if (rc != 0) return rc;
+    unsigned flags = (unsigned)kw_reader_number(&reader, 1), nodes = (unsigned)kw_reader_number(&reader, 2);
+    if (flags > FLAG_STANDALONE || nodes > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;
     struct kw_map *map = kw_map_new_try(nodes);
     if (!map) return KW_ENOMEM;
     map->standalone = flags & FLAG_STANDALONE;

@@ -136,10 +136,6 @@ bool kw_map_diff(struct kw_str *out, const struct kw_map *from, const struct kw_
 /* ---- following one ---- */
 
 static int read_head(struct head *head, struct kw_reader *reader) {
-    const unsigned char *start = kw_reader_take(reader, sizeof(mark));
-    if (!start || memcmp(start, mark, sizeof(mark)) != 0) return KW_EPROTOCOL;
-    unsigned format = (unsigned)kw_reader_number(reader, 1);
-    if (format > FORMAT) return KW_EUNKNOWN;
     head->flags = (unsigned)kw_reader_number(reader, 1);
     head->gone = (unsigned)kw_reader_number(reader, 2);
     head->changed = (unsigned)kw_reader_number(reader, 2);
@@ -149,7 +145,7 @@ static int read_head(struct head *head, struct kw_reader *reader) {
     head->highest_epoch = kw_reader_number(reader, 8);
     head->from_sum = kw_reader_number(reader, 8);
     head->sum = kw_reader_number(reader, 8);
-    return format == 0 || reader->bad || head->flags > FLAG_STANDALONE ? KW_EPROTOCOL : 0;
+    return reader->bad || head->flags > FLAG_STANDALONE ? KW_EPROTOCOL : 0;
 }
 
 /* Marks the nodes of `from` that go. Their places stand in rising order. */
@@ -249,8 +245,8 @@ static int patch(struct kw_map **out, const struct kw_map *from, const struct he
 int kw_map_patch(struct kw_map **out, const struct kw_map *from, const void *bytes, size_t len) {
     struct kw_reader reader;
     struct head head;
-    if (!kw_map_open(&reader, bytes, len)) return KW_EPROTOCOL;
-    int rc = read_head(&head, &reader);
+    int rc = kw_map_open(&reader, bytes, len, mark, FORMAT);
+    if (rc == 0) rc = read_head(&head, &reader);
     if (rc != 0) return rc;
     if (head.from_version != from->version || head.from_sum != map_sum(from)) return KW_EINVALID;
     if (head.changed > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;

@@ -23,7 +23,7 @@ bool kw_map_decode_node(struct kw_map_node *node, struct kw_reader *reader);
 
 /* Appends the checksum of all from `start` on. */
 void kw_map_seal(struct kw_str *out, size_t start);
-/* A reader of what lies before the checksum; false when that is wrong, or missing. */
-bool kw_map_open(struct kw_reader *reader, const void *bytes, size_t len);
+/* Checks the checksum, the 4-byte mark and the format, and reads from there. 0, KW_EPROTOCOL or KW_EUNKNOWN. */
+int kw_map_open(struct kw_reader *reader, const void *bytes, size_t len, const char expected[4], unsigned format);
 
 #endif

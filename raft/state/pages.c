@@ -89,10 +89,6 @@ static void chunk_unref(struct kw_pages_chunk *chunk) {
     kw_free(chunk);
 }
 
-static void chunk_ref(struct kw_pages_chunk *chunk) {
-    atomic_fetch_add_explicit(&chunk->refs, 1, memory_order_relaxed);
-}
-
 static struct kw_pages_chunk *chunk_copy(const struct kw_pages_chunk *from) {
     struct kw_pages_chunk *chunk = kw_malloc(sizeof(*chunk));
     atomic_init(&chunk->refs, 1);
@@ -243,7 +239,7 @@ void kw_pages_freeze(const struct kw_pages *pages, struct kw_pages_image *image)
     image->count = pages->count;
     image->chunks = kw_malloc(chunks * sizeof(struct kw_pages_chunk *));
     for (size_t i = 0; i < chunks; i++) {
-        chunk_ref(pages->chunks[i]);
+        atomic_fetch_add_explicit(&pages->chunks[i]->refs, 1, memory_order_relaxed);
         image->chunks[i] = pages->chunks[i];
     }
 }

@@ -10,7 +10,6 @@
 #define KW_RAFT_STATE_PAGES_H
 
 #include <stddef.h>
-#include <stdint.h>
 
 #include "raft/state/table.h"
 

@@ -6,7 +6,6 @@
  * once and in its bucket, and each large page is referred to once.
  */
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -97,8 +96,7 @@ static bool check_item(struct loading *l, size_t bucket, const struct kw_item *i
 
 static int by_key(const void *a, const void *b) {
     const struct kw_ptable_item *one = a, *other = b;
-    if (one->key_len != other->key_len) return one->key_len < other->key_len ? -1 : 1;
-    return one->key_len > 0 ? memcmp(one->key, other->key, one->key_len) : 0;
+    return kw_bytes_compare(one->key, one->key_len, other->key, other->key_len);
 }
 
 /* Whether a key is there twice. Pages of many items exist only where keys collide. */

@@ -161,7 +161,6 @@ struct kw_disk_log {
     uint64_t term;                          /* of the newest metadata */
     uint64_t last_term;                     /* of the newest entry, or of the snapshot */
     uint64_t snapshot_index, snapshot_term; /* 0: none */
-    uint64_t bytes;                         /* of segments that were checked */
 };
 
 struct kw_disk_scan {

@@ -131,13 +131,9 @@ static int snapshot_check(struct kw_disk_scan *scan, const struct kw_disk_file *
     return flaw ? kw_disk_refuse_damage(scan->why, name, at, "%s", flaw) : 0;
 }
 
-static bool same(const struct kw_disk_file *a, const struct kw_disk_file *b) {
-    return memcmp(a->number, b->number, sizeof(a->number)) == 0;
-}
-
 static bool has(const struct kw_disk_files *files, const struct kw_disk_file *file) {
     for (size_t i = 0; i < files->count; i++) {
-        if (same(&files->file[i], file)) return true;
+        if (memcmp(files->file[i].number, file->number, sizeof(file->number)) == 0) return true;
     }
     return false;
 }

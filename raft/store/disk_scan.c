@@ -32,7 +32,6 @@ static int segment_read(struct kw_disk_scan *scan, enum kw_disk_kind kind, const
     if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "the file has disappeared");
     if (code) return code;
     kw_segment_check(out, scan->bytes.data, scan->bytes.len, kind == KW_FILE_OPEN);
-    scan->log->bytes += scan->bytes.len;
     if (out->verdict != KW_SEGMENT_CORRUPT) return 0;
     return kw_disk_refuse_damage(scan->why, name, out->at, "%s", out->what);
 }

@@ -84,10 +84,8 @@ static void append_done(struct raft_io_append *req, int status) {
 int kw_guard_append(struct raft_io *io, struct raft_io_append *req, const struct raft_entry entries[], unsigned n,
                     raft_io_append_cb cb) {
     struct kw_guard *guard = kw_guard_of(io);
-    struct guarded_append *append = kw_calloc(1, sizeof(*append));
-    append->guard = guard;
-    append->outer = req;
-    append->cb = cb;
+    struct guarded_append *append = kw_malloc(sizeof(*append));
+    *append = (struct guarded_append){.guard = guard, .outer = req, .cb = cb};
     req->cb = cb;
     note_append(guard, true);
     int rv = guard->inner.append(io, &append->req, entries, n, append_done);
@@ -121,12 +119,9 @@ static void put_done(struct raft_io_snapshot_put *req, int status) {
 int kw_guard_snapshot_put(struct raft_io *io, unsigned trailing, struct raft_io_snapshot_put *req,
                           const struct raft_snapshot *snapshot, raft_io_snapshot_put_cb cb) {
     struct kw_guard *guard = kw_guard_of(io);
-    struct guarded_put *put = kw_calloc(1, sizeof(*put));
-    put->guard = guard;
-    put->outer = req;
-    put->cb = cb;
-    put->index = snapshot->index;
-    put->term = snapshot->term;
+    struct guarded_put *put = kw_malloc(sizeof(*put));
+    *put =
+        (struct guarded_put){.guard = guard, .outer = req, .cb = cb, .index = snapshot->index, .term = snapshot->term};
     req->cb = cb;
     guard->snapshot_puts++;
     int rv = guard->inner.snapshot_put(io, trailing, &put->req, snapshot, put_done);

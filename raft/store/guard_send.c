@@ -157,10 +157,8 @@ static void snapshot_loaded(struct raft_io_snapshot_get *req, struct raft_snapsh
 
 int kw_guard_snapshot_get(struct raft_io *io, struct raft_io_snapshot_get *req, raft_io_snapshot_get_cb cb) {
     struct kw_guard *guard = kw_guard_of(io);
-    struct snapshot_load *load = kw_calloc(1, sizeof(*load));
-    load->guard = guard;
-    load->outer = req;
-    load->cb = cb;
+    struct snapshot_load *load = kw_malloc(sizeof(*load));
+    *load = (struct snapshot_load){.guard = guard, .outer = req, .cb = cb};
     req->cb = cb;
     int rv = guard->inner.snapshot_get(io, &load->req, snapshot_loaded);
     if (rv != 0) kw_free(load);

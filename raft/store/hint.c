@@ -1,11 +1,19 @@
 /*
+ * The crash hint: a connection to each peer. When the peer's process ends, for whatever reason, its kernel closes the
+ * connection: this node learns it within a network latency, long before heartbeats are missed. A frozen process or a
+ * lost machine is noticed by missed heartbeats only.
+ *
+ * The connection also confirms a leader without writing to a disk. The leader sends a number (eight bytes, little
+ * endian); the peer answers with that number and its current term. If that is still the leader's term, the peer had
+ * voted for no other leader when the question was sent. A majority of such answers confirms the leader.
+ *
+ * A connection that ended or failed is dialled again every 150 ms. On the loop's thread; part of the transport.
+ *
  * Two lists of connections. `dialled`: one to each peer, made by this node, on which it asks. `heard`: those made by
  * peers, on which this node answers, and by which they notice that it has ended. A dialled one is connecting (`dial`),
  * up (`tcp`) or waiting to try again (`retry` is active); once removed from the list it is freed when the last of these
  * has ended.
  */
-#include "raft/store/hint.h"
-
 #include <string.h>
 
 #include "base/alloc.h"
@@ -165,12 +173,9 @@ static void hint_dial(struct kw_hint *hint) {
 }
 
 static void hint_new(struct kw_meta_transport *transport, uint64_t id, const char *address) {
-    struct kw_hint *hint = kw_calloc(1, sizeof(*hint));
+    struct kw_hint *hint = kw_malloc(sizeof(*hint));
+    *hint = (struct kw_hint){.transport = transport, .id = id, .address = kw_strdup(address), .listed = true};
     transport->objects++;
-    hint->transport = transport;
-    hint->id = id;
-    hint->address = kw_strdup(address);
-    hint->listed = true;
     uv_timer_init(transport->loop, &hint->retry);
     hint->retry.data = hint;
     hint->next = transport->hints.dialled;
@@ -274,10 +279,7 @@ void kw_hints_take(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *t
         close_tcp(transport, tcp);
         return;
     }
-    heard->transport = transport;
-    heard->id = id;
-    heard->tcp = tcp;
-    heard->next = transport->hints.heard;
+    *heard = (struct kw_heard){.next = transport->hints.heard, .transport = transport, .id = id, .tcp = tcp};
     transport->hints.heard = heard;
 }
 

@@ -95,10 +95,6 @@ static uint64_t own_term(void *ctx) {
     return node->failed ? 0 : node->raft.current_term;
 }
 
-static void on_term(void *ctx, uint64_t id, uint64_t number, uint64_t term) {
-    kw_raft_node_round_answer(ctx, id, number, term);
-}
-
 static enum kw_handshake_reason judge_peer(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
     struct kw_raft_node *node = ctx;
     int code =
@@ -164,7 +160,7 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
         .cluster = node->options.cluster,
         .on_peer = on_peer,
         .term = own_term,
-        .on_term = on_term,
+        .on_term = kw_raft_node_round_answer,
         .incarnation = kw_disk_incarnation(node->disk),
         .judge = judge_peer,
         .on_disowned = on_disowned,

@@ -1,5 +1,5 @@
 /*
- * Acts on the crash hint (hint.h): when the connection to the leader's process ends, there is no need to wait for the
+ * Acts on the crash hint (hint.c): when the connection to the leader's process ends, there is no need to wait for the
  * election timeout. The node gives its own libraft a TIMEOUT_NOW message, as a leader sends to transfer its leadership.
  * That starts an election at once, in which others vote although they have just heard from a leader. Nodes stand one
  * after another, in the order of their ids, so that votes are not split, and only while there is no new leader. If only

@@ -256,7 +256,7 @@ bool kw_raft_node_round_possible(const struct kw_raft_node *node);
 bool kw_raft_node_round_begin(struct kw_raft_node *node);
 /* Answers the reads that have been confirmed. */
 void kw_raft_node_round_settle(struct kw_raft_node *node);
-void kw_raft_node_round_answer(struct kw_raft_node *node, uint64_t id, uint64_t number, uint64_t term);
+void kw_raft_node_round_answer(void *ctx, uint64_t id, uint64_t number, uint64_t term);
 /* A connection was lost or made: rounds that wait for it ask again. */
 void kw_raft_node_round_retry(struct kw_raft_node *node);
 /* Once a second: rounds that have waited long ask again. */

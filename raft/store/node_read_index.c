@@ -1,7 +1,7 @@
 /*
  * Linearizable reads without the log (Ongaro's thesis on Raft, 6.4). A leader that has committed an entry of its own
  * term has every acknowledged entry, unless another leader has been elected; and none has been while a majority is
- * still in the leader's term. So the reads of a turn start a round: each peer is asked for its term (hint.h). When a
+ * still in the leader's term. So the reads of a turn start a round: each peer is asked for its term (hint.c). When a
  * majority, this node included, is in the leader's term, the reads are answered from the present state. A later leader
  * needs the vote of one of these peers, which moves to the new term before it votes: so whatever that leader
  * acknowledges comes after the reads.
@@ -70,7 +70,8 @@ static bool round_has(const struct kw_round *round, uint64_t id) {
     return false;
 }
 
-void kw_raft_node_round_answer(struct kw_raft_node *node, uint64_t id, uint64_t number, uint64_t term) {
+void kw_raft_node_round_answer(void *ctx, uint64_t id, uint64_t number, uint64_t term) {
+    struct kw_raft_node *node = ctx;
     if (node->closing) return;
     for (unsigned i = 0; i < node->reads.round_count; i++) {
         struct kw_round *round = &node->reads.rounds[i];

@@ -41,17 +41,11 @@ enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node) {
     }
 }
 
-static uint64_t leader_of(const struct kw_raft_node *node, const char **address) {
-    raft_id id = 0;
-    *address = NULL;
-    raft_leader((struct raft *)(uintptr_t)&node->raft, &id, address);
-    return id;
-}
-
 uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out) {
     const char *address = NULL;
     char why[128];
-    uint64_t id = kw_raft_node_role(node) == KW_ROLE_STOPPED ? 0 : leader_of(node, &address);
+    raft_id id = 0;
+    if (kw_raft_node_role(node) != KW_ROLE_STOPPED) raft_leader((struct raft *)(uintptr_t)&node->raft, &id, &address);
     if (!out || id == 0) return id;
     if (!address || kw_meta_address_parse(out, address, strlen(address), why, sizeof(why)) != 0) {
         *out = (struct kw_meta_address){0};
@@ -81,7 +75,9 @@ static void role_changed(struct kw_raft_node *node, uint64_t term, uint64_t lead
 static void state_poll(struct kw_raft_node *node) {
     const char *address;
     int state = node->raft.state;
-    uint64_t term = node->raft.current_term, leader = leader_of(node, &address);
+    raft_id leader = 0;
+    uint64_t term = node->raft.current_term;
+    raft_leader(&node->raft, &leader, &address);
     if (state != RAFT_FOLLOWER && term != node->seen.candidate_term) {
         node->seen.candidate_term = term;
         node->stats.elections++;

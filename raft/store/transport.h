@@ -7,7 +7,7 @@
  * What libraft reads from the socket afterwards comes from a peer that knows the secret, and still passes a filter that
  * checks lengths before libraft allocates by them (transport_filter.h).
  *
- * The same listener takes the crash-hint connections (hint.h). On the loop's thread. Nothing calls back inline.
+ * The same listener takes the crash-hint connections (hint.c). On the loop's thread. Nothing calls back inline.
  */
 #ifndef KW_RAFT_STORE_TRANSPORT_H
 #define KW_RAFT_STORE_TRANSPORT_H

@@ -92,13 +92,9 @@ static void dial_begin(struct kw_meta_dial *dial) {
 struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uint64_t id, const char *address,
                                         enum kw_handshake_purpose purpose,
                                         void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx) {
-    struct kw_meta_dial *dial = kw_calloc(1, sizeof(*dial));
+    struct kw_meta_dial *dial = kw_malloc(sizeof(*dial));
     char *why = transport->raft.errmsg;
-    dial->transport = transport;
-    dial->id = id;
-    dial->purpose = purpose;
-    dial->done = done;
-    dial->ctx = ctx;
+    *dial = (struct kw_meta_dial){.transport = transport, .id = id, .purpose = purpose, .done = done, .ctx = ctx};
     if (kw_meta_address_parse(&dial->address, address, strlen(address), why, sizeof(transport->raft.errmsg)) != 0) {
         kw_free(dial);
         return NULL;

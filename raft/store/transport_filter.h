@@ -12,7 +12,6 @@
 #define KW_RAFT_STORE_TRANSPORT_FILTER_H
 
 #include <stdbool.h>
-#include <stddef.h>
 #include <stdint.h>
 #include <uv.h>
 

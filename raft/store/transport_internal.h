@@ -17,7 +17,6 @@
 #include "base/net/bind.h"
 #include "base/net/dial.h"
 #include "raft/store/handshake.h"
-#include "raft/store/hint.h"
 #include "raft/store/transport.h"
 
 enum { KW_LINK_HOST_SIZE = 80 };
@@ -91,6 +90,17 @@ void kw_meta_dial_cancel(struct kw_meta_dial *dial); /* `done` still runs */
 /* Binds what `bind` names. 0, or RAFT_IOERR with errmsg. */
 int kw_listen_open(struct kw_meta_transport *transport);
 void kw_listen_close(struct kw_meta_transport *transport);
+
+/* ---- hint.c */
+struct kw_hints {
+    struct kw_hint *dialled; /* own: one a peer */
+    struct kw_heard *heard;  /* own: what peers have dialled, one a peer */
+};
+
+/* A peer's connection, which is ours from here on; an older one of the same peer is closed. */
+void kw_hints_take(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp);
+/* Closes all connections. kw_meta_transport_ask() and kw_meta_transport_level() return 0 from then on. */
+void kw_hints_close(struct kw_meta_transport *transport);
 
 struct kw_meta_transport {
     struct raft_uv_transport raft;

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/net/address.h"
 #include "base/net/relay.h"
 #include "base/random.h"
 #include "base/warning.h"
@@ -196,16 +197,10 @@ int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
 
 /* The peer's address as text, for the log. */
 static void name_host(struct kw_meta_link *link) {
-    struct sockaddr_storage peer;
+    struct sockaddr_storage peer = {0};
     int len = sizeof(peer);
-    char ip[INET6_ADDRSTRLEN] = "?";
-    unsigned port = 0;
-    if (uv_tcp_getpeername(link->tcp, (struct sockaddr *)&peer, &len) == 0) {
-        uv_ip_name((const struct sockaddr *)&peer, ip, sizeof(ip));
-        port = ntohs(peer.ss_family == AF_INET6 ? ((struct sockaddr_in6 *)&peer)->sin6_port
-                                                : ((struct sockaddr_in *)&peer)->sin_port);
-    }
-    snprintf(link->host, sizeof(link->host), strchr(ip, ':') ? "[%s]:%u" : "%s:%u", ip, port);
+    (void)uv_tcp_getpeername(link->tcp, (struct sockaddr *)&peer, &len); /* on failure the host is "?" */
+    kw_address_print((const struct sockaddr *)&peer, link->host, sizeof(link->host));
 }
 
 static void on_tls_failed(const char *host, const char *why) {

@@ -35,12 +35,12 @@ static bool head_decode(struct kw_recipe_head *head, const struct kw_ptable_item
     return !reader.bad && kw_reader_left(&reader) == 0;
 }
 
-static void head_read(const struct kw_meta_state *state, struct kw_recipe_head *head) {
+static struct kw_recipe_head head_read(const struct kw_meta_state *state) {
+    struct kw_recipe_head head = {.first = 1};
     struct kw_ptable_item item;
-    *head = (struct kw_recipe_head){.first = 1};
-    if (!kw_ptable_get(state->tables[KW_META_RECIPE_ANSWERS], head_key, 1, &item)) return;
-    bool ok = head_decode(head, &item);
+    bool ok = !kw_ptable_get(state->tables[KW_META_RECIPE_ANSWERS], head_key, 1, &item) || head_decode(&head, &item);
     KW_ASSERT(ok);
+    return head;
 }
 
 static void head_write(struct kw_meta_state *state, const struct kw_recipe_head *head) {
@@ -51,20 +51,15 @@ static void head_write(struct kw_meta_state *state, const struct kw_recipe_head 
 }
 
 uint64_t kw_recipe_clock(const struct kw_meta_state *state) {
-    struct kw_recipe_head head;
-    head_read(state, &head);
-    return head.clock_ms;
+    return head_read(state).clock_ms;
 }
 
 bool kw_recipe_needs_time(const struct kw_meta_state *state) {
-    struct kw_recipe_head head;
-    head_read(state, &head);
-    return head.mortal > 0;
+    return head_read(state).mortal > 0;
 }
 
 uint64_t kw_recipe_stored_bytes(const struct kw_meta_state *state) {
-    struct kw_recipe_head head;
-    head_read(state, &head);
+    struct kw_recipe_head head = head_read(state);
     return kw_recipe_total_bytes(state, &head);
 }
 
@@ -74,10 +69,9 @@ bool kw_recipe_has_table(unsigned table) {
 
 static void run_init(struct kw_recipe_run *run, const struct kw_meta_state *state, struct kw_meta_state *to,
                      const struct kw_recipe_request *request) {
-    *run = (struct kw_recipe_run){.state = state, .to = to, .db = request->db};
+    *run = (struct kw_recipe_run){.state = state, .to = to, .db = request->db, .head = head_read(state)};
     run->metered = state->level >= KW_RECIPE_LIMITS_LEVEL;
     if (run->metered) run->user = request->user;
-    head_read(state, &run->head);
     if (run->head.clock_ms < request->now_ms) run->head.clock_ms = request->now_ms;
     run->now_ms = run->head.clock_ms;
 }

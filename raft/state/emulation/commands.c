@@ -113,9 +113,9 @@ static void incr(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_value value;
     long long number = 0, by = 1;
     char text[24];
-    bool ok = call->count < 3 || kw_arg_int(&call->words[2], &by);
-    if (ok && !kw_recipe_expect(run, &call->words[1], KW_RECIPE_STRING, &value, call->out)) return;
-    if (!ok || (value.type && !kw_arg_int(&value.content, &number))) {
+    if (call->count > 2 && !kw_recipe_int(call, 2, &by)) return;
+    if (!kw_recipe_expect(run, &call->words[1], KW_RECIPE_STRING, &value, call->out)) return;
+    if (value.type && !kw_arg_int(&value.content, &number)) {
         kw_str_resp_error(call->out, "%s", no_integer);
     } else if (__builtin_add_overflow(number, by, &number)) {
         kw_str_resp_error(call->out, "%s", kw_recipe_overflow);
@@ -161,9 +161,11 @@ static void type(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     kw_str_resp_simple(call->out, names[value.type]);
 }
 
-/* `time` counts in units from `base_ms` on. */
-static void expire(struct kw_recipe_run *run, const struct kw_recipe_call *call, long long base_ms, long long unit_ms) {
+/* EXPIRE, PEXPIRE and PEXPIREAT. */
+static void expire(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     const struct kw_arg *words = call->words;
+    long long base_ms = kw_arg_is(&words[0], "pexpireat") ? 0 : (long long)run->now_ms;
+    long long unit_ms = kw_arg_is(&words[0], "expire") ? SECOND : 1;
     struct kw_recipe_value value;
     long long time;
     char command[16];
@@ -185,32 +187,13 @@ static void expire(struct kw_recipe_run *run, const struct kw_recipe_call *call,
     kw_str_resp_int(call->out, there);
 }
 
-static void expire_s(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    expire(run, call, (long long)run->now_ms, SECOND);
-}
-
-static void pexpire(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    expire(run, call, (long long)run->now_ms, 1);
-}
-
-static void pexpireat(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    expire(run, call, 0, 1);
-}
-
-/* Milliseconds; -1: it stays, -2: there is none. */
-static long long time_left(struct kw_recipe_run *run, const struct kw_arg *name) {
-    struct kw_recipe_value value;
-    if (!kw_recipe_get(run, name, &value)) return -2;
-    return value.deadline_ms ? (long long)(value.deadline_ms - run->now_ms) : -1;
-}
-
+/* TTL and PTTL. -1: the key does not expire; -2: it does not exist. */
 static void ttl(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    long long left = time_left(run, &call->words[1]);
-    kw_str_resp_int(call->out, left < 0 ? left : (left + SECOND / 2) / SECOND);
-}
-
-static void pttl(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    kw_str_resp_int(call->out, time_left(run, &call->words[1]));
+    struct kw_recipe_value value;
+    long long left = kw_recipe_get(run, &call->words[1], &value) ? -1 : -2;
+    if (value.deadline_ms) left = (long long)(value.deadline_ms - run->now_ms);
+    if (left >= 0 && kw_arg_is(&call->words[0], "ttl")) left = (left + SECOND / 2) / SECOND;
+    kw_str_resp_int(call->out, left);
 }
 
 /* ---- no key ---- */
@@ -262,11 +245,11 @@ static const struct row {
     {"unlink", -2, BOTH, del},
     {"exists", -2, BOTH, exists},
     {"type", 2, BOTH, type},
-    {"expire", 3, BOTH, expire_s},
-    {"pexpire", 3, BOTH, pexpire},
-    {"pexpireat", 3, BOTH, pexpireat},
+    {"expire", 3, BOTH, expire},
+    {"pexpire", 3, BOTH, expire},
+    {"pexpireat", 3, BOTH, expire},
     {"ttl", 2, BOTH, ttl},
-    {"pttl", 2, BOTH, pttl},
+    {"pttl", 2, BOTH, ttl},
     {"time", 1, IN_SCRIPTS, tell_time},
     {"publish", 3, IN_SCRIPTS, publish},
     {"select", 2, IN_SCRIPTS, select_db},
@@ -275,9 +258,9 @@ static const struct row {
     {"zadd", -4, BOTH, kw_recipe_zadd},
     {"zrem", -3, BOTH, kw_recipe_zrem},
     {"zcard", 2, BOTH, kw_recipe_zcard},
-    {"zcount", 4, BOTH, kw_recipe_zcount},
+    {"zcount", 4, BOTH, kw_recipe_zrange_by_score},
     {"zscore", 3, BOTH, kw_recipe_zscore},
-    {"zremrangebyscore", 4, BOTH, kw_recipe_zremrangebyscore},
+    {"zremrangebyscore", 4, BOTH, kw_recipe_zrange_by_score},
     {"zrevrange", -4, BOTH, kw_recipe_zrevrange},
     {"eval", -3, PLAIN, kw_recipe_eval},
     {"evalsha", -3, PLAIN, kw_recipe_evalsha},

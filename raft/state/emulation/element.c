@@ -17,14 +17,10 @@ bool kw_recipe_element_next(const struct kw_arg *content, size_t *at, struct kw_
     return true;
 }
 
-static bool same_name(const struct kw_arg *one, const struct kw_arg *other) {
-    return one->len == other->len && (one->len == 0 || memcmp(one->data, other->data, one->len) == 0);
-}
-
 bool kw_recipe_element_find(const struct kw_arg *content, const struct kw_arg *name,
                             struct kw_recipe_element *element) {
     for (size_t at = 0; kw_recipe_element_next(content, &at, element);) {
-        if (same_name(&element->name, name)) return true;
+        if (kw_bytes_equal(&element->name, name->data, name->len)) return true;
     }
     return false;
 }
@@ -57,9 +53,7 @@ uint64_t kw_recipe_score_bits(double score) {
 bool kw_recipe_comes_first(const struct kw_recipe_element *one, const struct kw_recipe_element *other) {
     double a = kw_recipe_score(one->number), b = kw_recipe_score(other->number);
     if (a < b || a > b) return a < b;
-    size_t least = one->name.len < other->name.len ? one->name.len : other->name.len;
-    int order = least ? memcmp(one->name.data, other->name.data, least) : 0;
-    return order ? order < 0 : one->name.len < other->name.len;
+    return kw_bytes_compare(one->name.data, one->name.len, other->name.data, other->name.len) < 0;
 }
 
 bool kw_recipe_elements_valid(unsigned type, const struct kw_arg *content) {

@@ -120,8 +120,8 @@ extern const char kw_recipe_overflow[];
 
 /* ---- sets.c */
 kw_recipe_fn kw_recipe_hexists, kw_recipe_hincrby;
-kw_recipe_fn kw_recipe_zadd, kw_recipe_zrem, kw_recipe_zcard, kw_recipe_zcount, kw_recipe_zscore;
-kw_recipe_fn kw_recipe_zremrangebyscore, kw_recipe_zrevrange;
+kw_recipe_fn kw_recipe_zadd, kw_recipe_zrem, kw_recipe_zcard, kw_recipe_zscore;
+kw_recipe_fn kw_recipe_zrange_by_score, kw_recipe_zrevrange;
 
 /* ---- script.c */
 kw_recipe_fn kw_recipe_eval, kw_recipe_evalsha;

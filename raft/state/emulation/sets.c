@@ -173,36 +173,24 @@ void kw_recipe_zscore(struct kw_recipe_run *run, const struct kw_recipe_call *ca
         kw_str_resp_nil(call->out);
 }
 
-void kw_recipe_zcount(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
+/* ZCOUNT and ZREMRANGEBYSCORE. Elements that are removed by score have normally expired, so this releases no lock. */
+void kw_recipe_zrange_by_score(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
     struct kw_recipe_element element;
     struct kw_recipe_value value;
     struct range range;
-    long long found = 0;
-    if (!read_range(&range, &call->words[2], call->out) ||
-        !kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out))
-        return;
-    for (size_t at = 0; value.type && kw_recipe_element_next(&value.content, &at, &element);)
-        found += is_within(&range, &element);
-    kw_str_resp_int(call->out, found);
-}
-
-/* What leaves by its score is over, as a rule: nothing that somebody still has. */
-void kw_recipe_zremrangebyscore(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    struct kw_recipe_element element;
-    struct kw_recipe_value value;
-    struct range range;
-    long long removed = 0;
+    bool removes = !kw_arg_is(&call->words[0], "zcount");
+    long long matched = 0;
     if (!read_range(&range, &call->words[2], call->out) ||
         !kw_recipe_expect(run, &call->words[1], KW_RECIPE_ZSET, &value, call->out))
         return;
     kw_str_clear(&run->edit);
     for (size_t at = 0; value.type && kw_recipe_element_next(&value.content, &at, &element);) {
-        bool goes = is_within(&range, &element);
-        if (!goes) kw_recipe_element_append(&run->edit, element.number, &element.name);
-        removed += goes;
+        bool within = is_within(&range, &element);
+        if (removes && !within) kw_recipe_element_append(&run->edit, element.number, &element.name);
+        matched += within;
     }
-    if (removed > 0) put_edited(run, &call->words[1], &value);
-    kw_str_resp_int(call->out, removed);
+    if (removes && matched > 0) put_edited(run, &call->words[1], &value);
+    kw_str_resp_int(call->out, matched);
 }
 
 /* Elements from the `first` to the `last` one, counted from the end. */

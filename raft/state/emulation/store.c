@@ -165,25 +165,26 @@ static void note(struct kw_recipe_run *run, const struct key *key) {
     if (out->len > NOTES_MAX) kw_recipe_refuse(run, "ERR the command changes too much data on the lock prefix");
 }
 
-static bool put_one_back(struct kw_recipe_run *run, const char *entry, uint64_t since) {
-    uint32_t value_len = kw_get32(entry);
-    struct kw_ptable_item item;
-    struct key key = {.len = kw_get16(entry + 12)};
-    memcpy(key.data, entry + NOTE_HEADER, key.len);
-    if (since && (!find(run, &key, &item) || item.version != since)) return false;
-    if (value_len == NONE)
-        erase(run, &key);
-    else
-        write(run, &key, entry + NOTE_HEADER + key.len, value_len, kw_get64(entry + 4));
-    return true;
+/* Reads the key of the note that ends at `*end`, and moves `*end` to the start of that note. */
+static void previous_key(const char *before, size_t *end, struct key *key) {
+    *end -= kw_get32(before + *end - NOTE_SIZE) + NOTE_SIZE;
+    key->len = kw_get16(before + *end + 12);
+    memcpy(key->data, before + *end + NOTE_HEADER, key->len);
 }
 
 unsigned kw_recipe_put_back(struct kw_recipe_run *run, const struct kw_arg *before, uint64_t since) {
+    struct kw_ptable_item item;
+    struct key key;
     unsigned count = 0;
     for (size_t end = before->len; end > 0;) {
-        size_t size = kw_get32(before->data + end - NOTE_SIZE);
-        end -= size + NOTE_SIZE;
-        count += put_one_back(run, before->data + end, since);
+        previous_key(before->data, &end, &key);
+        const char *entry = before->data + end;
+        if (since && (!find(run, &key, &item) || item.version != since)) continue;
+        if (kw_get32(entry) == NONE)
+            erase(run, &key);
+        else
+            write(run, &key, entry + NOTE_HEADER + key.len, kw_get32(entry), kw_get64(entry + 4));
+        count++;
     }
     return count;
 }
@@ -202,13 +203,6 @@ static void set_provisional(struct kw_recipe_run *run, const struct key *key, co
     copy.data[0] = (char)(provisional ? copy.data[0] | PROVISIONAL : copy.data[0] & ~PROVISIONAL);
     write(run, key, copy.data, copy.len, item->version);
     kw_str_deinit(&copy);
-}
-
-/* Reads the key of the note that ends at `*end`, and moves `*end` to the start of that note. */
-static void previous_key(const char *before, size_t *end, struct key *key) {
-    *end -= kw_get32(before + *end - NOTE_SIZE) + NOTE_SIZE;
-    key->len = kw_get16(before + *end + 12);
-    memcpy(key->data, before + *end + NOTE_HEADER, key->len);
 }
 
 void kw_recipe_mark_provisional(struct kw_recipe_run *run) {
