@@ -43,6 +43,7 @@ static void stand(struct kw_raft_node *node) {
     kw_log(KW_LOG_NOTICE, "raft: Leader %llu is down. Node %llu is starting an election.",
            (unsigned long long)node->hint.leader, (unsigned long long)node->options.id);
     node->hint.leader = 0;
+    node->hint.followed++;
     kw_guard_inject(node->guard, &message);
 }
 

@@ -91,6 +91,7 @@ struct kw_raft_node_hint {
     bool yielded;           /* waited once for the one that has our vote */
     bool due;               /* the time has come: after the next poll */
     uint64_t last, last_ms; /* the last one that was followed */
+    uint64_t followed;      /* how many; for tests */
 };
 
 enum kw_change_step {
