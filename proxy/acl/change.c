@@ -13,7 +13,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 typedef void edit_fn(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context);
 

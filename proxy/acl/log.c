@@ -18,7 +18,6 @@
 #include "proxy/clients/fields.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/session.h"
 
 enum {
     GROUPED_AMONG = 10,

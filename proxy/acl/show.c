@@ -9,7 +9,6 @@
 #include "proxy/acl/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/session.h"
 
 enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 128 };
 

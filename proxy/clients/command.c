@@ -1,6 +1,5 @@
 /* The CLIENT subcommands that concern only this connection. Those for tracking are in proxy/tracking/. */
 #include "proxy/clients/handlers.h"
-#include "proxy/session/session.h"
 
 void kw_cmd_client_id(struct kw_command_call *call) {
     kw_str_resp_int(call->out, (long long)call->session->pipeline.id);

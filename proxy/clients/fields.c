@@ -13,7 +13,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/multi.h"

@@ -11,7 +11,6 @@
 #include "proxy/clients/handlers.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 /* One line of the list. */
 struct listed {

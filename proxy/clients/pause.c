@@ -18,7 +18,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/send.h"
 #include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 
 static uint64_t left_us(const struct kw_alert *alert) {

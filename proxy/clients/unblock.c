@@ -18,7 +18,6 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/send.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/upstream/link.h"
 
@@ -44,13 +43,10 @@ static void search_free(struct search *search) {
 
 /* The client's blocking command, when it is the first in the queue. */
 static struct kw_request *blocked_request(struct kw_worker *worker, uint64_t id) {
-    for (struct kw_session *session = worker->sessions; session; session = session->next) {
-        if (session->pipeline.id != id) continue;
-        struct kw_request *req = session->pipeline.queue_head;
-        const uint32_t blocking = KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
-        return req && (req->flags & blocking) == blocking ? req : NULL;
-    }
-    return NULL;
+    const uint32_t blocking = KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
+    struct kw_session *session = kw_session_find(worker, id);
+    struct kw_request *req = session ? session->pipeline.queue_head : NULL;
+    return req && (req->flags & blocking) == blocking ? req : NULL;
 }
 
 /* Replies to a command that waits for its node to come back. */

@@ -19,7 +19,6 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/session.h"
 
 enum { ID_SHOWN_BYTES = 256 };
 
@@ -91,21 +90,9 @@ static bool begin(struct kw_command_call *call) {
     return !kw_cluster_refuses(call->session, call->cmd, call->out);
 }
 
-static void answer_ok(struct kw_command_call *call) {
-    if (begin(call)) kw_str_resp_simple(call->out, "OK");
-}
-
-/* These commands change nothing: the directive read-from decides for all clients where reads go. */
+/* READONLY, READWRITE and ASKING change nothing: the directive read-from decides for all clients where reads go. */
 void kw_cmd_readonly(struct kw_command_call *call) {
-    answer_ok(call);
-}
-
-void kw_cmd_readwrite(struct kw_command_call *call) {
-    answer_ok(call);
-}
-
-void kw_cmd_asking(struct kw_command_call *call) {
-    answer_ok(call);
+    if (begin(call)) kw_str_resp_simple(call->out, "OK");
 }
 
 static void print_slots(struct kw_command_call *call, const struct view *view) {
@@ -207,14 +194,6 @@ static void print_info(struct kw_command_call *call, const struct view *view) {
     kw_str_deinit(&text);
 }
 
-static void print_myid(struct kw_command_call *call, const struct view *view) {
-    kw_str_resp_text(call->out, view->proxies->list[view->self].id);
-}
-
-static void print_myshardid(struct kw_command_call *call, const struct view *view) {
-    kw_str_resp_text(call->out, view->proxies->list[view->self].shard);
-}
-
 /* Whether argument 2 is the id of a known node. If not, the error has been written. */
 static bool known_node(struct kw_command_call *call, const struct view *view) {
     const struct kw_arg *id = &call->argv[2];
@@ -224,56 +203,24 @@ static bool known_node(struct kw_command_call *call, const struct view *view) {
     return false;
 }
 
-static void print_replicas(struct kw_command_call *call, const struct view *view) {
-    if (known_node(call, view)) kw_str_resp_array(call->out, 0);
-}
-
-static void print_failure_reports(struct kw_command_call *call, const struct view *view) {
-    if (known_node(call, view)) kw_str_resp_int(call->out, 0);
-}
-
-static void show(struct kw_command_call *call, void (*print)(struct kw_command_call *call, const struct view *view)) {
+void kw_cmd_cluster_view(struct kw_command_call *call) {
     struct view view;
     if (!begin(call)) return;
     view_init(&view, call->session);
-    print(call, &view);
+    switch (call->cmd->serving->handler) {
+    case KW_HANDLER_cluster_slots: print_slots(call, &view); break;
+    case KW_HANDLER_cluster_shards: print_shards(call, &view); break;
+    case KW_HANDLER_cluster_nodes: print_nodes(call, &view); break;
+    case KW_HANDLER_cluster_info: print_info(call, &view); break;
+    case KW_HANDLER_cluster_myid: kw_str_resp_text(call->out, view.proxies->list[view.self].id); break;
+    case KW_HANDLER_cluster_myshardid: kw_str_resp_text(call->out, view.proxies->list[view.self].shard); break;
+    case KW_HANDLER_cluster_count_failure_reports:
+        if (known_node(call, &view)) kw_str_resp_int(call->out, 0);
+        break;
+    default: /* REPLICAS and SLAVES */
+        if (known_node(call, &view)) kw_str_resp_array(call->out, 0);
+    }
     kw_proxies_deinit(&view.own);
-}
-
-void kw_cmd_cluster_slots(struct kw_command_call *call) {
-    show(call, print_slots);
-}
-
-void kw_cmd_cluster_shards(struct kw_command_call *call) {
-    show(call, print_shards);
-}
-
-void kw_cmd_cluster_nodes(struct kw_command_call *call) {
-    show(call, print_nodes);
-}
-
-void kw_cmd_cluster_info(struct kw_command_call *call) {
-    show(call, print_info);
-}
-
-void kw_cmd_cluster_myid(struct kw_command_call *call) {
-    show(call, print_myid);
-}
-
-void kw_cmd_cluster_myshardid(struct kw_command_call *call) {
-    show(call, print_myshardid);
-}
-
-void kw_cmd_cluster_replicas(struct kw_command_call *call) {
-    show(call, print_replicas);
-}
-
-void kw_cmd_cluster_slaves(struct kw_command_call *call) {
-    kw_cmd_cluster_replicas(call);
-}
-
-void kw_cmd_cluster_count_failure_reports(struct kw_command_call *call) {
-    show(call, print_failure_reports);
 }
 
 /* The proxies have no links to each other. */

@@ -9,7 +9,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
-#include "proxy/session/session.h"
 
 /* Whether the call names one of Keyway's own commands, which no node knows. */
 static bool names_ours(const struct kw_command_call *call) {

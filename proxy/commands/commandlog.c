@@ -36,9 +36,8 @@ static void put(struct kw_str *out, const redisReply *value) {
 
 static void finish_get(struct kw_gathered *all) {
     long long wanted = *(const long long *)all->context;
-    size_t count = 0, room = 1;
-    for (uint32_t i = 0; i < all->count; i++) room += kw_reply_len(all->replies[i]);
-    struct entry *entries = kw_calloc(room, sizeof(*entries));
+    size_t count = 0;
+    struct entry *entries = kw_calloc(kw_gather_elements(all) + 1, sizeof(*entries));
     for (uint32_t i = 0; i < all->count; i++) {
         for (size_t n = 0; n < kw_reply_len(all->replies[i]); n++) {
             const redisReply *entry = all->replies[i]->element[n];
@@ -93,15 +92,11 @@ void kw_cmd_commandlog_len(struct kw_command_call *call) {
     }
 }
 
-static void finish_reset(struct kw_gathered *all) {
-    kw_str_resp_simple(all->out, "OK");
-}
-
 void kw_cmd_commandlog_reset(struct kw_command_call *call) {
     struct kw_command_call slowlog;
     if (is_slow(call, &slowlog)) {
         kw_cmd_slowlog_reset(&slowlog);
     } else {
-        kw_gather(call, finish_reset, NULL);
+        kw_gather(call, kw_gather_first_status, NULL);
     }
 }

@@ -4,6 +4,7 @@
  * a failover changes nothing. A CONFIG SET with both kinds is first validated here, then sent to the nodes. Keyway's
  * own directives are changed when every node has accepted its part, and the metadata service has stored it.
  */
+#include <stdio.h>
 #include <string.h>
 
 #include <hiredis/hiredis.h>
@@ -25,7 +26,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
-#include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
 enum { RESET_WAIT_US = 1000 * 1000 };
@@ -373,14 +373,8 @@ void kw_cmd_config_rewrite(struct kw_command_call *call) {
 /* ---- RESETSTAT: the counters of every node, then Keyway's own on every worker. */
 
 struct reset {
-    struct kw_str error; /* from a node that has failed; empty when none has */
+    char error[768]; /* about a node that has failed; empty if none has */
 };
-
-static void reset_free(void *context) {
-    struct reset *reset = context;
-    kw_str_deinit(&reset->error);
-    kw_free(reset);
-}
 
 static void reset_visit(struct kw_worker *worker, void *context) {
     (void)context;
@@ -394,41 +388,34 @@ static void reset_finish(struct kw_worker *worker, void *context, int resp, stru
     (void)worker;
     (void)resp;
     const struct reset *reset = context;
-    if (reset->error.len) {
-        kw_str_append(out, reset->error.data, reset->error.len);
+    if (reset->error[0]) {
+        kw_str_resp_error(out, "%s", reset->error);
     } else {
         kw_str_resp_simple(out, "OK");
     }
 }
 
-static void reset_ours(struct kw_worker *worker, struct kw_request *req, struct reset *reset) {
-    struct kw_visit round = {reset_visit, reset_finish, reset_free, reset};
-    kw_visit_start(worker, req, &round);
-}
-
+/* Also takes a request without a group, if there are no nodes to ask. */
 static bool nodes_answered_reset(struct kw_worker *worker, struct kw_request *parent) {
-    struct kw_group *group = parent->group;
-    struct reset *reset = group->context;
-    group->context = NULL;
-    group->free_context = NULL;
-    for (uint32_t i = 0; i < group->part_count && !reset->error.len; i++) {
+    const struct kw_group *group = parent->group;
+    struct reset *reset = kw_calloc(1, sizeof(*reset));
+    for (uint32_t i = 0; group && i < group->part_count && !reset->error[0]; i++) {
         const struct kw_request *part = group->parts[i];
         char text[400];
         if (part->reply_type != '-') continue;
         error_text(part, text, sizeof(text));
-        kw_str_resp_error(&reset->error,
-                          "ERR CONFIG RESETSTAT failed on node %s (%s). Keyway's own counters were reset.",
-                          kw_group_part_name(worker, part), text);
+        snprintf(reset->error, sizeof(reset->error),
+                 "ERR CONFIG RESETSTAT failed on node %s (%s). Keyway's own counters were reset.",
+                 kw_group_part_name(worker, part), text);
     }
-    reset_ours(worker, parent, reset);
+    kw_visit_start(worker, parent, &(struct kw_visit){reset_visit, reset_finish, kw_free, reset});
     return false;
 }
 
 void kw_cmd_config_resetstat(struct kw_command_call *call) {
-    struct reset *reset = kw_calloc(1, sizeof(*reset));
     struct kw_worker *worker = call->session->worker;
     if (!worker->topology) {
-        reset_ours(worker, kw_request_new_async(&call->session->pipeline, call->cmd), reset);
+        nodes_answered_reset(worker, kw_request_new_async(&call->session->pipeline, call->cmd));
         return;
     }
     struct kw_broadcast_options options = {
@@ -437,8 +424,6 @@ void kw_cmd_config_resetstat(struct kw_command_call *call) {
         .tolerant = true,
         .plain = true,
         .wait_us = RESET_WAIT_US,
-        .context = reset,
-        .free_context = reset_free,
     };
     kw_command_broadcast(call, &options, "CONFIG RESETSTAT");
 }

@@ -13,7 +13,6 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/identity.h"
-#include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/multi.h"
 

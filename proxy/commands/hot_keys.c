@@ -5,7 +5,6 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 enum { DEFAULT_COUNT = 10 };
 

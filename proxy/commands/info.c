@@ -31,7 +31,6 @@
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/settings.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };

@@ -13,7 +13,6 @@
 #include "proxy/keyspace/handlers.h"
 #include "proxy/meta/call.h"
 #include "proxy/scripting/handlers.h"
-#include "proxy/session/session.h"
 
 enum { NAME_SHOWN_BYTES = 64 };
 
@@ -33,9 +32,10 @@ static const struct row {
      "Return the clients of this proxy and their pending requests. Accepts the filters of CLIENT LIST."},
     {"databases", NULL, kw_cmd_keyway_databases, false, 0, "",
      "Return each database with its key count and its share of the keys on its shard."},
-    {"family", "set", kw_cmd_keyway_family_set, false, SIZE_MAX / 2, "<name> <pattern> [<option> <value> ...] [FORCE]",
+    {"family", "set", kw_cmd_keyway_family_change, false, SIZE_MAX / 2,
+     "<name> <pattern> [<option> <value> ...] [FORCE]",
      "Define a key family on all proxies. Fails if existing keys would become inaccessible, unless FORCE is given."},
-    {"family", "del", kw_cmd_keyway_family_del, false, 2, "<name> [FORCE]",
+    {"family", "del", kw_cmd_keyway_family_change, false, 2, "<name> [FORCE]",
      "Remove a key family from all proxies, with the same check as FAMILY SET."},
     {"family", "list", kw_cmd_keyway_family_list, false, 0, "", "Return the active key families in matching order."},
     {"family", "stats", kw_cmd_keyway_family_stats, false, 1, "[<family>]",

@@ -22,15 +22,6 @@ struct event {
     size_t extra;
 };
 
-static struct event *find_event(struct event *events, size_t count, const redisReply *name) {
-    for (size_t i = 0; i < count; i++) {
-        if (events[i].name->len == name->len && memcmp(events[i].name->str, name->str, name->len) == 0) {
-            return &events[i];
-        }
-    }
-    return NULL;
-}
-
 /* Reads [name, time of the newest sample, its milliseconds, maximum]. */
 static bool read_event(const redisReply *from, struct event *event) {
     const redisReply *at = kw_reply_at(from, 1, REDIS_REPLY_INTEGER);
@@ -51,8 +42,9 @@ static bool read_event(const redisReply *from, struct event *event) {
 }
 
 static size_t add_event(struct event *events, size_t count, const struct event *fresh) {
-    struct event *known = find_event(events, count, fresh->name);
-    if (!known) {
+    struct event *known = events;
+    while (known < events + count && !kw_reply_equals(known->name, fresh->name)) known++;
+    if (known == events + count) {
         events[count] = *fresh;
         return count + 1;
     }
@@ -66,14 +58,8 @@ static size_t add_event(struct event *events, size_t count, const struct event *
     return count;
 }
 
-static size_t count_elements(const struct kw_gathered *all) {
-    size_t count = 0;
-    for (uint32_t i = 0; i < all->count; i++) count += kw_reply_len(all->replies[i]);
-    return count;
-}
-
 static void finish_latest(struct kw_gathered *all) {
-    struct event *events = kw_calloc(count_elements(all) + 1, sizeof(*events));
+    struct event *events = kw_calloc(kw_gather_elements(all) + 1, sizeof(*events));
     size_t count = 0;
     for (uint32_t i = 0; i < all->count; i++) {
         for (size_t n = 0; n < kw_reply_len(all->replies[i]); n++) {
@@ -111,7 +97,7 @@ static int by_time(const void *a, const void *b) {
 }
 
 static void finish_history(struct kw_gathered *all) {
-    struct sample *samples = kw_calloc(count_elements(all) + 1, sizeof(*samples));
+    struct sample *samples = kw_calloc(kw_gather_elements(all) + 1, sizeof(*samples));
     size_t count = 0;
     for (uint32_t i = 0; i < all->count; i++) {
         for (size_t n = 0; n < kw_reply_len(all->replies[i]); n++) {
@@ -187,7 +173,7 @@ struct histogram {
 
 static struct histogram *histogram_of(struct histogram *all, size_t *count, const redisReply *name, uint32_t shards) {
     for (size_t i = 0; i < *count; i++) {
-        if (all[i].name->len == name->len && memcmp(all[i].name->str, name->str, name->len) == 0) return &all[i];
+        if (kw_reply_equals(all[i].name, name)) return &all[i];
     }
     struct histogram *fresh = &all[(*count)++];
     fresh->name = name;
@@ -225,45 +211,36 @@ static long long calls_up_to(const redisReply *buckets, long long bound) {
     return calls;
 }
 
-static int ascending(const void *a, const void *b) {
-    long long x = *(const long long *)a, y = *(const long long *)b;
-    return x < y ? -1 : x > y;
-}
-
-static size_t bounds_of(const struct histogram *one, long long **out) {
-    size_t room = 1, count = 0, distinct = 0;
-    for (uint32_t i = 0; i < one->of_count; i++) room += kw_reply_len(one->of[i]) / 2;
-    long long *bounds = kw_calloc(room, sizeof(*bounds));
+/* Advances `*bound` to the next higher one that any shard has. Returns false if there is none. */
+static bool next_bound(const struct histogram *one, long long *bound) {
+    long long previous = *bound;
     for (uint32_t i = 0; i < one->of_count; i++) {
-        for (size_t n = 0; n + 1 < kw_reply_len(one->of[i]); n += 2) bounds[count++] = bucket_number(one->of[i], n);
+        for (size_t n = 0; n + 1 < kw_reply_len(one->of[i]); n += 2) {
+            long long candidate = bucket_number(one->of[i], n);
+            if (candidate > previous && (*bound == previous || candidate < *bound)) *bound = candidate;
+        }
     }
-    qsort(bounds, count, sizeof(*bounds), ascending);
-    for (size_t i = 0; i < count; i++) {
-        if (distinct == 0 || bounds[distinct - 1] != bounds[i]) bounds[distinct++] = bounds[i];
-    }
-    *out = bounds;
-    return distinct;
+    return *bound != previous;
 }
 
 static void print_histogram(struct kw_str *out, int resp, const struct histogram *one) {
-    long long *bounds;
-    size_t count = bounds_of(one, &bounds);
+    size_t count = 0;
+    for (long long bound = -1; next_bound(one, &bound);) count++;
     kw_str_resp_bulk(out, one->name->str, one->name->len);
     kw_str_resp_map(out, resp, 2);
     kw_str_resp_named_int(out, "calls", one->calls);
     kw_str_resp_text(out, "histogram_usec");
     kw_str_resp_map(out, resp, count);
-    for (size_t b = 0; b < count; b++) {
+    for (long long bound = -1; next_bound(one, &bound);) {
         long long calls = 0;
-        for (uint32_t i = 0; i < one->of_count; i++) calls += calls_up_to(one->of[i], bounds[b]);
-        kw_str_resp_int(out, bounds[b]);
+        for (uint32_t i = 0; i < one->of_count; i++) calls += calls_up_to(one->of[i], bound);
+        kw_str_resp_int(out, bound);
         kw_str_resp_int(out, calls);
     }
-    kw_free(bounds);
 }
 
 static void finish_histogram(struct kw_gathered *all) {
-    struct histogram *histograms = kw_calloc(count_elements(all) / 2 + 1, sizeof(*histograms));
+    struct histogram *histograms = kw_calloc(kw_gather_elements(all) / 2 + 1, sizeof(*histograms));
     size_t count = 0;
     for (uint32_t i = 0; i < all->count; i++) {
         count = read_histograms(all->replies[i], histograms, count, all->count);

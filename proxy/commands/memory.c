@@ -132,7 +132,3 @@ void kw_cmd_memory_stats(struct kw_command_call *call) {
 void kw_cmd_memory_doctor(struct kw_command_call *call) {
     kw_gather(call, kw_gather_texts, NULL);
 }
-
-void kw_cmd_memory_malloc_stats(struct kw_command_call *call) {
-    kw_gather(call, kw_gather_texts, NULL);
-}

@@ -21,7 +21,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 
 enum { BATCH_MAX = 64 * 1024 };
 

@@ -68,20 +68,12 @@ struct kw_script_feeds {
 
 /* Undoes the quoting of a line's arguments in place. Returns their number. The caller frees `*argv`. */
 static size_t unquote(char *at, const char *end, struct kw_arg **argv) {
-    static const char letters[] = "nrtab", controls[] = "\n\r\t\a\b";
     size_t argc = 0, cap = 0;
     while (end - at >= 2 && at[0] == ' ' && at[1] == '"') {
         char *start = at += 2, *out = start;
         while (at < end && *at != '"') {
             char byte = *at++;
-            if (byte == '\\' && end - at >= 3 && *at == 'x') {
-                byte = (char)strtoul((char[]){at[1], at[2], '\0'}, NULL, 16);
-                at += 3;
-            } else if (byte == '\\' && at < end) {
-                const char *letter = memchr(letters, *at, sizeof(letters) - 1);
-                byte = *(letter ? &controls[letter - letters] : at);
-                at++;
-            }
+            if (byte == '\\' && at < end) at += kw_unescape(at, (size_t)(end - at), &byte);
             *out++ = byte;
         }
         at += at < end;

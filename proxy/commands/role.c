@@ -62,7 +62,3 @@ void kw_cmd_replicaof(struct kw_command_call *call) {
             call->cmd->name);
     }
 }
-
-void kw_cmd_slaveof(struct kw_command_call *call) {
-    kw_cmd_replicaof(call);
-}

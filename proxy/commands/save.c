@@ -14,7 +14,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/gather.h"
-#include "proxy/session/session.h"
 
 void kw_cmd_bgsave(struct kw_command_call *call) {
     /* Some shards may have finished already when Valkey's BGSAVE CANCEL arrives. */

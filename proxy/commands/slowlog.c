@@ -9,7 +9,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 enum { DEFAULT_COUNT = 10 };
 

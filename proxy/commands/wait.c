@@ -14,10 +14,8 @@
 #include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
-#include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/session/gather.h"
-#include "proxy/session/session.h"
 #include "proxy/upstream/confirm.h"
 
 enum { WAITAOF_COUNTS = 2 }; /* local fsyncs and replica fsyncs */
@@ -69,8 +67,4 @@ void kw_cmd_wait(struct kw_command_call *call) {
     options = kw_gather_options(finish_lowest, options);
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
-}
-
-void kw_cmd_waitaof(struct kw_command_call *call) {
-    kw_cmd_wait(call);
 }

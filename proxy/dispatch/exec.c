@@ -31,7 +31,6 @@
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 #include "proxy/txn/non_atomic.h"

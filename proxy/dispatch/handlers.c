@@ -14,7 +14,6 @@
 #include "proxy/locks/handlers.h"
 #include "proxy/pubsub/handlers.h"
 #include "proxy/scripting/handlers.h"
-#include "proxy/session/session.h"
 #include "proxy/tracking/handlers.h"
 #include "proxy/txn/handlers.h"
 

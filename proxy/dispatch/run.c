@@ -45,23 +45,20 @@
 #include "proxy/session/call.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 
 /* An invalid EXEC ends its transaction. The reply says so. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
-    struct kw_str text = {0};
-    size_t from = strncmp(reply->data, "-ERR ", 5) == 0 ? 5 : 1;
-    kw_str_append(&text, reply->data + from, reply->len - from - 2);
     struct kw_str line = {0};
-    kw_str_resp_error(&line, "EXECABORT Transaction discarded because of: %s", text.data);
+    size_t from = strncmp(reply->data, "-ERR ", 5) == 0 ? 5 : 1;
+    kw_str_resp_error(&line, "EXECABORT Transaction discarded because of: %.*s", (int)(reply->len - from - 2),
+                      reply->data + from);
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
     kw_command_answer(session, &line);
     kw_str_deinit(&line);
-    kw_str_deinit(&text);
 }
 
 void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {

@@ -24,7 +24,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/session/gather.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/engine.h"
 

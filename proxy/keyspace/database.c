@@ -20,7 +20,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 

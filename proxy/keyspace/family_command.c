@@ -27,7 +27,6 @@
 #include "proxy/request/fence.h"
 #include "proxy/request/group.h"
 #include "proxy/request/steps.h"
-#include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
 enum { PAGE = 1000, NAME_SHOWN = 128, TRIES = 100, PAUSE_MS = 30 };
@@ -176,9 +175,9 @@ static void begin_shard(struct change *change, unsigned shard) {
 }
 
 static bool is_hidden(const struct kw_worker *worker, const struct kw_arg *key) {
-    static const char fence[] = KW_FENCE_PREFIX;
+
     if (kw_server_limits(worker->server)->databases > 1 && kw_space_owner(key->data, key->len)) return true;
-    return key->len >= sizeof(fence) - 1 && memcmp(key->data, fence, sizeof(fence) - 1) == 0;
+    return kw_starts_with(key->data, key->len, KW_FENCE_PREFIX);
 }
 
 /* Looks at the keys of a page, "*2 $n cursor *m $key ...". False: `why` says what is wrong. */
@@ -231,9 +230,8 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
         return kw_steps_go_on(worker, parent);
     }
     change->run = run;
-    size_t len = part->reply.bytes;
     char *text = kw_request_copy_reply(part);
-    bool ok = judge_page(worker, change, text, len);
+    bool ok = judge_page(worker, change, text, part->reply.bytes);
     kw_free(text);
     if (ok && !next_page(worker, change)) return leave_for(worker, parent, DECIDE);
     return kw_steps_go_on(worker, parent);
@@ -293,27 +291,14 @@ static void begin(struct kw_command_call *call, const struct kw_arg *words, size
     kw_command_broadcast(call, &options, "PING");
 }
 
-/* Whether the last word is FORCE, which is taken away then. */
-static bool take_force(const struct kw_command_call *call, size_t *count) {
-    bool force = *count > 1 && kw_arg_is(&call->argv[call->argc - 1], "force");
-    *count -= force;
-    return force;
-}
-
-void kw_cmd_keyway_family_set(struct kw_command_call *call) {
-    size_t count = call->argc - 3;
-    bool force = take_force(call, &count);
-    if (count < 2)
-        kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|family|set' command");
-    else
-        begin(call, &call->argv[3], count, force);
-}
-
-void kw_cmd_keyway_family_del(struct kw_command_call *call) {
-    size_t count = call->argc - 3;
-    bool force = take_force(call, &count);
-    if (count != 1)
-        kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|family|del' command");
+/* KEYWAY FAMILY SET name pattern [option value ...] [FORCE], and KEYWAY FAMILY DEL name [FORCE] */
+void kw_cmd_keyway_family_change(struct kw_command_call *call) {
+    bool sets = kw_arg_is(&call->argv[2], "set");
+    bool force = call->argc > 4 && kw_arg_is(&call->argv[call->argc - 1], "force");
+    size_t count = call->argc - 3 - force;
+    if (sets ? count < 2 : count != 1)
+        kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|family|%s' command",
+                          sets ? "set" : "del");
     else
         begin(call, &call->argv[3], count, force);
 }

@@ -19,7 +19,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 enum {
     WIDTH = 1 + 2 * KW_FAMILY_EVENTS, /* words of a family: its name, and of each event the count and the example */
@@ -127,8 +126,7 @@ static void print(const struct stats *stats, int resp, struct kw_str *out) {
 
 static int number_of(const struct kw_families *families, const char *name, size_t len) {
     for (size_t i = 0; i < kw_families_count(families); i++) {
-        const char *its = kw_families_name(families, i);
-        if (strlen(its) == len && memcmp(its, name, len) == 0) return (int)i;
+        if (kw_arg_equals((struct kw_arg){name, len}, kw_families_name(families, i))) return (int)i;
     }
     return -1;
 }

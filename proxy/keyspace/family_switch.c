@@ -24,7 +24,6 @@
 #include "proxy/keyspace/family_barrier.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/upstream.h"

@@ -4,7 +4,7 @@
 
 #include "proxy/session/call.h"
 
-kw_command_handler kw_cmd_move, kw_cmd_keyway_databases, kw_cmd_keyway_family_list, kw_cmd_keyway_family_set,
-    kw_cmd_keyway_family_del, kw_cmd_keyway_family_stats, kw_cmd_scan, kw_cmd_randomkey;
+kw_command_handler kw_cmd_move, kw_cmd_keyway_databases, kw_cmd_keyway_family_list, kw_cmd_keyway_family_change,
+    kw_cmd_keyway_family_stats, kw_cmd_scan, kw_cmd_randomkey;
 
 #endif

@@ -26,7 +26,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/request/steps.h"
-#include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 

@@ -16,7 +16,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/locks/lock.h"
 #include "proxy/session/call.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 #include "raft/state/emulation/emulation.h"
 

@@ -23,7 +23,6 @@
 #include "proxy/locks/handlers.h"
 #include "proxy/request/fence.h"
 #include "proxy/request/names.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 #include "raft/state/lock.h"

@@ -4,6 +4,9 @@
 
 #include "proxy/session/call.h"
 
-kw_command_handler kw_cmd_fenced, kw_cmd_lock, kw_cmd_session;
+kw_command_handler kw_cmd_fenced, kw_cmd_lock;
+
+/* Commands that share a handler. */
+#define kw_cmd_session kw_cmd_lock
 
 #endif

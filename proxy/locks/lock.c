@@ -24,7 +24,6 @@
 #include "proxy/locks/emulation.h"
 #include "proxy/locks/handlers.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 enum { RENEWALS = 3 }; /* in the time of a lease */
 
@@ -299,7 +298,7 @@ static bool may_use_session(const struct kw_command_call *call) {
     return false;
 }
 
-static void run(struct kw_command_call *call) {
+void kw_cmd_lock(struct kw_command_call *call) {
     bool grants = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "acquire");
     size_t keep = grants ? find_option(call->argv, call->argc, "keepalive") : 0;
     struct kw_lock_words *kept = NULL;
@@ -325,12 +324,4 @@ void kw_lock_ask(struct kw_command_call *call, const struct kw_arg *argv, size_t
     struct kw_lock_call *lock = begin(call, grants);
     lock->library = true;
     ask(lock, argv, argc, on_reply);
-}
-
-void kw_cmd_lock(struct kw_command_call *call) {
-    run(call);
-}
-
-void kw_cmd_session(struct kw_command_call *call) {
-    run(call);
 }

@@ -13,7 +13,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/meta/follow.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 
 enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
 

@@ -14,62 +14,42 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/group.h"
 #include "proxy/session/gather.h"
-#include "proxy/session/session.h"
 
-static void subscribe(struct kw_command_call *call, enum kw_topic_kind kind) {
+static enum kw_topic_kind kind_of(const struct kw_command *cmd) {
+    switch (cmd->serving->handler) {
+    case KW_HANDLER_psubscribe:
+    case KW_HANDLER_punsubscribe: return KW_TOPIC_PATTERN;
+    case KW_HANDLER_ssubscribe:
+    case KW_HANDLER_sunsubscribe:
+    case KW_HANDLER_pubsub_shardchannels:
+    case KW_HANDLER_pubsub_shardnumsub: return KW_TOPIC_SHARD;
+    default: return KW_TOPIC_CHANNEL;
+    }
+}
+
+void kw_cmd_subscribe(struct kw_command_call *call) {
+    enum kw_topic_kind kind = kind_of(call->cmd);
     kw_stats_command(&call->session->worker->stats, call->cmd, 0, false);
     if (kind != KW_TOPIC_SHARD) kw_lock_subscribed(call->session->worker, call->argv + 1, call->argc - 1);
     kw_pubsub_subscribe(call->session, kind, call->argv + 1, call->argc - 1);
 }
 
-static void unsubscribe(struct kw_command_call *call, enum kw_topic_kind kind) {
-    kw_pubsub_unsubscribe(call->session, kind, call->argv + 1, call->argc - 1, call->out);
-}
-
-void kw_cmd_subscribe(struct kw_command_call *call) {
-    subscribe(call, KW_TOPIC_CHANNEL);
-}
-
-void kw_cmd_psubscribe(struct kw_command_call *call) {
-    subscribe(call, KW_TOPIC_PATTERN);
-}
-
-void kw_cmd_ssubscribe(struct kw_command_call *call) {
-    subscribe(call, KW_TOPIC_SHARD);
-}
-
 void kw_cmd_unsubscribe(struct kw_command_call *call) {
-    unsubscribe(call, KW_TOPIC_CHANNEL);
-}
-
-void kw_cmd_punsubscribe(struct kw_command_call *call) {
-    unsubscribe(call, KW_TOPIC_PATTERN);
-}
-
-void kw_cmd_sunsubscribe(struct kw_command_call *call) {
-    unsubscribe(call, KW_TOPIC_SHARD);
+    kw_pubsub_unsubscribe(call->session, kind_of(call->cmd), call->argv + 1, call->argc - 1, call->out);
 }
 
 /* ---- PUBSUB */
 
-static enum kw_topic_kind kind_of(const struct kw_gathered *all) {
-    enum kw_handler handler = all->cmd->serving->handler;
-    bool is_shard = handler == KW_HANDLER_pubsub_shardchannels || handler == KW_HANDLER_pubsub_shardnumsub;
-    return is_shard ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL;
-}
-
 /* Lists the nodes' channels without duplicates, and without those to which only Keyway itself is still subscribed. */
 static void finish_channels(struct kw_gathered *all) {
     struct kw_table names = {0};
-    size_t total = 0;
-    for (uint32_t i = 0; i < all->count; i++) total += kw_reply_len(all->replies[i]);
-    struct kw_table_node *nodes = kw_calloc(total + 1, sizeof(*nodes));
+    struct kw_table_node *nodes = kw_calloc(kw_gather_elements(all) + 1, sizeof(*nodes));
     for (uint32_t i = 0; i < all->count; i++) {
         const redisReply *name;
         for (size_t n = 0; (name = kw_reply_at(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
             bool internal = kw_arg_equals((struct kw_arg){name->str, name->len}, KW_EVENTS_CHANNEL);
             if (!internal && !kw_table_find(&names, name->str, name->len) &&
-                kw_receivers_may_show(all->worker->server->receivers, kind_of(all), name->str, name->len))
+                kw_receivers_may_show(all->worker->server->receivers, kind_of(all->cmd), name->str, name->len))
                 kw_table_add(&names, &nodes[names.count], name->str, name->len);
         }
     }
@@ -92,7 +72,7 @@ static void finish_numsub(struct kw_gathered *all) {
             if (count) sum += count->integer;
         }
         kw_str_resp_bulk(all->out, name->str, name->len);
-        kw_str_resp_int(all->out, kw_receivers_subscribers(all->worker->server->receivers, kind_of(all), name->str,
+        kw_str_resp_int(all->out, kw_receivers_subscribers(all->worker->server->receivers, kind_of(all->cmd), name->str,
                                                            name->len, sum));
     }
 }
@@ -107,15 +87,7 @@ void kw_cmd_pubsub_channels(struct kw_command_call *call) {
     ask_nodes(call, finish_channels);
 }
 
-void kw_cmd_pubsub_shardchannels(struct kw_command_call *call) {
-    ask_nodes(call, finish_channels);
-}
-
 void kw_cmd_pubsub_numsub(struct kw_command_call *call) {
-    ask_nodes(call, finish_numsub);
-}
-
-void kw_cmd_pubsub_shardnumsub(struct kw_command_call *call) {
     ask_nodes(call, finish_numsub);
 }
 

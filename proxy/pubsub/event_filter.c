@@ -22,7 +22,7 @@ static unsigned slot_of(const struct kw_notification *notification) {
 void kw_event_filter_deinit(struct kw_event_filter *filter) {
     while (filter->head) {
         struct kw_notification *next = filter->head->next;
-        kw_notification_free(filter->head);
+        kw_free(filter->head);
         filter->head = next;
     }
 }
@@ -30,7 +30,7 @@ void kw_event_filter_deinit(struct kw_event_filter *filter) {
 void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification *notification) {
     const struct kw_arg *event = &notification->event;
     if (filter->muted && !is_expiration_or_eviction(event)) {
-        kw_notification_free(notification);
+        kw_free(notification);
         return;
     }
     bool restores = kw_arg_equals(*event, "restore");
@@ -83,9 +83,8 @@ static void end_marker(struct kw_event_filter *filter) {
 }
 
 void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *marker, uint64_t now_us) {
-    const char *space = memchr(marker->data, ' ', marker->len);
-    struct kw_arg verb = {marker->data, space ? (size_t)(space - marker->data) : marker->len};
-    struct kw_arg operand = {space ? space + 1 : "", space ? marker->len - verb.len - 1 : 0};
+    struct kw_arg operand = *marker;
+    struct kw_arg verb = kw_arg_cut(&operand, ' ');
     if (kw_arg_equals(verb, "hold") || kw_arg_equals(verb, "release")) {
         release(filter, operand);
         if (kw_arg_equals(verb, "hold")) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
@@ -124,7 +123,7 @@ struct kw_notification *kw_event_filter_next(struct kw_event_filter *filter) {
         struct kw_notification *first = filter->head;
         filter->head = first->next;
         if (!first->dropped) return first;
-        kw_notification_free(first);
+        kw_free(first);
     }
     return NULL;
 }

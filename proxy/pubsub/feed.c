@@ -190,7 +190,7 @@ static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subs
 }
 
 static void deliver_notifications(struct kw_feed *feed) {
-    for (struct kw_notification *next; (next = kw_event_filter_next(&feed->filter)); kw_notification_free(next)) {
+    for (struct kw_notification *next; (next = kw_event_filter_next(&feed->filter)); kw_free(next)) {
         struct kw_topic *topic = kw_topic_find(feed->pubsub, next->kind, next->topic.data, next->topic.len);
         if (topic) kw_pubsub_notify(topic, next);
     }
@@ -263,7 +263,7 @@ static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const st
         /* Every node receives what is published anywhere in the cluster, so only one feed delivers it. */
         if (feed == topic->main) kw_pubsub_deliver(topic, frame);
     } else if (kw_space_is_own(notification->key.data, notification->key.len)) {
-        kw_notification_free(notification);
+        kw_free(notification);
     } else {
         kw_event_filter_add(&feed->filter, notification);
         if (feed->filter.needs_slots) update_filter(feed);

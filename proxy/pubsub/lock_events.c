@@ -3,7 +3,6 @@
  * metadata service tells each worker that has had such a client, and the worker tells its subscribers: these messages
  * never are at a Redis node.
  */
-#include <string.h>
 
 #include "base/str.h"
 #include "proxy/core/leader.h"
@@ -22,9 +21,8 @@ static void on_event(void *ctx, const struct kw_arg *name, const struct kw_arg *
 }
 
 void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
-    size_t len = sizeof(prefix) - 1;
     for (size_t i = 0; i < count; i++) {
-        if (names[i].len < len || memcmp(names[i].data, prefix, len) != 0) continue;
+        if (!kw_starts_with(names[i].data, names[i].len, prefix)) continue;
         if (kw_worker_leader(worker)) kw_leader_hear(worker->leader, on_event, worker);
         return;
     }

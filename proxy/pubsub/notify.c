@@ -8,6 +8,7 @@
 #include "base/buffer.h"
 #include "base/glob.h"
 #include "base/resp/cursor.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/events.h"
@@ -201,24 +202,17 @@ static bool parse_layout(struct kw_notification *notification, const char *layou
     }
 }
 
-static bool take_string(struct kw_resp_cursor *cursor, struct kw_arg *out) {
-    struct kw_resp_item item;
-    if (!kw_resp_next(cursor, &item) || item.type != '$' || item.null) return false;
-    *out = item.at;
-    return true;
-}
-
 static bool parse_frame(struct kw_notification *notification) {
-    struct kw_resp_cursor cursor = {notification->frame, notification->frame + notification->frame_len};
+    struct kw_resp_reader reader = kw_resp_reader_over(notification->frame, notification->frame_len);
     struct kw_resp_item header;
-    struct kw_arg word, channel, payload;
-    if (!kw_resp_next(&cursor, &header) || !take_string(&cursor, &word) || !take_string(&cursor, &channel))
-        return false;
-    notification->topic = channel;
-    if (notification->kind == KW_TOPIC_PATTERN && !take_string(&cursor, &channel)) return false;
+    if (!kw_resp_next(&reader.cursor, &header)) return false;
+    (void)kw_resp_take_string(&reader); /* "message" or "pmessage" */
+    notification->topic = kw_resp_take_string(&reader);
+    struct kw_arg channel = notification->kind == KW_TOPIC_PATTERN ? kw_resp_take_string(&reader) : notification->topic;
+    struct kw_arg payload = kw_resp_take_string(&reader);
     const struct kw_notify_format *format = notification->format = take_format(&channel);
-    return format && skip(&channel, "0__:") && take_string(&cursor, &payload) &&
-           parse_layout(notification, format->channel, channel) && parse_layout(notification, format->payload, payload);
+    return !reader.failed && format && skip(&channel, "0__:") && parse_layout(notification, format->channel, channel) &&
+           parse_layout(notification, format->payload, payload);
 }
 
 struct kw_notification *kw_notification_new(enum kw_topic_kind kind, const struct kw_outq *frame) {
@@ -228,10 +222,6 @@ struct kw_notification *kw_notification_new(enum kw_topic_kind kind, const struc
     if (parse_frame(notification)) return notification;
     kw_free(notification);
     return NULL;
-}
-
-void kw_notification_free(struct kw_notification *notification) {
-    kw_free(notification);
 }
 
 static void put_layout(const struct kw_notification *notification, const char *layout, const struct kw_arg *key,

@@ -49,9 +49,8 @@ struct kw_notification {
     char frame[];
 };
 
-/* Parses a node's message. Returns NULL if it is not a well-formed notification of database 0. */
+/* Parses a node's message. Returns NULL unless it is a well-formed notification of database 0. The caller frees it. */
 struct kw_notification *kw_notification_new(enum kw_topic_kind kind, const struct kw_outq *frame);
-void kw_notification_free(struct kw_notification *notification);
 
 /* Appends the channel and the payload that clients receive. */
 void kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,

@@ -28,17 +28,8 @@ static long long receivers(const struct kw_link *link, const struct kw_request *
 }
 
 static void count_one(struct kw_link *link, struct kw_request *req, const char *reply, struct kw_str *out) {
-    const char *head = NULL;
-    size_t len = 0;
-    if (req->frame.chunk) {
-        head = req->frame.chunk->data + req->frame.off;
-        len = req->frame.len;
-    } else if (req->frame.rest.head) {
-        head = req->frame.rest.head->chunk->data + req->frame.rest.head->off;
-        len = req->frame.rest.head->len;
-    }
-    struct kw_arg channel;
-    if (!head || reply[0] != ':' || !kw_request_word(head, len, 1, &channel)) return;
+    struct kw_arg head = kw_frame_head(&req->frame), channel;
+    if (!head.data || reply[0] != ':' || !kw_request_word(head.data, head.len, 1, &channel)) return;
     enum kw_topic_kind kind = req->cmd->first_key > 0 ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL;
     kw_str_resp_int(out, receivers(link, req, kind, &channel, reply));
 }
@@ -77,11 +68,10 @@ static void count_transaction(struct kw_link *link, struct kw_request *req, cons
 }
 
 void kw_publish_count(struct kw_link *link, struct kw_request *req) {
-    size_t len = req->reply.bytes;
     char *reply = kw_request_copy_reply(req);
     struct kw_str out = {0};
     if (req->skip_total > 0) {
-        count_transaction(link, req, reply, len, &out);
+        count_transaction(link, req, reply, req->reply.bytes, &out);
     } else {
         count_one(link, req, reply, &out);
     }

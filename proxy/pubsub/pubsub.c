@@ -71,6 +71,12 @@ static void note_state(struct kw_session *session) {
 
 /* ---- subscriptions of clients */
 
+static struct kw_subscriber *subscriber_of(struct kw_session *session) {
+    struct kw_session_rare *rare = kw_session_rare(session);
+    if (!rare->sub) rare->sub = kw_calloc(1, sizeof(*rare->sub));
+    return rare->sub;
+}
+
 static struct kw_membership *member_find(const struct kw_subscriber *sub, enum kw_topic_kind kind, const void *name,
                                          size_t len) {
     struct kw_table_node *node = kw_table_find(&sub->tables[kind], name, len);
@@ -255,8 +261,6 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
                          size_t count) {
     struct kw_worker *worker = session->worker;
     struct kw_pubsub *pubsub = worker->pubsub;
-    struct kw_session_rare *rare = kw_session_rare(session);
-    if (!rare->sub) rare->sub = kw_calloc(1, sizeof(*rare->sub));
     struct kw_subscribe_wait *wait = kw_calloc(1, sizeof(*wait));
     wait->session = session;
     wait->kind = kind;
@@ -264,7 +268,7 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     wait->count = count;
     wait->deadline_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
     LIST_INSERT_HEAD(&pubsub->waits, wait, entry);
-    rare->sub->wait = wait;
+    subscriber_of(session)->wait = wait;
     wait->req = kw_request_new(worker);
     wait->req->flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
     kw_request_enqueue(&session->pipeline, wait->req);
@@ -322,9 +326,7 @@ static void unsubscribing_end(struct kw_session *session, struct kw_str *out) {
         kw_request_reply_text(worker, req, out->data, out->len);
         kw_str_clear(out);
         unsubscribing->req = req;
-        struct kw_session_rare *rare = kw_session_rare(session);
-        if (!rare->sub) rare->sub = kw_calloc(1, sizeof(*rare->sub));
-        rare->sub->unsubscribing = unsubscribing;
+        subscriber_of(session)->unsubscribing = unsubscribing;
     }
     kw_pubsub_unsubscribing_step(unsubscribing);
 }
@@ -337,9 +339,7 @@ void kw_pubsub_reset(struct kw_session *session, struct kw_str *out) {
 
 void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *names,
                            size_t count, struct kw_str *out) {
-    struct kw_session_rare *rare = kw_session_rare(session);
-    if (!rare->sub) rare->sub = kw_calloc(1, sizeof(*rare->sub));
-    struct kw_subscriber *sub = rare->sub;
+    struct kw_subscriber *sub = subscriber_of(session);
     unsubscribing_begin(session);
     for (size_t i = 0; i < count; i++) leave_one(session, kind, names[i].data, names[i].len, out);
     if (count == 0 && sub->tables[kind].count == 0) {

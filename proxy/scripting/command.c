@@ -2,7 +2,6 @@
  * SCRIPT EXISTS, KILL and DEBUG, FUNCTION STATS and KILL, over all shards. A shard that runs a long script does not
  * read from the connection that sent it. So commands that stop or show scripts use links of their own.
  */
-#include <string.h>
 
 #include <hiredis/hiredis.h>
 
@@ -14,7 +13,6 @@
 #include "proxy/request/group.h"
 #include "proxy/scripting/handlers.h"
 #include "proxy/session/gather.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
 
 /*
@@ -100,12 +98,9 @@ void kw_cmd_script_debug(struct kw_command_call *call) {
 enum worth { NOT_BUSY, OTHER_ERROR, KILLED, UNKILLABLE };
 
 static enum worth worth_of(const struct kw_request *part) {
-    char head[16] = "";
-    size_t len = kw_outq_peek(&part->reply, head, sizeof(head) - 1);
-    head[len] = '\0';
-    if (head[0] != '-') return KILLED;
-    if (strncmp(head, "-NOTBUSY ", 9) == 0) return NOT_BUSY;
-    return strncmp(head, "-UNKILLABLE ", 12) == 0 ? UNKILLABLE : OTHER_ERROR;
+    if (part->reply_type != '-') return KILLED;
+    if (kw_request_has_error(part, "NOTBUSY")) return NOT_BUSY;
+    return kw_request_has_error(part, "UNKILLABLE") ? UNKILLABLE : OTHER_ERROR;
 }
 
 static bool merge_kill(struct kw_worker *worker, struct kw_request *parent) {
@@ -141,10 +136,6 @@ void kw_cmd_script_kill(struct kw_command_call *call) {
     kw_command_broadcast_same(call, &options);
 }
 
-void kw_cmd_function_kill(struct kw_command_call *call) {
-    kw_cmd_script_kill(call);
-}
-
 /* ---- FUNCTION STATS: from the shard that runs a script. The libraries are the same on all shards. */
 
 static bool runs_script(const struct kw_request *part) {
@@ -153,8 +144,7 @@ static bool runs_script(const struct kw_request *part) {
     char head[48];
     size_t len = kw_outq_peek(&part->reply, head, sizeof(head));
     for (size_t i = 0; i < KW_ARRAY_LEN(idle); i++) {
-        size_t n = strlen(idle[i]);
-        if (len >= n && memcmp(head, idle[i], n) == 0) return false;
+        if (kw_starts_with(head, len, idle[i])) return false;
     }
     return true;
 }

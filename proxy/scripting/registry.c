@@ -28,7 +28,6 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/family.h"
 #include "proxy/session/call.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/upstream.h"
 

@@ -14,7 +14,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 #include "proxy/scripting/handlers.h"
-#include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
 enum { SHOWN = 50, SHARDS_MAX = 64 };

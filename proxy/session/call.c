@@ -8,7 +8,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
-#include "proxy/session/session.h"
 
 void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;

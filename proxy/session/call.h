@@ -14,11 +14,9 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
+#include "proxy/session/session.h"
 
 struct kw_broadcast_options;
-struct kw_request;
-struct kw_session;
-struct kw_worker;
 
 struct kw_command_call {
     struct kw_session *session;

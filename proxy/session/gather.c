@@ -12,7 +12,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/session/call.h"
-#include "proxy/session/session.h"
 
 struct gather {
     kw_gather_finish *finish;
@@ -87,20 +86,14 @@ void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const str
     kw_command_broadcast_same(call, &all);
 }
 
-static bool all_say_the_same(const struct kw_gathered *all) {
-    for (uint32_t i = 1; i < all->count; i++) {
-        const redisReply *a = all->replies[0], *b = all->replies[i];
-        if (a->len != b->len || memcmp(a->str, b->str, a->len) != 0) return false;
-    }
-    return true;
-}
-
 void kw_gather_texts(struct kw_gathered *all) {
+    bool same = true;
     for (uint32_t i = 0; i < all->count; i++) {
         if (all->replies[i]->type != REDIS_REPLY_STRING) return;
+        same = same && kw_reply_equals(all->replies[0], all->replies[i]);
     }
     struct kw_str text = {0};
-    if (all_say_the_same(all)) {
+    if (same) {
         kw_str_append(&text, all->replies[0]->str, all->replies[0]->len);
     } else {
         for (uint32_t i = 0; i < all->count; i++) {
@@ -136,4 +129,14 @@ size_t kw_reply_len(const struct redisReply *reply) {
 const struct redisReply *kw_reply_at(const struct redisReply *reply, size_t n, int type) {
     if (n >= kw_reply_len(reply) || reply->element[n]->type != type) return NULL;
     return reply->element[n];
+}
+
+bool kw_reply_equals(const struct redisReply *a, const struct redisReply *b) {
+    return a->len == b->len && memcmp(a->str, b->str, a->len) == 0;
+}
+
+size_t kw_gather_elements(const struct kw_gathered *all) {
+    size_t count = 0;
+    for (uint32_t i = 0; i < all->count; i++) count += kw_reply_len(all->replies[i]);
+    return count;
 }

@@ -54,4 +54,9 @@ const struct redisReply *kw_reply_at(const struct redisReply *reply, size_t n, i
 /* The number of elements of an array; 0 for any other type. */
 size_t kw_reply_len(const struct redisReply *reply);
 
+/* Returns true if two strings have the same bytes. */
+bool kw_reply_equals(const struct redisReply *a, const struct redisReply *b);
+/* Returns the number of elements in all replies together. */
+size_t kw_gather_elements(const struct kw_gathered *all);
+
 #endif

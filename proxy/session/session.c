@@ -406,3 +406,9 @@ struct kw_outq *kw_session_push_queue(struct kw_session *session) {
 void kw_session_push(struct kw_session *session, struct kw_outq *frame) {
     kw_outq_splice(kw_session_push_queue(session), frame);
 }
+
+struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id) {
+    struct kw_session *session = worker->sessions;
+    while (session && session->pipeline.id != id) session = session->next;
+    return session;
+}

@@ -165,4 +165,7 @@ bool kw_intake_waiting(const struct kw_session *session);
 size_t kw_intake_backlog(const struct kw_session *session);
 size_t kw_intake_bytes_held(const struct kw_session *session);
 
+/* Returns the worker's session with this client ID, or NULL. Takes linear time. */
+struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id);
+
 #endif

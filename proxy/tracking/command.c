@@ -9,7 +9,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
 #include "proxy/tracking/handlers.h"
 #include "proxy/tracking/tracking.h"
 
@@ -73,9 +72,13 @@ static struct kw_arg own_prefix(const struct kw_arg *prefix) {
     return space ? kw_space_restore(space, prefix->data, prefix->len, NULL) : *prefix;
 }
 
-static bool begins_with(const struct kw_arg *a, const struct kw_arg *b) {
-    size_t len = a->len < b->len ? a->len : b->len;
-    return memcmp(a->data, b->data, len) == 0;
+/* Returns the first prefix from index `from` on that starts with `prefix` or is its start, or NULL. */
+static const struct kw_arg *find_overlap(const struct kw_arg *prefix, const struct kw_args *others, size_t from) {
+    for (size_t i = from; i < others->argc; i++) {
+        const struct kw_arg *other = &others->argv[i];
+        if (memcmp(prefix->data, other->data, prefix->len < other->len ? prefix->len : other->len) == 0) return other;
+    }
+    return NULL;
 }
 
 /*
@@ -86,25 +89,14 @@ static bool prefixes_fit(struct kw_str *out, const struct kw_tracking_options *o
                          const struct kw_tracking_options *now) {
     for (size_t i = 0; i < options->prefixes.argc; i++) {
         const struct kw_arg *mine = &options->prefixes.argv[i];
-        struct kw_arg shown = own_prefix(mine), other;
-        for (size_t k = 0; now && k < now->prefixes.argc; k++) {
-            if (!begins_with(mine, &now->prefixes.argv[k])) continue;
-            other = own_prefix(&now->prefixes.argv[k]);
-            kw_str_resp_error(out,
-                              "ERR Prefix '%.*s' overlaps with an existing prefix '%.*s'. Prefixes for a single client "
-                              "must not overlap.",
-                              (int)shown.len, shown.data, (int)other.len, other.data);
-            return false;
-        }
-        for (size_t k = i + 1; k < options->prefixes.argc; k++) {
-            if (!begins_with(mine, &options->prefixes.argv[k])) continue;
-            other = own_prefix(&options->prefixes.argv[k]);
-            kw_str_resp_error(out,
-                              "ERR Prefix '%.*s' overlaps with another provided prefix '%.*s'. Prefixes for a single "
-                              "client must not overlap.",
-                              (int)shown.len, shown.data, (int)other.len, other.data);
-            return false;
-        }
+        const struct kw_arg *existing = now ? find_overlap(mine, &now->prefixes, 0) : NULL;
+        const struct kw_arg *clash = existing ? existing : find_overlap(mine, &options->prefixes, i + 1);
+        if (!clash) continue;
+        struct kw_arg shown = own_prefix(mine), other = own_prefix(clash);
+        kw_str_resp_error(
+            out, "ERR Prefix '%.*s' overlaps with %s prefix '%.*s'. Prefixes for a single client must not overlap.",
+            (int)shown.len, shown.data, existing ? "an existing" : "another provided", (int)other.len, other.data);
+        return false;
     }
     return true;
 }
@@ -166,12 +158,11 @@ static bool wants_start(struct kw_session *session, const struct wish *wish, str
 
 static void visit(struct kw_worker *worker, void *context) {
     struct wish *wish = context;
-    for (struct kw_session *session = worker->sessions; session; session = session->next) {
-        if (session->pipeline.id != wish->options.redirect) continue;
-        kw_tracking_make_target(session);
-        wish->options.redirect_worker = worker->index;
-        wish->found = true;
-    }
+    struct kw_session *session = kw_session_find(worker, wish->options.redirect);
+    if (!session) return;
+    kw_tracking_make_target(session);
+    wish->options.redirect_worker = worker->index;
+    wish->found = true;
 }
 
 static void found(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {

@@ -22,12 +22,6 @@ struct note {
     char frame[];
 };
 
-static struct kw_session *session_by_id(struct kw_worker *worker, uint64_t id) {
-    struct kw_session *session = worker->sessions;
-    while (session && session->pipeline.id != id) session = session->next;
-    return session;
-}
-
 static struct kw_session *target_by_id(struct kw_worker *worker, uint64_t id) {
     for (size_t i = 0; i < worker->tracking->target_count; i++) {
         if (worker->tracking->targets[i]->pipeline.id == id) return worker->tracking->targets[i];
@@ -83,7 +77,7 @@ static void hand_on(struct kw_session *target, const struct note *note) {
 
 static void come_back(struct kw_worker *worker, void *ctx) {
     struct note *note = ctx;
-    struct kw_session *session = session_by_id(worker, note->from);
+    struct kw_session *session = kw_session_find(worker, note->from);
     if (session) note->gone(session);
     kw_free(note);
 }

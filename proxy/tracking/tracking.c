@@ -5,6 +5,7 @@
 #include "proxy/tracking/tracking.h"
 
 #include <string.h>
+#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
@@ -22,7 +23,7 @@
 
 /* The links of one tracker to one node. */
 struct tracked_node {
-    struct tracked_node *next;
+    LIST_ENTRY(tracked_node) entry;
     struct kw_tracker *tracker;
     struct kw_node *node; /* borrowed; it lives as long as a link */
     struct kw_link *data; /* borrowed; for commands and replies; NULL until the link for invalidations is ready */
@@ -33,12 +34,12 @@ struct tracked_node {
 };
 
 struct kw_tracker {
-    struct kw_tracker *prev, *next; /* in the worker's list */
-    struct kw_session *session;     /* borrowed */
+    LIST_ENTRY(kw_tracker) entry; /* in the worker's list */
+    struct kw_session *session;   /* borrowed */
     struct kw_tracking_options options;
-    struct tracked_node *nodes;   /* own */
-    enum kw_caching caching_next; /* what CLIENT CACHING said, for the command after the present one */
-    struct kw_request *confirm;   /* borrowed; the CLIENT TRACKING that gets its reply when all links are on */
+    LIST_HEAD(, tracked_node) nodes; /* own */
+    enum kw_caching caching_next;    /* what CLIENT CACHING said, for the command after the present one */
+    struct kw_request *confirm;      /* borrowed; the CLIENT TRACKING that gets its reply when all links are on */
     uint64_t confirm_due_us;
     bool told; /* the client has the reply that tracking is on */
     bool broken;
@@ -96,7 +97,8 @@ static bool has_reads_in_flight(const struct kw_session *session) {
 static void note_forgotten(struct kw_tracker *tracker) {
     bool reads = has_reads_in_flight(tracker->session);
     tracker->forgotten = !reads;
-    for (struct tracked_node *tracked = tracker->nodes; tracked; tracked = tracked->next) tracked->news = reads;
+    struct tracked_node *tracked;
+    LIST_FOREACH(tracked, &tracker->nodes, entry) tracked->news = reads;
 }
 
 /*
@@ -131,17 +133,9 @@ static void flush(struct kw_tracker *tracker) {
 /* ---- links */
 
 static struct tracked_node *tracked_find(const struct kw_tracker *tracker, const struct kw_node *node) {
-    struct tracked_node *tracked = tracker->nodes;
-    while (tracked && tracked->node != node) tracked = tracked->next;
+    struct tracked_node *tracked = LIST_FIRST(&tracker->nodes);
+    while (tracked && tracked->node != node) tracked = LIST_NEXT(tracked, entry);
     return tracked;
-}
-
-static void tracked_unlink(struct tracked_node *tracked) {
-    for (struct tracked_node **at = &tracked->tracker->nodes; *at; at = &(*at)->next) {
-        if (*at != tracked) continue;
-        *at = tracked->next;
-        return;
-    }
 }
 
 static void disown(struct kw_link *link) {
@@ -152,7 +146,7 @@ static void disown(struct kw_link *link) {
 
 /* Closes both links on purpose. Commands that the client has sent are still run. */
 static void tracked_close(struct tracked_node *tracked, const char *why) {
-    tracked_unlink(tracked);
+    LIST_REMOVE(tracked, entry);
     disown(tracked->data);
     disown(tracked->invalidations);
     if (tracked->data) kw_link_retire(tracked->data);
@@ -246,12 +240,10 @@ static bool all_on(const struct kw_tracker *tracker) {
 static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
     struct kw_request *req = tracker->confirm;
     if (!req) return;
-    struct kw_str text = {0};
-    kw_str_append_text(&text, reply);
     tracker->confirm = NULL;
     tracker->told = true;
-    kw_request_finish_async(tracker->session->worker, req, &text);
-    kw_str_deinit(&text);
+    kw_request_finish_async(tracker->session->worker, req,
+                            &(struct kw_str){.data = (char *)reply, .len = strlen(reply)});
 }
 
 static void on_ready(struct kw_link *link);
@@ -318,15 +310,14 @@ static struct tracked_node *tracked_open(struct kw_tracker *tracker, struct kw_n
     tracked->tracker = tracker;
     tracked->node = node;
     tracked->news = true;
-    tracked->next = tracker->nodes;
-    tracker->nodes = tracked;
+    LIST_INSERT_HEAD(&tracker->nodes, tracked, entry);
     if (tracker->session->pipeline.resp3 && !tracker->options.redirect) {
         open_data(tracked);
     } else {
         tracked->invalidations = kw_link_new_push(node, &tracking_owner, tracked);
     }
     if (tracked->data || tracked->invalidations) return tracked;
-    tracked_unlink(tracked);
+    LIST_REMOVE(tracked, entry);
     kw_free(tracked);
     return NULL;
 }
@@ -369,24 +360,22 @@ struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *nod
 /* ---- start and end */
 
 static void tracked_close_all(struct kw_tracker *tracker) {
-    while (tracker->nodes) tracked_close(tracker->nodes, "the client disabled tracking");
+    while (!LIST_EMPTY(&tracker->nodes)) tracked_close(LIST_FIRST(&tracker->nodes), "the client disabled tracking");
 }
 
 static struct kw_tracker *tracker_new(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     struct kw_tracker *tracker = kw_calloc(1, sizeof(*tracker));
     tracker->session = session;
-    tracker->next = worker->tracking->trackers;
-    if (worker->tracking->trackers) worker->tracking->trackers->prev = tracker;
-    worker->tracking->trackers = tracker;
+    LIST_INSERT_HEAD(&worker->tracking->trackers, tracker, entry);
     return tracker;
 }
 
 /* Sends CLIENT TRACKING again on all links. A link on which that fails is closed. */
 static void say_again(struct kw_tracker *tracker, size_t new_prefixes) {
     struct tracked_node *next;
-    for (struct tracked_node *tracked = tracker->nodes; tracked; tracked = next) {
-        next = tracked->next;
+    for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
+        next = LIST_NEXT(tracked, entry);
         if (!tracked->data) continue; /* CLIENT TRACKING will be sent when the link is ready */
         tracked->on = false;
         if (send_on(tracked->data, tracked, new_prefixes)) kw_link_close(tracked->data, "out of memory");
@@ -445,12 +434,7 @@ void kw_tracking_stop(struct kw_session *session) {
     tracked_close_all(tracker);
     finish_confirm(tracker,
                    "-CLUSTERDOWN Cannot reach every primary within 'request-timeout'. Tracking is not enabled.\r\n");
-    if (tracker->prev) {
-        tracker->prev->next = tracker->next;
-    } else {
-        worker->tracking->trackers = tracker->next;
-    }
-    if (tracker->next) tracker->next->prev = tracker->prev;
+    LIST_REMOVE(tracker, entry);
     kw_args_deinit(&tracker->options.prefixes);
     kw_free(tracker);
     session->rare->tracker = NULL;
@@ -462,8 +446,8 @@ void kw_tracking_stop(struct kw_session *session) {
 /* Changes the protocol of the links, while the nodes go on tracking. A link on which that fails is closed. */
 static void speak(struct kw_tracker *tracker) {
     struct tracked_node *next;
-    for (struct tracked_node *tracked = tracker->nodes; tracked; tracked = next) {
-        next = tracked->next;
+    for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
+        next = LIST_NEXT(tracked, entry);
         if (tracked->data && kw_link_speak(tracked->data, kw_session_resp(tracker->session))) {
             kw_link_close(tracked->data, "out of memory");
         }
@@ -472,7 +456,7 @@ static void speak(struct kw_tracker *tracker) {
 
 void kw_tracking_protocol(struct kw_session *session) {
     struct kw_tracker *tracker = tracker_of(session);
-    if (!tracker || !tracker->nodes) return;
+    if (!tracker || LIST_EMPTY(&tracker->nodes)) return;
     if (!session->pipeline.resp3 || tracker->options.redirect) {
         speak(tracker);
         return;
@@ -496,8 +480,8 @@ void kw_tracking_next_command(struct kw_session *session, const struct kw_comman
 
 void kw_tracking_flush_all(struct kw_worker *worker) {
     struct kw_tracker *next;
-    for (struct kw_tracker *tracker = worker->tracking->trackers; tracker; tracker = next) {
-        next = tracker->next;
+    for (struct kw_tracker *tracker = LIST_FIRST(&worker->tracking->trackers); tracker; tracker = next) {
+        next = LIST_NEXT(tracker, entry);
         if (!tracker->session->pipeline.closing) flush(tracker);
     }
 }
@@ -505,11 +489,11 @@ void kw_tracking_flush_all(struct kw_worker *worker) {
 /* In BCAST mode every primary sends invalidations, so a link to each is needed. */
 void kw_tracking_tick(struct kw_worker *worker) {
     struct kw_tracker *next_tracker;
-    for (struct kw_tracker *tracker = worker->tracking->trackers; tracker; tracker = next_tracker) {
-        next_tracker = tracker->next;
+    for (struct kw_tracker *tracker = LIST_FIRST(&worker->tracking->trackers); tracker; tracker = next_tracker) {
+        next_tracker = LIST_NEXT(tracker, entry);
         struct tracked_node *next;
-        for (struct tracked_node *tracked = tracker->nodes; tracked; tracked = next) {
-            next = tracked->next;
+        for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
+            next = LIST_NEXT(tracked, entry);
             bool idle = !tracked->data || !tracked->data->head;
             if (!tracked->node->serves_slots && idle) tracked_close(tracked, "the node no longer serves any slots");
         }

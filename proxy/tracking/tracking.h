@@ -14,6 +14,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/queue.h>
 
 #include "base/arg.h"
 #include "base/str.h"
@@ -28,8 +29,8 @@ struct kw_worker;
 
 /* A worker's share of CLIENT TRACKING. Starts as all zeros. */
 struct kw_tracking_state {
-    struct kw_tracker *trackers; /* list; the sessions own them */
-    struct kw_session **targets; /* owned array of the clients that receive redirected invalidations */
+    LIST_HEAD(, kw_tracker) trackers; /* list; the sessions own them */
+    struct kw_session **targets;      /* owned array of the clients that receive redirected invalidations */
     size_t target_count;
 };
 

@@ -9,6 +9,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -42,7 +43,7 @@ struct place {
 };
 
 struct wait {
-    struct wait *next; /* in arrival order */
+    TAILQ_ENTRY(wait) entry; /* in arrival order */
     struct kw_txn_engine *engine;
     struct kw_request *client;
     struct kw_txn_want want; /* points into `args` */
@@ -71,7 +72,7 @@ struct query {
 
 /* A connection with CLIENT TRACKING, on which a node reports changed keys. */
 struct tracker {
-    struct tracker *next;
+    LIST_ENTRY(tracker) entry;
     uint64_t id;
     struct kw_txn_engine *engine;
     struct kw_node *node;
@@ -79,8 +80,8 @@ struct tracker {
 };
 
 struct kw_txn_waits {
-    struct wait *first, **last;
-    struct tracker *trackers; /* owned */
+    TAILQ_HEAD(, wait) queue;
+    LIST_HEAD(, tracker) trackers; /* owned */
     uint64_t used_us;
     uint64_t last_id; /* for tickets and trackers */
 };
@@ -103,7 +104,7 @@ static void schedule_check(struct wait *wait) {
 
 /* Wakes the oldest waiter for a key, which wakes the next one when it ends. Stream readers all wake up. */
 static void wake(struct wait *wait, const struct kw_arg *key) {
-    for (; wait; wait = wait->next) {
+    for (; wait; wait = TAILQ_NEXT(wait, entry)) {
         if (!wants(wait, key)) continue;
         schedule_check(wait);
         if (!wait->want.streams) return;
@@ -111,7 +112,8 @@ static void wake(struct wait *wait, const struct kw_arg *key) {
 }
 
 static void wake_all(struct kw_txn_engine *engine) {
-    for (struct wait *wait = engine->waits->first; wait; wait = wait->next) schedule_check(wait);
+    for (struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = TAILQ_NEXT(wait, entry))
+        schedule_check(wait);
 }
 
 /* Handles an invalidation message, which has an array of keys, or null after FLUSHALL. */
@@ -125,7 +127,7 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
         struct kw_resp_reader keys = kw_resp_reader_over(text + sizeof(head) - 1, len - (sizeof(head) - 1));
         for (size_t left = kw_resp_take_array(&keys); left > 0; left--) {
             struct kw_arg key = kw_resp_take_string(&keys);
-            wake(tracker->engine->waits->first, &key);
+            wake(TAILQ_FIRST(&tracker->engine->waits->queue), &key);
         }
         if (keys.failed) wake_all(tracker->engine);
     }
@@ -134,9 +136,7 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
 
 static void on_lost(struct kw_link *link) {
     struct tracker *tracker = link->owner_ref;
-    struct tracker **at = &tracker->engine->waits->trackers;
-    while (*at != tracker) at = &(*at)->next;
-    *at = tracker->next;
+    LIST_REMOVE(tracker, entry);
     wake_all(tracker->engine);
     kw_free(tracker);
 }
@@ -147,14 +147,14 @@ static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost}
 static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_arg *key) {
     struct kw_node *node = kw_worker_owner(engine->worker, kw_slot_of_key(key->data, key->len));
     if (!node || node->failed) return NULL;
-    struct tracker *tracker = engine->waits->trackers;
-    while (tracker && tracker->node != node) tracker = tracker->next;
+    struct tracker *tracker = LIST_FIRST(&engine->waits->trackers);
+    while (tracker && tracker->node != node) tracker = LIST_NEXT(tracker, entry);
     if (tracker) return tracker;
     struct kw_link *link = kw_link_get_private(node, 3);
     if (!link) return NULL;
     tracker = kw_malloc(sizeof(*tracker));
-    *tracker = (struct tracker){engine->waits->trackers, ++engine->waits->last_id, engine, node, link};
-    engine->waits->trackers = tracker;
+    *tracker = (struct tracker){.id = ++engine->waits->last_id, .engine = engine, .node = node, .link = link};
+    LIST_INSERT_HEAD(&engine->waits->trackers, tracker, entry);
     link->owner = &owner;
     link->owner_ref = tracker;
     if (kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on") == 0) return tracker;
@@ -170,8 +170,8 @@ static void append_queue_command(const struct wait *wait, const char *action, si
 }
 
 static void leave_queue(struct wait *wait, size_t key) {
-    struct tracker *tracker = wait->engine->waits->trackers;
-    while (tracker && tracker->id != wait->places[key].tracker_id) tracker = tracker->next;
+    struct tracker *tracker = LIST_FIRST(&wait->engine->waits->trackers);
+    while (tracker && tracker->id != wait->places[key].tracker_id) tracker = LIST_NEXT(tracker, entry);
     wait->places[key] = (struct place){0};
     if (!tracker) return; /* the ticket went away with its connection */
     struct kw_str frame = {0};
@@ -216,16 +216,13 @@ static bool has_left(const struct wait *wait) {
 
 static void end(struct wait *wait, struct kw_str *reply) {
     struct kw_txn_engine *engine = wait->engine;
-    struct wait **at = &engine->waits->first;
-    while (*at != wait) at = &(*at)->next;
-    *at = wait->next;
-    if (!wait->next) engine->waits->last = at;
+    TAILQ_REMOVE(&engine->waits->queue, wait, entry);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     kw_request_finish_async(engine->worker, wait->client, reply);
     for (size_t i = 0; wait->places && i < wait->want.waited; i++) leave_queue(wait, i);
     /* The next waiter gets any elements that are left. */
     for (size_t i = 0; i < wait->want.waited && !wait->want.streams; i++)
-        wake(engine->waits->first, &wait->want.keys[i]);
+        wake(TAILQ_FIRST(&engine->waits->queue), &wait->want.keys[i]);
     kw_streams_free(wait->want.streams);
     kw_free(wait->places);
     kw_args_deinit(&wait->args);
@@ -399,7 +396,8 @@ static void check_keys(struct wait *wait) {
 /* Returns an older waiter of this worker that can pop from the key that has elements, or NULL. */
 static struct wait *older_waiter(const struct wait *wait, uint64_t now_us) {
     if (wait->first == wait->want.waited) return NULL;
-    for (struct wait *other = wait->engine->waits->first; other != wait; other = other->next) {
+    for (struct wait *other = TAILQ_FIRST(&wait->engine->waits->queue); other != wait;
+         other = TAILQ_NEXT(other, entry)) {
         bool stuck = other->unknown_since_us && now_us - other->unknown_since_us > STALL_US;
         if (!stuck && !other->want.streams && wants(other, &wait->want.keys[wait->first])) return other;
     }
@@ -439,7 +437,7 @@ static void decide(struct wait *wait) {
         if (!wait->unknown_since_us) wait->unknown_since_us = now_us;
         wait->check_us = now_us + POLL_US;
         if (now_us - wait->unknown_since_us > STALL_US && wait->first < wait->want.waited)
-            wake(wait->next, &wait->want.keys[wait->first]);
+            wake(TAILQ_NEXT(wait, entry), &wait->want.keys[wait->first]);
         if (now_us - wait->unknown_since_us > kw_server_limits(worker->server)->request_timeout_us)
             end_unreachable(wait);
     } else if (older) {
@@ -461,8 +459,8 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
     struct wait *next;
     engine->waits_due = false;
     if (!engine->waits) return due_us;
-    for (struct wait *wait = engine->waits->first; wait; wait = next) {
-        next = wait->next;
+    for (struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = next) {
+        next = TAILQ_NEXT(wait, entry);
         if (wait->state == CHECKED) {
             decide(wait);
         } else if (wait->state == ASLEEP && (is_gone(wait) || (wait->tried && now_us >= wait->want.until_us))) {
@@ -471,7 +469,7 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
             check_keys(wait);
         }
     }
-    for (const struct wait *wait = engine->waits->first; wait; wait = wait->next) {
+    for (const struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
         if (wait->state != ASLEEP) continue;
         if (wait->tried && !wait->changed && wait->client->pipeline) wait->client->pipeline->blocked = true;
         if (wait->check_us < due_us) due_us = wait->check_us;
@@ -481,8 +479,8 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
 }
 
 bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
-    struct wait *wait = worker->txn && worker->txn->waits ? worker->txn->waits->first : NULL;
-    while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = wait->next;
+    struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
+    while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = TAILQ_NEXT(wait, entry);
     if (!wait || wait->state == POPPING) return false;
     wait->want.until_us = 0;
     wait->unblocked = error;
@@ -494,15 +492,15 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
     struct kw_txn_waits *waits = engine->waits;
     uint64_t now_us = kw_worker_now_us(engine->worker);
     if (!waits) return;
-    for (struct wait *wait = waits->first; wait; wait = wait->next) {
+    for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
         bool leaves = engine->worker->draining && wait->state == ASLEEP && wait->client->pipeline;
         if (leaves) kw_pipeline_client.close(wait->client->pipeline);
     }
-    if (waits->first) {
+    if (TAILQ_FIRST(&waits->queue)) {
         waits->used_us = now_us;
         engine->waits_due = true; /* to notice disconnected clients */
     } else if (now_us - waits->used_us > IDLE_US) {
-        while (waits->trackers) kw_link_close(waits->trackers->link, "no longer needed");
+        while (LIST_FIRST(&waits->trackers)) kw_link_close(LIST_FIRST(&waits->trackers)->link, "no longer needed");
     }
 }
 
@@ -513,7 +511,7 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     struct wait *wait = kw_calloc(1, sizeof(*wait));
     if (!engine->waits) {
         engine->waits = kw_calloc(1, sizeof(*engine->waits));
-        engine->waits->last = &engine->waits->first;
+        TAILQ_INIT(&engine->waits->queue);
     }
     wait->engine = engine;
     wait->client = client;
@@ -523,13 +521,12 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     wait->want = *want;
     wait->want.keys = wait->args.argv;
     wait->want.tail = wait->args.argv + want->key_count;
-    *engine->waits->last = wait;
-    engine->waits->last = &wait->next;
+    TAILQ_INSERT_TAIL(&engine->waits->queue, wait, entry);
     engine->waits_due = true;
 }
 
 void kw_txn_waits_deinit(struct kw_txn_engine *engine) {
     if (!engine->waits) return;
-    KW_ASSERT(!engine->waits->first && !engine->waits->trackers);
+    KW_ASSERT(!TAILQ_FIRST(&engine->waits->queue) && !LIST_FIRST(&engine->waits->trackers));
     kw_free(engine->waits);
 }

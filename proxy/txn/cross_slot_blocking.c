@@ -10,7 +10,6 @@
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/call.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/cross_slot.h"
 

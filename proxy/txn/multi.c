@@ -9,7 +9,6 @@
 #include "base/resp/command.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/session.h"
 #include "proxy/txn/handlers.h"
 #include "proxy/txn/non_atomic.h"
 

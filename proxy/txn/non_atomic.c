@@ -13,7 +13,6 @@
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/session/intake.h"
-#include "proxy/session/session.h"
 
 struct kw_asides {
     struct kw_session *session;         /* borrowed */
