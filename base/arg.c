@@ -24,6 +24,13 @@ bool kw_arg_is_option(const struct kw_arg *arg, const char *word) {
     return strncasecmp(arg->data, word, len) == 0;
 }
 
+bool kw_arg_is_visible(const struct kw_arg *arg) {
+    for (size_t i = 0; i < arg->len; i++) {
+        if (arg->data[i] < '!' || arg->data[i] > '~') return false;
+    }
+    return true;
+}
+
 bool kw_arg_int(const struct kw_arg *arg, long long *out) {
     char text[32];
     if (arg->len == 0 || arg->len >= sizeof(text)) return false;

@@ -41,6 +41,8 @@ long long kw_signed_digits(const char *at, const char *end);
 bool kw_arg_is(const struct kw_arg *arg, const char *word);
 /* The same as a server compares the options of a command: whatever follows a NUL does not count. */
 bool kw_arg_is_option(const struct kw_arg *arg, const char *word);
+/* Returns true if it has only printable ASCII without spaces, which Redis requires of client names. */
+bool kw_arg_is_visible(const struct kw_arg *arg);
 /* Parses the argument as an integer, by Redis's rules. False when it is not one. */
 bool kw_arg_int(const struct kw_arg *arg, long long *out);
 /* Parses up to 20 decimal digits and nothing else. Returns false if that fails, or if the number exceeds `max`. */

@@ -1,7 +1,6 @@
 /* Adapts arbitrary bytes and numbers to what Jansson accepts. See json.h. */
 #include "base/json.h"
 
-#include <math.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -55,10 +54,6 @@ json_t *kw_json_text(const char *text) {
 
 json_t *kw_json_uint(uint64_t value) {
     return value <= INT64_MAX ? json_integer((json_int_t)value) : json_real((double)value);
-}
-
-json_t *kw_json_real(double value) {
-    return isfinite(value) ? json_real(value) : json_null();
 }
 
 void kw_json_set_bytes(json_t *object, const char *key, size_t key_len, json_t *value) {

@@ -18,8 +18,6 @@ json_t *kw_json_bytes(const char *bytes, size_t len);
 json_t *kw_json_text(const char *text);
 /* An integer. Jansson's integers are signed, so a value above INT64_MAX becomes the nearest real. */
 json_t *kw_json_uint(uint64_t value);
-/* A real. Infinity and NaN, which JSON cannot express, become null. */
-json_t *kw_json_real(double value);
 
 /*
  * Sets a member whose key is arbitrary bytes, and takes the reference to `value`. Invalid UTF-8 and NUL in the key
@@ -29,7 +27,8 @@ void kw_json_set_bytes(json_t *object, const char *key, size_t key_len, json_t *
 
 /*
  * Appends any value in compact form, and takes the reference. Members keep their insertion order, and reals have up to
- * 15 significant digits. NULL, which json_pack returns for invalid arguments, is written as null.
+ * 15 significant digits. NULL, which Jansson returns for a non-finite real or an invalid argument, is written as
+ * null.
  */
 void kw_json_append(struct kw_str *out, json_t *value);
 

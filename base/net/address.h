@@ -11,5 +11,7 @@ void kw_address_print(const struct sockaddr *addr, char *out, size_t len);
 
 /* Whether it is in 127.0.0.0/8, or ::1. */
 bool kw_address_is_loopback(const struct sockaddr *addr);
+/* The same for an address as text. Host names are not resolved. */
+bool kw_host_is_loopback(const char *host);
 
 #endif

@@ -2,8 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/net/address.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/text.h"
 
@@ -66,7 +66,7 @@ static void replicas_judge(struct kw_cli_doctor *doctor, unsigned shard) {
     const struct kw_topology *topology = doctor->fleet->topology;
     unsigned primary = doctor->fleet->primaries[shard];
     const struct kw_topo_node *node = &topology->nodes[primary];
-    bool apart = kw_cli_is_loopback(node->host); /* a cluster for trying things out */
+    bool apart = kw_host_is_loopback(node->host); /* a cluster for trying things out */
     for (unsigned i = 0; i < node->replica_count; i++) {
         int replica = kw_topology_replica(topology, primary, i);
         if (replica < 0) continue;

@@ -12,6 +12,7 @@
 #include "cli/import/rebuild.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/reply.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
 enum { UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000 };
@@ -103,16 +104,12 @@ redisReply *kw_import_next_reply(struct kw_import *import, redisContext *link) {
     return NULL;
 }
 
-static bool is_type(const redisReply *reply, int type) {
-    return reply != NULL && reply->type == type;
-}
-
 /*
  * Whether the key is another primary's of the source cluster, because its slot has moved: that one's stream names it,
  * too. A primary that is none of the sources is `trouble`: with the same command it becomes one.
  */
 static bool is_elsewhere(struct kw_import *import, const redisReply *reply) {
-    if (!is_type(reply, REDIS_REPLY_ERROR)) return false;
+    if (!kw_redis_is(reply, REDIS_REPLY_ERROR)) return false;
     if (strncmp(reply->str, "MOVED ", 6) != 0 && strncmp(reply->str, "ASK ", 4) != 0) return false;
     const char *address = strrchr(reply->str, ' ') + 1;
     for (unsigned i = 0; i < import->options->source_count; i++) {
@@ -128,7 +125,7 @@ static bool is_elsewhere(struct kw_import *import, const redisReply *reply) {
 
 /* Returns true if a cross-slot transaction on the source holds the key. It can be read again within moments. */
 static bool is_locked(const redisReply *reply) {
-    return is_type(reply, REDIS_REPLY_ERROR) && kw_module_is_rejection(reply->str);
+    return kw_redis_is(reply, REDIS_REPLY_ERROR) && kw_module_is_rejection(reply->str);
 }
 
 /* ---- copying */
@@ -165,7 +162,7 @@ void kw_import_record_result(struct kw_import *import, const struct kw_import_ke
 }
 
 void kw_import_record_read_error(struct kw_import *import, const struct kw_import_key *key, const redisReply *error) {
-    const char *text = is_type(error, REDIS_REPLY_ERROR) ? error->str : "unexpected reply";
+    const char *text = kw_redis_is(error, REDIS_REPLY_ERROR) ? error->str : "unexpected reply";
     bool changed = has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key");
     if (is_elsewhere(import, error)) return;
     if (changed) { /* The replication stream reports the change too, so the saved position can advance. */
@@ -192,9 +189,9 @@ static void restore_append(const struct kw_import *import, const struct kw_impor
  * it stays as it is. */
 static void value_take(struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
                        const redisReply *ttl) {
-    bool told =
-        is_type(ttl, REDIS_REPLY_INTEGER) && (is_type(value, REDIS_REPLY_STRING) || is_type(value, REDIS_REPLY_NIL));
-    if (!told) kw_import_record_read_error(import, key, is_type(value, REDIS_REPLY_ERROR) ? value : ttl);
+    bool told = kw_redis_is(ttl, REDIS_REPLY_INTEGER) &&
+                (kw_redis_is(value, REDIS_REPLY_STRING) || kw_redis_is(value, REDIS_REPLY_NIL));
+    if (!told) kw_import_record_read_error(import, key, kw_redis_is(value, REDIS_REPLY_ERROR) ? value : ttl);
     if (!told)
         (void)redisAppendCommand(import->proxy, "PING");
     else if (value->type == REDIS_REPLY_STRING && ttl->integer != KW_IMPORT_MISSING)
@@ -220,7 +217,7 @@ static unsigned restore_batch(struct kw_import *import, struct kw_import_key *co
     }
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_next_reply(import, import->proxy);
-        const char *error = is_type(reply, REDIS_REPLY_ERROR) ? reply->str : NULL;
+        const char *error = kw_redis_is(reply, REDIS_REPLY_ERROR) ? reply->str : NULL;
         if (error != NULL && strstr(error, "payload version") != NULL) {
             import->formats_differ = true;
             unreadable[unreadable_count++] = keys[i];
@@ -259,7 +256,7 @@ bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
     for (unsigned i = 0; i < count; i++) append(import->source, "MEMORY USAGE %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_next_reply(import, import->source);
-        sizes[i] = kw_cli_reply_int(reply, is_type(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
+        sizes[i] = kw_cli_reply_int(reply, kw_redis_is(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
         freeReplyObject(reply);
     }
     for (unsigned from = 0, to; from < count && import->trouble[0] == '\0'; from = to) {
@@ -304,8 +301,8 @@ static bool fact_equal(const redisReply *source, const redisReply *copy) {
     static const char *const fields[] = {
         "length",    "last-generated-id", "max-deleted-entry-id", "entries-added", "name",
         "consumers", "pending",           "last-delivered-id",    "entries-read"};
-    if (!is_type(source, REDIS_REPLY_ARRAY) || !is_type(copy, REDIS_REPLY_ARRAY)) return equal(source, copy);
-    if (source->elements == 0 || is_type(source->element[0], REDIS_REPLY_ARRAY)) {
+    if (!kw_redis_is(source, REDIS_REPLY_ARRAY) || !kw_redis_is(copy, REDIS_REPLY_ARRAY)) return equal(source, copy);
+    if (source->elements == 0 || kw_redis_is(source->element[0], REDIS_REPLY_ARRAY)) {
         bool same = source->elements == copy->elements;
         for (size_t i = 0; same && i < source->elements; i++) same = fact_equal(source->element[i], copy->element[i]);
         return same;

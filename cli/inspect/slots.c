@@ -5,7 +5,6 @@
  * (CLUSTER COUNTKEYSINSLOT takes the same time for any slot); one key of each of the fullest slots is asked for, whose
  * hash tag mostly says why. Where the servers count it (Valkey 8), their processor time for each slot is shown, too.
  */
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/alloc.h"

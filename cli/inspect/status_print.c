@@ -1,5 +1,4 @@
 /* A status as tables and as JSON. Everything goes to the caller's string; nothing fails. */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

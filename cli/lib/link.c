@@ -4,7 +4,6 @@
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <string.h>
 #include <uv.h>
 
 #include "base/alloc.h"
@@ -132,8 +131,4 @@ long long kw_cli_link_number(redisContext *link, const char *command, long long 
     long long number = kw_cli_reply_int(reply, fallback);
     freeReplyObject(reply);
     return number;
-}
-
-bool kw_cli_is_loopback(const char *host) {
-    return strncmp(host, "127.", 4) == 0 || strcmp(host, "::1") == 0;
 }

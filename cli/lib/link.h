@@ -54,7 +54,4 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
 /* Returns the integer reply to `command`, or `fallback` for any other reply or none. */
 long long kw_cli_link_number(redisContext *link, const char *command, long long fallback);
 
-/* Returns true for a numeric loopback address. */
-bool kw_cli_is_loopback(const char *host);
-
 #endif

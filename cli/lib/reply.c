@@ -5,9 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-static bool is_text(const redisReply *reply) {
-    return reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS;
-}
+#include "cluster/redis_reply.h"
 
 size_t kw_cli_list_len(const redisReply *list) {
     return list != NULL && list->type == REDIS_REPLY_ARRAY ? list->elements : 0;
@@ -22,14 +20,11 @@ long long kw_cli_reply_int(const redisReply *reply, long long fallback) {
 }
 
 const char *kw_cli_reply_text(const redisReply *reply) {
-    return reply != NULL && is_text(reply) ? reply->str : "";
+    return kw_redis_text(reply) != NULL ? reply->str : "";
 }
 
 const redisReply *kw_cli_map_get(const redisReply *map, const char *name) {
-    for (size_t i = 0; i + 1 < kw_cli_list_len(map); i += 2) {
-        if (strcmp(kw_cli_reply_text(map->element[i]), name) == 0) return map->element[i + 1];
-    }
-    return NULL;
+    return kw_redis_map_get(map, name);
 }
 
 long long kw_cli_map_int(const redisReply *map, const char *name, long long fallback) {

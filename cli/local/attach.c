@@ -10,7 +10,6 @@
  * What can fail: the leader changes (the link follows it), the deadline
  * passes; then the last reason is reported.
  */
-#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 

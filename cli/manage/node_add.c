@@ -5,13 +5,13 @@
  * Each step looks first whether it was done already, so the command goes on from wherever it was interrupted. What can
  * fail is reported where it happens, with what to do.
  */
-#include <arpa/inet.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/net/address.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
@@ -93,13 +93,13 @@ out:
 }
 
 static bool place_check(const struct addition *add, const struct kw_cli_redis_node *primary) {
-    if (kw_cli_is_loopback(add->fresh.host) && !kw_cli_is_loopback(primary->host)) {
+    if (kw_host_is_loopback(add->fresh.host) && !kw_host_is_loopback(primary->host)) {
         kw_report_error(
             "The other nodes cannot reach the loopback address %s. Pass the node's address on the cluster's network.",
             add->fresh.name);
         return false;
     }
-    if (!kw_cli_is_loopback(primary->host) && strcmp(add->fresh.host, primary->host) == 0)
+    if (!kw_host_is_loopback(primary->host) && strcmp(add->fresh.host, primary->host) == 0)
         kw_report_error(
             "Warning: Node %s is on the same host as its primary %s. If that host fails, the shard loses both nodes.",
             add->fresh.name, primary_address(add));

@@ -80,11 +80,7 @@ static void publish(const struct kw_command *cmd) {
 /* ---- Checks. A malformed report of a node must not lead the extraction of keys astray. */
 
 static bool name_ok(const char *name, size_t len) {
-    if (len == 0 || len > NAME_MAX_BYTES) return false;
-    for (size_t i = 0; i < len; i++) {
-        if (name[i] <= ' ' || name[i] > '~') return false;
-    }
-    return true;
+    return len > 0 && len <= NAME_MAX_BYTES && kw_arg_is_visible(&(struct kw_arg){name, len});
 }
 
 static bool position_ok(int value) {

@@ -8,6 +8,8 @@
 #include <stdbool.h>
 #include <string.h>
 
+#include "base/arg.h"
+
 /* A node that has loaded the module has a line in INFO that starts with this text. */
 #define KW_MODULE_INFO_LINE "module:name=keyway,"
 
@@ -31,8 +33,7 @@ static inline bool kw_module_is_listed(const char *info) {
 
 /* Returns true for a key that a cross-slot transaction keeps on a node while it runs, such as a slot's lock hash. */
 static inline bool kw_module_is_record(const char *key, size_t len) {
-    static const char prefix[] = "keyway:{";
-    return len >= strlen(prefix) && memcmp(key, prefix, strlen(prefix)) == 0;
+    return kw_starts_with(key, len, "keyway:{");
 }
 
 /* Returns true if `error`, the NUL-terminated text of an error reply, is the module's rejection of a locked key. */

@@ -14,6 +14,7 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/error.h"
+#include "base/net/address.h"
 #include "cluster/topology/topology_internal.h"
 
 /* The last `mark` in the bytes, or NULL. */
@@ -33,10 +34,7 @@ static bool parse_id(struct kw_arg s, char id[KW_TOPO_ID_LEN + 1]) {
 }
 
 static bool parse_host(struct kw_arg s, char host[KW_TOPO_HOST_MAX + 1]) {
-    if (s.len > KW_TOPO_HOST_MAX) return false;
-    for (size_t i = 0; i < s.len; i++) {
-        if (s.data[i] <= ' ' || s.data[i] > '~') return false;
-    }
+    if (s.len > KW_TOPO_HOST_MAX || !kw_arg_is_visible(&s)) return false;
     memcpy(host, s.data, s.len);
     host[s.len] = '\0';
     return true;
@@ -163,16 +161,12 @@ static int parse_line(struct kw_topo_view *view, struct kw_arg line, bool *seen_
     return 0;
 }
 
-static bool is_loopback(const char *host) {
-    return strncmp(host, "127.", 4) == 0 || strcmp(host, "::1") == 0;
-}
-
 /* Sets the node's own address when it has none, or only loopback: no other node has connected to it by address yet. */
 static void repair_self_host(struct kw_topo_view *view, const char *from_host) {
     struct kw_topo_view_node *self = &view->nodes[view->self];
-    bool from_remote = !is_loopback(from_host) && strcmp(from_host, "localhost") != 0;
+    bool from_remote = !kw_host_is_loopback(from_host) && strcmp(from_host, "localhost") != 0;
     if (self->port == 0) return;
-    if (self->host[0] == '\0' || (is_loopback(self->host) && from_remote)) {
+    if (self->host[0] == '\0' || (kw_host_is_loopback(self->host) && from_remote)) {
         snprintf(self->host, sizeof(self->host), "%s", from_host);
     }
 }

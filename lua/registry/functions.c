@@ -7,6 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
+#include "cluster/redis_reply.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/analysis.h"
 #include "lua/scripts/embedded.h"
@@ -26,11 +27,8 @@ struct kw_functions {
 
 /* Of a list of names and values. NULL: there is none of this type. */
 static const redisReply *field(const redisReply *pairs, const char *name, int type) {
-    for (size_t i = 0; i + 1 < pairs->elements; i += 2) {
-        const char *word = pairs->element[i]->str;
-        if (word && strcmp(word, name) == 0 && pairs->element[i + 1]->type == type) return pairs->element[i + 1];
-    }
-    return NULL;
+    const redisReply *value = kw_redis_map_get(pairs, name);
+    return kw_redis_is(value, type) ? value : NULL;
 }
 
 static void add_library(struct kw_functions *functions, const redisReply *library) {

@@ -6,17 +6,12 @@
 
 enum { RESP = 3 };
 
-static void put_text(struct kw_str *out, const char *name, const char *value) {
-    kw_str_resp_text(out, name);
-    kw_str_resp_text(out, value);
-}
-
 void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
     kw_str_resp_map(out, RESP, 9);
-    put_text(out, "id", server->facts.run_id);
-    put_text(out, "address", server->address);
-    put_text(out, "version", KW_VERSION);
+    kw_str_resp_named_text(out, "id", server->facts.run_id);
+    kw_str_resp_named_text(out, "address", server->address);
+    kw_str_resp_named_text(out, "version", KW_VERSION);
     kw_str_resp_named_int(out, "workers", server->worker_count);
     kw_str_resp_named_int(out, "clients", (long long)snapshot->stats.clients);
     kw_str_resp_text(out, "history");
@@ -42,7 +37,7 @@ static void put_shard(struct kw_str *out, const struct kw_topology *topology, in
         count++;
     }
     kw_str_resp_map(out, RESP, 2);
-    put_text(out, "primary", topology->nodes[primary].id);
+    kw_str_resp_named_text(out, "primary", topology->nodes[primary].id);
     kw_str_resp_text(out, "slots");
     kw_str_resp_array(out, count);
     kw_str_append(out, ranges.data, ranges.len);
@@ -53,10 +48,11 @@ static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, uns
     const struct kw_topo_node *nodes = snapshot->topology->nodes, *node = &nodes[index];
     const struct kw_snapshot_node *seen = &snapshot->nodes[index];
     kw_str_resp_map(out, RESP, 10);
-    put_text(out, "id", node->id);
-    put_text(out, "address", node->addr);
-    put_text(out, "role", node->primary ? "primary" : "replica");
-    put_text(out, "primary", !node->primary && node->primary_index >= 0 ? nodes[node->primary_index].id : "");
+    kw_str_resp_named_text(out, "id", node->id);
+    kw_str_resp_named_text(out, "address", node->addr);
+    kw_str_resp_named_text(out, "role", node->primary ? "primary" : "replica");
+    kw_str_resp_named_text(out, "primary",
+                           !node->primary && node->primary_index >= 0 ? nodes[node->primary_index].id : "");
     kw_str_resp_named_int(out, "slots", node->slot_count);
     kw_str_resp_named_int(out, "failed", node->failed);
     kw_str_resp_named_int(out, "reachable", node->reachable);

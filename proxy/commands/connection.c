@@ -67,13 +67,6 @@ void kw_cmd_auth(struct kw_command_call *call) {
     }
 }
 
-static bool valid_name(const struct kw_arg *name) {
-    for (size_t i = 0; i < name->len; i++) {
-        if (name->data[i] < '!' || name->data[i] > '~') return false;
-    }
-    return true;
-}
-
 static void set_text(char **field, const struct kw_arg *value) {
     kw_free(*field);
     *field = value->len ? kw_strndup(value->data, value->len) : NULL;
@@ -82,7 +75,7 @@ static void set_text(char **field, const struct kw_arg *value) {
 static const char bad_name[] = "ERR Client names cannot contain spaces, newlines or special characters.";
 
 void kw_cmd_client_setname(struct kw_command_call *call) {
-    if (!valid_name(&call->argv[2])) {
+    if (!kw_arg_is_visible(&call->argv[2])) {
         kw_str_resp_error(call->out, "%s", bad_name);
         return;
     }
@@ -97,7 +90,7 @@ void kw_cmd_client_setinfo(struct kw_command_call *call) {
     if (!is_name && !kw_arg_is(what, "lib-ver")) {
         kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", (int)(what->len > 64 ? 64 : what->len),
                           what->data);
-    } else if (!valid_name(&call->argv[3])) {
+    } else if (!kw_arg_is_visible(&call->argv[3])) {
         kw_str_resp_error(call->out, "ERR %.*s cannot contain spaces, newlines or special characters.", (int)what->len,
                           what->data);
     } else {
@@ -138,7 +131,7 @@ static bool hello_option(struct kw_command_call *call, size_t *i, const struct k
         if (!kw_access_login(call->session, call->argv, word + 1, word + 2, call->out)) return false;
         *i += 2;
     } else if (kw_arg_is(word, "setname") && more >= 1) {
-        if (!valid_name(word + 1)) {
+        if (!kw_arg_is_visible(word + 1)) {
             kw_str_resp_error(call->out, "%s", bad_name);
             return false;
         }

@@ -3,27 +3,18 @@
  * The output of DOCTOR and MALLOC-STATS is shown for each shard, under its name.
  */
 #include <stdlib.h>
-#include <string.h>
 
 #include <hiredis/hiredis.h>
 
 #include "base/base.h"
+#include "cluster/redis_reply.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
-
-/* The value behind a name in a list of pairs; NULL when it is missing. */
-static const redisReply *value_of(const redisReply *pairs, const char *name, size_t len) {
-    for (size_t i = 0; i + 1 < kw_reply_len(pairs); i += 2) {
-        const redisReply *at = kw_reply_at(pairs, i, REDIS_REPLY_STRING);
-        if (at && at->len == len && memcmp(at->str, name, len) == 0) return pairs->element[i + 1];
-    }
-    return NULL;
-}
 
 static double sum_of(const struct kw_gathered *all, const char *name) {
     double sum = 0;
     for (uint32_t i = 0; name && i < all->count; i++) {
-        const redisReply *value = value_of(all->replies[i], name, strlen(name));
+        const redisReply *value = kw_redis_map_get(all->replies[i], name);
         if (value && value->type == REDIS_REPLY_INTEGER) sum += (double)value->integer;
     }
     return sum;
@@ -81,8 +72,8 @@ static void print_inner(const struct kw_gathered *all, const redisReply *name, c
         const redisReply *inner = first->element[i];
         long long sum = 0;
         for (uint32_t n = 0; inner->type == REDIS_REPLY_STRING && n < all->count; n++) {
-            const redisReply *outer = value_of(all->replies[n], name->str, name->len);
-            const redisReply *value = outer ? value_of(outer, inner->str, inner->len) : NULL;
+            const redisReply *outer = kw_redis_map_get(all->replies[n], name->str);
+            const redisReply *value = kw_redis_map_get(outer, inner->str);
             if (value && value->type == REDIS_REPLY_INTEGER) sum += value->integer;
         }
         kw_str_resp_bulk(all->out, inner->str ? inner->str : "", inner->len);

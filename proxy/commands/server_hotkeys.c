@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 
@@ -51,12 +52,8 @@ static const redisReply *report_of(const redisReply *reply) {
 
 /* Returns the value of a field in a shard's reply, or NULL if it is missing or has another type. */
 static const redisReply *field_of(const redisReply *reply, const char *name, int type) {
-    const redisReply *report = report_of(reply);
-    for (size_t i = 0; report && i + 1 < report->elements; i += 2) {
-        const redisReply *field = kw_reply_at(report, i, REDIS_REPLY_STRING);
-        if (field && strcmp(field->str, name) == 0) return kw_reply_at(report, i + 1, type);
-    }
-    return NULL;
+    const redisReply *value = kw_redis_map_get(report_of(reply), name);
+    return kw_redis_is(value, type) ? value : NULL;
 }
 
 /* CPU time and bytes add up. For states, settings, timestamps and durations, the highest value counts. */

@@ -56,7 +56,6 @@ struct kw_server {
     uint64_t drain_deadline_us; /* monotonic; set before the workers are told to drain */
     _Atomic uint64_t next_client_id;
     _Atomic uint64_t rejected_connections; /* refused because of maxclients */
-    _Atomic uint64_t evicts_us; /* when a node was last seen whose maxmemory-policy may delete locks; 0: never */
     _Atomic uint64_t functions_changed_us; /* when a client of this proxy last loaded or deleted any */
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
     _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */

@@ -62,7 +62,7 @@ struct kw_stats {
     uint64_t limits_denied;                                 /* commands and logins of users over a limit */
     uint64_t bytes_in, bytes_out;
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
-    uint64_t links, link_bytes;
+    uint64_t links;
     uint64_t pool_bytes;
 };
 

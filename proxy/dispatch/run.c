@@ -9,7 +9,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/dialect.h"
-#include "base/error.h"
 #include "base/log.h"
 #include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"

@@ -3,7 +3,6 @@
 
 #include <stdio.h>
 
-#include "base/base.h"
 #include "lua/scripts/embedded.h"
 
 bool kw_script_wrap_wanted(const struct kw_command *cmd) {

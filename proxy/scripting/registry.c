@@ -15,7 +15,6 @@
 #include "cluster/acl/user.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/functions.h"

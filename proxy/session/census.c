@@ -17,9 +17,6 @@ void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {
         sum->watching += kw_watch_holds(&s->pipeline);
     }
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
-        for (const struct kw_link *link = node->all; link; link = link->next) {
-            sum->links++;
-            sum->link_bytes += link->out.bytes;
-        }
+        for (const struct kw_link *link = node->all; link; link = link->next) sum->links++;
     }
 }

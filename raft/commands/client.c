@@ -10,13 +10,6 @@
 
 enum { ADDR_MAX = 80 };
 
-static bool is_valid_name(const struct kw_arg *name) {
-    for (size_t i = 0; i < name->len; i++) {
-        if (name->data[i] < '!' || name->data[i] > '~') return false;
-    }
-    return true;
-}
-
 static void set_text(char **field, const struct kw_arg *value) {
     kw_free(*field);
     *field = value->len ? kw_strndup(value->data, value->len) : NULL;
@@ -35,7 +28,7 @@ static void handle_client_getname(struct kw_api_call *call) {
 }
 
 bool kw_api_set_client_name(struct kw_api_call *call, const struct kw_arg *name) {
-    if (!is_valid_name(name))
+    if (!kw_arg_is_visible(name))
         return KW_API_REJECT(call->out, "ERR Client names cannot contain spaces, newlines or special characters.");
     set_text(&call->session->name, name);
     return true;
@@ -50,7 +43,7 @@ static void handle_client_setinfo(struct kw_api_call *call) {
     bool is_name = kw_arg_is(what, "lib-name");
     if (!is_name && !kw_arg_is(what, "lib-ver")) {
         kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", kw_api_shown(what), what->data);
-    } else if (!is_valid_name(&call->argv[3])) {
+    } else if (!kw_arg_is_visible(&call->argv[3])) {
         kw_str_resp_error(call->out, "ERR %s cannot contain spaces, newlines or special characters.",
                           is_name ? "lib-name" : "lib-ver");
     } else {

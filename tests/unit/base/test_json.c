@@ -31,9 +31,9 @@ static void test_strings_may_contain_any_bytes(void **state KW_UNUSED) {
 static void test_numbers_outside_of_the_range(void **state KW_UNUSED) {
     assert_json(kw_json_uint(INT64_MAX), "9223372036854775807");
     assert_json(kw_json_uint(UINT64_MAX), "1.84467440737096e19");
-    assert_json(kw_json_real(0.1), "0.1");
-    assert_json(kw_json_real(INFINITY), "null");
-    assert_json(kw_json_real(NAN), "null");
+    assert_json(json_real(0.1), "0.1");
+    assert_json(json_real(INFINITY), "null");
+    assert_json(json_real(NAN), "null");
 }
 
 static void test_maps_keep_their_order_and_the_last_duplicate(void **state KW_UNUSED) {
