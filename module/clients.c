@@ -75,7 +75,7 @@ kw_multi *kw_multi_find(uint64_t id) {
 void kw_multi_begin(uint64_t id) {
     client *c = find_or_add_client(id);
     if (c->in_multi) {
-        /* The server refuses either this MULTI or the previous one, so the recorded slot may be wrong. */
+        /* The server rejects either this MULTI or the previous one, so the recorded slot may be wrong. */
         c->multi.needs_node = true;
         return;
     }

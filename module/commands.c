@@ -1,4 +1,4 @@
-/* The KW.* commands. docs/internals/module.md describes their arguments and replies. */
+/* Implements the KW.* commands. docs/internals/module.md describes their arguments and replies. */
 #include "module/module.h"
 
 #include <inttypes.h>
@@ -214,7 +214,7 @@ static void reply_with_raw_result(rm_context *context, const char *format, rm_st
     rm_reply *reply = rm.Call(context, name.bytes, format, argv + 1, argc - 1);
     if (reply) (void)rm.CallReplyProto(reply, &length);
     if (reply && length == 0) {
-        /* Valkey 9.1 holds back some errors, such as GETDEL's WRONGTYPE, and puts them in front of the next reply. */
+        /* Valkey 9.1 defers some errors, such as GETDEL's WRONGTYPE, and prepends them to the next reply. */
         rm.FreeCallReply(reply);
         reply = rm.Call(context, "PING", "");
         surplus = sizeof "+PONG\r\n" - 1;
@@ -239,15 +239,15 @@ static int call_frame(rm_context *context, rm_string **argv, int argc, const cha
     if (!read_header(&frame, "*", INT_MAX / 2, &count) || count == 0 || count > frame.length / MIN_BULK_BYTES)
         return rm.ReplyWithError(context, "ERR invalid frame");
 
-    rm_string **words = rm.Calloc(count, sizeof *words);
+    rm_string **args = rm.Calloc(count, sizeof *args);
     size_t parsed = 0;
-    while (parsed < count && (words[parsed] = read_bulk(&frame))) parsed++;
+    while (parsed < count && (args[parsed] = read_bulk(&frame))) parsed++;
     if (parsed == count && frame.length == 0)
-        reply_with_raw_result(context, resp == 3 ? format : format + 1, words, count);
+        reply_with_raw_result(context, resp == 3 ? format : format + 1, args, count);
     else
         rm.ReplyWithError(context, "ERR invalid frame");
-    for (size_t i = 0; i < parsed; i++) rm.FreeString(NULL, words[i]);
-    rm.Free(words);
+    for (size_t i = 0; i < parsed; i++) rm.FreeString(NULL, args[i]);
+    rm.Free(args);
     return RM_OK;
 }
 
@@ -256,7 +256,7 @@ static int call_command(rm_context *context, rm_string **argv, int argc) {
     return call_frame(context, argv, argc, "3CSE!v");
 }
 
-/* KW.CALL_RO resp frame. W refuses writes. Nothing is replicated, because this command can run during a pause. */
+/* KW.CALL_RO resp frame. W rejects writes. Nothing is replicated, because this command can run during a pause. */
 static int call_ro_command(rm_context *context, rm_string **argv, int argc) {
     return call_frame(context, argv, argc, "3CSEWv");
 }

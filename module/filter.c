@@ -36,7 +36,7 @@ static const struct {
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
-/* What the filter knows about the command that it is inspecting. */
+/* The state of the command being inspected. */
 typedef struct {
     rm_command *command;
     command_kind kind;
@@ -146,7 +146,7 @@ static bool exec_conflicts(request *r) {
     return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
 }
 
-/* Returns true if a lock stands in the way of the command. */
+/* Returns true if the command conflicts with a lock. */
 static bool conflicts(request *r) {
     switch (r->kind) {
     case ORDINARY:

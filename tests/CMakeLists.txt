@@ -1,7 +1,6 @@
 add_link_options(${KEYWAY_LINK_PARTS})
 
-# A test or target that defines __wrap_FUNCTION has it called wherever FUNCTION is, so that a part can be tried without
-# the process that it asks.
+# Redirects calls to FUNCTION to __wrap_FUNCTION if `source` defines it, so that a test can mock a dependency.
 function(kw_wrap target source)
   file(STRINGS ${source} wrapped REGEX "^[a-z].*__wrap_[a-z0-9_]+\\(.*[{,]$")
   foreach(line ${wrapped})
@@ -29,7 +28,7 @@ if(KEYWAY_TESTS)
   endforeach()
 endif()
 
-# The simulator of libraft behind its guard. Static: it calls what the shared library does not export.
+# The Raft simulator. It links libraft statically because it calls a function that the shared library does not export.
 if(KEYWAY_TESTS)
   find_library(RAFT_STATIC NAMES libraft.a HINTS ${RAFT_LIBDIR} REQUIRED)
   file(GLOB sim_sources CONFIGURE_DEPENDS sim/*.c ${PROJECT_SOURCE_DIR}/raft/store/guard*.c)
@@ -43,7 +42,7 @@ if(KEYWAY_TESTS)
   set_tests_properties(sim.raft_long sim.txn_long PROPERTIES LABELS slow TIMEOUT 3600)
 endif()
 
-# Preloaded by tests: disks that fail or stall, clocks that jump, names that are not resolved.
+# LD_PRELOAD libraries that inject disk faults, clock jumps and DNS failures.
 if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
   foreach(shim disk_shim clock_shim names_shim)
     add_library(${shim} SHARED tools/${shim}.c)
@@ -59,7 +58,7 @@ if(KEYWAY_TESTS)
   target_link_libraries(discovery_probe PRIVATE kw_cluster)
 endif()
 
-# The load generator of the benchmark, and what it measures beside the proxies.
+# The benchmark's load generator, and the baseline server that proxies are compared with.
 if(KEYWAY_TESTS)
   add_executable(bench_floor bench/floor.c)
   target_link_libraries(bench_floor PRIVATE kw_base)
@@ -69,7 +68,7 @@ if(KEYWAY_TESTS)
   add_dependencies(bench_load bench_floor)
 endif()
 
-# The load generator for metadata services; HTTP/2 is for etcd.
+# The load generator for metadata services. It needs HTTP/2 for etcd.
 if(KEYWAY_TESTS)
   pkg_check_modules(NGHTTP2 IMPORTED_TARGET libnghttp2)
 endif()
@@ -80,8 +79,8 @@ if(KEYWAY_TESTS AND NGHTTP2_FOUND)
   add_dependencies(bench_load bench_meta)
 endif()
 
-# Fuzz targets: every fuzz/fuzz_NAME.c defines LLVMFuzzerTestOneInput. With the tests the same file is linked once more,
-# with a driver that replays the committed cases, so that each crash once found is an ordinary test.
+# Fuzz targets: every fuzz/fuzz_NAME.c defines LLVMFuzzerTestOneInput. Test builds also link it with a driver that
+# replays the committed corpus, which turns every past crash into a regression test.
 file(GLOB fuzz_sources CONFIGURE_DEPENDS fuzz/fuzz_*.c)
 foreach(source ${fuzz_sources})
   get_filename_component(name ${source} NAME_WE)

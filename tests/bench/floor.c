@@ -1,11 +1,10 @@
 /*
- * bench_floor: the least that any proxy must pay for a request at pipeline 1. One thread; for each client that can be
- * read from one read() and one write() of a canned reply. It asks nobody and looks at requests only as far as their end
- * must be known: whatever was asked, the reply is a string of --reply-bytes.
+ * bench_floor: a baseline server that shows the minimum cost of an unpipelined request for any proxy. A single thread
+ * does one read() and one write() per readable client. There is no backend. Requests are parsed only to find their
+ * boundaries, and every reply is a canned string of --reply-bytes bytes.
  *
- * Connections are watched edge-triggered for both directions, so that no call beside those two and epoll_wait() is
- * made. Clients send arrays of strings, as clients do; what else they send is not answered rightly. Bad options and a
- * port that is taken end the process, a connection that fails is closed.
+ * Sockets are edge-triggered in both directions, so the only other system call is epoll_wait(). Requests must be RESP
+ * arrays of bulk strings. Invalid options or a busy port exit the process. A connection that fails is closed.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -25,22 +24,22 @@ enum { BUFFER_BYTES = 64 * 1024, EVENTS = 1024, BACKLOG = 4096, FRAME_SPARE = 32
 
 struct conn {
     int fd;
-    size_t words;  /* of the request, that have not begun */
-    size_t skip;   /* bytes of a word and its CRLF that have not come */
-    size_t number; /* of the header line so far */
-    size_t owed;   /* bytes of replies that have not been written */
+    size_t args_left;     /* arguments of the request that have not started */
+    size_t skip;          /* remaining bytes of the current argument and its CRLF */
+    size_t number;        /* the header's value, as parsed so far */
+    size_t pending_bytes; /* reply bytes not yet written */
 };
 
 static char buffer[BUFFER_BYTES];
-static char *replies; /* as many as fit into a buffer, at least one */
+static char *replies; /* as many copies as fit in a buffer, and at least one */
 static size_t reply_len, replies_len;
 
-KW_NORETURN static void die(const char *what) {
-    (void)fprintf(stderr, "bench_floor: %s\n", what);
+KW_NORETURN static void die(const char *message) {
+    (void)fprintf(stderr, "bench_floor: %s\n", message);
     exit(1);
 }
 
-static void replies_make(size_t bytes) {
+static void replies_init(size_t bytes) {
     char header[FRAME_SPARE];
     size_t header_len = (size_t)snprintf(header, sizeof(header), "$%zu\r\n", bytes);
     reply_len = header_len + bytes + 2;
@@ -54,43 +53,43 @@ static void replies_make(size_t bytes) {
     }
 }
 
-/* How many requests end in these bytes, which may begin and end anywhere. */
-static size_t requests_ended(struct conn *conn, const char *at, const char *end) {
-    size_t ended = 0;
+/* Returns the number of requests that these bytes complete. The input may be split at any position. */
+static size_t count_requests(struct conn *conn, const char *at, const char *end) {
+    size_t count = 0;
     while (at < end) {
         if (conn->skip > 0) {
             size_t step = conn->skip < (size_t)(end - at) ? conn->skip : (size_t)(end - at);
             at += step;
             conn->skip -= step;
-            if (conn->skip == 0 && conn->words == 0) ended++;
+            if (conn->skip == 0 && conn->args_left == 0) count++;
         } else if (*at >= '0' && *at <= '9') {
             conn->number = conn->number * 10 + (size_t)(*at++ - '0');
         } else if (*at++ == '\n') {
-            if (conn->words == 0) {
-                conn->words = conn->number;
+            if (conn->args_left == 0) {
+                conn->args_left = conn->number;
             } else {
-                conn->words--;
+                conn->args_left--;
                 conn->skip = conn->number + 2;
             }
             conn->number = 0;
         }
     }
-    return ended;
+    return count;
 }
 
-/* What is owed is the end of equal replies, which says where in them to go on. */
+/* Writes pending replies. All replies are identical, so the pending byte count determines the offset to resume at. */
 static void replies_write(struct conn *conn) {
-    while (conn->owed > 0) {
-        size_t begin = (reply_len - conn->owed % reply_len) % reply_len;
-        size_t len = replies_len - begin < conn->owed ? replies_len - begin : conn->owed;
+    while (conn->pending_bytes > 0) {
+        size_t begin = (reply_len - conn->pending_bytes % reply_len) % reply_len;
+        size_t len = replies_len - begin < conn->pending_bytes ? replies_len - begin : conn->pending_bytes;
         ssize_t sent = write(conn->fd, replies + begin, len);
         if (sent < 0) return;
-        conn->owed -= (size_t)sent;
+        conn->pending_bytes -= (size_t)sent;
     }
 }
 
-/* The end of a connection that came with bytes is told of once, so that it is read as well. */
-static void conn_serve(struct conn *conn, bool ending) {
+/* Serves a connection. With `hangup`, reads until EOF, because edge-triggered epoll reports a hangup only once. */
+static void conn_serve(struct conn *conn, bool hangup) {
     ssize_t got;
     do {
         got = read(conn->fd, buffer, sizeof(buffer));
@@ -99,9 +98,9 @@ static void conn_serve(struct conn *conn, bool ending) {
             kw_free(conn);
             return;
         }
-        if (got > 0) conn->owed += reply_len * requests_ended(conn, buffer, buffer + got);
+        if (got > 0) conn->pending_bytes += reply_len * count_requests(conn, buffer, buffer + got);
         replies_write(conn);
-    } while (got > 0 && (ending || got == (ssize_t)sizeof(buffer)));
+    } while (got > 0 && (hangup || got == (ssize_t)sizeof(buffer)));
 }
 
 static void conns_accept(int epoll, int listener) {
@@ -131,7 +130,7 @@ int main(int argc, char **argv) {
     struct epoll_event accepting = {.events = EPOLLIN};
     int listener = port_listen(strtoul(argv[2], NULL, 10));
     int epoll = epoll_create1(EPOLL_CLOEXEC);
-    replies_make(strtoul(argv[4], NULL, 10));
+    replies_init(strtoul(argv[4], NULL, 10));
     (void)signal(SIGPIPE, SIG_IGN);
     if (epoll_ctl(epoll, EPOLL_CTL_ADD, listener, &accepting) != 0) die("epoll_ctl fails");
     for (;;) {

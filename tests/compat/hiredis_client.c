@@ -1,10 +1,9 @@
 /*
- * hiredis against the proxy's port (KEYWAY_PORT, KEYWAY_AUTH_PORT, KEYWAY_AUTH_PASSWORD): the blocking interface, and
- * the asynchronous one on libuv. Compiled and started by hiredis_client.py.
+ * Tests the blocking and asynchronous (libuv) hiredis APIs against the proxy. hiredis_client.py compiles and runs this
+ * program, and sets KEYWAY_PORT, KEYWAY_AUTH_PORT and KEYWAY_AUTH_PASSWORD.
  *
- * A test answers whether it passed; what it found otherwise is printed with its line. hiredis before 1.0 reads RESP2
- * only, so that the RESP3 tests are counted as skipped when it is compiled with such a one. A connection that cannot be
- * made ends the program.
+ * A test returns true if it passes, and prints the failed check otherwise. The RESP3 tests are skipped with hiredis
+ * versions before 1.0. A failure to connect exits the program.
  */
 
 #include <hiredis/adapters/libuv.h>
@@ -17,20 +16,19 @@
 #include <string.h>
 #include <uv.h>
 
-#define MANY    20000
-#define OVERDUE 10
-#define BIG     ((size_t)20 << 20)
+#define REQUEST_COUNT   20000
+#define TIMEOUT_S       10
+#define MAX_VALUE_BYTES ((size_t)20 << 20)
 
 #define MUST(condition)                                                                                                \
     do {                                                                                                               \
         if (!(condition)) {                                                                                            \
-            printf("    line %d: not so: %s\n", __LINE__, #condition);                                                 \
+            printf("    line %d: check failed: %s\n", __LINE__, #condition);                                           \
             return false;                                                                                              \
         }                                                                                                              \
     } while (0)
 
-/* ------------------------------------------------------------------------------------------------ connections and
- * replies */
+/* ---- Connections and replies. */
 
 static int port_of(const char *variable) {
     const char *text = getenv(variable);
@@ -58,12 +56,12 @@ static redisContext *dial(void) {
     return dial_port("KEYWAY_PORT");
 }
 
-/* The following take a reply over: they check it and free it. */
+/* These helpers take ownership of the reply: they check it and free it. */
 
-static bool checked(redisReply *r, bool good) {
-    if (!good) printf("    reply of type %d: %s\n", r ? r->type : -1, r && r->str ? r->str : "");
+static bool checked(redisReply *r, bool ok) {
+    if (!ok) printf("    reply of type %d: %s\n", r ? r->type : -1, r && r->str ? r->str : "");
     freeReplyObject(r);
-    return good;
+    return ok;
 }
 
 static bool is_text(redisReply *r, int type, const char *text) {
@@ -95,14 +93,14 @@ static bool element_is(const redisReply *r, size_t i, const char *text) {
 }
 
 static bool is_strings(redisReply *r, size_t n, const char *const *texts) {
-    bool good = r && r->type == REDIS_REPLY_ARRAY && r->elements == n;
+    bool ok = r && r->type == REDIS_REPLY_ARRAY && r->elements == n;
 
-    for (size_t i = 0; good && i < n; i++) good = element_is(r, i, texts[i]);
-    return checked(r, good);
+    for (size_t i = 0; ok && i < n; i++) ok = element_is(r, i, texts[i]);
+    return checked(r, ok);
 }
 
-/* Without a period that a shift could hide behind. */
-static char *make_pattern(size_t size) {
+/* Returns pseudorandom bytes, so that shifted data cannot compare equal. */
+static char *random_bytes(size_t size) {
     char *bytes = malloc(size);
     uint32_t x = 12345;
 
@@ -114,10 +112,9 @@ static char *make_pattern(size_t size) {
     return bytes;
 }
 
-/* ------------------------------------------------------------------------------------------------------------ blocking
- */
+/* ---- Blocking API. */
 
-static bool test_types_of_replies(void) {
+static bool test_reply_types(void) {
     redisContext *c = dial();
 
     MUST(is_integer(redisCommand(c, "DEL h:list"), 0));
@@ -169,12 +166,12 @@ static bool test_pipeline(void) {
     redisContext *c = dial();
     void *reply;
 
-    for (int i = 0; i < MANY; i++) {
+    for (int i = 0; i < REQUEST_COUNT; i++) {
         redisAppendCommand(c, "SET h:pipe:%d %d", i, i * 3);
         redisAppendCommand(c, "INCR h:pipe:%d", i);
         redisAppendCommand(c, "LPUSH h:pipe:%d x", i);
     }
-    for (int i = 0; i < MANY; i++) {
+    for (int i = 0; i < REQUEST_COUNT; i++) {
         MUST(redisGetReply(c, &reply) == REDIS_OK && is_status(reply, "OK"));
         MUST(redisGetReply(c, &reply) == REDIS_OK && is_integer(reply, i * 3 + 1));
         MUST(redisGetReply(c, &reply) == REDIS_OK && is_error(reply, "WRONGTYPE"));
@@ -185,10 +182,10 @@ static bool test_pipeline(void) {
 
 static bool test_big_values(void) {
     redisContext *c = dial();
-    char *value = make_pattern(BIG);
+    char *value = random_bytes(MAX_VALUE_BYTES);
     redisReply *r;
 
-    for (size_t size = 60000; size <= BIG; size *= 7) {
+    for (size_t size = 60000; size <= MAX_VALUE_BYTES; size *= 7) {
         MUST(is_status(redisCommand(c, "SET h:big %b", value, size), "OK"));
         redisAppendCommand(c, "GET h:big");
         redisAppendCommand(c, "STRLEN h:big");
@@ -229,7 +226,7 @@ static bool test_timeouts(void) {
     redisSetTimeout(c, (struct timeval){0, 100000});
     MUST(redisCommand(c, "BLPOP h:never 20") == NULL && c->err == REDIS_ERR_IO);
     MUST(redisReconnect(c) == REDIS_OK);
-    redisSetTimeout(c, (struct timeval){30, 0}); /* some versions keep the short one */
+    redisSetTimeout(c, (struct timeval){30, 0}); /* some versions keep the short timeout */
     MUST(is_status(redisCommand(c, "PING"), "PONG"));
     redisFree(c);
     return true;
@@ -282,8 +279,7 @@ static bool test_subscribe(void) {
     return true;
 }
 
-/* -----------------------------------------------------------------------------------------------------------------
- * RESP3 */
+/* ---- RESP3. */
 
 #if HIREDIS_MAJOR >= 1
 
@@ -347,7 +343,7 @@ static bool test_resp3_pushes(void) {
     MUST(is_status(redisCommand(other, "SET h:tracked new"), "OK"));
     for (int i = 0; i < 5000 && !seen.invalidated; i++) MUST(is_status(redisCommand(c, "PING"), "PONG"));
     MUST(seen.invalidated == 1);
-    MUST(redisAppendCommand(c, "SUBSCRIBE h:push") == REDIS_OK); /* confirmed by a push; commands go on beside it */
+    MUST(redisAppendCommand(c, "SUBSCRIBE h:push") == REDIS_OK); /* confirmed by a push, not a reply */
     MUST(is_string(redisCommand(c, "GET h:tracked"), "new"));
     for (int i = 0; i < 1000; i++) MUST(is_integer(redisCommand(other, "PUBLISH h:push %d", i), 1));
     for (int i = 0; i < 5000 && seen.messages < 1000; i++) MUST(is_status(redisCommand(c, "PING"), "PONG"));
@@ -359,28 +355,27 @@ static bool test_resp3_pushes(void) {
 
 #endif
 
-/* ------------------------------------------------------------------------------------------------------- asynchronous
- */
+/* ---- Asynchronous API. */
 
-/* What the callbacks of one test share. */
-struct scene {
+/* The state shared by the callbacks of one test. */
+struct fixture {
     uv_loop_t loop;
-    uv_timer_t end; /* for a scene that does not come to its end by itself */
+    uv_timer_t timeout; /* stops a test that hangs */
     redisAsyncContext *first;
     redisAsyncContext *second;
-    long expected; /* replies or messages that have come, each as it should be */
-    long wrong;
+    long received; /* correct replies or messages received */
+    long errors;
     bool disconnected;
 };
 
 static void on_disconnect(const redisAsyncContext *ac, int status) {
-    struct scene *s = ac->data;
+    struct fixture *s = ac->data;
 
     s->disconnected = true;
-    s->wrong += status != REDIS_OK;
+    s->errors += status != REDIS_OK;
 }
 
-static redisAsyncContext *dial_async(struct scene *s) {
+static redisAsyncContext *dial_async(struct fixture *s) {
     redisAsyncContext *ac = redisAsyncConnect("127.0.0.1", port_of("KEYWAY_PORT"));
 
     if (!ac || ac->err) {
@@ -393,59 +388,59 @@ static redisAsyncContext *dial_async(struct scene *s) {
     return ac;
 }
 
-static void on_overdue(uv_timer_t *timer) {
-    struct scene *s = timer->data;
+static void on_timeout(uv_timer_t *timer) {
+    struct fixture *s = timer->data;
 
-    printf("    nothing ended it within %d s\n", OVERDUE);
-    s->wrong++;
+    printf("    timed out after %d s\n", TIMEOUT_S);
+    s->errors++;
     uv_stop(&s->loop);
 }
 
-static void start_scene(struct scene *s, bool two) {
+static void fixture_init(struct fixture *s, bool two) {
     memset(s, 0, sizeof(*s));
     uv_loop_init(&s->loop);
-    uv_timer_init(&s->loop, &s->end);
-    s->end.data = s;
-    uv_timer_start(&s->end, on_overdue, OVERDUE * 1000, 0);
-    uv_unref((uv_handle_t *)&s->end);
+    uv_timer_init(&s->loop, &s->timeout);
+    s->timeout.data = s;
+    uv_timer_start(&s->timeout, on_timeout, TIMEOUT_S * 1000, 0);
+    uv_unref((uv_handle_t *)&s->timeout);
     s->first = dial_async(s);
     s->second = two ? dial_async(s) : NULL;
 }
 
-/* Runs until every connection of the scene is closed. */
-static bool end_scene(struct scene *s) {
+/* Runs the loop until all connections are closed. Returns true if no errors occurred. */
+static bool fixture_run(struct fixture *s) {
     uv_run(&s->loop, UV_RUN_DEFAULT);
-    uv_close((uv_handle_t *)&s->end, NULL);
+    uv_close((uv_handle_t *)&s->timeout, NULL);
     uv_run(&s->loop, UV_RUN_NOWAIT);
     if (uv_loop_close(&s->loop)) printf("    the loop still has handles\n");
-    if (s->wrong) printf("    %ld wrong, after %ld right\n", s->wrong, s->expected);
-    return s->disconnected && s->wrong == 0;
+    if (s->errors) printf("    %ld wrong, after %ld right\n", s->errors, s->received);
+    return s->disconnected && s->errors == 0;
 }
 
 static void on_incr(redisAsyncContext *ac, void *reply, void *privdata) {
-    struct scene *s = ac->data;
+    struct fixture *s = ac->data;
     const redisReply *r = reply;
     long i = (long)(intptr_t)privdata;
 
-    if (r && r->type == REDIS_REPLY_INTEGER && r->integer == i + 1 && i == s->expected)
-        s->expected++;
+    if (r && r->type == REDIS_REPLY_INTEGER && r->integer == i + 1 && i == s->received)
+        s->received++;
     else
-        s->wrong++;
-    if (i == MANY - 1) redisAsyncDisconnect(ac);
+        s->errors++;
+    if (i == REQUEST_COUNT - 1) redisAsyncDisconnect(ac);
 }
 
 static bool test_async_replies_in_order(void) {
-    struct scene s;
+    struct fixture s;
 
-    start_scene(&s, false);
+    fixture_init(&s, false);
     redisAsyncCommand(s.first, NULL, NULL, "DEL h:async");
-    for (long i = 0; i < MANY; i++) redisAsyncCommand(s.first, on_incr, (void *)(intptr_t)i, "INCR h:async");
-    MUST(end_scene(&s) && s.expected == MANY);
+    for (long i = 0; i < REQUEST_COUNT; i++) redisAsyncCommand(s.first, on_incr, (void *)(intptr_t)i, "INCR h:async");
+    MUST(fixture_run(&s) && s.received == REQUEST_COUNT);
     return true;
 }
 
 static void on_message(redisAsyncContext *ac, void *reply, void *privdata) {
-    struct scene *s = ac->data;
+    struct fixture *s = ac->data;
     const redisReply *r = reply;
     bool pattern = privdata != NULL;
 
@@ -454,64 +449,65 @@ static void on_message(redisAsyncContext *ac, void *reply, void *privdata) {
         for (int i = 0; i < 500 && r->element[2]->integer == 2; i++)
             redisAsyncCommand(s->second, NULL, NULL, "PUBLISH h:room:7 %d", i);
     } else if (element_is(r, 0, pattern ? "pmessage" : "message")) {
-        s->wrong += atoi(r->element[pattern ? 3 : 2]->str) != (int)(s->expected / 2);
-        if (++s->expected == 1000) {
+        s->errors += atoi(r->element[pattern ? 3 : 2]->str) != (int)(s->received / 2);
+        if (++s->received == 1000) {
             redisAsyncDisconnect(s->second);
             redisAsyncCommand(s->first, NULL, NULL, "UNSUBSCRIBE");
             redisAsyncCommand(s->first, NULL, NULL, "PUNSUBSCRIBE");
             redisAsyncDisconnect(s->first);
         }
     } else if (!element_is(r, 0, "unsubscribe") && !element_is(r, 0, "punsubscribe")) {
-        s->wrong++;
+        s->errors++;
     }
 }
 
-/* One subscriber, by channel and by pattern: of each message the one copy and then the other. */
+/* Subscribes by channel and by pattern. Both copies of a message must arrive before the next message. */
 static bool test_async_subscribe(void) {
     static const char by_pattern = 'p';
-    struct scene s;
+    struct fixture s;
 
-    start_scene(&s, true);
+    fixture_init(&s, true);
     redisAsyncCommand(s.first, on_message, NULL, "SUBSCRIBE h:room:7");
     redisAsyncCommand(s.first, on_message, (void *)(uintptr_t)&by_pattern, "PSUBSCRIBE h:room:*");
-    MUST(end_scene(&s) && s.expected == 1000);
+    MUST(fixture_run(&s) && s.received == 1000);
     return true;
 }
 
 static void on_popped(redisAsyncContext *ac, void *reply, void *privdata) {
-    struct scene *s = ac->data;
+    struct fixture *s = ac->data;
     const redisReply *r = reply;
 
     (void)privdata;
-    s->wrong += !(r && r->elements == 2 && element_is(r, 1, "job"));
-    s->expected++;
+    s->errors += !(r && r->elements == 2 && element_is(r, 1, "job"));
+    s->received++;
     redisAsyncDisconnect(s->first);
     redisAsyncDisconnect(s->second);
 }
 
-static void on_meanwhile(redisAsyncContext *ac, void *reply, void *privdata) {
-    struct scene *s = ac->data;
+static void on_incr_while_blocked(redisAsyncContext *ac, void *reply, void *privdata) {
+    struct fixture *s = ac->data;
     const redisReply *r = reply;
     long i = (long)(intptr_t)privdata;
 
-    s->wrong += !(r && r->type == REDIS_REPLY_INTEGER) || i != s->expected;
-    s->expected++;
+    s->errors += !(r && r->type == REDIS_REPLY_INTEGER) || i != s->received;
+    s->received++;
     if (i == 99) redisAsyncCommand(ac, NULL, NULL, "RPUSH h:async-queue job");
 }
 
-/* A pop blocks one connection while the other goes on. */
+/* A blocking pop on one connection must not stall the other. */
 static bool test_async_blocking_pop(void) {
-    struct scene s;
+    struct fixture s;
 
-    start_scene(&s, true);
+    fixture_init(&s, true);
     redisAsyncCommand(s.first, on_popped, NULL, "BLPOP h:async-queue 20");
-    for (long i = 0; i < 100; i++) redisAsyncCommand(s.second, on_meanwhile, (void *)(intptr_t)i, "INCR h:meanwhile");
-    MUST(end_scene(&s) && s.expected == 101);
+    for (long i = 0; i < 100; i++)
+        redisAsyncCommand(s.second, on_incr_while_blocked, (void *)(intptr_t)i, "INCR h:meanwhile");
+    MUST(fixture_run(&s) && s.received == 101);
     return true;
 }
 
 static void on_monitored(redisAsyncContext *ac, void *reply, void *privdata) {
-    struct scene *s = ac->data;
+    struct fixture *s = ac->data;
     const redisReply *r = reply;
 
     (void)privdata;
@@ -520,30 +516,29 @@ static void on_monitored(redisAsyncContext *ac, void *reply, void *privdata) {
         redisAsyncCommand(s->second, NULL, NULL, "SET h:monitored 1");
         redisAsyncCommand(s->second, NULL, NULL, "ECHO h:enough");
     } else if (r->str && strstr(r->str, "] \"SET\" \"h:monitored\" \"1\"")) {
-        s->expected++;
+        s->received++;
     } else if (r->str && strstr(r->str, "] \"ECHO\" \"h:enough\"")) {
         redisAsyncDisconnect(s->second);
-        redisAsyncFree(s->first); /* a connection that monitors never comes to the end of its replies */
+        redisAsyncFree(s->first); /* a graceful disconnect never finishes in MONITOR mode */
     }
 }
 
 static bool test_async_monitor(void) {
-    struct scene s;
+    struct fixture s;
 
-    start_scene(&s, true);
+    fixture_init(&s, true);
     redisAsyncCommand(s.first, on_monitored, NULL, "MONITOR");
-    MUST(end_scene(&s) && s.expected == 1);
+    MUST(fixture_run(&s) && s.received == 1);
     return true;
 }
 
-/* ---------------------------------------------------------------------------------------------------------------- the
- * list */
+/* ---- Test table. */
 
 static const struct {
     const char *name;
-    bool (*run)(void); /* NULL: this hiredis cannot */
+    bool (*run)(void); /* NULL if this hiredis version does not support the test */
 } tests[] = {
-    {"types of replies", test_types_of_replies},
+    {"types of replies", test_reply_types},
     {"nested replies", test_nested_replies},
     {"binary arguments", test_binary_arguments},
     {"pipeline", test_pipeline},
@@ -576,9 +571,9 @@ int main(void) {
             skipped++;
             continue;
         }
-        bool good = tests[i].run();
-        printf("%s ... %s\n", tests[i].name, good ? "ok" : "FAILED");
-        *(good ? &passed : &failed) += 1;
+        bool ok = tests[i].run();
+        printf("%s ... %s\n", tests[i].name, ok ? "ok" : "FAILED");
+        *(ok ? &passed : &failed) += 1;
     }
     printf("%d passed, %d failed, %d skipped\n", passed, failed, skipped);
     return failed ? 1 : 0;

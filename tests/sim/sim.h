@@ -1,13 +1,12 @@
 /*
- * A cluster of libraft nodes behind their guards in one process: virtual time,
- * an event heap, disks, a network and faults, all driven by one seeded
- * generator, so that a seed is a story that can be told again. One process
- * lives one seed: nothing is freed, and the first violation ends it.
+ * A deterministic simulation of a libraft cluster with Keyway's guard. Time, disks, the network and faults are all
+ * simulated and driven by one seeded generator, so a seed reproduces a run exactly. Each process runs one seed, frees
+ * nothing, and exits on the first invariant violation.
  *
- *   sim_events.c   time, the heap, the generator      sim_server.c   a node's life, its state machine, raft_io
- *   sim_memory.c   libraft's heap, poisoned           sim_check.c    what must always hold
- *   sim_disk.c     what survives a crash              sim_plan.c     what a seed does: load, faults, healing
- *   sim_net.c      links                              sim_main.c     seeds in parallel, mutations, results
+ *   sim_events.c   virtual time and random numbers    sim_server.c   node lifecycle, state machine, raft_io
+ *   sim_memory.c   poisoning allocator for libraft    sim_check.c    invariants
+ *   sim_disk.c     storage and crashes                sim_plan.c     load, faults and recovery for one seed
+ *   sim_net.c      message delivery                   sim_main.c     parallel runner and mutation tests
  */
 #ifndef KW_TESTS_SIM_H
 #define KW_TESTS_SIM_H
@@ -20,7 +19,7 @@
 #include "base/base.h"
 #include "raft/store/guard.h"
 
-enum { SIM_SERVERS_MAX = 5, SIM_MS = 1000 }; /* virtual time counts microseconds */
+enum { SIM_SERVERS_MAX = 5, SIM_MS = 1000 }; /* virtual time is in microseconds */
 
 struct sim;
 struct sim_server;
@@ -30,16 +29,16 @@ typedef void sim_run(struct sim *sim, struct sim_event *event);
 
 struct sim_event {
     uint64_t at;
-    uint64_t order;            /* among those of the same moment */
-    struct sim_server *server; /* NULL: nobody's */
-    unsigned life;             /* of the server; an event of an earlier life is void */
-    bool inside;               /* runs in the server's process: waits while that is frozen */
+    uint64_t order;            /* breaks ties between events with the same time */
+    struct sim_server *server; /* NULL for a global event */
+    unsigned incarnation;      /* events from an earlier incarnation of the server are dropped */
+    bool in_process;           /* runs in the server's process, so it is deferred while that is frozen */
     sim_run *run;
     void *subject;
     uint64_t number;
 };
 
-/* The log and snapshots as they are on disk. */
+/* A log entry on disk. */
 struct sim_entry {
     raft_term term;
     enum raft_entry_type type;
@@ -52,7 +51,7 @@ struct sim_snapshot {
     raft_index index;
     raft_term term;
     raft_index conf_index;
-    uint64_t applied; /* commands that it contains */
+    uint64_t applied; /* number of commands that it contains */
     size_t len;
     uint8_t *bytes;
 };
@@ -64,13 +63,13 @@ struct sim_disk {
     raft_id vote;
     raft_index first; /* index of entries[0] */
     struct sim_entry *entries;
-    uint64_t count, room;
-    struct sim_snapshot snapshots[2]; /* the last is the newest */
+    uint64_t count, capacity;
+    struct sim_snapshot snapshots[2]; /* oldest first */
     unsigned snapshot_count;
-    /* Not on disk yet, in order; and an own snapshot, which is written beside them. */
+    /* The queue of pending writes, and the local snapshot that is being written concurrently. */
     struct sim_write *head, *tail;
-    struct sim_write *beside;
-    uint64_t called_back; /* when the last callback is due: they come in order */
+    struct sim_write *local_snapshot;
+    uint64_t last_callback_at; /* time of the latest callback, to keep callbacks in order */
     uint64_t slow_until;
 };
 
@@ -82,10 +81,10 @@ struct sim_fsm {
 struct sim_server {
     struct sim *sim;
     raft_id id;
-    char address[8];
+    char address[12];
     struct sim_disk disk;
-    /* Of this life; raft is NULL while down. */
-    unsigned life;
+    /* State of the current incarnation. `raft` is NULL while the node is down. */
+    unsigned incarnation;
     struct raft *raft;
     struct kw_guard *guard;
     struct raft_io *io;
@@ -94,44 +93,44 @@ struct sim_server {
     raft_io_recv_cb receive;
     raft_io_close_cb closed;
     uint64_t tick_us;
-    unsigned outstanding; /* requests of raft_io that have not called back */
+    unsigned outstanding; /* raft_io requests whose callback has not run */
     bool closing;
     bool started_empty;
     uint64_t frozen_until;
-    unsigned long long acted[KW_GUARD_RULE_COUNT]; /* the guards of former lives */
+    unsigned long long rule_hits[KW_GUARD_RULE_COUNT]; /* totals from earlier incarnations */
 };
 
 struct sim_link {
-    unsigned cuts; /* faults that cut it now */
+    unsigned cuts; /* number of active faults that cut this link */
     uint64_t slow_until;
-    uint64_t sent, delivered; /* the last one's time, for order */
+    uint64_t sent, delivered; /* times of the latest message, to preserve order */
 };
 
-/* What becomes of each command; the index is its number, from 1. */
+/* The outcome of a command. Commands are numbered from 1. */
 struct sim_command {
     raft_index index;
-    uint64_t position; /* in the history, from 1; 0: not applied anywhere yet */
-    bool answered;
+    uint64_t position; /* 1-based position in the history; 0 until a node applies it */
+    bool acked;
 };
 
 struct sim_options {
     uint64_t seed;
     unsigned nodes;
-    unsigned rules; /* of the guard */
+    unsigned rules; /* bitmask of enabled guard rules */
     bool disorder;
     bool trace;
-    int report; /* file descriptor for the reason of a failure */
+    int report; /* file descriptor that receives the failure reason */
 };
 
-/* Chosen once from the seed. Times in microseconds unless said. */
+/* Parameters derived from the seed. Times are in microseconds unless the name has a unit. */
 struct sim_plan {
     uint64_t load_gap, fault_gap;
     unsigned burst, entry_words;
     uint64_t disk_latency, net_latency;
-    uint64_t load_latency; /* at most, of each half of a snapshot's loading: as if it were large */
+    uint64_t load_latency; /* maximum extra delay in each half of a snapshot read, to mimic a large snapshot */
     unsigned snapshot_entries, trailing, install_timeout_ms;
-    unsigned weights[8];                      /* of the kinds of fault */
-    unsigned duplicates, failed_loads, stuck; /* per mille */
+    unsigned weights[8];                      /* per fault type */
+    unsigned duplicates, failed_loads, stuck; /* probabilities per 1,000 */
     uint64_t faults_end, end;
     bool transfers;
 };
@@ -142,38 +141,38 @@ struct sim {
     uint64_t random;
     uint64_t now, order;
     struct sim_event *heap;
-    uint64_t heap_count, heap_room;
+    uint64_t heap_count, heap_capacity;
     struct sim_server servers[SIM_SERVERS_MAX];
     struct sim_link links[SIM_SERVERS_MAX][SIM_SERVERS_MAX]; /* from, to */
     bool healed;
-    /* Commands, the one history, and its running digest by position. */
+    /* All commands, the global history of applied commands, and its running digest by position. */
     struct sim_command *commands;
-    uint64_t command_count, command_room;
+    uint64_t command_count, command_capacity;
     uint64_t *history, *digests;
-    uint64_t history_count, history_room;
+    uint64_t history_count, history_capacity;
     raft_id *leaders; /* by term */
-    uint64_t leader_room;
-    uint64_t answered, answered_since_healing;
+    uint64_t leader_capacity;
+    uint64_t acked, acked_since_healing;
 };
 
 /* sim_events.c */
 uint64_t sim_random(struct sim *sim, uint64_t below); /* 0 .. below - 1 */
 bool sim_chance(struct sim *sim, unsigned per_mille);
-/* Mostly near `typical`, sometimes far above. */
+/* Returns a random delay that is usually near `typical`, with a long tail. */
 uint64_t sim_delay(struct sim *sim, uint64_t typical);
-void sim_at(struct sim *sim, uint64_t at, struct sim_server *server, bool inside, sim_run *run, void *subject,
+void sim_at(struct sim *sim, uint64_t at, struct sim_server *server, bool in_process, sim_run *run, void *subject,
             uint64_t number);
-/* Runs until `until` or sim->healed work is done; see sim_plan.c. */
+/* Runs events until the time `until`, or until the optional `done` callback returns true. */
 void sim_run_until(struct sim *sim, uint64_t until, bool (*done)(struct sim *sim));
-void *sim_grow(void *array, uint64_t *room, uint64_t need, size_t size);
+void *sim_grow(void *array, uint64_t *capacity, uint64_t need, size_t size);
 
-/* sim_memory.c: what libraft allocates lies between marks and is poisoned when freed. */
+/* sim_memory.c: gives libraft an allocator that adds canaries and poisons freed memory. */
 void sim_memory_install(struct sim *sim);
-/* Leaves bytes of a known pattern on the stack, where variables that are never set will find them. */
-void sim_scribble(struct sim *sim);
+/* Fills the stack with a pattern to expose reads of uninitialized variables. */
+void sim_poison_stack(struct sim *sim);
 
 /* sim_disk.c */
-/* For a log that there is before the first start. */
+/* Write directly to the log, to set up a disk before the node first starts. */
 void sim_disk_put_copy(struct sim_disk *disk, const struct sim_entry *entry);
 void sim_disk_put_entry(struct sim_disk *disk, raft_term term, uint64_t command, unsigned words);
 void sim_disk_put_configuration(struct sim *sim, struct sim_disk *disk);
@@ -196,10 +195,10 @@ int sim_net_send(struct raft_io *io, struct raft_io_send *req, const struct raft
 void sim_server_start(struct sim_server *server);
 void sim_server_crash(struct sim_server *server);
 void sim_server_close(struct sim_server *server);
-bool sim_server_up(const struct sim_server *server); /* and not about to close */
-bool sim_server_leads(const struct sim_server *server);
+bool sim_server_up(const struct sim_server *server); /* running and not closing */
+bool sim_server_is_leader(const struct sim_server *server);
 void sim_server_submit(struct sim_server *server);
-void sim_server_request_done(struct sim_server *server); /* of raft_io */
+void sim_server_request_done(struct sim_server *server); /* completes a raft_io request */
 uint64_t sim_command_read(struct sim *sim, const void *bytes, size_t len);
 void sim_command_write(uint64_t command, uint8_t *bytes, size_t len);
 
@@ -210,14 +209,14 @@ uint64_t sim_check_new_command(struct sim *sim);
 void sim_check_applied(struct sim_server *server, uint64_t command);
 void sim_check_restored(struct sim_server *server, uint64_t applied, uint64_t digest);
 uint64_t sim_check_digest(const struct sim *sim, uint64_t applied);
-void sim_check_answered(struct sim_server *server, uint64_t command);
+void sim_check_acked(struct sim_server *server, uint64_t command);
 void sim_check_leader(struct sim_server *server);
-void sim_check_leads(struct sim *sim, raft_term term, raft_id id);
+void sim_record_leader(struct sim *sim, raft_term term, raft_id id);
 
-/* How often the nodes' guards have acted by a rule. */
-unsigned long long sim_acted(const struct sim *sim, unsigned rule_bit);
+/* Returns how often a guard rule has triggered, summed over all nodes. */
+unsigned long long sim_rule_hits(const struct sim *sim, unsigned rule_bit);
 
-/* sim_plan.c: a whole seed; returns if all held. */
-void sim_live(struct sim *sim);
+/* sim_plan.c: runs one seed. Returns only if all invariants held. */
+void sim_run_seed(struct sim *sim);
 
 #endif

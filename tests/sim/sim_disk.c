@@ -1,9 +1,8 @@
 /*
- * A node's disk. Term and vote are durable at once. Appends, truncations and
- * installed snapshots are done one after the other, each after a delay; an own
- * snapshot starts after the writes before it and is written beside the later
- * ones, as libraft's uv backend does it. A crash keeps a random prefix of what
- * is under way. The two newest snapshots are kept.
+ * A node's simulated disk. The term and vote are durable immediately. Appends, truncations and snapshot installations
+ * complete in order, after a delay. As in libraft's uv backend, a local snapshot starts after earlier writes and runs
+ * concurrently with later ones. A crash preserves a random prefix of the pending writes. The disk keeps the two newest
+ * snapshots.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +15,7 @@ enum write_kind { WRITE_APPEND, WRITE_TRUNCATE, WRITE_INSTALL, WRITE_SNAPSHOT };
 struct sim_write {
     enum write_kind kind;
     struct sim_write *next;
-    raft_index index; /* of a truncation */
+    raft_index index; /* for WRITE_TRUNCATE */
     struct sim_entry *entries;
     unsigned count;
     struct sim_snapshot snapshot;
@@ -31,12 +30,12 @@ static raft_index next_index(const struct sim_disk *disk) {
 }
 
 static void add_entry(struct sim_disk *disk, struct sim_entry entry) {
-    disk->entries = sim_grow(disk->entries, &disk->room, disk->count + 1, sizeof(*disk->entries));
+    disk->entries = sim_grow(disk->entries, &disk->capacity, disk->count + 1, sizeof(*disk->entries));
     disk->entries[disk->count++] = entry;
 }
 
-/* Drops what lies before `first`. */
-static void forget_until(struct sim_disk *disk, raft_index first) {
+/* Drops the entries before `first`. */
+static void compact_log(struct sim_disk *disk, raft_index first) {
     if (first <= disk->first) return;
     size_t gone = first - disk->first;
     if (gone > disk->count) gone = disk->count;
@@ -47,7 +46,7 @@ static void forget_until(struct sim_disk *disk, raft_index first) {
 
 static void add_snapshot(struct sim_disk *disk, struct sim_snapshot snapshot) {
     if (disk->snapshot_count == 2) disk->snapshots[0] = disk->snapshots[--disk->snapshot_count];
-    /* The newest is found by term, then index, as by the uv backend's file names. */
+    /* Order by term and then index, as the uv backend's file names do. */
     unsigned place = disk->snapshot_count++;
     const struct sim_snapshot *before = place ? &disk->snapshots[0] : NULL;
     if (before && (before->term > snapshot.term || (before->term == snapshot.term && before->index > snapshot.index))) {
@@ -60,7 +59,7 @@ static void add_snapshot(struct sim_disk *disk, struct sim_snapshot snapshot) {
 static void do_truncate(struct sim_server *server, raft_index index) {
     struct sim_disk *disk = &server->disk;
     if (index > next_index(disk)) sim_fail(server->sim, "disk %s: log would have a gap", server->address);
-    if (index < disk->first) sim_fail(server->sim, "disk %s: truncates what was compacted", server->address);
+    if (index < disk->first) sim_fail(server->sim, "disk %s: truncates compacted entries", server->address);
     disk->count = index - disk->first;
 }
 
@@ -72,7 +71,7 @@ static void do_install(struct sim_disk *disk, const struct sim_snapshot *snapsho
 
 static void do_snapshot(struct sim_disk *disk, const struct sim_snapshot *snapshot, unsigned trailing) {
     add_snapshot(disk, *snapshot);
-    if (snapshot->index > trailing) forget_until(disk, snapshot->index - trailing + 1);
+    if (snapshot->index > trailing) compact_log(disk, snapshot->index - trailing + 1);
 }
 
 static void make_durable(struct sim_server *server, struct sim_write *write) {
@@ -88,7 +87,7 @@ static void make_durable(struct sim_server *server, struct sim_write *write) {
     write->durable = true;
 }
 
-static void call_back(struct sim *sim, struct sim_event *event) {
+static void run_callback(struct sim *sim, struct sim_event *event) {
     (void)sim;
     struct sim_write *write = event->subject;
     struct sim_server *server = event->server;
@@ -98,13 +97,13 @@ static void call_back(struct sim *sim, struct sim_event *event) {
     sim_server_request_done(server);
 }
 
-static void call_back_soon(struct sim_server *server, struct sim_write *write) {
+static void schedule_callback(struct sim_server *server, struct sim_write *write) {
     if (write->kind == WRITE_TRUNCATE) return;
     struct sim *sim = server->sim;
     uint64_t at = sim->now + sim_delay(sim, SIM_MS / 20);
-    if (at < server->disk.called_back) at = server->disk.called_back;
-    server->disk.called_back = at;
-    sim_at(sim, at, server, true, call_back, write, 0);
+    if (at < server->disk.last_callback_at) at = server->disk.last_callback_at;
+    server->disk.last_callback_at = at;
+    sim_at(sim, at, server, true, run_callback, write, 0);
 }
 
 static uint64_t latency(struct sim_server *server) {
@@ -116,46 +115,46 @@ static uint64_t latency(struct sim_server *server) {
 
 static void start_head(struct sim_server *server);
 
-static void beside_done(struct sim *sim, struct sim_event *event) {
+static void local_snapshot_done(struct sim *sim, struct sim_event *event) {
     (void)sim;
     struct sim_write *write = event->subject;
-    event->server->disk.beside = NULL;
+    event->server->disk.local_snapshot = NULL;
     make_durable(event->server, write);
-    call_back_soon(event->server, write);
+    schedule_callback(event->server, write);
 }
 
-static struct sim_write *take_head(struct sim_disk *disk) {
+static struct sim_write *dequeue(struct sim_disk *disk) {
     struct sim_write *write = disk->head;
     disk->head = write->next;
     if (!disk->head) disk->tail = NULL;
     return write;
 }
 
-static void begin_beside(struct sim_server *server, struct sim_write *write) {
+static void local_snapshot_begin(struct sim_server *server, struct sim_write *write) {
     struct sim *sim = server->sim;
-    if (server->disk.beside) sim_fail(sim, "disk %s: two snapshots at once", server->address);
-    server->disk.beside = write;
-    sim_at(sim, sim->now + 2 * latency(server), server, false, beside_done, write, 0);
+    if (server->disk.local_snapshot) sim_fail(sim, "disk %s: two snapshots at once", server->address);
+    server->disk.local_snapshot = write;
+    sim_at(sim, sim->now + 2 * latency(server), server, false, local_snapshot_done, write, 0);
 }
 
-/* `number` appends or one other write; appends that waited together are written together. */
+/* Completes the batch of `event->number` writes at the head of the queue. */
 static void head_done(struct sim *sim, struct sim_event *event) {
     struct sim_server *server = event->server;
     (void)sim;
     for (uint64_t left = event->number; left > 0; left--) {
-        struct sim_write *write = take_head(&server->disk);
+        struct sim_write *write = dequeue(&server->disk);
         if (write->kind == WRITE_SNAPSHOT) {
-            begin_beside(server, write);
+            local_snapshot_begin(server, write);
         } else {
             make_durable(server, write);
-            call_back_soon(server, write);
+            schedule_callback(server, write);
         }
     }
     start_head(server);
 }
 
-/* libraft truncates before each append, mostly where the log ends: that joins them. */
-static uint64_t count_together(struct sim *sim, const struct sim_write *write) {
+/* Returns a random batch size. Batches include truncations, because libraft truncates before each append. */
+static uint64_t batch_size(struct sim *sim, const struct sim_write *write) {
     uint64_t count = 1;
     if (write->kind != WRITE_APPEND) return 1;
     while ((write = write->next) && (write->kind == WRITE_APPEND || write->kind == WRITE_TRUNCATE)) count++;
@@ -166,7 +165,7 @@ static void start_head(struct sim_server *server) {
     struct sim_write *write = server->disk.head;
     if (!write) return;
     uint64_t delay = write->kind == WRITE_APPEND || write->kind == WRITE_INSTALL ? latency(server) : 0;
-    sim_at(server->sim, server->sim->now + delay, server, false, head_done, NULL, count_together(server->sim, write));
+    sim_at(server->sim, server->sim->now + delay, server, false, head_done, NULL, batch_size(server->sim, write));
 }
 
 static void enqueue(struct sim_server *server, struct sim_write *write) {
@@ -261,14 +260,14 @@ static void fill_snapshot(const struct sim *sim, const struct sim_snapshot *from
     memcpy(to->bufs[0].base, from->bytes, from->len);
 }
 
-/* What was newest when it was read; a copy is handed over later. */
+/* A pending snapshot read. It captures the newest snapshot and delivers a copy later. */
 struct read_snapshot {
     struct raft_io_snapshot_get *req;
     struct sim_snapshot found;
     bool failed;
 };
 
-static void snapshot_read(struct sim *sim, struct sim_event *event) {
+static void deliver_snapshot(struct sim *sim, struct sim_event *event) {
     struct read_snapshot *read = event->subject;
     struct raft_snapshot *snapshot = NULL;
     if (!read->failed) {
@@ -279,7 +278,7 @@ static void snapshot_read(struct sim *sim, struct sim_event *event) {
     sim_server_request_done(event->server);
 }
 
-static void snapshot_reads(struct sim *sim, struct sim_event *event) {
+static void capture_snapshot(struct sim *sim, struct sim_event *event) {
     struct read_snapshot *read = event->subject;
     struct sim_disk *disk = &event->server->disk;
     if (disk->snapshot_count == 0)
@@ -287,7 +286,7 @@ static void snapshot_reads(struct sim *sim, struct sim_event *event) {
     read->found = disk->snapshots[disk->snapshot_count - 1];
     read->failed = sim_chance(sim, sim->plan.failed_loads);
     uint64_t at = sim->now + sim_delay(sim, SIM_MS / 10) + sim_random(sim, sim->plan.load_latency + 1);
-    sim_at(sim, at, event->server, true, snapshot_read, read, 0);
+    sim_at(sim, at, event->server, true, deliver_snapshot, read, 0);
 }
 
 int sim_disk_snapshot_get(struct raft_io *io, struct raft_io_snapshot_get *req, raft_io_snapshot_get_cb cb) {
@@ -299,7 +298,7 @@ int sim_disk_snapshot_get(struct raft_io *io, struct raft_io_snapshot_get *req, 
     server->outstanding++;
     struct sim *sim = server->sim;
     uint64_t at = sim->now + latency(server) + sim_random(sim, sim->plan.load_latency + 1);
-    sim_at(sim, at, server, false, snapshot_reads, read, 0);
+    sim_at(sim, at, server, false, capture_snapshot, read, 0);
     return 0;
 }
 
@@ -346,13 +345,13 @@ int sim_disk_load(struct raft_io *io, raft_term *term, raft_id *vote, struct raf
 void sim_disk_crash(struct sim_server *server) {
     struct sim *sim = server->sim;
     struct sim_disk *disk = &server->disk;
-    if (disk->beside && sim_chance(sim, 500)) make_durable(server, disk->beside);
+    if (disk->local_snapshot && sim_chance(sim, 500)) make_durable(server, disk->local_snapshot);
     unsigned kept = 0;
     for (struct sim_write *write = disk->head; write && sim_chance(sim, 600); write = write->next, kept++) {
         if (write->kind != WRITE_SNAPSHOT || sim_chance(sim, 500)) make_durable(server, write);
     }
-    disk->head = disk->tail = disk->beside = NULL;
-    disk->called_back = 0;
+    disk->head = disk->tail = disk->local_snapshot = NULL;
+    disk->last_callback_at = 0;
 }
 
 bool sim_disk_holds(const struct sim *sim, const struct sim_disk *disk, uint64_t command) {

@@ -1,4 +1,4 @@
-/* Virtual time: a binary heap of events, ordered by moment and then by when they were made; and the generator. */
+/* Virtual time and the random number generator. Events are kept in a binary heap, ordered by time and then FIFO. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -27,12 +27,12 @@ uint64_t sim_delay(struct sim *sim, uint64_t typical) {
     return delay;
 }
 
-void *sim_grow(void *array, uint64_t *room, uint64_t need, size_t size) {
-    if (need <= *room) return array;
-    uint64_t old = *room;
-    *room = need * 2 + 16;
-    array = kw_realloc(array, *room * size);
-    memset((char *)array + old * size, 0, (*room - old) * size);
+void *sim_grow(void *array, uint64_t *capacity, uint64_t need, size_t size) {
+    if (need <= *capacity) return array;
+    uint64_t old = *capacity;
+    *capacity = need * 2 + 16;
+    array = kw_realloc(array, *capacity * size);
+    memset((char *)array + old * size, 0, (*capacity - old) * size);
     return array;
 }
 
@@ -41,7 +41,7 @@ static bool earlier(const struct sim_event *a, const struct sim_event *b) {
 }
 
 static void push(struct sim *sim, struct sim_event event) {
-    sim->heap = sim_grow(sim->heap, &sim->heap_room, sim->heap_count + 1, sizeof(*sim->heap));
+    sim->heap = sim_grow(sim->heap, &sim->heap_capacity, sim->heap_count + 1, sizeof(*sim->heap));
     size_t hole = sim->heap_count++;
     while (hole > 0 && earlier(&event, &sim->heap[(hole - 1) / 2])) {
         sim->heap[hole] = sim->heap[(hole - 1) / 2];
@@ -66,26 +66,26 @@ static struct sim_event pop(struct sim *sim) {
     return top;
 }
 
-void sim_at(struct sim *sim, uint64_t at, struct sim_server *server, bool inside, sim_run *run, void *subject,
+void sim_at(struct sim *sim, uint64_t at, struct sim_server *server, bool in_process, sim_run *run, void *subject,
             uint64_t number) {
     push(sim, (struct sim_event){.at = at,
                                  .order = sim->order++,
                                  .server = server,
-                                 .life = server ? server->life : 0,
-                                 .inside = inside,
+                                 .incarnation = server ? server->incarnation : 0,
+                                 .in_process = in_process,
                                  .run = run,
                                  .subject = subject,
                                  .number = number});
 }
 
-/* Not in any header of libraft's, nor in its shared library: the uv backend calls it once a loop turn. */
+/* Private to libraft and absent from its shared library. The uv backend calls it once per loop iteration. */
 void LegacyFireCompletedRequests(struct raft *raft);
 
-static void run_inside(struct sim *sim, struct sim_event *event) {
+static void run_in_process(struct sim *sim, struct sim_event *event) {
     struct sim_server *server = event->server;
-    sim_scribble(sim);
+    sim_poison_stack(sim);
     event->run(sim, event);
-    if (event->life != server->life || !server->raft) return;
+    if (event->incarnation != server->incarnation || !server->raft) return;
     sim_check_leader(server);
     LegacyFireCompletedRequests(server->raft);
 }
@@ -94,14 +94,14 @@ void sim_run_until(struct sim *sim, uint64_t until, bool (*done)(struct sim *sim
     while (sim->heap_count > 0 && sim->heap[0].at <= until && !(done && done(sim))) {
         struct sim_event event = pop(sim);
         sim->now = event.at;
-        if (event.server && event.life != event.server->life) continue;
-        if (!event.inside || !event.server) {
+        if (event.server && event.incarnation != event.server->incarnation) continue;
+        if (!event.in_process || !event.server) {
             event.run(sim, &event);
         } else if (event.server->frozen_until > sim->now) {
             event.at = event.server->frozen_until;
             push(sim, event);
         } else {
-            run_inside(sim, &event);
+            run_in_process(sim, &event);
         }
     }
     if (sim->now < until && !(done && done(sim))) sim->now = until;

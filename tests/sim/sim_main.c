@@ -1,12 +1,11 @@
 /*
- * sim_raft: runs seeds of the simulation, one process each, as many at a time
- * as there are processors, and says which failed and why.
+ * sim_raft: runs each simulation seed in a separate process, one per CPU at a time, and reports the failures.
  *
  *   sim_raft [--seeds N] [--first S] [--nodes 3|5] [--disorder] [--without RULE] [--jobs N]
- *   sim_raft --seed S --nodes 3|5 [--disorder] [--without RULE] [--trace]      one seed, told in full
- *   sim_raft --mutations      each rule that guards safety is left out in turn: seeds must fail then
+ *   sim_raft --seed S --nodes 3|5 [--disorder] [--without RULE] [--trace]      runs or traces one seed
+ *   sim_raft --mutations      disables each safety rule of the guard and expects a seed to fail
  *
- * Without --nodes the seeds are shared out among four scenarios: 3 and 5 nodes, in order and in disorder.
+ * Without --nodes, the seeds are divided among four scenarios: 3 or 5 nodes, with or without message reordering.
  */
 #include <getopt.h>
 #include <signal.h>
@@ -29,7 +28,7 @@ struct scenario {
 };
 
 struct job {
-    pid_t pid; /* 0: free */
+    pid_t pid; /* 0 if unused */
     uint64_t seed;
     int fd;
 };
@@ -45,7 +44,7 @@ struct batch {
 
 static unsigned jobs;
 
-static void live(const struct scenario *scenario, uint64_t seed, bool trace, int report) {
+static void run_seed(const struct scenario *scenario, uint64_t seed, bool trace, int report) {
     struct rlimit cpu = {.rlim_cur = CPU_SECONDS, .rlim_max = CPU_SECONDS + 1};
     struct rlimit core = {0};
     setrlimit(RLIMIT_CPU, &cpu);
@@ -57,31 +56,31 @@ static void live(const struct scenario *scenario, uint64_t seed, bool trace, int
                                         .disorder = scenario->disorder,
                                         .trace = trace,
                                         .report = report};
-    sim_live(sim);
+    sim_run_seed(sim);
     if (trace) {
-        printf("%llu commands acknowledged, %llu applied\n", (unsigned long long)sim->answered,
+        printf("%llu commands acknowledged, %llu applied\n", (unsigned long long)sim->acked,
                (unsigned long long)sim->history_count);
         for (unsigned i = 0; i < KW_GUARD_RULE_COUNT; i++)
-            printf("rule %u acted %llu times\n", i + 1, sim_acted(sim, i));
+            printf("rule %u acted %llu times\n", i + 1, sim_rule_hits(sim, i));
     }
 }
 
 static void spawn(const struct batch *batch, struct job *job, uint64_t seed) {
-    int ends[2];
+    int fds[2];
     fflush(stdout);
-    if (pipe(ends) != 0) abort();
+    if (pipe(fds) != 0) abort();
     pid_t pid = fork();
     if (pid < 0) abort();
     if (pid == 0) {
-        close(ends[0]);
-        live(&batch->scenario, seed, false, ends[1]);
+        close(fds[0]);
+        run_seed(&batch->scenario, seed, false, fds[1]);
         _exit(0);
     }
-    close(ends[1]);
-    *job = (struct job){.pid = pid, .seed = seed, .fd = ends[0]};
+    close(fds[1]);
+    *job = (struct job){.pid = pid, .seed = seed, .fd = fds[0]};
 }
 
-/* Empty: it passed. */
+/* Stores the job's failure reason in `reason`, or an empty string if it passed. */
 static void reason_of(const struct job *job, int status, char reason[REASON_SIZE]) {
     ssize_t got = read(job->fd, reason, REASON_SIZE - 1);
     reason[got > 0 ? got : 0] = '\0';
@@ -94,7 +93,7 @@ static void reason_of(const struct job *job, int status, char reason[REASON_SIZE
     }
 }
 
-static void note_failure(struct batch *batch, uint64_t seed, const char *reason) {
+static void record_failure(struct batch *batch, uint64_t seed, const char *reason) {
     batch->failures++;
     if (batch->failures == 1 || seed < batch->first_failure) {
         batch->first_failure = seed;
@@ -117,11 +116,11 @@ static void reap(struct batch *batch, struct job running[JOBS_MAX]) {
         close(job->fd);
         job->pid = 0;
         batch->ran++;
-        if (reason[0] != '\0') note_failure(batch, job->seed, reason);
+        if (reason[0] != '\0') record_failure(batch, job->seed, reason);
     }
 }
 
-static struct job *free_job(struct job running[JOBS_MAX]) {
+static struct job *find_idle_job(struct job running[JOBS_MAX]) {
     for (unsigned i = 0; i < jobs; i++) {
         if (running[i].pid == 0) return &running[i];
     }
@@ -133,7 +132,7 @@ static void run_batch(struct batch *batch) {
     uint64_t begun = 0;
     while (begun < batch->count || begun > batch->ran) {
         if (batch->stop_at_failure && batch->failures > 0) batch->count = begun;
-        struct job *job = begun < batch->count ? free_job(running) : NULL;
+        struct job *job = begun < batch->count ? find_idle_job(running) : NULL;
         if (job) {
             spawn(batch, job, batch->first + begun++);
         } else if (begun > batch->ran) {
@@ -146,7 +145,7 @@ static const char *order_name(const struct scenario *scenario) {
     return scenario->disorder ? "in disorder" : "in order";
 }
 
-/* A batch of seeds is one test. */
+/* Runs a batch of seeds as one test. Returns 1 if all pass. */
 static int run_seeds(const struct scenario *scenario, uint64_t first, uint64_t count) {
     struct batch batch = {.scenario = *scenario, .first = first, .count = count};
     run_batch(&batch);
@@ -156,13 +155,13 @@ static int run_seeds(const struct scenario *scenario, uint64_t first, uint64_t c
     return batch.failures == 0;
 }
 
-/* The rules without which acknowledged data is lost or memory is corrupted, each with the scenario that shows it. */
+/* The rules that prevent data loss or memory corruption, each with a scenario that fails without it. */
 static const struct {
     enum kw_guard_rule rule;
     const char *what;
     struct scenario scenario;
 } MUTATIONS[] = {
-    {KW_GUARD_DROP_INSTALL, "2 (C: install during an own snapshot)", {5, true, 0}},
+    {KW_GUARD_DROP_INSTALL, "2 (C: install during a local snapshot)", {5, true, 0}},
     {KW_GUARD_HONEST_RESULT, "3 (A: results that claim too much)", {5, true, 0}},
     {KW_GUARD_SNAPSHOT_TERM, "4 (B: term of another snapshot)", {5, true, 0}},
     {KW_GUARD_COPY_ENTRIES, "5 (E: entries freed while they are sent)", {5, true, 0}},
@@ -205,7 +204,7 @@ static int run_scenarios(unsigned rules, uint64_t first, uint64_t count) {
     return finish(passed, (unsigned)KW_ARRAY_LEN(all) - passed);
 }
 
-static unsigned without(const char *text) {
+static unsigned parse_rule(const char *text) {
     char *end;
     unsigned long rule = strtoul(text, &end, 10);
     if (*end != '\0' || rule < 1 || rule > KW_GUARD_RULE_COUNT) {
@@ -235,47 +234,48 @@ static const struct option OPTIONS[] = {
     {"jobs", required_argument, NULL, OPT_JOBS},       {NULL, 0, NULL, 0},
 };
 
-struct wish {
-    struct scenario scenario; /* nodes 0: all */
+struct cli_options {
+    struct scenario scenario; /* nodes == 0 runs all scenarios */
     uint64_t first, count, seed;
     bool one, trace, mutations;
 };
 
-static void take_option(struct wish *wish, int option) {
+static void apply_option(struct cli_options *options, int option) {
     switch (option) {
-    case OPT_SEEDS: wish->count = strtoull(optarg, NULL, 10); break;
-    case OPT_FIRST: wish->first = strtoull(optarg, NULL, 10); break;
+    case OPT_SEEDS: options->count = strtoull(optarg, NULL, 10); break;
+    case OPT_FIRST: options->first = strtoull(optarg, NULL, 10); break;
     case OPT_SEED:
-        wish->seed = strtoull(optarg, NULL, 10);
-        wish->one = true;
+        options->seed = strtoull(optarg, NULL, 10);
+        options->one = true;
         break;
-    case OPT_TRACE: wish->trace = true; break;
-    case OPT_WITHOUT: wish->scenario.rules &= ~without(optarg); break;
-    case OPT_NODES: wish->scenario.nodes = (unsigned)strtoul(optarg, NULL, 10); break;
-    case OPT_DISORDER: wish->scenario.disorder = true; break;
-    case OPT_MUTATIONS: wish->mutations = true; break;
+    case OPT_TRACE: options->trace = true; break;
+    case OPT_WITHOUT: options->scenario.rules &= ~parse_rule(optarg); break;
+    case OPT_NODES: options->scenario.nodes = (unsigned)strtoul(optarg, NULL, 10); break;
+    case OPT_DISORDER: options->scenario.disorder = true; break;
+    case OPT_MUTATIONS: options->mutations = true; break;
     case OPT_JOBS: jobs = (unsigned)strtoul(optarg, NULL, 10); break;
     default: exit(2);
     }
 }
 
 int main(int argc, char **argv) {
-    struct wish wish = {.scenario = {.rules = KW_GUARD_ALL}, .first = 1, .count = 400};
+    struct cli_options options = {.scenario = {.rules = KW_GUARD_ALL}, .first = 1, .count = 400};
     jobs = (unsigned)sysconf(_SC_NPROCESSORS_ONLN);
     int option;
-    while ((option = getopt_long(argc, argv, "", OPTIONS, NULL)) != -1) take_option(&wish, option);
+    while ((option = getopt_long(argc, argv, "", OPTIONS, NULL)) != -1) apply_option(&options, option);
     if (jobs < 1 || jobs > JOBS_MAX) jobs = jobs < 1 ? 1 : JOBS_MAX;
-    if (wish.scenario.nodes == 0 && (wish.one || wish.scenario.disorder)) wish.scenario.nodes = 3;
-    if (wish.scenario.nodes != 0 && wish.scenario.nodes != 3 && wish.scenario.nodes != 5) {
+    if (options.scenario.nodes == 0 && (options.one || options.scenario.disorder)) options.scenario.nodes = 3;
+    if (options.scenario.nodes != 0 && options.scenario.nodes != 3 && options.scenario.nodes != 5) {
         fprintf(stderr, "sim_raft: --nodes is 3 or 5\n");
         return 2;
     }
-    if (wish.mutations) return run_mutations(wish.count);
-    if (wish.scenario.nodes == 0) return run_scenarios(wish.scenario.rules, wish.first, wish.count);
-    if (wish.one && wish.trace) {
-        live(&wish.scenario, wish.seed, true, STDOUT_FILENO);
+    if (options.mutations) return run_mutations(options.count);
+    if (options.scenario.nodes == 0) return run_scenarios(options.scenario.rules, options.first, options.count);
+    if (options.one && options.trace) {
+        run_seed(&options.scenario, options.seed, true, STDOUT_FILENO);
         return finish(1, 0);
     }
-    unsigned passed = (unsigned)run_seeds(&wish.scenario, wish.one ? wish.seed : wish.first, wish.one ? 1 : wish.count);
+    unsigned passed = (unsigned)run_seeds(&options.scenario, options.one ? options.seed : options.first,
+                                          options.one ? 1 : options.count);
     return finish(passed, 1 - passed);
 }

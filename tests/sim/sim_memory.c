@@ -1,8 +1,7 @@
 /*
- * libraft's heap. A block lies between two marks, is filled when it is given
- * out and again when it is freed, and is never given out twice: what is read
- * after its free, or before it was written, is nonsense each time and not by
- * chance; what is freed twice or written past its end is found at its free.
+ * A debugging allocator for libraft. Blocks have canaries at both ends, are poisoned on allocation and on free, and are
+ * never reused. Uninitialized reads and use-after-free therefore return garbage deterministically. Double frees and
+ * overflows are detected when the block is freed.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -11,18 +10,18 @@
 
 enum { CHUNK = 1 << 20, FRESH = 0xa5, FREED = 0xdd };
 
-static const uint64_t ALIVE_MARK = 0x4b57616c69766521u;
-static const uint64_t DEAD_MARK = 0x4b57646561642121u;
+static const uint64_t LIVE_CANARY = 0x4b57616c69766521u;
+static const uint64_t FREED_CANARY = 0x4b57646561642121u;
 
 struct block {
-    uint64_t mark;
+    uint64_t canary;
     size_t size;
 };
 
 static char *chunk;
 static size_t chunk_left;
 
-static void *take(size_t size) {
+static void *arena_alloc(size_t size) {
     if (size > chunk_left) {
         chunk_left = size > CHUNK ? size : CHUNK;
         chunk = malloc(chunk_left);
@@ -36,19 +35,19 @@ static void *take(size_t size) {
 
 static void *block_new(size_t size, int fill) {
     size_t padded = (size + 15) / 16 * 16;
-    struct block *block = take(sizeof(*block) + padded + 16);
-    block->mark = ALIVE_MARK;
+    struct block *block = arena_alloc(sizeof(*block) + padded + 16);
+    block->canary = LIVE_CANARY;
     block->size = size;
     memset(block + 1, fill, padded);
-    memcpy((char *)(block + 1) + size, &ALIVE_MARK, sizeof(ALIVE_MARK));
+    memcpy((char *)(block + 1) + size, &LIVE_CANARY, sizeof(LIVE_CANARY));
     return block + 1;
 }
 
 static struct block *block_of(struct sim *sim, void *ptr) {
     struct block *block = (struct block *)ptr - 1;
-    if (block->mark == DEAD_MARK) sim_fail(sim, "memory: freed twice");
-    if (block->mark != ALIVE_MARK) sim_fail(sim, "memory: freed what was never allocated");
-    if (memcmp((char *)ptr + block->size, &ALIVE_MARK, sizeof(ALIVE_MARK)) != 0) {
+    if (block->canary == FREED_CANARY) sim_fail(sim, "memory: freed twice");
+    if (block->canary != LIVE_CANARY) sim_fail(sim, "memory: freed an invalid pointer");
+    if (memcmp((char *)ptr + block->size, &LIVE_CANARY, sizeof(LIVE_CANARY)) != 0) {
         sim_fail(sim, "memory: written past the end of %zu bytes", block->size);
     }
     return block;
@@ -62,7 +61,7 @@ static void *heap_malloc(void *data, size_t size) {
 static void heap_free(void *data, void *ptr) {
     if (!ptr) return;
     struct block *block = block_of(data, ptr);
-    block->mark = DEAD_MARK;
+    block->canary = FREED_CANARY;
     memset(ptr, FREED, block->size);
 }
 
@@ -104,13 +103,13 @@ void sim_memory_install(struct sim *sim) {
     raft_heap_set(&heap);
 }
 
-__attribute__((noinline)) static void scribble(int fill) {
+__attribute__((noinline)) static void fill_stack(int fill) {
     char bytes[4096];
     memset(bytes, fill, sizeof(bytes));
     __asm__ volatile("" : : "r"(bytes) : "memory");
 }
 
-void sim_scribble(struct sim *sim) {
+void sim_poison_stack(struct sim *sim) {
     static const int fills[] = {0, 1, 0x7f, 0xff};
-    scribble(fills[sim_random(sim, KW_ARRAY_LEN(fills))]);
+    fill_stack(fills[sim_random(sim, KW_ARRAY_LEN(fills))]);
 }

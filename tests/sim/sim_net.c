@@ -1,22 +1,21 @@
 /*
- * Links. A message leaves a node some time after send (the bytes are read only
- * then, and the callback tells the node that it may free them), and arrives
- * some time later, if the link is whole and somebody lives there. In order for
- * each link; with `disorder` late, early and twice.
+ * The simulated network. A message is read from the sender's memory only after a delay, and the send callback then
+ * releases that memory. The message arrives after another delay, unless the link is cut or the receiver is down. Each
+ * link is FIFO, but `disorder` adds delays, reordering and duplicates.
  */
 #include <string.h>
 
 #include "base/alloc.h"
 #include "sim.h"
 
-/* How long a message may lie in its sender's memory when the link takes nothing. */
+/* The maximum time that a message waits in the sender's memory on a stalled link. */
 enum { STUCK_MS = 800 };
 
 struct packet {
     struct sim_server *from, *to;
     struct raft_io_send *req;
     struct raft_message message;
-    uint64_t digest; /* of what the message points to, when it was sent */
+    uint64_t digest; /* of the payload at the time of the send call */
 };
 
 static uint64_t mix(uint64_t digest, const void *bytes, size_t len) {
@@ -40,8 +39,8 @@ static uint64_t digest_of(const struct raft_message *message) {
     return digest;
 }
 
-/* The receiver's own memory, from libraft's heap when `raft` is set: all entries in one batch. */
-static void *get(bool raft, size_t size) {
+/* Allocates memory for a copy of a message, from libraft's heap if `raft` is set. */
+static void *allocate(bool raft, size_t size) {
     return raft ? raft_malloc(size) : kw_malloc(size);
 }
 
@@ -53,8 +52,8 @@ static void copy_entries(struct raft_append_entries *append, bool raft) {
         return;
     }
     for (unsigned i = 0; i < append->n_entries; i++) bytes += from[i].buf.len;
-    append->entries = get(raft, append->n_entries * sizeof(*from));
-    char *batch = get(raft, bytes);
+    append->entries = allocate(raft, append->n_entries * sizeof(*from));
+    char *batch = allocate(raft, bytes);
     char *at = batch;
     for (unsigned i = 0; i < append->n_entries; i++) {
         struct raft_entry *entry = &append->entries[i];
@@ -70,7 +69,7 @@ static void copy_contents(struct sim *sim, struct raft_message *message, bool ra
     if (message->type == RAFT_APPEND_ENTRIES) copy_entries(&message->append_entries, raft);
     if (message->type == RAFT_INSTALL_SNAPSHOT) {
         struct raft_install_snapshot *install = &message->install_snapshot;
-        void *bytes = get(raft, install->data.len);
+        void *bytes = allocate(raft, install->data.len);
         memcpy(bytes, install->data.base, install->data.len);
         install->data.base = bytes;
         if (raft) sim_configuration(sim, &install->conf);
@@ -111,7 +110,7 @@ static struct sim_link *link_of(struct sim *sim, const struct packet *packet) {
     return &sim->links[packet->from->id - 1][packet->to->id - 1];
 }
 
-static void arrive(struct sim *sim, struct sim_event *event) {
+static void deliver(struct sim *sim, struct sim_event *event) {
     struct packet *packet = event->subject;
     struct sim_server *to = packet->to;
     if (to->closing || !to->receive) return;
@@ -123,11 +122,11 @@ static void arrive(struct sim *sim, struct sim_event *event) {
     to->receive(to->io, &message);
 }
 
-/* The network's end of the link: whoever lives there now gets it. */
-static void reach(struct sim *sim, struct sim_event *event) {
+/* Passes a packet to the receiver's current incarnation, unless the link is cut or the node is down. */
+static void on_arrival(struct sim *sim, struct sim_event *event) {
     struct packet *packet = event->subject;
     if (link_of(sim, packet)->cuts > 0 || !packet->to->raft) return;
-    sim_at(sim, sim->now, packet->to, true, arrive, packet, 0);
+    sim_at(sim, sim->now, packet->to, true, deliver, packet, 0);
 }
 
 static uint64_t latency(struct sim *sim, const struct sim_link *link) {
@@ -140,16 +139,16 @@ static void transmit(struct sim *sim, struct packet *packet) {
     if (sim->options.disorder && !sim->healed) {
         if (sim_chance(sim, 50)) at += sim_random(sim, 1000 * SIM_MS);
         if (sim_chance(sim, sim->plan.duplicates)) {
-            sim_at(sim, at + sim_random(sim, 1000 * SIM_MS), NULL, false, reach, packet, 0);
+            sim_at(sim, at + sim_random(sim, 1000 * SIM_MS), NULL, false, on_arrival, packet, 0);
         }
     } else if (at < link->delivered) {
         at = link->delivered;
     }
     link->delivered = at;
-    sim_at(sim, at, NULL, false, reach, packet, 0);
+    sim_at(sim, at, NULL, false, on_arrival, packet, 0);
 }
 
-static void leave(struct sim *sim, struct sim_event *event) {
+static void complete_send(struct sim *sim, struct sim_event *event) {
     struct packet *packet = event->subject;
     struct sim_server *from = packet->from;
     struct raft_io_send *req = packet->req;
@@ -165,7 +164,7 @@ static void leave(struct sim *sim, struct sim_event *event) {
     sim_server_request_done(from);
 }
 
-/* A peer that does not read, or reads a large message slowly. */
+/* Returns true if the send should stall, as when a peer stops reading or reads a large message slowly. */
 static bool stuck(struct sim *sim, const struct packet *packet) {
     const struct sim_link *link = link_of(sim, packet);
     if (link->slow_until > sim->now || link->cuts > 0) return true;
@@ -191,6 +190,6 @@ int sim_net_send(struct raft_io *io, struct raft_io_send *req, const struct raft
     if (at < link->sent) at = link->sent;
     link->sent = at;
     from->outstanding++;
-    sim_at(sim, at, from, true, leave, packet, 0);
+    sim_at(sim, at, from, true, complete_send, packet, 0);
     return 0;
 }

@@ -1,7 +1,6 @@
 /*
- * What a seed does: its settings, the logs that the nodes start with, the load,
- * the faults, and the healing, after which everything must come together again
- * within a bounded time.
+ * Runs one seed: chooses its parameters and initial logs, applies load and faults, and then heals all faults. The
+ * cluster must then converge within a time limit.
  */
 #include <stdio.h>
 #include <string.h>
@@ -12,7 +11,7 @@
 enum {
     FAULTS_MS = 6000,
     HEALING_MS = 30000,
-    ANSWERS_AFTER_HEALING = 3,
+    ACKS_AFTER_HEALING = 3,
     HEALED_LOAD_MS = 40,
 };
 
@@ -20,11 +19,11 @@ static uint64_t between(struct sim *sim, uint64_t low, uint64_t high) {
     return low + sim_random(sim, high - low + 1);
 }
 
-static struct sim_server *any_server(struct sim *sim) {
+static struct sim_server *random_server(struct sim *sim) {
     return &sim->servers[sim_random(sim, sim->options.nodes)];
 }
 
-/* Faults. Each lasts for a while; the event that ends it does nothing after the healing. */
+/* ---- Faults. Each one schedules the event that reverts it. That event has no effect once the cluster has healed. */
 
 static void restart(struct sim *sim, struct sim_event *event) {
     struct sim_server *server = event->subject;
@@ -36,25 +35,25 @@ static void restart(struct sim *sim, struct sim_event *event) {
 }
 
 static void fault_crash(struct sim *sim, uint64_t until) {
-    struct sim_server *server = any_server(sim);
+    struct sim_server *server = random_server(sim);
     sim_server_crash(server);
     sim_at(sim, until, NULL, false, restart, server, 0);
 }
 
 static void fault_close(struct sim *sim, uint64_t until) {
-    struct sim_server *server = any_server(sim);
+    struct sim_server *server = random_server(sim);
     sim_server_close(server);
     sim_at(sim, until, NULL, false, restart, server, 0);
 }
 
 static void fault_freeze(struct sim *sim, uint64_t until) {
-    struct sim_server *server = any_server(sim);
+    struct sim_server *server = random_server(sim);
     if (!sim_server_up(server) || server->frozen_until > sim->now) return;
     sim_trace(sim, server, "freezes for %llu ms", (unsigned long long)(until - sim->now) / SIM_MS);
     server->frozen_until = until;
 }
 
-static void mend(struct sim *sim, struct sim_event *event) {
+static void restore_link(struct sim *sim, struct sim_event *event) {
     struct sim_link *link = event->subject;
     (void)sim;
     if (link->cuts > 0) link->cuts--;
@@ -62,10 +61,10 @@ static void mend(struct sim *sim, struct sim_event *event) {
 
 static void cut(struct sim *sim, unsigned from, unsigned to, uint64_t until) {
     sim->links[from][to].cuts++;
-    sim_at(sim, until, NULL, false, mend, &sim->links[from][to], 0);
+    sim_at(sim, until, NULL, false, restore_link, &sim->links[from][to], 0);
 }
 
-/* `side` holds a bit for each node: links across are cut. */
+/* Partitions the nodes in the bitmask `side` from the others. */
 static void cut_between(struct sim *sim, uint64_t side, uint64_t until) {
     sim_trace(sim, NULL, "cut around nodes %#llx for %llu ms", (unsigned long long)side,
               (unsigned long long)(until - sim->now) / SIM_MS);
@@ -89,7 +88,7 @@ static void fault_one_way(struct sim *sim, uint64_t until) {
 }
 
 static void fault_slow_disk(struct sim *sim, uint64_t until) {
-    any_server(sim)->disk.slow_until = until;
+    random_server(sim)->disk.slow_until = until;
 }
 
 static void fault_slow_links(struct sim *sim, uint64_t until) {
@@ -100,7 +99,7 @@ static void fault_slow_links(struct sim *sim, uint64_t until) {
     }
 }
 
-/* The kinds of fault, the highest weight that a seed may give each, and how long it may last. */
+/* The fault types, each with its maximum weight and duration. */
 static const struct {
     void (*begin)(struct sim *sim, uint64_t until);
     unsigned weight_max;
@@ -123,7 +122,7 @@ static void next_fault(struct sim *sim, struct sim_event *event) {
     sim_at(sim, sim->now + sim_delay(sim, plan->fault_gap), NULL, false, next_fault, NULL, 0);
 }
 
-/* Load: whoever thinks that it leads gets a burst. */
+/* ---- Load. Every node that considers itself the leader receives a burst of commands. */
 
 static void transferred(struct raft_transfer *req) {
     (void)req;
@@ -131,9 +130,9 @@ static void transferred(struct raft_transfer *req) {
 
 static void burst(struct sim *sim, struct sim_event *event) {
     struct sim_server *server = event->server;
-    if (!sim_server_leads(server)) return;
+    if (!sim_server_is_leader(server)) return;
     uint64_t count = sim->healed ? 1 : between(sim, 1, sim->plan.burst);
-    for (uint64_t i = 0; i < count && sim_server_leads(server); i++) sim_server_submit(server);
+    for (uint64_t i = 0; i < count && sim_server_is_leader(server); i++) sim_server_submit(server);
     if (sim->plan.transfers && !sim->healed && sim_chance(sim, 10) && raft_transferee(server->raft) == 0) {
         struct raft_transfer *req = kw_calloc(1, sizeof(*req));
         raft_transfer(server->raft, req, 0, transferred);
@@ -144,24 +143,25 @@ static void next_load(struct sim *sim, struct sim_event *event) {
     (void)event;
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         struct sim_server *server = &sim->servers[i];
-        if (sim_server_leads(server)) sim_at(sim, sim->now, server, true, burst, NULL, 0);
+        if (sim_server_is_leader(server)) sim_at(sim, sim->now, server, true, burst, NULL, 0);
     }
-    if (sim->answered_since_healing >= ANSWERS_AFTER_HEALING) return;
+    if (sim->acked_since_healing >= ACKS_AFTER_HEALING) return;
     uint64_t gap = sim->healed ? (uint64_t)HEALED_LOAD_MS * SIM_MS : sim->plan.load_gap;
     sim_at(sim, sim->now + sim_delay(sim, gap), NULL, false, next_load, NULL, 0);
 }
 
-/* The beginning: logs as an earlier history of elections may have left them. */
+/* ---- Initial state: logs that a series of earlier elections could have produced. */
 
 static struct sim_entry *last_entry(struct sim_disk *disk) {
     return disk->count > 0 ? &disk->entries[disk->count - 1] : NULL;
 }
 
 static bool may_vote_for(struct sim_disk *voter, struct sim_disk *candidate) {
-    const struct sim_entry *mine = last_entry(voter);
-    const struct sim_entry *its = last_entry(candidate);
-    if (!mine || !its) return !mine;
-    return mine->term != its->term ? mine->term < its->term : voter->count <= candidate->count;
+    const struct sim_entry *voter_last = last_entry(voter);
+    const struct sim_entry *candidate_last = last_entry(candidate);
+    if (!voter_last || !candidate_last) return !voter_last;
+    return voter_last->term != candidate_last->term ? voter_last->term < candidate_last->term
+                                                    : voter->count <= candidate->count;
 }
 
 static void add_command(struct sim *sim, struct sim_disk *disk, raft_term term) {
@@ -170,8 +170,8 @@ static void add_command(struct sim *sim, struct sim_disk *disk, raft_term term) 
     sim_disk_put_entry(disk, term, command, (unsigned)between(sim, 1, sim->plan.entry_words));
 }
 
-/* The follower has taken some of the leader's log, as one does: nothing that agrees is lost. */
-static void take_some(struct sim *sim, struct sim_disk *from, struct sim_disk *to) {
+/* Replicates a random prefix of the leader's log to a follower. Matching entries are never removed. */
+static void replicate_prefix(struct sim *sim, struct sim_disk *from, struct sim_disk *to) {
     size_t same = 0;
     while (same < to->count && same < from->count && to->entries[same].term == from->entries[same].term) same++;
     size_t want = same + sim_random(sim, from->count - same + 1);
@@ -180,9 +180,9 @@ static void take_some(struct sim *sim, struct sim_disk *from, struct sim_disk *t
     for (size_t i = same; i < want; i++) sim_disk_put_copy(to, &from->entries[i]);
 }
 
-/* A leader of this term wins its election, writes, and reaches few. */
+/* Simulates an earlier term, in which a leader is elected, appends entries, and replicates them only partially. */
 static void earlier_term(struct sim *sim, raft_term term) {
-    struct sim_server *leader = any_server(sim);
+    struct sim_server *leader = random_server(sim);
     unsigned nodes = sim->options.nodes;
     unsigned voters = 0;
     if (leader->started_empty) return;
@@ -194,17 +194,17 @@ static void earlier_term(struct sim *sim, raft_term term) {
         disk->term = term;
         disk->vote = leader->id;
     }
-    sim_check_leads(sim, term, leader->id);
+    sim_record_leader(sim, term, leader->id);
     for (uint64_t left = between(sim, 1, 20); left > 0; left--) add_command(sim, &leader->disk, term);
     for (unsigned i = 0; i < nodes; i++) {
         struct sim_server *follower = &sim->servers[i];
         if (follower == leader || follower->started_empty || follower->disk.term != term) continue;
-        if (sim_chance(sim, 400)) take_some(sim, &leader->disk, &follower->disk);
+        if (sim_chance(sim, 400)) replicate_prefix(sim, &leader->disk, &follower->disk);
     }
 }
 
-static void write_beginning(struct sim *sim) {
-    if (sim_chance(sim, 150)) any_server(sim)->started_empty = true;
+static void write_initial_logs(struct sim *sim) {
+    if (sim_chance(sim, 150)) random_server(sim)->started_empty = true;
     uint64_t common = sim_random(sim, sim_chance(sim, 700) ? 30 : 300);
     struct sim_disk first = {.first = 1};
     sim_disk_put_configuration(sim, &first);
@@ -256,13 +256,13 @@ static void heal(struct sim *sim) {
             sim->links[from][to].cuts = 0;
             sim->links[from][to].slow_until = 0;
         }
-        server->disk.slow_until = 0; /* who is frozen stays so until its time: what waited for it keeps its order */
+        server->disk.slow_until = 0; /* frozen nodes stay frozen, to keep their deferred events in order */
         sim_at(sim, sim->now, NULL, false, restart, server, 0);
     }
 }
 
-static bool came_together(struct sim *sim) {
-    if (!sim->healed || sim->answered_since_healing < ANSWERS_AFTER_HEALING) return false;
+static bool has_converged(struct sim *sim) {
+    if (!sim->healed || sim->acked_since_healing < ACKS_AFTER_HEALING) return false;
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         const struct sim_server *server = &sim->servers[i];
         if (!sim_server_up(server) || server->fsm->applied != sim->history_count) return false;
@@ -270,7 +270,7 @@ static bool came_together(struct sim *sim) {
     return true;
 }
 
-static void fail_apart(struct sim *sim) {
+static void fail_not_converged(struct sim *sim) {
     char states[256] = "";
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         const struct sim_server *server = &sim->servers[i];
@@ -284,11 +284,11 @@ static void fail_apart(struct sim *sim) {
                      server->disk.head ? ",writing" : "");
         }
     }
-    sim_fail(sim, "no convergence, %llu answers since the healing, history %llu;%s",
-             (unsigned long long)sim->answered_since_healing, (unsigned long long)sim->history_count, states);
+    sim_fail(sim, "no convergence, %llu commands acknowledged since healing, history %llu;%s",
+             (unsigned long long)sim->acked_since_healing, (unsigned long long)sim->history_count, states);
 }
 
-void sim_live(struct sim *sim) {
+void sim_run_seed(struct sim *sim) {
     sim->random = sim->options.seed * 8 + sim->options.nodes + (sim->options.disorder ? 1 : 0);
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         struct sim_server *server = &sim->servers[i];
@@ -298,7 +298,7 @@ void sim_live(struct sim *sim) {
     }
     choose_plan(sim);
     sim_memory_install(sim);
-    write_beginning(sim);
+    write_initial_logs(sim);
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         sim_at(sim, sim_random(sim, 100 * SIM_MS), NULL, false, restart, &sim->servers[i], 0);
     }
@@ -306,6 +306,6 @@ void sim_live(struct sim *sim) {
     sim_at(sim, sim_delay(sim, 500 * SIM_MS), NULL, false, next_fault, NULL, 0);
     sim_run_until(sim, sim->plan.faults_end, NULL);
     heal(sim);
-    sim_run_until(sim, sim->plan.end, came_together);
-    if (!came_together(sim)) fail_apart(sim);
+    sim_run_until(sim, sim->plan.end, has_converged);
+    if (!has_converged(sim)) fail_not_converged(sim);
 }

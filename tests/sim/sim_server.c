@@ -1,7 +1,6 @@
 /*
- * A node's lives: started from its disk, crashed (forgotten in the middle of
- * everything) or closed properly; its raft_io, and its state machine, which
- * counts commands and checks each against the one history.
+ * A simulated node. It starts from its disk and runs until it crashes or closes cleanly. This file implements its
+ * raft_io and its state machine, which counts commands and checks each against the global history.
  */
 #include <string.h>
 
@@ -10,7 +9,7 @@
 
 enum { HEARTBEAT_MS = 50, ELECTION_MS = 300 };
 
-/* A command's bytes: its number, then a pattern that shows whether they are whole. */
+/* Encodes a command: its number, followed by a pattern that reveals corruption. */
 void sim_command_write(uint64_t command, uint8_t *bytes, size_t len) {
     memset(bytes, (int)(command * 37 % 251), len);
     memcpy(bytes, &command, sizeof(command));
@@ -53,29 +52,29 @@ static int io_start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick_cb,
     return 0;
 }
 
-static void end_life(struct sim_server *server) {
-    for (unsigned i = 0; i < KW_GUARD_RULE_COUNT; i++) server->acted[i] += kw_guard_count(server->guard, i);
+static void end_incarnation(struct sim_server *server) {
+    for (unsigned i = 0; i < KW_GUARD_RULE_COUNT; i++) server->rule_hits[i] += kw_guard_count(server->guard, i);
     sim_disk_crash(server);
     server->raft = NULL;
     server->receive = NULL;
-    server->life++;
+    server->incarnation++;
 }
 
-unsigned long long sim_acted(const struct sim *sim, unsigned rule_bit) {
-    unsigned long long acted = 0;
+unsigned long long sim_rule_hits(const struct sim *sim, unsigned rule_bit) {
+    unsigned long long hits = 0;
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         const struct sim_server *server = &sim->servers[i];
-        acted += server->acted[rule_bit] + (server->raft ? kw_guard_count(server->guard, rule_bit) : 0);
+        hits += server->rule_hits[rule_bit] + (server->raft ? kw_guard_count(server->guard, rule_bit) : 0);
     }
-    return acted;
+    return hits;
 }
 
-/* After a close, once everything that is under way has called back. */
+/* Finishes closing once all pending requests have completed. */
 static void close_if_done(struct sim_server *server) {
     if (!server->closing || server->outstanding > 0) return;
     sim_trace(server->sim, server, "closed");
     server->closed(server->io);
-    end_life(server);
+    end_incarnation(server);
 }
 
 static void run_close(struct sim *sim, struct sim_event *event) {
@@ -134,30 +133,30 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buf, void *
     return 0;
 }
 
-/* How many commands, the digest of all of them, and some weight. */
+/* Encodes a snapshot: the command count, the history digest, and a random amount of padding. */
 static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs) {
     struct sim_server *server = fsm->data;
-    uint64_t words[2] = {server->fsm->applied, sim_check_digest(server->sim, server->fsm->applied)};
+    uint64_t header[2] = {server->fsm->applied, sim_check_digest(server->sim, server->fsm->applied)};
     struct raft_buffer *buf = raft_malloc(sizeof(*buf));
-    buf->len = sizeof(words) + 8 * sim_random(server->sim, 64);
+    buf->len = sizeof(header) + 8 * sim_random(server->sim, 64);
     buf->base = raft_calloc(1, buf->len);
-    memcpy(buf->base, words, sizeof(words));
+    memcpy(buf->base, header, sizeof(header));
     *bufs = buf;
     *n_bufs = 1;
     return 0;
 }
 
 static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf) {
-    uint64_t words[2];
-    memcpy(words, buf->base, sizeof(words));
-    sim_check_restored(fsm->data, words[0], words[1]);
+    uint64_t header[2];
+    memcpy(header, buf->base, sizeof(header));
+    sim_check_restored(fsm->data, header[0], header[1]);
     raft_free(buf->base);
     return 0;
 }
 
 static void fill_io(struct sim_server *server, struct raft_io *io) {
     io->version = 2;
-    io->capacity = 32768; /* KiB: more than libraft's own threshold */
+    io->capacity = 32768; /* in KiB; above libraft's capacity threshold */
     io->impl = server;
     io->init = io_init;
     io->close = io_close;
@@ -197,7 +196,7 @@ void sim_server_start(struct sim_server *server) {
     server->io = kw_guard_io(server->guard);
     fill_io(server, server->io);
     kw_guard_wrap(server->guard);
-    sim_scribble(server->sim);
+    sim_poison_stack(server->sim);
     int rv = raft_init(server->raft, server->io, &server->fsm->fsm, server->id, server->address);
     KW_ASSERT(rv == 0);
     raft_set_election_timeout(server->raft, ELECTION_MS);
@@ -213,7 +212,7 @@ void sim_server_start(struct sim_server *server) {
 void sim_server_crash(struct sim_server *server) {
     if (!server->raft) return;
     sim_trace(server->sim, server, "crashes");
-    end_life(server);
+    end_incarnation(server);
 }
 
 void sim_server_close(struct sim_server *server) {
@@ -226,7 +225,7 @@ bool sim_server_up(const struct sim_server *server) {
     return server->raft && !server->closing;
 }
 
-bool sim_server_leads(const struct sim_server *server) {
+bool sim_server_is_leader(const struct sim_server *server) {
     return sim_server_up(server) && server->frozen_until <= server->sim->now && raft_state(server->raft) == RAFT_LEADER;
 }
 
@@ -240,9 +239,9 @@ struct submission {
 static void submission_done(struct raft_apply *req, int status, void *result) {
     struct submission *submission = KW_CONTAINER_OF(req, struct submission, req);
     (void)result;
-    if (submission->called) sim_fail(submission->server->sim, "an answer came twice");
+    if (submission->called) sim_fail(submission->server->sim, "an apply callback ran twice");
     submission->called = true;
-    if (status == 0) sim_check_answered(submission->server, submission->command);
+    if (status == 0) sim_check_acked(submission->server, submission->command);
 }
 
 void sim_server_submit(struct sim_server *server) {

@@ -1,7 +1,7 @@
 /*
- * A preloaded library that sets the wall clock of one program, for the chaos tests: what it reads is moved by the
- * seconds that the file CLOCK_SHIM_FILE says, from one call to the next. The monotonic clock stays: nobody can set
- * that. No state, no heap: it may be called from an allocator's first steps.
+ * An LD_PRELOAD library that shifts a program's wall clock for the chaos tests. Every call reads the offset, in
+ * seconds, from the file CLOCK_SHIM_FILE. The monotonic clock is unaffected. The library has no state and does not
+ * allocate, because an allocator may call it during initialization.
  */
 #include <fcntl.h>
 #include <stdlib.h>
@@ -10,7 +10,7 @@
 #include <time.h>
 #include <unistd.h>
 
-static long step_seconds(void) {
+static long offset_seconds(void) {
     const char *path = getenv("CLOCK_SHIM_FILE");
     char text[32];
     if (!path) return 0;
@@ -24,7 +24,7 @@ static long step_seconds(void) {
 
 int clock_gettime(clockid_t id, struct timespec *out) {
     int result = (int)syscall(SYS_clock_gettime, id, out);
-    if (result == 0 && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE)) out->tv_sec += step_seconds();
+    if (result == 0 && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE)) out->tv_sec += offset_seconds();
     return result;
 }
 

@@ -1,14 +1,12 @@
 /*
- * The command table on a pipe: reads RESP requests from standard input,
- * answers on standard output, so that a test can put the same question to it
- * and to a live server. Ends at the end of input; a malformed request ends it
- * with status 1.
+ * Serves the command table over standard input and output in RESP, so that a test can compare it with a live server.
+ * Exits at EOF, or with status 1 on a malformed argument.
  *
- *   COMMAND ...              kw_command_reply()
- *   HELLO 2|3                replies follow this protocol from now on
- *   KEYS command ...         positions by kw_command_keys(), or -code
- *   VALKEY 0|1               kw_command_show_valkey()
- *   LEARN reply              kw_command_learn_reply() of the RESP text of a COMMAND reply: how many were added
+ *   COMMAND ...              calls kw_command_reply()
+ *   HELLO 2|3                selects the protocol for subsequent replies
+ *   KEYS command ...         returns the positions from kw_command_keys(), or an error
+ *   VALKEY 0|1               calls kw_command_show_valkey()
+ *   LEARN reply              passes a raw COMMAND reply to kw_command_learn_reply(); returns the number added
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -28,7 +26,7 @@ static bool read_number(char mark, size_t *value) {
     return true;
 }
 
-/* The arguments of one request, own; NULL at the end of input. */
+/* Reads one request. Returns its arguments, which the caller frees, or NULL at EOF. */
 static struct kw_arg *read_request(size_t *argc) {
     if (!read_number('*', argc) || *argc == 0) return NULL;
     struct kw_arg *argv = kw_calloc(*argc, sizeof(*argv));
@@ -74,21 +72,21 @@ static void reply_learn(struct kw_str *out, const struct kw_arg *text) {
     redisReaderFree(reader);
 }
 
-static bool is(const struct kw_arg *arg, const char *word) {
+static bool arg_equals(const struct kw_arg *arg, const char *word) {
     return arg->len == strlen(word) && strncasecmp(arg->data, word, arg->len) == 0;
 }
 
-static void answer(struct kw_str *out, int *resp, const struct kw_arg *argv, size_t argc) {
-    if (is(&argv[0], "hello") && argc == 2) {
+static void handle_request(struct kw_str *out, int *resp, const struct kw_arg *argv, size_t argc) {
+    if (arg_equals(&argv[0], "hello") && argc == 2) {
         *resp = argv[1].data[0] - '0';
         kw_str_resp_simple(out, "OK");
-    } else if (is(&argv[0], "valkey") && argc == 2) {
+    } else if (arg_equals(&argv[0], "valkey") && argc == 2) {
         kw_command_show_valkey(argv[1].data[0] == '1');
         kw_command_accept_newer(argv[1].data[0] == '1');
         kw_str_resp_simple(out, "OK");
-    } else if (is(&argv[0], "keys")) {
+    } else if (arg_equals(&argv[0], "keys")) {
         reply_positions(out, argv + 1, argc - 1);
-    } else if (is(&argv[0], "learn") && argc == 2) {
+    } else if (arg_equals(&argv[0], "learn") && argc == 2) {
         reply_learn(out, &argv[1]);
     } else {
         kw_command_reply(out, *resp, argv, argc);
@@ -103,7 +101,7 @@ int main(void) {
     kw_command_accept_newer(false); /* until VALKEY 1 */
     while ((argv = read_request(&argc))) {
         kw_str_clear(&out);
-        answer(&out, &resp, argv, argc);
+        handle_request(&out, &resp, argv, argc);
         fwrite(out.data, 1, out.len, stdout);
         fflush(stdout);
         free_request(argv, argc);

@@ -1,12 +1,11 @@
 /*
- * Runs discovery alone and prints every topology that it publishes as a line
- * of JSON, for tests/integration/routing/test_discovery.py and for people:
+ * Runs topology discovery standalone and prints each published topology as a line of JSON. It is used by
+ * tests/integration/routing/test_discovery.py and for debugging.
  *
  *   discovery_probe SEEDS [PASSWORD [USER]]
  *
- * On standard input: "refresh" asks for a round, "quit" or the end of the
- * input closes in good order (exit status 0 shows that everything was given
- * back). The log goes to standard error. Nothing can fail but the seeds (2).
+ * On standard input, "refresh" requests a refresh, and "quit" or EOF shuts down cleanly. Logs go to standard error. The
+ * exit status is 0 on success, 2 for invalid seeds, and 3 if a libuv handle leaked.
  */
 #include <stdio.h>
 #include <string.h>

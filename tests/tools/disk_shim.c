@@ -1,23 +1,20 @@
 /*
- * A preloaded library that lets the disk fail under a program, for the chaos
- * tests: writes, allocations and syncs of files below a folder fail or stall
- * as a control file says, from one call to the next.
+ * An LD_PRELOAD library that injects disk faults for the chaos tests. Writes, allocations and syncs under a directory
+ * fail or stall according to a control file, which is read on every call.
  *
- *   DISK_SHIM_DIR      the folder; its path as /proc shows it
- *   DISK_SHIM_CONTROL  the control file; without it, or empty, nothing happens. One line:
- *       fail ENOSPC|EIO [KINDS]   each call fails so
- *       stall MS [KINDS]          each call takes so much longer
- *       hang [KINDS]              each call waits until the file says something else
- *     KINDS: any of w (write, append), s (fsync, fdatasync), a (allocate, truncate), o (open for writing);
- *     all of them if it is left out.
+ *   DISK_SHIM_DIR      the directory, as /proc shows its path
+ *   DISK_SHIM_CONTROL  the control file; if it is missing or empty, calls pass through. It holds one line:
+ *       fail ENOSPC|EIO [KINDS]   fails each call with this error
+ *       stall MS [KINDS]          delays each call by MS milliseconds
+ *       hang [KINDS]              blocks each call until the control file changes
+ *     KINDS: any of w (write, append), s (fsync, fdatasync), a (allocate, truncate), o (open for writing).
+ *     The default is all of them.
  *
- * libraft appends with Linux AIO, by syscall(2). Such a write never holds up
- * the caller: a stalled one is handed to the kernel later, by a thread; a
- * failed one goes to a file in memory that cannot be written, so that it comes
- * back where libraft waits for it, and there its error is put in place.
+ * libraft appends with Linux AIO through syscall(2), which must not block the caller. A helper thread submits a stalled
+ * write later. A failing write is redirected to a sealed memfd, so it completes through the normal path, and its result
+ * is then replaced with the injected error.
  *
- * Owns no state but the list of writes that are to fail, which is bounded; one
- * too many fails with EPERM.
+ * At most FAILED_MAX failing AIO writes are tracked at a time. Any others fail with EPERM.
  */
 #include <dlfcn.h>
 #include <errno.h>
@@ -42,14 +39,14 @@ enum { LINE_SIZE = 128, POLL_MS = 5, FAILED_MAX = 1024 };
 
 enum action { PASS, FAIL, STALL, HANG };
 
-struct order {
+struct fault {
     enum action action;
     int error;
     unsigned ms;
     char kinds[8];
 };
 
-/* The call as the next library has it. */
+/* Resolves the real function that this library overrides. */
 #define NEXT(name) ((__typeof__(&name))next(#name))
 
 static void *next(const char *name) {
@@ -62,38 +59,38 @@ static long raw(long number, long a, long b, long c, long d, long e, long f) {
     return NEXT(syscall)(number, a, b, c, d, e, f);
 }
 
-/* What the control file says now. Without stdio and without the calls that are stood in for. */
-static struct order order_read(void) {
+/* Reads the current fault from the control file. Avoids stdio streams and the intercepted calls. */
+static struct fault fault_read(void) {
     char line[LINE_SIZE], word[16] = "", value[16] = "", kinds[8] = "";
-    struct order order = {PASS, 0, 0, "wsao"};
+    struct fault fault = {PASS, 0, 0, "wsao"};
     const char *path = getenv("DISK_SHIM_CONTROL");
     long fd = path ? raw(SYS_openat, AT_FDCWD, (long)path, O_RDONLY | O_CLOEXEC, 0, 0, 0) : -1;
-    if (fd < 0) return order;
+    if (fd < 0) return fault;
     long got = raw(SYS_read, fd, (long)line, LINE_SIZE - 1, 0, 0, 0);
     raw(SYS_close, fd, 0, 0, 0, 0, 0);
     line[got > 0 ? got : 0] = '\0';
-    if (sscanf(line, "%15s", word) != 1) return order;
+    if (sscanf(line, "%15s", word) != 1) return fault;
     if (strcmp(word, "hang") == 0) {
-        order.action = HANG;
+        fault.action = HANG;
         sscanf(line, "%*s %7s", kinds);
-    } else if (strcmp(word, "stall") == 0 && sscanf(line, "%*s %u %7s", &order.ms, kinds) >= 1) {
-        order.action = STALL;
+    } else if (strcmp(word, "stall") == 0 && sscanf(line, "%*s %u %7s", &fault.ms, kinds) >= 1) {
+        fault.action = STALL;
     } else if (strcmp(word, "fail") == 0 && sscanf(line, "%*s %15s %7s", value, kinds) >= 1) {
-        order.action = FAIL;
-        order.error = strcmp(value, "ENOSPC") == 0 ? ENOSPC : EIO;
+        fault.action = FAIL;
+        fault.error = strcmp(value, "ENOSPC") == 0 ? ENOSPC : EIO;
     }
-    if (kinds[0]) memcpy(order.kinds, kinds, sizeof(kinds));
-    return order;
+    if (kinds[0]) memcpy(fault.kinds, kinds, sizeof(kinds));
+    return fault;
 }
 
-static bool path_is_ours(const char *path) {
+static bool path_is_target(const char *path) {
     const char *dir = getenv("DISK_SHIM_DIR");
     size_t len = dir ? strlen(dir) : 0;
     return len > 0 && strncmp(path, dir, len) == 0 && (path[len] == '/' || path[len] == '\0');
 }
 
-/* Also a file without a name yet: /proc shows the folder's path and a number. */
-static bool fd_is_ours(int fd) {
+/* Returns true if `fd` is under the directory. This includes unnamed files, which /proc lists under that path. */
+static bool fd_is_target(int fd) {
     char link[64], path[PATH_MAX];
     int saved = errno;
     snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
@@ -101,129 +98,129 @@ static bool fd_is_ours(int fd) {
     errno = saved;
     if (len <= 0) return false;
     path[len] = '\0';
-    return path_is_ours(path);
+    return path_is_target(path);
 }
 
-static void nap(unsigned ms) {
+static void sleep_ms(unsigned ms) {
     const struct timespec time = {.tv_sec = ms / 1000, .tv_nsec = (long)(ms % 1000) * 1000000L};
     nanosleep(&time, NULL);
 }
 
-static bool order_is_for(const struct order *order, char kind) {
-    return order->action != PASS && strchr(order->kinds, kind);
+static bool fault_applies(const struct fault *fault, char kind) {
+    return fault->action != PASS && strchr(fault->kinds, kind);
 }
 
-/* Waits as long as the order says. A stall is of the time that was said when it began. */
-static void wait_out(struct order order, char kind) {
-    if (order.action == STALL) nap(order.ms);
-    while (order_is_for(&order, kind) && order.action == HANG) {
-        nap(POLL_MS);
-        order = order_read();
+/* Waits out a stall or hang. A stall keeps the duration that it started with. */
+static void wait_out(struct fault fault, char kind) {
+    if (fault.action == STALL) sleep_ms(fault.ms);
+    while (fault_applies(&fault, kind) && fault.action == HANG) {
+        sleep_ms(POLL_MS);
+        fault = fault_read();
     }
 }
 
-/* 0: go on; else the error of the call. */
-static int verdict(int fd, char kind) {
-    if (!getenv("DISK_SHIM_CONTROL") || !fd_is_ours(fd)) return 0;
-    struct order order = order_read();
-    if (!order_is_for(&order, kind)) return 0;
-    if (order.action == FAIL) return order.error;
-    wait_out(order, kind);
+/* Applies the current fault. Returns 0 if the call should proceed, or the errno to fail with. */
+static int inject_fault(int fd, char kind) {
+    if (!getenv("DISK_SHIM_CONTROL") || !fd_is_target(fd)) return 0;
+    struct fault fault = fault_read();
+    if (!fault_applies(&fault, kind)) return 0;
+    if (fault.action == FAIL) return fault.error;
+    wait_out(fault, kind);
     return 0;
 }
 
-/* A call that answers -1 and sets errno. */
-#define REFUSE_OR(fd, kind, call)                                                                                      \
+/* Wraps a call that returns -1 and sets errno on failure. */
+#define INTERCEPT(fd, kind, call)                                                                                      \
     do {                                                                                                               \
-        int error_ = verdict(fd, kind);                                                                                \
+        int error_ = inject_fault(fd, kind);                                                                           \
         if (error_ == 0) return call;                                                                                  \
         errno = error_;                                                                                                \
         return -1;                                                                                                     \
     } while (0)
 
 ssize_t write(int fd, const void *bytes, size_t len) {
-    REFUSE_OR(fd, 'w', NEXT(write)(fd, bytes, len));
+    INTERCEPT(fd, 'w', NEXT(write)(fd, bytes, len));
 }
 
 ssize_t pwrite(int fd, const void *bytes, size_t len, off_t at) {
-    REFUSE_OR(fd, 'w', NEXT(pwrite)(fd, bytes, len, at));
+    INTERCEPT(fd, 'w', NEXT(pwrite)(fd, bytes, len, at));
 }
 
 ssize_t pwrite64(int fd, const void *bytes, size_t len, off64_t at) {
-    REFUSE_OR(fd, 'w', NEXT(pwrite64)(fd, bytes, len, at));
+    INTERCEPT(fd, 'w', NEXT(pwrite64)(fd, bytes, len, at));
 }
 
 ssize_t writev(int fd, const struct iovec *parts, int count) {
-    REFUSE_OR(fd, 'w', NEXT(writev)(fd, parts, count));
+    INTERCEPT(fd, 'w', NEXT(writev)(fd, parts, count));
 }
 
 ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t at) {
-    REFUSE_OR(fd, 'w', NEXT(pwritev)(fd, parts, count, at));
+    INTERCEPT(fd, 'w', NEXT(pwritev)(fd, parts, count, at));
 }
 
 ssize_t pwritev64(int fd, const struct iovec *parts, int count, off64_t at) {
-    REFUSE_OR(fd, 'w', NEXT(pwritev64)(fd, parts, count, at));
+    INTERCEPT(fd, 'w', NEXT(pwritev64)(fd, parts, count, at));
 }
 
 ssize_t pwritev2(int fd, const struct iovec *parts, int count, off_t at, int flags) {
-    REFUSE_OR(fd, 'w', NEXT(pwritev2)(fd, parts, count, at, flags));
+    INTERCEPT(fd, 'w', NEXT(pwritev2)(fd, parts, count, at, flags));
 }
 
 int fsync(int fd) {
-    REFUSE_OR(fd, 's', NEXT(fsync)(fd));
+    INTERCEPT(fd, 's', NEXT(fsync)(fd));
 }
 
 int fdatasync(int fd) {
-    REFUSE_OR(fd, 's', NEXT(fdatasync)(fd));
+    INTERCEPT(fd, 's', NEXT(fdatasync)(fd));
 }
 
 int ftruncate(int fd, off_t len) {
-    REFUSE_OR(fd, 'a', NEXT(ftruncate)(fd, len));
+    INTERCEPT(fd, 'a', NEXT(ftruncate)(fd, len));
 }
 
 int ftruncate64(int fd, off64_t len) {
-    REFUSE_OR(fd, 'a', NEXT(ftruncate64)(fd, len));
+    INTERCEPT(fd, 'a', NEXT(ftruncate64)(fd, len));
 }
 
 int fallocate(int fd, int mode, off_t at, off_t len) {
-    REFUSE_OR(fd, 'a', NEXT(fallocate)(fd, mode, at, len));
+    INTERCEPT(fd, 'a', NEXT(fallocate)(fd, mode, at, len));
 }
 
 int fallocate64(int fd, int mode, off64_t at, off64_t len) {
-    REFUSE_OR(fd, 'a', NEXT(fallocate64)(fd, mode, at, len));
+    INTERCEPT(fd, 'a', NEXT(fallocate64)(fd, mode, at, len));
 }
 
-/* These answer the error itself. */
+/* These return the error instead of setting errno. */
 int posix_fallocate(int fd, off_t at, off_t len) {
-    int error = verdict(fd, 'a');
+    int error = inject_fault(fd, 'a');
     return error ? error : NEXT(posix_fallocate)(fd, at, len);
 }
 
 int posix_fallocate64(int fd, off64_t at, off64_t len) {
-    int error = verdict(fd, 'a');
+    int error = inject_fault(fd, 'a');
     return error ? error : NEXT(posix_fallocate64)(fd, at, len);
 }
 
 /* ---- opening for writing ---- */
 
-/* A path is compared as the folder of the descriptor or of the process makes it, without following links. */
-static int open_verdict(int dir_fd, const char *path, int flags) {
-    char whole[PATH_MAX * 2] = "", link[64];
+/* Like inject_fault(), but for a path. Resolves a relative path against `dir_fd` and does not follow symlinks. */
+static int inject_open_fault(int dir_fd, const char *path, int flags) {
+    char full_path[PATH_MAX * 2] = "", link[64];
     if (!getenv("DISK_SHIM_CONTROL") || (flags & O_ACCMODE) == O_RDONLY) return 0;
     if (path[0] != '/') {
         int saved = errno;
         snprintf(link, sizeof(link), dir_fd == AT_FDCWD ? "/proc/self/cwd" : "/proc/self/fd/%d", dir_fd);
-        ssize_t len = readlink(link, whole, PATH_MAX);
+        ssize_t len = readlink(link, full_path, PATH_MAX);
         errno = saved;
         if (len <= 0) return 0;
-        snprintf(whole + len, sizeof(whole) - (size_t)len, "/");
+        snprintf(full_path + len, sizeof(full_path) - (size_t)len, "/");
     }
-    size_t used = strlen(whole);
-    snprintf(whole + used, sizeof(whole) - used, "%s", path);
-    struct order order = order_read();
-    if (!path_is_ours(whole) || !order_is_for(&order, 'o')) return 0;
-    if (order.action == FAIL) return order.error;
-    wait_out(order, 'o');
+    size_t used = strlen(full_path);
+    snprintf(full_path + used, sizeof(full_path) - used, "%s", path);
+    struct fault fault = fault_read();
+    if (!path_is_target(full_path) || !fault_applies(&fault, 'o')) return 0;
+    if (fault.action == FAIL) return fault.error;
+    wait_out(fault, 'o');
     return 0;
 }
 
@@ -233,7 +230,7 @@ static int open_verdict(int dir_fd, const char *path, int flags) {
         va_start(args_, flags);                                                                                        \
         mode_t mode = flags & (O_CREAT | __O_TMPFILE) ? va_arg(args_, mode_t) : 0;                                     \
         va_end(args_);                                                                                                 \
-        int error_ = open_verdict(dir_fd, path, flags);                                                                \
+        int error_ = inject_open_fault(dir_fd, path, flags);                                                           \
         if (error_ == 0) return NEXT(name)(__VA_ARGS__, flags, mode);                                                  \
         errno = error_;                                                                                                \
         return -1;                                                                                                     \
@@ -257,9 +254,9 @@ int openat64(int dir_fd, const char *path, int flags, ...) {
 
 /* ---- Linux AIO ---- */
 
-/* Writes that are to fail, by the caller's mark. */
+/* A write that must fail, identified by its aio_data. */
 struct failed {
-    uint64_t mark;
+    uint64_t id;
     int error;
 };
 
@@ -268,22 +265,22 @@ static struct failed failed[FAILED_MAX];
 static unsigned failed_count;
 static int unwritable = -1;
 
-static void failed_add(uint64_t mark, int error) {
+static void failed_add(uint64_t id, int error) {
     pthread_mutex_lock(&failed_lock);
     if (unwritable < 0) {
         unwritable = memfd_create("disk_shim", MFD_CLOEXEC | MFD_ALLOW_SEALING);
         if (unwritable < 0 || fcntl(unwritable, F_ADD_SEALS, F_SEAL_WRITE) != 0) abort();
     }
-    if (failed_count < FAILED_MAX) failed[failed_count++] = (struct failed){mark, error};
+    if (failed_count < FAILED_MAX) failed[failed_count++] = (struct failed){id, error};
     pthread_mutex_unlock(&failed_lock);
 }
 
-/* The error of the write with this mark; 0: none. */
-static int failed_take(uint64_t mark) {
+/* Removes the write with this ID from the list. Returns its injected error, or 0 if there is none. */
+static int failed_take(uint64_t id) {
     int error = 0;
     pthread_mutex_lock(&failed_lock);
     for (unsigned i = 0; i < failed_count && error == 0; i++) {
-        if (failed[i].mark != mark) continue;
+        if (failed[i].id != id) continue;
         error = failed[i].error;
         failed[i] = failed[--failed_count];
     }
@@ -291,7 +288,7 @@ static int failed_take(uint64_t mark) {
     return error;
 }
 
-/* The kernel copies the request, so what it is given may be ours. */
+/* Submits a write that will fail. The kernel copies the iocb, so a local copy is safe. */
 static long submit_to_fail(aio_context_t ctx, const struct iocb *request, int error) {
     struct iocb copy = *request, *list = &copy;
     failed_add(request->aio_data, error);
@@ -302,41 +299,41 @@ static long submit_to_fail(aio_context_t ctx, const struct iocb *request, int er
 
 struct late {
     aio_context_t ctx;
-    struct iocb *request; /* the caller's: lives until its outcome is known */
-    struct order order;
+    struct iocb *request; /* borrowed; valid until the write completes */
+    struct fault fault;
 };
 
 static void *submit_late(void *arg) {
     struct late late = *(struct late *)arg;
     free(arg);
-    wait_out(late.order, 'w');
-    /* Without RWF_NOWAIT: nobody is left who could try again. */
+    wait_out(late.fault, 'w');
+    /* Clear RWF_NOWAIT, because the caller can no longer retry the submission. */
     struct iocb copy = *late.request, *list = &copy;
     copy.aio_rw_flags &= ~RWF_NOWAIT;
     raw(SYS_io_submit, (long)late.ctx, 1, (long)&list, 0, 0, 0);
     return NULL;
 }
 
-static long submit_later(aio_context_t ctx, struct iocb *request, struct order order) {
+static long submit_later(aio_context_t ctx, struct iocb *request, struct fault fault) {
     pthread_t thread;
     struct late *late = malloc(sizeof(*late));
     if (!late) abort();
-    *late = (struct late){ctx, request, order};
+    *late = (struct late){ctx, request, fault};
     if (pthread_create(&thread, NULL, submit_late, late) != 0) abort();
     pthread_detach(thread);
     return 1;
 }
 
 static long submit(aio_context_t ctx, long count, struct iocb **requests) {
-    struct order order = {PASS, 0, 0, ""};
-    if (getenv("DISK_SHIM_CONTROL") && count == 1 && fd_is_ours((int)requests[0]->aio_fildes)) order = order_read();
-    if (!order_is_for(&order, 'w')) return raw(SYS_io_submit, (long)ctx, count, (long)requests, 0, 0, 0);
-    if (order.action == FAIL) return submit_to_fail(ctx, requests[0], order.error);
-    return submit_later(ctx, requests[0], order);
+    struct fault fault = {PASS, 0, 0, ""};
+    if (getenv("DISK_SHIM_CONTROL") && count == 1 && fd_is_target((int)requests[0]->aio_fildes)) fault = fault_read();
+    if (!fault_applies(&fault, 'w')) return raw(SYS_io_submit, (long)ctx, count, (long)requests, 0, 0, 0);
+    if (fault.action == FAIL) return submit_to_fail(ctx, requests[0], fault.error);
+    return submit_later(ctx, requests[0], fault);
 }
 
-static long events(long ctx, long least, long most, struct io_event *out, long timeout) {
-    long got = raw(SYS_io_getevents, ctx, least, most, (long)out, timeout, 0);
+static long get_events(long ctx, long min_events, long max_events, struct io_event *out, long timeout) {
+    long got = raw(SYS_io_getevents, ctx, min_events, max_events, (long)out, timeout, 0);
     for (long i = 0; i < got; i++) {
         int error = failed_take(out[i].data);
         if (error) out[i].res = -error;
@@ -351,6 +348,6 @@ long syscall(long number, ...) {
     for (int i = 0; i < 6; i++) arg[i] = va_arg(args, long);
     va_end(args);
     if (number == SYS_io_submit) return submit((aio_context_t)arg[0], arg[1], (struct iocb **)arg[2]);
-    if (number == SYS_io_getevents) return events(arg[0], arg[1], arg[2], (struct io_event *)arg[3], arg[4]);
+    if (number == SYS_io_getevents) return get_events(arg[0], arg[1], arg[2], (struct io_event *)arg[3], arg[4]);
     return raw(number, arg[0], arg[1], arg[2], arg[3], arg[4], arg[5]);
 }

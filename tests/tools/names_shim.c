@@ -1,7 +1,7 @@
 /*
- * A preloaded library that is the resolver of one program, for tests in which DNS fails: getaddrinfo() finds in the
- * file NAMES_SHIM_FILE, "name address" a line, what is no address itself. A name that is not there fails as when no
- * server answers; the address "hang" keeps the caller for five seconds first.
+ * An LD_PRELOAD library that replaces a program's resolver for DNS failure tests. getaddrinfo() looks up host names in
+ * the file NAMES_SHIM_FILE, which has one "name address" pair per line. An unlisted name fails with EAI_AGAIN. The
+ * address "hang" blocks for five seconds and then fails the same way.
  */
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -18,7 +18,7 @@ static int is_address(const char *node) {
     return inet_pton(AF_INET, node, &any) == 1 || inet_pton(AF_INET6, node, &any) == 1;
 }
 
-/* The address of a name; 0 when the file has none. */
+/* Looks up the address of `node`. Returns 0 if the name is not listed. */
 static int find(const char *node, char address[64]) {
     char name[256];
     const char *path = getenv("NAMES_SHIM_FILE");

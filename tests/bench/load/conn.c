@@ -1,6 +1,6 @@
 /*
- * The common case costs one send and one recv a batch: EPOLLIN is asked for once, EPOLLOUT only while the kernel has
- * no room. Epoll is level-triggered, so that one recv an event is enough.
+ * Connection I/O. A batch normally costs one send and one recv: EPOLLIN stays enabled, and EPOLLOUT is enabled only
+ * while the socket buffer is full. Epoll is level-triggered, so one recv per event is enough.
  */
 #include "tests/bench/load/conn.h"
 
@@ -13,7 +13,7 @@
 #include "base/alloc.h"
 #include "tests/bench/load/load.h"
 
-enum { IOV_MAX_AT_ONCE = 64, NIL_BYTES = 5 /* "$-1" or "*-1" and CRLF */ };
+enum { IOV_BATCH = 64, NIL_BYTES = 5 /* "$-1" or "*-1" and CRLF */ };
 
 static void watch(struct load_conn *conn, int epoll, int operation, uint32_t events) {
     struct epoll_event event = {.events = events, .data.ptr = conn};
@@ -23,9 +23,9 @@ static void watch(struct load_conn *conn, int epoll, int operation, uint32_t eve
 void load_conn_open(struct load_conn *conn, const struct load_node *node, int epoll, uint32_t expect) {
     conn->node = node;
     conn->fd = load_node_connect(node);
-    conn->due_cap = 1;
-    while (conn->due_cap < expect) conn->due_cap *= 2;
-    conn->due = kw_malloc(conn->due_cap * sizeof(*conn->due));
+    conn->pending_cap = 1;
+    while (conn->pending_cap < expect) conn->pending_cap *= 2;
+    conn->pending = kw_malloc(conn->pending_cap * sizeof(*conn->pending));
     watch(conn, epoll, EPOLL_CTL_ADD, EPOLLIN);
 }
 
@@ -33,26 +33,27 @@ void load_conn_close(struct load_conn *conn, struct kw_pool *pool) {
     close(conn->fd);
     kw_outq_clear(&conn->out, pool);
     kw_str_deinit(&conn->reply);
-    kw_free(conn->due);
+    kw_free(conn->pending);
 }
 
-static void due_grow(struct load_conn *conn) {
-    uint32_t *due = kw_malloc(2UL * conn->due_cap * sizeof(*due));
-    for (uint32_t i = 0; i < conn->due_count; i++) due[i] = conn->due[(conn->due_head + i) & (conn->due_cap - 1)];
-    kw_free(conn->due);
-    conn->due = due;
-    conn->due_head = 0;
-    conn->due_cap *= 2;
+static void pending_grow(struct load_conn *conn) {
+    uint32_t *pending = kw_malloc(2UL * conn->pending_cap * sizeof(*pending));
+    for (uint32_t i = 0; i < conn->pending_count; i++)
+        pending[i] = conn->pending[(conn->pending_head + i) & (conn->pending_cap - 1)];
+    kw_free(conn->pending);
+    conn->pending = pending;
+    conn->pending_head = 0;
+    conn->pending_cap *= 2;
 }
 
 void load_conn_expect(struct load_conn *conn, uint32_t request) {
-    if (conn->due_count == conn->due_cap) due_grow(conn);
-    conn->due[(conn->due_head + conn->due_count++) & (conn->due_cap - 1)] = request;
+    if (conn->pending_count == conn->pending_cap) pending_grow(conn);
+    conn->pending[(conn->pending_head + conn->pending_count++) & (conn->pending_cap - 1)] = request;
 }
 
 static ssize_t send_some(const struct load_conn *conn) {
-    struct iovec iov[IOV_MAX_AT_ONCE];
-    int count = kw_outq_iov(&conn->out, iov, IOV_MAX_AT_ONCE);
+    struct iovec iov[IOV_BATCH];
+    int count = kw_outq_iov(&conn->out, iov, IOV_BATCH);
     if (count == 1) return send(conn->fd, iov[0].iov_base, iov[0].iov_len, MSG_NOSIGNAL);
     struct msghdr message = {.msg_iov = iov, .msg_iovlen = (size_t)count};
     return sendmsg(conn->fd, &message, MSG_NOSIGNAL);
@@ -76,34 +77,35 @@ size_t load_conn_read(const struct load_conn *conn, char *buf, size_t size) {
     ssize_t got = recv(conn->fd, buf, size, 0);
     if (got > 0) return (size_t)got;
     if (got == 0) {
-        load_die("%s:%u closed a connection; %u replies were due", conn->node->host, conn->node->port, conn->due_count);
+        load_die("%s:%u closed a connection; %u replies were due", conn->node->host, conn->node->port,
+                 conn->pending_count);
     }
     if (errno != EAGAIN && errno != EINTR) load_die("%s:%u: read: %m", conn->node->host, conn->node->port);
     return 0;
 }
 
-void load_conn_take(struct load_conn *conn, const char *buf, size_t len, struct load_reply *reply) {
-    if (conn->due_count == 0) {
-        load_die("%s:%u sent what was not asked for: %.*s", conn->node->host, conn->node->port,
+void load_conn_parse(struct load_conn *conn, const char *buf, size_t len, struct load_reply *reply) {
+    if (conn->pending_count == 0) {
+        load_die("%s:%u sent an unsolicited reply: %.*s", conn->node->host, conn->node->port,
                  (int)(len < 100 ? len : 100), buf);
     }
     enum kw_reply_result result = kw_reply_scan(&conn->scan, buf, len, &reply->used);
     if (result == KW_REPLY_ERROR) {
-        load_die("%s:%u sent what is no RESP: %.*s", conn->node->host, conn->node->port, (int)(len < 100 ? len : 100),
+        load_die("%s:%u sent invalid RESP: %.*s", conn->node->host, conn->node->port, (int)(len < 100 ? len : 100),
                  buf);
     }
     reply->done = result == KW_REPLY_DONE;
     reply->error = conn->scan.first == '-' || conn->scan.first == '!';
-    bool keep = reply->error || conn->looking;
+    bool keep = reply->error || conn->keep_replies;
     if (!reply->done) {
         if (keep) kw_str_append(&conn->reply, buf, reply->used);
         conn->reply_bytes += reply->used;
         return;
     }
     reply->nil = conn->reply_bytes + reply->used == NIL_BYTES && (conn->scan.first == '$' || conn->scan.first == '*');
-    reply->request = conn->due[conn->due_head];
-    conn->due_head = (conn->due_head + 1) & (conn->due_cap - 1);
-    conn->due_count--;
+    reply->request = conn->pending[conn->pending_head];
+    conn->pending_head = (conn->pending_head + 1) & (conn->pending_cap - 1);
+    conn->pending_count--;
     reply->bytes = buf;
     reply->len = reply->used;
     if (keep && conn->reply_bytes > 0) {

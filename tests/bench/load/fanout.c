@@ -1,9 +1,9 @@
 /*
- * A message carries who published it, its number among those of its publisher, and the request that it is. So each
- * delivery is known for what it is, and each subscriber must see the numbers of each publisher one after the other. A
- * request waits for the reply to PUBLISH and for one delivery at each subscriber; then it is done.
+ * The fan-out workload. Each message starts with a label: its publisher, a per-publisher sequence number, and its
+ * request index. Every subscriber must receive each publisher's messages in sequence. A request completes when PUBLISH
+ * has replied and every subscriber has received the message.
  *
- * Deliveries all have the same length: a subscriber keeps the beginning of the one that is coming and counts the rest.
+ * All deliveries have the same length, so a subscriber buffers only the start of each one and counts the other bytes.
  */
 #include "tests/bench/load/fanout.h"
 
@@ -23,16 +23,16 @@ enum {
     NUMBER_DIGITS = 13,
     REQUEST_DIGITS = 8,
     CHANNEL_MAX = 32,
-    LABEL_BYTES = PUBLISHER_DIGITS + NUMBER_DIGITS + REQUEST_DIGITS + 3, /* each with a colon behind it */
+    LABEL_BYTES = PUBLISHER_DIGITS + NUMBER_DIGITS + REQUEST_DIGITS + 3, /* a colon follows each field */
 };
 
 _Static_assert((int)LABEL_BYTES == (int)LOAD_MESSAGE_MIN, "the smallest message is a label");
 
 struct subscriber {
     struct load_conn conn;
-    size_t at; /* bytes of the delivery that have come */
+    size_t at; /* received bytes of the current delivery */
     char head[HEAD_MAX];
-    uint64_t *next; /* own: the number that is due of each publisher */
+    uint64_t *next; /* owned; the next expected sequence number, per publisher */
 };
 
 struct label {
@@ -41,18 +41,18 @@ struct label {
 
 struct fanout {
     struct load_source source;
-    struct load_nodes nodes;        /* of cluster nodes any will do: no slots; the list is borrowed */
-    struct subscriber *subscribers; /* own */
+    struct load_nodes nodes;        /* borrowed list; no slot map, because any node accepts PUBLISH */
+    struct subscriber *subscribers; /* owned */
     uint32_t subscriber_count;
     uint32_t publisher_count;
-    uint64_t *published;       /* own: of each publisher */
-    struct load_value value;   /* what follows the label */
-    char channel[CHANNEL_MAX]; /* of this run only: what is late from one before must not come */
-    struct kw_str command;     /* PUBLISH up to the label */
-    char prefix[HEAD_MAX];     /* of a delivery, up to the label */
+    uint64_t *published;       /* owned; message count per publisher */
+    struct load_value value;   /* the payload after the label */
+    char channel[CHANNEL_MAX]; /* unique per run, to exclude late messages from an earlier run */
+    struct kw_str command;     /* the PUBLISH command, up to the label */
+    char prefix[HEAD_MAX];     /* a delivery, up to the label */
     size_t prefix_bytes;
-    size_t frame_bytes; /* of a delivery */
-    struct load_histogram each;
+    size_t frame_bytes; /* total length of a delivery */
+    struct load_histogram delivery_latency;
 };
 
 /* ---- Publishing. */
@@ -73,8 +73,8 @@ static void request(struct load_source *source, struct load_run *run, struct loa
     client->requests[index].parts += fanout->subscriber_count;
 }
 
-/* A message that was refused would be waited for. */
-static void reply_look(struct load_source *source, struct load_client *client, const struct load_reply *reply) {
+/* Exits if PUBLISH failed, because the run would otherwise wait for deliveries that never arrive. */
+static void on_reply(struct load_source *source, struct load_client *client, const struct load_reply *reply) {
     (void)source;
     if (reply->error) load_die("publisher %u: %.*s", client->index, (int)reply->len - 2, reply->bytes);
 }
@@ -91,12 +91,12 @@ static struct label label_parse(const char *at) {
     return label;
 }
 
-static void delivered(struct fanout *fanout, struct load_run *run, struct subscriber *subscriber, uint64_t now) {
+static void on_delivery(struct fanout *fanout, struct load_run *run, struct subscriber *subscriber, uint64_t now) {
     struct label label = label_parse(subscriber->head + fanout->prefix_bytes);
     unsigned index = (unsigned)(subscriber - fanout->subscribers);
     if (memcmp(subscriber->head, fanout->prefix, fanout->prefix_bytes) != 0 ||
         label.publisher >= fanout->publisher_count || label.request >= run->options.pipeline) {
-        load_die("subscriber %u got what is no message: %.*s", index, (int)(fanout->prefix_bytes + LABEL_BYTES),
+        load_die("subscriber %u got an invalid message: %.*s", index, (int)(fanout->prefix_bytes + LABEL_BYTES),
                  subscriber->head);
     }
     if (label.number != subscriber->next[label.publisher]) {
@@ -107,9 +107,9 @@ static void delivered(struct fanout *fanout, struct load_run *run, struct subscr
     subscriber->next[label.publisher]++;
     struct load_client *client = &run->clients[label.publisher];
     uint64_t start = load_request_start(client, (uint32_t)label.request);
-    load_histogram_add(&fanout->each, now > start ? now - start : 0);
+    load_histogram_add(&fanout->delivery_latency, now > start ? now - start : 0);
     load_request_part_done(run, client, (uint32_t)label.request, now);
-    load_client_go_on(run, client, now);
+    load_client_resume(run, client, now);
 }
 
 static void deliveries_read(struct load_source *source, struct load_run *run, struct load_conn *conn) {
@@ -118,8 +118,8 @@ static void deliveries_read(struct load_source *source, struct load_run *run, st
     size_t head = fanout->prefix_bytes + LABEL_BYTES;
     size_t got = load_conn_read(conn, run->buffer, LOAD_READ_BYTES);
     uint64_t now = load_clock_ns();
-    run->heard_ns = now;
-    run->seen.bytes_in += got;
+    run->last_read_ns = now;
+    run->stats.bytes_in += got;
     for (size_t at = 0; at < got;) {
         size_t wanted = (subscriber->at < head ? head : fanout->frame_bytes) - subscriber->at;
         size_t taken = got - at < wanted ? got - at : wanted;
@@ -127,7 +127,7 @@ static void deliveries_read(struct load_source *source, struct load_run *run, st
         subscriber->at += taken;
         at += taken;
         if (subscriber->at < fanout->frame_bytes) continue;
-        delivered(fanout, run, subscriber, now);
+        on_delivery(fanout, run, subscriber, now);
         subscriber->at = 0;
     }
 }
@@ -138,11 +138,11 @@ static void confirmation_wait(struct subscriber *subscriber, const struct kw_str
     size_t got = 0;
     while (got < wanted->len) {
         struct pollfd wait = {.fd = subscriber->conn.fd, .events = POLLIN};
-        if (poll(&wait, 1, WAIT_MS) == 0) load_die("SUBSCRIBE is not answered");
+        if (poll(&wait, 1, WAIT_MS) == 0) load_die("SUBSCRIBE timed out");
         got += load_conn_read(&subscriber->conn, subscriber->head + got, wanted->len - got);
     }
     if (memcmp(subscriber->head, wanted->data, got) != 0) {
-        load_die("SUBSCRIBE was answered by %.*s", (int)strcspn(subscriber->head, "\r"), subscriber->head);
+        load_die("unexpected reply to SUBSCRIBE: %.*s", (int)strcspn(subscriber->head, "\r"), subscriber->head);
     }
 }
 
@@ -171,12 +171,12 @@ static void subscribe(struct fanout *fanout, struct load_run *run) {
     kw_str_deinit(&confirmation);
 }
 
-/* ---- Life. */
+/* ---- Lifecycle. */
 
 static void fanout_init(struct fanout *fanout, const struct load_options *options, const struct load_nodes *nodes,
                         struct kw_pool *pool) {
     fanout->source = (struct load_source){
-        .request = request, .reply = reply_look, .read = deliveries_read, .bytes = options->size + HEAD_MAX};
+        .request = request, .reply = on_reply, .read = deliveries_read, .bytes = options->size + HEAD_MAX};
     (void)snprintf(fanout->channel, sizeof(fanout->channel), "bench:%016llx",
                    (unsigned long long)(kw_clock_wall_us() << 8 ^ (uint64_t)getpid()));
     fanout->nodes.list = nodes->list;
@@ -211,19 +211,19 @@ static void fanout_deinit(struct fanout *fanout, struct kw_pool *pool) {
 void load_fanout(const struct load_options *options, const struct load_nodes *nodes, struct kw_pool *pool) {
     struct fanout *fanout = kw_calloc(1, sizeof(*fanout));
     struct load_run *run = kw_calloc(1, sizeof(*run));
-    struct load_run_options how = {
+    struct load_run_options run_options = {
         .clients = (uint32_t)options->connections, .pipeline = (uint32_t)options->pipeline, .rate = options->rate};
-    struct load_draw draw;
+    struct load_generator generator;
     struct load_cpu before;
-    load_draw_init(&draw, options);
+    load_generator_init(&generator, options);
     fanout_init(fanout, options, nodes, pool);
-    load_run_init(run, &how, &fanout->nodes, &fanout->source, &draw, pool);
+    load_run_init(run, &run_options, &fanout->nodes, &fanout->source, &generator, pool);
     subscribe(fanout, run);
     if (options->warmup > 0) load_run_phase(run, options->warmup, 0);
-    memset(&fanout->each, 0, sizeof(fanout->each));
+    memset(&fanout->delivery_latency, 0, sizeof(fanout->delivery_latency));
     load_cpu_read(&before, options);
     load_run_phase(run, options->requests, options->seconds);
-    load_report_print(options, &run->seen, &before, &fanout->each);
+    load_report_print(options, &run->stats, &before, &fanout->delivery_latency);
     load_run_deinit(run);
     fanout_deinit(fanout, pool);
     kw_free(run);

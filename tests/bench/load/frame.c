@@ -1,6 +1,6 @@
 /*
- * Made by walking the words: literal bytes go to the text as they are, a placeholder leaves its width and a row in the
- * list of holes. Memory that is gone ends the process.
+ * Builds and fills request templates. Literal bytes are copied to the text, and each placeholder reserves a fixed-width
+ * hole. Exits the process if memory runs out.
  */
 #include "tests/bench/load/frame.h"
 
@@ -17,7 +17,7 @@ enum hole_kind { HOLE_RAND, HOLE_ITEM, HOLE_BOARD, HOLE_POINTS, HOLE_RANK, HOLE_
 
 enum { WIDTH_KEY = 12, WIDTH_BOARD = 3, WIDTH_POINTS = 3, WIDTH_NOW = 13, POINTS = 1000, PAGE = 10 };
 
-/* Width 0: that of a rank. */
+/* A width of 0 means the width of a rank. */
 static const struct placeholder {
     const char *name;
     enum hole_kind kind;
@@ -53,15 +53,15 @@ static uint64_t power_of_ten(unsigned exponent) {
     return power;
 }
 
-void load_draw_init(struct load_draw *draw, const struct load_options *options) {
+void load_generator_init(struct load_generator *generator, const struct load_options *options) {
     uint64_t members = options->keys / options->boards;
     uint64_t last = members > PAGE ? members - PAGE : 0;
     unsigned digits = digits_of(last);
     uint64_t low = digits > 1 ? power_of_ten(digits - 1) : 0;
-    /* The end of the page must not need a digit more. */
+    /* The last rank on the page must have the same number of digits as the first. */
     uint64_t high = power_of_ten(digits) - PAGE;
     if (last < high) high = last;
-    *draw = (struct load_draw){
+    *generator = (struct load_generator){
         .random = (options->seed + 1) * 0x9E3779B97F4A7C15ULL,
         .keys = options->keys,
         .boards = options->boards,
@@ -69,11 +69,11 @@ void load_draw_init(struct load_draw *draw, const struct load_options *options) 
         .rank_count = high >= low ? high - low + 1 : 1,
         .rank_digits = digits,
     };
-    if (draw->random == 0) draw->random = 1;
+    if (generator->random == 0) generator->random = 1;
 }
 
-uint64_t load_draw_item(struct load_draw *draw) {
-    return draw->sequential ? draw->next_item++ : load_random_below(&draw->random, draw->keys);
+uint64_t load_generator_next_item(struct load_generator *generator) {
+    return generator->sequential ? generator->next_item++ : load_random_below(&generator->random, generator->keys);
 }
 
 static void put_digits(char *at, uint64_t number, unsigned width) {
@@ -104,34 +104,34 @@ void load_value_deinit(struct load_value *value) {
     kw_chunk_unref(value->chunk);
 }
 
-/* ---- Words. */
+/* ---- Arguments. */
 
-struct words {
-    struct kw_arg *list; /* own */
+struct args {
+    struct kw_arg *list; /* owned */
     size_t count, cap;
 };
 
-static void words_add(struct words *words, const char *text) {
+static void args_add(struct args *args, const char *text) {
     static const char blanks[] = " \t";
     for (const char *at = text + strspn(text, blanks); *at; at += strspn(at, blanks)) {
-        if (words->count == words->cap) {
-            words->cap = words->cap ? words->cap * 2 : 16;
-            words->list = kw_realloc(words->list, words->cap * sizeof(*words->list));
+        if (args->count == args->cap) {
+            args->cap = args->cap ? args->cap * 2 : 16;
+            args->list = kw_realloc(args->list, args->cap * sizeof(*args->list));
         }
         size_t len = strcspn(at, blanks);
-        words->list[words->count++] = (struct kw_arg){at, len};
+        args->list[args->count++] = (struct kw_arg){at, len};
         at += len;
     }
 }
 
-static bool starts(const char *at, const char *end, const char *name) {
+static bool starts_with(const char *at, const char *end, const char *name) {
     size_t len = strlen(name);
     return (size_t)(end - at) >= len && memcmp(at, name, len) == 0;
 }
 
 static const struct placeholder *placeholder_at(const char *at, const char *end) {
     for (size_t i = 0; i < KW_ARRAY_LEN(placeholders); i++) {
-        if (starts(at, end, placeholders[i].name)) return &placeholders[i];
+        if (starts_with(at, end, placeholders[i].name)) return &placeholders[i];
     }
     return NULL;
 }
@@ -152,20 +152,20 @@ static void piece_end(struct load_frame *frame, bool value) {
     frame->pieces[frame->piece_count++] = (struct load_piece){frame->text.len, value};
 }
 
-/* A word with its placeholders as text, with holes at places counted from the beginning of `out`. */
-static void expand(struct load_frame *frame, const struct load_draw *draw, const struct kw_arg *word,
+/* Appends `arg` to `out` and expands its placeholders. Hole offsets are `base` plus the position in `out`. */
+static void expand(struct load_frame *frame, const struct load_generator *generator, const struct kw_arg *arg,
                    struct kw_str *out, size_t base) {
-    const char *end = word->data + word->len;
-    for (const char *at = word->data; at < end;) {
+    const char *end = arg->data + arg->len;
+    for (const char *at = arg->data; at < end;) {
         const struct placeholder *found = placeholder_at(at, end);
         if (found) {
             hole_add(frame, found->kind, base + out->len);
-            kw_str_printf(out, "%0*d", (int)(found->width ? found->width : draw->rank_digits), 0);
+            kw_str_printf(out, "%0*d", (int)(found->width ? found->width : generator->rank_digits), 0);
             at += strlen(found->name);
-        } else if (starts(at, end, value_name)) {
+        } else if (starts_with(at, end, value_name)) {
             kw_str_append(out, frame->value->chunk->data, frame->value->size);
             at += strlen(value_name);
-        } else if (starts(at, end, sha_name)) {
+        } else if (starts_with(at, end, sha_name)) {
             kw_str_append_text(out, frame->value->sha);
             at += strlen(sha_name);
         } else {
@@ -174,17 +174,18 @@ static void expand(struct load_frame *frame, const struct load_draw *draw, const
     }
 }
 
-/* Appends a word as a bulk string; answers where its payload lies. */
-static struct kw_arg word_append(struct load_frame *frame, const struct load_draw *draw, const struct kw_arg *word) {
-    bool whole = word->len == strlen(value_name) && starts(word->data, word->data + word->len, value_name);
-    if (whole && frame->value->size >= KW_REF_MIN) {
+/* Appends `arg` as a bulk string. Returns the location of its payload, which is NULL for a value by reference. */
+static struct kw_arg arg_append(struct load_frame *frame, const struct load_generator *generator,
+                                const struct kw_arg *arg) {
+    bool is_value = arg->len == strlen(value_name) && starts_with(arg->data, arg->data + arg->len, value_name);
+    if (is_value && frame->value->size >= KW_REF_MIN) {
         kw_str_printf(&frame->text, "$%zu\r\n", frame->value->size);
         piece_end(frame, true);
         return (struct kw_arg){NULL, 0};
     }
     struct kw_str out = {0};
     size_t first = frame->hole_count;
-    expand(frame, draw, word, &out, 0);
+    expand(frame, generator, arg, &out, 0);
     kw_str_printf(&frame->text, "$%zu\r\n", out.len);
     size_t at = frame->text.len;
     for (size_t i = first; i < frame->hole_count; i++) frame->holes[i].at += (uint32_t)at;
@@ -202,45 +203,46 @@ static void key_set(struct load_frame *frame, const struct kw_arg *place) {
     frame->key_len = place->len;
 }
 
-/* The index of the first key among the words, or SIZE_MAX. */
-static size_t first_key(const struct words *words) {
+/* Returns the index of the first key argument, or SIZE_MAX. */
+static size_t first_key(const struct args *args) {
     struct kw_key_positions keys;
     size_t first = SIZE_MAX;
-    const struct kw_command *cmd = kw_command_resolve(words->list, words->count);
+    const struct kw_command *cmd = kw_command_resolve(args->list, args->count);
     kw_key_positions_init(&keys);
-    if (cmd && kw_command_keys(cmd, words->list, words->count, &keys) > 0) first = keys.pos[0];
+    if (cmd && kw_command_keys(cmd, args->list, args->count, &keys) > 0) first = keys.pos[0];
     kw_key_positions_deinit(&keys);
     return first;
 }
 
-void load_frame_command(struct load_frame *frame, const struct load_value *value, const struct load_draw *draw,
-                        const char *command, const char *repeat, unsigned times) {
-    struct words words = {0};
+void load_frame_command(struct load_frame *frame, const struct load_value *value,
+                        const struct load_generator *generator, const char *command, const char *repeat,
+                        unsigned times) {
+    struct args args = {0};
     *frame = (struct load_frame){.value = value};
-    words_add(&words, command);
-    for (unsigned i = 0; i < times; i++) words_add(&words, repeat);
-    size_t key = first_key(&words);
-    kw_str_resp_array(&frame->text, words.count);
-    for (size_t i = 0; i < words.count; i++) {
-        struct kw_arg place = word_append(frame, draw, &words.list[i]);
+    args_add(&args, command);
+    for (unsigned i = 0; i < times; i++) args_add(&args, repeat);
+    size_t key = first_key(&args);
+    kw_str_resp_array(&frame->text, args.count);
+    for (size_t i = 0; i < args.count; i++) {
+        struct kw_arg place = arg_append(frame, generator, &args.list[i]);
         if (i == key) key_set(frame, &place);
     }
     piece_end(frame, false);
-    kw_free(words.list);
+    kw_free(args.list);
 }
 
-unsigned load_frame_words(struct load_frame *frame, const struct load_value *value, const struct load_draw *draw,
-                          const char *text) {
-    struct words words = {0};
+unsigned load_frame_args(struct load_frame *frame, const struct load_value *value,
+                         const struct load_generator *generator, const char *text) {
+    struct args args = {0};
     *frame = (struct load_frame){.value = value};
-    words_add(&words, text);
-    for (size_t i = 0; i < words.count; i++) {
-        struct kw_arg place = word_append(frame, draw, &words.list[i]);
+    args_add(&args, text);
+    for (size_t i = 0; i < args.count; i++) {
+        struct kw_arg place = arg_append(frame, generator, &args.list[i]);
         if (i == 0) key_set(frame, &place);
     }
     piece_end(frame, false);
-    kw_free(words.list);
-    return (unsigned)words.count;
+    kw_free(args.list);
+    return (unsigned)args.count;
 }
 
 void load_frame_deinit(struct load_frame *frame) {
@@ -249,49 +251,51 @@ void load_frame_deinit(struct load_frame *frame) {
     kw_free(frame->pieces);
 }
 
-/* ---- A turn. */
+/* ---- Filling. */
 
-/* One item a command, drawn when it is first wanted. */
-struct turn {
+/* The state of one fill. A command has one item, which is generated on first use. */
+struct fill_state {
     uint64_t item;
-    bool drawn;
-    bool given; /* by the caller: it stands for __rand__ as well */
+    bool has_item;
+    bool given; /* the caller supplied the item, which also replaces __rand__ */
     uint64_t rank;
 };
 
-static uint64_t turn_item(struct turn *turn, struct load_draw *draw) {
-    if (!turn->drawn) turn->item = load_draw_item(draw);
-    turn->drawn = true;
-    return turn->item;
+static uint64_t current_item(struct fill_state *state, struct load_generator *generator) {
+    if (!state->has_item) state->item = load_generator_next_item(generator);
+    state->has_item = true;
+    return state->item;
 }
 
-static void fill(struct load_frame *frame, struct load_draw *draw, struct turn *turn) {
+static void fill(struct load_frame *frame, struct load_generator *generator, struct fill_state *state) {
     for (size_t i = 0; i < frame->hole_count; i++) {
         char *at = frame->text.data + frame->holes[i].at;
         switch ((enum hole_kind)frame->holes[i].kind) {
-        case HOLE_RAND: put_digits(at, turn->given ? turn->item : load_draw_item(draw), WIDTH_KEY); break;
-        case HOLE_ITEM: put_digits(at, turn_item(turn, draw), WIDTH_KEY); break;
-        case HOLE_BOARD: put_digits(at, turn_item(turn, draw) % draw->boards, WIDTH_BOARD); break;
-        case HOLE_POINTS: put_digits(at, load_random_below(&draw->random, POINTS), WIDTH_POINTS); break;
-        case HOLE_RANK:
-            turn->rank = draw->rank_low + load_random_below(&draw->random, draw->rank_count);
-            put_digits(at, turn->rank, draw->rank_digits);
+        case HOLE_RAND:
+            put_digits(at, state->given ? state->item : load_generator_next_item(generator), WIDTH_KEY);
             break;
-        case HOLE_RANK_END: put_digits(at, turn->rank + PAGE - 1, draw->rank_digits); break;
-        case HOLE_NOW: put_digits(at, draw->now_ms, WIDTH_NOW); break;
-        case HOLE_SERIAL: put_digits(at, draw->serial++, WIDTH_KEY); break;
+        case HOLE_ITEM: put_digits(at, current_item(state, generator), WIDTH_KEY); break;
+        case HOLE_BOARD: put_digits(at, current_item(state, generator) % generator->boards, WIDTH_BOARD); break;
+        case HOLE_POINTS: put_digits(at, load_random_below(&generator->random, POINTS), WIDTH_POINTS); break;
+        case HOLE_RANK:
+            state->rank = generator->rank_low + load_random_below(&generator->random, generator->rank_count);
+            put_digits(at, state->rank, generator->rank_digits);
+            break;
+        case HOLE_RANK_END: put_digits(at, state->rank + PAGE - 1, generator->rank_digits); break;
+        case HOLE_NOW: put_digits(at, generator->now_ms, WIDTH_NOW); break;
+        case HOLE_SERIAL: put_digits(at, generator->serial++, WIDTH_KEY); break;
         }
     }
 }
 
-void load_frame_fill(struct load_frame *frame, struct load_draw *draw) {
-    struct turn turn = {0};
-    fill(frame, draw, &turn);
+void load_frame_fill(struct load_frame *frame, struct load_generator *generator) {
+    struct fill_state state = {0};
+    fill(frame, generator, &state);
 }
 
-void load_frame_fill_item(struct load_frame *frame, struct load_draw *draw, uint64_t item) {
-    struct turn turn = {.item = item, .drawn = true, .given = true};
-    fill(frame, draw, &turn);
+void load_frame_fill_item(struct load_frame *frame, struct load_generator *generator, uint64_t item) {
+    struct fill_state state = {.item = item, .has_item = true, .given = true};
+    fill(frame, generator, &state);
 }
 
 void load_frame_append(const struct load_frame *frame, struct kw_outq *out, struct kw_pool *pool, size_t cap) {

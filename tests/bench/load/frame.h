@@ -1,16 +1,16 @@
 /*
- * A request prepared once and sent many times: its RESP text with holes of fixed width, into which the numbers of each
- * turn are written before the text is copied to a connection. Large values are referred to, never copied.
+ * A request template. A frame holds RESP text with fixed-width holes, which are filled with new numbers each time the
+ * text is copied to a connection. Large values are appended by reference.
  *
- *   __rand__      12 digits, random below --keys, anew at each place
- *   __item__      12 digits, random below --keys, the same in the whole command
- *   __board__     3 digits, the board that the item belongs to
+ *   __rand__      12 digits, random below --keys, different at each occurrence
+ *   __item__      12 digits, random below --keys, the same throughout a command
+ *   __board__     3 digits, the item's leaderboard
  *   __points__    3 random digits
- *   __rank__      a rank that a board has, and __rank_end__, 9 behind it; no leading zeros
- *   __now__       13 digits, the time in ms since 1970
- *   __serial__    12 digits, one more each time
+ *   __rank__      a valid leaderboard rank, without leading zeros; __rank_end__ is that rank plus 9
+ *   __now__       13 digits, the Unix time in ms
+ *   __serial__    12 digits, incremented on each use
  *   __value__     --size bytes
- *   __sha__       the digest of load_script
+ *   __sha__       the SHA-1 digest of load_script
  */
 #ifndef KW_BENCH_LOAD_FRAME_H
 #define KW_BENCH_LOAD_FRAME_H
@@ -23,26 +23,26 @@
 #include "base/str.h"
 #include "tests/bench/load/options.h"
 
-/* Where the numbers come from; the same sequence for the same seed. */
-struct load_draw {
+/* Generates the numbers for placeholders. The sequence is deterministic for a given seed. */
+struct load_generator {
     uint64_t random;
     uint64_t keys, boards;
-    uint64_t rank_low, rank_count; /* what __rank__ may be */
+    uint64_t rank_low, rank_count; /* the range of __rank__ */
     unsigned rank_digits;
     uint64_t serial;
-    uint64_t now_ms; /* whoever uses frames keeps it */
-    bool sequential; /* items come one after the other, from next_item on */
+    uint64_t now_ms; /* updated by the caller */
+    bool sequential; /* generate items in order, starting at next_item */
     uint64_t next_item;
 };
 
-void load_draw_init(struct load_draw *draw, const struct load_options *options);
+void load_generator_init(struct load_generator *generator, const struct load_options *options);
 
-/* A number below `keys`: random, or the next one. */
-uint64_t load_draw_item(struct load_draw *draw);
+/* Returns an item number: a random one below `keys`, or the next one in sequential mode. */
+uint64_t load_generator_next_item(struct load_generator *generator);
 
-/* What the words of all frames of a run share. */
+/* The value and script digest that all frames of a run share. */
 struct load_value {
-    struct kw_chunk *chunk; /* own: `size` bytes and CRLF */
+    struct kw_chunk *chunk; /* owned; `size` bytes and CRLF */
     size_t size;
     char sha[41];
 };
@@ -51,50 +51,51 @@ void load_value_init(struct load_value *value, struct kw_pool *pool, size_t size
 void load_value_deinit(struct load_value *value);
 
 struct load_hole {
-    uint32_t at; /* in the text */
+    uint32_t at; /* offset in the text */
     uint32_t kind;
 };
 
-/* A stretch of text, with the value by reference behind it or not. */
+/* A segment of the text, optionally followed by a reference to the value. */
 struct load_piece {
-    size_t end; /* in the text; it begins where the one before ended */
+    size_t end; /* offset in the text; a piece starts where the previous one ends */
     bool value;
 };
 
 struct load_frame {
     struct kw_str text;
-    struct load_hole *holes; /* own */
+    struct load_hole *holes; /* owned */
     size_t hole_count, hole_cap;
-    struct load_piece *pieces; /* own; at least one, the last goes to the end of the text */
+    struct load_piece *pieces; /* owned; at least one, and together they cover the text */
     size_t piece_count, piece_cap;
     const struct load_value *value; /* borrowed */
-    bool has_key;                   /* key_at and key_len are its first key, in the text */
+    bool has_key;                   /* key_at and key_len locate the first key in the text */
     size_t key_at, key_len;
 };
 
-/* A whole command: the words of `command`, then `times` times those of `repeat`. */
-void load_frame_command(struct load_frame *frame, const struct load_value *value, const struct load_draw *draw,
-                        const char *command, const char *repeat, unsigned times);
+/* Builds a command from the arguments in `command`, followed by `times` copies of those in `repeat`. */
+void load_frame_command(struct load_frame *frame, const struct load_value *value,
+                        const struct load_generator *generator, const char *command, const char *repeat,
+                        unsigned times);
 
-/* Words without a command around them; the first counts as key. Answers how many. */
-unsigned load_frame_words(struct load_frame *frame, const struct load_value *value, const struct load_draw *draw,
-                          const char *words);
+/* Builds a list of arguments without an array header. The first one is the key. Returns the argument count. */
+unsigned load_frame_args(struct load_frame *frame, const struct load_value *value,
+                         const struct load_generator *generator, const char *text);
 
 void load_frame_deinit(struct load_frame *frame);
 
-/* Fills the holes for one turn. */
-void load_frame_fill(struct load_frame *frame, struct load_draw *draw);
-/* The same with a given number for __rand__ and __item__. */
-void load_frame_fill_item(struct load_frame *frame, struct load_draw *draw, uint64_t item);
+/* Fills the holes for one request. */
+void load_frame_fill(struct load_frame *frame, struct load_generator *generator);
+/* Like load_frame_fill(), but uses `item` for __rand__ and __item__. */
+void load_frame_fill_item(struct load_frame *frame, struct load_generator *generator, uint64_t item);
 
 static inline const char *load_frame_key(const struct load_frame *frame) {
     return frame->text.data + frame->key_at;
 }
 
-/* Appends the frame to a queue, whose new chunks shall have `cap` bytes. */
+/* Appends the frame to `out`. New chunks have a capacity of `cap` bytes. */
 void load_frame_append(const struct load_frame *frame, struct kw_outq *out, struct kw_pool *pool, size_t cap);
 
-/* Bytes of one turn, without a value by reference. */
+/* Returns the frame's length, excluding values that are appended by reference. */
 static inline size_t load_frame_bytes(const struct load_frame *frame) {
     return frame->text.len;
 }

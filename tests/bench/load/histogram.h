@@ -1,7 +1,4 @@
-/*
- * How often which duration was seen, in buckets of less than one percent width: constant memory, any number of
- * samples. Zeroed is empty. Cannot fail.
- */
+/* A fixed-size latency histogram with a relative error below 1%. A zeroed struct is empty. No operation can fail. */
 #ifndef KW_BENCH_LOAD_HISTOGRAM_H
 #define KW_BENCH_LOAD_HISTOGRAM_H
 
@@ -17,7 +14,7 @@ struct load_histogram {
 
 void load_histogram_add(struct load_histogram *histogram, uint64_t value);
 
-/* The value that `part` (0 to 1) of all samples do not exceed: the upper edge of its bucket. 0 without samples. */
-uint64_t load_histogram_at(const struct load_histogram *histogram, double part);
+/* Returns the upper bound of the bucket that holds `quantile` (0 to 1), or 0 if there are no samples. */
+uint64_t load_histogram_quantile(const struct load_histogram *histogram, double quantile);
 
 #endif

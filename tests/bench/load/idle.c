@@ -1,4 +1,4 @@
-/* While they are held nothing may come: neither bytes nor the end of a connection. */
+/* Holds idle connections open. Exits the process if a server sends data or closes a connection. */
 #include "tests/bench/load/idle.h"
 
 #include <errno.h>
@@ -8,8 +8,8 @@
 
 #include "tests/bench/load/load.h"
 
-/* True at the end of standard input. */
-static bool input_ended(void) {
+/* Reads standard input. Returns true on EOF or error. */
+static bool stdin_at_eof(void) {
     char bytes[256];
     ssize_t got = read(STDIN_FILENO, bytes, sizeof(bytes));
     return got == 0 || (got < 0 && errno != EINTR && errno != EAGAIN);
@@ -23,12 +23,12 @@ static void hold(struct load_run *run) {
         if (count <= 0) continue;
         struct load_conn *conn = event.data.ptr;
         if (!conn) {
-            if (input_ended()) return;
+            if (stdin_at_eof()) return;
             continue;
         }
         char byte;
         if (load_conn_read(conn, &byte, 1) > 0) {
-            load_die("%s:%u sent something to a connection that had asked nothing", conn->node->host, conn->node->port);
+            load_die("%s:%u sent data on an idle connection", conn->node->host, conn->node->port);
         }
     }
 }
@@ -38,12 +38,12 @@ void load_idle(struct load_run *run) {
     load_run_phase(run, run->options.clients, 0);
     (void)puts("ready");
     (void)fflush(stdout);
-    /* A file cannot be waited for: it is at its end soon enough. */
+    /* epoll rejects regular files with EPERM. Those are simply read to EOF. */
     if (epoll_ctl(run->epoll, EPOLL_CTL_ADD, STDIN_FILENO, &event) == 0) {
         hold(run);
     } else if (errno != EPERM) {
         load_die("epoll_ctl: %m");
     } else {
-        while (!input_ended()) continue;
+        while (!stdin_at_eof()) continue;
     }
 }

@@ -1,10 +1,10 @@
-/* Connections that have asked once and are held. */
+/* The idle workload: connections that send one request and then stay open. */
 #ifndef KW_BENCH_LOAD_IDLE_H
 #define KW_BENCH_LOAD_IDLE_H
 
 #include "tests/bench/load/run.h"
 
-/* Sends one request on each client of `run`, prints `ready`, and waits until standard input ends. */
+/* Sends one request per client, prints `ready`, and waits for EOF on standard input. */
 void load_idle(struct load_run *run);
 
 #endif

@@ -1,7 +1,4 @@
-/*
- * What every part of the load generator leans on: the end of the process on what cannot be gone on from, its clock and
- * its random numbers. One thread.
- */
+/* Helpers shared by the single-threaded load generators: fatal errors, the clock and random numbers. */
 #ifndef KW_BENCH_LOAD_H
 #define KW_BENCH_LOAD_H
 
@@ -12,18 +9,18 @@
 
 enum { LOAD_EXIT_FAILED = 1, LOAD_EXIT_USAGE = 2 };
 
-/* "bench_load: text" on standard error, then the end of the process: a measurement that went wrong is none. */
+/* Prints the program name and the message to standard error, and exits. Any failure invalidates the measurement. */
 KW_NORETURN void load_die(const char *fmt, ...) KW_PRINTF(1, 2);
 
 enum { LOAD_NS_PER_US = 1000, LOAD_US_PER_MS = 1000 };
 #define LOAD_NS_PER_SECOND 1000000000ULL
 
-/* For reports: microseconds with their fraction. */
+/* Converts nanoseconds to fractional microseconds. */
 static inline double load_us(uint64_t ns) {
     return (double)ns / (double)LOAD_NS_PER_US;
 }
 
-/* Monotonic, nanoseconds. */
+/* Returns the monotonic time in nanoseconds. */
 static inline uint64_t load_clock_ns(void) {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
@@ -38,7 +35,7 @@ static inline uint64_t load_random(uint64_t *state) {
     return *state * 0x2545F4914F6CDD1DULL;
 }
 
-/* A number below `bound`, which is at most 2^32. */
+/* Returns a random number below `bound`, which must not exceed 2^32. */
 static inline uint64_t load_random_below(uint64_t *state, uint64_t bound) {
     return ((load_random(state) >> 32) * bound) >> 32;
 }

@@ -1,7 +1,6 @@
 /*
- * bench_load: puts a load on a Redis endpoint or on the nodes of a cluster and says in one line of JSON what came of
- * it. Options first, then connections to where preparations are done, then the run of the workload's kind. A run that
- * is not whole prints nothing on standard output.
+ * bench_load: generates load on a Redis endpoint or cluster and prints the results as one line of JSON. It parses the
+ * options, prepares the data, and runs the workload. A failed run prints no report.
  */
 #include <errno.h>
 #include <stdarg.h>
@@ -31,8 +30,8 @@ void load_die(const char *fmt, ...) {
     exit(LOAD_EXIT_FAILED);
 }
 
-/* Room for that many connections. */
-static void files_raise(uint64_t connections) {
+/* Raises the open file limit to allow this many connections. */
+static void raise_file_limit(uint64_t connections) {
     struct rlimit limit;
     rlim_t wanted = connections + FILES_SPARE;
     if (getrlimit(RLIMIT_NOFILE, &limit) != 0) load_die("getrlimit: %m");
@@ -44,33 +43,33 @@ static void files_raise(uint64_t connections) {
     }
 }
 
-static struct load_source *source_make(const struct load_options *options, const struct load_nodes *nodes,
-                                       const struct load_value *value, const struct load_draw *draw) {
+static struct load_source *source_new(const struct load_options *options, const struct load_nodes *nodes,
+                                      const struct load_value *value, const struct load_generator *generator) {
     const struct load_workload *workload = options->workload;
     size_t count = 0;
-    if (workload->kind == LOAD_STREAM) return load_source_stream((uint32_t)options->connections, value, draw);
+    if (workload->kind == LOAD_STREAM) return load_source_stream((uint32_t)options->connections, value, generator);
     if (!workload->commands[0]) {
-        return load_source_commands(options->commands, options->command_count, NULL, 0, value, draw);
+        return load_source_commands(options->commands, options->command_count, NULL, 0, value, generator);
     }
     if (workload->repeat && nodes->cluster) {
-        return load_source_split(workload->commands[0], workload->repeat, workload->times, value, draw);
+        return load_source_split(workload->commands[0], workload->repeat, workload->times, value, generator);
     }
     while (workload->commands[count]) count++;
-    return load_source_commands(workload->commands, count, workload->repeat, workload->times, value, draw);
+    return load_source_commands(workload->commands, count, workload->repeat, workload->times, value, generator);
 }
 
-/* Requests and replies: everything but fan-out. */
+/* Runs any workload except fan-out. */
 static void run_requests(const struct load_options *options, const struct load_nodes *nodes,
                          const struct load_value *value, struct kw_pool *pool) {
-    struct load_draw draw;
+    struct load_generator generator;
     struct load_run *run = kw_calloc(1, sizeof(*run));
     struct load_cpu before;
-    load_draw_init(&draw, options);
+    load_generator_init(&generator, options);
     load_nodes_select((unsigned)options->database);
-    struct load_source *source = source_make(options, nodes, value, &draw);
-    struct load_run_options how = {
+    struct load_source *source = source_new(options, nodes, value, &generator);
+    struct load_run_options run_options = {
         .clients = (uint32_t)options->connections, .pipeline = (uint32_t)options->pipeline, .rate = options->rate};
-    load_run_init(run, &how, nodes, source, &draw, pool);
+    load_run_init(run, &run_options, nodes, source, &generator, pool);
     if (options->warmup > 0) load_run_phase(run, options->warmup, 0);
     load_cpu_read(&before, options);
     if (options->workload->kind == LOAD_IDLE) {
@@ -78,7 +77,7 @@ static void run_requests(const struct load_options *options, const struct load_n
     } else {
         load_run_phase(run, options->requests, options->seconds);
     }
-    load_report_print(options, &run->seen, &before, NULL);
+    load_report_print(options, &run->stats, &before, NULL);
     load_run_deinit(run);
     load_source_free(source);
     kw_free(run);
@@ -90,10 +89,10 @@ static void prepare(const struct load_options *options, const struct load_nodes 
         load_prepare(options, nodes, value, pool);
         return;
     }
-    struct load_nodes behind;
-    load_nodes_init(&behind, &options->prepare, true);
-    load_prepare(options, &behind, value, pool);
-    load_nodes_deinit(&behind);
+    struct load_nodes backends;
+    load_nodes_init(&backends, &options->prepare, true);
+    load_prepare(options, &backends, value, pool);
+    load_nodes_deinit(&backends);
 }
 
 int main(int argc, char **argv) {
@@ -103,7 +102,7 @@ int main(int argc, char **argv) {
     load_options_parse(&options, argc, argv);
     struct kw_pool *pool = kw_pool_new();
     load_nodes_init(&nodes, &options.targets, options.cluster);
-    files_raise((options.connections + options.subscribers) * (options.cluster ? nodes.count : 1));
+    raise_file_limit((options.connections + options.subscribers) * (options.cluster ? nodes.count : 1));
     load_value_init(&value, pool, options.size);
     prepare(&options, &nodes, &value, pool);
     if (options.workload->kind == LOAD_FANOUT) {

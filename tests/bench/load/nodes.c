@@ -1,4 +1,4 @@
-/* Preparations go through hiredis with bounded waits, the load through plain sockets. */
+/* Discovers nodes and connects to them. Setup uses hiredis with timeouts, and the load uses plain sockets. */
 #include "tests/bench/load/nodes.h"
 
 #include <fcntl.h>
@@ -28,8 +28,8 @@ static unsigned node_add(struct load_nodes *nodes, const char *host, unsigned po
     return nodes->count++;
 }
 
-/* One row of CLUSTER SLOTS: first slot, last slot, the primary, replicas. An empty address is the one that we asked. */
-static bool take_range(struct load_nodes *nodes, const redisReply *range, const struct kw_seed *asked) {
+/* Parses a CLUSTER SLOTS entry: first slot, last slot, primary, replicas. An empty host means the queried node. */
+static bool parse_range(struct load_nodes *nodes, const redisReply *range, const struct kw_seed *queried) {
     if (range->type != REDIS_REPLY_ARRAY || range->elements < 3) return false;
     const redisReply *first = range->element[0];
     const redisReply *last = range->element[1];
@@ -38,15 +38,15 @@ static bool take_range(struct load_nodes *nodes, const redisReply *range, const 
     if (first->integer < 0 || last->integer >= KW_SLOT_COUNT) return false;
     const redisReply *host = primary->element[0];
     bool named = host->type == REDIS_REPLY_STRING && host->len > 0;
-    unsigned node = node_add(nodes, named ? host->str : asked->host, (unsigned)primary->element[1]->integer);
+    unsigned node = node_add(nodes, named ? host->str : queried->host, (unsigned)primary->element[1]->integer);
     for (long long slot = first->integer; slot <= last->integer; slot++) nodes->owner[slot] = (uint16_t)node;
     return true;
 }
 
-static void ask_slots(struct load_nodes *nodes, const struct kw_seed *seed) {
+static void fetch_slots(struct load_nodes *nodes, const struct kw_seed *seed) {
     struct load_node first = {.port = seed->port};
     (void)snprintf(first.host, sizeof(first.host), "%s", seed->host);
-    redisContext *link = load_node_link(&first);
+    redisContext *link = load_node_connect_blocking(&first);
     redisReply *reply = redisCommand(link, "CLUSTER SLOTS");
     if (!reply) load_die("CLUSTER SLOTS of %s:%u: %s", first.host, first.port, link->errstr);
     if (reply->type != REDIS_REPLY_ARRAY) {
@@ -54,7 +54,7 @@ static void ask_slots(struct load_nodes *nodes, const struct kw_seed *seed) {
     }
     for (size_t slot = 0; slot < KW_SLOT_COUNT; slot++) nodes->owner[slot] = NO_OWNER;
     for (size_t i = 0; i < reply->elements; i++) {
-        if (!take_range(nodes, reply->element[i], seed)) load_die("CLUSTER SLOTS: row %zu is malformed", i);
+        if (!parse_range(nodes, reply->element[i], seed)) load_die("CLUSTER SLOTS: row %zu is malformed", i);
     }
     for (size_t slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (nodes->owner[slot] == NO_OWNER) load_die("CLUSTER SLOTS: slot %zu has no owner", slot);
@@ -68,7 +68,7 @@ void load_nodes_init(struct load_nodes *nodes, const struct load_addresses *addr
     nodes->count = 0;
     nodes->cluster = cluster;
     if (cluster) {
-        ask_slots(nodes, &addresses->list[0]);
+        fetch_slots(nodes, &addresses->list[0]);
         return;
     }
     for (int i = 0; i < addresses->count; i++) (void)node_add(nodes, addresses->list[i].host, addresses->list[i].port);
@@ -78,11 +78,11 @@ void load_nodes_deinit(struct load_nodes *nodes) {
     kw_free(nodes->list);
 }
 
-unsigned load_nodes_for_key(const struct load_nodes *nodes, const char *key, size_t len, unsigned otherwise) {
-    return nodes->cluster ? nodes->owner[kw_slot_of_key(key, len)] : otherwise;
+unsigned load_nodes_for_key(const struct load_nodes *nodes, const char *key, size_t len, unsigned fallback) {
+    return nodes->cluster ? nodes->owner[kw_slot_of_key(key, len)] : fallback;
 }
 
-redisContext *load_node_link(const struct load_node *node) {
+redisContext *load_node_connect_blocking(const struct load_node *node) {
     struct timeval timeout = {.tv_sec = LINK_TIMEOUT_S};
     redisContext *link = redisConnectWithTimeout(node->host, (int)node->port, timeout);
     if (!link || link->err != 0) {

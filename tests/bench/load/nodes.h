@@ -1,6 +1,6 @@
 /*
- * Where connections go: the targets, or in cluster mode the primaries and who of them owns which slot, as the first
- * target says at the start. Nothing is followed later: a MOVED is an error reply like any other.
+ * The servers under load: the targets, or in cluster mode the primaries from the first target's slot map. The map is
+ * read once at startup, so MOVED counts as an ordinary error.
  */
 #ifndef KW_BENCH_LOAD_NODES_H
 #define KW_BENCH_LOAD_NODES_H
@@ -18,25 +18,25 @@ struct load_node {
 };
 
 struct load_nodes {
-    struct load_node *list; /* own */
+    struct load_node *list; /* owned */
     unsigned count;
     bool cluster;
     uint16_t owner[KW_SLOT_COUNT]; /* node index; only in cluster mode */
 };
 
-/* Ends the process where the cluster cannot be asked or leaves a slot without owner. */
+/* Builds the node list. Exits the process if the cluster is unreachable or a slot has no owner. */
 void load_nodes_init(struct load_nodes *nodes, const struct load_addresses *addresses, bool cluster);
 void load_nodes_deinit(struct load_nodes *nodes);
 
-/* The database that connections for the load select from now on. */
+/* Sets the database that subsequent load connections select. */
 void load_nodes_select(unsigned database);
 
-/* The node for a key: its slot's owner in cluster mode, else the given one. */
-unsigned load_nodes_for_key(const struct load_nodes *nodes, const char *key, size_t len, unsigned otherwise);
+/* Returns the index of the key's owner in cluster mode, and `fallback` otherwise. */
+unsigned load_nodes_for_key(const struct load_nodes *nodes, const char *key, size_t len, unsigned fallback);
 
-/* A blocking connection for preparations; and one for the load: non-blocking, without Nagle. Both end the process on
- * failure, naming the node. */
-redisContext *load_node_link(const struct load_node *node);
+/* Opens a blocking hiredis connection for setup. Exits the process on failure. */
+redisContext *load_node_connect_blocking(const struct load_node *node);
+/* Opens a non-blocking socket with TCP_NODELAY for the load. Exits the process on failure. */
 int load_node_connect(const struct load_node *node);
 
 #endif

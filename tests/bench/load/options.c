@@ -1,6 +1,6 @@
 /*
- * Each option is a row: its kind says how its words are taken, its offset where they go. Rules between options are
- * checked at the end. A mistake is one line on standard error and exit code 2.
+ * Table-driven option parsing. Each row gives an option's type and the offset of its field. Constraints between options
+ * are checked last. An error prints one line to standard error and exits with status 2.
  */
 #include "tests/bench/load/options.h"
 
@@ -29,8 +29,8 @@ struct option {
     const char *name;
     enum option_kind kind;
     size_t offset;
-    uint64_t min, max; /* of counts */
-    const char *value; /* as the usage shows it */
+    uint64_t min, max; /* for OPTION_COUNT */
+    const char *value; /* the placeholder in the usage text */
     const char *help;
 };
 
@@ -61,9 +61,9 @@ static const struct option table[] = {
 
 static const uint64_t FILL_BYTES_MAX = 8ULL << 30;
 
-KW_NORETURN static void refuse(const char *fmt, ...) KW_PRINTF(1, 2);
+KW_NORETURN static void usage_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
-static void refuse(const char *fmt, ...) {
+static void usage_error(const char *fmt, ...) {
     char text[512];
     va_list args;
     va_start(args, fmt);
@@ -90,8 +90,8 @@ static uint64_t count_parse(const char *name, const char *text, uint64_t min, ui
     errno = 0;
     unsigned long long value = strtoull(text, &end, 10);
     if (*text < '0' || *text > '9' || *end != '\0' || errno != 0 || value < min || value > max) {
-        refuse("%s takes a number from %llu to %llu, not '%s'", name, (unsigned long long)min, (unsigned long long)max,
-               text);
+        usage_error("%s takes a number from %llu to %llu, not '%s'", name, (unsigned long long)min,
+                    (unsigned long long)max, text);
     }
     return value;
 }
@@ -100,7 +100,7 @@ static double real_parse(const char *name, const char *text) {
     char *end = NULL;
     double value = strtod(text, &end);
     if (*end != '\0' || !isfinite(value) || value <= 0) {
-        refuse("%s takes a number above 0, not '%s'", name, text);
+        usage_error("%s takes a number above 0, not '%s'", name, text);
     }
     return value;
 }
@@ -110,20 +110,20 @@ static void addresses_parse(const char *name, const char *text, struct load_addr
     kw_free(addresses->list);
     addresses->list = NULL;
     addresses->count = kw_seeds_parse(&addresses->list, text, why, sizeof(why));
-    if (addresses->count <= 0) refuse("%s: %s", name, why);
+    if (addresses->count <= 0) usage_error("%s: %s", name, why);
 }
 
 static void pids_parse(struct load_options *options, const char *name, const char *text) {
     char *copy = kw_strdup(text);
     char *rest = NULL;
     for (char *word = strtok_r(copy, ",", &rest); word; word = strtok_r(NULL, ",", &rest)) {
-        if (options->watched_count == LOAD_WATCHED_MAX) refuse("%s takes at most %d", name, LOAD_WATCHED_MAX);
+        if (options->watched_count == LOAD_WATCHED_MAX) usage_error("%s takes at most %d", name, LOAD_WATCHED_MAX);
         options->watched[options->watched_count++] = (pid_t)count_parse(name, word, 1, INT32_MAX);
     }
     kw_free(copy);
 }
 
-static void take(struct load_options *options, const struct option *option, const char *value) {
+static void option_apply(struct load_options *options, const struct option *option, const char *value) {
     char *field = (char *)options + option->offset;
     switch (option->kind) {
     case OPTION_FLAG: *(bool *)(void *)field = true; break;
@@ -132,11 +132,11 @@ static void take(struct load_options *options, const struct option *option, cons
     case OPTION_ADDRESSES: addresses_parse(option->name, value, (struct load_addresses *)(void *)field); break;
     case OPTION_WORKLOAD:
         options->workload = load_workload_find(value);
-        if (!options->workload) refuse("there is no workload '%s'", value);
+        if (!options->workload) usage_error("there is no workload '%s'", value);
         break;
     case OPTION_COMMAND:
-        if (options->command_count == LOAD_COMMANDS_MAX) refuse("more than %d commands", LOAD_COMMANDS_MAX);
-        if (value[strspn(value, " \t")] == '\0') refuse("--command takes the words of a command");
+        if (options->command_count == LOAD_COMMANDS_MAX) usage_error("more than %d commands", LOAD_COMMANDS_MAX);
+        if (value[strspn(value, " \t")] == '\0') usage_error("--command requires a command");
         options->commands[options->command_count++] = value;
         break;
     case OPTION_PIDS: pids_parse(options, option->name, value); break;
@@ -147,32 +147,32 @@ static const struct option *option_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(table); i++) {
         if (strcmp(table[i].name, name) == 0) return &table[i];
     }
-    refuse("there is no option '%s'", name);
+    usage_error("there is no option '%s'", name);
 }
 
-/* What one option cannot know of the others. */
-static void check(const struct load_options *options) {
+/* Checks the constraints between options. */
+static void validate(const struct load_options *options) {
     const struct load_workload *workload = options->workload;
-    if (options->targets.count == 0) refuse("--targets is missing");
-    if (!workload) refuse("--workload is missing");
+    if (options->targets.count == 0) usage_error("--targets is missing");
+    if (!workload) usage_error("--workload is missing");
     bool idle = workload->kind == LOAD_IDLE;
     bool fanout = workload->kind == LOAD_FANOUT;
-    bool free_commands = workload->kind == LOAD_COMMANDS && !workload->commands[0];
-    if (options->requests > 0 && options->seconds > 0) refuse("--requests and --seconds exclude each other");
-    if (!idle && options->requests == 0 && options->seconds == 0) refuse("--requests or --seconds is missing");
+    bool custom_commands = workload->kind == LOAD_COMMANDS && !workload->commands[0];
+    if (options->requests > 0 && options->seconds > 0) usage_error("--requests and --seconds exclude each other");
+    if (!idle && options->requests == 0 && options->seconds == 0) usage_error("--requests or --seconds is missing");
     if (idle && (options->requests > 0 || options->seconds > 0 || options->rate > 0 || options->warmup > 0)) {
-        refuse("workload idle ends with its standard input: no --requests, --seconds, --rate or --warmup");
+        usage_error("workload idle ends with its standard input: no --requests, --seconds, --rate or --warmup");
     }
-    if (free_commands && options->command_count == 0) refuse("workload command wants --command");
-    if (!free_commands && options->command_count > 0) refuse("--command is for workload command only");
-    if (fanout && options->subscribers == 0) refuse("workload fanout wants --subscribers");
+    if (custom_commands && options->command_count == 0) usage_error("workload command wants --command");
+    if (!custom_commands && options->command_count > 0) usage_error("--command is for workload command only");
+    if (fanout && options->subscribers == 0) usage_error("workload fanout wants --subscribers");
     if (fanout && options->size < LOAD_MESSAGE_MIN)
-        refuse("a message of fanout has %d bytes at least", LOAD_MESSAGE_MIN);
-    if (!fanout && options->subscribers > 0) refuse("--subscribers is for workload fanout only");
-    if (options->fill && !workload->fill) refuse("workload %s has nothing to --fill", workload->name);
+        usage_error("a message of fanout has %d bytes at least", LOAD_MESSAGE_MIN);
+    if (!fanout && options->subscribers > 0) usage_error("--subscribers is for workload fanout only");
+    if (options->fill && !workload->fill) usage_error("workload %s has nothing to --fill", workload->name);
     if (options->fill && options->keys * options->size > FILL_BYTES_MAX) {
-        refuse("--fill would write %.1f GiB: fewer --keys, or a smaller --size",
-               (double)(options->keys * options->size) / (double)(1ULL << 30));
+        usage_error("--fill would write %.1f GiB: fewer --keys, or a smaller --size",
+                    (double)(options->keys * options->size) / (double)(1ULL << 30));
     }
 }
 
@@ -186,13 +186,13 @@ void load_options_parse(struct load_options *options, int argc, char **argv) {
         }
         const struct option *option = option_find(argv[i]);
         if (option->kind == OPTION_FLAG) {
-            take(options, option, NULL);
+            option_apply(options, option, NULL);
             continue;
         }
-        if (++i == argc) refuse("%s takes a value", option->name);
-        take(options, option, argv[i]);
+        if (++i == argc) usage_error("%s takes a value", option->name);
+        option_apply(options, option, argv[i]);
     }
-    check(options);
+    validate(options);
 }
 
 void load_options_deinit(struct load_options *options) {

@@ -1,4 +1,4 @@
-/* The command line of the load generator: one row of a table each. What makes no sense ends the process with code 2. */
+/* The command-line options of bench_load. Invalid options exit the process with status 2. */
 #ifndef KW_BENCH_LOAD_OPTIONS_H
 #define KW_BENCH_LOAD_OPTIONS_H
 
@@ -12,13 +12,13 @@
 enum { LOAD_COMMANDS_MAX = 64, LOAD_WATCHED_MAX = 64, LOAD_MESSAGE_MIN = 32 };
 
 struct load_addresses {
-    struct kw_seed *list; /* own */
+    struct kw_seed *list; /* owned */
     int count;
 };
 
 struct load_options {
     struct load_addresses targets;
-    struct load_addresses prepare; /* nodes of the cluster behind the targets; none: the targets prepare themselves */
+    struct load_addresses prepare; /* cluster nodes for setup; if empty, setup uses the targets */
     const struct load_workload *workload;
     const char *commands[LOAD_COMMANDS_MAX]; /* borrowed from argv */
     uint64_t command_count;
@@ -28,12 +28,12 @@ struct load_options {
     bool fill;
     uint64_t connections;
     uint64_t pipeline;
-    uint64_t requests; /* 0: as many as fit into `seconds` */
+    uint64_t requests; /* 0 runs for `seconds` instead */
     double seconds;
-    double rate; /* a second, of all connections; 0: closed loop */
+    double rate; /* total requests per second; 0 selects a closed loop */
     uint64_t keys;
     uint64_t boards;
-    uint64_t size; /* bytes of a value */
+    uint64_t size; /* value size in bytes */
     uint64_t seed;
     uint64_t subscribers;
     uint64_t warmup; /* requests */

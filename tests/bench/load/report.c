@@ -1,4 +1,4 @@
-/* One line on standard output, flushed. Times are microseconds, unless they say seconds. */
+/* Prints the report as one line of JSON. Times are in microseconds unless the field name contains "seconds". */
 #include "tests/bench/load/report.h"
 
 #include <stdio.h>
@@ -13,7 +13,7 @@ static double clock_read(clockid_t clock) {
 }
 
 void load_cpu_read(struct load_cpu *cpu, const struct load_options *options) {
-    cpu->own = clock_read(CLOCK_PROCESS_CPUTIME_ID);
+    cpu->self = clock_read(CLOCK_PROCESS_CPUTIME_ID);
     for (uint64_t i = 0; i < options->watched_count; i++) {
         clockid_t clock = 0;
         if (clock_getcpuclockid(options->watched[i], &clock) != 0) {
@@ -23,7 +23,7 @@ void load_cpu_read(struct load_cpu *cpu, const struct load_options *options) {
     }
 }
 
-static void text_append(struct kw_str *line, const struct kw_str *text) {
+static void json_string_append(struct kw_str *line, const struct kw_str *text) {
     kw_str_append_text(line, "\"");
     for (size_t i = 0; i < text->len; i++) {
         unsigned char c = (unsigned char)text->data[i];
@@ -41,11 +41,11 @@ static void text_append(struct kw_str *line, const struct kw_str *text) {
 static void latency_append(struct kw_str *line, const char *prefix, const struct load_histogram *latency) {
     static const struct {
         const char *name;
-        double part;
+        double quantile;
     } rows[] = {{"p50", 0.5}, {"p90", 0.9}, {"p99", 0.99}, {"p999", 0.999}};
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         kw_str_printf(line, ",\"%s%s_us\":%.1f", prefix, rows[i].name,
-                      load_us(load_histogram_at(latency, rows[i].part)));
+                      load_us(load_histogram_quantile(latency, rows[i].quantile)));
     }
     kw_str_printf(line, ",\"%smax_us\":%.1f", prefix, load_us(latency->max));
 }
@@ -53,7 +53,7 @@ static void latency_append(struct kw_str *line, const char *prefix, const struct
 static void cpu_append(struct kw_str *line, const struct load_options *options, const struct load_cpu *before) {
     struct load_cpu after;
     load_cpu_read(&after, options);
-    kw_str_printf(line, ",\"cpu_seconds\":%.6f", after.own - before->own);
+    kw_str_printf(line, ",\"cpu_seconds\":%.6f", after.self - before->self);
     if (options->watched_count == 0) return;
     kw_str_append_text(line, ",\"watched_cpu_seconds\":[");
     for (uint64_t i = 0; i < options->watched_count; i++) {
@@ -62,20 +62,20 @@ static void cpu_append(struct kw_str *line, const struct load_options *options, 
     kw_str_append_text(line, "]");
 }
 
-void load_report_print(const struct load_options *options, const struct load_seen *seen, const struct load_cpu *before,
-                       const struct load_histogram *each) {
+void load_report_print(const struct load_options *options, const struct load_stats *stats,
+                       const struct load_cpu *before, const struct load_histogram *deliveries) {
     struct kw_str line = {0};
-    double seconds = (double)(seen->end_ns - seen->begin_ns) / (double)LOAD_NS_PER_SECOND;
+    double seconds = (double)(stats->end_ns - stats->begin_ns) / (double)LOAD_NS_PER_SECOND;
     kw_str_printf(&line,
                   "{\"workload\":\"%s\",\"requests\":%llu,\"errors\":%llu,\"first_error\":", options->workload->name,
-                  (unsigned long long)seen->requests, (unsigned long long)seen->errors);
-    text_append(&line, &seen->first_error);
-    kw_str_printf(&line, ",\"nils\":%llu,\"seconds\":%.6f,\"per_second\":%.1f", (unsigned long long)seen->nils, seconds,
-                  seconds > 0 ? (double)seen->requests / seconds : 0.0);
-    latency_append(&line, "", &seen->latency);
-    if (each) latency_append(&line, "each_", each);
+                  (unsigned long long)stats->requests, (unsigned long long)stats->errors);
+    json_string_append(&line, &stats->first_error);
+    kw_str_printf(&line, ",\"nils\":%llu,\"seconds\":%.6f,\"per_second\":%.1f", (unsigned long long)stats->nils,
+                  seconds, seconds > 0 ? (double)stats->requests / seconds : 0.0);
+    latency_append(&line, "", &stats->latency);
+    if (deliveries) latency_append(&line, "each_", deliveries);
     cpu_append(&line, options, before);
-    kw_str_printf(&line, ",\"bytes_in\":%llu}", (unsigned long long)seen->bytes_in);
+    kw_str_printf(&line, ",\"bytes_in\":%llu}", (unsigned long long)stats->bytes_in);
     (void)puts(line.data);
     (void)fflush(stdout);
     kw_str_deinit(&line);

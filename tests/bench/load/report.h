@@ -1,20 +1,22 @@
-/* The line of JSON, and the processor time that goes into it. */
+/* The JSON report and CPU time accounting. */
 #ifndef KW_BENCH_LOAD_REPORT_H
 #define KW_BENCH_LOAD_REPORT_H
 
 #include "tests/bench/load/run.h"
 
-/* Processor time used so far: of this process, and of those of --watch. */
+/* Cumulative CPU time, in seconds, of this process and the --watch processes. */
 struct load_cpu {
-    double own;
+    double self;
     double watched[LOAD_WATCHED_MAX];
 };
 
-/* A watched process that is gone ends this one. */
+/* Samples CPU times. Exits if a watched process no longer exists. */
 void load_cpu_read(struct load_cpu *cpu, const struct load_options *options);
 
-/* `before` was read at the beginning of what was seen. `each`: times of single deliveries, or NULL. */
-void load_report_print(const struct load_options *options, const struct load_seen *seen, const struct load_cpu *before,
-                       const struct load_histogram *each);
+/*
+ * Prints the report. `before` is the sample from the start of the phase. `deliveries` is per-message latency, or NULL.
+ */
+void load_report_print(const struct load_options *options, const struct load_stats *stats,
+                       const struct load_cpu *before, const struct load_histogram *deliveries);
 
 #endif

@@ -1,4 +1,4 @@
-/* The table itself. Keys have 16 bytes, as redis-benchmark's have. Owns nothing, cannot fail. */
+/* The workload table. Keys are 16 bytes long, as in redis-benchmark. */
 #include "tests/bench/load/workloads.h"
 
 #include <stddef.h>
@@ -7,8 +7,8 @@
 #include "base/base.h"
 
 /*
- * Token bucket: ARGV is the time in ms, the capacity, tokens a second. The state of a key has constant size, so that a
- * run measures the same at its end as at its beginning.
+ * A token bucket. ARGV holds the time in ms, the capacity, and tokens per second. The state per key has a fixed size,
+ * so the cost stays constant during a run.
  */
 const char load_script[] = "local now, capacity, rate = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])\n"
                            "local bucket = redis.call('HMGET', KEYS[1], 'tokens', 'at')\n"
@@ -71,7 +71,7 @@ static const struct load_workload table[] = {
      .summary = "one GET a connection, then `ready`; they are held until standard input ends",
      .kind = LOAD_IDLE,
      .commands = {"GET key:__rand__"}},
-    {.name = "command", .summary = "those of --command in turn"},
+    {.name = "command", .summary = "the --command values, round-robin"},
 };
 
 const struct load_workload *load_workload_find(const char *name) {

@@ -1,6 +1,6 @@
 /*
- * The workloads: rows of a table. A command is text, its words parted by blanks; frame.h lists what is replaced in
- * them. The commands of a row are sent in turn.
+ * Workload definitions. A command is a string of space-separated arguments, with the placeholders listed in frame.h. A
+ * workload sends its commands round-robin.
  */
 #ifndef KW_BENCH_LOAD_WORKLOADS_H
 #define KW_BENCH_LOAD_WORKLOADS_H
@@ -9,9 +9,9 @@
 
 enum load_workload_kind {
     LOAD_COMMANDS, /* requests and replies */
-    LOAD_STREAM,   /* what is sent follows from what was read */
-    LOAD_FANOUT,   /* a request is done when all subscribers have the message */
-    LOAD_IDLE,     /* connections that are held */
+    LOAD_STREAM,   /* requests depend on earlier replies */
+    LOAD_FANOUT,   /* a request completes when all subscribers have the message */
+    LOAD_IDLE,     /* connections stay open without traffic */
 };
 
 enum { LOAD_WORKLOAD_COMMANDS = 5 };
@@ -20,20 +20,20 @@ struct load_workload {
     const char *name;
     const char *summary;
     enum load_workload_kind kind;
-    const char *commands[LOAD_WORKLOAD_COMMANDS + 1]; /* NULL ends them; none: those of the command line */
-    const char *repeat; /* words behind the first command's, `times` times; a cluster client splits them by slot */
+    const char *commands[LOAD_WORKLOAD_COMMANDS + 1]; /* NULL-terminated; if empty, --command applies */
+    const char *repeat; /* arguments appended `times` times to the first command; split by slot in cluster mode */
     unsigned times;
     const char *fill; /* the command that writes item number __item__ */
-    bool script;      /* load_script is loaded first: __sha__ */
+    bool script;      /* load load_script first, for __sha__ */
 };
 
-/* The workload of that name, or NULL. */
+/* Returns the workload with this name, or NULL. */
 const struct load_workload *load_workload_find(const char *name);
 
-/* The row after `workload`, the first for NULL; NULL at the end. */
+/* Returns the workload after `workload`, or the first one if it is NULL. Returns NULL after the last one. */
 const struct load_workload *load_workload_next(const struct load_workload *workload);
 
-/* A rate limiter: the Lua text that `script` is about. */
+/* The Lua rate limiter for workloads that set `script`. */
 extern const char load_script[];
 
 #endif

@@ -1,8 +1,7 @@
 /*
- * etcd's protocol: unary gRPC calls over one HTTP/2 connection (libnghttp2), one stream a call. The messages of
- * etcdserverpb (rpc.proto: RangeRequest, PutRequest) are small enough to be written by hand,
- * and so are those of v3lockpb; of an answer nothing is looked at but whether a Range has found its key, and under
- * which key a lock is held. Status and message of gRPC come in the trailers.
+ * The etcd protocol: unary gRPC calls over one HTTP/2 connection (libnghttp2), with one stream per call. The
+ * etcdserverpb and v3lockpb messages are small enough to encode by hand. Responses are decoded only to find whether a
+ * Range matched and which key holds a lock. The gRPC status and message arrive in the trailers.
  */
 #include <nghttp2/nghttp2.h>
 #include <stdio.h>
@@ -18,16 +17,16 @@ enum { WINDOW = 1 << 30, PREFIX = 5, FIELD_BYTES = 2, TEXT_MAX = 256 };
 
 struct grpc {
     nghttp2_session *session;
-    bool receiving; /* nothing is sent from within its callbacks */
+    bool receiving; /* defers sending while libnghttp2 runs callbacks */
     char authority[300];
 };
 
-/* One call: its stream's user data. */
+/* A gRPC call, stored as the user data of its stream. */
 struct call {
     uint64_t tag;
     enum meta_request request;
-    int status;       /* of gRPC; -1: not said */
-    struct kw_str in; /* of the answer, with its prefix */
+    int status;       /* the gRPC status; -1 until it arrives */
+    struct kw_str in; /* the response, including its prefix */
     struct kw_str message;
     size_t sent;
     char text[TEXT_MAX];
@@ -52,7 +51,7 @@ static void field(struct kw_str *out, unsigned number, const struct kw_str *byte
     kw_str_append(out, bytes->data, bytes->len);
 }
 
-/* How a request is called, and the fields of its message. */
+/* Protobuf encoders, one per request type. */
 static void put_message(struct kw_str *out, const struct meta_link *link, const struct kw_str *key,
                         const struct kw_str *value) {
     (void)link;
@@ -67,7 +66,7 @@ static void key_message(struct kw_str *out, const struct meta_link *link, const 
     field(out, 1, key);
 }
 
-/* Chosen here, so that no answer need be read for it; other runs have others. */
+/* Returns a lease ID that is unique per process and connection. Choosing it here avoids decoding the response. */
 static uint64_t lease_of(const struct meta_link *link) {
     return (uint64_t)getpid() << 32 | link->number;
 }
@@ -106,17 +105,16 @@ static const struct method {
     [META_UNLOCK] = {"/v3lockpb.Lock/Unlock", unlock_message},
 };
 
-/* gRPC's prefix: not compressed, and the length. */
-static void message_make(struct kw_str *out, const struct method *method, const struct meta_link *link,
-                         const struct kw_str *key, const struct kw_str *value) {
+/* Encodes a message with the gRPC prefix: a zero compression flag and a big-endian length. */
+static void message_encode(struct kw_str *out, const struct method *method, const struct meta_link *link,
+                           const struct kw_str *key, const struct kw_str *value) {
     kw_str_append(out, "\0\0\0\0\0", PREFIX);
     method->message(out, link, key, value);
     uint32_t len = (uint32_t)(out->len - PREFIX);
     for (int i = 0; i < 4; i++) out->data[1 + i] = (char)(len >> (24 - 8 * i));
 }
 
-/* The bytes of field 2: `kvs` of a Range's answer, `key` of a Lock's. NULL: there is none. Other fields are skipped by
- * their wire types. */
+/* Returns field 2 of a response (`kvs` for Range, `key` for Lock), or NULL if it is absent. */
 static const char *second_field(const struct kw_str *in, size_t *len) {
     const unsigned char *at = (const unsigned char *)in->data + PREFIX;
     const unsigned char *end = (const unsigned char *)in->data + in->len;
@@ -180,18 +178,18 @@ static int on_stream_close(nghttp2_session *session, int32_t stream, uint32_t er
     if (!call) return 0;
     size_t len = 0;
     const char *found = second_field(&call->in, &len);
-    struct meta_answer answer = {.tag = call->tag,
-                                 .failed = error != 0 || call->status != 0,
-                                 .missing = call->request == META_GET && !found,
-                                 .text = call->text,
-                                 .len = strlen(call->text)};
-    if (call->request == META_LOCK && !answer.failed && found) {
-        answer.text = found;
-        answer.len = len;
+    struct meta_link_reply reply = {.tag = call->tag,
+                                    .failed = error != 0 || call->status != 0,
+                                    .missing = call->request == META_GET && !found,
+                                    .text = call->text,
+                                    .len = strlen(call->text)};
+    if (call->request == META_LOCK && !reply.failed && found) {
+        reply.text = found;
+        reply.len = len;
     }
     nghttp2_session_set_stream_user_data(session, stream, NULL);
-    link->due--;
-    link->owner->answered(link, &answer);
+    link->pending--;
+    link->callbacks->on_reply(link, &reply);
     kw_str_deinit(&call->in);
     kw_str_deinit(&call->message);
     kw_free(call);
@@ -225,7 +223,7 @@ static void open_grpc(struct meta_link *link) {
     flush(link);
 }
 
-/* Calls without an answer go with the process. */
+/* Frees the session. Pending calls are leaked, because the process is about to exit. */
 static void close_grpc(struct meta_link *link) {
     struct grpc *grpc = link->state;
     nghttp2_session_del(grpc->session);
@@ -262,7 +260,7 @@ static void request_grpc(struct meta_link *link, enum meta_request request, cons
     call->tag = tag;
     call->request = request;
     call->status = -1;
-    message_make(&call->message, method, link, key, value);
+    message_encode(&call->message, method, link, key, value);
     nghttp2_nv headers[] = {header(":method", "POST"),
                             header(":scheme", "http"),
                             header(":path", method->path),
@@ -275,13 +273,13 @@ static void request_grpc(struct meta_link *link, enum meta_request request, cons
     flush(link);
 }
 
-static void take_grpc(struct meta_link *link, const char *bytes, size_t len) {
+static void feed_grpc(struct meta_link *link, const char *bytes, size_t len) {
     struct grpc *grpc = link->state;
     grpc->receiving = true;
     ssize_t used = nghttp2_session_mem_recv(grpc->session, (const uint8_t *)bytes, len);
     grpc->receiving = false;
     if (used < 0) load_die("HTTP/2: %s", nghttp2_strerror((int)used));
-    flush(link); /* acknowledgements, window updates, answers to pings */
+    flush(link); /* acknowledgments, window updates and ping replies */
 }
 
-const struct meta_protocol meta_protocol_grpc = {"etcd", open_grpc, close_grpc, request_grpc, take_grpc};
+const struct meta_protocol meta_protocol_grpc = {"etcd", open_grpc, close_grpc, request_grpc, feed_grpc};

@@ -1,6 +1,6 @@
 /*
- * Sockets and epoll: one send and one recv an event. Epoll is level-triggered, so that one recv an event is enough;
- * EPOLLOUT is asked for only while the kernel has no room.
+ * Socket I/O for metadata connections. Epoll is level-triggered, so one recv per event is enough. EPOLLOUT is enabled
+ * only while the socket buffer is full.
  */
 #include "tests/bench/load_meta/link.h"
 
@@ -54,18 +54,19 @@ void meta_link_close(struct meta_link *link) {
     kw_str_deinit(&link->out);
 }
 
-static void end(struct meta_link *link, const char *why) {
-    if (!link->owner->ended) {
-        load_die("%s:%u %s; %u answers were due", link->address->host, (unsigned)link->address->port, why, link->due);
+static void disconnect(struct meta_link *link, const char *why) {
+    if (!link->callbacks->on_close) {
+        load_die("%s:%u %s; %u replies were pending", link->address->host, (unsigned)link->address->port, why,
+                 link->pending);
     }
     link->dead = true;
     close(link->fd);
-    link->owner->ended(link);
+    link->callbacks->on_close(link);
 }
 
 void meta_link_request(struct meta_link *link, enum meta_request request, const struct kw_str *key,
                        const struct kw_str *value, uint64_t tag) {
-    link->due++;
+    link->pending++;
     link->protocol->request(link, request, key, value, tag);
 }
 
@@ -77,7 +78,7 @@ void meta_link_flush(struct meta_link *link) {
         if (sent < 0 && errno == EINTR) continue;
         full = sent < 0 && errno == EAGAIN;
         if (sent < 0 && !full) {
-            end(link, "takes nothing any more");
+            disconnect(link, "stopped accepting data");
             return;
         }
         if (!full) link->out_done += (size_t)sent;
@@ -95,13 +96,13 @@ static void read_some(struct meta_link *link) {
     static char buf[READ_BYTES];
     ssize_t got = recv(link->fd, buf, sizeof(buf), MSG_DONTWAIT);
     if (got > 0) {
-        link->protocol->take(link, buf, (size_t)got);
+        link->protocol->feed(link, buf, (size_t)got);
     } else if (got == 0 || (errno != EAGAIN && errno != EINTR)) {
-        end(link, "closed a connection");
+        disconnect(link, "closed a connection");
     }
 }
 
-bool meta_turn(int epoll, uint64_t timeout_ns) {
+bool meta_poll(int epoll, uint64_t timeout_ns) {
     struct epoll_event events[EVENTS_MAX];
     struct timespec wait = {.tv_sec = (time_t)(timeout_ns / LOAD_NS_PER_SECOND),
                             .tv_nsec = (long)(timeout_ns % LOAD_NS_PER_SECOND)};

@@ -1,7 +1,7 @@
 /*
- * A connection to one node of a metadata service, and the two ways to speak on it: RESP to keyway-meta, gRPC over
- * HTTP/2 to etcd. Requests go out in one write a turn; each answer brings back the tag of its request. Whoever owns the
- * link learns of its end by `ended`; without that function the end of a connection ends the process.
+ * A connection to one node of a metadata service, using RESP for keyway-meta or gRPC for etcd. Requests are batched
+ * into one write per loop iteration, and each reply carries the tag of its request. A lost connection calls `on_close`,
+ * or exits the process if that callback is NULL.
  */
 #ifndef KW_BENCH_META_LINK_H
 #define KW_BENCH_META_LINK_H
@@ -13,15 +13,15 @@
 #include "base/str.h"
 #include "cluster/topology/seeds.h"
 
-/* LEASE is what etcd's locks belong to; UNLOCK takes the text that LOCK was answered. */
+/* etcd attaches locks to a LEASE. UNLOCK takes the text of the reply to LOCK. */
 enum meta_request { META_PUT, META_GET, META_PING, META_LEASE, META_LOCK, META_UNLOCK };
 
 enum { META_LEASE_S = 600 }; /* longer than any run */
 
 struct meta_link;
 
-/* One answer; `text` is the value that was read, the lock that was taken, or what went wrong; borrowed for the call. */
-struct meta_answer {
+/* A reply. `text` is the value, the acquired lock, or the error message. It is valid only during the callback. */
+struct meta_link_reply {
     uint64_t tag;
     bool failed;
     bool missing; /* a read that found nothing */
@@ -29,52 +29,53 @@ struct meta_answer {
     size_t len;
 };
 
-struct meta_owner {
-    void (*answered)(struct meta_link *link, const struct meta_answer *answer);
-    void (*pushed)(struct meta_link *link, const char *bytes, size_t len); /* NULL: pushes are passed over */
-    void (*ended)(struct meta_link *link);                                 /* NULL: the process ends */
+struct meta_callbacks {
+    void (*on_reply)(struct meta_link *link, const struct meta_link_reply *reply);
+    void (*on_push)(struct meta_link *link, const char *bytes, size_t len); /* NULL ignores pushes */
+    void (*on_close)(struct meta_link *link);                               /* NULL exits the process */
 };
 
-/* How a protocol frames requests and answers. `open` makes `link->state`. */
+/* The encoder and decoder of a protocol. `open` allocates `link->state`. */
 struct meta_protocol {
     const char *name;
     void (*open)(struct meta_link *link);
     void (*close)(struct meta_link *link);
     void (*request)(struct meta_link *link, enum meta_request request, const struct kw_str *key,
                     const struct kw_str *value, uint64_t tag);
-    void (*take)(struct meta_link *link, const char *bytes, size_t len);
+    void (*feed)(struct meta_link *link, const char *bytes, size_t len);
 };
 
 extern const struct meta_protocol meta_protocol_resp, meta_protocol_grpc;
 
 struct meta_link {
     const struct meta_protocol *protocol;
-    const struct meta_owner *owner;
+    const struct meta_callbacks *callbacks;
     void *ctx;
-    void *state;        /* of the protocol; own */
-    const char *secret; /* keyway-meta's; borrowed; "": none */
-    const char *table;  /* of its records; borrowed */
+    void *state;        /* owned; protocol state */
+    const char *secret; /* borrowed; the keyway-meta secret, or "" for none */
+    const char *table;  /* borrowed; the keyway-meta table */
     const struct kw_seed *address;
-    uint64_t number; /* from 1: who it is as the owner of locks */
+    uint64_t number; /* identifies the lock owner; starts at 1 */
     int epoll, fd;
-    bool writing; /* EPOLLOUT is asked for */
+    bool writing; /* EPOLLOUT is enabled */
     bool dead;
     struct kw_str out;
     size_t out_done;
-    unsigned due; /* requests without an answer */
+    unsigned pending; /* requests that await a reply */
 };
 
-/* Connects, says what the protocol begins with, and joins `epoll` (events carry the link). */
+/* Connects, registers with `epoll` using `link` as the event data, and sends the protocol handshake. */
 void meta_link_open(struct meta_link *link, int epoll);
 void meta_link_close(struct meta_link *link);
 void meta_link_request(struct meta_link *link, enum meta_request request, const struct kw_str *key,
                        const struct kw_str *value, uint64_t tag);
-/* A RESP command that is no request of the load; it is answered like one. */
-void meta_link_command(struct meta_link *link, const char *const *words, const size_t *lens, size_t count,
-                       uint64_t tag);
+/* Queues an arbitrary RESP command. Its reply is delivered like that of any other request. */
+void meta_link_command(struct meta_link *link, const char *const *argv, const size_t *lens, size_t count, uint64_t tag);
 void meta_link_flush(struct meta_link *link);
 
-/* One turn: waits up to `timeout_ns`, reads and answers what came, writes what was queued. False: nothing came. */
-bool meta_turn(int epoll, uint64_t timeout_ns);
+/*
+ * Waits up to `timeout_ns` for events, dispatches replies, and flushes output. Returns false if there were no events.
+ */
+bool meta_poll(int epoll, uint64_t timeout_ns);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * bench_meta: a load on keyway-meta or, with the same loop and the same histogram, on etcd; one line of JSON says what
- * came of it. A run that is not whole prints nothing on standard output.
+ * bench_meta: generates load on keyway-meta or etcd, with the same event loop and histogram for both. It prints the
+ * results as one line of JSON. A failed run prints no report.
  */
 #include <errno.h>
 #include <stdarg.h>
@@ -25,12 +25,12 @@ void load_die(const char *fmt, ...) {
     exit(LOAD_EXIT_FAILED);
 }
 
-struct meta_link *meta_links_open(const struct meta_options *options, const struct meta_owner *owner, void *ctx,
+struct meta_link *meta_links_open(const struct meta_options *options, const struct meta_callbacks *callbacks, void *ctx,
                                   const struct kw_seed *targets, int target_count, uint64_t count, int epoll) {
     struct meta_link *links = kw_calloc(count, sizeof(*links));
     for (uint64_t i = 0; i < count; i++) {
         links[i] = (struct meta_link){.protocol = options->protocol,
-                                      .owner = owner,
+                                      .callbacks = callbacks,
                                       .ctx = ctx,
                                       .secret = options->secret,
                                       .table = options->table,
@@ -49,10 +49,11 @@ void meta_links_close(struct meta_link *links, uint64_t count) {
 void meta_latency_append(struct kw_str *line, const char *name, const struct load_histogram *latency) {
     static const struct {
         const char *name;
-        double part;
+        double quantile;
     } rows[] = {{"p50", 0.5}, {"p99", 0.99}, {"p999", 0.999}, {"max", 1}};
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        kw_str_printf(line, ",\"%s%s_us\":%.1f", name, rows[i].name, load_us(load_histogram_at(latency, rows[i].part)));
+        kw_str_printf(line, ",\"%s%s_us\":%.1f", name, rows[i].name,
+                      load_us(load_histogram_quantile(latency, rows[i].quantile)));
     }
 }
 

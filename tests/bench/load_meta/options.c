@@ -1,4 +1,4 @@
-/* Each option is a row: its kind says how its word is taken, its offset where it goes. */
+/* Table-driven option parsing. Each row gives an option's type and the offset of its field. */
 #include "tests/bench/load_meta/options.h"
 
 #include <errno.h>
@@ -25,8 +25,8 @@ enum option_kind {
 struct option {
     const char *name;
     enum option_kind kind;
-    size_t offset, count_offset; /* the latter of addresses */
-    const char *value;           /* as the usage shows it */
+    size_t offset, count_offset; /* count_offset is for OPTION_ADDRESSES */
+    const char *value;           /* the placeholder in the usage text */
     const char *help;
 };
 
@@ -59,14 +59,14 @@ static const struct {
     const char *name;
     enum meta_work work;
     enum meta_request request;
-} works[] = {{"put", META_WORK_LOAD, META_PUT},          {"get", META_WORK_LOAD, META_GET},
-             {"ping", META_WORK_LOAD, META_PING},        {"lock", META_WORK_LOCK, META_LOCK},
-             {"failover", META_WORK_FAILOVER, META_PUT}, {"lock-failover", META_WORK_FAILOVER, META_LOCK},
-             {"push", META_WORK_PUSH, META_PUT}};
+} workloads[] = {{"put", META_WORK_LOAD, META_PUT},          {"get", META_WORK_LOAD, META_GET},
+                 {"ping", META_WORK_LOAD, META_PING},        {"lock", META_WORK_LOCK, META_LOCK},
+                 {"failover", META_WORK_FAILOVER, META_PUT}, {"lock-failover", META_WORK_FAILOVER, META_LOCK},
+                 {"push", META_WORK_PUSH, META_PUT}};
 
-KW_NORETURN static void refuse(const char *fmt, ...) KW_PRINTF(1, 2);
+KW_NORETURN static void usage_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
-static void refuse(const char *fmt, ...) {
+static void usage_error(const char *fmt, ...) {
     char text[512];
     va_list args;
     va_start(args, fmt);
@@ -88,7 +88,7 @@ static uint64_t count_parse(const char *name, const char *text) {
     errno = 0;
     unsigned long long value = strtoull(text, &end, 10);
     if (errno != 0 || *text < '0' || *text > '9' || *end != '\0' || value < 1 || value > 1ULL << 32) {
-        refuse("%s takes a number from 1 to 2^32, not '%s'", name, text);
+        usage_error("%s takes a number from 1 to 2^32, not '%s'", name, text);
     }
     return value;
 }
@@ -96,7 +96,7 @@ static uint64_t count_parse(const char *name, const char *text) {
 static double real_parse(const char *name, const char *text) {
     char *end = NULL;
     double value = strtod(text, &end);
-    if (*end != '\0' || !isfinite(value) || value <= 0) refuse("%s takes a number above 0, not '%s'", name, text);
+    if (*end != '\0' || !isfinite(value) || value <= 0) usage_error("%s takes a number above 0, not '%s'", name, text);
     return value;
 }
 
@@ -105,7 +105,7 @@ static void addresses_parse(const struct option *option, const char *text, struc
     kw_free(*list);
     *list = NULL;
     *count = kw_seeds_parse(list, text, why, sizeof(why));
-    if (*count <= 0) refuse("%s: %s", option->name, why);
+    if (*count <= 0) usage_error("%s: %s", option->name, why);
 }
 
 static void protocol_parse(struct meta_options *options, const char *text) {
@@ -114,21 +114,21 @@ static void protocol_parse(struct meta_options *options, const char *text) {
     for (size_t i = 0; i < KW_ARRAY_LEN(known); i++) {
         if (strcmp(known[i]->name, text) == 0) options->protocol = known[i];
     }
-    if (!options->protocol) refuse("there is no protocol '%s'", text);
+    if (!options->protocol) usage_error("there is no protocol '%s'", text);
 }
 
 static void work_parse(struct meta_options *options, const char *text) {
     options->work = META_WORK_NONE;
-    for (size_t i = 0; i < KW_ARRAY_LEN(works); i++) {
-        if (strcmp(works[i].name, text) != 0) continue;
-        options->work = works[i].work;
-        options->request = works[i].request;
-        options->workload = works[i].name;
+    for (size_t i = 0; i < KW_ARRAY_LEN(workloads); i++) {
+        if (strcmp(workloads[i].name, text) != 0) continue;
+        options->work = workloads[i].work;
+        options->request = workloads[i].request;
+        options->workload = workloads[i].name;
     }
-    if (options->work == META_WORK_NONE) refuse("there is no workload '%s'", text);
+    if (options->work == META_WORK_NONE) usage_error("there is no workload '%s'", text);
 }
 
-static void take(struct meta_options *options, const struct option *option, const char *value) {
+static void option_apply(struct meta_options *options, const struct option *option, const char *value) {
     char *field = (char *)options + option->offset;
     char *count = (char *)options + option->count_offset;
     switch (option->kind) {
@@ -144,19 +144,19 @@ static void take(struct meta_options *options, const struct option *option, cons
     }
 }
 
-static void check(const struct meta_options *options) {
-    if (!options->protocol) refuse("--protocol is missing");
-    if (options->work == META_WORK_NONE) refuse("--workload is missing");
-    if (options->target_count == 0) refuse("--targets is missing");
+static void validate(const struct meta_options *options) {
+    if (!options->protocol) usage_error("--protocol is missing");
+    if (options->work == META_WORK_NONE) usage_error("--workload is missing");
+    if (options->target_count == 0) usage_error("--targets is missing");
     bool resp = options->protocol == &meta_protocol_resp;
     bool load = options->work == META_WORK_LOAD || options->work == META_WORK_LOCK;
-    if (load && (options->requests > 0) == (options->seconds > 0)) refuse("either --requests or --seconds");
+    if (load && (options->requests > 0) == (options->seconds > 0)) usage_error("either --requests or --seconds");
     if (!resp && (options->request == META_PING || options->work == META_WORK_PUSH)) {
-        refuse("etcd has no workload %s", options->workload);
+        usage_error("etcd has no workload %s", options->workload);
     }
-    if (options->work == META_WORK_FAILOVER && options->kill == 0) refuse("workload failover wants --kill");
+    if (options->work == META_WORK_FAILOVER && options->kill == 0) usage_error("workload failover wants --kill");
     if (options->work == META_WORK_PUSH && (options->leader_count != 1 || !options->text[0] || !options->text[1])) {
-        refuse("workload push wants --leader, --text-a and --text-b");
+        usage_error("workload push wants --leader, --text-a and --text-b");
     }
 }
 
@@ -164,7 +164,7 @@ static const struct option *option_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(table); i++) {
         if (strcmp(table[i].name, name) == 0) return &table[i];
     }
-    refuse("there is no option '%s'", name);
+    usage_error("there is no option '%s'", name);
 }
 
 void meta_options_parse(struct meta_options *options, int argc, char **argv) {
@@ -183,10 +183,10 @@ void meta_options_parse(struct meta_options *options, int argc, char **argv) {
         }
         const struct option *option = option_find(argv[i]);
         bool flag = option->kind == OPTION_FLAG;
-        if (!flag && i + 1 == argc) refuse("%s takes a value", option->name);
-        take(options, option, flag ? NULL : argv[++i]);
+        if (!flag && i + 1 == argc) usage_error("%s takes a value", option->name);
+        option_apply(options, option, flag ? NULL : argv[++i]);
     }
-    check(options);
+    validate(options);
 }
 
 void meta_options_deinit(struct meta_options *options) {

@@ -1,7 +1,7 @@
 /*
- * How long a change of the map takes to reach all who watch: ATTACH ... REPLACE at the leader with two texts in turns,
- * and the time until the last of the watchers was pushed a map at least as new as the one that the reply named. The
- * leader pushes in the turn that applied the change, so a push may come before the reply: then it took nothing from it.
+ * Measures how long a slot map change takes to reach all watchers. It sends ATTACH ... REPLACE to the leader,
+ * alternating between two maps, and waits until every watcher has at least the version in the reply. The leader pushes
+ * in the loop iteration that applies the change, so a push can precede the reply. Its latency from the reply is then 0.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -13,9 +13,9 @@
 #include "tests/bench/load_meta/work.h"
 
 #define PAUSE_NS 30000000ULL
-enum { PATIENCE_S = 30, SEEN_MAX = 16 };
+enum { TIMEOUT_S = 30, SEEN_MAX = 16 };
 
-/* What one watcher was pushed since the change was sent. */
+/* The pushes that one watcher has received since the change was sent. */
 struct watcher {
     struct {
         uint64_t version, at_ns;
@@ -41,20 +41,20 @@ static void on_push(struct meta_link *link, const char *bytes, size_t len) {
     watcher->seen[watcher->count++].at_ns = load_clock_ns();
 }
 
-static void on_answer(struct meta_link *link, const struct meta_answer *answer) {
+static void on_reply(struct meta_link *link, const struct meta_link_reply *reply) {
     struct push *push = link->ctx;
-    if (answer->failed) load_die("%.*s", (int)answer->len, answer->text);
+    if (reply->failed) load_die("%.*s", (int)reply->len, reply->text);
     if (link != push->leader) {
         push->ready++;
         return;
     }
     push->reply_ns = load_clock_ns();
-    push->version = strtoull(answer->text, NULL, 10);
+    push->version = strtoull(reply->text, NULL, 10);
 }
 
-static const struct meta_owner owner = {.answered = on_answer, .pushed = on_push};
+static const struct meta_callbacks callbacks = {.on_reply = on_reply, .on_push = on_push};
 
-/* When that watcher had the version; 0: not yet. */
+/* Returns the time at which the watcher received `version`, or 0 if it has not. */
 static uint64_t reached_at(const struct watcher *watcher, uint64_t version) {
     for (unsigned i = 0; i < watcher->count; i++) {
         if (watcher->seen[i].version >= version) return watcher->seen[i].at_ns;
@@ -62,7 +62,7 @@ static uint64_t reached_at(const struct watcher *watcher, uint64_t version) {
     return 0;
 }
 
-/* When the last one had it; 0: not yet. */
+/* Returns the time at which the last watcher received the new version, or 0 if any is still waiting. */
 static uint64_t all_reached_at(const struct push *push) {
     uint64_t last = 0;
     for (uint64_t i = 0; push->version > 0 && i < push->watcher_count; i++) {
@@ -84,33 +84,33 @@ static void file_read(struct kw_str *text, const char *path) {
 
 static void pause_for(int epoll, uint64_t ns) {
     uint64_t end = load_clock_ns() + ns;
-    for (uint64_t now = load_clock_ns(); now < end; now = load_clock_ns()) (void)meta_turn(epoll, end - now);
+    for (uint64_t now = load_clock_ns(); now < end; now = load_clock_ns()) (void)meta_poll(epoll, end - now);
 }
 
 static void change(struct push *push, const struct kw_str *text, int epoll) {
-    const char *words[] = {"KEYWAY", "ATTACH", text->data, "REPLACE"};
+    const char *argv[] = {"KEYWAY", "ATTACH", text->data, "REPLACE"};
     const size_t lens[] = {6, 6, text->len, 7};
     uint64_t last;
     for (uint64_t i = 0; i < push->watcher_count; i++) push->watchers[i].count = 0;
     push->version = 0;
     push->sent_ns = load_clock_ns();
-    meta_link_command(push->leader, words, lens, KW_ARRAY_LEN(words), 0);
+    meta_link_command(push->leader, argv, lens, KW_ARRAY_LEN(argv), 0);
     meta_link_flush(push->leader);
     while ((last = all_reached_at(push)) == 0) {
-        (void)meta_turn(epoll, LOAD_NS_PER_SECOND);
-        if (load_clock_ns() - push->sent_ns > PATIENCE_S * LOAD_NS_PER_SECOND) load_die("a watcher was left out");
+        (void)meta_poll(epoll, LOAD_NS_PER_SECOND);
+        if (load_clock_ns() - push->sent_ns > TIMEOUT_S * LOAD_NS_PER_SECOND) load_die("a watcher missed the change");
     }
     load_histogram_add(&push->from_sent, last - push->sent_ns);
     load_histogram_add(&push->from_reply, last > push->reply_ns ? last - push->reply_ns : 0);
 }
 
 static void watch_all(struct push *push, int epoll) {
-    const char *const words[] = {"KEYWAY", "WATCH"};
+    const char *const argv[] = {"KEYWAY", "WATCH"};
     for (uint64_t i = 0; i < push->watcher_count; i++) {
-        meta_link_command(&push->links[i], words, NULL, KW_ARRAY_LEN(words), 0);
+        meta_link_command(&push->links[i], argv, NULL, KW_ARRAY_LEN(argv), 0);
         meta_link_flush(&push->links[i]);
     }
-    while (push->ready < push->watcher_count) (void)meta_turn(epoll, LOAD_NS_PER_SECOND);
+    while (push->ready < push->watcher_count) (void)meta_poll(epoll, LOAD_NS_PER_SECOND);
 }
 
 static void print(const struct push *push, const struct meta_options *options) {
@@ -130,10 +130,10 @@ void meta_work_push(const struct meta_options *options, int epoll) {
     push->watcher_count = options->watchers;
     push->watchers = kw_calloc(options->watchers, sizeof(*push->watchers));
     push->links =
-        meta_links_open(options, &owner, push, options->targets, options->target_count, options->watchers, epoll);
-    push->leader = meta_links_open(options, &owner, push, options->leader, 1, 1, epoll);
+        meta_links_open(options, &callbacks, push, options->targets, options->target_count, options->watchers, epoll);
+    push->leader = meta_links_open(options, &callbacks, push, options->leader, 1, 1, epoll);
     watch_all(push, epoll);
-    /* One before, which may be the first map of all. */
+    /* Warm up with an unmeasured change, which may install the cluster's first map. */
     change(push, &texts[1], epoll);
     push->from_sent = push->from_reply = (struct load_histogram){0};
     for (uint64_t i = 0; i < options->changes; i++) {

@@ -1,7 +1,6 @@
 /*
- * keyway-meta's protocol. A connection begins with HELLO 3, so that pushes can be told from replies by their first
- * byte. Replies come in the order of the requests: their tags wait in a ring. A reply that is not whole waits in
- * `part`.
+ * The keyway-meta protocol. A connection starts with HELLO 3, so the first byte distinguishes pushes from replies.
+ * Replies arrive in request order, and a ring buffer holds their tags. An incomplete reply is buffered in `partial`.
  */
 #include <stdio.h>
 #include <string.h>
@@ -17,8 +16,8 @@ enum { RING_FIRST = 64 };
 
 struct resp {
     struct kw_reply_scan scan;
-    struct kw_str part;
-    uint64_t *tags; /* own; a ring */
+    struct kw_str partial;
+    uint64_t *tags; /* owned; a ring buffer */
     unsigned head, count, cap;
 };
 
@@ -38,7 +37,7 @@ static void tag_push(struct resp *resp, uint64_t tag) {
 static uint64_t tag_pop(struct meta_link *link) {
     struct resp *resp = link->state;
     if (resp->count == 0)
-        load_die("%s:%u sent what was not asked for", link->address->host, (unsigned)link->address->port);
+        load_die("%s:%u sent an unsolicited reply", link->address->host, (unsigned)link->address->port);
     uint64_t tag = resp->tags[resp->head];
     resp->head = (resp->head + 1) % resp->cap;
     resp->count--;
@@ -47,21 +46,21 @@ static uint64_t tag_pop(struct meta_link *link) {
 
 static void open_resp(struct meta_link *link) {
     link->state = kw_calloc(1, sizeof(struct resp));
-    const char *const words[] = {"HELLO", "3", "AUTH", "default", link->secret};
-    size_t count = link->secret[0] ? KW_ARRAY_LEN(words) : 2;
+    const char *const argv[] = {"HELLO", "3", "AUTH", "default", link->secret};
+    size_t count = link->secret[0] ? KW_ARRAY_LEN(argv) : 2;
     kw_str_resp_array(&link->out, count);
-    for (size_t i = 0; i < count; i++) kw_str_resp_text(&link->out, words[i]);
+    for (size_t i = 0; i < count; i++) kw_str_resp_text(&link->out, argv[i]);
     tag_push(link->state, TAG_HELLO);
 }
 
 static void close_resp(struct meta_link *link) {
     struct resp *resp = link->state;
-    kw_str_deinit(&resp->part);
+    kw_str_deinit(&resp->partial);
     kw_free(resp->tags);
     kw_free(resp);
 }
 
-/* An owner's lock needs no lease of its own: a PING stands for it. */
+/* Encodes LOCK ACQUIRE or LOCK RELEASE. These locks need no lease, so META_LEASE is sent as a PING. */
 static void lock_resp(struct meta_link *link, enum meta_request request, const struct kw_str *key) {
     struct kw_str *out = &link->out;
     char owner[32];
@@ -91,52 +90,52 @@ static void request_resp(struct meta_link *link, enum meta_request request, cons
     }
 }
 
-void meta_link_command(struct meta_link *link, const char *const *words, const size_t *lens, size_t count,
+void meta_link_command(struct meta_link *link, const char *const *argv, const size_t *lens, size_t count,
                        uint64_t tag) {
-    link->due++;
+    link->pending++;
     tag_push(link->state, tag);
     kw_str_resp_array(&link->out, count);
-    for (size_t i = 0; i < count; i++) kw_str_resp_bulk(&link->out, words[i], lens ? lens[i] : strlen(words[i]));
+    for (size_t i = 0; i < count; i++) kw_str_resp_bulk(&link->out, argv[i], lens ? lens[i] : strlen(argv[i]));
 }
 
-/* A whole reply or push. */
-static void whole(struct meta_link *link, const char *bytes, size_t len) {
+/* Dispatches a complete reply or push. */
+static void dispatch(struct meta_link *link, const char *bytes, size_t len) {
     if (bytes[0] == '>') {
-        if (link->owner->pushed) link->owner->pushed(link, bytes, len);
+        if (link->callbacks->on_push) link->callbacks->on_push(link, bytes, len);
         return;
     }
-    struct meta_answer answer = {
+    struct meta_link_reply reply = {
         .tag = tag_pop(link), .failed = bytes[0] == '-', .missing = bytes[0] == '_', .text = bytes + 1, .len = len - 3};
-    if (answer.tag == TAG_HELLO) {
-        if (answer.failed) load_die("%.*s", (int)answer.len, answer.text);
+    if (reply.tag == TAG_HELLO) {
+        if (reply.failed) load_die("%.*s", (int)reply.len, reply.text);
         return;
     }
-    link->due--;
-    link->owner->answered(link, &answer);
+    link->pending--;
+    link->callbacks->on_reply(link, &reply);
 }
 
-static void take_resp(struct meta_link *link, const char *bytes, size_t len) {
+static void feed_resp(struct meta_link *link, const char *bytes, size_t len) {
     struct resp *resp = link->state;
     while (len > 0 && !link->dead) {
         size_t used = 0;
         enum kw_reply_result result = kw_reply_scan(&resp->scan, bytes, len, &used);
         if (result == KW_REPLY_ERROR) {
-            load_die("%s:%u sent what is no RESP", link->address->host, (unsigned)link->address->port);
+            load_die("%s:%u sent invalid RESP", link->address->host, (unsigned)link->address->port);
         }
         if (result == KW_REPLY_MORE) {
-            kw_str_append(&resp->part, bytes, used);
+            kw_str_append(&resp->partial, bytes, used);
             return;
         }
-        if (resp->part.len > 0) {
-            kw_str_append(&resp->part, bytes, used);
-            whole(link, resp->part.data, resp->part.len);
-            kw_str_clear(&resp->part);
+        if (resp->partial.len > 0) {
+            kw_str_append(&resp->partial, bytes, used);
+            dispatch(link, resp->partial.data, resp->partial.len);
+            kw_str_clear(&resp->partial);
         } else {
-            whole(link, bytes, used);
+            dispatch(link, bytes, used);
         }
         bytes += used;
         len -= used;
     }
 }
 
-const struct meta_protocol meta_protocol_resp = {"keyway", open_resp, close_resp, request_resp, take_resp};
+const struct meta_protocol meta_protocol_resp = {"keyway", open_resp, close_resp, request_resp, feed_resp};
