@@ -1,7 +1,6 @@
 /*
- * keyway-cli: finds the subcommand in the table and runs it. What a command
- * prints for people goes to standard output, what went wrong to standard
- * error, and the exit code says which it was (report.h).
+ * The entry point of keyway-cli: handles the global options, help and completion, and dispatches to a command. Results
+ * go to standard output and errors to standard error. report.h lists the exit codes.
  */
 #include <stdio.h>
 #include <string.h>

@@ -1,8 +1,6 @@
 /*
- * `keyway-cli doctor`: one look at the whole, and what is wrong with it.
- *
- * Happy path: find the cluster, ask every node for INFO, let the checks judge (doctor_*.c), print. It only reads, and
- * takes a few seconds at most. What does not answer is a finding, not an error.
+ * `keyway-cli doctor`: diagnoses a cluster. It reads INFO from every node, runs the checks in this directory and prints
+ * the findings. It changes nothing and takes a few seconds at most. An unreachable node is a finding, not an error.
  */
 #include "cli/doctor/doctor.h"
 
@@ -22,7 +20,7 @@ const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node
     return kw_cli_reply_text(doctor->infos[node]);
 }
 
-static void proxies_look(struct kw_cli_doctor *doctor, const redisReply *proxies) {
+static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxies) {
     doctor->proxies = (unsigned)kw_cli_list_len(proxies);
     KW_CLI_FOREACH (proxy, proxies) {
         const char *version = kw_cli_map_text(proxy, "version");
@@ -31,16 +29,16 @@ static void proxies_look(struct kw_cli_doctor *doctor, const redisReply *proxies
     }
 }
 
-/* The metadata nodes and the proxies. */
-static void service_look(struct kw_cli_doctor *doctor) {
+/* Checks the metadata nodes and the proxies. */
+static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
     struct kw_str line = {0};
-    if (doctor->fleet->meta == NULL) {
-        kw_cli_doctor_unseen(doctor,
-                             "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
+    if (doctor->pool->meta == NULL) {
+        kw_cli_doctor_add_skipped(
+            doctor, "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
         return;
     }
-    kw_cli_status_read_service(&status, doctor->fleet->meta);
+    kw_cli_status_read_service(&status, doctor->pool->meta);
     for (const char *at = status.reasons.len > 0 ? status.reasons.data : ""; *at != '\0'; at += *at == '\n') {
         kw_str_clear(&line);
         kw_str_append(&line, at, strcspn(at, "\n"));
@@ -49,27 +47,27 @@ static void service_look(struct kw_cli_doctor *doctor) {
     }
     doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
     doctor->cross_slot_writes = kw_cli_map_int(status.status, "cross_slot_writes", 0) != 0;
-    proxies_look(doctor, status.proxies);
+    check_proxies(doctor, status.proxies);
     kw_str_deinit(&line);
     kw_cli_status_deinit(&status);
 }
 
-static void silent_look(struct kw_cli_doctor *doctor) {
-    for (unsigned i = 0; i < doctor->fleet->count; i++) {
-        const struct kw_cli_fleet_node *node = &doctor->fleet->nodes[i];
+static void check_reachability(struct kw_cli_doctor *doctor) {
+    for (unsigned i = 0; i < doctor->pool->count; i++) {
+        const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         const char *why = kw_cli_reply_error(doctor->infos[i], node->error);
         if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
-        kw_cli_doctor_add(doctor, KW_FAULT_NO_ANSWER, node->at->addr, why, NULL);
+        kw_cli_doctor_add(doctor, KW_FAULT_UNREACHABLE, node->topo->addr, why, NULL);
     }
 }
 
 /* Counts the slots that are unassigned, or whose primary is loading or does not respond. An error is a response. */
 static unsigned count_unavailable_slots(const struct kw_cli_doctor *doctor) {
-    unsigned count = KW_SLOT_COUNT - doctor->fleet->topology->owned_slots;
-    for (unsigned i = 0; i < doctor->fleet->count; i++) {
-        const struct kw_cli_fleet_node *node = &doctor->fleet->nodes[i];
+    unsigned count = KW_SLOT_COUNT - doctor->pool->topology->owned_slots;
+    for (unsigned i = 0; i < doctor->pool->count; i++) {
+        const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         bool responds = doctor->infos[i] != NULL || strstr(node->error, "WRONGPASS") || strstr(node->error, "NOAUTH");
-        if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1")) count += node->at->slot_count;
+        if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1")) count += node->topo->slot_count;
     }
     return count;
 }
@@ -77,7 +75,7 @@ static unsigned count_unavailable_slots(const struct kw_cli_doctor *doctor) {
 /* The metadata service's count is preferred, because this host may be the one that cannot reach a node. */
 static void check_availability(struct kw_cli_doctor *doctor) {
     char text[96];
-    if (doctor->fleet->meta == NULL) doctor->unavailable_slots = count_unavailable_slots(doctor);
+    if (doctor->pool->meta == NULL) doctor->unavailable_slots = count_unavailable_slots(doctor);
     if (doctor->unavailable_slots == 0) return;
     (void)snprintf(text, sizeof(text), "The cluster is DOWN: %u of %d slots are unavailable.",
                    doctor->unavailable_slots, KW_SLOT_COUNT);
@@ -86,23 +84,23 @@ static void check_availability(struct kw_cli_doctor *doctor) {
 
 static void check_module(struct kw_cli_doctor *doctor) {
     enum kw_cli_fault fault = doctor->cross_slot_writes ? KW_FAULT_MODULE_MISSING : KW_FAULT_MODULE_ADVISED;
-    for (unsigned i = 0; i < doctor->fleet->count; i++) {
+    for (unsigned i = 0; i < doctor->pool->count; i++) {
         const char *info = kw_cli_doctor_info(doctor, i);
         if (info[0] != '\0' && !kw_module_is_listed(info))
-            kw_cli_doctor_add(doctor, fault, doctor->fleet->nodes[i].at->addr, NULL, NULL);
+            kw_cli_doctor_add(doctor, fault, doctor->pool->nodes[i].topo->addr, NULL, NULL);
     }
 }
 
-static void look(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = doctor->fleet;
-    doctor->infos = kw_cli_fleet_ask(fleet, "INFO");
-    doctor->samples = kw_calloc(fleet->count + 1, sizeof(*doctor->samples));
-    silent_look(doctor);
-    service_look(doctor);
+static void run_checks(struct kw_cli_doctor *doctor) {
+    struct kw_cli_node_pool *pool = doctor->pool;
+    doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO");
+    doctor->samples = kw_calloc(pool->count + 1, sizeof(*doctor->samples));
+    check_reachability(doctor);
+    check_meta_service(doctor);
     check_availability(doctor);
-    kw_cli_doctor_look_at_keys(doctor);
-    kw_cli_doctor_look_at_nodes(doctor);
-    kw_cli_doctor_look_at_shards(doctor);
+    kw_cli_doctor_check_keys(doctor);
+    kw_cli_doctor_check_nodes(doctor);
+    kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_settings(doctor);
     kw_cli_doctor_check_resync_delay(doctor);
     kw_cli_doctor_check_scripts(doctor);
@@ -110,38 +108,38 @@ static void look(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_sort(doctor);
 }
 
-static void doctor_free(struct kw_cli_doctor *doctor) {
-    kw_cli_fleet_free(doctor->fleet, doctor->infos);
+static void doctor_deinit(struct kw_cli_doctor *doctor) {
+    kw_cli_node_pool_free_replies(doctor->pool, doctor->infos);
     for (size_t i = 0; i < doctor->count; i++) {
-        kw_free(doctor->list[i].subject);
-        kw_free(doctor->list[i].detail);
-        kw_free(doctor->list[i].command);
+        kw_free(doctor->findings[i].subject);
+        kw_free(doctor->findings[i].detail);
+        kw_free(doctor->findings[i].command);
     }
     kw_free(doctor->samples);
-    kw_free(doctor->list);
-    kw_str_deinit(&doctor->unseen);
+    kw_free(doctor->findings);
+    kw_str_deinit(&doctor->skipped);
 }
 
 static int run(struct kw_cli_context *cli) {
-    struct kw_cli_doctor doctor = {.fleet = &cli->fleet};
+    struct kw_cli_doctor doctor = {.pool = &cli->pool};
     struct kw_str out = {0};
-    look(&doctor);
+    run_checks(&doctor);
     if (cli->json)
         kw_cli_json_print(kw_cli_doctor_json(&doctor));
     else
         kw_cli_doctor_print(&doctor, kw_cli_screen_width(), &out);
     kw_cli_output(&out);
-    int code = kw_cli_doctor_grave(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
-    doctor_free(&doctor);
+    int code = kw_cli_doctor_count_problems(&doctor) > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    doctor_deinit(&doctor);
     return doctor.unavailable_slots > 0 ? KW_EXIT_DOWN : code;
 }
 
-static const struct kw_cli_option options[] = {KW_CLI_FLEET_OPTIONS, {0}};
+static const struct kw_cli_option options[] = {KW_CLI_NODE_POOL_OPTIONS, {0}};
 
 const struct kw_cli_command kw_cli_command_doctor = {
     .name = "doctor",
     .run = run,
     .options = options,
-    .needs = KW_CLI_FLEET,
-    KW_CLI_FLEET_ARGS,
+    .needs = KW_CLI_NODE_POOL,
+    KW_CLI_NODE_POOL_ARGS,
 };

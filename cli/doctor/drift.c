@@ -13,31 +13,31 @@
 enum { SAFE_SYNC_DELAY_S = 5 };
 
 static void check_setting(struct kw_cli_doctor *doctor, const char *name, const char *stored) {
-    struct kw_cli_fleet *fleet = doctor->fleet;
+    struct kw_cli_node_pool *pool = doctor->pool;
     struct kw_str detail = {0};
-    redisReply **replies = kw_cli_fleet_ask(fleet, "CONFIG GET %s", name);
-    for (unsigned i = 0; i < fleet->count; i++) {
+    redisReply **replies = kw_cli_node_pool_broadcast(pool, "CONFIG GET %s", name);
+    for (unsigned i = 0; i < pool->count; i++) {
         const redisReply *reply = replies[i];
         if (reply == NULL) continue;
         const char *actual = kw_cli_reply_text(kw_cli_list_at(reply, 1));
         if (kw_cli_list_len(reply) != 2) {
-            kw_cli_doctor_unseen(doctor, "'%s' on %s, because the node does not report it.", name,
-                                 fleet->nodes[i].at->addr);
+            kw_cli_doctor_add_skipped(doctor, "'%s' on %s, because the node does not report it.", name,
+                                      pool->nodes[i].topo->addr);
         } else if (!kw_node_config_matches(name, stored, actual)) {
             kw_str_clear(&detail);
             kw_str_printf(&detail, "%s is '%s' instead of '%s'", name, actual, stored);
             kw_cli_doctor_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail.data, "CONFIG SET %s '%s'", name, stored);
         }
     }
-    kw_cli_fleet_free(fleet, replies);
+    kw_cli_node_pool_free_replies(pool, replies);
     kw_str_deinit(&detail);
 }
 
 void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor) {
-    if (doctor->fleet->meta == NULL) return;
-    redisReply *stored = kw_cli_meta_ask(doctor->fleet->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
+    if (doctor->pool->meta == NULL) return;
+    redisReply *stored = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
     if (stored == NULL) {
-        kw_cli_doctor_unseen(doctor, "Stored Redis settings, because the metadata service did not return them.");
+        kw_cli_doctor_add_skipped(doctor, "Stored Redis settings, because the metadata service did not return them.");
         return;
     }
     for (size_t i = 0; i + 1 < kw_cli_list_len(stored); i += 2) {
@@ -51,7 +51,7 @@ static bool uses_durable(struct kw_cli_meta_link *meta) {
     for (unsigned level = 1; level <= KW_DURABLE_MAX && !found; level++) {
         char key[KW_DURABLE_KEY_SIZE];
         snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
-        redisReply *reply = kw_cli_meta_ask(meta, KW_CLI_META_ANY, "GET", "families", key, NULL);
+        redisReply *reply = kw_cli_meta_call(meta, KW_CLI_META_ANY, "GET", "families", key, NULL);
         if (reply == NULL) return false;
         found = reply->type == REDIS_REPLY_STRING;
         freeReplyObject(reply);
@@ -66,10 +66,10 @@ static bool ends_delay_early(const char *name, const char *value) {
 }
 
 void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = doctor->fleet;
-    if (fleet->meta == NULL || !uses_durable(fleet->meta)) return;
-    redisReply **replies = kw_cli_fleet_ask(fleet, "CONFIG GET repl-diskless-sync*");
-    for (unsigned i = 0; i < fleet->count; i++) {
+    struct kw_cli_node_pool *pool = doctor->pool;
+    if (pool->meta == NULL || !uses_durable(pool->meta)) return;
+    redisReply **replies = kw_cli_node_pool_broadcast(pool, "CONFIG GET repl-diskless-sync*");
+    for (unsigned i = 0; i < pool->count; i++) {
         const redisReply *reply = replies[i];
         bool early = false;
         for (size_t at = 0; at + 1 < kw_cli_list_len(reply); at += 2) {
@@ -82,29 +82,29 @@ void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
                 SAFE_SYNC_DELAY_S);
         }
     }
-    kw_cli_fleet_free(fleet, replies);
+    kw_cli_node_pool_free_replies(pool, replies);
 }
 
-static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_fleet_node *node, unsigned slot) {
+static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot) {
     struct kw_script_probe probe;
     kw_script_probe_init(&probe, slot);
     (void)redisAppendCommandArgv(node->link, KW_SCRIPT_PROBE_ARGS, probe.argv, NULL);
-    redisReply *reply = kw_cli_fleet_reply(node);
+    redisReply *reply = kw_cli_pool_node_reply(node);
     if (reply == NULL) return;
     if (reply->type == REDIS_REPLY_ERROR && !kw_script_probe_is_inconclusive(reply->str))
-        kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->at->addr, reply->str, "keyway-cli failover %s",
-                          node->at->addr);
+        kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->topo->addr, reply->str, "keyway-cli failover %s",
+                          node->topo->addr);
     freeReplyObject(reply);
 }
 
 void kw_cli_doctor_check_scripts(struct kw_cli_doctor *doctor) {
-    struct kw_cli_fleet *fleet = doctor->fleet;
-    bool *checked = kw_calloc(fleet->count + 1, sizeof(*checked));
+    struct kw_cli_node_pool *pool = doctor->pool;
+    bool *checked = kw_calloc(pool->count + 1, sizeof(*checked));
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = fleet->topology->owner[slot];
-        if (owner < 0 || checked[owner] || fleet->nodes[owner].link == NULL) continue;
+        int owner = pool->topology->owner[slot];
+        if (owner < 0 || checked[owner] || pool->nodes[owner].link == NULL) continue;
         checked[owner] = true;
-        check_scripts(doctor, &fleet->nodes[owner], slot);
+        check_scripts(doctor, &pool->nodes[owner], slot);
     }
     kw_free(checked);
 }

@@ -1,6 +1,6 @@
 /*
- * A sample of the keys of each shard: very large ones, and those that should have a TTL. Which keys are locks or
- * counters of limiters is guessed by the words in their names.
+ * Samples each shard for very large keys, and for locks and rate limit counters that have no TTL. Locks and counters
+ * are recognized by words in their names.
  */
 #include <string.h>
 #include <strings.h>
@@ -18,7 +18,7 @@ static const char *const limiter_words[] = {"limiter",   "ratelimit", "ratelimit
                                             "throttled", "attempts",  "quota",       "rl"};
 static const char *const lock_words[] = {"lock", "locks", "mutex", "lease", "redlock"};
 
-/* Whether one of the name's words, of letters, is in the list. */
+/* Returns true if any run of letters in `name` is in `list`, ignoring case. */
 static bool has_word(const redisReply *name, const char *const *list, size_t count) {
     static const char letters[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     for (const char *at = name->str; *at != '\0';) {
@@ -31,10 +31,10 @@ static bool has_word(const redisReply *name, const char *const *list, size_t cou
     return false;
 }
 
-/* The command is told for a key whose name a shell takes as it is. */
-static void missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const struct kw_cli_key *key,
-                        const char *shown) {
-    const struct kw_topo_node *at = doctor->fleet->nodes[key->node].at;
+/* Suggests a command only if the key name needs no shell escaping. */
+static void add_missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const struct kw_cli_key *key,
+                            const char *shown) {
+    const struct kw_topo_node *at = doctor->pool->nodes[key->node].topo;
     bool plain = strpbrk(shown, "'\\ ") == NULL && strlen(shown) == key->name->len;
     if (plain)
         kw_cli_doctor_add(doctor, fault, shown, NULL, "redis-cli -h %s -p %u EXPIRE '%s' 60", at->host, at->port,
@@ -43,39 +43,40 @@ static void missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, c
         kw_cli_doctor_add(doctor, fault, shown, NULL, NULL);
 }
 
-static void see(void *ctx, const struct kw_cli_key *key) {
+static void on_key(void *ctx, const struct kw_cli_key *key) {
     struct kw_cli_doctor *doctor = ctx;
     struct kw_cli_doctor_sample *sample = &doctor->samples[key->node];
-    const char *type = kw_cli_reply_text(key->answers[TYPE]);
-    long long bytes = kw_cli_reply_int(key->answers[SIZE], 0);
-    bool string = strcmp(type, "string") == 0, lasts = kw_cli_reply_int(key->answers[TTL], 0) == -1;
+    const char *type = kw_cli_reply_text(key->replies[TYPE]);
+    long long bytes = kw_cli_reply_int(key->replies[SIZE], 0);
+    bool string = strcmp(type, "string") == 0, persistent = kw_cli_reply_int(key->replies[TTL], 0) == -1;
     bool limiter = has_word(key->name, limiter_words, KW_ARRAY_LEN(limiter_words));
     bool lock = string && has_word(key->name, lock_words, KW_ARRAY_LEN(lock_words));
-    sample->work += strcmp(type, "list") == 0 || strcmp(type, "stream") == 0;
-    sample->expire += (limiter || lock) && !lasts;
-    if (bytes < LARGE_BYTES && !(lasts && (limiter || lock))) return;
+    sample->queues += strcmp(type, "list") == 0 || strcmp(type, "stream") == 0;
+    sample->expiring += (limiter || lock) && !persistent;
+    if (bytes < LARGE_BYTES && !(persistent && (limiter || lock))) return;
     struct kw_str shown = {0};
     char size[KW_CLI_AMOUNT_SIZE];
-    kw_cli_keys_show(&shown, key->name->str, key->name->len, SHOWN_BYTES);
+    kw_cli_keys_format(&shown, key->name->str, key->name->len, SHOWN_BYTES);
     if (bytes >= LARGE_BYTES)
         kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, shown.data, kw_cli_amount_bytes(size, (unsigned long long)bytes),
                           "keyway-cli bigkeys");
-    if (lasts && (limiter || lock)) missing_ttl(doctor, lock ? KW_FAULT_LOCK : KW_FAULT_LIMITER, key, shown.data);
+    if (persistent && (limiter || lock))
+        add_missing_ttl(doctor, lock ? KW_FAULT_LOCK : KW_FAULT_LIMITER, key, shown.data);
     kw_str_deinit(&shown);
 }
 
-void kw_cli_doctor_look_at_keys(struct kw_cli_doctor *doctor) {
-    struct kw_cli_keys_walk walk = {
-        .questions = {[TYPE] = "TYPE", [TTL] = "PTTL", [SIZE] = "MEMORY USAGE"},
-        .question_count = 3,
+void kw_cli_doctor_check_keys(struct kw_cli_doctor *doctor) {
+    struct kw_cli_key_scan scan = {
+        .queries = {[TYPE] = "TYPE", [TTL] = "PTTL", [SIZE] = "MEMORY USAGE"},
+        .query_count = 3,
         .share = SAMPLE_SHARE,
-        .most = SAMPLE_KEYS,
+        .max_keys = SAMPLE_KEYS,
         .limit_ms = SAMPLE_MS,
-        .see = see,
+        .on_key = on_key,
         .ctx = doctor,
     };
-    const struct kw_cli_fleet *fleet = doctor->fleet;
-    for (unsigned i = 0; i < fleet->shard_count; i++)
-        doctor->keys += kw_cli_info_keys(kw_cli_doctor_info(doctor, fleet->primaries[i]));
-    doctor->sampled = kw_cli_keys_go(doctor->fleet, fleet->primaries, fleet->shard_count, &walk);
+    const struct kw_cli_node_pool *pool = doctor->pool;
+    for (unsigned i = 0; i < pool->shard_count; i++)
+        doctor->keys += kw_cli_info_keys(kw_cli_doctor_info(doctor, pool->primaries[i]));
+    doctor->sampled = kw_cli_keys_scan(doctor->pool, pool->primaries, pool->shard_count, &scan);
 }

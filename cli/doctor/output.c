@@ -1,4 +1,4 @@
-/* The words for what `keyway-cli doctor` finds, and its output. A fault is one sentence, however many have it. */
+/* Stores, groups and prints the findings of `keyway-cli doctor`. All findings of one fault share a sentence. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,11 +11,11 @@
 #include "cli/lib/text.h"
 #include "cluster/topology/lock_module.h"
 
-enum { NAMED_MAX = 4 }; /* subjects that a sentence names; the others are counted */
+enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only counted */
 
-static const struct words {
+static const struct fault_texts {
     const char *code, *one, *several, *why;
-} words[KW_FAULTS] = {
+} fault_texts[KW_FAULTS] = {
     [KW_FAULT_DOWN] = {"down", "", "",
                        "Commands on keys in these slots fail. If a whole shard is down, restart its primary first, "
                        "because it has the most recent data."},
@@ -25,9 +25,9 @@ static const struct words {
     [KW_FAULT_NO_OWNER] = {"slots-without-owner", "is unassigned", "are unassigned",
                            "Commands on keys in unassigned slots fail with CLUSTERDOWN. With "
                            "'cluster-require-full-coverage yes', all other keys are unavailable too."},
-    [KW_FAULT_NO_ANSWER] = {"no-answer", "is unreachable", "are unreachable",
-                            "The shard has one less copy of its data, and is unavailable if no copy is left. Restart "
-                            "the node, or check the network and the password."},
+    [KW_FAULT_UNREACHABLE] = {"no-answer", "is unreachable", "are unreachable",
+                              "The shard has one less copy of its data, and is unavailable if no copy is left. Restart "
+                              "the node, or check the network and the password."},
     [KW_FAULT_NO_REPLICA] =
         {"no-replica", "has no replica", "have no replica",
          "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a replica."},
@@ -66,10 +66,10 @@ static const struct words {
                                "start a full synchronization too soon",
                                "If a primary restarts while the metadata service has no leader, its replicas can copy "
                                "its incomplete data and lose durable writes. Also change the configuration file."},
-    [KW_FAULT_COPYING] =
+    [KW_FAULT_FULL_SYNC] =
         {"replica-copying", "is still synchronizing with its primary", "are still synchronizing with their primaries",
          "A replica cannot be promoted until its full synchronization finishes. Wait for it to finish."},
-    [KW_FAULT_BEHIND] =
+    [KW_FAULT_REPLICA_LAG] =
         {"replica-behind", "has high replication lag", "have high replication lag",
          "Unreplicated writes would be lost if the primary failed. Check the replica's CPU, disk and network."},
     [KW_FAULT_OPEN_SLOT] =
@@ -79,7 +79,7 @@ static const struct words {
     [KW_FAULT_FULL] = {"memory-full", "is close to its memory limit", "are close to their memory limits",
                        "At 'maxmemory', a node rejects writes with OOM or evicts keys. Raise the limit, or add a shard "
                        "with `keyway-cli shard add`."},
-    [KW_FAULT_MACHINE_FULL] =
+    [KW_FAULT_HOST_FULL] =
         {"machine-full", "is almost out of memory", "are almost out of memory",
          "The kernel may OOM-kill Redis or start swapping. Add memory to the host, or move data to other hosts."},
     [KW_FAULT_EVICTS_WORK] = {"evicts-work", "may evict queues, locks or rate limit counters",
@@ -93,9 +93,9 @@ static const struct words {
                         "have clocks that differ from the other nodes",
                         "Keys may expire too early or too late after a failover or slot migration. Check NTP on the "
                         "host with `chronyc tracking`."},
-    [KW_FAULT_SAME_MACHINE] = {"same-machine", "is on the same host as all of its replicas",
-                               "are on the same hosts as all of their replicas",
-                               "If that host fails, the shard is unavailable. Add a replica on another host."},
+    [KW_FAULT_SAME_HOST] = {"same-machine", "is on the same host as all of its replicas",
+                            "are on the same hosts as all of their replicas",
+                            "If that host fails, the shard is unavailable. Add a replica on another host."},
     [KW_FAULT_EVICTS] = {"evicts", "may evict keys", "may evict keys",
                          "Eviction is fine for a cache, but it can also delete queues, locks and rate limit counters."},
     [KW_FAULT_NO_LIMIT] = {"no-maxmemory", "has no 'maxmemory' limit", "have no 'maxmemory' limit",
@@ -136,15 +136,15 @@ static const struct words {
                              "Transparent huge pages increase latency and memory use after each fork."},
 };
 
-/* ---- collecting */
+/* ---- Adding findings */
 
 static void add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
                 struct kw_str *command) {
-    if (doctor->count == doctor->room) {
-        doctor->room = doctor->room * 2 + 16;
-        doctor->list = kw_realloc(doctor->list, doctor->room * sizeof(*doctor->list));
+    if (doctor->count == doctor->capacity) {
+        doctor->capacity = doctor->capacity * 2 + 16;
+        doctor->findings = kw_realloc(doctor->findings, doctor->capacity * sizeof(*doctor->findings));
     }
-    doctor->list[doctor->count++] = (struct kw_cli_finding){
+    doctor->findings[doctor->count++] = (struct kw_cli_finding){
         .fault = fault,
         .subject = kw_strdup(subject),
         .detail = kw_strdup(detail != NULL ? detail : ""),
@@ -171,7 +171,7 @@ void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, co
 
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
                             const char *command, ...) {
-    const struct kw_topo_node *at = doctor->fleet->nodes[node].at;
+    const struct kw_topo_node *at = doctor->pool->nodes[node].topo;
     struct kw_str text = {0};
     va_list args;
     va_start(args, command);
@@ -181,15 +181,15 @@ void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
     add(doctor, fault, at->addr, detail, &text);
 }
 
-void kw_cli_doctor_unseen(struct kw_cli_doctor *doctor, const char *fmt, ...) {
+void kw_cli_doctor_add_skipped(struct kw_cli_doctor *doctor, const char *fmt, ...) {
     va_list args;
     va_start(args, fmt);
-    append_args(&doctor->unseen, fmt, args);
+    append_args(&doctor->skipped, fmt, args);
     va_end(args);
-    kw_str_append_text(&doctor->unseen, "\n");
+    kw_str_append_text(&doctor->skipped, "\n");
 }
 
-/* ---- going through the faults */
+/* ---- Grouping */
 
 static int by_subject(const void *a, const void *b) {
     const struct kw_cli_finding *one = a, *other = b;
@@ -197,7 +197,7 @@ static int by_subject(const void *a, const void *b) {
 }
 
 void kw_cli_doctor_sort(struct kw_cli_doctor *doctor) {
-    if (doctor->count > 0) qsort(doctor->list, doctor->count, sizeof(*doctor->list), by_subject);
+    if (doctor->count > 0) qsort(doctor->findings, doctor->count, sizeof(*doctor->findings), by_subject);
 }
 
 /* The findings that one sentence describes. */
@@ -206,14 +206,14 @@ struct group {
     const struct kw_cli_finding *first;
     size_t count;
     size_t end;         /* index in the doctor's list at which the search stopped */
-    struct kw_str text; /* own: the sentence */
+    struct kw_str text; /* owned; the sentence */
 };
 
-/* Texts of the metadata service are sentences of their own already, and stand alone. */
-static void group_make(struct group *group, const struct kw_cli_doctor *doctor) {
-    const struct words *text = &words[group->fault];
+/* A fault without text in the table has subjects that are complete sentences, so each forms its own group. */
+static void build_group(struct group *group, const struct kw_cli_doctor *doctor) {
+    const struct fault_texts *text = &fault_texts[group->fault];
     while (group->end < doctor->count) {
-        const struct kw_cli_finding *finding = &doctor->list[group->end++];
+        const struct kw_cli_finding *finding = &doctor->findings[group->end++];
         if (finding->fault != group->fault) continue;
         if (group->count == 0) group->first = finding;
         if (group->count++ >= NAMED_MAX) continue;
@@ -229,32 +229,32 @@ static void group_make(struct group *group, const struct kw_cli_doctor *doctor) 
 static bool next_group(const struct kw_cli_doctor *doctor, struct group *group) {
     kw_str_deinit(&group->text);
     for (group->count = 0; group->fault < KW_FAULTS; group->fault++, group->end = 0) {
-        group_make(group, doctor);
+        build_group(group, doctor);
         if (group->count > 0) return true;
     }
     return false;
 }
 
-static bool is_grave(enum kw_cli_fault fault) {
-    return fault < KW_FAULT_SAME_MACHINE;
+static bool is_problem(enum kw_cli_fault fault) {
+    return fault < KW_FAULT_SAME_HOST;
 }
 
-static unsigned count_groups(const struct kw_cli_doctor *doctor, bool grave) {
+static unsigned count_groups(const struct kw_cli_doctor *doctor, bool problems) {
     unsigned count = 0;
-    for (struct group group = {0}; next_group(doctor, &group);) count += is_grave(group.fault) == grave;
+    for (struct group group = {0}; next_group(doctor, &group);) count += is_problem(group.fault) == problems;
     return count;
 }
 
-unsigned kw_cli_doctor_grave(const struct kw_cli_doctor *doctor) {
+unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor) {
     return count_groups(doctor, true);
 }
 
-/* ---- for people */
+/* ---- Text output */
 
 static void fault_print(const struct group *group, unsigned width, struct kw_str *out) {
-    const char *why = words[group->fault].why, *command = group->first->command;
+    const char *why = fault_texts[group->fault].why, *command = group->first->command;
     kw_str_append_text(out, "\n");
-    kw_cli_paragraph_print(out, is_grave(group->fault) ? "  ! " : "  - ", group->text.data, group->text.len, width);
+    kw_cli_paragraph_print(out, is_problem(group->fault) ? "  ! " : "  - ", group->text.data, group->text.len, width);
     kw_cli_paragraph_print(out, "    ", why, strlen(why), width);
     if (command[0] == '\0') return;
     kw_str_printf(out, "      %s", command);
@@ -264,40 +264,40 @@ static void fault_print(const struct group *group, unsigned width, struct kw_str
 }
 
 void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, struct kw_str *out) {
-    unsigned grave = count_groups(doctor, true), advice = count_groups(doctor, false);
-    if (grave == 0) kw_str_append_text(out, "No problems found");
-    if (grave > 0) kw_str_printf(out, "%u problem%s found", grave, KW_CLI_PLURAL(grave));
+    unsigned problems = count_groups(doctor, true), advice = count_groups(doctor, false);
+    if (problems == 0) kw_str_append_text(out, "No problems found");
+    if (problems > 0) kw_str_printf(out, "%u problem%s found", problems, KW_CLI_PLURAL(problems));
     if (advice > 0) kw_str_printf(out, ", %u recommendation%s", advice, KW_CLI_PLURAL(advice));
-    kw_str_printf(out, ". Checked %u shard%s, %u node%s", doctor->fleet->shard_count,
-                  KW_CLI_PLURAL(doctor->fleet->shard_count), doctor->fleet->count, KW_CLI_PLURAL(doctor->fleet->count));
-    if (doctor->fleet->meta != NULL)
+    kw_str_printf(out, ". Checked %u shard%s, %u node%s", doctor->pool->shard_count,
+                  KW_CLI_PLURAL(doctor->pool->shard_count), doctor->pool->count, KW_CLI_PLURAL(doctor->pool->count));
+    if (doctor->pool->meta != NULL)
         kw_str_printf(out, ", %u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
     kw_str_printf(out, " and %llu of %llu key%s.\n", doctor->sampled, doctor->keys, KW_CLI_PLURAL(doctor->keys));
     for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, width, out);
-    if (doctor->unseen.len > 0) kw_str_append_text(out, "\nNot checked:\n");
-    kw_cli_paragraphs_print(out, "  ? ", &doctor->unseen, width);
+    if (doctor->skipped.len > 0) kw_str_append_text(out, "\nNot checked:\n");
+    kw_cli_paragraphs_print(out, "  ? ", &doctor->skipped, width);
 }
 
-/* ---- for programs */
+/* ---- JSON output */
 
 static json_t *fault_json(const struct kw_cli_doctor *doctor, const struct group *group) {
     json_t *where = json_array();
-    for (const struct kw_cli_finding *at = group->first; at < doctor->list + group->end; at++) {
+    for (const struct kw_cli_finding *at = group->first; at < doctor->findings + group->end; at++) {
         if (at->fault != group->fault) continue;
         json_array_append_new(where, json_pack("{so so so}", "subject", kw_json_text(at->subject), "detail",
                                                kw_json_text(at->detail), "command", kw_json_text(at->command)));
     }
-    return json_pack("{ss ss so ss so}", "code", words[group->fault].code, "level",
-                     is_grave(group->fault) ? "fault" : "advice", "text", kw_json_text(group->text.data), "why",
-                     words[group->fault].why, "where", where);
+    return json_pack("{ss ss so ss so}", "code", fault_texts[group->fault].code, "level",
+                     is_problem(group->fault) ? "fault" : "advice", "text", kw_json_text(group->text.data), "why",
+                     fault_texts[group->fault].why, "where", where);
 }
 
 json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor) {
     json_t *findings = json_array();
     for (struct group group = {0}; next_group(doctor, &group);)
         json_array_append_new(findings, fault_json(doctor, &group));
-    return json_pack("{si si si sI sI so si so}", "faults", kw_cli_doctor_grave(doctor), "shards",
-                     doctor->fleet->shard_count, "nodes", doctor->fleet->count, "keys", doctor->keys, "sampled",
+    return json_pack("{si si si sI sI so si so}", "faults", kw_cli_doctor_count_problems(doctor), "shards",
+                     doctor->pool->shard_count, "nodes", doctor->pool->count, "keys", doctor->keys, "sampled",
                      doctor->sampled, "findings", findings, "unavailable_slots", doctor->unavailable_slots,
-                     "not_looked_at", kw_cli_json_lines(&doctor->unseen));
+                     "not_looked_at", kw_cli_json_lines(&doctor->skipped));
 }

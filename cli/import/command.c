@@ -1,10 +1,8 @@
 /*
- * `keyway-cli import`: brings the keys of a live Redis, or of all primaries of a Redis Cluster, into a cluster, through
- * a proxy.
+ * `keyway-cli import`: copies a running Redis server, or all primaries of a Redis Cluster, through a proxy.
  *
- * Happy path: each source goes through its phases (import.c), a page of each in turn. With --switch: have writes wait
- * at the source, copy what is left, have the source refuse writes, and say where the clients have to go. Any end before
- * that is one to go on from (import/state.c).
+ * The sources advance through their phases (import.c) round-robin, one page at a time. --switch then cuts over
+ * (switch.c). An import that stops before the cutover can be resumed (state.c).
  */
 #include <stdio.h>
 #include <unistd.h>
@@ -22,30 +20,30 @@
 #include "cli/lib/screen.h"
 
 enum {
-    ANSWER_MS = 30000,
+    TIMEOUT_MS = 30000,
     IDLE_MS = 50,
     SAVE_MS = 1000,
-    TELL_MS = 200,
-    SAY_MS = 5000,
-    AGAIN_MS = 10000,
-    DOUBTS_MAX = 50,
+    TERMINAL_PROGRESS_MS = 200,
+    LOG_PROGRESS_MS = 5000,
+    SWITCH_RETRY_MS = 10000,
+    MISMATCH_ROUNDS_MAX = 50,
     REJECTED_SHOWN = 20,
     DEFAULT_SHARE = 30,
     DATABASES = 16
 };
 
-/* All sources together. */
+/* The imports of all sources. */
 struct imports {
-    const struct kw_import_options *options; /* ref */
-    struct kw_import_options *each;          /* own; of one source */
-    struct kw_import **all;                  /* own */
+    const struct kw_import_options *options; /* borrowed */
+    struct kw_import_options *each;          /* owned; one per source */
+    struct kw_import **all;                  /* owned */
     unsigned count;
-    enum kw_import_phase phase; /* of the slowest; since when, and how many keys it had seen then */
-    uint64_t phase_ms, told_ms;
+    enum kw_import_phase phase; /* of the slowest source; phase_ms and phase_seen record its start */
+    uint64_t phase_ms, reported_ms;
     unsigned long long phase_seen;
 };
 
-/* ---- telling */
+/* ---- Reporting */
 
 static const char *keys_noun(unsigned long long count) {
     return count == 1 ? "key" : "keys";
@@ -68,9 +66,9 @@ static void sum(const struct imports *imports, struct kw_import *out, size_t *ch
 }
 
 static void progress_print(struct imports *imports, bool terminal) {
-    static const char *const words[] = {[KW_IMPORT_COPY] = "Copying",
-                                        [KW_IMPORT_SWEEP] = "Checking for deleted keys",
-                                        [KW_IMPORT_COMPARE] = "Comparing"};
+    static const char *const labels[] = {[KW_IMPORT_COPY] = "Copying",
+                                         [KW_IMPORT_SWEEP] = "Checking for deleted keys",
+                                         [KW_IMPORT_COMPARE] = "Comparing"};
     struct kw_import all;
     size_t changed;
     sum(imports, &all, &changed);
@@ -84,7 +82,7 @@ static void progress_print(struct imports *imports, bool terminal) {
     if (all.phase == KW_IMPORT_FOLLOW)
         (void)printf("Replicating changes: %llu %s", all.keys, keys_noun(all.keys));
     else
-        (void)printf("%s: %llu of %llu %s", words[all.phase], all.seen, all.keys, keys_noun(all.keys));
+        (void)printf("%s: %llu of %llu %s", labels[all.phase], all.seen, all.keys, keys_noun(all.keys));
     (void)printf(", %zu changed and queued", changed);
     if (all.phase != KW_IMPORT_FOLLOW && took_ms >= SAVE_MS && seen > 0 && all.keys > all.seen)
         (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
@@ -96,28 +94,29 @@ static void progress_print(struct imports *imports, bool terminal) {
 static void progress(struct imports *imports) {
     bool terminal = isatty(STDOUT_FILENO) == 1;
     uint64_t now_ms = kw_clock_ms();
-    if (imports->options->json || now_ms - imports->told_ms < (terminal ? TELL_MS : SAY_MS)) return;
-    imports->told_ms = now_ms;
+    if (imports->options->json || now_ms - imports->reported_ms < (terminal ? TERMINAL_PROGRESS_MS : LOG_PROGRESS_MS))
+        return;
+    imports->reported_ms = now_ms;
     progress_print(imports, terminal);
 }
 
-/* What is wrong with one source. False: nothing is. */
-static bool complain(const struct kw_import *import, bool switched) {
+/* Reports the errors of one source. Returns true if it failed or has rejected keys. */
+static bool report_errors(const struct kw_import *import, bool switched) {
     char shown[KW_IMPORT_SHOWN];
-    if (import->trouble[0] != '\0') kw_report_error("%s", import->trouble);
+    if (import->error[0] != '\0') kw_report_error("%s", import->error);
     const struct kw_import_key *key = import->rejected.first;
     for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
-        kw_report_error("Cannot import key %s: %s", kw_import_key_show(key, shown), key->reason);
+        kw_report_error("Cannot import key %s: %s", kw_import_key_format(key, shown), key->reason);
     if (import->rejected.first != NULL)
         kw_report_error(
             "%zu %s of %s could not be imported. Change or delete each of them on the source, or use a server "
             "version that supports it. Then run the same command again.",
             import->rejected.table.count, keys_noun(import->rejected.table.count), import->options->source);
-    if (!switched && import->doubts > 0 && import->suspects.first != NULL)
+    if (!switched && import->failed_rechecks > 0 && import->suspects.first != NULL)
         kw_report_error("The source and the cluster still differ in %zu %s, including %s.",
                         import->suspects.table.count, keys_noun(import->suspects.table.count),
-                        kw_import_key_show(import->suspects.first, shown));
-    return import->trouble[0] != '\0' || import->rejected.first != NULL;
+                        kw_import_key_format(import->suspects.first, shown));
+    return import->error[0] != '\0' || import->rejected.first != NULL;
 }
 
 static unsigned long long count_rejected(const struct imports *imports) {
@@ -126,81 +125,83 @@ static unsigned long long count_rejected(const struct imports *imports) {
     return count;
 }
 
-static int tell(struct imports *imports, bool level, bool switched) {
+static int report_result(struct imports *imports, bool in_sync, bool switched) {
     const struct kw_import_options *options = imports->options;
     struct kw_import all;
     size_t changed;
-    bool stuck = false, wrong = false;
+    bool stuck = false, failed = false;
     if (!options->json && isatty(STDOUT_FILENO) == 1) (void)fputs("\r\033[K", stdout);
     for (unsigned i = 0; i < imports->count; i++) {
-        wrong = complain(imports->all[i], switched) || wrong;
-        stuck = stuck || imports->all[i]->trouble[0] != '\0';
+        failed = report_errors(imports->all[i], switched) || failed;
+        stuck = stuck || imports->all[i]->error[0] != '\0';
     }
     sum(imports, &all, &changed);
     if (options->json)
         kw_cli_json_print(json_pack("{sI sI sI sb sb}", "keys", all.keys, "copied", all.copied, "refused",
-                                    count_rejected(imports), "complete", level, "switched", switched));
+                                    count_rejected(imports), "complete", in_sync, "switched", switched));
     else if (switched)
         (void)printf("Imported %llu %s. Point your clients at a proxy, such as %s.\n", all.keys, keys_noun(all.keys),
                      options->proxy);
-    else if (!stuck && !wrong)
-        (void)puts(level ? "All keys have been copied. Run the same command again to copy later changes, or add "
-                           "--switch to cut over."
-                         : "The import is incomplete. Run the same command again to resume.");
-    for (unsigned i = 0; switched && !options->json && i < imports->count; i++) kw_import_switch_tell(imports->all[i]);
-    return level && !wrong && (switched || !options->finish) ? KW_EXIT_OK : KW_EXIT_FAILED;
+    else if (!stuck && !failed)
+        (void)puts(in_sync ? "All keys have been copied. Run the same command again to copy later changes, or add "
+                             "--switch to cut over."
+                           : "The import is incomplete. Run the same command again to resume.");
+    for (unsigned i = 0; switched && !options->json && i < imports->count; i++)
+        kw_import_switch_report(imports->all[i]);
+    return in_sync && !failed && (switched || !options->cut_over) ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-/* ---- the work */
+/* ---- Main loop */
 
 static bool is_stuck(const struct imports *imports) {
     for (unsigned i = 0; i < imports->count; i++) {
-        if (imports->all[i]->trouble[0] != '\0') return true;
+        if (imports->all[i]->error[0] != '\0') return true;
     }
     return false;
 }
 
 /*
- * A page of each source in turn, and then all are left to their clients, so that none is busy for more than its share.
- * Not while more keys change than are copied: that would never end. Whether all is there.
+ * Copies one page from each source, then sleeps to stay within --share. Does not sleep while changes are piling up,
+ * because the import would never finish. Returns true if every source is complete.
  */
-static bool round_go(struct imports *imports) {
+static bool run_round(struct imports *imports) {
     uint64_t begun_us = kw_clock_us(), longest_us = 0;
-    bool complete = true, idle = true, behind = false;
+    bool complete = true, idle = true, lagging = false;
     for (unsigned i = 0; i < imports->count && !is_stuck(imports); i++) {
         struct kw_import *import = imports->all[i];
         uint64_t at_us = kw_clock_us();
-        idle = kw_import_is_level(import) && idle;
+        idle = kw_import_is_in_sync(import) && idle;
         kw_import_step(import, IDLE_MS / imports->count);
         complete = kw_import_is_complete(import) && complete;
-        behind = behind || import->changed.table.count + import->round.table.count >= KW_IMPORT_PAGE;
+        lagging = lagging || import->changed.table.count + import->round.table.count >= KW_IMPORT_PAGE;
         if (kw_clock_us() - at_us > longest_us) longest_us = kw_clock_us() - at_us;
     }
     uint64_t took_us = kw_clock_us() - begun_us, due_us = longest_us * 100 / imports->options->share;
-    if (!idle && !behind && due_us > took_us) kw_process_pause_ms((unsigned)((due_us - took_us) / 1000));
+    if (!idle && !lagging && due_us > took_us) kw_process_pause_ms((unsigned)((due_us - took_us) / 1000));
     return complete && !is_stuck(imports);
 }
 
-/* Whether it is time to end writing at the source. A try that came to nothing is repeated after a while. */
+/* Returns true if it is time to cut over. A failed attempt is retried after SWITCH_RETRY_MS. */
 static bool may_switch(const struct imports *imports, uint64_t tried_ms) {
     for (unsigned i = 0; i < imports->count; i++) {
         if (imports->all[i]->changed.table.count > KW_IMPORT_PAGE) return false;
     }
-    return imports->options->finish && kw_clock_ms() - tried_ms >= AGAIN_MS;
+    return imports->options->cut_over && kw_clock_ms() - tried_ms >= SWITCH_RETRY_MS;
 }
 
-/* All sources or none: where one cannot end, those before it take writes again. */
+/* Cuts over all sources. If one fails, rolls back the earlier ones. */
 static bool switch_all(struct imports *imports) {
     unsigned done = 0;
     while (done < imports->count && kw_import_switch(imports->all[done])) done++;
     if (done == imports->count) return true;
-    while (done-- > 0) kw_import_switch_back(imports->all[done]);
+    while (done-- > 0) kw_import_switch_rollback(imports->all[done]);
     return false;
 }
 
-static bool has_doubts(const struct imports *imports) {
+static bool keeps_mismatching(const struct imports *imports) {
     bool many = false;
-    for (unsigned i = 0; i < imports->count; i++) many = many || imports->all[i]->doubts >= DOUBTS_MAX;
+    for (unsigned i = 0; i < imports->count; i++)
+        many = many || imports->all[i]->failed_rechecks >= MISMATCH_ROUNDS_MAX;
     return many;
 }
 
@@ -211,45 +212,45 @@ static void save(struct imports *imports) {
 static int run(struct imports *imports) {
     const struct kw_import_options *options = imports->options;
     uint64_t saved_ms = 0, tried_ms = 0;
-    bool level = false, switched = false;
-    kw_cli_screen_watch();
+    bool in_sync = false, switched = false;
+    kw_cli_screen_catch_signals();
     for (unsigned i = 0; i < imports->count; i++) {
-        if (!kw_import_begin(imports->all[i])) return tell(imports, false, false);
+        if (!kw_import_begin(imports->all[i])) return report_result(imports, false, false);
     }
-    while (!kw_cli_screen_ended() && !is_stuck(imports) && !switched) {
-        level = round_go(imports);
+    while (!kw_cli_screen_interrupted() && !is_stuck(imports) && !switched) {
+        in_sync = run_round(imports);
         progress(imports);
         if (kw_clock_ms() - saved_ms >= SAVE_MS) {
             save(imports);
             saved_ms = kw_clock_ms();
         }
-        if (level && count_rejected(imports) > 0) {
-            level = false;
+        if (in_sync && count_rejected(imports) > 0) {
+            in_sync = false;
             break;
         }
-        if (level && may_switch(imports, tried_ms)) {
+        if (in_sync && may_switch(imports, tried_ms)) {
             switched = switch_all(imports);
             tried_ms = kw_clock_ms();
         }
-        if (options->no_follow && !options->finish && (level || has_doubts(imports))) break;
+        if (options->no_follow && !options->cut_over && (in_sync || keeps_mismatching(imports))) break;
     }
     save(imports);
     for (unsigned i = 0; i < imports->count; i++) {
         if (switched) (void)unlink(imports->all[i]->state);
-        if (level) kw_import_keys_count(imports->all[i]);
+        if (in_sync) kw_import_keys_count(imports->all[i]);
     }
-    return tell(imports, level || switched, switched);
+    return report_result(imports, in_sync || switched, switched);
 }
 
-/* ---- the sources */
+/* ---- Sources */
 
-/* The addresses of the primaries that have slots. Own; NULL, and reported, when the node does not tell. */
+/* Returns the addresses of the primaries that own slots, which the caller frees, or NULL after reporting an error. */
 static char **primaries_find(const struct kw_import_options *options, unsigned *count) {
     struct kw_cli_redis_node node;
     unsigned self;
     char **found = NULL;
     *count = 0;
-    if (kw_cli_redis_node_open_at(&node, options->source, &options->login, ANSWER_MS) != 0) return NULL;
+    if (kw_cli_redis_node_open_at(&node, options->source, &options->login, TIMEOUT_MS) != 0) return NULL;
     struct kw_topology *topology =
         kw_cli_redis_node_check(&node) == 0 ? kw_cli_redis_node_topology(&node, &self, NULL) : NULL;
     if (topology != NULL) found = (char **)kw_calloc(topology->node_count + 1, sizeof(*found));
@@ -263,7 +264,7 @@ static char **primaries_find(const struct kw_import_options *options, unsigned *
     return found;
 }
 
-/* Goes on where all of them were, or begins with an empty database. */
+/* Resumes from the state files. If there are none, the destination database must be empty. */
 static int import_from(const struct kw_import_options *options, const char *const *sources, unsigned count) {
     struct imports imports = {.options = options,
                               .each = kw_calloc(count + 1, sizeof(*imports.each)),
@@ -294,7 +295,7 @@ static int import_cluster(const struct kw_import_options *options) {
     return code;
 }
 
-/* ---- the command line */
+/* ---- Command line */
 
 static struct kw_import_options request = {.proxy = "127.0.0.1:7379", .share = DEFAULT_SHARE, .into = UINT_MAX};
 
@@ -307,7 +308,7 @@ static const struct kw_cli_option options_table[] = {
     {"switch", NULL,
      "Once in sync, pause writes, copy the last changes and make the source read-only. This blocks writes to ALL "
      "databases on the source, not only the imported one.",
-     .flag = &request.finish},
+     .flag = &request.cut_over},
     {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &request.no_follow},
     {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", .number = &request.share,
      .min = 1, .max = 100},

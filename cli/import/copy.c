@@ -1,6 +1,6 @@
 /*
- * Copies keys, and compares them. Pages are divided so that no more than a few megabytes are under way, however large
- * the values are: the source says first how large they are.
+ * Copies and compares keys. Each page is split into batches by MEMORY USAGE, so that only a few megabytes are in flight
+ * unless a single value is larger.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,7 +17,7 @@
 
 enum { UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000 };
 
-/* ---- sets */
+/* ---- Key sets */
 
 struct kw_import_key *kw_import_key_new(const char *name, size_t len) {
     struct kw_import_key *key = kw_calloc(1, sizeof(*key) + len + 1);
@@ -75,20 +75,20 @@ void kw_import_set_clear(struct kw_import_set *set) {
     *set = (struct kw_import_set){0};
 }
 
-void kw_import_owe(struct kw_import *import, const struct kw_import_key *key) {
+void kw_import_requeue(struct kw_import *import, const struct kw_import_key *key) {
     kw_import_set_add(&import->changed, key->name, key->len);
-    import->owes = true;
+    import->has_requeued = true;
 }
 
-const char *kw_import_key_show(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]) {
+const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]) {
     struct kw_str text = {0};
-    kw_cli_keys_show(&text, key->name, key->len, KW_IMPORT_SHOWN / 5);
+    kw_cli_keys_format(&text, key->name, key->len, KW_IMPORT_SHOWN / 5);
     (void)snprintf(out, KW_IMPORT_SHOWN, "%s", text.len > 0 ? text.data : "''");
     kw_str_deinit(&text);
     return out;
 }
 
-/* ---- pipelines */
+/* ---- Pipelines */
 
 static void append(redisContext *link, const char *command, const struct kw_import_key *key) {
     (void)redisAppendCommand(link, command, key->name, key->len);
@@ -97,26 +97,26 @@ static void append(redisContext *link, const char *command, const struct kw_impo
 redisReply *kw_import_next_reply(struct kw_import *import, redisContext *link) {
     void *reply = NULL;
     if (link->err == 0 && redisGetReply(link, &reply) == REDIS_OK && reply != NULL) return reply;
-    if (import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble),
+    if (import->error[0] == '\0')
+        (void)snprintf(import->error, sizeof(import->error),
                        "Lost the connection to %s (%.128s). Run the same command again to resume.",
                        link == import->source ? import->options->source : import->options->proxy, link->errstr);
     return NULL;
 }
 
 /*
- * Whether the key is another primary's of the source cluster, because its slot has moved: that one's stream names it,
- * too. A primary that is none of the sources is `trouble`: with the same command it becomes one.
+ * Returns true if `reply` redirects to another primary of the source cluster, whose replication stream also reports the
+ * key. Sets `error` if that primary is not one of the sources. Running the command again adds it.
  */
-static bool is_elsewhere(struct kw_import *import, const redisReply *reply) {
+static bool is_redirected(struct kw_import *import, const redisReply *reply) {
     if (!kw_redis_is(reply, REDIS_REPLY_ERROR)) return false;
     if (strncmp(reply->str, "MOVED ", 6) != 0 && strncmp(reply->str, "ASK ", 4) != 0) return false;
     const char *address = strrchr(reply->str, ' ') + 1;
     for (unsigned i = 0; i < import->options->source_count; i++) {
         if (strcmp(import->options->sources[i], address) == 0) return true;
     }
-    if (import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble),
+    if (import->error[0] == '\0')
+        (void)snprintf(import->error, sizeof(import->error),
                        "The source cluster has changed: %.100s now serves slots that were on %.100s. Run the same "
                        "command again to resume.",
                        address, import->options->source);
@@ -128,10 +128,10 @@ static bool is_locked(const redisReply *reply) {
     return kw_redis_is(reply, REDIS_REPLY_ERROR) && kw_module_is_rejection(reply->str);
 }
 
-/* ---- copying */
+/* ---- Copying */
 
-/* A failover, a slot that moves or a script in the way: later it works. */
-static bool passes(const char *error) {
+/* Returns true for an error that a retry can fix, such as one caused by a failover, slot migration or slow script. */
+static bool is_transient(const char *error) {
     static const char *const list[] = {"CLUSTERDOWN", "TRYAGAIN",   "LOADING", "INDOUBT", "BUSY",
                                        "MASTERDOWN",  "NOREPLICAS", "TIMEOUT", "MOVED",   "ASK"};
     size_t len = strcspn(error, " ");
@@ -146,14 +146,14 @@ static bool has_code(const char *error, const char *code) {
 }
 
 void kw_import_record_result(struct kw_import *import, const struct kw_import_key *key, const char *error) {
-    if (error == NULL && import->trouble[0] == '\0') {
+    if (error == NULL && import->error[0] == '\0') {
         import->copied++;
         set_remove(&import->rejected, key);
-    } else if (error == NULL || passes(error) || has_code(error, "NOGROUP")) {
-        kw_import_owe(import, key);
+    } else if (error == NULL || is_transient(error) || has_code(error, "NOGROUP")) {
+        kw_import_requeue(import, key);
     } else if (has_code(error, "OOM") || has_code(error, "NO")) {
-        kw_import_owe(import, key);
-        (void)snprintf(import->trouble, sizeof(import->trouble),
+        kw_import_requeue(import, key);
+        (void)snprintf(import->error, sizeof(import->error),
                        "The import stopped because the cluster is rejecting writes: %.200s", error);
     } else if (!kw_import_set_has(&import->rejected, key)) {
         kw_import_set_add(&import->rejected, key->name, key->len);
@@ -164,35 +164,34 @@ void kw_import_record_result(struct kw_import *import, const struct kw_import_ke
 void kw_import_record_read_error(struct kw_import *import, const struct kw_import_key *key, const redisReply *error) {
     const char *text = kw_redis_is(error, REDIS_REPLY_ERROR) ? error->str : "unexpected reply";
     bool changed = has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key");
-    if (is_elsewhere(import, error)) return;
+    if (is_redirected(import, error)) return;
     if (changed) { /* The replication stream reports the change too, so the saved position can advance. */
         kw_import_set_add(&import->changed, key->name, key->len);
         return;
     }
-    kw_import_owe(import, key);
-    if (!is_locked(error) && import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot read keys from %s: %.150s",
+    kw_import_requeue(import, key);
+    if (!is_locked(error) && import->error[0] == '\0')
+        (void)snprintf(import->error, sizeof(import->error), "Cannot read keys from %s: %.150s",
                        import->options->source, text);
 }
 
-/* RESTORE with the time at which the key expires; a source before Redis 7 only tells how long it still has. */
+/* Queues RESTORE with an absolute expiry time, or with a relative TTL if the source is older than Redis 7. */
 static void restore_append(const struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
                            long long ttl_ms) {
     char ttl[24];
     (void)snprintf(ttl, sizeof(ttl), "%lld", ttl_ms > 0 ? ttl_ms : 0);
-    const char *words[] = {"RESTORE", key->name, ttl, value->str, "REPLACE", "ABSTTL"};
+    const char *argv[] = {"RESTORE", key->name, ttl, value->str, "REPLACE", "ABSTTL"};
     const size_t lens[] = {7, key->len, strlen(ttl), value->len, 7, 6};
-    (void)redisAppendCommandArgv(import->proxy, import->expires_at && ttl_ms > 0 ? 6 : 5, words, lens);
+    (void)redisAppendCommandArgv(import->proxy, import->expires_at && ttl_ms > 0 ? 6 : 5, argv, lens);
 }
 
-/* What the source has under the key goes to the cluster, or the key is removed there. An error says nothing of the key:
- * it stays as it is. */
-static void value_take(struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
-                       const redisReply *ttl) {
-    bool told = kw_redis_is(ttl, REDIS_REPLY_INTEGER) &&
-                (kw_redis_is(value, REDIS_REPLY_STRING) || kw_redis_is(value, REDIS_REPLY_NIL));
-    if (!told) kw_import_record_read_error(import, key, kw_redis_is(value, REDIS_REPLY_ERROR) ? value : ttl);
-    if (!told)
+/* Queues one command that restores or deletes the key. After a read error, queues PING and leaves the key unchanged. */
+static void queue_write(struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
+                        const redisReply *ttl) {
+    bool valid = kw_redis_is(ttl, REDIS_REPLY_INTEGER) &&
+                 (kw_redis_is(value, REDIS_REPLY_STRING) || kw_redis_is(value, REDIS_REPLY_NIL));
+    if (!valid) kw_import_record_read_error(import, key, kw_redis_is(value, REDIS_REPLY_ERROR) ? value : ttl);
+    if (!valid)
         (void)redisAppendCommand(import->proxy, "PING");
     else if (value->type == REDIS_REPLY_STRING && ttl->integer != KW_IMPORT_MISSING)
         restore_append(import, key, value, ttl->integer);
@@ -211,7 +210,7 @@ static unsigned restore_batch(struct kw_import *import, struct kw_import_key *co
     for (unsigned i = 0; i < count; i++) {
         redisReply *value = kw_import_next_reply(import, import->source);
         redisReply *ttl = kw_import_next_reply(import, import->source);
-        value_take(import, keys[i], value, ttl);
+        queue_write(import, keys[i], value, ttl);
         freeReplyObject(value);
         freeReplyObject(ttl);
     }
@@ -231,11 +230,12 @@ static unsigned restore_batch(struct kw_import *import, struct kw_import_key *co
 
 /* A partial or outdated copy of a rejected key could pass the comparison after a restart, so it is removed. */
 static void remove_rejected(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
-    for (unsigned i = 0; i < count && import->trouble[0] == '\0'; i++) {
+    for (unsigned i = 0; i < count && import->error[0] == '\0'; i++) {
         if (!kw_import_set_has(&import->rejected, keys[i])) continue;
         append(import->proxy, "UNLINK %b", keys[i]);
         redisReply *reply = kw_import_next_reply(import, import->proxy);
-        if (reply == NULL || (reply->type == REDIS_REPLY_ERROR && passes(reply->str))) kw_import_owe(import, keys[i]);
+        if (reply == NULL || (reply->type == REDIS_REPLY_ERROR && is_transient(reply->str)))
+            kw_import_requeue(import, keys[i]);
         freeReplyObject(reply);
     }
 }
@@ -259,15 +259,15 @@ bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
         sizes[i] = kw_cli_reply_int(reply, kw_redis_is(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
         freeReplyObject(reply);
     }
-    for (unsigned from = 0, to; from < count && import->trouble[0] == '\0'; from = to) {
+    for (unsigned from = 0, to; from < count && import->error[0] == '\0'; from = to) {
         long long bytes = sizes[from];
         for (to = from + 1; to < count && bytes + sizes[to] <= KW_IMPORT_BATCH_BYTES; to++) bytes += sizes[to];
         batch_copy(import, keys + from, to - from, bytes);
     }
-    return import->trouble[0] == '\0';
+    return import->error[0] == '\0';
 }
 
-/* ---- comparing */
+/* ---- Comparing */
 
 static const struct type_row {
     const char *type, *length;
@@ -276,7 +276,7 @@ static const struct type_row {
     {"set", "SCARD %b"},     {"zset", "ZCARD %b"}, {"stream", "XINFO GROUPS %b"},
 };
 
-static const char *length_of(const redisReply *type) {
+static const char *length_command(const redisReply *type) {
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
         if (strcmp(kw_cli_reply_text(type), types[i].type) == 0) return types[i].length;
     }
@@ -297,14 +297,15 @@ static bool equal(const redisReply *a, const redisReply *b) {
  * Compares two replies. For XINFO STREAM and XINFO GROUPS, ignores the fields that the source lacks, and those that
  * depend on the server version, such as the lag and the size of the radix tree.
  */
-static bool fact_equal(const redisReply *source, const redisReply *copy) {
+static bool property_equal(const redisReply *source, const redisReply *copy) {
     static const char *const fields[] = {
         "length",    "last-generated-id", "max-deleted-entry-id", "entries-added", "name",
         "consumers", "pending",           "last-delivered-id",    "entries-read"};
     if (!kw_redis_is(source, REDIS_REPLY_ARRAY) || !kw_redis_is(copy, REDIS_REPLY_ARRAY)) return equal(source, copy);
     if (source->elements == 0 || kw_redis_is(source->element[0], REDIS_REPLY_ARRAY)) {
         bool same = source->elements == copy->elements;
-        for (size_t i = 0; same && i < source->elements; i++) same = fact_equal(source->element[i], copy->element[i]);
+        for (size_t i = 0; same && i < source->elements; i++)
+            same = property_equal(source->element[i], copy->element[i]);
         return same;
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
@@ -314,27 +315,27 @@ static bool fact_equal(const redisReply *source, const redisReply *copy) {
     return true;
 }
 
-/* A source before Redis 7 is asked for the rest, which is shorter when the second one is asked. */
+/* Allows some slack before Redis 7, where the two relative TTLs are read at different times. */
 static bool ttl_equal(const struct kw_import *import, const redisReply *a, const redisReply *b) {
     long long one = kw_cli_reply_int(a, 0), other = kw_cli_reply_int(b, 0);
     return one == other || (!import->expires_at && one > 0 && other > 0 && llabs(one - other) < TTL_SLACK_MS);
 }
 
-static void facts_ask(const struct kw_import *import, redisContext *link, const struct kw_import_key *key,
-                      const redisReply *type) {
+static void request_properties(const struct kw_import *import, redisContext *link, const struct kw_import_key *key,
+                               const redisReply *type) {
     append(link, "TYPE %b", key);
     append(link, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", key);
-    append(link, length_of(type), key);
+    append(link, length_command(type), key);
     append(link, strcmp(kw_cli_reply_text(type), "stream") == 0 ? "XINFO STREAM %b" : "EXISTS %b", key);
 }
 
-static bool facts_equal(struct kw_import *import) {
+static bool properties_equal(struct kw_import *import) {
     bool same = true;
     for (unsigned i = 0; i < 4; i++) {
         redisReply *one = kw_import_next_reply(import, import->source),
                    *other = kw_import_next_reply(import, import->proxy);
-        bool equals = i == 1 ? ttl_equal(import, one, other) : fact_equal(one, other);
-        same = (equals || is_elsewhere(import, one)) && same;
+        bool equals = i == 1 ? ttl_equal(import, one, other) : property_equal(one, other);
+        same = (equals || is_redirected(import, one)) && same;
         freeReplyObject(one);
         freeReplyObject(other);
     }
@@ -346,18 +347,18 @@ void kw_import_compare(struct kw_import *import, struct kw_import_key *const *ke
     redisReply *type[KW_IMPORT_PAGE];
     for (unsigned i = 0; i < count; i++) type[i] = kw_import_next_reply(import, import->source);
     for (unsigned i = 0; i < count; i++) {
-        facts_ask(import, import->source, keys[i], type[i]);
-        facts_ask(import, import->proxy, keys[i], type[i]);
+        request_properties(import, import->source, keys[i], type[i]);
+        request_properties(import, import->proxy, keys[i], type[i]);
         freeReplyObject(type[i]);
     }
-    for (unsigned i = 0; i < count; i++) same[i] = facts_equal(import);
+    for (unsigned i = 0; i < count; i++) same[i] = properties_equal(import);
 }
 
 void kw_import_sweep(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     for (unsigned i = 0; i < count; i++) append(import->source, "EXISTS %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_next_reply(import, import->source);
-        if (kw_cli_reply_int(reply, 1) == 0 || is_locked(reply)) kw_import_owe(import, keys[i]);
+        if (kw_cli_reply_int(reply, 1) == 0 || is_locked(reply)) kw_import_requeue(import, keys[i]);
         freeReplyObject(reply);
     }
 }

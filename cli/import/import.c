@@ -1,6 +1,6 @@
 /*
- * One source of an import. Happy path: go over all keys of the source and copy them; meanwhile and from then on copy
- * again what changes; compare both sides. import/command.c does that with all sources.
+ * Runs the phases for one source: copy every key, remove deleted keys, then compare both sides. Changed keys are copied
+ * again throughout. command.c drives all sources.
  */
 #include "cli/import/import.h"
 
@@ -16,9 +16,9 @@
 #include "cluster/catalog/command.h"
 #include "cluster/topology/lock_module.h"
 
-enum { ANSWER_MS = 30000 };
+enum { TIMEOUT_MS = 30000 };
 
-/* ---- both ends */
+/* ---- Connections */
 
 /* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
 static void learn_commands(struct kw_import *import) {
@@ -37,10 +37,10 @@ static bool source_open(struct kw_import *import) {
     struct kw_cli_redis_node node;
     enum kw_cli_redis_kind kind;
     char run_id[KW_IMPORT_REPLID + 1] = "";
-    if (kw_cli_redis_node_open_at(&node, options->source, &options->login, ANSWER_MS) != 0) return false;
+    if (kw_cli_redis_node_open_at(&node, options->source, &options->login, TIMEOUT_MS) != 0) return false;
     import->source = node.link;
     if (kw_cli_redis_node_kind(&node, &kind) != 0) return false;
-    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_is_keyway(&node), false;
+    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(&node), false;
     if (kind == KW_CLI_REDIS_CLUSTERED && options->source_count == 0) {
         kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
                         "`keyway-cli attach %s` to use it without copying.",
@@ -51,7 +51,7 @@ static bool source_open(struct kw_import *import) {
     kw_cli_info_text(kw_cli_reply_text(info), "run_id", run_id, sizeof(run_id));
     import->expires_at = kw_cli_info_number(kw_cli_reply_text(info), "redis_version") >= 7;
     freeReplyObject(info);
-    if (strcmp(run_id, import->run_id) != 0) import->again = true;
+    if (strcmp(run_id, import->run_id) != 0) import->needs_rescan = true;
     memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
     char error[128];
@@ -66,7 +66,7 @@ static bool proxy_open(struct kw_import *import, bool fresh) {
     struct kw_seed *at = NULL;
     int count = kw_seeds_parse(&at, options->proxy, error, sizeof(error));
     if (count == 1)
-        import->proxy = kw_cli_link_open_proxy_at(at->host, at->port, NULL, ANSWER_MS, error, sizeof(error));
+        import->proxy = kw_cli_link_open_proxy_at(at->host, at->port, NULL, TIMEOUT_MS, error, sizeof(error));
     if (count > 0) kw_free(at);
     bool good =
         import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %u", options->into);
@@ -91,18 +91,18 @@ void kw_import_keys_count(struct kw_import *import) {
     import->keys = (unsigned long long)kw_cli_link_number(import->source, "DBSIZE", 0);
 }
 
-/* ---- phases */
+/* ---- Phases */
 
 static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
     import->phase = phase;
     import->seen = 0;
-    import->has_goal = false;
-    import->looks = import->doubts = 0;
+    import->has_target_offset = false;
+    import->rechecks = import->failed_rechecks = 0;
     (void)snprintf(import->cursor, sizeof(import->cursor), "0");
     kw_import_keys_count(import);
 }
 
-static void page_take(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+static void process_page(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     bool same[KW_IMPORT_PAGE];
     switch (import->phase) {
     case KW_IMPORT_COPY: (void)kw_import_copy(import, keys, count); break;
@@ -111,7 +111,7 @@ static void page_take(struct kw_import *import, struct kw_import_key *const *key
         kw_import_compare(import, keys, count, same);
         for (unsigned i = 0; i < count; i++) {
             if (same[i]) continue;
-            kw_import_owe(import, keys[i]);
+            kw_import_requeue(import, keys[i]);
             kw_import_set_add(&import->suspects, keys[i]->name, keys[i]->len);
         }
         break;
@@ -120,17 +120,17 @@ static void page_take(struct kw_import *import, struct kw_import_key *const *key
     import->seen += count;
 }
 
-/* The cursor moves on only when the whole page is done. */
-static void phase_go(struct kw_import *import) {
+/* Scans one page. The cursor advances only if the entire page succeeds. */
+static void scan_page(struct kw_import *import) {
     redisContext *link = import->phase == KW_IMPORT_SWEEP ? import->proxy : import->source;
     redisReply *reply = kw_cli_link_command(link, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE);
     const redisReply *names = kw_cli_list_at(reply, 1);
     if (names == NULL)
-        (void)snprintf(import->trouble, sizeof(import->trouble), "Cannot scan the keys on %.100s: %.200s",
+        (void)snprintf(import->error, sizeof(import->error), "Cannot scan the keys on %.100s: %.200s",
                        link == import->proxy ? import->options->proxy : import->options->source,
                        kw_cli_reply_error(reply, "no response"));
     size_t total = kw_cli_list_len(names);
-    for (size_t at = 0; at < total && import->trouble[0] == '\0';) {
+    for (size_t at = 0; at < total && import->error[0] == '\0';) {
         struct kw_import_key *page[KW_IMPORT_PAGE];
         unsigned count = 0;
         for (; at < total && count < KW_IMPORT_PAGE; at++) {
@@ -138,25 +138,25 @@ static void phase_go(struct kw_import *import) {
             if (name != NULL && name->type == REDIS_REPLY_STRING && !kw_module_is_record(name->str, name->len))
                 page[count++] = kw_import_key_new(name->str, name->len);
         }
-        page_take(import, page, count);
+        process_page(import, page, count);
         for (unsigned i = 0; i < count; i++) kw_free(page[i]);
     }
-    if (import->trouble[0] == '\0') {
+    if (import->error[0] == '\0') {
         (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
         if (strcmp(import->cursor, "0") == 0) phase_begin(import, import->phase + 1);
     }
     freeReplyObject(reply);
 }
 
-/* ---- changes */
+/* ---- Changes */
 
 void kw_import_changes_copy(struct kw_import *import) {
     struct kw_import_key *page[KW_IMPORT_PAGE];
     if (import->round.first == NULL) {
         struct kw_import_set empty = import->round;
-        import->owes_round = import->owes;
-        import->owes = false;
-        if (!import->owes_round) import->safe_offset = import->round_offset;
+        import->round_has_requeued = import->has_requeued;
+        import->has_requeued = false;
+        if (!import->round_has_requeued) import->safe_offset = import->round_offset;
         import->round_offset = import->offset;
         import->round = import->changed;
         import->changed = empty;
@@ -166,12 +166,12 @@ void kw_import_changes_copy(struct kw_import *import) {
     for (unsigned i = 0; i < count; i++) kw_free(page[i]);
 }
 
-bool kw_import_is_level(const struct kw_import *import) {
+bool kw_import_is_in_sync(const struct kw_import *import) {
     return import->feed != NULL && import->phase == KW_IMPORT_FOLLOW && import->round.first == NULL &&
            import->changed.first == NULL;
 }
 
-unsigned kw_import_suspects_look(struct kw_import *import) {
+unsigned kw_import_recheck_suspects(struct kw_import *import) {
     struct kw_import_key *page[KW_IMPORT_PAGE];
     bool same[KW_IMPORT_PAGE];
     unsigned different = 0, count = kw_import_set_take(&import->suspects, page);
@@ -180,49 +180,51 @@ unsigned kw_import_suspects_look(struct kw_import *import) {
     for (unsigned i = 0; i < count; i++) {
         if (!same[i] && !kw_import_set_has(&import->rejected, page[i])) {
             different += !kw_import_set_has(&import->changed, page[i]);
-            kw_import_owe(import, page[i]);
+            kw_import_requeue(import, page[i]);
             kw_import_set_add(&import->suspects, page[i]->name, page[i]->len);
         }
         kw_free(page[i]);
     }
-    import->looks++;
-    import->doubts = different > 0 ? import->doubts + 1 : 0;
+    import->rechecks++;
+    import->failed_rechecks = different > 0 ? import->failed_rechecks + 1 : 0;
     return different;
 }
 
 bool kw_import_is_complete(struct kw_import *import) {
     bool primary;
-    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->again) return false;
-    if (!import->has_goal) import->has_goal = kw_import_offset_ask(import, &import->goal, &primary);
-    bool sure = import->suspects.first == NULL || (import->looks > 0 && import->doubts == 0);
-    return import->has_goal && import->safe_offset >= import->goal && sure;
+    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->needs_rescan) return false;
+    if (!import->has_target_offset)
+        import->has_target_offset = kw_import_read_offset(import, &import->target_offset, &primary);
+    bool verified = import->suspects.first == NULL || (import->rechecks > 0 && import->failed_rechecks == 0);
+    return import->has_target_offset && import->safe_offset >= import->target_offset && verified;
 }
 
 void kw_import_step(struct kw_import *import, unsigned idle_ms) {
-    kw_import_feed_read(import, kw_import_is_level(import) ? idle_ms : 0);
-    if (import->trouble[0] != '\0') return;
-    if (import->again) {
+    kw_import_feed_read(import, kw_import_is_in_sync(import) ? idle_ms : 0);
+    if (import->error[0] != '\0') return;
+    if (import->needs_rescan) {
         phase_begin(import, KW_IMPORT_COPY);
         kw_import_set_clear(&import->rejected);
     }
-    import->again = false;
+    import->needs_rescan = false;
     kw_import_changes_copy(import);
-    if (import->phase != KW_IMPORT_FOLLOW && import->trouble[0] == '\0') phase_go(import);
-    if (import->phase == KW_IMPORT_FOLLOW && !import->owes && !import->owes_round && import->suspects.first != NULL)
-        (void)kw_import_suspects_look(import);
+    if (import->phase != KW_IMPORT_FOLLOW && import->error[0] == '\0') scan_page(import);
+    if (import->phase == KW_IMPORT_FOLLOW && !import->has_requeued && !import->round_has_requeued &&
+        import->suspects.first != NULL)
+        (void)kw_import_recheck_suspects(import);
 }
 
-/* Before the first key is copied it is written down whose keys they are: the database is not empty any more then. */
+/* Saves the state before copying any key, so that a later run accepts the non-empty database. */
 bool kw_import_begin(struct kw_import *import) {
     bool good = kw_import_feed_open(import);
-    if (!good && import->trouble[0] == '\0')
-        (void)snprintf(import->trouble, sizeof(import->trouble),
+    if (!good && import->error[0] == '\0')
+        (void)snprintf(import->error, sizeof(import->error),
                        "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
                        import->options->source);
-    if (good && import->again) phase_begin(import, KW_IMPORT_COPY);
-    if (good) import->again = false;
+    if (good && import->needs_rescan) phase_begin(import, KW_IMPORT_COPY);
+    if (good) import->needs_rescan = false;
     if (good) kw_import_state_save(import);
-    return import->trouble[0] == '\0';
+    return import->error[0] == '\0';
 }
 
 struct kw_import *kw_import_new(const struct kw_import_options *options) {

@@ -303,13 +303,13 @@ void kw_import_rebuild(struct kw_import *import, struct kw_import_key *const *ke
         kw_rebuild_read(&jobs[i], on_type, "TYPE %b", keys[i]->name, keys[i]->len);
     }
     /* A large key takes many rounds, and the source disconnects a replica that stops reading. */
-    while (import->trouble[0] == '\0' && run_round(import, jobs, count)) {
+    while (import->error[0] == '\0' && run_round(import, jobs, count)) {
         if (import->feed != NULL) kw_import_feed_read(import, 0);
     }
     for (unsigned i = 0; i < count; i++) {
         struct kw_rebuild *job = &jobs[i];
-        if (import->trouble[0] != '\0')
-            kw_import_owe(import, job->key);
+        if (import->error[0] != '\0')
+            kw_import_requeue(import, job->key);
         else if (!job->abandoned)
             kw_import_record_result(import, job->key, job->error[0] != '\0' ? job->error : NULL);
         kw_str_deinit(&job->reads.bytes);

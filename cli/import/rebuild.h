@@ -33,9 +33,9 @@ struct kw_rebuild {
     kw_rebuild_handler *handler;
     size_t batch;                     /* elements to request in the next read */
     size_t position;                  /* elements copied so far; bytes for a string */
-    redisReply *reply;                /* own; the reply that is being handled */
-    redisReply *saved;                /* own; see kw_rebuild_save_reply() */
-    struct kw_rebuild_stream *stream; /* own; NULL for other types */
+    redisReply *reply;                /* owned; the reply that is being handled */
+    redisReply *saved;                /* owned; see kw_rebuild_save_reply() */
+    struct kw_rebuild_stream *stream; /* owned; NULL for other types */
     bool has_field_ttls;              /* the source supports HPEXPIRETIME */
     bool abandoned;                   /* a read failed, and the failure has been handled */
     char error[KW_IMPORT_REASON];     /* why the key cannot be written; "" if it can */

@@ -21,7 +21,7 @@ struct entry_id {
 };
 
 struct id_list {
-    struct entry_id *ids; /* own */
+    struct entry_id *ids; /* owned */
     size_t count, capacity;
 };
 

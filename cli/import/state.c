@@ -1,6 +1,6 @@
 /*
- * The file that an interrupted import goes on from: lines of a name and a value, replaced in one step. It names the
- * place up to which all changes were copied, never a later one; so the worst that a lost file costs is time.
+ * Saves and loads the checkpoint of an import. The file has one name and value per line, and is replaced atomically. It
+ * never records an offset past the changes that have been copied, so losing an update only costs time.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -36,15 +36,15 @@ bool kw_import_state_load(struct kw_import *import) {
 void kw_import_state_save(struct kw_import *import) {
     static const struct kw_file_options options = {.suffix = ".new", .mode = 0666, .sync = KW_FILE_SYNC_NONE};
     struct kw_str text = {0};
-    if (import->owes || import->owes_round || import->replid[0] == '\0') return;
+    if (import->has_requeued || import->round_has_requeued || import->replid[0] == '\0') return;
     /* Keys that differed or were rejected are not saved. A new comparison finds them again. */
-    bool doubts =
+    bool recompare =
         import->phase >= KW_IMPORT_COMPARE && (import->suspects.first != NULL || import->rejected.first != NULL);
     kw_str_printf(&text, HEAD "\nrun %s\nhistory %s\noffset %llu\nphase %d\ncursor %s\n", import->run_id,
-                  import->replid, import->safe_offset, doubts ? KW_IMPORT_COMPARE : import->phase,
-                  doubts ? "0" : import->cursor);
+                  import->replid, import->safe_offset, recompare ? KW_IMPORT_COMPARE : import->phase,
+                  recompare ? "0" : import->cursor);
     if (kw_file_replace(AT_FDCWD, import->state, text.data, text.len, &options) != 0) {
-        (void)snprintf(import->trouble, sizeof(import->trouble),
+        (void)snprintf(import->error, sizeof(import->error),
                        "Cannot save progress to %.150s: %s. Pass --state with a writable path.", import->state,
                        strerror(errno));
     }

@@ -1,4 +1,4 @@
-/* See hot.h. */
+/* Queries each proxy in turn, merges rows by slot and name, and keeps the hottest. */
 #include "cli/inspect/hot.h"
 
 #include <stdlib.h>
@@ -9,7 +9,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
-enum { SPARE_ROWS = 100 }; /* what is first in the sum need not be first at any proxy */
+enum { SPARE_ROWS = 100 }; /* the hottest key overall may not be the hottest on any one proxy */
 
 static void row_add(struct kw_cli_hot *hot, const redisReply *map) {
     const redisReply *stored = kw_cli_map_get(map, "stored");
@@ -27,10 +27,10 @@ static void row_add(struct kw_cli_hot *hot, const redisReply *map) {
     hot->rows[hot->count++] = (struct kw_cli_hot_row){kw_strndup(name, len), len, (unsigned)slot, per_second};
 }
 
-static void proxy_ask(struct kw_cli_hot *hot, const char *address, const char *subcommand, unsigned most) {
+static void query_proxy(struct kw_cli_hot *hot, const char *address, const char *subcommand, unsigned limit) {
     char error[128] = "no response";
     redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
-    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, most + SPARE_ROWS);
+    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, limit + SPARE_ROWS);
     if (reply != NULL && reply->type == REDIS_REPLY_ARRAY)
         hot->proxies++;
     else
@@ -47,21 +47,21 @@ static int hottest_first(const void *a, const void *b) {
     return (int)one->slot - (int)other->slot;
 }
 
-void kw_cli_hot_ask(struct kw_cli_hot *hot, struct kw_cli_fleet *fleet, const char *proxy, const char *subcommand,
-                    unsigned most) {
+void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
+                      unsigned limit) {
     *hot = (struct kw_cli_hot){0};
     if (proxy != NULL) {
-        proxy_ask(hot, proxy, subcommand, most);
-    } else if (fleet->meta != NULL) {
-        redisReply *list = kw_cli_meta_ask(fleet->meta, KW_CLI_META_ANY, "PROXIES", NULL);
+        query_proxy(hot, proxy, subcommand, limit);
+    } else if (pool->meta != NULL) {
+        redisReply *list = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "PROXIES", NULL);
         KW_CLI_FOREACH (entry, list) { /* A restarted proxy is listed twice for a while. */
             const char *address = kw_cli_map_text(entry, "address");
-            if (kw_cli_list_find(list, "address", address) == entry) proxy_ask(hot, address, subcommand, most);
+            if (kw_cli_list_find(list, "address", address) == entry) query_proxy(hot, address, subcommand, limit);
         }
         freeReplyObject(list);
     }
     if (hot->count > 0) qsort(hot->rows, hot->count, sizeof(*hot->rows), hottest_first);
-    while (hot->count > most) kw_free(hot->rows[--hot->count].name);
+    while (hot->count > limit) kw_free(hot->rows[--hot->count].name);
 }
 
 void kw_cli_hot_deinit(struct kw_cli_hot *hot) {

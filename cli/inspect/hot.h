@@ -1,28 +1,28 @@
-/* What the proxies have sampled of the use of keys and slots (KEYWAY HOTKEYS, HOTSLOTS), added up. Main thread. */
+/* Sums the proxies' samples of hot keys and slots (KEYWAY HOTKEYS and HOTSLOTS). Main thread. */
 #ifndef KW_CLI_INSPECT_HOT_H
 #define KW_CLI_INSPECT_HOT_H
 
 #include "cli/lib/node_pool.h"
 
 struct kw_cli_hot_row {
-    char *name; /* own; as the nodes have it; "" for a slot */
+    char *name; /* owned; the stored key name, or "" for a slot */
     size_t len;
     unsigned slot;
     long long per_second;
 };
 
 struct kw_cli_hot {
-    struct kw_cli_hot_row *rows; /* own; the hottest first */
+    struct kw_cli_hot_row *rows; /* owned; hottest first */
     size_t count;
-    unsigned proxies; /* that have answered */
+    unsigned proxies; /* number that responded */
 };
 
 /*
- * Asks `proxy`, or for NULL all that the fleet's metadata service knows, for their `most` hottest. Reports those that
- * do not answer. `subcommand` is "HOTKEYS" or "HOTSLOTS".
+ * Fetches the `limit` hottest entries from `proxy`, or from all registered proxies if it is NULL. Reports proxies that
+ * do not respond. `subcommand` is "HOTKEYS" or "HOTSLOTS".
  */
-void kw_cli_hot_ask(struct kw_cli_hot *hot, struct kw_cli_fleet *fleet, const char *proxy, const char *subcommand,
-                    unsigned most);
+void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
+                      unsigned limit);
 void kw_cli_hot_deinit(struct kw_cli_hot *hot);
 
 #endif

@@ -1,9 +1,8 @@
 /*
- * `keyway-cli bigkeys` and `keyway-cli hotkeys`: the first of all keys, by size or by use.
+ * `keyway-cli bigkeys` and `keyway-cli hotkeys`: rank keys by size or by access frequency.
  *
- * Happy path: go over the keys of all shards at once (keys.h), ask each for one number, keep the highest; then ask
- * those few for the rest. Ctrl-C tells what was found so far. Which keys are used most the proxies know from
- * their samples (hot.h). Where they have none, the nodes are asked, which count only under an LFU policy.
+ * Both scan all shards in parallel (keys.h), keep the top N keys, and then fetch details for those. Ctrl-C prints the
+ * results so far. `hotkeys` prefers the proxies' samples (hot.h), and scans the nodes' LFU counters if there are none.
  */
 #include <stdio.h>
 #include <string.h>
@@ -40,56 +39,56 @@ static const struct kw_cli_option options[] = {
      .flag = &request.replicas, .actions = HOT},
     {"lfu", NULL, "Use the LFU counters even if the proxies have samples", .flag = &request.lfu, .actions = HOT},
     KW_CLI_PROXY_OPTION(HOT),
-    KW_CLI_FLEET_OPTIONS,
+    KW_CLI_NODE_POOL_OPTIONS,
     {0},
 };
 
 struct ranked {
-    char *name; /* own */
+    char *name; /* owned */
     size_t len;
-    unsigned node;    /* index in the fleet */
-    long long number; /* bytes, uses a second, or the server's counter of uses */
+    unsigned node;   /* index in the node pool */
+    long long score; /* bytes, uses per second, or LFU counter */
     char type[16];
-    long long elements, ttl_ms; /* -1: none */
+    long long elements, ttl_ms; /* -1 if not applicable */
 };
 
 struct ranks {
-    struct kw_cli_fleet *fleet; /* ref */
-    unsigned which;             /* BIG or HOT */
-    struct ranked *first;       /* own; the highest first, `top` at most */
+    struct kw_cli_node_pool *pool; /* borrowed */
+    unsigned which;                /* BIG or HOT */
+    struct ranked *top;            /* owned; the top keys, highest first */
     unsigned count;
-    unsigned proxies; /* whose samples are shown; 0: the nodes were asked */
+    unsigned proxies; /* number whose samples are shown; 0 if the nodes were scanned */
     unsigned long long keys, seen;
-    uint64_t begun_ms, told_ms;
+    uint64_t begun_ms, reported_ms;
     bool terminal;
 };
 
-/* ---- going over the keys */
+/* ---- Scanning */
 
 static void rank(struct ranks *ranks, const char *name, size_t len, unsigned node, long long number) {
-    if (number < 0 || (ranks->count == request.top && number <= ranks->first[request.top - 1].number)) return;
+    if (number < 0 || (ranks->count == request.top && number <= ranks->top[request.top - 1].score)) return;
     uint64_t at = ranks->count < request.top ? ranks->count++ : request.top - 1;
-    kw_free(ranks->first[at].name);
-    for (; at > 0 && ranks->first[at - 1].number < number; at--) ranks->first[at] = ranks->first[at - 1];
-    ranks->first[at] = (struct ranked){
+    kw_free(ranks->top[at].name);
+    for (; at > 0 && ranks->top[at - 1].score < number; at--) ranks->top[at] = ranks->top[at - 1];
+    ranks->top[at] = (struct ranked){
         .name = kw_strndup(name, len),
         .len = len,
         .node = node,
-        .number = number,
+        .score = number,
         .elements = -1,
         .ttl_ms = -1,
     };
 }
 
-static void see(void *ctx, const struct kw_cli_key *key) {
-    rank(ctx, key->name->str, key->name->len, key->node, kw_cli_reply_int(key->answers[0], -1));
+static void on_key(void *ctx, const struct kw_cli_key *key) {
+    rank(ctx, key->name->str, key->name->len, key->node, kw_cli_reply_int(key->replies[0], -1));
 }
 
 static void progress(void *ctx, unsigned long long seen) {
     struct ranks *ranks = ctx;
     uint64_t now_ms = kw_clock_ms(), took_ms = now_ms - ranks->begun_ms;
-    if (!ranks->terminal || now_ms - ranks->told_ms < PROGRESS_MS) return;
-    ranks->told_ms = now_ms;
+    if (!ranks->terminal || now_ms - ranks->reported_ms < PROGRESS_MS) return;
+    ranks->reported_ms = now_ms;
     (void)printf("\r%llu of %llu keys", seen, ranks->keys);
     if (took_ms > 0) (void)printf(", %llu per second", seen * 1000 / took_ms);
     if (seen > 0 && seen < ranks->keys)
@@ -98,23 +97,23 @@ static void progress(void *ctx, unsigned long long seen) {
     (void)fflush(stdout);
 }
 
-static void walk(struct ranks *ranks, const unsigned *nodes, unsigned count) {
-    struct kw_cli_keys_walk walk = {
-        .questions = {ranks->which == BIG ? "MEMORY USAGE" : "OBJECT FREQ"},
-        .question_count = 1,
+static void scan(struct ranks *ranks, const unsigned *nodes, unsigned count) {
+    struct kw_cli_key_scan scan = {
+        .queries = {ranks->which == BIG ? "MEMORY USAGE" : "OBJECT FREQ"},
+        .query_count = 1,
         .share = request.share,
-        .most = request.sample,
-        .see = see,
-        .pause = progress,
-        .ended = kw_cli_screen_ended,
+        .max_keys = request.sample,
+        .on_key = on_key,
+        .on_page = progress,
+        .should_stop = kw_cli_screen_interrupted,
         .ctx = ranks,
     };
-    kw_cli_screen_watch();
-    ranks->seen = kw_cli_keys_go(ranks->fleet, nodes, count, &walk);
+    kw_cli_screen_catch_signals();
+    ranks->seen = kw_cli_keys_scan(ranks->pool, nodes, count, &scan);
     if (ranks->terminal) (void)fputs("\r\033[K", stdout);
 }
 
-/* ---- the few that are shown */
+/* ---- Details of the top keys */
 
 static const struct type_row {
     const char *type, *length;
@@ -122,46 +121,46 @@ static const struct type_row {
     {"string", "STRLEN"}, {"list", "LLEN"}, {"hash", "HLEN"}, {"set", "SCARD"}, {"zset", "ZCARD"}, {"stream", "XLEN"},
 };
 
-static long long ask_number(struct ranks *ranks, const struct ranked *key, const char *command) {
-    redisReply *reply = kw_cli_fleet_command(&ranks->fleet->nodes[key->node], "%s %b", command, key->name, key->len);
+static long long query_number(struct ranks *ranks, const struct ranked *key, const char *command) {
+    redisReply *reply = kw_cli_pool_node_command(&ranks->pool->nodes[key->node], "%s %b", command, key->name, key->len);
     long long number = kw_cli_reply_int(reply, -1);
     freeReplyObject(reply);
     return number;
 }
 
-static void detail_ask(struct ranks *ranks, struct ranked *key) {
-    redisReply *type = kw_cli_fleet_command(&ranks->fleet->nodes[key->node], "TYPE %b", key->name, key->len);
+static void fetch_details(struct ranks *ranks, struct ranked *key) {
+    redisReply *type = kw_cli_pool_node_command(&ranks->pool->nodes[key->node], "TYPE %b", key->name, key->len);
     (void)snprintf(key->type, sizeof(key->type), "%s", kw_cli_reply_text(type));
     freeReplyObject(type);
-    key->ttl_ms = ask_number(ranks, key, "PTTL");
+    key->ttl_ms = query_number(ranks, key, "PTTL");
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
-        if (strcmp(types[i].type, key->type) == 0) key->elements = ask_number(ranks, key, types[i].length);
+        if (strcmp(types[i].type, key->type) == 0) key->elements = query_number(ranks, key, types[i].length);
     }
 }
 
-/* ---- telling */
+/* ---- Output */
 
 static void print(const struct ranks *ranks) {
     const char *use = ranks->proxies > 0 ? ">USES/S" : ">USE";
     char size[KW_CLI_AMOUNT_SIZE];
-    struct kw_cli_grid grid = {
+    struct kw_cli_table table = {
         .titles = {ranks->which == BIG ? ">SIZE" : use, "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"}};
     for (uint64_t i = 0; i < ranks->count; i++) {
-        const struct ranked *key = &ranks->first[i];
+        const struct ranked *key = &ranks->top[i];
         struct kw_str name = {0};
-        kw_cli_keys_show(&name, key->name, key->len, SIZE_MAX);
+        kw_cli_keys_format(&name, key->name, key->len, SIZE_MAX);
         if (ranks->which == BIG)
-            kw_cli_grid_text(&grid, kw_cli_amount_bytes(size, (unsigned long long)key->number));
+            kw_cli_table_text(&table, kw_cli_amount_bytes(size, (unsigned long long)key->score));
         else
-            kw_cli_grid_number(&grid, key->number);
-        kw_cli_grid_text(&grid, key->type);
-        kw_cli_grid_format(&grid, key->elements < 0 ? "-" : "%lld", key->elements);
-        kw_cli_grid_format(&grid, key->ttl_ms < 0 ? "-" : "%llds", key->ttl_ms / 1000);
-        kw_cli_grid_number(&grid, ranks->fleet->nodes[key->node].shard);
-        kw_cli_grid_text(&grid, name.len > 0 ? name.data : "");
+            kw_cli_table_number(&table, key->score);
+        kw_cli_table_text(&table, key->type);
+        kw_cli_table_format(&table, key->elements < 0 ? "-" : "%lld", key->elements);
+        kw_cli_table_format(&table, key->ttl_ms < 0 ? "-" : "%llds", key->ttl_ms / 1000);
+        kw_cli_table_number(&table, ranks->pool->nodes[key->node].shard);
+        kw_cli_table_text(&table, name.len > 0 ? name.data : "");
         kw_str_deinit(&name);
     }
-    if (ranks->count > 0) kw_cli_grid_output(&grid, kw_cli_screen_width());
+    if (ranks->count > 0) kw_cli_table_output(&table, kw_cli_screen_width());
     if (ranks->proxies > 0)
         (void)printf("%s samples from %u %s over the last minute.\n",
                      ranks->count > 0 ? "\nBased on" : "No hot keys found in", ranks->proxies,
@@ -172,32 +171,32 @@ static void print(const struct ranks *ranks) {
 
 static json_t *to_json(const struct ranks *ranks) {
     json_t *first = json_array();
-    for (const struct ranked *key = ranks->first; key < ranks->first + ranks->count; key++)
+    for (const struct ranked *key = ranks->top; key < ranks->top + ranks->count; key++)
         json_array_append_new(first, json_pack("{so sI so sI sI si}", "key", kw_json_bytes(key->name, key->len),
-                                               ranks->which == BIG ? "bytes" : "use", key->number, "type",
+                                               ranks->which == BIG ? "bytes" : "use", key->score, "type",
                                                kw_json_text(key->type), "length", key->elements, "ttl_ms", key->ttl_ms,
-                                               "shard", ranks->fleet->nodes[key->node].shard));
+                                               "shard", ranks->pool->nodes[key->node].shard));
     return json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies", ranks->proxies, "first",
                      first);
 }
 
-static int tell(struct ranks *ranks, bool json) {
-    for (unsigned i = 0; i < ranks->count; i++) detail_ask(ranks, &ranks->first[i]);
+static int report(struct ranks *ranks, bool json) {
+    for (unsigned i = 0; i < ranks->count; i++) fetch_details(ranks, &ranks->top[i]);
     if (json)
         kw_cli_json_print(to_json(ranks));
     else
         print(ranks);
-    return kw_cli_fleet_complain(ranks->fleet) ? KW_EXIT_FAILED : KW_EXIT_OK;
+    return kw_cli_node_pool_report_unreachable(ranks->pool) ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-/* ---- which nodes count uses */
+/* ---- LFU counters */
 
-/* `node`: one of the `count` that do not count uses. */
+/* Explains how to enable LFU. `node` is one of the `count` nodes that lack it. */
 static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count, bool evicts) {
-    const struct kw_topo_node *at = ranks->fleet->nodes[node].at;
+    const struct kw_topo_node *at = ranks->pool->nodes[node].topo;
     kw_report_error("Key access frequency is unavailable on %u of %u shards, because Redis tracks it only with an LFU "
                     "eviction policy. %s To enable it, run:",
-                    count, ranks->fleet->shard_count,
+                    count, ranks->pool->shard_count,
                     evicts ? "With that policy, a node that reaches 'maxmemory' evicts keys that have a TTL."
                            : "These shards have no 'maxmemory' limit, so the policy will not evict any keys.");
     (void)fprintf(stderr, "      redis-cli -h %s -p %u CONFIG SET maxmemory-policy volatile-lfu%s\n", at->host,
@@ -206,77 +205,77 @@ static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count
                           "samples, which work with any policy.\n");
 }
 
-/* Leaves only those that do. */
+/* Keeps only the nodes that have an LFU policy in `nodes`. Returns their number. */
 static unsigned lfu_choose(struct ranks *ranks, unsigned *nodes) {
     unsigned count = 0, others = 0, other = 0;
     bool evicts = false;
-    redisReply **replies = kw_cli_fleet_ask(ranks->fleet, "INFO memory");
-    for (unsigned i = 0; i < ranks->fleet->shard_count; i++) {
+    redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "INFO memory");
+    for (unsigned i = 0; i < ranks->pool->shard_count; i++) {
         const char *info = kw_cli_reply_text(replies[nodes[i]]);
-        bool counts = kw_cli_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
-                      kw_cli_info_is(info, "maxmemory_policy", "volatile-lfu");
-        if (counts) nodes[count++] = nodes[i];
-        if (counts || info[0] == '\0') continue;
-        if (others++ == 0) other = ranks->fleet->primaries[i];
+        bool has_lfu = kw_cli_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
+                       kw_cli_info_is(info, "maxmemory_policy", "volatile-lfu");
+        if (has_lfu) nodes[count++] = nodes[i];
+        if (has_lfu || info[0] == '\0') continue;
+        if (others++ == 0) other = ranks->pool->primaries[i];
         evicts = evicts || kw_cli_info_number(info, "maxmemory") > 0;
     }
     if (others > 0 && (count > 0 || ranks->proxies == 0)) lfu_explain(ranks, other, others, evicts);
-    kw_cli_fleet_free(ranks->fleet, replies);
+    kw_cli_node_pool_free_replies(ranks->pool, replies);
     return count;
 }
 
-/* ---- what the proxies know */
+/* ---- Proxy samples */
 
-static void samples_take(struct ranks *ranks, const char *proxy) {
+static void rank_samples(struct ranks *ranks, const char *proxy) {
     struct kw_cli_hot hot;
-    kw_cli_hot_ask(&hot, ranks->fleet, proxy, "HOTKEYS", request.top);
+    kw_cli_hot_fetch(&hot, ranks->pool, proxy, "HOTKEYS", request.top);
     ranks->proxies = hot.proxies;
     for (size_t i = 0; i < hot.count; i++) {
         const struct kw_cli_hot_row *row = &hot.rows[i];
-        int owner = ranks->fleet->topology->owner[row->slot];
+        int owner = ranks->pool->topology->owner[row->slot];
         if (owner >= 0) rank(ranks, row->name, row->len, (unsigned)owner, row->per_second);
     }
     kw_cli_hot_deinit(&hot);
 }
 
-/* ---- all together */
+/* ---- Commands */
 
 static void keys_count(struct ranks *ranks, const unsigned *nodes, unsigned count) {
-    redisReply **replies = kw_cli_fleet_ask(ranks->fleet, "DBSIZE");
+    redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "DBSIZE");
     for (unsigned i = 0; i < count; i++) ranks->keys += (unsigned long long)kw_cli_reply_int(replies[nodes[i]], 0);
-    kw_cli_fleet_free(ranks->fleet, replies);
+    kw_cli_node_pool_free_replies(ranks->pool, replies);
 }
 
-static int look(struct ranks *ranks, const struct kw_cli_context *cli) {
-    unsigned *nodes = kw_calloc(ranks->fleet->shard_count + 1, sizeof(*nodes));
+static int run(struct ranks *ranks, const struct kw_cli_context *cli) {
+    unsigned *nodes = kw_calloc(ranks->pool->shard_count + 1, sizeof(*nodes));
     int code = KW_EXIT_FAILED;
     ranks->terminal = kw_cli_screen_width() > 0 && !cli->json;
-    ranks->first = kw_calloc(request.top, sizeof(*ranks->first));
+    ranks->top = kw_calloc(request.top, sizeof(*ranks->top));
     ranks->begun_ms = kw_clock_ms();
-    kw_cli_fleet_choose(ranks->fleet, ranks->which == BIG || request.replicas, nodes);
-    unsigned count = ranks->fleet->shard_count; /* of the nodes whose keys are gone over */
+    kw_cli_node_pool_choose(ranks->pool, ranks->which == BIG || request.replicas, nodes);
+    unsigned count = ranks->pool->shard_count; /* number of nodes to scan */
     if (ranks->which == HOT) {
-        if (!request.lfu && !request.replicas) samples_take(ranks, cli->only_proxy);
+        if (!request.lfu && !request.replicas) rank_samples(ranks, cli->only_proxy);
         count = ranks->count > 0 ? 0 : lfu_choose(ranks, nodes);
     }
     if (count > 0) {
         ranks->proxies = 0;
         keys_count(ranks, nodes, count);
-        walk(ranks, nodes, count);
+        scan(ranks, nodes, count);
     }
-    if (count > 0 || ranks->proxies > 0) code = tell(ranks, cli->json);
-    for (unsigned i = 0; i < ranks->count; i++) kw_free(ranks->first[i].name);
-    kw_free(ranks->first);
+    if (count > 0 || ranks->proxies > 0) code = report(ranks, cli->json);
+    for (unsigned i = 0; i < ranks->count; i++) kw_free(ranks->top[i].name);
+    kw_free(ranks->top);
     kw_free(nodes);
     return code;
 }
 
 static int bigkeys(struct kw_cli_context *cli) {
-    return look(&(struct ranks){.fleet = &cli->fleet, .which = BIG}, cli);
+    return run(&(struct ranks){.pool = &cli->pool, .which = BIG}, cli);
 }
 
 static int hotkeys(struct kw_cli_context *cli) {
-    return look(&(struct ranks){.fleet = &cli->fleet, .which = HOT}, cli);
+    return run(&(struct ranks){.pool = &cli->pool, .which = HOT}, cli);
 }
 
 const struct kw_cli_command kw_cli_command_bigkeys = {
@@ -284,14 +283,14 @@ const struct kw_cli_command kw_cli_command_bigkeys = {
     .run = bigkeys,
     .bit = BIG,
     .options = options,
-    .needs = KW_CLI_FLEET,
-    KW_CLI_FLEET_ARGS,
+    .needs = KW_CLI_NODE_POOL,
+    KW_CLI_NODE_POOL_ARGS,
 };
 const struct kw_cli_command kw_cli_command_hotkeys = {
     .name = "hotkeys",
     .run = hotkeys,
     .bit = HOT,
     .options = options,
-    .needs = KW_CLI_FLEET,
-    KW_CLI_FLEET_ARGS,
+    .needs = KW_CLI_NODE_POOL,
+    KW_CLI_NODE_POOL_ARGS,
 };

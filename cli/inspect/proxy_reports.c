@@ -16,17 +16,17 @@ enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
 
 /* Warns of a numbered database that has outgrown its shard, which holds all of its keys. */
 static void print_databases(const redisReply *databases) {
-    struct kw_cli_grid grid = {.titles = {"database", ">keys", "shard", ">share", ">commands"}};
+    struct kw_cli_table table = {.titles = {"database", ">keys", "shard", ">share", ">commands"}};
     struct kw_str out = {0};
     for (size_t i = 0; i < kw_cli_list_len(databases); i++) {
         const redisReply *row = kw_cli_list_at(databases, i);
         long long keys = kw_cli_map_int(row, "keys", 0), share = kw_cli_map_int(row, "share-percent", 0);
         if (i > 0 && keys == 0) continue;
-        kw_cli_grid_number(&grid, (long long)i);
-        kw_cli_grid_number(&grid, keys);
-        kw_cli_grid_text(&grid, kw_cli_map_text(row, "shard"));
-        kw_cli_grid_format(&grid, "%lld%%", share);
-        kw_cli_grid_number(&grid, kw_cli_map_int(row, "commands", 0));
+        kw_cli_table_number(&table, (long long)i);
+        kw_cli_table_number(&table, keys);
+        kw_cli_table_text(&table, kw_cli_map_text(row, "shard"));
+        kw_cli_table_format(&table, "%lld%%", share);
+        kw_cli_table_number(&table, kw_cli_map_int(row, "commands", 0));
         bool spread = strcmp(kw_cli_map_text(row, "shard"), "all") == 0;
         if (!spread && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
             kw_str_printf(&out,
@@ -35,7 +35,7 @@ static void print_databases(const redisReply *databases) {
                           i);
         }
     }
-    kw_cli_grid_output(&grid, 0);
+    kw_cli_table_output(&table, 0);
     kw_cli_output(&out);
 }
 

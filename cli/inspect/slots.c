@@ -1,9 +1,8 @@
 /*
- * `keyway-cli slots`: the map by shard, and the slots that have most keys, or take most of a node's time.
+ * `keyway-cli slots`: shows the slot map by shard, and the slots with the most keys or CPU time.
  *
- * Happy path: each primary counts the keys of its slots, in one pipeline after the other and all primaries at once
- * (CLUSTER COUNTKEYSINSLOT takes the same time for any slot); one key of each of the fullest slots is asked for, whose
- * hash tag mostly says why. Where the servers count it (Valkey 8), their processor time for each slot is shown, too.
+ * All primaries count their keys in parallel, with pipelines of CLUSTER COUNTKEYSINSLOT, which is O(1). An example key
+ * from each of the largest slots usually reveals the hash tag responsible. CPU time per slot requires Valkey 8.
  */
 #include <stdlib.h>
 
@@ -21,9 +20,9 @@
 
 enum { DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
 enum {
-    HOT_KEYS = 1000,       /* a slot with fewer is nothing to speak of */
+    HOT_KEYS = 1000,       /* smaller slots are never reported as skewed */
     HOT_PERCENT = 10,      /* of its shard's keys */
-    HOT_TIME_PERCENT = 25, /* of its shard's processor time */
+    HOT_TIME_PERCENT = 25, /* of its shard's CPU time */
 };
 
 static unsigned top = DEFAULT_TOP;
@@ -31,50 +30,50 @@ static unsigned top = DEFAULT_TOP;
 static const struct kw_cli_option options[] = {
     {"top", "N", "Show the N largest slots (default: 10)", .number = &top, .min = 1, .max = KW_SLOT_COUNT},
     KW_CLI_PROXY_OPTION(0),
-    KW_CLI_FLEET_OPTIONS,
+    KW_CLI_NODE_POOL_OPTIONS,
     {0},
 };
 
 struct slot {
-    unsigned slot, shard;        /* the shard's number, from 1 */
-    unsigned long long keys, us; /* us: processor time; 0 where the server does not count it */
-    char *name;                  /* own: one of its keys; NULL: it was not asked for */
+    unsigned slot, shard;        /* shard numbers start at 1 */
+    unsigned long long keys, us; /* us: CPU time, or 0 if the server does not track it */
+    char *name;                  /* owned; an example key, or NULL if not fetched */
 };
 
 struct shard {
-    const struct kw_topo_node *primary; /* ref */
+    const struct kw_topo_node *primary; /* borrowed */
     unsigned long long keys, bytes, us;
-    bool counts; /* whether the server counts the processor time of slots */
+    bool has_cpu_stats; /* the server tracks CPU time per slot */
 };
 
 struct map {
-    struct kw_cli_fleet *fleet; /* ref */
-    struct slot *slots;         /* own; KW_SLOT_COUNT, the fullest first */
-    struct shard *shards;       /* own */
+    struct kw_cli_node_pool *pool; /* borrowed */
+    struct slot *slots;            /* owned; KW_SLOT_COUNT entries, largest first */
+    struct shard *shards;          /* owned */
     unsigned long long keys;
     struct kw_cli_hot hot;
-    bool counts; /* some server does */
+    bool has_cpu_stats; /* at least one server tracks CPU time per slot */
 };
 
-/* ---- counting */
+/* ---- Counting */
 
-/* Sends the questions about the next slots of a shard, from `*at` on; returns how many. */
+/* Requests the key counts of a shard's next slots, starting at `*at`. Returns the number of commands sent. */
 static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) {
-    struct kw_cli_fleet_node *node = &map->fleet->nodes[map->fleet->primaries[shard]];
+    struct kw_cli_pool_node *node = &map->pool->nodes[map->pool->primaries[shard]];
     unsigned sent = 0;
     for (; *at < KW_SLOT_COUNT && sent < BATCH && node->link != NULL; (*at)++) {
         if (map->slots[*at].shard != shard + 1) continue;
         (void)redisAppendCommand(node->link, "CLUSTER COUNTKEYSINSLOT %u", *at);
         sent++;
     }
-    kw_cli_fleet_flush(node);
+    kw_cli_pool_node_flush(node);
     return sent;
 }
 
 static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned to) {
     for (unsigned slot = from; slot < to; slot++) {
         if (map->slots[slot].shard != shard + 1) continue;
-        redisReply *reply = kw_cli_fleet_reply(&map->fleet->nodes[map->fleet->primaries[shard]]);
+        redisReply *reply = kw_cli_pool_node_reply(&map->pool->nodes[map->pool->primaries[shard]]);
         map->slots[slot].keys = (unsigned long long)kw_cli_reply_int(reply, 0);
         map->shards[shard].keys += map->slots[slot].keys;
         map->keys += map->slots[slot].keys;
@@ -83,22 +82,22 @@ static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned 
 }
 
 static void keys_count(struct map *map) {
-    unsigned *at = kw_calloc(map->fleet->shard_count + 1, sizeof(*at));
-    unsigned *from = kw_calloc(map->fleet->shard_count + 1, sizeof(*from));
+    unsigned *at = kw_calloc(map->pool->shard_count + 1, sizeof(*at));
+    unsigned *from = kw_calloc(map->pool->shard_count + 1, sizeof(*from));
     for (bool more = true; more;) {
         more = false;
-        for (unsigned i = 0; i < map->fleet->shard_count; i++) {
+        for (unsigned i = 0; i < map->pool->shard_count; i++) {
             from[i] = at[i];
             more = batch_send(map, i, &at[i]) > 0 || more;
         }
-        for (unsigned i = 0; i < map->fleet->shard_count; i++) batch_read(map, i, from[i], at[i]);
+        for (unsigned i = 0; i < map->pool->shard_count; i++) batch_read(map, i, from[i], at[i]);
     }
     kw_free(at);
     kw_free(from);
 }
 
-/* [slot, [name, value, ...]], ...: only where the server has it switched on is there a processor time. */
-static void times_take(struct map *map, const redisReply *stats) {
+/* Parses CLUSTER SLOT-STATS: [slot, [name, value, ...]], ... "cpu-usec" appears only if the server tracks it. */
+static void parse_slot_stats(struct map *map, const redisReply *stats) {
     for (size_t i = 0; i < kw_cli_list_len(stats); i++) {
         const redisReply *row = kw_cli_list_at(stats, i), *us = kw_cli_map_get(kw_cli_list_at(row, 1), "cpu-usec");
         long long slot = kw_cli_reply_int(kw_cli_list_at(row, 0), -1);
@@ -106,20 +105,20 @@ static void times_take(struct map *map, const redisReply *stats) {
         struct shard *shard = &map->shards[map->slots[slot].shard - 1];
         map->slots[slot].us = (unsigned long long)kw_cli_reply_int(us, 0);
         shard->us += map->slots[slot].us;
-        map->counts = shard->counts = true;
+        map->has_cpu_stats = shard->has_cpu_stats = true;
     }
 }
 
-static void nodes_ask(struct map *map) {
-    redisReply **replies = kw_cli_fleet_ask(map->fleet, "INFO memory");
-    for (unsigned i = 0; i < map->fleet->shard_count; i++) {
-        const char *info = kw_cli_reply_text(replies[map->fleet->primaries[i]]);
+static void fetch_node_stats(struct map *map) {
+    redisReply **replies = kw_cli_node_pool_broadcast(map->pool, "INFO memory");
+    for (unsigned i = 0; i < map->pool->shard_count; i++) {
+        const char *info = kw_cli_reply_text(replies[map->pool->primaries[i]]);
         map->shards[i].bytes = (unsigned long long)kw_cli_info_number(info, "used_memory");
     }
-    kw_cli_fleet_free(map->fleet, replies);
-    replies = kw_cli_fleet_ask(map->fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
-    for (unsigned i = 0; i < map->fleet->shard_count; i++) times_take(map, replies[map->fleet->primaries[i]]);
-    kw_cli_fleet_free(map->fleet, replies);
+    kw_cli_node_pool_free_replies(map->pool, replies);
+    replies = kw_cli_node_pool_broadcast(map->pool, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
+    for (unsigned i = 0; i < map->pool->shard_count; i++) parse_slot_stats(map, replies[map->pool->primaries[i]]);
+    kw_cli_node_pool_free_replies(map->pool, replies);
 }
 
 static int by_keys(const void *a, const void *b) {
@@ -134,27 +133,27 @@ static int by_time(const void *a, const void *b) {
     return one->slot < other->slot ? -1 : 1;
 }
 
-/* One key of each of the first slots; they are few, so each is asked for by itself. */
-static void names_ask(struct map *map) {
+/* Fetches an example key for each of the top slots. There are too few to need a pipeline. */
+static void fetch_example_keys(struct map *map) {
     for (uint64_t i = 0; i < top; i++) {
         struct slot *slot = &map->slots[i];
         if (slot->keys == 0 || slot->name != NULL) continue;
-        struct kw_cli_fleet_node *node = &map->fleet->nodes[map->fleet->primaries[slot->shard - 1]];
-        redisReply *reply = kw_cli_fleet_command(node, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
+        struct kw_cli_pool_node *node = &map->pool->nodes[map->pool->primaries[slot->shard - 1]];
+        redisReply *reply = kw_cli_pool_node_command(node, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
         const redisReply *name = kw_cli_list_at(reply, 0);
         struct kw_str shown = {0};
         if (name != NULL && name->type == REDIS_REPLY_STRING)
-            kw_cli_keys_show(&shown, name->str, name->len, SHOWN_BYTES);
+            kw_cli_keys_format(&shown, name->str, name->len, SHOWN_BYTES);
         slot->name = shown.data;
         freeReplyObject(reply);
     }
 }
 
-/* ---- for people */
+/* ---- Text output */
 
 static void ranges_print(const struct map *map, unsigned shard, struct kw_str *out) {
-    const struct kw_topology *topology = map->fleet->topology;
-    int owner = (int)map->fleet->primaries[shard];
+    const struct kw_topology *topology = map->pool->topology;
+    int owner = (int)map->pool->primaries[shard];
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (topology->owner[slot] != owner) continue;
         unsigned first = slot;
@@ -163,51 +162,52 @@ static void ranges_print(const struct map *map, unsigned shard, struct kw_str *o
     }
 }
 
-static void percent_cell(struct kw_cli_grid *grid, unsigned long long part, unsigned long long whole) {
-    kw_cli_grid_format(grid, "%.1f%%", kw_cli_amount_percent(part, whole));
+static void percent_cell(struct kw_cli_table *table, unsigned long long part, unsigned long long total) {
+    kw_cli_table_format(table, "%.1f%%", kw_cli_amount_percent(part, total));
 }
 
 static void shards_print(const struct map *map, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {.titles = {"#", "PRIMARY", ">SLOTS", ">SHARE", ">KEYS", ">SHARE", ">MEMORY", "RANGES"}};
-    for (unsigned i = 0; i < map->fleet->shard_count; i++) {
+    struct kw_cli_table table = {
+        .titles = {"#", "PRIMARY", ">SLOTS", ">SHARE", ">KEYS", ">SHARE", ">MEMORY", "RANGES"}};
+    for (unsigned i = 0; i < map->pool->shard_count; i++) {
         const struct shard *shard = &map->shards[i];
         struct kw_str ranges = {0};
         char size[KW_CLI_AMOUNT_SIZE];
         ranges_print(map, i, &ranges);
-        kw_cli_grid_number(&grid, i + 1);
-        kw_cli_grid_text(&grid, shard->primary->addr);
-        kw_cli_grid_number(&grid, shard->primary->slot_count);
-        percent_cell(&grid, shard->primary->slot_count, KW_SLOT_COUNT);
-        kw_cli_grid_format(&grid, "%llu", shard->keys);
-        percent_cell(&grid, shard->keys, map->keys);
-        kw_cli_grid_text(&grid, kw_cli_amount_bytes(size, shard->bytes));
-        kw_cli_grid_text(&grid, ranges.data);
+        kw_cli_table_number(&table, i + 1);
+        kw_cli_table_text(&table, shard->primary->addr);
+        kw_cli_table_number(&table, shard->primary->slot_count);
+        percent_cell(&table, shard->primary->slot_count, KW_SLOT_COUNT);
+        kw_cli_table_format(&table, "%llu", shard->keys);
+        percent_cell(&table, shard->keys, map->keys);
+        kw_cli_table_text(&table, kw_cli_amount_bytes(size, shard->bytes));
+        kw_cli_table_text(&table, ranges.data);
         kw_str_deinit(&ranges);
     }
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void top_print(const struct map *map, bool time, unsigned width, struct kw_str *out) {
     char amount[KW_CLI_AMOUNT_SIZE];
-    struct kw_cli_grid grid = {.titles = {">SLOT", "SHARD", time ? ">TIME" : ">KEYS", ">OF SHARD", "EXAMPLE KEY"}};
+    struct kw_cli_table table = {.titles = {">SLOT", "SHARD", time ? ">TIME" : ">KEYS", ">OF SHARD", "EXAMPLE KEY"}};
     for (uint64_t i = 0; i < top; i++) {
         const struct slot *slot = &map->slots[i];
         if ((time ? slot->us : slot->keys) == 0) break;
         const struct shard *shard = &map->shards[slot->shard - 1];
-        kw_cli_grid_number(&grid, slot->slot);
-        kw_cli_grid_number(&grid, slot->shard);
+        kw_cli_table_number(&table, slot->slot);
+        kw_cli_table_number(&table, slot->shard);
         if (time)
-            kw_cli_grid_text(&grid, kw_cli_amount_time(amount, (double)slot->us));
+            kw_cli_table_text(&table, kw_cli_amount_time(amount, (double)slot->us));
         else
-            kw_cli_grid_format(&grid, "%llu", slot->keys);
-        percent_cell(&grid, time ? slot->us : slot->keys, time ? shard->us : shard->keys);
-        kw_cli_grid_text(&grid, slot->name != NULL ? slot->name : "");
+            kw_cli_table_format(&table, "%llu", slot->keys);
+        percent_cell(&table, time ? slot->us : slot->keys, time ? shard->us : shard->keys);
+        kw_cli_table_text(&table, slot->name != NULL ? slot->name : "");
     }
-    if (grid.cells > 0) kw_cli_grid_print(&grid, width, out);
-    if (grid.cells == 0) kw_str_append_text(out, "None.\n");
+    if (table.cells > 0) kw_cli_table_print(&table, width, out);
+    if (table.cells == 0) kw_str_append_text(out, "None.\n");
 }
 
-/* Says which of the first slots are out of proportion. */
+/* Warns of top slots that dominate their shard. */
 static void skew_print(const struct map *map, bool time, struct kw_str *out) {
     for (uint64_t i = 0; i < top; i++) {
         const struct slot *slot = &map->slots[i];
@@ -226,44 +226,44 @@ static void skew_print(const struct map *map, bool time, struct kw_str *out) {
 }
 
 static unsigned shard_of(const struct map *map, unsigned slot) {
-    int owner = map->fleet->topology->owner[slot];
-    return owner >= 0 ? map->fleet->nodes[owner].shard : 0;
+    int owner = map->pool->topology->owner[slot];
+    return owner >= 0 ? map->pool->nodes[owner].shard : 0;
 }
 
-static void used_print(const struct map *map, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {.titles = {">SLOT", "SHARD", ">USES/S"}};
+static void busiest_print(const struct map *map, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {">SLOT", "SHARD", ">USES/S"}};
     for (size_t i = 0; i < map->hot.count; i++) {
         const struct kw_cli_hot_row *row = &map->hot.rows[i];
-        kw_cli_grid_number(&grid, row->slot);
-        kw_cli_grid_number(&grid, shard_of(map, row->slot));
-        kw_cli_grid_number(&grid, row->per_second);
+        kw_cli_table_number(&table, row->slot);
+        kw_cli_table_number(&table, shard_of(map, row->slot));
+        kw_cli_table_number(&table, row->per_second);
     }
     kw_str_append_text(out, "\nBUSIEST SLOTS (last minute; run `keyway-cli hotkeys` to see the keys)\n");
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void print(struct map *map, struct kw_str *out) {
     unsigned columns = kw_cli_screen_width();
     shards_print(map, columns, out);
-    unsigned lost = KW_SLOT_COUNT - map->fleet->topology->owned_slots;
-    if (lost > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", lost);
+    unsigned unassigned = KW_SLOT_COUNT - map->pool->topology->owned_slots;
+    if (unassigned > 0) kw_str_printf(out, "Unassigned slots: %u. Run `keyway-cli doctor` for details.\n", unassigned);
     kw_str_append_text(out, "\nSLOTS WITH THE MOST KEYS\n");
     top_print(map, false, columns, out);
     skew_print(map, false, out);
-    if (map->hot.count > 0) used_print(map, columns, out);
-    if (!map->counts) return;
+    if (map->hot.count > 0) busiest_print(map, columns, out);
+    if (!map->has_cpu_stats) return;
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_time);
-    names_ask(map);
+    fetch_example_keys(map);
     kw_str_append_text(out, "\nSLOTS WITH THE MOST CPU TIME (since the node started)\n");
     top_print(map, true, columns, out);
     skew_print(map, true, out);
 }
 
-/* ---- for programs */
+/* ---- JSON output */
 
 static json_t *to_json(const struct map *map) {
     json_t *shards = json_array(), *slots = json_array(), *used = json_array();
-    for (unsigned i = 0; i < map->fleet->shard_count; i++) {
+    for (unsigned i = 0; i < map->pool->shard_count; i++) {
         const struct shard *shard = &map->shards[i];
         struct kw_str ranges = {0};
         ranges_print(map, i, &ranges);
@@ -274,7 +274,7 @@ static json_t *to_json(const struct map *map) {
     }
     for (const struct slot *slot = map->slots; slot < map->slots + top && slot->shard > 0; slot++) {
         json_t *object = json_pack("{si si sI}", "slot", slot->slot, "shard", slot->shard, "keys", slot->keys);
-        if (map->counts) kw_cli_json_add(object, "{sI}", "cpu_usec", slot->us);
+        if (map->has_cpu_stats) kw_cli_json_add(object, "{sI}", "cpu_usec", slot->us);
         json_array_append_new(slots, kw_cli_json_add(object, "{ss?}", "key", slot->name));
     }
     for (size_t i = 0; i < map->hot.count; i++) {
@@ -285,35 +285,35 @@ static json_t *to_json(const struct map *map) {
     return json_pack("{sI so so so}", "keys", map->keys, "shards", shards, "slots", slots, "used", used);
 }
 
-/* ---- all together */
+/* ---- Command */
 
-static int look(struct map *map, const struct kw_cli_context *cli) {
+static int inspect(struct map *map, const struct kw_cli_context *cli) {
     struct kw_str out = {0};
-    if (map->fleet->topology->standalone) {
+    if (map->pool->topology->standalone) {
         kw_report_error("This Redis server is not in cluster mode, so it has no slots.");
         return KW_EXIT_FAILED;
     }
     map->slots = kw_calloc(KW_SLOT_COUNT, sizeof(*map->slots));
-    map->shards = kw_calloc(map->fleet->shard_count + 1, sizeof(*map->shards));
-    for (unsigned i = 0; i < map->fleet->shard_count; i++)
-        map->shards[i].primary = map->fleet->nodes[map->fleet->primaries[i]].at;
+    map->shards = kw_calloc(map->pool->shard_count + 1, sizeof(*map->shards));
+    for (unsigned i = 0; i < map->pool->shard_count; i++)
+        map->shards[i].primary = map->pool->nodes[map->pool->primaries[i]].topo;
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) map->slots[i] = (struct slot){.slot = i, .shard = shard_of(map, i)};
-    kw_cli_hot_ask(&map->hot, map->fleet, cli->only_proxy, "HOTSLOTS", top);
+    kw_cli_hot_fetch(&map->hot, map->pool, cli->only_proxy, "HOTSLOTS", top);
     keys_count(map);
-    nodes_ask(map);
+    fetch_node_stats(map);
     qsort(map->slots, KW_SLOT_COUNT, sizeof(*map->slots), by_keys);
-    names_ask(map);
+    fetch_example_keys(map);
     if (cli->json)
         kw_cli_json_print(to_json(map));
     else
         print(map, &out);
     kw_cli_output(&out);
-    return kw_cli_fleet_complain(map->fleet) ? KW_EXIT_FAILED : KW_EXIT_OK;
+    return kw_cli_node_pool_report_unreachable(map->pool) ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
 static int run(struct kw_cli_context *cli) {
-    struct map map = {.fleet = &cli->fleet};
-    int code = look(&map, cli);
+    struct map map = {.pool = &cli->pool};
+    int code = inspect(&map, cli);
     for (unsigned i = 0; map.slots != NULL && i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
     kw_free(map.slots);
     kw_free(map.shards);
@@ -325,6 +325,6 @@ const struct kw_cli_command kw_cli_command_slots = {
     .name = "slots",
     .run = run,
     .options = options,
-    .needs = KW_CLI_FLEET,
-    KW_CLI_FLEET_ARGS,
+    .needs = KW_CLI_NODE_POOL,
+    KW_CLI_NODE_POOL_ARGS,
 };

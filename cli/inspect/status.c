@@ -1,9 +1,8 @@
 /*
- * `keyway-cli status`: shows a cluster once, or every second.
+ * `keyway-cli status`: prints the cluster's status as tables or JSON, once or every second.
  *
- * Happy path: find the metadata nodes, ask them, print tables or JSON. With --watch on a terminal each screen replaces
- * the last one; elsewhere they follow one another. Ctrl-C ends it between two screens. A service that cannot be reached
- * is reported and, with --watch, asked again.
+ * On a terminal, --watch redraws the screen. Otherwise it appends each refresh. Ctrl-C exits between refreshes. An
+ * unreachable metadata service is reported, and --watch keeps retrying it.
  */
 #include "cli/inspect/status.h"
 
@@ -23,7 +22,7 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-static int look(const struct kw_cli_context *cli) {
+static int show_status(const struct kw_cli_context *cli) {
     struct kw_cli_status status;
     struct kw_str out = {0};
     kw_cli_status_read(&status, cli->meta);
@@ -47,10 +46,10 @@ static int look(const struct kw_cli_context *cli) {
 
 static int run(struct kw_cli_context *cli) {
     int code = KW_EXIT_OK;
-    if (!watch) return look(cli);
-    kw_cli_screen_watch();
-    while (!kw_cli_screen_ended()) {
-        code = look(cli);
+    if (!watch) return show_status(cli);
+    kw_cli_screen_catch_signals();
+    while (!kw_cli_screen_interrupted()) {
+        code = show_status(cli);
         kw_cli_screen_wait(WATCH_MS);
     }
     return code;

@@ -1,4 +1,4 @@
-/* A status as tables and as JSON. Everything goes to the caller's string; nothing fails. */
+/* Formats a status as tables or JSON. No I/O. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -15,7 +15,7 @@
 
 #define REASON_MARK "  ! "
 
-static const char *verdict_word(const struct kw_cli_status *status) {
+static const char *cluster_state_name(const struct kw_cli_status *status) {
     switch (kw_cli_status_code(status)) {
     case KW_EXIT_OK: return "healthy";
     case KW_EXIT_DEGRADED: return "degraded";
@@ -24,12 +24,12 @@ static const char *verdict_word(const struct kw_cli_status *status) {
     }
 }
 
-/* A negative number is unknown. */
-static void number_cell(struct kw_cli_grid *grid, long long number) {
-    kw_cli_grid_format(grid, number < 0 ? "-" : "%lld", number);
+/* Adds a cell with `number`, or "-" if it is negative, which means unknown. */
+static void number_cell(struct kw_cli_table *table, long long number) {
+    kw_cli_table_format(table, number < 0 ? "-" : "%lld", number);
 }
 
-/* "0-100 200 300-400" */
+/* Formats slot ranges as "0-100 200 300-400". */
 static void ranges_print(const redisReply *ranges, struct kw_str *out) {
     for (size_t i = 0; i < kw_cli_list_len(ranges); i++) {
         const redisReply *range = kw_cli_list_at(ranges, i);
@@ -40,36 +40,36 @@ static void ranges_print(const redisReply *ranges, struct kw_str *out) {
     }
 }
 
-static const char *node_word(const redisReply *node) {
+static const char *node_state_name(const redisReply *node) {
     if (kw_cli_map_int(node, "failed", 0) != 0) return "failed";
     long long reachable = kw_cli_map_int(node, "reachable", -1);
     return reachable == 1 ? "ok" : reachable == 0 ? "unreachable" : "?";
 }
 
-/* One node's row; `shard` is NULL for a node without slots of its own. */
-static void node_row(struct kw_cli_grid *grid, size_t number, const char *role, const char *address,
+/* Adds a node's row. `shard` is NULL for a node that owns no slots. */
+static void node_row(struct kw_cli_table *table, size_t number, const char *role, const char *address,
                      const redisReply *node, const redisReply *shard) {
     struct kw_str ranges = {0};
-    kw_cli_grid_format(grid, number > 0 ? "%zu" : "-", number);
-    kw_cli_grid_text(grid, role);
-    kw_cli_grid_text(grid, address);
-    kw_cli_grid_format(grid, "%.8s", kw_cli_map_text(node, "id"));
-    kw_cli_grid_text(grid, node != NULL ? node_word(node) : "?");
-    number_cell(grid, kw_cli_map_int(node, "offset", -1));
-    number_cell(grid, strcmp(role, "primary") == 0 ? -1 : kw_cli_map_int(node, "lag", -1));
-    number_cell(grid, shard != NULL ? kw_cli_map_int(shard, "slot_count", 0) : -1);
+    kw_cli_table_format(table, number > 0 ? "%zu" : "-", number);
+    kw_cli_table_text(table, role);
+    kw_cli_table_text(table, address);
+    kw_cli_table_format(table, "%.8s", kw_cli_map_text(node, "id"));
+    kw_cli_table_text(table, node != NULL ? node_state_name(node) : "?");
+    number_cell(table, kw_cli_map_int(node, "offset", -1));
+    number_cell(table, strcmp(role, "primary") == 0 ? -1 : kw_cli_map_int(node, "lag", -1));
+    number_cell(table, shard != NULL ? kw_cli_map_int(shard, "slot_count", 0) : -1);
     ranges_print(kw_cli_map_get(shard, "slots"), &ranges);
-    kw_cli_grid_text(grid, ranges.len > 0 ? ranges.data : "");
+    kw_cli_table_text(table, ranges.len > 0 ? ranges.data : "");
     kw_str_deinit(&ranges);
 }
 
-static void shard_rows(struct kw_cli_grid *grid, size_t number, const redisReply *shard, const redisReply *nodes) {
+static void shard_rows(struct kw_cli_table *table, size_t number, const redisReply *shard, const redisReply *nodes) {
     const char *id = kw_cli_map_text(shard, "primary");
-    node_row(grid, number, "primary", kw_cli_map_text(shard, "address"), kw_cli_list_find(nodes, "id", id), shard);
+    node_row(table, number, "primary", kw_cli_map_text(shard, "address"), kw_cli_list_find(nodes, "id", id), shard);
     const redisReply *replicas = kw_cli_map_get(shard, "replicas");
     for (size_t i = 0; i < kw_cli_list_len(replicas); i++) {
         const char *address = kw_cli_reply_text(kw_cli_list_at(replicas, i));
-        node_row(grid, number, "replica", address, kw_cli_list_find(nodes, "address", address), NULL);
+        node_row(table, number, "replica", address, kw_cli_list_find(nodes, "address", address), NULL);
     }
 }
 
@@ -79,81 +79,81 @@ static int by_first_slot(const void *a, const void *b) {
     return one < other ? -1 : one > other;
 }
 
-static void shards_rows(struct kw_cli_grid *grid, const redisReply *shards, const redisReply *nodes) {
+static void shards_rows(struct kw_cli_table *table, const redisReply *shards, const redisReply *nodes) {
     size_t count = kw_cli_list_len(shards);
     if (count == 0) return;
     const redisReply **sorted = kw_calloc(count, sizeof(redisReply *));
     for (size_t i = 0; i < count; i++) sorted[i] = kw_cli_list_at(shards, i);
     qsort((void *)sorted, count, sizeof(redisReply *), by_first_slot);
-    for (size_t i = 0; i < count; i++) shard_rows(grid, i + 1, sorted[i], nodes);
+    for (size_t i = 0; i < count; i++) shard_rows(table, i + 1, sorted[i], nodes);
     kw_free((void *)sorted);
 }
 
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {
+    struct kw_cli_table table = {
         .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">OFFSET", ">LAG", ">SLOTS", "RANGES"}};
-    shards_rows(&grid, shards, nodes);
+    shards_rows(&table, shards, nodes);
     KW_CLI_FOREACH (node, nodes) {
         bool shown = kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "id")) != NULL ||
                      kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "primary")) != NULL;
-        if (!shown) node_row(&grid, 0, kw_cli_map_text(node, "role"), kw_cli_map_text(node, "address"), node, NULL);
+        if (!shown) node_row(&table, 0, kw_cli_map_text(node, "role"), kw_cli_map_text(node, "address"), node, NULL);
     }
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
-    struct kw_cli_grid grid = {
+    struct kw_cli_table table = {
         .titles = {">ID", "ADDRESS", ">RAFT", "ROLE", ">TERM", ">APPLIED", ">MATCH", ">FORMAT", "STATE"}};
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
         const struct kw_cli_meta_view *member = &status->members[i];
         long long match = kw_cli_map_int(map, "match_index", 0), level = kw_cli_map_int(map, "format_level", 0);
-        kw_cli_grid_number(&grid, kw_cli_map_int(map, "id", 0));
-        kw_cli_grid_text(&grid, kw_cli_map_text(map, "address"));
-        kw_cli_grid_number(&grid, kw_cli_map_int(map, "raft_port", 0));
-        kw_cli_grid_text(&grid, member->role);
-        number_cell(&grid, member->answers ? member->term : -1);
-        number_cell(&grid, member->answers ? member->applied_index : -1);
-        number_cell(&grid, match > 0 ? match : -1);
-        number_cell(&grid, level > 0 ? level : -1);
-        kw_cli_grid_text(&grid, !member->answers                       ? member->error
-                                : kw_cli_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
-                                                                       : "ok");
+        kw_cli_table_number(&table, kw_cli_map_int(map, "id", 0));
+        kw_cli_table_text(&table, kw_cli_map_text(map, "address"));
+        kw_cli_table_number(&table, kw_cli_map_int(map, "raft_port", 0));
+        kw_cli_table_text(&table, member->role);
+        number_cell(&table, member->reachable ? member->term : -1);
+        number_cell(&table, member->reachable ? member->applied_index : -1);
+        number_cell(&table, match > 0 ? match : -1);
+        number_cell(&table, level > 0 ? level : -1);
+        kw_cli_table_text(&table, !member->reachable                     ? member->error
+                                  : kw_cli_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
+                                                                         : "ok");
     }
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {.titles = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
+    struct kw_cli_table table = {.titles = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
     KW_CLI_FOREACH (proxy, proxies) {
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
-        kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "address"));
-        kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "version"));
-        kw_cli_grid_number(&grid, kw_cli_map_int(proxy, "workers", 0));
-        kw_cli_grid_number(&grid, kw_cli_map_int(proxy, "map_version", 0));
+        kw_cli_table_text(&table, kw_cli_map_text(proxy, "address"));
+        kw_cli_table_text(&table, kw_cli_map_text(proxy, "version"));
+        kw_cli_table_number(&table, kw_cli_map_int(proxy, "workers", 0));
+        kw_cli_table_number(&table, kw_cli_map_int(proxy, "map_version", 0));
         if (idle_ms < 0)
-            kw_cli_grid_text(&grid, "?");
+            kw_cli_table_text(&table, "?");
         else
-            kw_cli_grid_format(&grid, "%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
-        kw_cli_grid_text(&grid, kw_cli_map_text(proxy, "id"));
+            kw_cli_table_format(&table, "%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
+        kw_cli_table_text(&table, kw_cli_map_text(proxy, "id"));
     }
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void operations_print(const redisReply *operations, unsigned width, struct kw_str *out) {
     static const char *const names[] = {"id", "kind", "step", "detail"};
-    struct kw_cli_grid grid = {.titles = {"ID", "KIND", "STEP", "DETAIL"}};
+    struct kw_cli_table table = {.titles = {"ID", "KIND", "STEP", "DETAIL"}};
     for (size_t i = 0; i < kw_cli_list_len(operations); i++) {
         for (size_t j = 0; j < KW_ARRAY_LEN(names); j++) {
             const redisReply *value = kw_cli_map_get(kw_cli_list_at(operations, i), names[j]);
             if (value != NULL && value->type == REDIS_REPLY_INTEGER)
-                kw_cli_grid_number(&grid, value->integer);
+                kw_cli_table_number(&table, value->integer);
             else
-                kw_cli_grid_text(&grid, kw_cli_reply_text(value));
+                kw_cli_table_text(&table, kw_cli_reply_text(value));
         }
     }
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void cross_slot_print(const redisReply *map, unsigned width, struct kw_str *out) {
@@ -169,7 +169,7 @@ static void cross_slot_print(const redisReply *map, unsigned width, struct kw_st
 static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const redisReply *map = status->status;
     const redisReply *warnings = kw_cli_map_get(status->status, "warnings");
-    kw_str_printf(out, "Cluster %s: %s\n", kw_cli_map_text(map, "cluster"), verdict_word(status));
+    kw_str_printf(out, "Cluster %s: %s\n", kw_cli_map_text(map, "cluster"), cluster_state_name(status));
     kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
     if (kw_cli_list_len(warnings) > 0) kw_str_append_text(out, "\nWARNINGS\n");
     for (size_t i = 0; i < kw_cli_list_len(warnings); i++) {
@@ -232,8 +232,8 @@ json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
                                    kw_json_text(kw_cli_map_text(map, "address")), "raft_port",
                                    kw_cli_map_int(map, "raft_port", 0), "voter", kw_cli_map_int(map, "voter", 1) != 0,
                                    "match_index", kw_cli_map_int(map, "match_index", 0), "format_level",
-                                   kw_cli_map_int(map, "format_level", 0), "answers", member->answers);
-        if (member->answers)
+                                   kw_cli_map_int(map, "format_level", 0), "answers", member->reachable);
+        if (member->reachable)
             kw_cli_json_add(object, "{so sI sI}", "role", kw_json_text(member->role), "term", member->term,
                             "applied_index", member->applied_index);
         json_array_append_new(array, object);
@@ -243,7 +243,7 @@ json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
 
 json_t *kw_cli_status_json(const struct kw_cli_status *status) {
     json_t *object =
-        json_pack("{ss so}", "state", verdict_word(status), "reasons", kw_cli_json_lines(&status->reasons));
+        json_pack("{ss so}", "state", cluster_state_name(status), "reasons", kw_cli_json_lines(&status->reasons));
     if (!status->reached) return kw_cli_json_add(object, "{so}", "error", kw_json_text(status->error));
     const redisReply *warnings = kw_cli_map_get(status->status, "warnings");
     json_t *metadata = kw_cli_json_map(status->status);

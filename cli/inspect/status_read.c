@@ -1,11 +1,9 @@
 /*
- * Happy path: ask the leader for everything on one connection, then each
- * metadata node for its own role. Without a leader any node's own state is
- * taken, and that is said.
+ * Fetches the cluster's status from the metadata leader, then queries each metadata node for its role. Without a
+ * leader, it uses any node's local state and warns that it may be stale.
  *
- * What can fail: no node answers; then `reached` is false and `error` says
- * why. What is missing or broken in the answers makes the state degraded, a
- * line of reason each. Replies are the struct's.
+ * If no node responds, `reached` is false and `error` is set. Every other problem adds a line to `reasons`, which marks
+ * the cluster as degraded.
  */
 #include <stdarg.h>
 #include <stdio.h>
@@ -17,7 +15,7 @@
 #include "cli/lib/report.h"
 #include "cluster/slot.h"
 
-enum { PROXY_SILENT_MS = 12000, REASON_MAX = 1024 };
+enum { PROXY_UNRESPONSIVE_MS = 12000, REASON_MAX = 1024 };
 
 static void reason_add(struct kw_cli_status *status, const char *fmt, ...) KW_PRINTF(2, 3);
 
@@ -30,21 +28,22 @@ static void reason_add(struct kw_cli_status *status, const char *fmt, ...) {
     kw_str_printf(&status->reasons, "%s\n", text);
 }
 
-static redisReply *status_ask(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
-    redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
-    if (reply == NULL) reply = kw_cli_meta_ask(link, KW_CLI_META_ANY, "STATUS", NULL);
+static redisReply *fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
     if (reply == NULL) (void)snprintf(status->error, sizeof(status->error), "%s", link->error);
     return reply;
 }
 
-/* A list that every node answers; one that is not answered is a reason. */
-static redisReply *list_ask(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *what) {
-    redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_ANY, what, NULL);
-    if (reply == NULL) reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", what, link->error);
+/* Fetches a list from any metadata node. A failure adds a reason. */
+static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *subcommand) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, subcommand, NULL);
+    if (reply == NULL)
+        reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", subcommand, link->error);
     return reply;
 }
 
-static void members_judge(struct kw_cli_status *status, const char *secret) {
+static void check_members(struct kw_cli_status *status, const char *secret) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
@@ -52,7 +51,7 @@ static void members_judge(struct kw_cli_status *status, const char *secret) {
         struct kw_cli_meta_view *member = &status->members[i];
         kw_cli_meta_view_read(member, address, secret);
         long long id = kw_cli_map_int(map, "id", 0);
-        if (!member->answers)
+        if (!member->reachable)
             reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
         else if (kw_cli_map_int(map, "voter", 1) == 0)
             reason_add(status, "Metadata node %lld (%s) is not a voting member yet.", id, address);
@@ -94,7 +93,7 @@ static void add_down_shards(struct kw_cli_status *status) {
     }
 }
 
-static void cluster_judge(struct kw_cli_status *status) {
+static void check_cluster(struct kw_cli_status *status) {
     if (kw_cli_map_int(status->status, "attached", 0) == 0) {
         reason_add(status, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
         return;
@@ -113,10 +112,10 @@ static void cluster_judge(struct kw_cli_status *status) {
     }
 }
 
-static void proxies_judge(struct kw_cli_status *status) {
+static void check_proxies(struct kw_cli_status *status) {
     KW_CLI_FOREACH (proxy, status->proxies) {
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
-        if (idle_ms >= PROXY_SILENT_MS)
+        if (idle_ms >= PROXY_UNRESPONSIVE_MS)
             reason_add(status, "Proxy %s has not contacted the metadata service for %llds.",
                        kw_cli_map_text(proxy, "address"), idle_ms / 1000);
     }
@@ -124,30 +123,30 @@ static void proxies_judge(struct kw_cli_status *status) {
 
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     memset(status, 0, sizeof(*status));
-    status->status = status_ask(status, link);
+    status->status = fetch_status(status, link);
     status->reached = status->status != NULL;
-    if (status->reached) members_judge(status, link->target.secret);
+    if (status->reached) check_members(status, link->target.secret);
 }
 
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     kw_cli_status_read_members(status, link);
     if (!status->reached) return;
-    status->proxies = list_ask(status, link, "PROXIES");
+    status->proxies = fetch_list(status, link, "PROXIES");
     add_failover_problems(status);
-    proxies_judge(status);
+    check_proxies(status);
 }
 
 void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     kw_cli_status_read_members(status, link);
     if (!status->reached) return;
-    status->shards = list_ask(status, link, "SHARDS");
-    status->nodes = list_ask(status, link, "NODES");
-    status->proxies = list_ask(status, link, "PROXIES");
-    status->operations = list_ask(status, link, "OPS");
+    status->shards = fetch_list(status, link, "SHARDS");
+    status->nodes = fetch_list(status, link, "NODES");
+    status->proxies = fetch_list(status, link, "PROXIES");
+    status->operations = fetch_list(status, link, "OPS");
     add_down_shards(status);
     add_failover_problems(status);
-    cluster_judge(status);
-    proxies_judge(status);
+    check_cluster(status);
+    check_proxies(status);
 }
 
 void kw_cli_status_deinit(struct kw_cli_status *status) {

@@ -1,8 +1,8 @@
 /*
- * `keyway-cli top`: what a cluster does just now, every second until Ctrl-C: by proxy, by shard, by command.
+ * `keyway-cli top`: shows live throughput and latency by proxy, shard and command until Ctrl-C.
  *
- * Two measures of latency stand side by side. At the nodes it is the time that a command ran; through the proxies it is
- * what clients wait for, without their own network: the difference is queueing, and the network to the nodes.
+ * Latency on a node is execution time. Latency on a proxy is what clients see, apart from their own network. The
+ * difference is queueing plus the round trip to the nodes.
  */
 #include "cli/inspect/top.h"
 
@@ -28,14 +28,14 @@ static const struct kw_cli_option options[] = {
     {"interval", "SECONDS", "Measure and refresh at this interval (default: 1)", .number = &interval_s, .min = 1,
      .max = 3600},
     KW_CLI_PROXY_OPTION(0),
-    KW_CLI_FLEET_OPTIONS,
+    KW_CLI_NODE_POOL_OPTIONS,
     {0},
 };
 
-/* ---- sums */
+/* ---- Totals */
 
 struct sums {
-    struct kw_top_table commands; /* own; calls as the proxies count them, where there are some */
+    struct kw_top_table commands; /* owned; call counts come from the proxies, if there are any */
     struct kw_top_row proxies, nodes;
     unsigned proxy_count;
 };
@@ -49,122 +49,122 @@ static int by_calls(const void *a, const void *b) {
 static void source_sum(struct sums *sums, const struct kw_top_source *source) {
     bool node = source->shard > 0;
     if (!node) kw_top_row_add(&sums->proxies, &source->times);
-    for (size_t i = 0; i < source->grown.count; i++) {
-        struct kw_top_row row = source->grown.rows[i];
+    for (size_t i = 0; i < source->delta.count; i++) {
+        struct kw_top_row row = source->delta.rows[i];
         kw_top_row_add(node ? &sums->nodes : &sums->proxies, &row);
         if (node && sums->proxy_count > 0) row.calls = row.errors = row.us = 0;
-        if (row.calls > 0 || kw_top_row_within(&row, 100) > 0)
+        if (row.calls > 0 || kw_top_row_percentile(&row, 100) > 0)
             kw_top_row_add(kw_top_row_of(&sums->commands, row.name), &row);
     }
 }
 
-static struct sums sums_make(const struct kw_top *top) {
+static struct sums compute_sums(const struct kw_top *top) {
     struct sums sums = {0};
-    for (size_t i = 0; i < top->count; i++) sums.proxy_count += top->sources[i].shard == 0 && top->sources[i].answers;
+    for (size_t i = 0; i < top->count; i++) sums.proxy_count += top->sources[i].shard == 0 && top->sources[i].reachable;
     for (size_t i = 0; i < top->count; i++) {
-        if (top->sources[i].answers) source_sum(&sums, &top->sources[i]);
+        if (top->sources[i].reachable) source_sum(&sums, &top->sources[i]);
     }
     if (sums.commands.count > 0) qsort(sums.commands.rows, sums.commands.count, sizeof(*sums.commands.rows), by_calls);
     return sums;
 }
 
-/* ---- for people */
+/* ---- Text output */
 
-static void rate_cell(struct kw_cli_grid *grid, const struct kw_top *top, unsigned long long count) {
+static void rate_cell(struct kw_cli_table *table, const struct kw_top *top, unsigned long long count) {
     double rate = top->seconds > 0 ? (double)count / top->seconds : 0;
-    kw_cli_grid_format(grid, rate > 0 && rate < 10 ? "%.1f" : "%.0f", rate);
+    kw_cli_table_format(table, rate > 0 && rate < 10 ? "%.1f" : "%.0f", rate);
 }
 
-static void time_cell(struct kw_cli_grid *grid, double us) {
+static void time_cell(struct kw_cli_table *table, double us) {
     char text[KW_CLI_AMOUNT_SIZE];
-    kw_cli_grid_text(grid, us > 0 ? kw_cli_amount_time(text, us) : "");
+    kw_cli_table_text(table, us > 0 ? kw_cli_amount_time(text, us) : "");
 }
 
 static double average_us(const struct kw_top_row *row) {
     return row->calls > row->errors || row->us > 0 ? (double)row->us / (double)(row->calls > 0 ? row->calls : 1) : 0;
 }
 
-static void bytes_cell(struct kw_cli_grid *grid, long long bytes) {
+static void bytes_cell(struct kw_cli_table *table, long long bytes) {
     char text[KW_CLI_AMOUNT_SIZE];
-    kw_cli_grid_text(grid, kw_cli_amount_bytes(text, (unsigned long long)bytes));
+    kw_cli_table_text(table, kw_cli_amount_bytes(text, (unsigned long long)bytes));
 }
 
 static void proxies_print(const struct kw_top *top, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {.titles = {"PROXY", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S", ">CLIENTS",
-                                          ">IN FLIGHT", ">WAITING", ">MEMORY"}};
+    struct kw_cli_table table = {.titles = {"PROXY", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S", ">CLIENTS",
+                                            ">IN FLIGHT", ">WAITING", ">MEMORY"}};
     for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
         const struct kw_top_source *source = &top->sources[i];
         struct kw_top_row sum = kw_top_source_sum(source);
-        kw_cli_grid_text(&grid, source->address);
-        if (!source->answers) {
-            kw_cli_grid_text(&grid, "unreachable");
-            kw_cli_grid_end_row(&grid);
+        kw_cli_table_text(&table, source->address);
+        if (!source->reachable) {
+            kw_cli_table_text(&table, "unreachable");
+            kw_cli_table_end_row(&table);
             continue;
         }
-        rate_cell(&grid, top, sum.calls);
-        time_cell(&grid, average_us(&sum));
-        time_cell(&grid, (double)kw_top_row_within(&sum, 50));
-        time_cell(&grid, (double)kw_top_row_within(&sum, 99));
-        rate_cell(&grid, top, sum.errors);
-        kw_cli_grid_number(&grid, source->clients);
-        kw_cli_grid_number(&grid, source->in_flight);
-        kw_cli_grid_number(&grid, source->waiting);
-        bytes_cell(&grid, source->memory);
+        rate_cell(&table, top, sum.calls);
+        time_cell(&table, average_us(&sum));
+        time_cell(&table, (double)kw_top_row_percentile(&sum, 50));
+        time_cell(&table, (double)kw_top_row_percentile(&sum, 99));
+        rate_cell(&table, top, sum.errors);
+        kw_cli_table_number(&table, source->clients);
+        kw_cli_table_number(&table, source->in_flight);
+        kw_cli_table_number(&table, source->waiting);
+        bytes_cell(&table, source->memory);
     }
-    if (grid.cells == 0) return;
+    if (table.cells == 0) return;
     kw_str_append_text(out, "\n");
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
-/* Replicas only while they serve reads. */
+/* Lists a replica only while it serves reads. */
 static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {
+    struct kw_cli_table table = {
         .titles = {"SHARD", "NODE", ">OPS/S", ">P50", ">P99", ">CPU", ">CLIENTS", ">KEYS", ">MEMORY"}};
     for (size_t i = 0; i < top->count; i++) {
         const struct kw_top_source *source = &top->sources[i];
         struct kw_top_row sum = kw_top_source_sum(source);
-        if (source->shard == 0 || source->at == NULL || (!source->primary && kw_top_row_within(&sum, 100) == 0))
+        if (source->shard == 0 || source->at == NULL || (!source->primary && kw_top_row_percentile(&sum, 100) == 0))
             continue;
-        kw_cli_grid_number(&grid, source->shard);
-        kw_cli_grid_text(&grid, source->address);
-        if (!source->answers) {
-            kw_cli_grid_text(&grid, "unreachable");
-            kw_cli_grid_end_row(&grid);
+        kw_cli_table_number(&table, source->shard);
+        kw_cli_table_text(&table, source->address);
+        if (!source->reachable) {
+            kw_cli_table_text(&table, "unreachable");
+            kw_cli_table_end_row(&table);
             continue;
         }
-        rate_cell(&grid, top, sum.calls);
-        time_cell(&grid, (double)kw_top_row_within(&sum, 50));
-        time_cell(&grid, (double)kw_top_row_within(&sum, 99));
-        kw_cli_grid_format(&grid, "%.0f%%", top->seconds > 0 ? 100 * source->cpu_s / top->seconds : 0);
-        kw_cli_grid_number(&grid, source->clients);
-        kw_cli_grid_number(&grid, source->keys);
-        bytes_cell(&grid, source->memory);
+        rate_cell(&table, top, sum.calls);
+        time_cell(&table, (double)kw_top_row_percentile(&sum, 50));
+        time_cell(&table, (double)kw_top_row_percentile(&sum, 99));
+        kw_cli_table_format(&table, "%.0f%%", top->seconds > 0 ? 100 * source->cpu_s / top->seconds : 0);
+        kw_cli_table_number(&table, source->clients);
+        kw_cli_table_number(&table, source->keys);
+        bytes_cell(&table, source->memory);
     }
     kw_str_append_text(out, "\n");
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void commands_print(const struct kw_top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
-    struct kw_cli_grid grid = {.titles = {"COMMAND", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
+    struct kw_cli_table table = {.titles = {"COMMAND", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
     for (size_t i = 0; i < sums->commands.count && i < COMMANDS_SHOWN; i++) {
         const struct kw_top_row *row = &sums->commands.rows[i];
-        kw_cli_grid_text(&grid, row->name);
-        rate_cell(&grid, top, row->calls);
-        time_cell(&grid, average_us(row));
-        time_cell(&grid, (double)kw_top_row_within(row, 50));
-        time_cell(&grid, (double)kw_top_row_within(row, 99));
-        rate_cell(&grid, top, row->errors);
+        kw_cli_table_text(&table, row->name);
+        rate_cell(&table, top, row->calls);
+        time_cell(&table, average_us(row));
+        time_cell(&table, (double)kw_top_row_percentile(row, 50));
+        time_cell(&table, (double)kw_top_row_percentile(row, 99));
+        rate_cell(&table, top, row->errors);
     }
-    if (grid.cells == 0) return;
+    if (table.cells == 0) return;
     kw_str_append_text(out, "\n");
-    kw_cli_grid_print(&grid, width, out);
+    kw_cli_table_print(&table, width, out);
 }
 
 static void times_print(const char *where, const struct kw_top_row *row, struct kw_str *out) {
-    char half[KW_CLI_AMOUNT_SIZE], most[KW_CLI_AMOUNT_SIZE];
-    if (kw_top_row_within(row, 100) == 0) return;
-    kw_str_printf(out, "; %s P50 %s, P99 %s", where, kw_cli_amount_time(half, (double)kw_top_row_within(row, 50)),
-                  kw_cli_amount_time(most, (double)kw_top_row_within(row, 99)));
+    char p50[KW_CLI_AMOUNT_SIZE], p99[KW_CLI_AMOUNT_SIZE];
+    if (kw_top_row_percentile(row, 100) == 0) return;
+    kw_str_printf(out, "; %s P50 %s, P99 %s", where, kw_cli_amount_time(p50, (double)kw_top_row_percentile(row, 50)),
+                  kw_cli_amount_time(p99, (double)kw_top_row_percentile(row, 99)));
 }
 
 static void print(const struct kw_top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
@@ -178,7 +178,7 @@ static void print(const struct kw_top *top, const struct sums *sums, unsigned wi
     commands_print(top, sums, width, out);
 }
 
-/* ---- for programs */
+/* ---- JSON output */
 
 static json_t *rounded(double value, int decimals) {
     char text[64];
@@ -192,13 +192,13 @@ static json_t *add_row(json_t *object, const struct kw_top *top, const struct kw
     kw_cli_json_add(object, "{so so}", "ops", rounded((double)row->calls / span, 1), "errors",
                     rounded((double)row->errors / span, 1));
     if (with_average) kw_cli_json_add(object, "{so}", "average_us", rounded(average_us(row), 0));
-    return kw_cli_json_add(object, "{sI sI}", "p50_us", kw_top_row_within(row, 50), "p99_us",
-                           kw_top_row_within(row, 99));
+    return kw_cli_json_add(object, "{sI sI}", "p50_us", kw_top_row_percentile(row, 50), "p99_us",
+                           kw_top_row_percentile(row, 99));
 }
 
 static json_t *source_json(const struct kw_top *top, const struct kw_top_source *source) {
     struct kw_top_row sum = kw_top_source_sum(source);
-    json_t *object = json_pack("{so sb}", "address", kw_json_text(source->address), "answers", source->answers);
+    json_t *object = json_pack("{so sb}", "address", kw_json_text(source->address), "answers", source->reachable);
     add_row(object, top, &sum, source->shard == 0);
     kw_cli_json_add(object, "{sI sI}", "clients", source->clients, "memory", source->memory);
     if (source->shard == 0)
@@ -222,10 +222,10 @@ static json_t *to_json(const struct kw_top *top, const struct sums *sums) {
     return kw_cli_json_add(object, "{so so so}", "proxies", proxies, "nodes", nodes, "commands", commands);
 }
 
-/* ---- all together */
+/* ---- Command */
 
-static void tell(const struct kw_top *top) {
-    struct sums sums = sums_make(top);
+static void report(const struct kw_top *top) {
+    struct sums sums = compute_sums(top);
     struct kw_str out = {0};
     if (top->cli->json)
         kw_cli_json_print(to_json(top, &sums));
@@ -242,14 +242,14 @@ static void tell(const struct kw_top *top) {
 static int run(struct kw_cli_context *cli) {
     struct kw_top top = {.cli = cli};
     int code = kw_top_open(&top) ? KW_EXIT_OK : KW_EXIT_FAILED;
-    kw_cli_screen_watch();
-    if (code == KW_EXIT_OK) kw_top_look(&top);
-    while (code == KW_EXIT_OK && !kw_cli_screen_ended()) {
+    kw_cli_screen_catch_signals();
+    if (code == KW_EXIT_OK) kw_top_sample(&top);
+    while (code == KW_EXIT_OK && !kw_cli_screen_interrupted()) {
         kw_cli_screen_wait(interval_s * 1000);
-        if (kw_cli_screen_ended()) break;
-        (void)kw_top_open(&top); /* it may be found again later */
-        kw_top_look(&top);
-        tell(&top);
+        if (kw_cli_screen_interrupted()) break;
+        (void)kw_top_open(&top); /* a failure is retried later */
+        kw_top_sample(&top);
+        report(&top);
         if (once) break;
     }
     kw_top_close(&top);
@@ -260,5 +260,5 @@ const struct kw_cli_command kw_cli_command_top = {
     .name = "top",
     .run = run,
     .options = options,
-    KW_CLI_FLEET_ARGS,
+    KW_CLI_NODE_POOL_ARGS,
 };

@@ -1,67 +1,64 @@
-/*
- * What `keyway-cli top` measures: the counters of proxies and nodes, and what they grew by from one look to the next.
- * Main thread.
- */
+/* The counters that `keyway-cli top` samples from proxies and Redis nodes, and their deltas. Main thread. */
 #ifndef KW_CLI_INSPECT_TOP_H
 #define KW_CLI_INSPECT_TOP_H
 
 #include "cli/lib/command.h"
 #include "cli/lib/node_pool.h"
 
-enum { KW_TOP_TIMES = 32, KW_TOP_NAME_SIZE = 48 };
+enum { KW_TOP_BUCKETS = 32, KW_TOP_NAME_SIZE = 48 };
 
-/* One command, or the sum of several. */
+/* The counters of one command, or the sum of several. */
 struct kw_top_row {
     char name[KW_TOP_NAME_SIZE];
     unsigned long long calls, errors;
-    unsigned long long us;                  /* at a proxy: from parsed to replied, the node's time included */
-    unsigned long long times[KW_TOP_TIMES]; /* at a node: calls that took up to 2^i microseconds, roughly */
+    unsigned long long us;                    /* on a proxy: total time from parsing to reply */
+    unsigned long long times[KW_TOP_BUCKETS]; /* latency histogram: calls that took about 2^i microseconds */
 };
 
 struct kw_top_table {
-    struct kw_top_row *rows; /* own */
+    struct kw_top_row *rows; /* owned */
     size_t count;
 };
 
 /* A proxy or a Redis node. */
 struct kw_top_source {
     char address[KW_TOPO_ADDR_SIZE];
-    unsigned shard; /* 0: it is a proxy */
+    unsigned shard; /* 0 for a proxy */
     bool primary;
-    struct kw_cli_fleet_node proxy; /* own: the link to a proxy */
-    struct kw_cli_fleet_node *at;   /* ref: that, or the node in the fleet; NULL: it is gone */
-    struct kw_top_table before;     /* own; its counters at the last look */
-    struct kw_top_table grown;      /* own; by how much they grew since */
-    struct kw_top_row times_before; /* of a proxy, which tells the times of all commands together */
-    struct kw_top_row times;        /* by how much they grew */
+    struct kw_cli_pool_node proxy;  /* owned; the connection, if this is a proxy */
+    struct kw_cli_pool_node *at;    /* borrowed; `proxy` or a pool node, or NULL if the node is gone */
+    struct kw_top_table before;     /* owned; counters at the last sample */
+    struct kw_top_table delta;      /* owned; their increase since the sample before */
+    struct kw_top_row times_before; /* a proxy's histogram, which covers all commands */
+    struct kw_top_row times;        /* its increase */
     bool seen;                      /* `before` is set */
-    bool answers;
+    bool reachable;
     long long clients, memory, keys, in_flight, waiting;
-    double cpu_before_s, cpu_s; /* of the thread that runs commands */
+    double cpu_before_s, cpu_s; /* CPU time of the server's main thread */
 };
 
 struct kw_top {
-    struct kw_cli_context *cli;    /* ref */
-    struct kw_top_source *sources; /* own; proxies first, then nodes by shard */
+    struct kw_cli_context *cli;    /* borrowed */
+    struct kw_top_source *sources; /* owned; proxies first, then nodes by shard */
     size_t count;
-    uint64_t looked_ms, opened_ms;
-    double seconds; /* between the last two looks */
+    uint64_t sampled_ms, opened_ms;
+    double seconds; /* between the last two samples */
 };
 
-/* Finds the cluster, and again after a while, since nodes come and go. False, and reported: nobody tells of it. */
+/* Discovers the nodes and proxies, at most every 10 seconds. Returns false after reporting an error. */
 bool kw_top_open(struct kw_top *top);
 void kw_top_close(struct kw_top *top);
 
-/* Asks all of them. */
-void kw_top_look(struct kw_top *top);
+/* Samples the counters of every source. */
+void kw_top_sample(struct kw_top *top);
 
 struct kw_top_row *kw_top_row_of(struct kw_top_table *table, const char *name);
 void kw_top_row_add(struct kw_top_row *sum, const struct kw_top_row *row);
 
-/* All commands of a source since the last look. */
+/* Returns the sum of a source's commands since the previous sample. */
 struct kw_top_row kw_top_source_sum(const struct kw_top_source *source);
 
-/* How long `percent` of the calls took at most, microseconds; 0: nothing is known. */
-unsigned long long kw_top_row_within(const struct kw_top_row *row, unsigned percent);
+/* Returns a latency percentile in microseconds, or 0 if there is no data. */
+unsigned long long kw_top_row_percentile(const struct kw_top_row *row, unsigned percent);
 
 #endif

@@ -1,8 +1,4 @@
-/*
- * Parses options by a table. Allocates nothing: values point into the caller's
- * argv. An error is one line that names the wrong word and the option most like
- * it.
- */
+/* Parses options without allocating: values point into argv. An unknown option is reported with the closest match. */
 #include "cli/lib/args.h"
 
 #include <errno.h>
@@ -16,12 +12,12 @@
 
 enum { NAME_MAX_LEN = 31, NEAR_MAX = 2 };
 
-static unsigned least(unsigned a, unsigned b, unsigned c) {
+static unsigned min3(unsigned a, unsigned b, unsigned c) {
     unsigned low = a < b ? a : b;
     return low < c ? low : c;
 }
 
-/* The edit distance between two words (letters inserted, dropped or replaced); NAME_MAX_LEN for long words. */
+/* Returns the Levenshtein distance between two words, or NAME_MAX_LEN if either is too long. */
 static unsigned distance(const char *a, const char *b) {
     unsigned row[NAME_MAX_LEN + 1];
     size_t b_len = strlen(b);
@@ -32,7 +28,7 @@ static unsigned distance(const char *a, const char *b) {
         row[0] = i;
         for (unsigned j = 1; j <= b_len; j++) {
             unsigned above = row[j];
-            row[j] = least(above + 1, row[j - 1] + 1, diagonal + (a[i - 1] != b[j - 1]));
+            row[j] = min3(above + 1, row[j - 1] + 1, diagonal + (a[i - 1] != b[j - 1]));
             diagonal = above;
         }
     }
@@ -77,7 +73,7 @@ static const struct kw_cli_option *option_find(const struct kw_cli_option *optio
  * or empty value and returns NULL. Both usually come from an unset shell variable, so neither may select a default.
  * `placeholder` is NULL for a yes-or-no option.
  */
-static char *value_take(int argc, char **argv, int *at, const char *name, const char *placeholder) {
+static char *take_value(int argc, char **argv, int *at, const char *name, const char *placeholder) {
     char *value = strchr(argv[*at], '=');
     if (value != NULL)
         value++;
@@ -113,7 +109,7 @@ bool kw_cli_args_option(const struct kw_cli_option *options, unsigned action, co
     } else {
         if (option->flag != NULL) *option->flag = true;
         if (option->value == NULL) return true;
-        const char *value = value_take(argc, argv, at, option->name, option->value);
+        const char *value = take_value(argc, argv, at, option->name, option->value);
         return value != NULL && store_value(option, value);
     }
     return false;
@@ -131,16 +127,16 @@ static size_t global_find(const struct kw_cli_global_option *options, size_t cou
 int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option *options, size_t count,
                         char **values) {
     int kept = 1;
-    bool words_only = false;
+    bool options_ended = false;
     for (int at = 1; at < argc; at++) {
-        words_only = words_only || strcmp(argv[at], "--") == 0;
-        size_t i = words_only ? count : global_find(options, count, argv[at]);
+        options_ended = options_ended || strcmp(argv[at], "--") == 0;
+        size_t i = options_ended ? count : global_find(options, count, argv[at]);
         if (i == count) {
             argv[kept++] = argv[at];
         } else if (options[i].value == NULL && strchr(argv[at], '=') == NULL) {
             values[i] = "yes";
         } else {
-            values[i] = value_take(argc, argv, &at, options[i].name, options[i].value);
+            values[i] = take_value(argc, argv, &at, options[i].name, options[i].value);
             if (values[i] == NULL) return -1;
         }
     }

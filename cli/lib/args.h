@@ -47,10 +47,11 @@ struct kw_cli_global_option {
  */
 int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option *options, size_t count, char **values);
 
-/* A whole number within the bounds; reports under `name` ("--shards") and returns false otherwise. */
+/* Parses an integer from `low` to `high`. Returns false after reporting an error for `name`, such as "--shards". */
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value);
 
-/* Returns whichever of `best` (may be NULL) and `name` is more like the mistyped `word`, or NULL if neither is close.
+/*
+ * Returns whichever of `best` (may be NULL) and `name` is closer to the mistyped `word`, or NULL if neither is close.
  */
 const char *kw_cli_args_closer(const char *word, const char *best, const char *name);
 

@@ -1,4 +1,4 @@
-/* Two replies of the leader, and searches in them. A host name is resolved where no address is equal as a text. */
+/* Searches the replies to KEYWAY NODES and SHARDS. A host name is resolved only if nothing else matches. */
 #include "cli/lib/cluster.h"
 
 #include <netdb.h>
@@ -13,13 +13,13 @@
 
 enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 4 };
 
-bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *what) {
+bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *command) {
     kw_cli_cluster_deinit(cluster);
-    cluster->nodes = kw_cli_meta_query(link, "NODES", what);
-    if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_query(link, "SHARDS", what);
+    cluster->nodes = kw_cli_meta_query(link, "NODES", command);
+    if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_query(link, "SHARDS", command);
     if (cluster->shards == NULL) return false;
     if (kw_cli_list_len(cluster->nodes) > 0) return true;
-    kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", what);
+    kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", command);
     return false;
 }
 
@@ -39,7 +39,7 @@ size_t kw_cli_shard_number(const redisReply *shards, const redisReply *shard) {
     return number;
 }
 
-/* By an id or its beginning, if that is of one node alone. */
+/* Accepts an ID or an unambiguous prefix of one. */
 const redisReply *kw_cli_cluster_by_id(const struct kw_cli_cluster *cluster, const char *id) {
     const redisReply *found = NULL;
     size_t len = strlen(id);
@@ -52,7 +52,7 @@ const redisReply *kw_cli_cluster_by_id(const struct kw_cli_cluster *cluster, con
     return found;
 }
 
-/* `status` numbers the shards in the order of their slots. */
+/* Shards are numbered in slot order, as in `keyway-cli status`. */
 static const redisReply *by_number(const struct kw_cli_cluster *cluster, const char *text) {
     size_t len = strlen(text);
     if (len > NUMBER_DIGITS_MAX || strspn(text, "0123456789") != len) return NULL;
@@ -64,7 +64,7 @@ static const redisReply *by_number(const struct kw_cli_cluster *cluster, const c
     return NULL;
 }
 
-/* "localhost:6379" is the node at 127.0.0.1:6379. */
+/* Resolves a name such as "localhost:6379". */
 static const redisReply *by_name(const struct kw_cli_cluster *cluster, const char *name) {
     char why[128];
     struct kw_seed *seed = NULL;
@@ -92,7 +92,7 @@ const redisReply *kw_cli_cluster_find(const struct kw_cli_cluster *cluster, cons
     return node != NULL ? node : by_name(cluster, name);
 }
 
-const redisReply *kw_cli_cluster_need(const struct kw_cli_cluster *cluster, const char *name) {
+const redisReply *kw_cli_cluster_require(const struct kw_cli_cluster *cluster, const char *name) {
     const redisReply *node = kw_cli_cluster_find(cluster, name);
     if (node == NULL)
         kw_report_error(
@@ -101,12 +101,12 @@ const redisReply *kw_cli_cluster_need(const struct kw_cli_cluster *cluster, cons
     return node;
 }
 
-const redisReply *kw_cli_cluster_need_primary(const struct kw_cli_cluster *cluster, const char *name) {
-    const redisReply *node = kw_cli_cluster_need(cluster, name);
+const redisReply *kw_cli_cluster_require_primary(const struct kw_cli_cluster *cluster, const char *name) {
+    const redisReply *node = kw_cli_cluster_require(cluster, name);
     return node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
 }
 
-bool kw_cli_cluster_is_seen(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self) {
+bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self) {
     for (unsigned i = 0; i < view->node_count; i++) {
         if (i != self && kw_cli_cluster_by_id(cluster, view->nodes[i].id) != NULL) return true;
     }

@@ -1,6 +1,6 @@
 /*
- * The attached cluster, as the metadata service has it, and its nodes by the names that people have for them. Main
- * thread.
+ * The attached cluster according to the metadata service, with lookups by the node names that users pass. Replies that
+ * the lookups return are borrowed from the cluster. Main thread.
  */
 #ifndef KW_CLI_LIB_CLUSTER_H
 #define KW_CLI_LIB_CLUSTER_H
@@ -12,37 +12,34 @@
 #include "cluster/topology/topology.h"
 
 struct kw_cli_cluster {
-    redisReply *nodes;  /* own; of KEYWAY NODES */
-    redisReply *shards; /* own; of KEYWAY SHARDS */
+    redisReply *nodes;  /* owned; reply to KEYWAY NODES */
+    redisReply *shards; /* owned; reply to KEYWAY SHARDS */
 };
 
 /*
- * Asks the leader; what was in `cluster` is freed. `what` is the command, for messages. False, and reported, when it
- * does not answer or no cluster is attached. kw_cli_cluster_deinit frees in either case.
+ * Replaces `cluster` with the leader's state. Returns false after reporting an error for `command`, which includes the
+ * case that no cluster is attached. Call kw_cli_cluster_deinit either way.
  */
-bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *what);
+bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *command);
 void kw_cli_cluster_deinit(struct kw_cli_cluster *cluster);
 
-/*
- * The node with that address, id, or begin of an id; for the number of a shard in `keyway-cli status` its primary.
- * NULL: there is none. Borrowed, as the next ones.
- */
+/* Returns the node with this address, ID or ID prefix, or the primary of the shard with this number, or NULL. */
 const redisReply *kw_cli_cluster_find(const struct kw_cli_cluster *cluster, const char *name);
-/* The same, reported where there is none. */
-const redisReply *kw_cli_cluster_need(const struct kw_cli_cluster *cluster, const char *name);
-/* Like kw_cli_cluster_need, but returns the primary of the node's shard. */
-const redisReply *kw_cli_cluster_need_primary(const struct kw_cli_cluster *cluster, const char *name);
+/* Like kw_cli_cluster_find, but reports an unknown node. */
+const redisReply *kw_cli_cluster_require(const struct kw_cli_cluster *cluster, const char *name);
+/* Like kw_cli_cluster_require, but returns the primary of the node's shard. */
+const redisReply *kw_cli_cluster_require_primary(const struct kw_cli_cluster *cluster, const char *name);
 const redisReply *kw_cli_cluster_by_id(const struct kw_cli_cluster *cluster, const char *id);
 
-/* The primary of a node: for a primary the node itself. NULL: not known. */
+/* Returns the primary of the node's shard, which may be the node itself, or NULL if it is unknown. */
 const redisReply *kw_cli_cluster_primary(const struct kw_cli_cluster *cluster, const redisReply *node);
-/* One of its replicas; NULL: it has none. */
+/* Returns any replica of `node`, or NULL. */
 const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster, const redisReply *node);
-/* Whether a node that sees `view`, where it is `self` itself, sees nodes of this cluster. */
-bool kw_cli_cluster_is_seen(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self);
+/* Returns true if `view` contains a node of this cluster other than the one at index `self`. */
+bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self);
 bool kw_cli_cluster_is_primary(const redisReply *node);
 
-/* The lowest slot of a primary; KW_SLOT_COUNT when it has none. And the address of the primary that has a slot; "". */
+/* These return a primary's lowest slot (or KW_SLOT_COUNT), and the address of the primary with that slot (or ""). */
 long long kw_cli_cluster_first_slot(const struct kw_cli_cluster *cluster, const redisReply *primary);
 const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long first_slot);
 

@@ -1,4 +1,4 @@
-/* See command.h. The whole command line is validated before any connection is opened. */
+/* Parses and runs a command. The entire command line is validated before any connection is opened. */
 #include "cli/lib/command.h"
 
 #include <stdio.h>
@@ -92,8 +92,8 @@ static bool add_arg(struct parser *parser, char *word) {
     return false;
 }
 
-/* Parses the words from argv[at] on. Returns CONTINUE or an exit code. */
-static int parse_words(struct parser *parser, int argc, char **argv, int at) {
+/* Parses the arguments from argv[at] on. Returns CONTINUE or an exit code. */
+static int parse_args(struct parser *parser, int argc, char **argv, int at) {
     const struct kw_cli_command *command = &parser->selected;
     for (bool options_ended = false; at < argc; at++) {
         if (options_ended || argv[at][0] != '-' || argv[at][1] == '\0') {
@@ -121,21 +121,21 @@ static int parse(struct parser *parser, int argc, char **argv) {
     const struct kw_cli_command *root = parser->root;
     const char *first = argc > 1 ? argv[1] : "";
     bool uses_default = root->run != NULL && (argc < 2 || first[0] == '-');
-    if (root->actions == NULL || root->action_anywhere || uses_default) return parse_words(parser, argc, argv, 1);
+    if (root->actions == NULL || root->action_anywhere || uses_default) return parse_args(parser, argc, argv, 1);
     if (argc < 2 && root->action_error != KW_CLI_LIST_AND_REFER_TO_HELP) return print_help(parser, KW_EXIT_USAGE);
     if (root->run == NULL && (is_help(first) || strcmp(first, "help") == 0)) return print_help(parser, KW_EXIT_OK);
-    return select_action(parser, first) ? parse_words(parser, argc, argv, 2) : KW_EXIT_USAGE;
+    return select_action(parser, first) ? parse_args(parser, argc, argv, 2) : KW_EXIT_USAGE;
 }
 
-bool kw_cli_open_fleet(struct kw_cli_context *cli) {
-    kw_cli_fleet_close(&cli->fleet);
+bool kw_cli_open_node_pool(struct kw_cli_context *cli) {
+    kw_cli_node_pool_close(&cli->pool);
     return kw_cli_login_complete(&cli->login) &&
-           kw_cli_fleet_open(&cli->fleet, &cli->meta_options, &cli->login, cli->args[0], cli->command);
+           kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, cli->args[0], cli->command);
 }
 
 static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
     char error[256];
-    if (needs & KW_CLI_FLEET) return kw_cli_open_fleet(cli);
+    if (needs & KW_CLI_NODE_POOL) return kw_cli_open_node_pool(cli);
     if (needs & KW_CLI_PROXY) {
         cli->proxy =
             kw_cli_link_open_proxy_at(cli->host, cli->port, cli->password, cli->timeout_s * 1000, error, sizeof(error));
@@ -159,7 +159,7 @@ int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **ar
     code = open_connections(&kw_cli, parser.selected.needs) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;
     kw_cli_cluster_deinit(&kw_cli.cluster);
     kw_cli_meta_close(kw_cli.meta);
-    kw_cli_fleet_close(&kw_cli.fleet);
+    kw_cli_node_pool_close(&kw_cli.pool);
     redisFree(kw_cli.proxy);
     return code;
 }

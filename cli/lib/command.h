@@ -29,7 +29,7 @@ struct kw_cli_context {
     /* Opened as the command's `needs` specify, and closed when it returns. */
     struct kw_cli_meta_link *meta;
     struct kw_cli_cluster cluster;
-    struct kw_cli_fleet fleet;
+    struct kw_cli_node_pool pool;
     redisContext *proxy;
 };
 
@@ -68,14 +68,14 @@ extern struct kw_cli_context kw_cli;
                   .string = &kw_cli.password)
 
 /* For commands that connect to every Redis node. Their optional argument is the address of one node. */
-#define KW_CLI_FLEET_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS
-#define KW_CLI_FLEET_ARGS    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node."
+#define KW_CLI_NODE_POOL_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS
+#define KW_CLI_NODE_POOL_ARGS    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node."
 #define KW_CLI_PROXY_OPTION(mask)                                                                                      \
     KW_CLI_OPTION("proxy", "HOST:PORT", "Query only this proxy (default: all proxies known to the metadata service)",  \
                   .string = &kw_cli.only_proxy, .actions = (mask))
 
 /* The members of the context that are set up before a command runs. */
-enum kw_cli_need { KW_CLI_LOGIN = 1, KW_CLI_META = 2, KW_CLI_CLUSTER = 4, KW_CLI_FLEET = 8, KW_CLI_PROXY = 16 };
+enum kw_cli_need { KW_CLI_LOGIN = 1, KW_CLI_META = 2, KW_CLI_CLUSTER = 4, KW_CLI_NODE_POOL = 8, KW_CLI_PROXY = 16 };
 
 /* The wording of the error for an unknown action. */
 enum kw_cli_action_error { KW_CLI_SUGGEST, KW_CLI_LIST, KW_CLI_LIST_AND_SUGGEST, KW_CLI_LIST_AND_REFER_TO_HELP };
@@ -109,8 +109,8 @@ struct kw_cli_command {
 /* Runs `command` with the arguments after argv[0], which it reorders. Returns an enum kw_exit. */
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv);
 
-/* Opens or reopens cli->fleet. Returns false after reporting an error. */
-bool kw_cli_open_fleet(struct kw_cli_context *cli);
+/* Opens or reopens cli->pool. Returns false after reporting an error. */
+bool kw_cli_open_node_pool(struct kw_cli_context *cli);
 
 extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_bigkeys,
     kw_cli_command_create, kw_cli_command_databases, kw_cli_command_detach, kw_cli_command_doctor,

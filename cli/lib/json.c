@@ -1,4 +1,4 @@
-/* See json.h. */
+/* Converts hiredis replies to Jansson values, and prints them. */
 #include "cli/lib/json.h"
 
 #include <string.h>

@@ -1,7 +1,6 @@
 /*
- * Happy path of a round: to each node goes one pipeline, with the questions about the keys of its last page and the
- * SCAN for the next; then the replies are read, node by node, while the others still work. A node that is lost only
- * ends its own walk. Pages are the walker's.
+ * In each round, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for the next.
+ * Replies are read node by node while the other nodes work. Losing a node stops only that node's scan.
  */
 #include "cli/lib/keys.h"
 
@@ -15,135 +14,139 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/lock_module.h"
 
-enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, WORDS_MAX = 4 };
+enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, ARGS_MAX = 4 };
 
-struct walker {
-    struct kw_cli_fleet_node *node; /* ref */
-    unsigned index;                 /* of the node, in the fleet */
-    redisReply *page;               /* own: what SCAN answered; NULL: none was read yet */
+struct scanner {
+    struct kw_cli_pool_node *node; /* borrowed */
+    unsigned index;                /* of the node in the pool */
+    redisReply *page;              /* owned; the last SCAN reply, or NULL before the first */
     char cursor[24];
     unsigned long long seen;
     bool done;
 };
 
-/* ---- asking */
+/* ---- Sending */
 
-static void question_append(redisContext *link, const char *question, const redisReply *key) {
-    const char *words[WORDS_MAX];
-    size_t lens[WORDS_MAX];
+static void append_query(redisContext *link, const char *query, const redisReply *key) {
+    const char *argv[ARGS_MAX];
+    size_t lens[ARGS_MAX];
     int count = 0;
-    for (const char *at = question; *at != '\0'; at += lens[count++], at += *at == ' ') {
-        words[count] = at;
+    for (const char *at = query; *at != '\0'; at += lens[count++], at += *at == ' ') {
+        argv[count] = at;
         lens[count] = strcspn(at, " ");
     }
-    words[count] = key->str;
+    argv[count] = key->str;
     lens[count++] = key->len;
-    (void)redisAppendCommandArgv(link, count, words, lens);
+    (void)redisAppendCommandArgv(link, count, argv, lens);
 }
 
-static bool has_more(const struct walker *walker) {
-    return walker->page == NULL || strcmp(walker->cursor, "0") != 0;
+static bool has_more(const struct scanner *scanner) {
+    return scanner->page == NULL || strcmp(scanner->cursor, "0") != 0;
 }
 
-static void ask(struct walker *walker, const struct kw_cli_keys_walk *walk) {
-    const redisReply *keys = kw_cli_list_at(walker->page, 1);
-    if (walker->node->link == NULL) return;
+static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
+    const redisReply *keys = kw_cli_list_at(scanner->page, 1);
+    if (scanner->node->link == NULL) return;
     for (size_t i = 0; i < kw_cli_list_len(keys); i++) {
-        for (unsigned q = 0; q < walk->question_count; q++)
-            question_append(walker->node->link, walk->questions[q], keys->element[i]);
+        for (unsigned q = 0; q < scan->query_count; q++)
+            append_query(scanner->node->link, scan->queries[q], keys->element[i]);
     }
-    if (has_more(walker)) (void)redisAppendCommand(walker->node->link, "SCAN %s COUNT %d", walker->cursor, PAGE_KEYS);
-    kw_cli_fleet_flush(walker->node);
+    if (has_more(scanner))
+        (void)redisAppendCommand(scanner->node->link, "SCAN %s COUNT %d", scanner->cursor, PAGE_KEYS);
+    kw_cli_pool_node_flush(scanner->node);
 }
 
-/* ---- hearing */
+/* ---- Receiving */
 
-static bool key_hear(struct walker *walker, const struct kw_cli_keys_walk *walk, const redisReply *name) {
-    redisReply *answers[KW_CLI_KEYS_QUESTIONS_MAX] = {0};
-    bool whole = true;
-    for (unsigned q = 0; q < walk->question_count && whole; q++) {
-        answers[q] = kw_cli_fleet_reply(walker->node);
-        whole = answers[q] != NULL;
+static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *scan, const redisReply *name) {
+    redisReply *replies[KW_CLI_KEYS_QUERIES_MAX] = {0};
+    bool complete = true;
+    for (unsigned q = 0; q < scan->query_count && complete; q++) {
+        replies[q] = kw_cli_pool_node_reply(scanner->node);
+        complete = replies[q] != NULL;
     }
-    struct kw_cli_key key = {.node = walker->index, .name = name, .answers = answers};
-    if (whole && !kw_module_is_record(name->str, name->len) && (walk->most == 0 || walker->seen < walk->most)) {
-        walk->see(walk->ctx, &key);
-        walker->seen++;
+    struct kw_cli_key key = {.node = scanner->index, .name = name, .replies = replies};
+    if (complete && !kw_module_is_record(name->str, name->len) &&
+        (scan->max_keys == 0 || scanner->seen < scan->max_keys)) {
+        scan->on_key(scan->ctx, &key);
+        scanner->seen++;
     }
-    for (unsigned q = 0; q < walk->question_count; q++) freeReplyObject(answers[q]);
-    return whole;
+    for (unsigned q = 0; q < scan->query_count; q++) freeReplyObject(replies[q]);
+    return complete;
 }
 
-static void hear(struct walker *walker, const struct kw_cli_keys_walk *walk) {
-    const redisReply *keys = kw_cli_list_at(walker->page, 1);
-    bool more = has_more(walker), whole = true;
-    for (size_t i = 0; i < kw_cli_list_len(keys) && whole; i++) whole = key_hear(walker, walk, keys->element[i]);
-    freeReplyObject(walker->page);
-    walker->page = whole && more ? kw_cli_fleet_reply(walker->node) : NULL;
-    walker->done = kw_cli_list_len(walker->page) != 2 || (walk->most > 0 && walker->seen >= walk->most);
-    if (walker->done) return;
-    (void)snprintf(walker->cursor, sizeof(walker->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(walker->page, 0)));
+static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
+    const redisReply *keys = kw_cli_list_at(scanner->page, 1);
+    bool more = has_more(scanner), complete = true;
+    for (size_t i = 0; i < kw_cli_list_len(keys) && complete; i++)
+        complete = receive_key(scanner, scan, keys->element[i]);
+    freeReplyObject(scanner->page);
+    scanner->page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    scanner->done = kw_cli_list_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
+    if (scanner->done) return;
+    (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(scanner->page, 0)));
 }
 
-/* ---- all together */
+/* ---- Scan loop */
 
-/* Leaves the nodes to their clients for the rest of their time. */
-static void rest(uint64_t took_us, unsigned share) {
+/* Sleeps so that the scan uses only `share` percent of the nodes' time. */
+static void throttle(uint64_t took_us, unsigned share) {
     uint64_t pause_ms = took_us * (100 - share) / share / 1000;
     if (pause_ms > 0) kw_process_pause_ms(pause_ms < PAUSE_MAX_MS ? (unsigned)pause_ms : PAUSE_MAX_MS);
 }
 
-static bool round_go(struct walker *walkers, unsigned count, const struct kw_cli_keys_walk *walk) {
+static bool run_round(struct scanner *scanners, unsigned count, const struct kw_cli_key_scan *scan) {
     bool more = false;
     for (unsigned i = 0; i < count; i++) {
-        if (!walkers[i].done) ask(&walkers[i], walk);
+        if (!scanners[i].done) send_page(&scanners[i], scan);
     }
     for (unsigned i = 0; i < count; i++) {
-        if (!walkers[i].done) hear(&walkers[i], walk);
-        more = more || !walkers[i].done;
+        if (!scanners[i].done) receive_page(&scanners[i], scan);
+        more = more || !scanners[i].done;
     }
     return more;
 }
 
-unsigned long long kw_cli_keys_go(struct kw_cli_fleet *fleet, const unsigned *nodes, unsigned count,
-                                  const struct kw_cli_keys_walk *walk) {
-    struct walker *walkers = kw_calloc(count + 1, sizeof(*walkers));
-    uint64_t deadline_ms = walk->limit_ms > 0 ? kw_clock_ms() + walk->limit_ms : UINT64_MAX;
+unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
+                                    const struct kw_cli_key_scan *scan) {
+    struct scanner *scanners = kw_calloc(count + 1, sizeof(*scanners));
+    uint64_t deadline_ms = scan->limit_ms > 0 ? kw_clock_ms() + scan->limit_ms : UINT64_MAX;
     unsigned long long seen = 0;
     for (unsigned i = 0; i < count; i++) {
-        walkers[i] = (struct walker){.node = &fleet->nodes[nodes[i]], .index = nodes[i], .cursor = "0"};
+        scanners[i] = (struct scanner){.node = &pool->nodes[nodes[i]], .index = nodes[i], .cursor = "0"};
     }
-    for (bool more = true; more && kw_clock_ms() < deadline_ms && (walk->ended == NULL || !walk->ended());) {
+    for (bool more = true;
+         more && kw_clock_ms() < deadline_ms && (scan->should_stop == NULL || !scan->should_stop());) {
         uint64_t begun_us = kw_clock_us();
-        more = round_go(walkers, count, walk);
+        more = run_round(scanners, count, scan);
         seen = 0;
-        for (unsigned i = 0; i < count; i++) seen += walkers[i].seen;
-        if (walk->pause != NULL) walk->pause(walk->ctx, seen);
-        if (more) rest(kw_clock_us() - begun_us, walk->share);
+        for (unsigned i = 0; i < count; i++) seen += scanners[i].seen;
+        if (scan->on_page != NULL) scan->on_page(scan->ctx, seen);
+        if (more) throttle(kw_clock_us() - begun_us, scan->share);
     }
-    for (unsigned i = 0; i < count; i++) freeReplyObject(walkers[i].page);
-    kw_free(walkers);
+    for (unsigned i = 0; i < count; i++) freeReplyObject(scanners[i].page);
+    kw_free(scanners);
     return seen;
 }
 
-/* ---- names */
+/* ---- Key names */
 
-static void name_show(struct kw_str *out, const char *name, size_t len, size_t most) {
-    for (size_t i = 0; i < len && i < most; i++) {
+static void name_show(struct kw_str *out, const char *name, size_t len, size_t max_len) {
+    for (size_t i = 0; i < len && i < max_len; i++) {
         bool plain = name[i] > ' ' && name[i] <= '~' && name[i] != '\\';
         kw_str_printf(out, plain ? "%c" : "\\x%02x", (unsigned char)name[i]);
     }
-    if (len > most) kw_str_append_text(out, "...");
+    if (len > max_len) kw_str_append_text(out, "...");
 }
 
-void kw_cli_keys_show(struct kw_str *out, const char *name, size_t len, size_t most) {
+void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t max_len) {
     const struct kw_space *space = kw_space_of_stored(name, len);
-    char *room = kw_malloc(len + 1);
-    struct kw_arg own = space != NULL ? kw_space_restore(space, name, len, room) : (struct kw_arg){0};
-    if (own.data == NULL)
-        name_show(out, name, len, most);
+    char *buffer = kw_malloc(len + 1);
+    struct kw_arg client_name = space != NULL ? kw_space_restore(space, name, len, buffer) : (struct kw_arg){0};
+    if (client_name.data == NULL)
+        name_show(out, name, len, max_len);
     else
-        name_show(out, own.data, own.len, most);
-    if (own.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
-    kw_free(room);
+        name_show(out, client_name.data, client_name.len, max_len);
+    if (client_name.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
+    kw_free(buffer);
 }

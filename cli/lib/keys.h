@@ -1,6 +1,6 @@
 /*
- * Going over the keys of a cluster: SCAN at several nodes at once, with questions about each key in the same pipeline.
- * The nodes are spared: after each page comes a pause, in proportion to the time that the page took. Main thread.
+ * Scans the keys of several nodes in parallel, and pipelines commands for each key. To limit the load on the nodes, it
+ * sleeps after each page in proportion to the time that the page took. Main thread.
  */
 #ifndef KW_CLI_LIB_KEYS_H
 #define KW_CLI_LIB_KEYS_H
@@ -8,35 +8,35 @@
 #include "base/str.h"
 #include "cli/lib/node_pool.h"
 
-enum { KW_CLI_KEYS_QUESTIONS_MAX = 3 };
+enum { KW_CLI_KEYS_QUERIES_MAX = 3 };
 
-/* One key with the answers to the questions, in their order. All borrowed for the call. */
+/* A scanned key with one reply per query. Valid only during the callback. */
 struct kw_cli_key {
-    unsigned node; /* index in the fleet */
+    unsigned node; /* index in the node pool */
     const redisReply *name;
-    redisReply *const *answers; /* a key that has just gone is answered as the command does it */
+    redisReply *const *replies; /* the key may have been deleted since SCAN returned it */
 };
 
-struct kw_cli_keys_walk {
-    const char *questions[KW_CLI_KEYS_QUESTIONS_MAX]; /* commands, without the key behind them: "PTTL" */
-    unsigned question_count;
-    unsigned share;          /* of a node's time that this may take, percent */
-    unsigned long long most; /* keys of one node; 0: all */
-    unsigned limit_ms;       /* for all of it; 0: none */
-    void (*see)(void *ctx, const struct kw_cli_key *key);
-    void (*pause)(void *ctx, unsigned long long seen); /* after each page; NULL: nothing is to be told */
-    bool (*ended)(void);                               /* whether to stop; NULL: never */
+struct kw_cli_key_scan {
+    const char *queries[KW_CLI_KEYS_QUERIES_MAX]; /* commands, such as "PTTL"; the key is appended */
+    unsigned query_count;
+    unsigned share;              /* percentage of a node's time to use */
+    unsigned long long max_keys; /* per node; 0 for no limit */
+    unsigned limit_ms;           /* for the entire scan; 0 for no limit */
+    void (*on_key)(void *ctx, const struct kw_cli_key *key);
+    void (*on_page)(void *ctx, unsigned long long seen); /* optional */
+    bool (*should_stop)(void);                           /* optional; returns true to stop early */
     void *ctx;
 };
 
-/* Returns how many keys were seen. `nodes`: indexes in the fleet. Those that do not answer are left out. */
-unsigned long long kw_cli_keys_go(struct kw_cli_fleet *fleet, const unsigned *nodes, unsigned count,
-                                  const struct kw_cli_keys_walk *walk);
+/* Scans the pool's nodes at the indexes `nodes`, skipping unreachable ones. Returns the number of keys seen. */
+unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
+                                    const struct kw_cli_key_scan *scan);
 
 /*
- * Appends a key's name as clients have it, with its database where that is not 0; cut to `most` bytes, and with \xNN
- * for what a terminal should not get.
+ * Appends a stored key's name as clients see it, and its database unless that is 0. Truncates the name to `max_len`
+ * bytes, and escapes unprintable bytes as \xNN.
  */
-void kw_cli_keys_show(struct kw_str *out, const char *name, size_t len, size_t most);
+void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t max_len);
 
 #endif

@@ -1,4 +1,4 @@
-/* hiredis with bounded waits. The context is the caller's; replies are, too. */
+/* Wraps hiredis with timeouts, TLS and authentication. The caller owns the contexts and replies. */
 #include "cli/lib/link.h"
 
 #include <errno.h>
@@ -12,11 +12,13 @@
 #include "cli/lib/tls.h"
 #include "cluster/topology/seeds.h"
 
-/* By descriptor. Behind a relay the socket cannot be asked any more, and hiredis 0.14 has no field for its user. */
+/*
+ * Peer addresses by descriptor. A TLS relay hides the peer from getpeername, and hiredis 0.14 has no user data field.
+ */
 static struct sockaddr_storage *addresses;
 static size_t address_count;
 
-static void address_note(int fd) {
+static void record_address(int fd) {
     socklen_t len = sizeof(*addresses);
     if ((size_t)fd >= address_count) {
         address_count = (size_t)fd + 1;
@@ -29,8 +31,8 @@ struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
     return addresses[link->fd];
 }
 
-/* In TLS 1.3 a client learns only from the first reply whether its certificate was accepted; any reply will do. */
-static bool secure(redisContext *link, const char *host, struct timeval timeout, char *error, size_t error_size) {
+/* Starts TLS and sends PING. In TLS 1.3, only the first reply shows whether the client certificate was accepted. */
+static bool start_tls(redisContext *link, const char *host, struct timeval timeout, char *error, size_t error_size) {
     int err = kw_cli_tls_secure(link->fd, host);
     if (err != 0) {
         (void)snprintf(error, error_size, "TLS: %s", uv_strerror(err));
@@ -52,8 +54,8 @@ static redisContext *connect_to(const char *host, unsigned port, bool tls, unsig
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = (long)(timeout_ms % 1000) * 1000L};
     redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
     if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
-        address_note(link->fd);
-        if (!tls || secure(link, host, timeout, error, error_size)) return link;
+        record_address(link->fd);
+        if (!tls || start_tls(link, host, timeout, error, error_size)) return link;
     } else {
         (void)snprintf(error, error_size, "%s",
                        link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
@@ -116,8 +118,8 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
     redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
     va_end(args);
     if (reply == NULL) {
-        bool silent = link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
-        (void)snprintf(error, error_size, "no response: %s", silent ? "timed out" : link->errstr);
+        bool timed_out = link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
+        (void)snprintf(error, error_size, "no response: %s", timed_out ? "timed out" : link->errstr);
         return false;
     }
     bool good = reply->type != REDIS_REPLY_ERROR;

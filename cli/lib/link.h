@@ -1,7 +1,4 @@
-/*
- * A blocking connection to a node, a proxy or a metadata node, for a few
- * commands. Every wait is bounded. Main thread.
- */
+/* Blocking connections to a Redis node, proxy or metadata node. Every operation has a timeout. Main thread. */
 #ifndef KW_CLI_LIB_LINK_H
 #define KW_CLI_LIB_LINK_H
 
@@ -13,13 +10,12 @@
 #include "base/tls/tls.h"
 #include "cli/lib/credentials.h"
 
-/* Connects to 127.0.0.1:port; each later command waits `timeout_ms` at most. NULL when it fails; redisFree ends it. */
+/* Connects to 127.0.0.1:port, with `timeout_ms` for each command. Returns NULL on failure. Close with redisFree. */
 redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms);
 
 /*
- * Connects to host:port and gives the password there (user NULL or "": the default one; password NULL or "": none).
- * `peer` says what is there, which decides about TLS. NULL when it fails, with the reason in `error`; redisFree ends
- * it.
+ * Connects to host:port and authenticates, unless `password` is NULL or "". A `user` of NULL or "" is the default user.
+ * `peer` determines whether TLS is used. Returns NULL and sets `error` on failure. Close with redisFree.
  */
 redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
                                   const char *password, unsigned timeout_ms, char *error, size_t error_size);
@@ -28,7 +24,7 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
 redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,
                                        unsigned timeout_ms, char *error, size_t error_size);
 
-/* The address that the link was connected to. Its family is 0 if that is not known. */
+/* Returns the peer's address, whose family is 0 if it is unknown. */
 struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
 /*
@@ -37,18 +33,16 @@ struct sockaddr_storage kw_cli_link_address(const redisContext *link);
  */
 redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
                                         char *error, size_t error_size);
-/* The same at "host:port", for short questions. */
+/* Connects to the proxy at "host:port", with a 2-second timeout. */
 redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size);
 
 /*
- * Sends a command (hiredis's format) and waits. Returns the reply, which may
- * be an error reply and which the caller frees with freeReplyObject; NULL
- * when the connection is gone or silent, and then it is of no more use. `link` may be NULL.
+ * Sends a command in hiredis's format and returns the reply, possibly an error, which the caller frees. Returns NULL if
+ * `link` is NULL, closed or times out. The connection is then unusable.
  */
 redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...);
 
-/* As kw_cli_link_command, for one whose reply only matters as good or bad. The error text is cut to fit; never empty.
- */
+/* Sends a command and discards the reply. On failure, returns false and writes a non-empty message to `error`. */
 bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...);
 
 /* Returns the integer reply to `command`, or `fallback` for any other reply or none. */

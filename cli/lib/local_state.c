@@ -1,20 +1,18 @@
 /*
- * The state file: text, one fact a line, whole and replaced by rename, so
- * that a reader or a crash never meets half of it.
+ * Reads and writes the state file. It is replaced by rename, so neither a reader nor a crash sees a partial file.
  *
  *     keyway-local 1
- *     boot 6f0c...                      pids mean nothing after another boot
+ *     boot 6f0c...                      boot ID; PIDs are invalid after a reboot
  *     server /usr/bin/redis-server
- *     layout 3 1                        shards, replicas of each
+ *     layout 3 1                        shards, replicas per shard
  *     formed 1
- *     proxy 7379 1234 55667788          port, pid, start time
- *     cluster-port 7479                 the proxy's other port; not in older files
- *     metadata 3 1                      metadata nodes; whether they had a leader once; not in older files
- *     meta 7380 1240 55667801           port, pid, start time; in order of their ids
- *     node 18000 1235 55667790          port, pid, start time; in order
+ *     proxy 7379 1234 55667788          port, PID, start time
+ *     cluster-port 7479                 the proxy's port for cluster clients; missing in older files
+ *     metadata 3 1                      metadata nodes, whether they ever had a leader; missing in older files
+ *     meta 7380 1240 55667801           port, PID, start time; in ID order
+ *     node 18000 1235 55667790          port, PID, start time; in index order
  *
- * A file that does not read back exactly is refused, never guessed at: the
- * pids in it decide what `down` stops. The caller owns the struct.
+ * Parsing is strict, because the PIDs determine which processes `local down` stops.
  */
 #include "cli/lib/local_state.h"
 
@@ -55,7 +53,7 @@ const char *kw_cli_local_meta_path(const struct kw_cli_local_state *state, unsig
     return path;
 }
 
-/* The kernel's id of this boot; empty where there is none to read. */
+/* Reads the kernel's boot ID, or "" if it is unavailable. */
 static void boot_id_read(char id[BOOT_ID_LEN + 1]) {
     (void)kw_file_read_text(AT_FDCWD, "/proc/sys/kernel/random/boot_id", id, BOOT_ID_LEN + 1);
 }
@@ -74,7 +72,7 @@ static bool process_parse(const char *text, uint16_t *port, struct kw_process *p
     return true;
 }
 
-/* "COUNT FORMED" */
+/* Parses "COUNT FORMED". */
 static bool metadata_parse(const char *text, struct kw_cli_local_state *state) {
     unsigned formed;
     char rest;
@@ -92,7 +90,7 @@ static bool port_parse(const char *text, uint16_t *port) {
     return true;
 }
 
-/* Takes in one line after the first. False when it makes no sense. `metas` counts the lines of metadata nodes. */
+/* Parses a line after the first. Returns false if it is invalid. `metas` counts the "meta" lines. */
 static bool line_parse(struct kw_cli_local_state *state, char *line, char boot[BOOT_ID_LEN + 1], unsigned *metas) {
     char *value = strchr(line, ' ');
     if (value == NULL) return false;
@@ -128,13 +126,13 @@ static bool line_parse(struct kw_cli_local_state *state, char *line, char boot[B
     return false;
 }
 
-static bool state_plausible(const struct kw_cli_local_state *state) {
+static bool state_is_valid(const struct kw_cli_local_state *state) {
     return state->server[0] == '/' && state->proxy_port != 0 && state->shards >= 1 &&
            state->shards <= KW_CLI_LOCAL_SHARDS_MAX && state->replicas <= KW_CLI_LOCAL_REPLICAS_MAX &&
            state->node_count == state->shards * (1 + state->replicas);
 }
 
-void kw_cli_local_state_forget(struct kw_cli_local_state *state) {
+void kw_cli_local_state_clear_pids(struct kw_cli_local_state *state) {
     state->proxy.pid = 0;
     for (unsigned i = 0; i < state->meta_count; i++) state->metas[i].process.pid = 0;
     for (unsigned i = 0; i < state->node_count; i++) state->nodes[i].process.pid = 0;
@@ -162,11 +160,11 @@ int kw_cli_local_state_load(struct kw_cli_local_state *state) {
     bool failed = ferror(file) != 0;
     (void)fclose(file);
     if (failed) return KW_EIO;
-    if (!good || !state_plausible(state) || metas != state->meta_count) return KW_EPROTOCOL;
+    if (!good || !state_is_valid(state) || metas != state->meta_count) return KW_EPROTOCOL;
 
     char now[BOOT_ID_LEN + 1];
     boot_id_read(now);
-    if (strcmp(now, boot) != 0) kw_cli_local_state_forget(state);
+    if (strcmp(now, boot) != 0) kw_cli_local_state_clear_pids(state);
     return 0;
 }
 
@@ -209,22 +207,22 @@ int kw_cli_local_state_remove(const struct kw_cli_local_state *state) {
 }
 
 /*
- * A record lock is this process's alone. flock() would go over to the children, and one that was forked and is not yet
- * another program would keep it for a moment after its parent was killed.
+ * Uses a POSIX record lock, which children do not inherit. With flock(), a child between fork and exec would briefly
+ * keep the lock after its parent was killed.
  */
-static int lock_ask(int fd, int what, struct flock *ask) {
-    *ask = (struct flock){.l_type = F_WRLCK, .l_whence = SEEK_SET};
-    return fcntl(fd, what, ask);
+static int lock_control(int fd, int operation, struct flock *lock) {
+    *lock = (struct flock){.l_type = F_WRLCK, .l_whence = SEEK_SET};
+    return fcntl(fd, operation, lock);
 }
 
-/* 0, KW_ELIMIT when another process has it, or KW_EIO. */
-static int lock_take(int fd, pid_t *holder) {
-    struct flock ask;
-    while (lock_ask(fd, F_SETLK, &ask) != 0) {
+/* Returns 0, KW_ELIMIT if another process holds the lock, or KW_EIO. */
+static int try_lock(int fd, pid_t *holder) {
+    struct flock lock;
+    while (lock_control(fd, F_SETLK, &lock) != 0) {
         if (errno != EAGAIN && errno != EACCES) return KW_EIO;
-        if (lock_ask(fd, F_GETLK, &ask) != 0) return KW_EIO;
-        if (ask.l_type == F_UNLCK) continue; /* given back meanwhile */
-        *holder = ask.l_pid;
+        if (lock_control(fd, F_GETLK, &lock) != 0) return KW_EIO;
+        if (lock.l_type == F_UNLCK) continue; /* released since F_SETLK */
+        *holder = lock.l_pid;
         return KW_ELIMIT;
     }
     return 0;
@@ -237,14 +235,14 @@ int kw_cli_local_lock(const char *dir, pid_t *holder) {
     for (;;) {
         int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0644);
         if (fd < 0) return KW_EIO;
-        int rc = lock_take(fd, holder);
+        int rc = try_lock(fd, holder);
         if (rc != 0) {
             int saved = errno;
             close(fd);
             errno = saved;
             return rc;
         }
-        /* `down --wipe` unlinks the file while it holds it: a lock on a file that is no longer there guards nothing. */
+        /* `down --wipe` unlinks the file while holding the lock, and a lock on an unlinked file protects nothing. */
         struct stat held;
         struct stat named;
         if (fstat(fd, &held) == 0 && stat(path, &named) == 0 && held.st_ino == named.st_ino &&

@@ -1,15 +1,11 @@
 /*
- * Sends commands to the leader of the metadata service.
+ * Sends commands to the metadata service over one connection, which is reused between calls.
  *
- * Happy path: connect to the node that answered last (at first the first of the
- * list), send, take the reply. NOTLEADER names the next node to try; after a
- * node that refuses, hangs or closes the connection comes the next of the list;
- * after NOLEADER and BUSY the command is sent again after a pause.
+ * After NOTLEADER, it tries the node that the error names. After a connection failure or timeout, it tries the next
+ * node in the list. After NOLEADER or BUSY, it pauses and retries.
  *
- * What can fail: nobody answers within the limit, or the answer is an error of
- * its own; then the reason is kept as text. A write whose reply was lost is
- * repeated with the same id; without an id its outcome is reported as unknown.
- * The one connection is the link's.
+ * A call fails on any other error reply, or when its timeout expires. A write whose reply was lost is retried with the
+ * same request ID. Without an ID, its outcome is reported as unknown.
  */
 #include "cli/lib/meta_link.h"
 
@@ -31,12 +27,12 @@
 enum {
     CONNECT_MS = 1000,
     PAUSE_MS = 50,
-    WORDS_MAX = 16,
+    ARGS_MAX = 16,
     ID_LEN = 32,
 };
 
-/* What a reply means for the call. */
-enum verdict { DONE, REFUSED, GO_ON, WAIT, UNSURE };
+/* The outcome of one attempt. */
+enum outcome { DONE, REJECTED, TRY_NEXT, WAIT, IN_DOUBT };
 
 static void disconnect(struct kw_cli_meta_link *link) {
     redisFree(link->context);
@@ -63,7 +59,7 @@ static void fail(struct kw_cli_meta_link *link, int code, const char *text) {
     (void)snprintf(link->error, sizeof(link->error), "%.511s", text);
 }
 
-/* The named leader once, then the list in turn. */
+/* Returns the leader from the last redirect once, and otherwise the next node in round-robin order. */
 static const struct kw_seed *node_choose(struct kw_cli_meta_link *link, struct kw_seed *hint) {
     if (link->hint.port != 0) {
         *hint = link->hint;
@@ -83,16 +79,16 @@ static bool connect_next(struct kw_cli_meta_link *link) {
     link->context = kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, link->target.secret, wait_ms, error,
                                         sizeof(error));
     if (link->context != NULL) return true;
-    bool refused = strncmp(error, "WRONGPASS", 9) == 0;
+    bool rejected = strncmp(error, "WRONGPASS", 9) == 0;
     char text[sizeof(link->node) + sizeof(error) + 96];
-    (void)snprintf(text, sizeof(text), refused ? "%s rejected the secret. Check " SECRET_SOURCES "." : "%s: %s",
+    (void)snprintf(text, sizeof(text), rejected ? "%s rejected the secret. Check " SECRET_SOURCES "." : "%s: %s",
                    link->node, error);
-    fail(link, refused ? KW_EINVALID : KW_EUNREACHABLE, text);
+    fail(link, rejected ? KW_EINVALID : KW_EUNREACHABLE, text);
     return false;
 }
 
-/* NOTLEADER host:port */
-static void hint_take(struct kw_cli_meta_link *link, const char *address) {
+/* Stores the address from "NOTLEADER host:port". */
+static void store_hint(struct kw_cli_meta_link *link, const char *address) {
     char why[64];
     struct kw_seed *seeds = NULL;
     int count = kw_seeds_parse(&seeds, address, why, sizeof(why));
@@ -103,16 +99,16 @@ static void hint_take(struct kw_cli_meta_link *link, const char *address) {
 static const struct error_row {
     const char *word;
     int code;
-    enum verdict verdict;
+    enum outcome outcome;
 } error_rows[] = {
-    {"NOTLEADER", KW_ENOTLEADER, GO_ON}, {"NOLEADER", KW_ENOTLEADER, WAIT},  {"BUSY", KW_ELIMIT, WAIT},
-    {"NOQUORUM", KW_ENOTLEADER, WAIT},   {"INDOUBT", KW_EINDOUBT, UNSURE},   {"NOAUTH", KW_EINVALID, REFUSED},
-    {"WRONGPASS", KW_EINVALID, REFUSED}, {"NOTFOUND", KW_EUNKNOWN, REFUSED}, {"CONFLICT", KW_ECONFLICT, REFUSED},
-    {"LOADING", KW_EUNREACHABLE, GO_ON},
+    {"NOTLEADER", KW_ENOTLEADER, TRY_NEXT}, {"NOLEADER", KW_ENOTLEADER, WAIT},   {"BUSY", KW_ELIMIT, WAIT},
+    {"NOQUORUM", KW_ENOTLEADER, WAIT},      {"INDOUBT", KW_EINDOUBT, IN_DOUBT},  {"NOAUTH", KW_EINVALID, REJECTED},
+    {"WRONGPASS", KW_EINVALID, REJECTED},   {"NOTFOUND", KW_EUNKNOWN, REJECTED}, {"CONFLICT", KW_ECONFLICT, REJECTED},
+    {"LOADING", KW_EUNREACHABLE, TRY_NEXT},
 };
 
-/* Judges an error reply and keeps its text. */
-static enum verdict error_judge(struct kw_cli_meta_link *link, const char *text) {
+/* Classifies an error reply and stores its text. */
+static enum outcome classify_error(struct kw_cli_meta_link *link, const char *text) {
     size_t len = strcspn(text, " ");
     for (size_t i = 0; i < KW_ARRAY_LEN(error_rows); i++) {
         const struct error_row *row = &error_rows[i];
@@ -125,62 +121,62 @@ static enum verdict error_judge(struct kw_cli_meta_link *link, const char *text)
                                                   ".");
         else
             fail(link, row->code, text);
-        if (row->verdict == GO_ON && text[len] == ' ') hint_take(link, text + len + 1);
-        return row->verdict;
+        if (row->outcome == TRY_NEXT && text[len] == ' ') store_hint(link, text + len + 1);
+        return row->outcome;
     }
     fail(link, KW_EPROTOCOL, strncmp(text, "ERR ", 4) == 0 ? text + 4 : text);
-    return REFUSED;
+    return REJECTED;
 }
 
-/* One try. On DONE the reply is the caller's. */
-static enum verdict attempt(struct kw_cli_meta_link *link, bool once, uint64_t deadline_ms, const char **words,
+/* Sends the command once. On DONE, the caller owns the reply. */
+static enum outcome attempt(struct kw_cli_meta_link *link, bool once, uint64_t deadline_ms, const char **argv,
                             const size_t *lens, size_t count, redisReply **reply) {
-    if (link->context == NULL && !connect_next(link)) return link->code == KW_EINVALID ? REFUSED : GO_ON;
+    if (link->context == NULL && !connect_next(link)) return link->code == KW_EINVALID ? REJECTED : TRY_NEXT;
     uint64_t now = kw_clock_ms();
     uint64_t left_ms = deadline_ms > now ? deadline_ms - now : 1;
     if (!once && left_ms > link->limit_ms / 2) left_ms = link->limit_ms / 2 + 1; /* leaves time for another node */
     struct timeval timeout = {.tv_sec = (long)(left_ms / 1000), .tv_usec = (long)(left_ms % 1000) * 1000L};
     (void)redisSetTimeout(link->context, timeout);
-    *reply = redisCommandArgv(link->context, (int)count, words, lens);
+    *reply = redisCommandArgv(link->context, (int)count, argv, lens);
     if (*reply == NULL) {
         char text[sizeof(link->error)];
-        bool late = kw_clock_ms() - now >= left_ms;
-        (void)snprintf(text, sizeof(text), "%s: %s", link->node, late ? "timed out" : link->context->errstr);
+        bool timed_out = kw_clock_ms() - now >= left_ms;
+        (void)snprintf(text, sizeof(text), "%s: %s", link->node, timed_out ? "timed out" : link->context->errstr);
         fail(link, KW_EUNREACHABLE, text);
-        return UNSURE;
+        return IN_DOUBT;
     }
     if ((*reply)->type != REDIS_REPLY_ERROR) return DONE;
-    enum verdict verdict = error_judge(link, (*reply)->str);
+    enum outcome outcome = classify_error(link, (*reply)->str);
     freeReplyObject(*reply);
     *reply = NULL;
-    return verdict;
+    return outcome;
 }
 
-static redisReply *call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **words,
+static redisReply *call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
                         const size_t *lens, size_t count) {
     uint64_t deadline_ms = kw_clock_ms() + link->limit_ms;
     bool once = mode == KW_CLI_META_ONCE;
-    bool unsure = false; /* an answer was lost: the refusal of a later try says nothing of that one */
+    bool in_doubt = false; /* a reply was lost, and later failures reveal nothing about that attempt */
     for (unsigned tries = 1;; tries++) {
         redisReply *reply = NULL;
-        enum verdict verdict = attempt(link, once, deadline_ms, words, lens, count, &reply);
-        if (verdict == DONE) return reply;
-        if (verdict == REFUSED) return NULL;
+        enum outcome outcome = attempt(link, once, deadline_ms, argv, lens, count, &reply);
+        if (outcome == DONE) return reply;
+        if (outcome == REJECTED) return NULL;
         disconnect(link);
-        unsure |= verdict == UNSURE;
-        bool late = kw_clock_ms() >= deadline_ms;
-        if (unsure && (once || (late && mode == KW_CLI_META_WRITE))) link->code = KW_EINDOUBT;
-        if (late || (unsure && once)) return NULL;
-        /* A named leader is tried at once; a fruitless round is followed by a pause. */
+        in_doubt |= outcome == IN_DOUBT;
+        bool timed_out = kw_clock_ms() >= deadline_ms;
+        if (in_doubt && (once || (timed_out && mode == KW_CLI_META_WRITE))) link->code = KW_EINDOUBT;
+        if (timed_out || (in_doubt && once)) return NULL;
+        /* Follow a redirect immediately, but pause after trying every node. */
         bool pause =
-            verdict == WAIT || (link->hint.port == 0 && tries % link->target.node_count == 0) || tries > WORDS_MAX;
+            outcome == WAIT || (link->hint.port == 0 && tries % link->target.node_count == 0) || tries > ARGS_MAX;
         if (pause) kw_process_pause_ms(PAUSE_MS);
     }
 }
 
-redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **words,
+redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
                                   const size_t *lens, size_t count) {
-    if (mode == KW_CLI_META_PLAIN) return call(link, mode, words, lens, count);
+    if (mode == KW_CLI_META_PLAIN) return call(link, mode, argv, lens, count);
     const char **all = (const char **)kw_calloc(count + 3, sizeof(*all));
     size_t *sizes = kw_calloc(count + 3, sizeof(*sizes)), n = 0;
     char id[ID_LEN + 1];
@@ -191,7 +187,7 @@ redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_met
         all[n++] = "ID";
         all[n++] = id;
     }
-    memcpy((void *)(all + n), (const void *)words, count * sizeof(*words));
+    memcpy((void *)(all + n), (const void *)argv, count * sizeof(*argv));
     for (size_t i = 0; i < n + count; i++) sizes[i] = i >= n && lens != NULL ? lens[i - n] : strlen(all[i]);
     redisReply *reply = call(link, mode, all, sizes, n + count);
     kw_free((void *)all);
@@ -199,44 +195,44 @@ redisReply *kw_cli_meta_ask_words(struct kw_cli_meta_link *link, enum kw_cli_met
     return reply;
 }
 
-redisReply *kw_cli_meta_ask(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...) {
-    const char *words[WORDS_MAX];
+redisReply *kw_cli_meta_call(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, ...) {
+    const char *argv[ARGS_MAX];
     size_t count = 0;
     va_list args;
     va_start(args, mode);
     for (const char *word = va_arg(args, const char *); word != NULL; word = va_arg(args, const char *)) {
-        KW_ASSERT(count < WORDS_MAX);
-        words[count++] = word;
+        KW_ASSERT(count < ARGS_MAX);
+        argv[count++] = word;
     }
     va_end(args);
-    return kw_cli_meta_ask_words(link, mode, words, NULL, count);
+    return kw_cli_meta_call_argv(link, mode, argv, NULL, count);
 }
 
-int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const char *what) {
+int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const char *command) {
     const char *error = link->error;
     switch (link->code) {
     case KW_EUNREACHABLE:
-        kw_report_error("Command '%s' failed: cannot reach any metadata node (%s). Last error: %s", what,
+        kw_report_error("Command '%s' failed: cannot reach any metadata node (%s). Last error: %s", command,
                         link->target.origin, error);
         break;
     case KW_EINDOUBT:
         kw_report_error("Command '%s' may or may not have taken effect, because its response was lost. Run `keyway-cli "
                         "status` to check. Last error: %s",
-                        what, error);
+                        command, error);
         break;
     case KW_ENOTLEADER:
         kw_report_error("Command '%s' failed: the metadata service has no leader. Check that a majority of the "
                         "metadata nodes are running. Last error: %s",
-                        what, error);
+                        command, error);
         break;
-    default: kw_report_error("Command '%s' failed: %s", what, error); break;
+    default: kw_report_error("Command '%s' failed: %s", command, error); break;
     }
     return KW_EXIT_FAILED;
 }
 
-redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *what) {
-    redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, subcommand, NULL);
-    if (reply == NULL) (void)kw_cli_meta_failed(link, what);
+redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcommand, const char *command) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, subcommand, NULL);
+    if (reply == NULL) (void)kw_cli_meta_failed(link, command);
     return reply;
 }
 
@@ -247,8 +243,8 @@ void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, c
         kw_cli_link_open_address(KW_TLS_META, address, &login, CONNECT_MS, view->error, sizeof(view->error));
     if (link == NULL) return;
     redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
-    view->answers = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
-    if (!view->answers)
+    view->reachable = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
+    if (!view->reachable)
         (void)snprintf(view->error, sizeof(view->error), "%s", kw_cli_reply_error(reply, "no response"));
     (void)snprintf(view->role, sizeof(view->role), "%s", kw_cli_map_text(reply, "role"));
     view->leader = kw_cli_map_int(reply, "leader", 0);

@@ -1,11 +1,9 @@
 /*
- * Happy path: addresses from --meta, else from the state file of a local
- * cluster (--dir, or the two folders that `./dev up` and `local up` use),
- * else the default port; the secret from --secret-file, else a local cluster's
- * own, else credentials.h. A secret never stands on a command line.
+ * Takes the addresses from --meta, from a local cluster (--dir, or the default directories of `./dev up` and `local
+ * up`), or from the default port, in that order. Takes the secret from --secret-file, the local cluster or
+ * credentials.h, and never from the command line.
  *
- * What can fail: an address that is none, a secret file that cannot be read,
- * a --dir without metadata nodes. The list of nodes is the target's.
+ * Fails on an invalid address, an unreadable secret file, or a --dir that has no metadata nodes.
  */
 #include "cli/lib/meta_target.h"
 
@@ -42,7 +40,7 @@ int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
     return KW_EINVALID;
 }
 
-static int addresses_take(struct kw_cli_meta_target *target, const char *text) {
+static int parse_addresses(struct kw_cli_meta_target *target, const char *text) {
     char why[256];
     int count = kw_seeds_parse(&target->nodes, text, why, sizeof(why));
     if (count < 0) {
@@ -53,24 +51,25 @@ static int addresses_take(struct kw_cli_meta_target *target, const char *text) {
     return 0;
 }
 
-/* Loads the state of a folder that has metadata nodes. */
+/* Loads the state of a local cluster. Returns false unless it has metadata nodes. */
 static bool local_load(struct kw_cli_local_state *state, const char *dir) {
     return realpath(dir, state->dir) != NULL && kw_cli_local_state_load(state) == 0 && state->meta_count > 0;
 }
 
-static int local_take(struct kw_cli_meta_target *target, const struct kw_cli_local_state *state, bool has_secret) {
+static int use_local_cluster(struct kw_cli_meta_target *target, const struct kw_cli_local_state *state,
+                             bool has_secret) {
     struct kw_str text = {0};
     for (unsigned i = 0; i < state->meta_count; i++) {
         kw_str_printf(&text, "%s127.0.0.1:%u", i > 0 ? "," : "", (unsigned)state->metas[i].port);
     }
-    int rc = addresses_take(target, text.data);
+    int rc = parse_addresses(target, text.data);
     kw_str_deinit(&text);
     (void)snprintf(target->origin, sizeof(target->origin), "the local cluster in %s", state->dir);
     if (rc != 0 || has_secret) return rc;
     return kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), target->secret);
 }
 
-/* The local cluster that was named, or one that is found here; false: there is none. */
+/* Loads the local cluster in `dir`, or in a default directory if `dir` is NULL. Returns false if there is none. */
 static bool local_find(struct kw_cli_local_state *state, const char *dir) {
     if (dir != NULL) return local_load(state, dir);
     for (size_t i = 0; i < KW_ARRAY_LEN(local_dirs); i++) {
@@ -80,7 +79,7 @@ static bool local_find(struct kw_cli_local_state *state, const char *dir) {
 }
 
 int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target, const struct kw_cli_meta_options *options) {
-    const char *said = kw_cli_credentials()->meta_secret;
+    const char *secret = kw_cli_credentials()->meta_secret;
     if (options->addresses != NULL && options->dir != NULL) {
         kw_report_error("Pass either --meta or --dir, not both.");
         return KW_EINVALID;
@@ -88,23 +87,23 @@ int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target, const struct k
     if (options->secret_file != NULL) {
         int rc = kw_cli_secret_read(options->secret_file, target->secret);
         if (rc != 0) return rc;
-    } else if (said != NULL) {
-        (void)snprintf(target->secret, sizeof(target->secret), "%s", said);
+    } else if (secret != NULL) {
+        (void)snprintf(target->secret, sizeof(target->secret), "%s", secret);
     }
     if (options->addresses != NULL) {
         (void)snprintf(target->origin, sizeof(target->origin), "from --meta");
-        return addresses_take(target, options->addresses);
+        return parse_addresses(target, options->addresses);
     }
     struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
     int rc;
     if (local_find(state, options->dir)) {
-        rc = local_take(target, state, options->secret_file != NULL);
+        rc = use_local_cluster(target, state, options->secret_file != NULL);
     } else if (options->dir != NULL) {
         kw_report_error("There is no local cluster with metadata nodes in %s.", options->dir);
         rc = KW_EUNKNOWN;
     } else {
         (void)snprintf(target->origin, sizeof(target->origin), "using the default address; pass --meta to change it");
-        rc = addresses_take(target, DEFAULT_ADDRESS);
+        rc = parse_addresses(target, DEFAULT_ADDRESS);
     }
     kw_free(state);
     return rc;

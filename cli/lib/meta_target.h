@@ -1,7 +1,4 @@
-/*
- * The addresses and the secret of the metadata nodes: from options, the
- * environment, or the local cluster of this folder. Main thread.
- */
+/* Finds the metadata nodes' addresses and secret in options, the environment or a local cluster. Main thread. */
 #ifndef KW_CLI_LIB_META_TARGET_H
 #define KW_CLI_LIB_META_TARGET_H
 
@@ -18,16 +15,16 @@ struct kw_cli_meta_options {
 };
 
 struct kw_cli_meta_target {
-    struct kw_seed *nodes;          /* own */
+    struct kw_seed *nodes;          /* owned */
     unsigned node_count;            /* at least 1 once it is resolved */
-    char secret[KW_CLI_SECRET_MAX]; /* "" none */
+    char secret[KW_CLI_SECRET_MAX]; /* "" if there is none */
     char origin[PATH_MAX + 64];     /* where the addresses come from, for messages */
 };
 
 /* Fills in a zeroed `target`. Returns 0 or an error that was reported. The caller frees `nodes` in either case. */
 int kw_cli_meta_target_resolve(struct kw_cli_meta_target *target, const struct kw_cli_meta_options *options);
 
-/* Reads the first line of a file into `secret`. 0 or an error that was reported. */
+/* Reads the first line of a file into `secret`. Returns 0 or an error that was reported. */
 int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * All Redis nodes of a cluster at once, each with a connection of its own: for commands that look at the whole. They
- * only read. Every wait is bounded; a node that does not answer is left out from then on, and says why. Main thread.
+ * Holds a connection to every Redis node of a cluster, for read-only commands that inspect all of them. Every operation
+ * has a timeout. A node that fails to respond is disconnected and keeps its error. Main thread.
  */
 #ifndef KW_CLI_LIB_NODE_POOL_H
 #define KW_CLI_LIB_NODE_POOL_H
@@ -11,57 +11,56 @@
 #include "cli/lib/meta_link.h"
 #include "cluster/topology/topology.h"
 
-struct kw_cli_fleet_node {
-    const struct kw_topo_node *at; /* ref, of the topology */
-    unsigned shard;                /* its number in `keyway-cli status`, from 1; 0: it has no part in any slot */
-    redisContext *link;            /* own; NULL: it does not answer */
-    char error[128];               /* why not */
+struct kw_cli_pool_node {
+    const struct kw_topo_node *topo; /* borrowed from the topology */
+    unsigned shard;                  /* number in `keyway-cli status`, from 1; 0 if its shard has no slots */
+    redisContext *link;              /* owned; NULL if the node is unreachable */
+    char error[128];                 /* why `link` is NULL */
 };
 
-struct kw_cli_fleet {
-    const struct kw_cli_login *login; /* ref */
-    struct kw_cli_meta_link *meta;    /* own; NULL: a Redis node was named */
-    struct kw_topology *topology;     /* own reference */
-    struct kw_cli_fleet_node *nodes;  /* own; in the order of the topology */
+struct kw_cli_node_pool {
+    const struct kw_cli_login *login; /* borrowed */
+    struct kw_cli_meta_link *meta;    /* owned; NULL if the user passed a Redis node */
+    struct kw_topology *topology;     /* holds a reference */
+    struct kw_cli_pool_node *nodes;   /* owned; in topology order */
     unsigned count;
     unsigned shard_count;
-    unsigned *primaries; /* own; of each shard, by its number less 1: the index of its primary */
+    unsigned *primaries; /* owned; index of each shard's primary, by shard number - 1 */
 };
 
 /*
- * Finds the cluster and connects to its nodes. False, and reported, when nobody tells what it is; kw_cli_fleet_close
- * frees in either case. Starts from the Redis node at `address`, or from the metadata service if that is NULL. `login`
- * stays borrowed.
+ * Discovers the cluster from the Redis node at `address`, or from the metadata service if that is NULL, and connects to
+ * its nodes. Returns false after reporting an error. Call kw_cli_node_pool_close either way. `login` is borrowed.
  */
-bool kw_cli_fleet_open(struct kw_cli_fleet *fleet, const struct kw_cli_meta_options *meta,
-                       const struct kw_cli_login *login, const char *address, const char *what);
-void kw_cli_fleet_close(struct kw_cli_fleet *fleet);
+bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_meta_options *meta,
+                           const struct kw_cli_login *login, const char *address, const char *command);
+void kw_cli_node_pool_close(struct kw_cli_node_pool *pool);
 
 /*
  * Sends a command (in hiredis's format) to every connected node in parallel. Returns one reply per node, or NULL for a
- * node that did not respond. Free the array and the replies with kw_cli_fleet_free.
+ * node that did not respond. Free the array and the replies with kw_cli_node_pool_free_replies.
  */
-redisReply **kw_cli_fleet_ask(struct kw_cli_fleet *fleet, const char *format, ...);
-void kw_cli_fleet_free(const struct kw_cli_fleet *fleet, redisReply **replies);
+redisReply **kw_cli_node_pool_broadcast(struct kw_cli_node_pool *pool, const char *format, ...);
+void kw_cli_node_pool_free_replies(const struct kw_cli_node_pool *pool, redisReply **replies);
 
 /* Sends a command to one node and waits. Returns the reply, which the caller frees, or NULL if the node is gone. */
-redisReply *kw_cli_fleet_command(struct kw_cli_fleet_node *node, const char *format, ...);
+redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...);
 
 /* Returns the key families that the metadata service has stored, or NULL. The caller frees the reply. */
-redisReply *kw_cli_fleet_families(const struct kw_cli_fleet *fleet);
+redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);
 
 /*
- * For each shard the node that is to be asked for much: a replica in sync, which spares the primary, where there is one
- * and `replicas` is set. `nodes` has room for every shard.
+ * Picks one node per shard for an expensive scan: a connected replica if `replicas` is set and there is one, and
+ * otherwise the primary. `nodes` needs one element per shard.
  */
-void kw_cli_fleet_choose(struct kw_cli_fleet *fleet, bool replicas, unsigned *nodes);
+void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsigned *nodes);
 
-/* Reports which primaries do not answer, so that what is shown lacks their part. False: all do. */
-bool kw_cli_fleet_complain(const struct kw_cli_fleet *fleet);
+/* Reports each unreachable primary, whose shard is missing from the results. Returns true if there are any. */
+bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool);
 
-/* Writes what was sent by redisAppendCommand, so that the node begins before its reply is waited for. */
-void kw_cli_fleet_flush(struct kw_cli_fleet_node *node);
-/* The next reply of a pipeline; NULL when the node is gone. To be freed. */
-redisReply *kw_cli_fleet_reply(struct kw_cli_fleet_node *node);
+/* Sends the commands queued by redisAppendCommand without waiting for replies. */
+void kw_cli_pool_node_flush(struct kw_cli_pool_node *node);
+/* Returns the next reply of a pipeline, which the caller frees, or NULL if the node is gone. */
+redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node);
 
 #endif

@@ -1,8 +1,4 @@
-/*
- * Port search by binding and closing again. Another process may take a port
- * between the search and its use: whoever starts a server on it still has to
- * handle that. Nothing is kept open.
- */
+/* Tests ports by binding and closing them. Callers must handle another process taking a port before they use it. */
 #include "cli/lib/port.h"
 
 #include <arpa/inet.h>
@@ -12,9 +8,9 @@
 
 #include "base/error.h"
 
-/* Client ports come from here; with the bus offset the highest is 31999, under the kernel's default 32768. */
+/* Client ports. The highest bus port is 31999, below the default ephemeral range at 32768. */
 enum { NODE_PORT_FIRST = 18000, NODE_PORT_COUNT = 4000 };
-/* Between those and the kernel's, with room for the port of cluster clients, 100 above. */
+/* Ports between those two ranges, leaving space for the cluster client port 100 above. */
 enum { ANY_PORT_FIRST = 32000, ANY_PORT_COUNT = 668 };
 
 /* Binds 127.0.0.1:port as a server would. Returns the socket, or -1. */
@@ -32,7 +28,7 @@ static int bind_loopback(uint16_t port) {
     return fd;
 }
 
-bool kw_port_free(uint16_t port) {
+bool kw_port_is_free(uint16_t port) {
     int fd = bind_loopback(port);
     if (fd < 0) return false;
     close(fd);
@@ -46,7 +42,7 @@ int kw_port_find_nodes(uint16_t *ports, unsigned count, uint64_t seed, uint16_t 
         uint16_t port = (uint16_t)(NODE_PORT_FIRST + (first + i) % NODE_PORT_COUNT);
         uint16_t bus = (uint16_t)(port + KW_PORT_BUS_OFFSET);
         if (port == avoid || bus == avoid) continue;
-        if (kw_port_free(port) && kw_port_free(bus)) ports[found++] = port;
+        if (kw_port_is_free(port) && kw_port_is_free(bus)) ports[found++] = port;
     }
     return found == count ? 0 : KW_ELIMIT;
 }
@@ -55,7 +51,7 @@ uint16_t kw_port_find_any(void) {
     unsigned first = (unsigned)getpid();
     for (unsigned i = 0; i < ANY_PORT_COUNT; i++) {
         uint16_t port = (uint16_t)(ANY_PORT_FIRST + (first + i) % ANY_PORT_COUNT);
-        if (kw_port_free(port)) return port;
+        if (kw_port_is_free(port)) return port;
     }
     return 0;
 }

@@ -1,15 +1,9 @@
 /*
- * Starting, recognising and stopping processes.
+ * Starts a process in two steps: kw_process_prepare forks, the caller saves the PID and start time, and
+ * kw_process_release lets the child exec. If the caller is killed in between, the child reads end of file and exits, so
+ * no untracked process remains.
  *
- * Happy path: prepare forks, the caller records pid and start time on disk,
- * release lets the child exec. A caller killed in between leaves no process
- * behind: the child reads end of file instead of the byte and exits. Later any
- * process can tell from pid and start time whether that very process still
- * runs, and signals it through a pidfd, so that nothing can slip between the
- * check and the signal.
- *
- * Descriptors of a pending child belong to the struct until it is released
- * or abandoned; nothing is allocated.
+ * Signals are sent through a pidfd, so the PID cannot be reused between the identity check and the signal.
  */
 #include "cli/lib/process.h"
 
@@ -37,14 +31,14 @@ struct stat_fields {
     uint64_t start;
 };
 
-/* Reads /proc/PID/stat; false when there is no such process. */
+/* Reads /proc/PID/stat. Returns false if there is no such process. */
 static bool stat_read(pid_t pid, struct stat_fields *fields) {
     char path[64];
     char text[1024];
     (void)snprintf(path, sizeof(path), "/proc/%d/stat", (int)pid);
     if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) <= 0) return false;
 
-    /* The name in field 2 may hold anything, also ")": the last one closes it. */
+    /* The name in field 2 may contain ")", so search from the end. */
     const char *at = strrchr(text, ')');
     if (at == NULL || at[1] != ' ') return false;
     at += 2;
@@ -63,10 +57,10 @@ bool kw_process_alive(const struct kw_process *process) {
     for (;;) {
         int status;
         struct stat_fields fields;
-        (void)waitpid(process->pid, &status, WNOHANG); /* fails harmlessly where it is no child of ours */
+        (void)waitpid(process->pid, &status, WNOHANG); /* fails harmlessly if it is not our child */
         if (!stat_read(process->pid, &fields) || fields.start != process->start) return false;
         if (fields.state != 'Z' && fields.state != 'X') return true;
-        /* Its first thread has ended; as long as others have not, its ports and files are still taken. */
+        /* The main thread has exited, but the process holds its ports and files until all threads have. */
         if (fields.threads <= 1 || kw_clock_ms() >= deadline_ms) return false;
         kw_process_pause_ms(5);
     }
@@ -100,7 +94,7 @@ int kw_process_wait_gone(const struct kw_process *processes, unsigned count, uin
     }
 }
 
-/* The child's side: wires itself up, waits for the byte, execs. Async-signal-safe calls only. */
+/* Redirects the child's I/O, waits to be released, and execs. Uses only async-signal-safe calls. */
 KW_NORETURN static void child_run(char *const argv[], const char *cwd, const char *log_path, int go_fd, int error_fd) {
     char byte;
     int failure = 0;

@@ -1,4 +1,4 @@
-/* hiredis behind it; the context belongs to the node. What went wrong is reported here and nowhere else. */
+/* Queries and reconfigures one Redis node through hiredis. Errors are reported here, so callers do not report them. */
 #include "cli/lib/redis_node.h"
 
 #include <stdio.h>
@@ -76,12 +76,12 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
     redisReply *reply = kw_cli_link_command(node->link, command);
     if (reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS)) return reply;
-    const char *said = kw_cli_reply_error(reply, reply == NULL ? "no response" : "unexpected reply type");
-    bool login = strncmp(said, "NOAUTH", 6) == 0;
+    const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response" : "unexpected reply type");
+    bool login = strncmp(error, "NOAUTH", 6) == 0;
     kw_report_error("%s failed on node %s: %s", command, node->name,
                     login ? "the node requires a password. Set " KW_CLI_PASSWORD_HINT
                             ", and pass --username for an ACL user."
-                          : said);
+                          : error);
     freeReplyObject(reply);
     return NULL;
 }
@@ -112,7 +112,7 @@ int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_red
     bool cluster = kw_cli_info_is(info->str, "cluster_enabled", "1");
     bool keyway = strstr(info->str, "\nkeyway_role:") != NULL;
     freeReplyObject(info);
-    info = kw_cli_redis_node_text(node, "INFO metadata"); /* a section that proxies have */
+    info = kw_cli_redis_node_text(node, "INFO metadata"); /* only proxies have this section */
     if (info == NULL) return kw_cli_redis_node_failure(node);
     keyway = keyway || strstr(info->str, "\nproxy_id:") != NULL;
     freeReplyObject(info);
@@ -120,7 +120,7 @@ int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_red
     return 0;
 }
 
-int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node) {
+int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node) {
     kw_report_error("%s is a Keyway process, not a Redis node. Pass the address of a Redis node.", node->name);
     return KW_EINVALID;
 }
@@ -129,7 +129,7 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     enum kw_cli_redis_kind kind;
     int rc = kw_cli_redis_node_kind(node, &kind);
     if (rc != 0 || kind == KW_CLI_REDIS_CLUSTERED) return rc;
-    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_is_keyway(node);
+    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(node);
     kw_report_error("Node %s is not in cluster mode. Restart it with 'cluster-enabled yes'.", node->name);
     return KW_EINVALID;
 }

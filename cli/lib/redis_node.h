@@ -1,6 +1,6 @@
 /*
- * A connection to one Redis node, as people have named it. Each function reports what goes wrong, with the node's
- * address. Every wait is bounded. Main thread.
+ * A connection to one Redis node. Functions report their errors with the node's address, and have a timeout. Main
+ * thread.
  */
 #ifndef KW_CLI_LIB_REDIS_NODE_H
 #define KW_CLI_LIB_REDIS_NODE_H
@@ -19,9 +19,9 @@
 #define KW_CLI_PASSWORD_HINT KW_CLI_PASSWORD_ENV " or the password in the credentials file"
 
 struct kw_cli_redis_node {
-    redisContext *link;               /* own */
-    char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as it was named */
-    char host[INET6_ADDRSTRLEN];      /* in numbers, as connected to */
+    redisContext *link;               /* owned */
+    char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as the user passed it */
+    char host[INET6_ADDRSTRLEN];      /* numeric address of the peer */
     unsigned port;
     struct kw_cli_login login; /* its strings are borrowed from the caller that opened the node */
 };
@@ -34,39 +34,37 @@ bool kw_cli_login_complete(struct kw_cli_login *login);
 /* Completes the login to an import's source, which never gets the 'cluster-password' of the credentials file. */
 bool kw_cli_login_complete_source(struct kw_cli_login *login);
 
-/* Connects; each command waits `timeout_ms` at most. 0, or KW_EUNREACHABLE: then there is nothing to close. */
+/* Connects, with `timeout_ms` for each command. Returns 0, or KW_EUNREACHABLE with nothing to close. */
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
                            const struct kw_cli_login *login, unsigned timeout_ms);
-/* The same for "host:port". KW_EINVALID when it is no address. */
+/* Like kw_cli_redis_node_open, for "host:port". Returns KW_EINVALID for an invalid address. */
 int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *address, const struct kw_cli_login *login,
                               unsigned timeout_ms);
 void kw_cli_redis_node_close(struct kw_cli_redis_node *node);
 
-/* The text that a command answers, to be freed with freeReplyObject; NULL when there is none. */
+/* Returns the string reply to `command`, which the caller frees, or NULL after reporting an error. */
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command);
 /* Returns 1 if the reply to `command` contains `text`, 0 if it does not, or -1 after reporting an error. */
 int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text);
 /* Sends CLUSTER MEET. Returns false after reporting an error. */
 bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other,
                             unsigned bus_port);
-/* The error after kw_cli_redis_node_text. A node that hangs counts as one that cannot be reached: the next may answer.
- */
+/* Returns the error code after kw_cli_redis_node_text fails. A timeout counts as KW_EUNREACHABLE. */
 int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node);
 
 enum kw_cli_redis_kind { KW_CLI_REDIS_CLUSTERED, KW_CLI_REDIS_SINGLE, KW_CLI_REDIS_KEYWAY };
 
-/* What answers there: a node of a Redis Cluster, a Redis without cluster mode, or a process of Keyway. 0 or an error.
- */
+/* Detects whether the peer is a cluster node, a standalone server or a Keyway process. Returns 0 or an error. */
 int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind);
-/* Whether it is a node of a Redis Cluster. 0 or an error. */
+/* Returns 0 if the peer is a Redis Cluster node, or an error. */
 int kw_cli_redis_node_check(const struct kw_cli_redis_node *node);
-/* Reports that a process of Keyway was named in place of a Redis node. */
-int kw_cli_redis_node_is_keyway(const struct kw_cli_redis_node *node);
+/* Reports that the peer is a Keyway process instead of a Redis node. Returns KW_EINVALID. */
+int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
 
 /*
- * What the node says of its cluster, and its own index there. The caller gets the only reference; NULL when it says
- * nothing that can be understood. `text` (may be NULL) gets its words. Addresses that the node reports in an unusable
- * form are taken from the other nodes, also in `text`.
+ * Returns the node's view of its cluster, which the caller owns, or NULL on failure. Sets `self` to the node's index,
+ * and appends the CLUSTER NODES output to `text` unless that is NULL. In both, unusable addresses are replaced with
+ * those that other nodes report.
  */
 struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
                                                struct kw_str *text);

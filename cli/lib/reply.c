@@ -1,4 +1,4 @@
-/* Accessors over hiredis's replies. Owns nothing, fails at nothing: what is missing reads as the fallback. */
+/* Reads fields from hiredis replies and INFO text. Nothing here allocates or fails. */
 #include "cli/lib/reply.h"
 
 #include <stdio.h>
@@ -51,7 +51,7 @@ const char *kw_cli_reply_error(const redisReply *reply, const char *fallback) {
     return reply != NULL && reply->type == REDIS_REPLY_ERROR ? reply->str : fallback;
 }
 
-/* The value after "name:" at the start of a line, as far as the line end; NULL when there is none. */
+/* Returns the text after "name:" at the start of a line, or NULL. */
 static const char *info_find(const char *info, const char *name) {
     size_t len = strlen(name);
     for (const char *line = info; line != NULL; line = strchr(line, '\n')) {

@@ -1,4 +1,4 @@
-/* Messages on standard error. Nothing is kept; a log that cannot be read is left out silently. */
+/* Writes messages to standard error and standard output. Write errors are ignored. */
 #include "cli/lib/report.h"
 
 #include <stdarg.h>
@@ -38,7 +38,7 @@ void kw_report_log_tail(const char *path) {
     char text[TAIL_BYTES + 1];
     FILE *file = fopen(path, "re");
     if (file == NULL) return;
-    if (fseek(file, -TAIL_BYTES, SEEK_END) != 0) (void)fseek(file, 0, SEEK_SET); /* it is shorter */
+    if (fseek(file, -TAIL_BYTES, SEEK_END) != 0) (void)fseek(file, 0, SEEK_SET); /* a shorter file */
     size_t len = fread(text, 1, TAIL_BYTES, file);
     (void)fclose(file);
     while (len > 0 && text[len - 1] == '\n') len--;

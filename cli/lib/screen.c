@@ -1,5 +1,4 @@
-/* Signals only set a flag. The first screen clears the terminal; after that each line is overwritten where it stands.
- */
+/* The first frame clears the terminal, and later frames overwrite it line by line. Signal handlers only set a flag. */
 #include "cli/lib/screen.h"
 
 #include <signal.h>
@@ -13,35 +12,35 @@
 
 enum { STEP_MS = 50, MIN_WIDTH = 80 };
 
-static volatile sig_atomic_t ended;
+static volatile sig_atomic_t interrupted;
 
-static void end_note(int sig) {
+static void on_signal(int sig) {
     (void)sig;
-    ended = 1;
+    interrupted = 1;
 }
 
-void kw_cli_screen_watch(void) {
-    struct sigaction action = {.sa_handler = end_note};
+void kw_cli_screen_catch_signals(void) {
+    struct sigaction action = {.sa_handler = on_signal};
     (void)sigaction(SIGINT, &action, NULL);
     (void)sigaction(SIGTERM, &action, NULL);
 }
 
-void kw_cli_screen_unwatch(void) {
+void kw_cli_screen_restore_signals(void) {
     (void)signal(SIGINT, SIG_DFL);
     (void)signal(SIGTERM, SIG_DFL);
 }
 
-bool kw_cli_screen_ended(void) {
-    return ended != 0 || ferror(stdout) != 0;
+bool kw_cli_screen_interrupted(void) {
+    return interrupted != 0 || ferror(stdout) != 0;
 }
 
 void kw_cli_screen_wait(unsigned ms) {
-    for (unsigned waited = 0; !kw_cli_screen_ended() && waited < ms; waited += STEP_MS) {
+    for (unsigned waited = 0; !kw_cli_screen_interrupted() && waited < ms; waited += STEP_MS) {
         kw_process_pause_ms(ms - waited < STEP_MS ? ms - waited : STEP_MS);
     }
 }
 
-static void over_draw(const char *text, unsigned rows) {
+static void redraw(const char *text, unsigned rows) {
     static bool cleared;
     unsigned line = 0;
     unsigned hidden = 0;
@@ -74,7 +73,7 @@ unsigned kw_cli_screen_width(void) {
 
 void kw_cli_screen_draw(const char *text) {
     if (isatty(STDOUT_FILENO))
-        over_draw(text, terminal_size().ws_row);
+        redraw(text, terminal_size().ws_row);
     else
         (void)printf("%s\n", text);
     (void)fflush(stdout);

@@ -1,25 +1,22 @@
 /*
- * Looking on: a screen that is drawn again and again, or a line that changes, until Ctrl-C. For a command that ends by
- * itself, too, and has to tidy up or tell what it has so far. Main thread.
+ * Terminal output that refreshes until Ctrl-C, and signal handling for commands that must clean up or print partial
+ * results. Main thread.
  */
 #ifndef KW_CLI_LIB_SCREEN_H
 #define KW_CLI_LIB_SCREEN_H
 
 #include <stdbool.h>
 
-/* From now on Ctrl-C and SIGTERM do not end the process: kw_cli_screen_ended() tells of them. */
-void kw_cli_screen_watch(void);
-bool kw_cli_screen_ended(void);
-/* They end it again: for a command that has more to do when the looking is over. */
-void kw_cli_screen_unwatch(void);
+/* Catches SIGINT and SIGTERM, which then make kw_cli_screen_interrupted return true instead of killing the process. */
+void kw_cli_screen_catch_signals(void);
+bool kw_cli_screen_interrupted(void);
+/* Restores the default signal handlers. */
+void kw_cli_screen_restore_signals(void);
 
-/* Waits, or until it is ended. */
+/* Sleeps for `ms`, or until interrupted. */
 void kw_cli_screen_wait(unsigned ms);
 
-/*
- * Draws over the last screen where standard output is a terminal, whose height cuts it, and counts what is hidden.
- * Elsewhere the text follows the last one, with a line between them.
- */
+/* On a terminal, redraws the screen and counts the lines that do not fit. Otherwise, appends `text` and a newline. */
 void kw_cli_screen_draw(const char *text);
 
 /* Returns the width of the terminal in columns (at least 80), or 0 if standard output is not a terminal. */

@@ -1,8 +1,6 @@
 /*
- * Prints tables. All cells are kept in one string, separated by NUL, and
- * measured when the table is printed. Other characters than printable ASCII are
- * replaced: so a byte is a column, and stored text cannot send control codes to
- * the terminal.
+ * Keeps all cells in one NUL-separated string, and measures them when the table is printed. Bytes other than printable
+ * ASCII are replaced, so each byte is one column and stored text cannot send control codes to the terminal.
  */
 #include "cli/lib/table.h"
 
@@ -12,44 +10,44 @@
 
 #include "cli/lib/report.h"
 
-enum { GAP = 2, LAST_LEAST = 8 };
+enum { GAP = 2, LAST_MIN_WIDTH = 8 };
 
-void kw_cli_grid_text(struct kw_cli_grid *grid, const char *text) {
+void kw_cli_table_text(struct kw_cli_table *table, const char *text) {
     if (text[0] == '\0') text = "-";
-    size_t len = strlen(text), at = grid->all.len;
-    kw_str_append(&grid->all, text, len + 1);
+    size_t len = strlen(text), at = table->all.len;
+    kw_str_append(&table->all, text, len + 1);
     for (size_t i = 0; i < len; i++) {
-        char c = grid->all.data[at + i];
-        if (c < ' ' || c > '~') grid->all.data[at + i] = '?';
+        char c = table->all.data[at + i];
+        if (c < ' ' || c > '~') table->all.data[at + i] = '?';
     }
-    grid->cells++;
+    table->cells++;
 }
 
-void kw_cli_grid_number(struct kw_cli_grid *grid, long long number) {
-    kw_cli_grid_format(grid, "%lld", number);
+void kw_cli_table_number(struct kw_cli_table *table, long long number) {
+    kw_cli_table_format(table, "%lld", number);
 }
 
-void kw_cli_grid_format(struct kw_cli_grid *grid, const char *fmt, ...) {
+void kw_cli_table_format(struct kw_cli_table *table, const char *fmt, ...) {
     char text[256];
     va_list args;
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof(text), fmt, args);
     va_end(args);
-    kw_cli_grid_text(grid, text);
+    kw_cli_table_text(table, text);
 }
 
 static const char *title_text(const char *title) {
     return title[0] == '>' ? title + 1 : title;
 }
 
-/* One cell; the last of a row carries no blanks behind it, and is cut at `last_max`. */
-static void cell_print(const struct kw_cli_grid *grid, unsigned column, const char *text, const size_t *widths,
+/* Prints one cell. The last cell of a row is not padded, and is truncated to `last_max`. */
+static void cell_print(const struct kw_cli_table *table, unsigned column, const char *text, const size_t *widths,
                        size_t last_max, struct kw_str *out) {
-    bool last = grid->titles[column + 1] == NULL;
+    bool last = table->titles[column + 1] == NULL;
     size_t len = strlen(text);
     int pad = (int)(widths[column] - len);
     if (column > 0) kw_str_printf(out, "%*s", GAP, "");
-    if (grid->titles[column][0] == '>') {
+    if (table->titles[column][0] == '>') {
         kw_str_printf(out, "%*s%s", pad, "", text);
     } else if (last && len > last_max) {
         kw_str_printf(out, "%.*s...", (int)last_max - 3, text);
@@ -59,36 +57,36 @@ static void cell_print(const struct kw_cli_grid *grid, unsigned column, const ch
     if (last) kw_str_append_text(out, "\n");
 }
 
-static unsigned count_columns(const struct kw_cli_grid *grid) {
+static unsigned count_columns(const struct kw_cli_table *table) {
     unsigned count = 1;
-    while (grid->titles[count] != NULL) count++;
+    while (table->titles[count] != NULL) count++;
     return count;
 }
 
-void kw_cli_grid_end_row(struct kw_cli_grid *grid) {
-    while (grid->cells % count_columns(grid) != 0) kw_cli_grid_text(grid, "");
+void kw_cli_table_end_row(struct kw_cli_table *table) {
+    while (table->cells % count_columns(table) != 0) kw_cli_table_text(table, "");
 }
 
-void kw_cli_grid_print(struct kw_cli_grid *grid, unsigned width, struct kw_str *out) {
-    size_t widths[KW_CLI_GRID_COLUMNS_MAX] = {0}, before_last = 0, last_max = SIZE_MAX;
-    unsigned columns = count_columns(grid);
-    for (unsigned i = 0; i < columns; i++) widths[i] = strlen(title_text(grid->titles[i]));
-    const char *cell = grid->all.data;
-    for (unsigned i = 0; i < grid->cells; i++, cell += strlen(cell) + 1) {
+void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_str *out) {
+    size_t widths[KW_CLI_TABLE_COLUMNS_MAX] = {0}, before_last = 0, last_max = SIZE_MAX;
+    unsigned columns = count_columns(table);
+    for (unsigned i = 0; i < columns; i++) widths[i] = strlen(title_text(table->titles[i]));
+    const char *cell = table->all.data;
+    for (unsigned i = 0; i < table->cells; i++, cell += strlen(cell) + 1) {
         if (strlen(cell) > widths[i % columns]) widths[i % columns] = strlen(cell);
     }
     for (unsigned i = 0; i + 1 < columns; i++) before_last += widths[i] + GAP;
-    if (width > 0) last_max = width > before_last + LAST_LEAST ? width - before_last : LAST_LEAST;
+    if (width > 0) last_max = width > before_last + LAST_MIN_WIDTH ? width - before_last : LAST_MIN_WIDTH;
 
-    for (unsigned i = 0; i < columns; i++) cell_print(grid, i, title_text(grid->titles[i]), widths, last_max, out);
-    cell = grid->all.data;
-    for (unsigned i = 0; i < grid->cells; i++, cell += strlen(cell) + 1)
-        cell_print(grid, i % columns, cell, widths, last_max, out);
-    kw_str_deinit(&grid->all);
+    for (unsigned i = 0; i < columns; i++) cell_print(table, i, title_text(table->titles[i]), widths, last_max, out);
+    cell = table->all.data;
+    for (unsigned i = 0; i < table->cells; i++, cell += strlen(cell) + 1)
+        cell_print(table, i % columns, cell, widths, last_max, out);
+    kw_str_deinit(&table->all);
 }
 
-void kw_cli_grid_output(struct kw_cli_grid *grid, unsigned width) {
+void kw_cli_table_output(struct kw_cli_table *table, unsigned width) {
     struct kw_str out = {0};
-    kw_cli_grid_print(grid, width, &out);
+    kw_cli_table_print(table, width, &out);
     kw_cli_output(&out);
 }

@@ -1,4 +1,4 @@
-/* Text goes to the caller's string; nothing fails. A word that is longer than a line is not cut. */
+/* Formats text into the caller's buffer. No I/O. A word that is longer than a line is not split. */
 #include "cli/lib/text.h"
 
 #include <stdio.h>
@@ -6,21 +6,21 @@
 
 #include "base/base.h"
 
-/* Where the line has to end for `room` columns: at its last blank there, if it is too long. */
-static size_t fitting(const char *line, size_t len, size_t room) {
-    size_t end = room;
-    if (len <= room) return len;
+/* Returns the length of the longest prefix that fits in `columns` and ends at a word boundary. */
+static size_t wrap_point(const char *line, size_t len, size_t columns) {
+    size_t end = columns;
+    if (len <= columns) return len;
     while (end > 0 && line[end] != ' ') end--;
     return end > 0 ? end : len;
 }
 
 void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *text, size_t len, unsigned width) {
     size_t indent = strlen(mark);
-    size_t room = width > indent ? width - indent : SIZE_MAX;
+    size_t columns = width > indent ? width - indent : SIZE_MAX;
     if (len > 0) kw_str_append_text(out, mark);
     for (size_t part; len > 0; text += part, len -= part) {
         while (*text == ' ' && len > 1) text++, len--;
-        part = fitting(text, len, room);
+        part = wrap_point(text, len, columns);
         kw_str_printf(out, "%.*s\n%*s", (int)part, text, part < len ? (int)indent : 0, "");
     }
 }
@@ -51,6 +51,6 @@ const char *kw_cli_amount_time(char out[KW_CLI_AMOUNT_SIZE], double us) {
     return out;
 }
 
-double kw_cli_amount_percent(unsigned long long part, unsigned long long whole) {
-    return whole == 0 ? 0 : 100.0 * (double)part / (double)whole;
+double kw_cli_amount_percent(unsigned long long part, unsigned long long total) {
+    return total == 0 ? 0 : 100.0 * (double)part / (double)total;
 }

@@ -1,13 +1,10 @@
-/* Sentences for people, broken between words where a terminal is too narrow; and amounts. Main thread. */
+/* Wraps paragraphs, and formats sizes, durations and percentages. Main thread. */
 #ifndef KW_CLI_LIB_TEXT_H
 #define KW_CLI_LIB_TEXT_H
 
 #include "base/str.h"
 
-/*
- * Appends `len` bytes of text behind `mark`, such as "  ! ", and further lines under its first word. `width` in
- * columns; 0: any.
- */
+/* Appends `mark`, such as "  ! ", and `text` with a hanging indent, wrapped to `width` columns (0 for no limit). */
 void kw_cli_paragraph_print(struct kw_str *out, const char *mark, const char *text, size_t len, unsigned width);
 
 /* Appends each line of `text` as such a paragraph. */
@@ -15,13 +12,13 @@ void kw_cli_paragraphs_print(struct kw_str *out, const char *mark, const struct 
 
 enum { KW_CLI_AMOUNT_SIZE = 24 };
 
-/* "1.5 GB", in powers of 1024 as Redis counts. Returns `out`. */
+/* Formats a size such as "1.5 GB", in powers of 1024 like Redis. Returns `out`. */
 const char *kw_cli_amount_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long bytes);
 
-/* "33 us", "1.1 ms" or "2.0 s". Returns `out`. */
+/* Formats a duration such as "33us", "1.1ms" or "2.0s". Returns `out`. */
 const char *kw_cli_amount_time(char out[KW_CLI_AMOUNT_SIZE], double us);
 
-/* `part` of `whole` in percent; 0 where there is no whole. */
-double kw_cli_amount_percent(unsigned long long part, unsigned long long whole);
+/* Returns `part` as a percentage of `total`, or 0 if `total` is 0. */
+double kw_cli_amount_percent(unsigned long long part, unsigned long long total);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * See tls.h. The main thread blocks in hiredis, so the relays run on a thread of their own, which lives until the
- * process exits. The main thread hands it one socket at a time, and waits until the relay is in place.
+ * Runs the TLS relays on a separate thread, because the main thread blocks in hiredis. That thread lives until the
+ * process exits. The main thread passes it one socket at a time, and waits until the relay is in place.
  */
 #include "cli/lib/tls.h"
 
@@ -50,13 +50,13 @@ static struct {
     uv_loop_t loop;
     uv_async_t wakeup;
     uv_sem_t done;
-    uv_mutex_t lock; /* for what follows */
+    uv_mutex_t lock; /* protects the fields below */
     int fd, err;
     const char *host;
     char failure[256];
 } relays;
 
-/* ---- the thread of the relays ---- */
+/* ---- Relay thread */
 
 static void on_failed(const char *host KW_UNUSED, const char *why) {
     uv_mutex_lock(&relays.lock);
@@ -73,14 +73,13 @@ static void on_wakeup(uv_async_t *wakeup) {
 }
 
 static void relays_run(void *unused KW_UNUSED) {
-    sigset_t all; /* Ctrl-C is to interrupt the main thread */
+    sigset_t all; /* Ctrl-C must interrupt the main thread */
     (void)sigfillset(&all);
     (void)pthread_sigmask(SIG_BLOCK, &all, NULL);
     (void)uv_run(&relays.loop, UV_RUN_DEFAULT);
 }
 
-/* A socket pair raises SIGPIPE at the first write behind its end. Only a closed standard output is to end the process.
- */
+/* Writing to a closed relay also raises SIGPIPE, so exit only if standard output is closed. */
 static void on_broken_pipe(int number) {
     struct pollfd out = {.fd = STDOUT_FILENO};
     int saved = errno;
@@ -100,7 +99,7 @@ static bool relays_start(void) {
     return err == 0;
 }
 
-/* ---- options ---- */
+/* ---- Options */
 
 static char *value_of(enum option option) {
     char *value = given[option] != NULL ? given[option] : getenv(options[option].variable);
@@ -115,7 +114,7 @@ int kw_cli_tls_take_options(int argc, char **argv) {
     return kw_cli_args_extract(argc, argv, options, OPTIONS, given);
 }
 
-/* No slip may end in a plain connection where TLS was meant. */
+/* Rejects invalid combinations, so that a typo never results in a plaintext connection. */
 static bool options_check(bool wanted) {
     for (enum option option = TLS; option < OPTIONS; option++) {
         const char *value = value_of(option), *name = options[option].name;
@@ -163,7 +162,7 @@ bool kw_cli_tls_start(void) {
         .verify_host = is_on(VERIFY_HOST),
         .ciphers = value_of(CIPHERS),
         .ciphersuites = value_of(CIPHERSUITES),
-        .handshake_timeout_ms = INT_MAX, /* each link has its own deadline */
+        .handshake_timeout_ms = INT_MAX, /* each connection has its own timeout */
     };
     if (kw_tls_start(&settings, &uses, why, sizeof(why)) == 0) return relays_start();
     kw_report_error("Cannot set up TLS: %s", why);
@@ -182,7 +181,7 @@ void kw_cli_tls_help(void) {
                "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_PASS.");
 }
 
-/* ---- connections ---- */
+/* ---- Connections */
 
 int kw_cli_tls_secure(int fd, const char *host) {
     uv_mutex_lock(&relays.lock);

@@ -1,6 +1,6 @@
 /*
- * TLS for every command: redis-cli's options, or the environment. They may stand anywhere on the command line, so they
- * are taken out of it before a command sees it. Main thread.
+ * TLS for every command, configured by redis-cli's options or the environment. The options may appear anywhere, so they
+ * are removed before a command parses its arguments. Main thread.
  */
 #ifndef KW_CLI_LIB_TLS_H
 #define KW_CLI_LIB_TLS_H
@@ -8,19 +8,19 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-/* Takes the options of TLS out of main's arguments. Returns how many arguments are left; -1: a mistake was reported. */
+/* Removes the TLS options from main's arguments. Returns the new argument count, or -1 after reporting an error. */
 int kw_cli_tls_take_options(int argc, char **argv);
 
-/* Reads the certificates, if TLS is asked for; kw_tls_dials says for whom. False: what is wrong was reported. */
+/* Loads the certificates if TLS is enabled (see kw_tls_dials). Returns false after reporting an error. */
 bool kw_cli_tls_start(void);
 
-/* Prints the options as a paragraph of help. */
+/* Prints the TLS section of the top-level help. */
 void kw_cli_tls_help(void);
 
-/* Puts a relay (base/net/relay.h) behind a socket that is connected to `host`. 0 or a libuv error. */
+/* Attaches a TLS relay (base/net/relay.h) to a socket that is connected to `host`. Returns 0 or a libuv error. */
 int kw_cli_tls_secure(int fd, const char *host);
 
-/* Writes why TLS has failed since the last kw_cli_tls_secure. False: it has not. */
+/* Writes the TLS error since the last kw_cli_tls_secure to `out`. Returns false if there was none. */
 bool kw_cli_tls_failure(char *out, size_t size);
 
 #endif

@@ -1,14 +1,10 @@
 /*
- * Attaches the local cluster to its metadata nodes and waits until the proxy
- * has registered there.
+ * Attaches the local cluster to its metadata service, and waits for the proxy to register.
  *
- * Happy path: ask the leader; if no cluster is attached, send it the CLUSTER
- * NODES text of the first node; wait until the map has every slot. A cluster
- * that is attached already stays: the metadata service follows its changes by
- * itself.
+ * If no cluster is attached, sends the first node's CLUSTER NODES output to the leader and waits until the slot map is
+ * complete. An attached cluster is left alone, because the service tracks its changes.
  *
- * What can fail: the leader changes (the link follows it), the deadline
- * passes; then the last reason is reported.
+ * Each step is retried until the deadline, and then the last error is reported.
  */
 #include <stdio.h>
 #include <string.h>
@@ -24,28 +20,28 @@
 
 enum { NODE_MS = 2000, CALL_MS = 4000, POLL_MS = 50 };
 
-/* Whether the text has the final role of each node: other nodes hear of a new replica a moment later. */
-static bool text_complete(const struct kw_cli_local_state *state, const char *text) {
+/* Returns true if `text` lists every replica. Gossip takes a moment to spread a new role. */
+static bool lists_all_replicas(const struct kw_cli_local_state *state, const char *text) {
     unsigned replicas = 0;
     for (const char *at = text; (at = strstr(at, "slave ")) != NULL; at++) replicas++;
     return replicas == state->node_count - state->shards;
 }
 
-/* Sends what node 0 says of the cluster. False with the reason in `why`. */
-static bool hand_over(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
-                      char why[KW_CLI_LOCAL_WHY_SIZE]) {
+/* Sends node 0's view of the cluster to the leader. Returns false and sets `why` on failure. */
+static bool send_attach(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
+                        char why[KW_CLI_LOCAL_WHY_SIZE]) {
     (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis node on port %u is unreachable",
                    (unsigned)state->nodes[0].port);
     redisContext *node = kw_cli_link_open(state->nodes[0].port, NODE_MS);
     if (node == NULL) return false;
     bool good = false;
     redisReply *text = kw_cli_link_command(node, "CLUSTER NODES");
-    bool said = text != NULL && (text->type == REDIS_REPLY_STRING || text->type == REDIS_REPLY_STATUS);
-    if (said && !text_complete(state, text->str)) {
+    bool has_text = text != NULL && (text->type == REDIS_REPLY_STRING || text->type == REDIS_REPLY_STATUS);
+    if (has_text && !lists_all_replicas(state, text->str)) {
         (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis node on port %u has not discovered all replicas yet",
                        (unsigned)state->nodes[0].port);
-    } else if (said) {
-        redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
+    } else if (has_text) {
+        redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
         good = reply != NULL;
         if (!good) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
         freeReplyObject(reply);
@@ -55,29 +51,29 @@ static bool hand_over(const struct kw_cli_local_state *state, struct kw_cli_meta
     return good;
 }
 
-/* One look, one step. True when the map is there. */
+/* Attaches the cluster if necessary. Returns true once the slot map is complete. */
 static bool attach_step(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
                         char why[KW_CLI_LOCAL_WHY_SIZE]) {
-    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
         (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
         return false;
     }
     bool attached = kw_cli_map_int(status, "attached", 0) != 0;
-    bool whole = attached && kw_cli_map_int(status, "slots", 0) == KW_CLI_LOCAL_SLOTS;
+    bool complete = attached && kw_cli_map_int(status, "slots", 0) == KW_CLI_LOCAL_SLOTS;
     freeReplyObject(status);
     if (attached) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the slot map is incomplete");
-    if (!attached) (void)hand_over(state, link, why);
-    return whole;
+    if (!attached) (void)send_attach(state, link, why);
+    return complete;
 }
 
-/* Whether a proxy with our port is there that was heard since `since_ms`. */
+/* Returns true if a proxy on our port has contacted the service since `since_ms`. */
 static bool registered_step(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link, uint64_t since_ms,
                             char why[KW_CLI_LOCAL_WHY_SIZE]) {
     char port[8];
     bool found = false;
     (void)snprintf(port, sizeof(port), ":%u", (unsigned)state->proxy_port);
-    redisReply *proxies = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "PROXIES", NULL);
+    redisReply *proxies = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROXIES", NULL);
     uint64_t age_ms = kw_clock_ms() - since_ms;
     (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s",
                    proxies == NULL ? link->error : "the proxy has not registered");
@@ -91,8 +87,8 @@ static bool registered_step(const struct kw_cli_local_state *state, struct kw_cl
     return found;
 }
 
-/* Repeats one of the two steps until it is done. */
-static int repeat(const struct kw_cli_local_state *state, bool attach, uint64_t since_ms, uint64_t deadline_ms) {
+/* Retries one of the two steps until it succeeds or the deadline passes. */
+static int poll_step(const struct kw_cli_local_state *state, bool attach, uint64_t since_ms, uint64_t deadline_ms) {
     char why[KW_CLI_LOCAL_WHY_SIZE] = "";
     if (state->meta_count == 0) return 0;
     struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_meta_options){.dir = state->dir}, CALL_MS);
@@ -111,9 +107,9 @@ static int repeat(const struct kw_cli_local_state *state, bool attach, uint64_t 
 }
 
 int kw_cli_local_attach(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
-    return repeat(state, true, 0, deadline_ms);
+    return poll_step(state, true, 0, deadline_ms);
 }
 
-int kw_cli_local_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms) {
-    return repeat(state, false, since_ms, deadline_ms);
+int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms) {
+    return poll_step(state, false, since_ms, deadline_ms);
 }

@@ -1,13 +1,11 @@
 /*
- * Forms a cluster of empty nodes.
+ * Forms a cluster from empty nodes.
  *
- * Happy path: each future primary gets its share of the slots and an epoch of
- * its own; every node meets every other (gossip alone would take seconds); when
- * all know each other, the rest become replicas. Each step first checks whether
- * it is done already, so an interrupted run can be repeated.
+ * Each primary gets its share of the slots and a unique epoch. Every node is sent CLUSTER MEET for every other, because
+ * gossip would take seconds. The remaining nodes then become replicas. Every step is idempotent, so an interrupted run
+ * can be repeated.
  *
- * What can fail: a node dies or refuses; the deadline passes. Links are
- * opened and closed within each step.
+ * Fails if a node exits or rejects a command, or if the deadline passes.
  */
 #include "base/clock.h"
 #include "base/error.h"
@@ -16,7 +14,7 @@
 #include "cli/local/local.h"
 #include "cli/local/view.h"
 
-enum { COMMAND_TIMEOUT_MS = 2000, MEET_AGAIN_MS = 2000, POLL_MS = 50 };
+enum { COMMAND_TIMEOUT_MS = 2000, MEET_RETRY_MS = 2000, POLL_MS = 50 };
 
 static redisContext *node_open(const struct kw_cli_local_state *state, unsigned index) {
     redisContext *link = kw_cli_link_open(state->nodes[index].port, COMMAND_TIMEOUT_MS);
@@ -24,8 +22,7 @@ static redisContext *node_open(const struct kw_cli_local_state *state, unsigned 
     return link;
 }
 
-/* Different epochs from the start save the nodes from resolving collisions later; a node that has an epoch refuses
- * another. */
+/* Assigns slots and a unique epoch, which avoids epoch collisions. A node that already has an epoch keeps it. */
 static int slots_assign(const struct kw_cli_local_state *state, unsigned index) {
     char error[256];
     unsigned first = KW_CLI_LOCAL_SLOTS * index / state->shards;
@@ -69,24 +66,24 @@ static int replica_attach(const struct kw_cli_local_state *state, unsigned index
     return good ? 0 : KW_EPROTOCOL;
 }
 
-/* Reads the view of a node that must answer. The caller deinits it in either case. */
-static int view_need(struct kw_cli_local_view *view, const struct kw_cli_local_state *state, unsigned index) {
+/* Reads the view of a node, and fails unless the node is ready. The caller deinits the view either way. */
+static int require_view(struct kw_cli_local_view *view, const struct kw_cli_local_state *state, unsigned index) {
     kw_cli_local_view_read(view, state->nodes[index].port);
-    if (view->answers && !view->loading) return 0;
+    if (view->reachable && !view->loading) return 0;
     kw_report_error("The Redis node on port %u is not ready%s%s", (unsigned)state->nodes[index].port,
-                    view->refusal[0] != '\0' ? ": " : "", view->refusal);
+                    view->error[0] != '\0' ? ": " : "", view->error);
     return KW_EUNREACHABLE;
 }
 
-static bool view_met(const struct kw_cli_local_view *view, unsigned node_count) {
-    return view->answers && view->peers_settled && view->known_nodes >= node_count &&
+static bool has_joined(const struct kw_cli_local_view *view, unsigned node_count) {
+    return view->reachable && view->peers_settled && view->known_nodes >= node_count &&
            view->slots_ok == KW_CLI_LOCAL_SLOTS;
 }
 
 typedef bool (*view_good_fn)(const struct kw_cli_local_view *view, unsigned node_count);
 
-/* Index of the first node whose view is not good; node_count when all are. */
-static unsigned first_not(const struct kw_cli_local_state *state, view_good_fn good) {
+/* Returns the index of the first node whose view fails `good`, or node_count if all pass. */
+static unsigned find_unready(const struct kw_cli_local_state *state, view_good_fn good) {
     for (unsigned i = 0; i < state->node_count; i++) {
         struct kw_cli_local_view view;
         kw_cli_local_view_read(&view, state->nodes[i].port);
@@ -97,7 +94,7 @@ static unsigned first_not(const struct kw_cli_local_state *state, view_good_fn g
     return state->node_count;
 }
 
-/* Waits a little. Returns 0 to check again, or the error to give up with. */
+/* Sleeps before the next poll. Returns an error instead if the node has exited or the deadline has passed. */
 static int wait_step(const struct kw_cli_local_state *state, unsigned index, uint64_t deadline_ms, const char *what) {
     if (!kw_process_alive(&state->nodes[index].process)) {
         kw_report_error("The Redis node on port %u exited.", (unsigned)state->nodes[index].port);
@@ -108,7 +105,7 @@ static int wait_step(const struct kw_cli_local_state *state, unsigned index, uin
         struct kw_cli_local_view view;
         kw_cli_local_view_read(&view, state->nodes[index].port);
         kw_report_error("Timed out waiting for the Redis node on port %u to %s%s%s", (unsigned)state->nodes[index].port,
-                        what, view.refusal[0] != '\0' ? ": " : "", view.refusal);
+                        what, view.error[0] != '\0' ? ": " : "", view.error);
         kw_cli_local_view_deinit(&view);
         kw_report_log_tail(kw_cli_local_node_path(state, index, "node.log"));
         return KW_ETIMEOUT;
@@ -117,13 +114,13 @@ static int wait_step(const struct kw_cli_local_state *state, unsigned index, uin
     return 0;
 }
 
-/* Nodes forget an unanswered MEET after the node timeout: so it is repeated now and then. */
+/* Repeats CLUSTER MEET periodically, because a pending handshake expires after the node timeout. */
 static int meet_all(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     uint64_t meet_at = 0;
     unsigned index;
-    while ((index = first_not(state, view_met)) < state->node_count) {
+    while ((index = find_unready(state, has_joined)) < state->node_count) {
         if (kw_clock_ms() >= meet_at) {
-            meet_at = kw_clock_ms() + MEET_AGAIN_MS;
+            meet_at = kw_clock_ms() + MEET_RETRY_MS;
             for (unsigned i = 0; i + 1 < state->node_count; i++) {
                 int rc = meet_others(state, i);
                 if (rc != 0) return rc;
@@ -135,23 +132,23 @@ static int meet_all(const struct kw_cli_local_state *state, uint64_t deadline_ms
     return 0;
 }
 
-/* Gives a primary its slots, unless it has some already. */
-static int primary_complete(const struct kw_cli_local_state *state, unsigned index) {
+/* Assigns slots to a primary, unless it already has some. */
+static int ensure_primary(const struct kw_cli_local_state *state, unsigned index) {
     struct kw_cli_local_view view;
-    int rc = view_need(&view, state, index);
+    int rc = require_view(&view, state, index);
     if (rc == 0 && view.primary && view.slot_count == 0) rc = slots_assign(state, index);
     kw_cli_local_view_deinit(&view);
     return rc;
 }
 
-/* Makes a replica of what is still an empty primary. */
-static int replica_complete(const struct kw_cli_local_state *state, unsigned index) {
+/* Turns a node into a replica, unless it already is one. */
+static int ensure_replica(const struct kw_cli_local_state *state, unsigned index) {
     struct kw_cli_local_view view;
     struct kw_cli_local_view primary;
     KW_ASSERT(state->shards > 0);
-    int rc = view_need(&view, state, index);
+    int rc = require_view(&view, state, index);
     if (rc != 0 || !view.primary) goto out_after_view;
-    rc = view_need(&primary, state, index % state->shards);
+    rc = require_view(&primary, state, index % state->shards);
     if (rc == 0) rc = replica_attach(state, index, primary.id);
     kw_cli_local_view_deinit(&primary);
 out_after_view:
@@ -161,9 +158,9 @@ out_after_view:
 
 int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     int rc = 0;
-    for (unsigned i = 0; rc == 0 && i < state->shards; i++) rc = primary_complete(state, i);
+    for (unsigned i = 0; rc == 0 && i < state->shards; i++) rc = ensure_primary(state, i);
     if (rc == 0) rc = meet_all(state, deadline_ms);
-    for (unsigned i = state->shards; rc == 0 && i < state->node_count; i++) rc = replica_complete(state, i);
+    for (unsigned i = state->shards; rc == 0 && i < state->node_count; i++) rc = ensure_replica(state, i);
     if (rc != 0) return rc;
     state->formed = true;
     return kw_cli_local_record(state);
@@ -171,7 +168,7 @@ int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
 
 int kw_cli_local_converge(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     unsigned index;
-    while ((index = first_not(state, kw_cli_local_view_settled)) < state->node_count) {
+    while ((index = find_unready(state, kw_cli_local_view_settled)) < state->node_count) {
         int rc = wait_step(state, index, deadline_ms, "report a healthy cluster");
         if (rc != 0) return rc;
     }

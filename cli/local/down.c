@@ -1,7 +1,6 @@
 /*
- * `keyway-cli local down`: stops exactly the processes that the state file
- * names, by pid and start time. The data stays, unless --wipe, which removes
- * what `up` made and nothing else, and only where there is a state file.
+ * `keyway-cli local down`: stops the processes in the state file, identified by PID and start time. With --wipe, it
+ * also deletes the files that `up` created, but only in a directory that has a state file.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -21,7 +20,7 @@ static int data_remove(const struct kw_cli_local_state *state) {
     if (kw_cli_local_nodes_remove(state) != 0 || kw_cli_local_metas_remove(state) != 0 ||
         kw_cli_local_state_remove(state) != 0)
         return KW_EIO;
-    (void)rmdir(state->dir); /* stays where something else is in it */
+    (void)rmdir(state->dir); /* fails if the directory contains other files */
     return 0;
 }
 
@@ -35,7 +34,7 @@ static int stop(struct kw_cli_local_state *state) {
             state->dir);
         return rc;
     }
-    kw_cli_local_state_forget(state);
+    kw_cli_local_state_clear_pids(state);
     rc = kw_cli_local_record(state);
     if (rc != 0) return rc;
     if (stopped == 0)
@@ -60,7 +59,7 @@ int kw_cli_local_down(const struct kw_cli_local_options *options) {
     }
     int lock = kw_cli_local_acquire(state.dir, "lock");
     if (lock < 0) return KW_EXIT_FAILED;
-    rc = kw_cli_local_load(&state); /* again, under the lock */
+    rc = kw_cli_local_load(&state); /* reload under the lock */
     if (rc == KW_EUNKNOWN)
         kw_report_error("Cannot read the state file in %s: the file is corrupt or was not written by keyway-cli.",
                         state.dir);

@@ -1,16 +1,12 @@
 /*
- * The metadata nodes of a local cluster. They run the keyway-meta beside this
- * program, in the folders meta-1, meta-2, ...
+ * Runs the metadata nodes of a local cluster, using the keyway-meta next to this program.
  *
- * Happy path: make the secret once (0600, in the cluster's folder), write each
- * node's configuration (0600: the secret stands in it), record the child, let
- * it exec; then wait until all of them follow one leader. A folder holds
- * meta.conf (written anew at each start), meta.log and data/.
+ * Each node has a directory meta-N with data/, meta.log and meta.conf, which is rewritten on every start. The secret is
+ * generated once. Files that contain it have mode 0600.
  *
- * What can fail: a port that someone else took, a disk that cannot be written,
- * a node that ends or finds no leader; the end of its log is shown. A node
- * whose data was removed after the service had been formed is not started
- * again: it is still a member, but has forgotten its votes.
+ * Starting fails if a port is taken, the disk is not writable, a node exits or no leader is elected. The node's log is
+ * then shown. A node that lost its data after the service was formed is not restarted, because it is still a member but
+ * has forgotten its votes.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -34,8 +30,8 @@
 
 enum { SECRET_BYTES = 32, POLL_MS = 50 };
 
-/* Makes the secret, unless there is one. */
-static int secret_need(const struct kw_cli_local_state *state) {
+/* Generates the secret unless it exists. */
+static int ensure_secret(const struct kw_cli_local_state *state) {
     char text[2 * SECRET_BYTES + 2];
     const char *path = kw_cli_local_path(state, KW_CLI_LOCAL_SECRET);
     if (access(path, F_OK) == 0) return 0;
@@ -98,13 +94,13 @@ static int meta_start(struct kw_cli_local_state *state, unsigned index, char *pr
     return rc == 0 ? kw_cli_local_run(state, &state->metas[index].process, argv, dir, log) : rc;
 }
 
-/* Whether this one is to be started: it does not run, and has what it needs. */
-static bool wanting(const struct kw_cli_local_state *state, unsigned index) {
+/* Returns true if the node is not running and has not lost its data. */
+static bool should_start(const struct kw_cli_local_state *state, unsigned index) {
     return !kw_process_alive(&state->metas[index].process) && !has_lost_data(state, index);
 }
 
-/* Says which have lost their data. Returns 0, or KW_EIO when the others are too few to go on. */
-static int lost_judge(const struct kw_cli_local_state *state) {
+/* Warns of nodes that have lost their data. Returns KW_EIO if the others are not a majority. */
+static int check_lost_data(const struct kw_cli_local_state *state) {
     unsigned lost = 0;
     for (unsigned i = 0; i < state->meta_count; i++) {
         if (!has_lost_data(state, i)) continue;
@@ -125,10 +121,10 @@ int kw_cli_local_metas_check(const struct kw_cli_local_state *state) {
     char program[PATH_MAX];
     if (kw_cli_local_metas_alive(state) == state->meta_count) return 0;
     int rc = kw_cli_local_program(PROGRAM, program);
-    if (rc == 0) rc = lost_judge(state);
+    if (rc == 0) rc = check_lost_data(state);
     for (unsigned i = 0; rc == 0 && i < state->meta_count; i++) {
         uint16_t port = state->metas[i].port;
-        if (!wanting(state, i)) continue;
+        if (!should_start(state, i)) continue;
         rc = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_RAFT_OFFSET), "metadata node");
     }
     return rc;
@@ -139,9 +135,9 @@ int kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *started
     *started = 0;
     if (kw_cli_local_metas_alive(state) == state->meta_count) return 0;
     int rc = kw_cli_local_program(PROGRAM, program);
-    if (rc == 0) rc = secret_need(state);
+    if (rc == 0) rc = ensure_secret(state);
     for (unsigned i = 0; rc == 0 && i < state->meta_count; i++) {
-        if (!wanting(state, i)) continue;
+        if (!should_start(state, i)) continue;
         rc = meta_start(state, i, program);
         *started += rc == 0;
     }
@@ -167,45 +163,46 @@ void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, c
     kw_cli_meta_view_read(view, address, secret);
 }
 
-/* Whether a leader leads and node `index` follows one; the reason otherwise. */
-static bool follows(const struct kw_cli_local_state *state, unsigned index, const char *secret, bool *leads,
-                    char why[KW_CLI_LOCAL_WHY_SIZE]) {
+/* Returns true if the node knows a leader, and otherwise sets `why`. Sets `leads` if it is the leader itself. */
+static bool knows_leader(const struct kw_cli_local_state *state, unsigned index, const char *secret, bool *leads,
+                         char why[KW_CLI_LOCAL_WHY_SIZE]) {
     struct kw_cli_meta_view view;
     kw_cli_local_meta_view_read(&view, state->metas[index].port, secret);
     if (strcmp(view.role, "leader") == 0) *leads = true;
-    if (view.answers && view.leader != 0) return true;
-    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", view.answers ? "no leader has been elected" : view.error);
+    if (view.reachable && view.leader != 0) return true;
+    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", view.reachable ? "no leader has been elected" : view.error);
     return false;
 }
 
-static int gave_up(const struct kw_cli_local_state *state, unsigned index, const char *why, int code) {
+static int report_failure(const struct kw_cli_local_state *state, unsigned index, const char *why, int code) {
     kw_report_error("Metadata node %u (port %u) %s", index + 1, (unsigned)state->metas[index].port, why);
     kw_report_log_tail(kw_cli_local_meta_path(state, index, LOG));
     return code;
 }
 
 /*
- * Node `index` does not run: it was not started, or ended at once (removed from the service, or its folder is damaged).
- * 0 while a majority still runs; `out` marks those that do not.
+ * Reports that a node exited, for example because it was removed from the service or its data is corrupt. Returns 0 if
+ * a majority is still running. `down` marks the nodes that are not.
  */
-static int out_judge(const struct kw_cli_local_state *state, unsigned index, const bool *out) {
+static int report_exit(const struct kw_cli_local_state *state, unsigned index, const bool *down) {
     unsigned left = 0;
-    for (unsigned i = 0; i < state->meta_count; i++) left += !out[i];
-    if (has_lost_data(state, index)) return 0; /* was judged before the start */
-    if (!state->meta_formed || left <= state->meta_count / 2) return gave_up(state, index, "exited.", KW_ECLOSED);
-    return gave_up(state, index, "exited. The remaining metadata nodes still have a majority.", 0);
+    for (unsigned i = 0; i < state->meta_count; i++) left += !down[i];
+    if (has_lost_data(state, index)) return 0; /* already reported before the start */
+    if (!state->meta_formed || left <= state->meta_count / 2)
+        return report_failure(state, index, "exited.", KW_ECLOSED);
+    return report_failure(state, index, "exited. The remaining metadata nodes still have a majority.", 0);
 }
 
-/* Checks all nodes each time: the one that is waited for may know no leader because others have ended. */
-static int ended_judge(const struct kw_cli_local_state *state, bool *out) {
-    bool fresh[KW_CLI_LOCAL_META_MAX] = {false};
+/* Checks every node, because the one being polled may lack a leader only because others have exited. */
+static int check_exits(const struct kw_cli_local_state *state, bool *down) {
+    bool just_exited[KW_CLI_LOCAL_META_MAX] = {false};
     int rc = 0;
     for (unsigned i = 0; i < state->meta_count; i++) {
-        fresh[i] = !out[i] && !kw_process_alive(&state->metas[i].process);
-        out[i] = out[i] || fresh[i];
+        just_exited[i] = !down[i] && !kw_process_alive(&state->metas[i].process);
+        down[i] = down[i] || just_exited[i];
     }
     for (unsigned i = 0; i < state->meta_count; i++) {
-        int code = fresh[i] ? out_judge(state, i, out) : 0;
+        int code = just_exited[i] ? report_exit(state, i, down) : 0;
         if (code != 0) rc = code;
     }
     return rc;
@@ -215,15 +212,15 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
     char secret[KW_CLI_SECRET_MAX];
     char why[KW_CLI_LOCAL_WHY_SIZE];
     bool leads = false;
-    bool out[KW_CLI_LOCAL_META_MAX] = {false};
+    bool down[KW_CLI_LOCAL_META_MAX] = {false};
     if (state->meta_count == 0) return 0;
     int rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
     if (rc != 0) return rc;
     for (unsigned i = 0; i < state->meta_count || !leads;) {
-        if (i == state->meta_count) i = 0; /* all follow a node that has not said that it leads: check again */
-        rc = ended_judge(state, out);
+        if (i == state->meta_count) i = 0; /* no node has reported that it is the leader, so poll again */
+        rc = check_exits(state, down);
         if (rc != 0) return rc;
-        if (out[i] || follows(state, i, secret, &leads, why)) {
+        if (down[i] || knows_leader(state, i, secret, &leads, why)) {
             i++;
             if (i < state->meta_count || leads) continue;
             (void)snprintf(why, sizeof(why), "none of the metadata nodes reports that it is the leader");
@@ -231,7 +228,7 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
         if (kw_clock_ms() >= deadline_ms) {
             char text[KW_CLI_LOCAL_WHY_SIZE + 48];
             (void)snprintf(text, sizeof(text), "did not become ready in time: %s", why);
-            return gave_up(state, i < state->meta_count ? i : 0, text, KW_ETIMEOUT);
+            return report_failure(state, i < state->meta_count ? i : 0, text, KW_ETIMEOUT);
         }
         kw_process_pause_ms(POLL_MS);
     }

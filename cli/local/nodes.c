@@ -1,15 +1,11 @@
 /*
- * The server processes of a local cluster.
+ * Runs the Redis nodes of a local cluster.
  *
- * Happy path: for each node that does not run, look whether its ports are
- * free, write its configuration, record the child, let it exec; then wait
- * until all answer. A node's folder `node-PORT` holds node.conf (written anew
- * at each start), node.log, nodes.conf and the append-only file, and is the
- * node's working directory, so that the configuration has no path to it.
+ * Each node runs in its own directory, node-PORT, so its configuration needs no absolute data paths. The directory
+ * holds node.log, nodes.conf, the append-only file and node.conf, which is rewritten on every start.
  *
- * What can fail: a port that someone else took while the node was down, a
- * full or unwritable disk, a server that ends at once. Each is reported with
- * the node's port and, where there is one, the end of its log.
+ * Starting fails if a port is taken, the disk is not writable or a server exits. The error includes the node's port and
+ * the end of its log.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -98,9 +94,9 @@ int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t dea
     for (unsigned i = 0; i < state->node_count;) {
         struct kw_cli_local_view view;
         kw_cli_local_view_read(&view, state->nodes[i].port);
-        bool ready = view.answers && !view.loading;
-        char refusal[sizeof(view.refusal)];
-        memcpy(refusal, view.refusal, sizeof(refusal));
+        bool ready = view.reachable && !view.loading;
+        char error[sizeof(view.error)];
+        memcpy(error, view.error, sizeof(error));
         bool loading = view.loading;
         kw_cli_local_view_deinit(&view);
         bool alive = kw_process_alive(&state->nodes[i].process);
@@ -113,11 +109,11 @@ int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t dea
             continue;
         }
         kw_report_error("The Redis node on port %u %s%s", (unsigned)state->nodes[i].port,
-                        !alive               ? "exited."
-                        : loading            ? "is still loading its data. Pass a larger --timeout to wait longer."
-                        : refusal[0] != '\0' ? "returned an error: "
-                                             : "is unreachable.",
-                        alive && !loading ? refusal : "");
+                        !alive             ? "exited."
+                        : loading          ? "is still loading its data. Pass a larger --timeout to wait longer."
+                        : error[0] != '\0' ? "returned an error: "
+                                           : "is unreachable.",
+                        alive && !loading ? error : "");
         kw_report_log_tail(kw_cli_local_node_path(state, i, "node.log"));
         return alive ? KW_ETIMEOUT : KW_ECLOSED;
     }

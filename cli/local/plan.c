@@ -1,9 +1,6 @@
 /*
- * Plans what `up` will run: loads the folder's state and checks it against the
- * command line, or makes a new one and chooses ports and programs.
- *
- * What can fail is reported here: no server program, no free ports, options
- * that do not fit what the folder holds, a state file that cannot be read.
+ * Decides what `local up` runs. Validates the options against the saved state, or creates a state and chooses the ports
+ * and the server. Fails if there is no server, no free port, a conflicting option or an unreadable state file.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -23,8 +20,7 @@ static bool program_usable(const char *path) {
     return stat(path, &info) == 0 && S_ISREG(info.st_mode) && access(path, X_OK) == 0;
 }
 
-/* Makes the path absolute, but does not follow a link in its last part: the program may depend on the name by which it
- * is called. */
+/* Makes `path` absolute without resolving a final symlink, because a program may depend on the name it is run with. */
 static bool program_absolute(const char *path, char out[PATH_MAX]) {
     char dir[PATH_MAX];
     char resolved[PATH_MAX];
@@ -35,8 +31,8 @@ static bool program_absolute(const char *path, char out[PATH_MAX]) {
 }
 
 /*
- * Finds the server program as a shell would. A link is not followed: Debian's
- * redis-server is one to a program that acts by the name it is called with. Returns 0 or KW_EUNKNOWN, reported.
+ * Finds the server in PATH, as a shell would. Keeps a symlink, because Debian's redis-server links to a multi-call
+ * binary. Returns 0, or KW_EUNKNOWN after reporting it.
  */
 static int server_find(const char *name, char out[PATH_MAX]) {
     if (strchr(name, '/') != NULL) {
@@ -59,30 +55,30 @@ static int server_find(const char *name, char out[PATH_MAX]) {
     return KW_EUNKNOWN;
 }
 
-/* Spreads the port searches of different directories, and repeats the search of the same one. */
+/* Seeds the port search, so that each directory consistently starts at its own port. */
 static uint64_t dir_hash(const char *dir) {
     return kw_fnv1a_text(KW_FNV1A_INIT, dir);
 }
 
-/* The well-known ports for the cluster whose proxy has the well-known one, where they are free. */
+/* Uses the default metadata ports if they are free and the proxy has its default port. */
 static bool meta_ports_default(struct kw_cli_local_state *state) {
     if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT) return false;
     for (unsigned i = 0; i < state->meta_count; i++) {
         uint16_t port = (uint16_t)(KW_CLI_LOCAL_META_PORT + i);
-        if (!kw_port_free(port) || !kw_port_free((uint16_t)(port + KW_PORT_RAFT_OFFSET))) return false;
+        if (!kw_port_is_free(port) || !kw_port_is_free((uint16_t)(port + KW_PORT_RAFT_OFFSET))) return false;
         state->metas[i].port = port;
     }
     return true;
 }
 
-static bool node_has(const struct kw_cli_local_state *state, uint16_t port) {
+static bool is_node_port(const struct kw_cli_local_state *state, uint16_t port) {
     for (unsigned i = 0; i < state->node_count; i++) {
         if (state->nodes[i].port == port) return true;
     }
     return false;
 }
 
-/* Raft ports lie as far above as the nodes' bus ports, so one search serves both. The nodes have their ports. */
+/* Raft ports have the same offset as bus ports, so the same search works. The Redis ports must be chosen first. */
 static int meta_ports_choose(struct kw_cli_local_state *state) {
     uint16_t ports[KW_CLI_LOCAL_NODES_MAX + KW_CLI_LOCAL_META_MAX];
     unsigned count = state->node_count + state->meta_count;
@@ -93,7 +89,7 @@ static int meta_ports_choose(struct kw_cli_local_state *state) {
     }
     unsigned taken = 0;
     for (unsigned i = 0; i < count && taken < state->meta_count; i++) {
-        if (!node_has(state, ports[i])) state->metas[taken++].port = ports[i];
+        if (!is_node_port(state, ports[i])) state->metas[taken++].port = ports[i];
     }
     KW_ASSERT(taken == state->meta_count);
     return 0;
@@ -116,8 +112,8 @@ static int proxy_port_choose(struct kw_cli_local_state *state, uint16_t wanted) 
     return KW_ELIMIT;
 }
 
-/* A state for a folder that has none. */
-static int state_make(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+/* Creates and saves the state of a new cluster. */
+static int create_state(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     state->shards = options->shards;
     state->replicas = options->replicas;
     state->node_count = state->shards * (1 + state->replicas);
@@ -131,7 +127,7 @@ static int state_make(struct kw_cli_local_state *state, const struct kw_cli_loca
     return rc == 0 ? kw_cli_local_record(state) : rc;
 }
 
-/* Another port for a proxy that does not run. Reported; 0 or KW_EINVALID. */
+/* Changes the port of a stopped proxy. Returns 0, or KW_EINVALID after reporting it. */
 static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
     if (kw_process_alive(&state->proxy)) {
         kw_report_error(
@@ -156,8 +152,8 @@ static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
 }
 
 /*
- * Metadata nodes for a folder that has none: made by an older version, or with --meta 0 and now asked for. Not while
- * the cluster runs, because its proxy would not follow them. Reported; 0 or an error.
+ * Adds metadata nodes to a cluster that was created by an older version or with --meta 0. The cluster must be stopped,
+ * because a running proxy would not use them. Returns 0 or an error that was reported.
  */
 static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     bool wanted = options->meta > 0 && (options->meta_given || !state->meta_known);
@@ -183,7 +179,7 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
     return rc == 0 ? kw_cli_local_record(state) : rc;
 }
 
-/* Whether the options agree with what the folder holds. Reported; 0 or KW_EINVALID. */
+/* Validates the options against the saved state. Returns 0 or an error that was reported. */
 static int state_match(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if ((options->shards_given && options->shards != state->shards) ||
         (options->replicas_given && options->replicas != state->replicas)) {
@@ -213,16 +209,16 @@ static int state_match(struct kw_cli_local_state *state, const struct kw_cli_loc
 
 int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     int rc = kw_cli_local_load(state);
-    if (rc == KW_EUNKNOWN) return state_make(state, options);
+    if (rc == KW_EUNKNOWN) return create_state(state, options);
     if (rc != 0) return rc;
     if (!state->formed && kw_cli_local_nodes_alive(state) + kw_cli_local_metas_alive(state) == 0) {
-        /* An earlier `up` was cut off before there was a cluster: nothing is lost by a new beginning. */
+        /* An earlier `up` was interrupted before the cluster was formed, so starting over loses nothing. */
         if (kw_cli_local_nodes_remove(state) != 0 || kw_cli_local_metas_remove(state) != 0) {
             kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
             return KW_EIO;
         }
         state->node_count = 0;
-        return state_make(state, options);
+        return create_state(state, options);
     }
     return state_match(state, options);
 }

@@ -1,14 +1,11 @@
 /*
- * The proxy of a local cluster: the keyway-proxy beside this very program.
+ * Runs the proxy of a local cluster, using the keyway-proxy next to this program.
  *
- * Happy path: write its configuration (0600: it may hold the secret of the
- * metadata nodes, which must not stand on a command line), record the child, let it exec, then send it a read and a
- * write for one key on each primary until all are answered. The write is DEL of a key that nobody has, so nothing is
- * left behind.
+ * Its configuration file has mode 0600, because it may contain the metadata secret. The proxy is ready once a read and
+ * a write reach every primary. The write deletes a nonexistent key, so it leaves no data.
  *
- * What can fail: there is no keyway-proxy beside keyway-cli, its port is
- * taken, it ends or does not serve before the deadline; the end of its log is
- * shown then.
+ * Starting fails if the program is missing, its port is taken, or it exits or is not ready by the deadline. The end of
+ * its log is then shown.
  */
 #include <stdio.h>
 #include <string.h>
@@ -30,7 +27,7 @@
 #define CONF_NAME  "proxy.conf"
 
 enum { PROXY_TIMEOUT_MS = 3000, NODE_TIMEOUT_MS = 1000, POLL_MS = 50, PROBES_MAX = 100000 };
-enum { CLUSTER_PORT_OFFSET = 100 }; /* from the ordinary port to that for cluster clients, where it is free */
+enum { CLUSTER_PORT_OFFSET = 100 }; /* preferred distance to the port for cluster clients */
 enum { METRICS_PORT = 9379 };       /* the proxy's default */
 
 static void addresses_print(struct kw_str *out, const char *directive, const struct kw_cli_local_state *state,
@@ -44,22 +41,22 @@ static void addresses_print(struct kw_str *out, const char *directive, const str
     kw_str_append_text(out, "\n");
 }
 
-/* For a second cluster on the machine. 0: none is free. */
+/* Returns a free metrics port for a second cluster on this host, or 0. */
 static unsigned metrics_port_find(const struct kw_cli_local_state *state) {
     for (uint16_t port = kw_port_find_any(); port != 0; port++) {
-        if (port != state->proxy_port && port != state->cluster_port && kw_port_free(port)) return port;
+        if (port != state->proxy_port && port != state->cluster_port && kw_port_is_free(port)) return port;
     }
     return 0;
 }
 
-/* With metadata nodes the shards stay in the configuration: what to fall back to when none of those answers. */
+/* Always lists the Redis nodes, as a fallback for when the metadata service is unreachable. */
 static int conf_write(const struct kw_cli_local_state *state) {
     struct kw_str text = {0};
     kw_str_printf(&text, "# Written by keyway-cli at each start.\nport %u\ncluster-port %u\nbind 127.0.0.1\n",
                   (unsigned)state->proxy_port, (unsigned)state->cluster_port);
     addresses_print(&text, "cluster-nodes", state, false);
     kw_str_append_text(&text, "logfile " LOG_NAME "\npidfile proxy.pid\n");
-    if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_port_free(METRICS_PORT))
+    if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_port_is_free(METRICS_PORT))
         kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
     int rc = 0;
     if (state->meta_count > 0) {
@@ -74,13 +71,12 @@ static int conf_write(const struct kw_cli_local_state *state) {
     return rc;
 }
 
-/* Keeps the port for cluster clients unless another process has taken it. All other parts of the cluster run already.
- * */
+/* Keeps the port for cluster clients unless it is taken. Call this after the other processes have started. */
 static void cluster_port_choose(struct kw_cli_local_state *state) {
     unsigned wanted = state->proxy_port + (unsigned)CLUSTER_PORT_OFFSET;
-    if (state->cluster_port != 0 && state->cluster_port != state->proxy_port && kw_port_free(state->cluster_port))
+    if (state->cluster_port != 0 && state->cluster_port != state->proxy_port && kw_port_is_free(state->cluster_port))
         return;
-    bool free = wanted <= UINT16_MAX && kw_port_free((uint16_t)wanted);
+    bool free = wanted <= UINT16_MAX && kw_port_is_free((uint16_t)wanted);
     state->cluster_port = free ? (uint16_t)wanted : kw_port_find_any();
 }
 
@@ -91,7 +87,7 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state) {
     char *argv[] = {path, conf, NULL};
     int rc = kw_cli_local_program(PROXY_NAME, path);
     if (rc != 0) return rc;
-    if (!kw_port_free(state->proxy_port)) {
+    if (!kw_port_is_free(state->proxy_port)) {
         kw_report_error("Port %u is in use by another process. Choose another port with --port.",
                         (unsigned)state->proxy_port);
         return KW_ELIMIT;
@@ -102,12 +98,12 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state) {
     return rc == 0 ? kw_cli_local_run(state, &state->proxy, argv, state->dir, log) : rc;
 }
 
-/* Which node has which slot, and which nodes were reached through the proxy. */
+/* Tracks which primaries have been reached through the proxy. */
 struct probe {
-    uint16_t owner[KW_CLI_LOCAL_SLOTS]; /* node index + 1; 0: none */
+    uint16_t owner[KW_CLI_LOCAL_SLOTS]; /* node index + 1, or 0 if unassigned */
     bool reached[KW_CLI_LOCAL_NODES_MAX];
-    unsigned missing; /* primaries with slots not reached yet */
-    uint16_t current; /* while owners are filled in */
+    unsigned missing; /* primaries not reached yet */
+    uint16_t current; /* the value that owner_set stores */
 };
 
 static void owner_set(void *arg, unsigned first, unsigned last) {
@@ -121,7 +117,7 @@ static void probe_fill(struct probe *probe, const struct kw_cli_local_state *sta
         struct kw_cli_local_view view;
         kw_cli_local_view_read(&view, state->nodes[i].port);
         probe->current = (uint16_t)(i + 1);
-        if (view.answers && view.primary && view.slot_count > 0) {
+        if (view.reachable && view.primary && view.slot_count > 0) {
             kw_cli_local_view_each_range(&view, owner_set, probe);
             probe->missing++;
         }
@@ -129,15 +125,15 @@ static void probe_fill(struct probe *probe, const struct kw_cli_local_state *sta
     }
 }
 
-/* The slot of a key, asked of a node; KW_CLI_LOCAL_SLOTS when it does not say. */
-static unsigned slot_ask(redisContext *node, const char *key) {
+/* Returns a key's slot according to `node`, or KW_CLI_LOCAL_SLOTS on failure. */
+static unsigned query_slot(redisContext *node, const char *key) {
     redisReply *reply = kw_cli_link_command(node, "CLUSTER KEYSLOT %s", key);
     long long slot = kw_cli_reply_int(reply, -1);
     freeReplyObject(reply);
     return slot >= 0 && slot < KW_CLI_LOCAL_SLOTS ? (unsigned)slot : KW_CLI_LOCAL_SLOTS;
 }
 
-/* One round of questions. Returns true when each primary was reached; else `error` says what was in the way. */
+/* Sends a read and a write to each primary through the proxy. Returns false and sets `error` on failure. */
 static bool probe_run(struct probe *probe, redisContext *proxy, redisContext *node, char *error, size_t error_size) {
     if (!kw_cli_link_succeeds(proxy, error, error_size, "PING")) return false;
     (void)snprintf(error, error_size, "no node has slots");
@@ -145,7 +141,7 @@ static bool probe_run(struct probe *probe, redisContext *proxy, redisContext *no
     for (unsigned i = 0; i < PROBES_MAX && probe->missing > 0; i++) {
         char key[48];
         (void)snprintf(key, sizeof(key), "keyway-cli:probe:%u", i);
-        unsigned slot = slot_ask(node, key);
+        unsigned slot = query_slot(node, key);
         if (slot == KW_CLI_LOCAL_SLOTS) break;
         unsigned owner = probe->owner[slot];
         if (owner == 0 || probe->reached[owner - 1]) continue;

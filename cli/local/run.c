@@ -1,9 +1,6 @@
 /*
- * What the parts of a local cluster share: recording each process in the state
- * file before it may run, writing private files, and stopping all processes.
- *
- * What can fail: a full or unwritable disk, a missing program, a process that
- * does not end. All but the last are reported here.
+ * Helpers shared by the parts of a local cluster: starting and stopping processes, locking, and writing files. Every
+ * process is recorded in the state file before it runs.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -108,7 +105,7 @@ int kw_cli_local_private_write(const char *path, const char *text, size_t len) {
 }
 
 int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {
-    uint16_t taken = !kw_port_free(port) ? port : !kw_port_free(other) ? other : 0;
+    uint16_t taken = !kw_port_is_free(port) ? port : !kw_port_is_free(other) ? other : 0;
     if (taken == 0) return 0;
     kw_report_error("Port %u is in use by another process, but the %s on port %u needs it. Stop that process first.",
                     (unsigned)taken, what, (unsigned)port);
@@ -126,7 +123,7 @@ int kw_cli_local_tree_remove(const char *path) {
     return nftw(path, entry_remove, 16, FTW_DEPTH | FTW_PHYS) == 0 || errno == ENOENT ? 0 : KW_EIO;
 }
 
-/* A stopped (frozen) process acts on SIGTERM only once it is continued. */
+/* Also sends SIGCONT, because a suspended process does not handle SIGTERM. */
 static unsigned signal_all(const struct kw_process *processes, unsigned count, int sig) {
     unsigned sent = 0;
     for (unsigned i = 0; i < count; i++) {
@@ -137,7 +134,7 @@ static unsigned signal_all(const struct kw_process *processes, unsigned count, i
     return sent;
 }
 
-static int stop_some(const struct kw_process *processes, unsigned count, unsigned *stopped, unsigned *killed) {
+static int stop_processes(const struct kw_process *processes, unsigned count, unsigned *stopped, unsigned *killed) {
     *stopped += signal_all(processes, count, SIGTERM);
     if (kw_process_wait_gone(processes, count, STOP_TERM_MS) == 0) return 0;
     *killed += signal_all(processes, count, SIGKILL);
@@ -150,12 +147,11 @@ int kw_cli_local_stop_all(const struct kw_cli_local_state *state, unsigned *stop
     for (unsigned i = 0; i < state->node_count; i++) nodes[i] = state->nodes[i].process;
     for (unsigned i = 0; i < state->meta_count; i++) metas[i] = state->metas[i].process;
 
-    /* The proxy first, then the metadata nodes, then the shards: so none of them logs the end of those that it watches.
-     * */
+    /* Stop each tier before the one that it monitors, so that none of them logs a failure. */
     *stopped = 0;
     *killed = 0;
-    int rc = stop_some(&state->proxy, 1, stopped, killed);
-    if (rc == 0) rc = stop_some(metas, state->meta_count, stopped, killed);
-    if (rc == 0) rc = stop_some(nodes, state->node_count, stopped, killed);
+    int rc = stop_processes(&state->proxy, 1, stopped, killed);
+    if (rc == 0) rc = stop_processes(metas, state->meta_count, stopped, killed);
+    if (rc == 0) rc = stop_processes(nodes, state->node_count, stopped, killed);
     return rc;
 }

@@ -1,7 +1,6 @@
 /*
- * `keyway-cli local status`: compares the state file with the running processes
- * and the nodes' answers, and prints a table or JSON. Takes no lock and changes
- * nothing. Views are read once, and freed before it returns.
+ * `keyway-cli local status`: checks and queries the processes in the state file, and prints a table or JSON. It takes
+ * no lock and changes nothing.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,38 +20,38 @@ enum { PING_TIMEOUT_MS = 1000 };
 
 struct status {
     struct kw_cli_local_state state;
-    struct kw_cli_local_view *views; /* own; one a node */
-    bool *alive;                     /* own; one a node */
+    struct kw_cli_local_view *views; /* owned; one per node */
+    bool *alive;                     /* owned; one per node */
     struct kw_cli_meta_view metas[KW_CLI_LOCAL_META_MAX];
     bool meta_alive[KW_CLI_LOCAL_META_MAX];
     bool proxy_alive;
     bool proxy_answers;
-    char proxy_refusal[256]; /* "": it serves */
-    bool running;            /* at least one process */
-    bool healthy;            /* all of them, and the cluster is whole */
+    char proxy_error[256]; /* its error reply to PING, or "" */
+    bool running;          /* at least one process is running */
+    bool healthy;          /* all are running and every slot is served */
     unsigned unavailable_slots;
 };
 
-static bool proxy_answers(uint16_t port, char *refusal, size_t refusal_size) {
+static bool proxy_answers(uint16_t port, char *error, size_t error_size) {
     redisContext *link = kw_cli_link_open(port, PING_TIMEOUT_MS);
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, "PING");
-    bool answers = reply != NULL;
-    if (answers && reply->type == REDIS_REPLY_ERROR) (void)snprintf(refusal, refusal_size, "%s", reply->str);
-    if (answers) freeReplyObject(reply);
+    bool responded = reply != NULL;
+    if (responded && reply->type == REDIS_REPLY_ERROR) (void)snprintf(error, error_size, "%s", reply->str);
+    if (responded) freeReplyObject(reply);
     redisFree(link);
-    return answers;
+    return responded;
 }
 
-/* The first word of an error, such as NOAUTH, is shown as the state; the rest of the text stands beside it. */
-static const char *code_of(const char *refusal) {
+/* Returns the first word of an error, such as NOAUTH, which is shown as the state. */
+static const char *error_code(const char *error) {
     static char code[24];
-    (void)snprintf(code, sizeof(code), "%.*s", (int)strcspn(refusal, " "), refusal);
+    (void)snprintf(code, sizeof(code), "%.*s", (int)strcspn(error, " "), error);
     return code;
 }
 
 static bool meta_settled(const struct kw_cli_meta_view *view) {
-    return view->answers && view->leader != 0 && view->attached && !view->impaired;
+    return view->reachable && view->leader != 0 && view->attached && !view->impaired;
 }
 
 static void metas_read(struct status *status) {
@@ -73,8 +72,8 @@ static unsigned count_unavailable_slots(const struct status *status) {
     for (unsigned i = 0; i < status->state.node_count; i++) {
         const struct kw_cli_local_view *view = &status->views[i];
         if (view->loading) continue;
-        if (view->refusal[0] != '\0') return 0;
-        if (view->answers && view->primary) served += view->slot_count;
+        if (view->error[0] != '\0') return 0;
+        if (view->reachable && view->primary) served += view->slot_count;
     }
     return served < KW_CLI_LOCAL_SLOTS ? KW_CLI_LOCAL_SLOTS - served : 0;
 }
@@ -85,9 +84,9 @@ static void status_read(struct status *status) {
     status->alive = kw_calloc(state->node_count, sizeof(*status->alive));
     status->proxy_alive = kw_process_alive(&state->proxy);
     status->proxy_answers =
-        status->proxy_alive && proxy_answers(state->proxy_port, status->proxy_refusal, sizeof(status->proxy_refusal));
+        status->proxy_alive && proxy_answers(state->proxy_port, status->proxy_error, sizeof(status->proxy_error));
     status->running = status->proxy_alive;
-    status->healthy = status->proxy_answers && status->proxy_refusal[0] == '\0' && state->formed;
+    status->healthy = status->proxy_answers && status->proxy_error[0] == '\0' && state->formed;
     for (unsigned i = 0; i < state->node_count; i++) {
         status->alive[i] = kw_process_alive(&state->nodes[i].process);
         if (status->alive[i]) kw_cli_local_view_read(&status->views[i], state->nodes[i].port);
@@ -104,35 +103,35 @@ static void status_deinit(struct status *status) {
     kw_free(status->alive);
 }
 
-static const char *node_word(const struct status *status, unsigned index) {
+static const char *node_state_name(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->views[index];
     if (!status->alive[index]) return "down";
     if (view->loading) return "loading";
-    if (view->refusal[0] != '\0') return code_of(view->refusal);
-    if (!view->answers) return "silent";
+    if (view->error[0] != '\0') return error_code(view->error);
+    if (!view->reachable) return "silent";
     return kw_cli_local_view_settled(view, status->state.node_count) ? "ok" : "unsettled";
 }
 
-static const char *role_word(const struct kw_cli_local_view *view) {
-    if (!view->answers || view->loading) return "-";
+static const char *role_name(const struct kw_cli_local_view *view) {
+    if (!view->reachable || view->loading) return "-";
     return view->primary ? "primary" : "replica";
 }
 
-static const char *proxy_word(const struct status *status) {
+static const char *proxy_state_name(const struct status *status) {
     if (!status->proxy_answers) return status->proxy_alive ? "silent" : "down";
-    return status->proxy_refusal[0] != '\0' ? code_of(status->proxy_refusal) : "ok";
+    return status->proxy_error[0] != '\0' ? error_code(status->proxy_error) : "ok";
 }
 
-static const char *meta_word(const struct status *status, unsigned index) {
+static const char *meta_state_name(const struct status *status, unsigned index) {
     const struct kw_cli_meta_view *view = &status->metas[index];
     if (!status->meta_alive[index]) return "down";
-    if (strspn(view->error, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") > 1) return code_of(view->error);
-    if (!view->answers) return "silent";
+    if (strspn(view->error, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") > 1) return error_code(view->error);
+    if (!view->reachable) return "silent";
     if (view->impaired && view->leader != 0) return "impaired";
     return view->leader == 0 ? "no leader" : view->attached ? "ok" : "no cluster";
 }
 
-static const char *overall_word(const struct status *status) {
+static const char *cluster_state_name(const struct status *status) {
     if (!status->running) return "not running";
     if (status->unavailable_slots > 0) return "down";
     return status->healthy ? "running" : "degraded";
@@ -158,31 +157,31 @@ static void node_row_print(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->views[index];
     const struct kw_cli_local_node *node = &status->state.nodes[index];
     char detail[64] = "-";
-    bool known = view->answers && !view->loading;
+    bool known = view->reachable && !view->loading;
     if (known && !view->primary)
         (void)snprintf(detail, sizeof(detail), "of %u, link %s", (unsigned)view->primary_port,
                        view->link_up ? "up" : "down");
     else if (known)
-        (void)snprintf(detail, sizeof(detail), "%u replica%s", view->links, KW_CLI_PLURAL(view->links));
-    print_process(role_word(view), node->port, status->alive[index], node->process.pid);
-    (void)printf("%-12s %-22s %-12lld %s\n", state_label(node_word(status, index)), detail, view->offset,
+        (void)snprintf(detail, sizeof(detail), "%u replica%s", view->replica_count, KW_CLI_PLURAL(view->replica_count));
+    print_process(role_name(view), node->port, status->alive[index], node->process.pid);
+    (void)printf("%-12s %-22s %-12lld %s\n", state_label(node_state_name(status, index)), detail, view->offset,
                  view->slots.len > 0 ? view->slots.data : "-");
-    if (view->refusal[0] != '\0') (void)printf("%-9s %s\n", "", view->refusal);
+    if (view->error[0] != '\0') (void)printf("%-9s %s\n", "", view->error);
 }
 
 static void meta_row_print(const struct status *status, unsigned index) {
     const struct kw_cli_meta_view *view = &status->metas[index];
     const struct kw_cli_local_node *meta = &status->state.metas[index];
     char detail[48] = "-";
-    if (view->answers) (void)snprintf(detail, sizeof(detail), "%s, term %lld", view->role, view->term);
+    if (view->reachable) (void)snprintf(detail, sizeof(detail), "%s, term %lld", view->role, view->term);
     print_process("metadata", meta->port, status->meta_alive[index], meta->process.pid);
-    (void)printf(view->answers ? "%-12s %-22s %lld\n" : "%-12s %-22s -\n", state_label(meta_word(status, index)),
-                 detail, view->applied_index);
+    (void)printf(view->reachable ? "%-12s %-22s %lld\n" : "%-12s %-22s -\n",
+                 state_label(meta_state_name(status, index)), detail, view->applied_index);
 }
 
 static void table_print(const struct status *status) {
     const struct kw_cli_local_state *state = &status->state;
-    (void)printf("%s: %s", state->dir, overall_word(status));
+    (void)printf("%s: %s", state->dir, cluster_state_name(status));
     if (exit_code(status) == KW_EXIT_DOWN)
         (void)printf(" (%u of %d slots are unavailable)", status->unavailable_slots, KW_CLI_LOCAL_SLOTS);
     (void)printf("\n\n%-9s %-16s %-8s %-12s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION",
@@ -190,8 +189,8 @@ static void table_print(const struct status *status) {
     for (unsigned i = 0; i < state->node_count; i++) node_row_print(status, i);
     for (unsigned i = 0; i < state->meta_count; i++) meta_row_print(status, i);
     print_process("proxy", state->proxy_port, status->proxy_alive, state->proxy.pid);
-    (void)puts(state_label(proxy_word(status)));
-    if (status->proxy_refusal[0] != '\0') (void)printf("%-9s %s\n", "", status->proxy_refusal);
+    (void)puts(state_label(proxy_state_name(status)));
+    if (status->proxy_error[0] != '\0') (void)printf("%-9s %s\n", "", status->proxy_error);
     if (state->cluster_port != 0)
         (void)printf("%-9s 127.0.0.1:%-6u %-8s %-12s for cluster clients\n", "", (unsigned)state->cluster_port, "", "");
 }
@@ -204,10 +203,10 @@ static json_t *node_json(const struct status *status, unsigned index) {
     const struct kw_cli_local_view *view = &status->views[index];
     const struct kw_cli_local_node *node = &status->state.nodes[index];
     json_t *object = json_pack("{ss si}", "host", "127.0.0.1", "port", node->port);
-    add_process(object, status->alive[index], node->process.pid, node_word(status, index));
-    if (view->refusal[0] != '\0') kw_cli_json_add(object, "{so}", "error", kw_json_text(view->refusal));
-    if (!view->answers || view->loading) return object;
-    kw_cli_json_add(object, "{ss so sI so si}", "role", role_word(view), "id", kw_json_text(view->id), "offset",
+    add_process(object, status->alive[index], node->process.pid, node_state_name(status, index));
+    if (view->error[0] != '\0') kw_cli_json_add(object, "{so}", "error", kw_json_text(view->error));
+    if (!view->reachable || view->loading) return object;
+    kw_cli_json_add(object, "{ss so sI so si}", "role", role_name(view), "id", kw_json_text(view->id), "offset",
                     view->offset, "slots", kw_json_text(view->slots.len > 0 ? view->slots.data : ""), "slot_count",
                     view->slot_count);
     if (view->primary) return object;
@@ -220,8 +219,8 @@ static json_t *meta_json(const struct status *status, unsigned index) {
     const struct kw_cli_local_node *meta = &status->state.metas[index];
     json_t *object = json_pack("{si ss si si}", "id", index + 1, "host", "127.0.0.1", "port", meta->port, "raft_port",
                                meta->port + KW_PORT_RAFT_OFFSET);
-    add_process(object, status->meta_alive[index], meta->process.pid, meta_word(status, index));
-    if (!view->answers) return object;
+    add_process(object, status->meta_alive[index], meta->process.pid, meta_state_name(status, index));
+    if (!view->reachable) return object;
     return kw_cli_json_add(object, "{so sI sI sI sb}", "role", kw_json_text(view->role), "leader", view->leader, "term",
                            view->term, "applied_index", view->applied_index, "attached", view->attached);
 }
@@ -231,13 +230,13 @@ static json_t *to_json(const struct status *status) {
     json_t *metas = json_array(), *nodes = json_array();
     json_t *proxy =
         json_pack("{ss si si}", "host", "127.0.0.1", "port", state->proxy_port, "cluster_port", state->cluster_port);
-    add_process(proxy, status->proxy_alive, state->proxy.pid, proxy_word(status));
+    add_process(proxy, status->proxy_alive, state->proxy.pid, proxy_state_name(status));
     for (unsigned i = 0; i < state->meta_count; i++) json_array_append_new(metas, meta_json(status, i));
     for (unsigned i = 0; i < state->node_count; i++) json_array_append_new(nodes, node_json(status, i));
     return json_pack("{so so si ss si si so so so}", "dir", kw_json_text(state->dir), "server",
                      kw_json_text(state->server), "unavailable_slots", status->unavailable_slots, "state",
-                     overall_word(status), "shards", state->shards, "replicas", state->replicas, "proxy", proxy, "meta",
-                     metas, "nodes", nodes);
+                     cluster_state_name(status), "shards", state->shards, "replicas", state->replicas, "proxy", proxy,
+                     "meta", metas, "nodes", nodes);
 }
 
 int kw_cli_local_status(const char *dir, bool json) {

@@ -1,15 +1,11 @@
 /*
- * `keyway-cli local up`: a running cluster, whatever was there before.
+ * `keyway-cli local up`: brings a local cluster from any state to running.
  *
- * Happy path: lock the folder; load or make its state; start the nodes that do
- * not run; form the cluster if that was never done; wait until it is complete;
- * attach it to the metadata nodes; start the proxy if it does not run; wait
- * until it serves and has registered; load the bundled functions; print how to connect. Every step first
- * checks what is there, so the command also works after `down`, after a crash
- * of a part and after an interrupted `up`.
+ * It locks the directory, loads or creates the state, starts the nodes, forms and attaches the cluster, starts the
+ * proxy, and loads the function library. Every step is idempotent, so the command also works after `down`, a crash or
+ * an interrupted `up`.
  *
- * What can fail is reported where it happens; what was started stays and is
- * on record, for the next `up` or `down`.
+ * After a failure, the processes that were started keep running, and stay recorded for the next `up` or `down`.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -29,8 +25,8 @@
 
 enum { PROXY_TIMEOUT_MS = 5000 };
 
-/* mkdir -p. Returns 0 or KW_EIO with errno set. */
-static int dir_make(const char *dir) {
+/* Works like mkdir -p. Returns 0, or KW_EIO with errno set. */
+static int create_directories(const char *dir) {
     char path[PATH_MAX];
     (void)snprintf(path, sizeof(path), "%s", dir);
     for (char *at = path + 1; *at != '\0'; at++) {
@@ -43,7 +39,7 @@ static int dir_make(const char *dir) {
     return 0;
 }
 
-/* What this run has started. */
+/* The processes that this run started. */
 struct started {
     unsigned nodes;
     unsigned metas;
@@ -57,7 +53,7 @@ static void ports_print(const char *title, const struct kw_cli_local_node *nodes
     (void)fputc('\n', stdout);
 }
 
-static void page_print(const struct kw_cli_local_state *state) {
+static void status_url_print(const struct kw_cli_local_state *state) {
     redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
     long long port = kw_cli_info_number(kw_cli_reply_text(info), "metrics_port");
@@ -82,12 +78,12 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
                  state->replicas == 1 ? "replica" : "replicas");
     ports_print("nodes", state->nodes, state->node_count);
     if (state->meta_count > 0) ports_print("metadata", state->metas, state->meta_count);
-    page_print(state);
+    status_url_print(state);
     (void)printf("\nConnect:  redis-cli -p %u\n", (unsigned)state->proxy_port);
 }
 
-/* Starts what does not run and brings it together. */
-static int parts_start(struct kw_cli_local_state *state, struct started *started, uint64_t deadline_ms) {
+/* Starts the Redis and metadata nodes that are not running, and forms and attaches the cluster. */
+static int start_backends(struct kw_cli_local_state *state, struct started *started, uint64_t deadline_ms) {
     int rc = kw_cli_local_nodes_start(state, &started->nodes);
     if (rc == 0) rc = kw_cli_local_nodes_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_metas_start(state, &started->metas);
@@ -98,7 +94,7 @@ static int parts_start(struct kw_cli_local_state *state, struct started *started
     return rc;
 }
 
-/* The cluster is of use without it, so a failure is only told. */
+/* A failure is only a warning, because the cluster works without the library. */
 static void library_load(const struct kw_cli_local_state *state) {
     char why[512] = "cannot connect to the proxy";
     redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
@@ -108,24 +104,23 @@ static void library_load(const struct kw_cli_local_state *state) {
     redisFree(proxy);
 }
 
-/* From a state to a cluster that serves. */
 static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
     uint64_t deadline_ms = kw_clock_ms() + timeout_s * 1000ULL;
-    uint64_t since_ms = 0; /* a proxy that ran before has registered at any time */
+    uint64_t since_ms = 0; /* for a proxy that was already running, any registration counts */
     struct started started = {.proxy = !kw_process_alive(&state->proxy)};
-    if (started.proxy && !kw_port_free(state->proxy_port)) {
+    if (started.proxy && !kw_port_is_free(state->proxy_port)) {
         kw_report_error("Port %u is in use by another process. Choose another port with --port.",
                         (unsigned)state->proxy_port);
         return KW_ELIMIT;
     }
-    int rc = kw_cli_local_metas_check(state); /* before anything runs */
-    if (rc == 0) rc = parts_start(state, &started, deadline_ms);
+    int rc = kw_cli_local_metas_check(state); /* before starting anything */
+    if (rc == 0) rc = start_backends(state, &started, deadline_ms);
     if (rc == 0 && started.proxy) {
         since_ms = kw_clock_ms();
         rc = kw_cli_local_proxy_start(state);
     }
     if (rc == 0) rc = kw_cli_local_proxy_wait(state, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_registered(state, since_ms, deadline_ms);
+    if (rc == 0) rc = kw_cli_local_wait_registered(state, since_ms, deadline_ms);
     if (rc == 0) rc = kw_cli_local_proxy_wait_cross_slot(state, deadline_ms);
     if (rc == 0 && started.proxy) library_load(state);
     if (rc == 0) result_print(state, &started);
@@ -134,7 +129,7 @@ static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
 
 int kw_cli_local_up(const struct kw_cli_local_options *options) {
     struct kw_cli_local_state state = {0};
-    if (dir_make(options->dir) != 0 || realpath(options->dir, state.dir) == NULL) {
+    if (create_directories(options->dir) != 0 || realpath(options->dir, state.dir) == NULL) {
         kw_report_error("Cannot create directory %s: %s.", options->dir, strerror(errno));
         return KW_EXIT_FAILED;
     }

@@ -11,21 +11,21 @@
 enum { KW_CLI_LOCAL_SLOTS = 16384, KW_CLI_LOCAL_ID_LEN = 40 };
 
 struct kw_cli_local_view {
-    bool answers;          /* the rest means nothing otherwise */
-    bool loading;          /* it answers, but still reads its data from disk; the rest means nothing */
-    char refusal[256];     /* the first error that it answered with, known in either case: "NOAUTH ..."; "": none */
-    bool primary;          /* else replica */
-    bool state_ok;         /* cluster_state */
-    bool link_up;          /* replica: its link to the primary; primary: true */
-    bool peers_settled;    /* no node that it knows is failing or in handshake */
-    unsigned known_nodes;  /* itself included */
-    unsigned slots_ok;     /* slots that it sees served, of KW_CLI_LOCAL_SLOTS */
-    unsigned slot_count;   /* its own */
-    unsigned links;        /* primary: replicas connected */
-    uint16_t primary_port; /* replica: of its primary; 0 when unknown */
-    long long offset;      /* replication offset */
+    bool reachable;         /* if false, only `error` is valid */
+    bool loading;           /* it is loading its data, so the fields after `error` are invalid */
+    char error[256];        /* its first error reply, such as "NOAUTH ...", or "" */
+    bool primary;           /* false for a replica */
+    bool state_ok;          /* cluster_state is ok */
+    bool link_up;           /* the replication link is up; always true for a primary */
+    bool peers_settled;     /* no known node is failing or in handshake */
+    unsigned known_nodes;   /* including itself */
+    unsigned slots_ok;      /* slots that it considers served */
+    unsigned slot_count;    /* slots that it owns */
+    unsigned replica_count; /* connected replicas of a primary */
+    uint16_t primary_port;  /* of a replica's primary; 0 if unknown */
+    long long offset;       /* replication offset */
     char id[KW_CLI_LOCAL_ID_LEN + 1];
-    struct kw_str slots; /* own ranges as text, "0-5460 7000"; owned by the view */
+    struct kw_str slots; /* owned; its slot ranges, such as "0-5460 7000" */
 };
 
 enum { KW_CLI_LOCAL_WHY_SIZE = 160 };
@@ -33,15 +33,14 @@ enum { KW_CLI_LOCAL_WHY_SIZE = 160 };
 /* Calls kw_cli_meta_view_read for a port on this host. */
 void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret);
 
-/* Asks the node on `port`. The view is overwritten: deinit it first if it was read before. */
+/* Queries the node on `port`. Overwrites `view`, so deinit a previous result first. */
 void kw_cli_local_view_read(struct kw_cli_local_view *view, uint16_t port);
 void kw_cli_local_view_deinit(struct kw_cli_local_view *view);
 
-/* True when the node sees a cluster of at least `node_count` nodes that serves every slot, and its own role is settled.
- * */
+/* Returns true if the node is healthy and sees at least `node_count` nodes that serve every slot. */
 bool kw_cli_local_view_settled(const struct kw_cli_local_view *view, unsigned node_count);
 
-/* Calls `each` for every own range, both ends included. */
+/* Calls `each` for every slot range that the node owns. Both bounds are inclusive. */
 void kw_cli_local_view_each_range(const struct kw_cli_local_view *view,
                                   void (*each)(void *arg, unsigned first, unsigned last), void *arg);
 

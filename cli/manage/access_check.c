@@ -1,4 +1,4 @@
-/* See access_check.h. Each metadata node has its own credentials and TLS settings, so each is sent KEYWAY CHECK. */
+/* Sends KEYWAY CHECK to every metadata node, because each has its own credentials and TLS settings. */
 #include "cli/manage/access_check.h"
 
 #include <stdio.h>

@@ -1,7 +1,6 @@
 /*
- * `keyway-cli attach`: tells the metadata service of a running Redis Cluster.
- * Happy path: read the topology from the first address that answers, send it to
- * the leader, show the shards. Obstacles are reported before anything is written.
+ * `keyway-cli attach`: reads the topology of a running Redis Cluster from the first address that responds, sends it to
+ * the metadata leader, and prints the shards. All checks run before anything is written.
  */
 #include "cli/manage/attach.h"
 
@@ -44,8 +43,8 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
     return count < 0 ? -1 : count;
 }
 
-/* Asks the addresses in turn. 0, or an error that was reported. */
-static int cluster_look(const struct kw_cli_context *cli, struct kw_str *text) {
+/* Probes each address until one responds. Returns 0 or an error that was reported. */
+static int probe_cluster(const struct kw_cli_context *cli, struct kw_str *text) {
     struct kw_seed *nodes = NULL;
     int count = kw_cli_attach_addresses(cli, &nodes), rc = KW_EUNREACHABLE;
     for (int i = 0; i < count && rc == KW_EUNREACHABLE; i++) rc = kw_cli_attach_probe(&nodes[i], &cli->login, text);
@@ -55,8 +54,8 @@ static int cluster_look(const struct kw_cli_context *cli, struct kw_str *text) {
 
 static int shards_show(struct kw_cli_meta_link *link, long long version) {
     struct kw_str out = {0};
-    redisReply *shards = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "SHARDS", NULL);
-    redisReply *nodes = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "NODES", NULL);
+    redisReply *shards = kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL);
+    redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
     (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_cli_list_len(shards),
                  KW_CLI_PLURAL(kw_cli_list_len(shards)), kw_cli_list_len(nodes), KW_CLI_PLURAL(kw_cli_list_len(nodes)),
                  version);
@@ -68,9 +67,9 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
     return KW_EXIT_OK;
 }
 
-static int hand_over(struct kw_cli_meta_link *link, const struct kw_str *text) {
+static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text) {
     redisReply *reply =
-        kw_cli_meta_ask(link, KW_CLI_META_WRITE, "ATTACH", text->data, replace ? "REPLACE" : (const char *)NULL, NULL);
+        kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, replace ? "REPLACE" : (const char *)NULL, NULL);
     int code = reply != NULL ? shards_show(link, kw_cli_reply_int(reply, 0)) : kw_cli_meta_failed(link, "attach");
     freeReplyObject(reply);
     return code;
@@ -97,8 +96,8 @@ static bool check_access(struct kw_cli_meta_link *link, const struct kw_str *tex
 
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked) {
     struct kw_str text = {0};
-    bool ready = cluster_look(cli, &text) == 0 && (access_checked || check_access(cli->meta, &text));
-    int code = ready ? hand_over(cli->meta, &text) : KW_EXIT_FAILED;
+    bool ready = probe_cluster(cli, &text) == 0 && (access_checked || check_access(cli->meta, &text));
+    int code = ready ? send_attach(cli->meta, &text) : KW_EXIT_FAILED;
     kw_str_deinit(&text);
     return code;
 }

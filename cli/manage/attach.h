@@ -1,4 +1,4 @@
-/* Looking at a Redis Cluster before it is attached. Main thread. */
+/* Validates a Redis Cluster and attaches it to the metadata service. Main thread. */
 #ifndef KW_CLI_MANAGE_ATTACH_H
 #define KW_CLI_MANAGE_ATTACH_H
 
@@ -8,8 +8,7 @@
 /* Returns true if the command has an argument that is not empty. An empty one is usually an unset shell variable. */
 bool kw_cli_attach_has_address(const struct kw_cli_context *cli);
 
-/* Parses the command's arguments as node addresses. Returns the count, or -1 after reporting an error. The caller frees
- * *nodes. */
+/* Parses the arguments as addresses into *nodes, which the caller frees. Returns the count, or -1 after an error. */
 int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **nodes);
 
 /*
@@ -19,9 +18,9 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked);
 
 /*
- * Asks one node whether its cluster is complete. If so `text` (own) becomes its CLUSTER NODES text, with the node's own
- * address filled in; warns of nodes that cannot be reached from here. Returns 0; KW_EUNREACHABLE when this node does
- * not answer, so that another may be asked; any other error is the cluster's. Reported.
+ * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,
+ * to `text`. Warns of nodes that this host cannot reach. Returns 0 or an error that was reported. After
+ * KW_EUNREACHABLE, the caller can try another node.
  */
 int kw_cli_attach_probe(const struct kw_seed *at, const struct kw_cli_login *login, struct kw_str *text);
 

@@ -1,12 +1,8 @@
 /*
- * Happy path: connect, INFO, CLUSTER INFO, CLUSTER NODES; parse them as the
- * metadata service will; put the node's own address into its own line where
- * it does not know it; try to reach each node.
+ * Probes a cluster through one node with INFO, CLUSTER INFO and CLUSTER NODES, then tries to reach every other node.
  *
- * What can fail: no answer, a password that is missing or wrong, no cluster
- * mode, a cluster that is not whole, text that makes no sense. All is
- * reported here. Links are opened and closed within; the text is the
- * caller's.
+ * Reports an error if the node is unreachable, rejects the password or is not in cluster mode, or if its cluster is
+ * down, has unassigned slots or cannot be parsed.
  */
 #include "base/error.h"
 #include "cli/lib/link.h"
@@ -18,7 +14,7 @@
 
 enum { TIMEOUT_MS = 3000, REACH_MS = 1000 };
 
-static int whole_check(const struct kw_cli_redis_node *node) {
+static int check_cluster_state(const struct kw_cli_redis_node *node) {
     redisReply *info = kw_cli_redis_node_text(node, "CLUSTER INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
     bool ok = kw_cli_info_is(info->str, "cluster_state", "ok");
@@ -37,8 +33,8 @@ static int whole_check(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-/* Warns of each node that cannot be reached from here. */
-static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_login *login) {
+/* Warns of each node that this host cannot reach. */
+static void warn_unreachable(const struct kw_topology *topo, const struct kw_cli_login *login) {
     for (unsigned i = 0; i < topo->node_count; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         char error[256];
@@ -55,12 +51,12 @@ static void nodes_reach(const struct kw_topology *topo, const struct kw_cli_logi
     }
 }
 
-static int nodes_take(const struct kw_cli_redis_node *node, const struct kw_cli_login *login, struct kw_str *text) {
+static int read_nodes(const struct kw_cli_redis_node *node, const struct kw_cli_login *login, struct kw_str *text) {
     unsigned self;
     struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, text);
     if (topo == NULL) return kw_cli_redis_node_failure(node);
     kw_cli_cluster_nodes_set_host(text, topo->nodes[self].id, topo->nodes[self].host);
-    nodes_reach(topo, login);
+    warn_unreachable(topo, login);
     kw_topology_unref(topo);
     return 0;
 }
@@ -70,8 +66,8 @@ int kw_cli_attach_probe(const struct kw_seed *at, const struct kw_cli_login *log
     int rc = kw_cli_redis_node_open(&node, at->host, at->port, login, TIMEOUT_MS);
     if (rc != 0) return rc;
     rc = kw_cli_redis_node_check(&node);
-    if (rc == 0) rc = whole_check(&node);
-    if (rc == 0) rc = nodes_take(&node, login, text);
+    if (rc == 0) rc = check_cluster_state(&node);
+    if (rc == 0) rc = read_nodes(&node, login, text);
     kw_cli_redis_node_close(&node);
     return rc;
 }

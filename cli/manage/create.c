@@ -1,9 +1,9 @@
 /*
- * `keyway-cli create`: makes a cluster of new, empty Redis nodes, and attaches it. Each node gets its share of the
- * slots and an epoch of its own, all meet each other, and when every one sees the whole the metadata service is told.
+ * `keyway-cli create`: forms a cluster from empty Redis nodes and attaches it. Each node gets its share of the slots
+ * and a unique epoch, and is introduced to every other. The cluster is attached once all nodes agree on it.
  *
- * Each step looks first whether it was done already, so an interrupted command is simply repeated. Nodes of another
- * cluster, and nodes with keys, are refused before anything has changed.
+ * Every step is idempotent, so an interrupted command can be repeated. Nodes that have keys or belong to another
+ * cluster are rejected before anything changes.
  */
 #include <string.h>
 
@@ -18,26 +18,26 @@
 #include "cli/manage/node.h"
 #include "cluster/slot.h"
 
-enum { TIMEOUT_S = 60, MEET_AGAIN_MS = 2000 };
+enum { TIMEOUT_S = 60, MEET_RETRY_MS = 2000 };
 
-/* One of the nodes, and what it saw when it was last asked. */
+/* A node, and its view at the last poll. */
 struct member {
-    struct kw_cli_redis_node at; /* own */
+    struct kw_cli_redis_node at; /* owned */
     unsigned bus_port, slots, known;
-    bool complete; /* it sees an owner of every slot */
+    bool complete; /* it sees an owner for every slot */
 };
 
 struct creation {
-    struct kw_seed *seeds;  /* own */
-    struct member *members; /* own; as many as seeds */
+    struct kw_seed *seeds;  /* owned */
+    struct member *members; /* owned; one per seed */
     unsigned count;
     uint64_t deadline_ms;
 };
 
-/* ---- looking */
+/* ---- Checks */
 
-/* Whether the node knows only those that were named. */
-static bool is_among_us(const struct creation *create, const struct kw_topology *view) {
+/* Returns true if `view` contains only nodes from the command line. */
+static bool knows_only_members(const struct creation *create, const struct kw_topology *view) {
     for (unsigned i = 0; i < view->node_count; i++) {
         bool named = false;
         for (unsigned m = 0; m < create->count && !named; m++) {
@@ -49,12 +49,12 @@ static bool is_among_us(const struct creation *create, const struct kw_topology 
     return true;
 }
 
-static bool look(const struct creation *create, struct member *member) {
+static bool refresh_member(const struct creation *create, struct member *member) {
     struct kw_str text = {0};
     unsigned self;
     struct kw_topology *view = kw_cli_redis_node_topology(&member->at, &self, &text);
     if (view == NULL) return false;
-    bool good = view->node_count == 1 || is_among_us(create, view);
+    bool good = view->node_count == 1 || knows_only_members(create, view);
     if (!good) {
         kw_report_error("Node %s already belongs to a cluster with other nodes. To manage that cluster, run "
                         "`keyway-cli attach %s`.",
@@ -81,16 +81,16 @@ static bool has_no_keys(const struct member *member) {
 static bool check(struct creation *create) {
     for (unsigned i = 0; i < create->count; i++) {
         struct member *member = &create->members[i];
-        if (kw_cli_redis_node_check(&member->at) != 0 || !look(create, member)) return false;
+        if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member)) return false;
         if (member->slots == 0 && !has_no_keys(member)) return false;
     }
     return true;
 }
 
-/* ---- doing */
+/* ---- Forming the cluster */
 
-/* Different epochs from the start save the nodes from sorting it out later; one that has an epoch refuses another. */
-static bool give_slots(const struct creation *create, unsigned index) {
+/* Assigns slots and a unique epoch, which avoids epoch collisions. A node that already has an epoch keeps it. */
+static bool assign_slots(const struct creation *create, unsigned index) {
     const struct member *member = &create->members[index];
     char error[256];
     unsigned first = KW_SLOT_COUNT * index / create->count, last = KW_SLOT_COUNT * (index + 1) / create->count - 1;
@@ -110,31 +110,31 @@ static bool meet(const struct creation *create) {
     return true;
 }
 
-static bool is_whole(const struct creation *create, const struct member *member) {
+static bool has_converged(const struct creation *create, const struct member *member) {
     return kw_cli_redis_node_reports(&member->at, "CLUSTER INFO", "cluster_state:ok") > 0 && member->complete &&
            member->known == create->count;
 }
 
-/* Nodes forget an unanswered MEET after their timeout, so it is said again now and then. */
-static bool become_whole(struct creation *create) {
+/* Repeats CLUSTER MEET periodically, because a pending handshake expires after the node timeout. */
+static bool wait_for_convergence(struct creation *create) {
     uint64_t meet_at = 0;
     for (unsigned i = 0; i < create->count;) {
         struct member *member = &create->members[i];
-        if (!look(create, member)) return false;
-        if (is_whole(create, member)) {
+        if (!refresh_member(create, member)) return false;
+        if (has_converged(create, member)) {
             i++;
             continue;
         }
         if (kw_clock_ms() >= meet_at) {
             if (!meet(create)) return false;
-            meet_at = kw_clock_ms() + MEET_AGAIN_MS;
+            meet_at = kw_clock_ms() + MEET_RETRY_MS;
         }
         if (!kw_cli_node_wait(create->deadline_ms, member->at.name, "to join the cluster")) return false;
     }
     return true;
 }
 
-static int work(const struct kw_cli_context *cli, struct creation *create) {
+static int create_cluster(const struct kw_cli_context *cli, struct creation *create) {
     create->members = kw_calloc(create->count, sizeof(*create->members));
     for (unsigned i = 0; i < create->count; i++) {
         if (kw_cli_redis_node_open(&create->members[i].at, create->seeds[i].host, create->seeds[i].port, &cli->login,
@@ -144,12 +144,12 @@ static int work(const struct kw_cli_context *cli, struct creation *create) {
     if (!check(create)) return KW_EXIT_FAILED;
     if (!kw_cli_access_check(cli->meta, "create", create->seeds, create->count)) return KW_EXIT_FAILED;
     for (unsigned i = 0; i < create->count; i++) {
-        if (!give_slots(create, i)) return KW_EXIT_FAILED;
+        if (!assign_slots(create, i)) return KW_EXIT_FAILED;
     }
-    return become_whole(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
+    return wait_for_convergence(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
 }
 
-/* ---- the command line */
+/* ---- Command line */
 
 static struct creation creation;
 
@@ -166,7 +166,7 @@ static bool parse_addresses(struct kw_cli_context *cli) {
 
 static int run(struct kw_cli_context *cli) {
     creation.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL;
-    int code = work(cli, &creation);
+    int code = create_cluster(cli, &creation);
     for (unsigned i = 0; i < creation.count; i++) kw_cli_redis_node_close(&creation.members[i].at);
     kw_free(creation.members);
     kw_free(creation.seeds);

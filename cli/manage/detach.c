@@ -1,10 +1,8 @@
 /*
- * `keyway-cli detach`: the metadata service forgets the cluster; the cluster
- * itself runs on. Asks first, unless --yes. Nothing happens on any other
- * answer than yes, nor where nobody can answer.
+ * `keyway-cli detach`: removes the cluster from the metadata service. The cluster keeps running. Unless --yes is
+ * passed, the command prompts for confirmation, and treats end of file as no.
  *
- * With --nodes it does without the service, when that is gone for good: it gives the Redis nodes their own elections
- * back, which otherwise the leader does.
+ * With --nodes, it restores Redis's own failover directly on the nodes, for when the service is permanently lost.
  */
 #include <stdio.h>
 #include <string.h>
@@ -16,7 +14,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
-enum { ANSWER_MS = 2000, SERVICE_MS = 1000, TIMEOUT_S = 10 };
+enum { NODE_TIMEOUT_MS = 2000, META_TIMEOUT_MS = 1000, TIMEOUT_S = 10 };
 
 static const char *first_node; /* NULL to detach through the metadata service */
 
@@ -31,7 +29,7 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-/* True when the answer is yes. */
+/* Prompts for confirmation. Returns true for "y" or "yes". */
 static bool confirm(const redisReply *status) {
     char answer[16] = "";
     long long shards = kw_cli_map_int(status, "shards", 0), nodes = kw_cli_map_int(status, "nodes", 0);
@@ -62,13 +60,13 @@ static int report_detached(const redisReply *failures) {
 }
 
 static int detach(struct kw_cli_meta_link *link, bool yes) {
-    redisReply *status = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, "detach");
     int code = KW_EXIT_FAILED;
     if (kw_cli_map_int(status, "attached", 0) == 0) {
         kw_report_error("Cannot detach: no cluster is attached.");
     } else if (yes || confirm(status)) {
-        redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
+        redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
         code = reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
         freeReplyObject(reply);
     }
@@ -76,30 +74,33 @@ static int detach(struct kw_cli_meta_link *link, bool yes) {
     return code;
 }
 
-/* ---- without the service */
+/* ---- Without the metadata service */
 
-/* A service that lives would not notice, and promote a replica beside the one that the nodes elect. */
-static bool is_served(struct kw_cli_meta_link *link, const struct kw_topology *topo) {
+/*
+ * Returns true if the service still manages the cluster. It could then promote a different replica than Redis elects.
+ */
+static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *topo) {
     struct kw_cli_cluster cluster = {0};
-    bool served = false;
-    link->limit_ms = SERVICE_MS;
-    cluster.nodes = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "NODES", NULL);
-    for (unsigned i = 0; i < topo->node_count && !served; i++) {
-        served = kw_cli_cluster_by_id(&cluster, topo->nodes[i].id) != NULL;
+    bool managed = false;
+    link->limit_ms = META_TIMEOUT_MS;
+    cluster.nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
+    for (unsigned i = 0; i < topo->node_count && !managed; i++) {
+        managed = kw_cli_cluster_by_id(&cluster, topo->nodes[i].id) != NULL;
     }
-    if (served)
+    if (managed)
         kw_report_error("The metadata service at %s is still running and manages this cluster. Run `keyway-cli detach` "
                         "without --nodes.",
                         link->node);
     kw_cli_cluster_deinit(&cluster);
-    return served;
+    return managed;
 }
 
 static int release(const struct kw_topology *topo, const struct kw_cli_login *login) {
     unsigned released = 0;
     for (unsigned i = 0; i < topo->node_count; i++) {
         struct kw_cli_redis_node node;
-        if (kw_cli_redis_node_open(&node, topo->nodes[i].host, topo->nodes[i].port, login, ANSWER_MS) != 0) continue;
+        if (kw_cli_redis_node_open(&node, topo->nodes[i].host, topo->nodes[i].port, login, NODE_TIMEOUT_MS) != 0)
+            continue;
         released += kw_cli_redis_node_release(&node);
         kw_cli_redis_node_close(&node);
     }
@@ -113,9 +114,9 @@ static int release_from(const struct kw_cli_context *cli) {
     struct kw_topology *topo = NULL;
     unsigned self;
     int code = KW_EXIT_FAILED;
-    if (kw_cli_redis_node_open_at(&node, first_node, &cli->login, ANSWER_MS) != 0) return code;
+    if (kw_cli_redis_node_open_at(&node, first_node, &cli->login, NODE_TIMEOUT_MS) != 0) return code;
     if (kw_cli_redis_node_check(&node) == 0) topo = kw_cli_redis_node_topology(&node, &self, NULL);
-    if (topo != NULL && !is_served(cli->meta, topo)) code = release(topo, &cli->login);
+    if (topo != NULL && !is_managed(cli->meta, topo)) code = release(topo, &cli->login);
     kw_topology_unref(topo);
     kw_cli_redis_node_close(&node);
     return code;

@@ -1,7 +1,6 @@
 /*
- * `keyway-cli failover`: gives a shard another primary. Happy path: find the shard in the map, have the leader of the
- * metadata service do it, say who is the primary now. The leader answers when it is done; its refusals come with the
- * reason, to which is added what helps.
+ * `keyway-cli failover`: has the metadata leader promote a replica, and prints the new primary. The leader replies when
+ * the failover has finished. If it rejects the request, its reason is printed with a suggested fix.
  */
 #include <stdio.h>
 #include <string.h>
@@ -14,7 +13,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
-/* A leader gives a failover up earlier; what takes longer is a leader that is gone. */
+/* Longer than the leader's own failover timeout, so it expires only if the leader is gone. */
 enum { TIMEOUT_S = 20 };
 
 static const char *replica_name;
@@ -29,12 +28,12 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-/* ---- the outcome */
+/* ---- Results */
 
-/* What helps, by words of the leader's refusal (cluster/failover/plan.c). */
+/* Suggested fixes, matched by a substring of the leader's error (cluster/failover/plan.c). */
 static const struct {
     const char *sign, *advice;
-} advices[] = {
+} hints[] = {
     {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
                       "unreplicated writes, pass --force"},
     {"no replica", "Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`"},
@@ -46,7 +45,7 @@ static const struct {
     {"priority", "To allow promotion, run `CONFIG SET replica-priority 100` on a replica"},
     {"maxmemory", "Raise 'maxmemory' on a replica"},
     {"failover no", "To let Keyway manage failover, set 'failover yes' on the metadata nodes"},
-    {"", "Run `keyway-cli status` to check the shard"}, /* the last: fits all */
+    {"", "Run `keyway-cli status` to check the shard"}, /* matches any error, so it must be last */
 };
 
 static bool has_reachable_replica(const struct kw_cli_cluster *cluster, const redisReply *primary) {
@@ -57,14 +56,14 @@ static bool has_reachable_replica(const struct kw_cli_cluster *cluster, const re
     return false;
 }
 
-static int refused(struct kw_cli_meta_link *link, const char *primary, bool can_promote) {
+static int report_rejection(struct kw_cli_meta_link *link, const char *primary, bool can_promote) {
     const char *why = link->error;
-    const char *begin = "cannot fail over: ";
+    const char *prefix = "cannot fail over: ";
     size_t row = 0;
     if (link->code != KW_EPROTOCOL) return kw_cli_meta_failed(link, "failover");
-    while (strstr(why, advices[row].sign) == NULL) row++;
-    if (strncmp(why, begin, strlen(begin)) == 0) why += strlen(begin);
-    const char *advice = advices[row].advice;
+    while (strstr(why, hints[row].sign) == NULL) row++;
+    if (strncmp(why, prefix, strlen(prefix)) == 0) why += strlen(prefix);
+    const char *advice = hints[row].advice;
     if (!can_promote && strstr(advice, "--force") != NULL)
         advice = "The shard has no reachable replica to promote. Restart the primary";
     int why_len = (int)strlen(why);
@@ -73,42 +72,43 @@ static int refused(struct kw_cli_meta_link *link, const char *primary, bool can_
     return KW_EXIT_FAILED;
 }
 
-/* `took_ms`: from the question to the answer, so writes were held for less. */
-static void succeeded(bool json, const char *old, const char *fresh, unsigned long long took_ms) {
+/* `took_ms` covers the entire request, so it is an upper bound on the write pause. */
+static void report_success(bool json, const char *old, const char *promoted, unsigned long long took_ms) {
     if (json) {
-        kw_cli_json_print(json_pack("{so so sI}", "primary", kw_json_text(fresh), "old_primary", kw_json_text(old),
+        kw_cli_json_print(json_pack("{so so sI}", "primary", kw_json_text(promoted), "old_primary", kw_json_text(old),
                                     "took_ms", took_ms));
     } else {
-        (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", fresh, old,
+        (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", promoted, old,
                      took_ms + 1);
     }
 }
 
-/* ---- asking */
+/* ---- Request */
 
-static redisReply *ask(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to, bool force) {
-    const char *words[5] = {"FAILOVER", kw_cli_map_text(primary, "id")};
+static redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
+                                 bool force) {
+    const char *argv[5] = {"FAILOVER", kw_cli_map_text(primary, "id")};
     size_t count = 2;
     if (to != NULL) {
-        words[count++] = "TO";
-        words[count++] = kw_cli_map_text(to, "id");
+        argv[count++] = "TO";
+        argv[count++] = kw_cli_map_text(to, "id");
     }
-    if (force) words[count++] = "FORCE";
-    return kw_cli_meta_ask_words(link, KW_CLI_META_ONCE, words, NULL, count);
+    if (force) argv[count++] = "FORCE";
+    return kw_cli_meta_call_argv(link, KW_CLI_META_ONCE, argv, NULL, count);
 }
 
-static int replace(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
+static int fail_over(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
     const char *old = kw_cli_map_text(primary, "address");
     struct kw_cli_cluster now = {0};
     uint64_t begun_ms = kw_clock_ms();
-    redisReply *reply = ask(cli->meta, primary, to, cli->force);
+    redisReply *reply = send_failover(cli->meta, primary, to, cli->force);
     uint64_t took_ms = kw_clock_ms() - begun_ms;
-    if (reply == NULL) return refused(cli->meta, old, has_reachable_replica(&cli->cluster, primary));
+    if (reply == NULL) return report_rejection(cli->meta, old, has_reachable_replica(&cli->cluster, primary));
     freeReplyObject(reply);
     int code = KW_EXIT_FAILED;
     if (kw_cli_cluster_read(&now, cli->meta, "failover")) {
-        succeeded(cli->json, old, kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary)),
-                  took_ms);
+        report_success(cli->json, old, kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary)),
+                       took_ms);
         code = KW_EXIT_OK;
     } else {
         kw_report_error("The failover itself completed. Run `keyway-cli status` to find the new primary.");
@@ -119,13 +119,13 @@ static int replace(const struct kw_cli_context *cli, const redisReply *primary, 
 
 static int run(struct kw_cli_context *cli) {
     const struct kw_cli_cluster *cluster = &cli->cluster;
-    const redisReply *node = kw_cli_cluster_need(cluster, cli->args[0]);
+    const redisReply *node = kw_cli_cluster_require(cluster, cli->args[0]);
     const redisReply *primary = node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
     const redisReply *to = node != primary ? node : NULL;
-    if (replica_name != NULL) to = kw_cli_cluster_need(cluster, replica_name);
+    if (replica_name != NULL) to = kw_cli_cluster_require(cluster, replica_name);
     if (primary == NULL || (replica_name != NULL && to == NULL)) return KW_EXIT_FAILED;
     if (to == NULL || (to != primary && kw_cli_cluster_primary(cluster, to) == primary))
-        return replace(cli, primary, to);
+        return fail_over(cli, primary, to);
     kw_report_error(to == primary
                         ? "Node %s is already the primary."
                         : "Node %s is not a replica of that shard. Run `keyway-cli status` to list the replicas.",

@@ -1,7 +1,4 @@
-/*
- * `keyway-cli families`: shows the families of a proxy, with what it has counted, and changes them. The proxy does the
- * work: see KEYWAY FAMILY.
- */
+/* `keyway-cli families`: lists the key families with a proxy's counters, and changes them through KEYWAY FAMILY. */
 #include "cli/manage/families.h"
 
 #include <stdio.h>
@@ -16,7 +13,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 
-enum { WORDS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
+enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
 
 static const struct kw_cli_option options[] = {
     KW_CLI_HOST_OPTIONS,
@@ -26,10 +23,10 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-/* ---- list */
+/* ---- Output */
 
-/* A sentence for each thing that was counted and should not be. */
-static void complain(const redisReply *stats, struct kw_str *out) {
+/* Appends a line for each kind of rule violation that the proxy has counted. */
+static void append_violations(const redisReply *stats, struct kw_str *out) {
     static const struct {
         const char *field, *what;
     } kinds[] = {
@@ -48,24 +45,24 @@ static void complain(const redisReply *stats, struct kw_str *out) {
 }
 
 static void print(const redisReply *families, const redisReply *stats) {
-    struct kw_cli_grid grid = {.titles = {"NAME", "PATTERN", ">CALLS", "RULES"}};
+    struct kw_cli_table table = {.titles = {"NAME", "PATTERN", ">CALLS", "RULES"}};
     struct kw_str out = {0};
     for (size_t i = 0; i < kw_cli_list_len(families); i++) {
         const redisReply *family = kw_cli_list_at(families, i);
-        kw_cli_grid_text(&grid, kw_cli_map_text(family, "name"));
-        kw_cli_grid_text(&grid, kw_cli_map_text(family, "pattern"));
-        kw_cli_grid_number(&grid, kw_cli_map_int(kw_cli_list_at(stats, i), "calls", 0));
-        kw_cli_grid_text(&grid, kw_cli_map_text(family, "options"));
+        kw_cli_table_text(&table, kw_cli_map_text(family, "name"));
+        kw_cli_table_text(&table, kw_cli_map_text(family, "pattern"));
+        kw_cli_table_number(&table, kw_cli_map_int(kw_cli_list_at(stats, i), "calls", 0));
+        kw_cli_table_text(&table, kw_cli_map_text(family, "options"));
     }
-    if (grid.cells > 0)
-        kw_cli_grid_print(&grid, 0, &out);
+    if (table.cells > 0)
+        kw_cli_table_print(&table, 0, &out);
     else
         kw_str_append_text(&out, "No key families are defined.\n");
-    for (size_t i = 0; i < kw_cli_list_len(stats); i++) complain(kw_cli_list_at(stats, i), &out);
+    for (size_t i = 0; i < kw_cli_list_len(stats); i++) append_violations(kw_cli_list_at(stats, i), &out);
     kw_cli_output(&out);
 }
 
-/* ---- asking the proxy */
+/* ---- Actions */
 
 static int fail(const struct kw_cli_context *cli, const redisReply *reply) {
     const char *why = kw_cli_reply_error(reply, "no response");
@@ -86,11 +83,11 @@ static int list(struct kw_cli_context *cli) {
 }
 
 static int change(const struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
-    const char *words[WORDS_MAX + 4] = {"KEYWAY", "FAMILY", subcommand};
+    const char *argv[ARGS_MAX + 4] = {"KEYWAY", "FAMILY", subcommand};
     int count = 3;
-    for (unsigned i = 0; i < cli->arg_count; i++) words[count++] = cli->args[i];
-    if (cli->force) words[count++] = "FORCE";
-    redisReply *reply = redisCommandArgv(cli->proxy, count, words, NULL);
+    for (unsigned i = 0; i < cli->arg_count; i++) argv[count++] = cli->args[i];
+    if (cli->force) argv[count++] = "FORCE";
+    redisReply *reply = redisCommandArgv(cli->proxy, count, argv, NULL);
     bool ok = reply && reply->type == REDIS_REPLY_STATUS;
     int code = ok ? KW_EXIT_OK : fail(cli, reply);
     if (ok) (void)printf("Family '%s' is now %s all proxies.\n", cli->args[0], outcome);
@@ -113,11 +110,11 @@ static bool check_del(struct kw_cli_context *cli) {
 
 static const struct kw_cli_command actions[] = {
     {"list", .run = list},
-    {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = WORDS_MAX,
+    {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
      .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`."},
-    {"del", del, ON_CHANGE, .check = check_del, .timeout_s = CHANGE_TIMEOUT_S, .max_args = WORDS_MAX},
-    {"check", kw_cli_families_check, .options = kw_cli_families_check_options, .needs = KW_CLI_FLEET,
-     KW_CLI_FLEET_ARGS},
+    {"del", del, ON_CHANGE, .check = check_del, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
+    {"check", kw_cli_families_check, .options = kw_cli_families_check_options, .needs = KW_CLI_NODE_POOL,
+     KW_CLI_NODE_POOL_ARGS},
     {0},
 };
 

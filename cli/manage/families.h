@@ -6,7 +6,7 @@
 
 extern const struct kw_cli_option kw_cli_families_check_options[];
 
-/* Scans cli->fleet for keys that break the rules of their families. Returns an enum kw_exit. */
+/* Scans cli->pool for keys that break the rules of their families. Returns an enum kw_exit. */
 int kw_cli_families_check(struct kw_cli_context *cli);
 
 #endif

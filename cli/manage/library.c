@@ -1,7 +1,6 @@
 /*
- * `keyway-cli library load|list|print`: the bundled functions. `load` and `list` speak to a proxy, which passes
- * FUNCTION LOAD on to every shard. What `list` prints comes from the cluster: the library that is loaded there tells
- * its own functions.
+ * `keyway-cli library`: loads, lists or prints the bundled functions. A proxy forwards FUNCTION LOAD to every shard.
+ * `list` describes the library that is loaded in the cluster, which may not be the bundled version.
  */
 #include "cli/manage/library.h"
 
@@ -22,7 +21,7 @@ bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
     return kw_cli_link_succeeds(proxy, error, error_size, "FUNCTION LOAD REPLACE %s", kw_lua_library);
 }
 
-/* ---- the actions; each returns an enum kw_exit */
+/* ---- Actions */
 
 static int load(struct kw_cli_context *cli) {
     char why[512];
@@ -34,7 +33,7 @@ static int load(struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
-/* One line a function, as the library itself describes them. */
+/* Prints the loaded library's own description of each function. */
 static bool functions_print(redisContext *proxy) {
     redisReply *usages = kw_cli_link_command(proxy, "FCALL_RO kw_help 0");
     size_t count = kw_cli_list_len(usages);

@@ -1,4 +1,4 @@
-/* Gives the bundled library of functions (lua/library/library.h) to a cluster. Main thread. */
+/* Loads the bundled function library (lua/library/library.h) into a cluster. Main thread. */
 #ifndef KW_CLI_MANAGE_LIBRARY_H
 #define KW_CLI_MANAGE_LIBRARY_H
 
@@ -6,8 +6,8 @@
 #include <stdbool.h>
 
 /*
- * Loads it through a proxy at every shard, in place of the one that is there. False: `error` says why, and some shards
- * may have it; to load it again does no harm.
+ * Loads or replaces the library on every shard, through a proxy. On failure, returns false and sets `error`. Some
+ * shards may then have the new version, and retrying is safe.
  */
 bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size);
 

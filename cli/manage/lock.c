@@ -1,8 +1,8 @@
 /*
- * `keyway-cli lock list|info|release|watch`: the locks of the metadata service, for the people who run it.
+ * `keyway-cli lock`: lists, inspects, watches and releases the locks in the metadata service.
  *
- * All of them read what the leader knows. `release` gives each owner's lock back that `info` would have shown, one by
- * one: an owner who came meanwhile keeps it, and a repeated command does no harm.
+ * Every action reads from the leader. `release` first reads the current holders and then releases each by name, so an
+ * owner that acquires the lock in between keeps it.
  */
 #include <stdio.h>
 #include <string.h>
@@ -30,20 +30,20 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-static redisReply *ask_info(const struct kw_cli_context *cli) {
-    return kw_cli_meta_ask(cli->meta, KW_CLI_META_PLAIN, "LOCK", "INFO", cli->args[0], NULL);
+static redisReply *fetch_info(const struct kw_cli_context *cli) {
+    return kw_cli_meta_call(cli->meta, KW_CLI_META_PLAIN, "LOCK", "INFO", cli->args[0], NULL);
 }
 
-/* ---- list ---- */
+/* ---- list */
 
-static const char *const list_fields[] = {"name", "kind", "holders", "waiters", "owner"}; /* as LOCK LIST has them */
+static const char *const list_fields[] = {"name", "kind", "holders", "waiters", "owner"}; /* in LOCK LIST order */
 
-static void list_row(struct kw_cli_grid *grid, const redisReply *row) {
-    kw_cli_grid_text(grid, kw_cli_reply_text(kw_cli_list_at(row, 0)));
-    kw_cli_grid_text(grid, kw_cli_reply_text(kw_cli_list_at(row, 1)));
-    kw_cli_grid_text(grid, kw_cli_reply_text(kw_cli_list_at(row, 4)));
-    kw_cli_grid_number(grid, kw_cli_reply_int(kw_cli_list_at(row, 2), 0));
-    kw_cli_grid_number(grid, kw_cli_reply_int(kw_cli_list_at(row, 3), 0));
+static void list_row(struct kw_cli_table *table, const redisReply *row) {
+    kw_cli_table_text(table, kw_cli_reply_text(kw_cli_list_at(row, 0)));
+    kw_cli_table_text(table, kw_cli_reply_text(kw_cli_list_at(row, 1)));
+    kw_cli_table_text(table, kw_cli_reply_text(kw_cli_list_at(row, 4)));
+    kw_cli_table_number(table, kw_cli_reply_int(kw_cli_list_at(row, 2), 0));
+    kw_cli_table_number(table, kw_cli_reply_int(kw_cli_list_at(row, 3), 0));
 }
 
 /* Each lock has its own line. */
@@ -55,19 +55,19 @@ static void list_row_json(struct kw_str *out, const redisReply *row) {
     kw_cli_json_append(out, object);
 }
 
-/* Every page of LOCK LIST goes into the grid, or as JSON into `out`. Returns false if a request fails. */
-static bool list_read(struct kw_cli_context *cli, struct kw_cli_grid *grid, struct kw_str *out) {
+/* Reads all pages of LOCK LIST into `table`, or as JSON into `out`. Returns false if a request fails. */
+static bool list_read(struct kw_cli_context *cli, struct kw_cli_table *table, struct kw_str *out) {
     char cursor[24] = "0";
     do {
         redisReply *reply =
-            kw_cli_meta_ask(cli->meta, KW_CLI_META_PLAIN, "LOCK", "LIST", cursor, "COUNT", "1000", NULL);
+            kw_cli_meta_call(cli->meta, KW_CLI_META_PLAIN, "LOCK", "LIST", cursor, "COUNT", "1000", NULL);
         const redisReply *rows = kw_cli_list_at(reply, 1);
         if (reply == NULL) return false;
         for (size_t i = 0; i < kw_cli_list_len(rows); i++) {
             if (cli->json)
                 list_row_json(out, rows->element[i]);
             else
-                list_row(grid, rows->element[i]);
+                list_row(table, rows->element[i]);
         }
         (void)snprintf(cursor, sizeof(cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
         freeReplyObject(reply);
@@ -76,51 +76,51 @@ static bool list_read(struct kw_cli_context *cli, struct kw_cli_grid *grid, stru
 }
 
 static int list(struct kw_cli_context *cli) {
-    struct kw_cli_grid grid = {.titles = {"LOCK", "KIND", "HELD BY", ">HOLDERS", ">WAITING"}};
+    struct kw_cli_table table = {.titles = {"LOCK", "KIND", "HELD BY", ">HOLDERS", ">WAITING"}};
     struct kw_str out = {0};
-    bool ok = list_read(cli, &grid, &out);
+    bool ok = list_read(cli, &table, &out);
     if (cli->json)
         kw_str_append_text(&out, out.len > 0 ? "]\n" : "[]\n");
-    else if (grid.cells == 0)
+    else if (table.cells == 0)
         kw_str_append_text(&out, "There are no locks.\n");
     else
-        kw_cli_grid_print(&grid, kw_cli_screen_width(), &out);
+        kw_cli_table_print(&table, kw_cli_screen_width(), &out);
     if (ok) kw_cli_output(&out);
     kw_str_deinit(&out);
     return ok ? KW_EXIT_OK : kw_cli_meta_failed(cli->meta, cli->command);
 }
 
-/* ---- info ---- */
+/* ---- info */
 
-/* Milliseconds as people read them; "-" for none. */
-static void cell_ms(struct kw_cli_grid *grid, long long ms) {
+/* Adds a cell with a duration, or "-" if there is none. */
+static void cell_ms(struct kw_cli_table *table, long long ms) {
     if (ms <= 0)
-        kw_cli_grid_text(grid, "");
+        kw_cli_table_text(table, "");
     else if (ms < 10000)
-        kw_cli_grid_format(grid, "%lldms", ms);
+        kw_cli_table_format(table, "%lldms", ms);
     else
-        kw_cli_grid_format(grid, "%llds", ms / 1000);
+        kw_cli_table_format(table, "%llds", ms / 1000);
 }
 
-static void info_rows(struct kw_cli_grid *grid, const redisReply *claims) {
+static void info_rows(struct kw_cli_table *table, const redisReply *claims) {
     KW_CLI_FOREACH (claim, claims) {
         long long token = kw_cli_map_int(claim, "token", 0), session = kw_cli_map_int(claim, "session", 0);
-        kw_cli_grid_text(grid, kw_cli_map_text(claim, "owner"));
-        kw_cli_grid_format(grid, token > 0 ? "%lld" : "waits", token);
-        cell_ms(grid, kw_cli_map_int(claim, "ttl_ms", 0));
-        kw_cli_grid_number(grid, kw_cli_map_int(claim, "times", 0));
-        kw_cli_grid_format(grid, session > 0 ? "%lld" : "-", session);
+        kw_cli_table_text(table, kw_cli_map_text(claim, "owner"));
+        kw_cli_table_format(table, token > 0 ? "%lld" : "waits", token);
+        cell_ms(table, kw_cli_map_int(claim, "ttl_ms", 0));
+        kw_cli_table_number(table, kw_cli_map_int(claim, "times", 0));
+        kw_cli_table_format(table, session > 0 ? "%lld" : "-", session);
     }
 }
 
 static void info_print(const redisReply *lock) {
-    struct kw_cli_grid grid = {.titles = {"OWNER", ">TOKEN", ">LEASE", ">COUNT", ">SESSION"}};
-    info_rows(&grid, kw_cli_map_get(lock, "held_by"));
-    info_rows(&grid, kw_cli_map_get(lock, "queue"));
+    struct kw_cli_table table = {.titles = {"OWNER", ">TOKEN", ">LEASE", ">COUNT", ">SESSION"}};
+    info_rows(&table, kw_cli_map_get(lock, "held_by"));
+    info_rows(&table, kw_cli_map_get(lock, "queue"));
     long long holders = kw_cli_map_int(lock, "holders", 0);
     (void)printf("%s: %lld holder%s, %lld waiting\n\n", kw_cli_map_text(lock, "kind"), holders, KW_CLI_PLURAL(holders),
                  kw_cli_map_int(lock, "waiters", 0));
-    kw_cli_grid_output(&grid, kw_cli_screen_width());
+    kw_cli_table_output(&table, kw_cli_screen_width());
 }
 
 static json_t *info_json(const redisReply *lock) {
@@ -131,7 +131,7 @@ static json_t *info_json(const redisReply *lock) {
 }
 
 static int info(struct kw_cli_context *cli) {
-    redisReply *lock = ask_info(cli);
+    redisReply *lock = fetch_info(cli);
     if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     if (cli->json)
         kw_cli_json_print(lock->type == REDIS_REPLY_NIL ? json_null() : info_json(lock));
@@ -143,13 +143,13 @@ static int info(struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
-/* ---- release ---- */
+/* ---- release */
 
-/* Whatever that owner has at the lock ends. False: no answer. */
-static bool take_from(struct kw_cli_meta_link *link, const char *name, const char *owner, size_t owner_len) {
-    const char *words[] = {"LOCK", "RELEASE", name, "OWNER", owner, "ALL"};
+/* Releases all of an owner's claims on the lock. Returns false if the request fails. */
+static bool release_owner(struct kw_cli_meta_link *link, const char *name, const char *owner, size_t owner_len) {
+    const char *argv[] = {"LOCK", "RELEASE", name, "OWNER", owner, "ALL"};
     const size_t lens[] = {4, 7, strlen(name), 5, owner_len, 3};
-    redisReply *reply = kw_cli_meta_ask_words(link, KW_CLI_META_PLAIN, words, lens, KW_ARRAY_LEN(words));
+    redisReply *reply = kw_cli_meta_call_argv(link, KW_CLI_META_PLAIN, argv, lens, KW_ARRAY_LEN(argv));
     if (reply == NULL) return false;
     (void)printf("Released lock '%s' for owner '", name);
     (void)fwrite(owner, 1, owner_len, stdout);
@@ -162,23 +162,23 @@ static bool is_owner(const redisReply *claim, const char *owner) {
     return owner == NULL || strcmp(kw_cli_map_text(claim, "owner"), owner) == 0;
 }
 
-/* Returns how many have lost it, or -1 when the service does not answer. */
+/* Returns the number of claims released, or -1 if a request fails. */
 static int release_listed(struct kw_cli_context *cli, const redisReply *claims) {
     int count = 0;
     for (size_t i = 0; i < kw_cli_list_len(claims); i++) {
         const redisReply *owner = kw_cli_map_get(claims->element[i], "owner");
         if (owner == NULL || !is_owner(claims->element[i], only_owner)) continue;
-        if (!take_from(cli->meta, cli->args[0], owner->str, owner->len)) return -1;
+        if (!release_owner(cli->meta, cli->args[0], owner->str, owner->len)) return -1;
         count++;
     }
     return count;
 }
 
 static int release(struct kw_cli_context *cli) {
-    redisReply *lock = ask_info(cli);
+    redisReply *lock = fetch_info(cli);
     if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     int count = release_listed(cli, kw_cli_map_get(lock, "held_by"));
-    /* Who waits is left alone unless named: the next one is to get the lock. */
+    /* Remove a waiter only if --owner names it. Otherwise the next waiter should get the lock. */
     if (count == 0 && only_owner != NULL) {
         count = release_listed(cli, kw_cli_map_get(lock, "queue"));
     }
@@ -191,7 +191,7 @@ static int release(struct kw_cli_context *cli) {
     return KW_EXIT_FAILED;
 }
 
-/* ---- watch ---- */
+/* ---- watch */
 
 static void state_line(const redisReply *lock, struct kw_str *out) {
     const redisReply *held = kw_cli_map_get(lock, "held_by"), *first = kw_cli_list_at(held, 0);
@@ -205,7 +205,7 @@ static void state_line(const redisReply *lock, struct kw_str *out) {
     if (waiters > 0) kw_str_printf(out, "; %lld waiting", waiters);
 }
 
-static void stamp(void) {
+static void print_timestamp(void) {
     char text[16];
     time_t now = time(NULL);
     struct tm parts;
@@ -214,12 +214,12 @@ static void stamp(void) {
     }
 }
 
-/* One line for each state that it sees, until it is interrupted. A service without a leader is a state, too. */
+/* Prints a line for each change of state until interrupted. A failed request is shown as the state "unknown". */
 static int watch(struct kw_cli_context *cli) {
     struct kw_str last = {0};
     struct kw_str line = {0};
     while (ferror(stdout) == 0) {
-        redisReply *lock = ask_info(cli);
+        redisReply *lock = fetch_info(cli);
         line.len = 0;
         if (lock == NULL)
             kw_str_printf(&line, "unknown: %s", cli->meta->error);
@@ -227,7 +227,7 @@ static int watch(struct kw_cli_context *cli) {
             state_line(lock, &line);
         freeReplyObject(lock);
         if (last.data == NULL || strcmp(last.data, line.data) != 0) {
-            stamp();
+            print_timestamp();
             (void)printf("%s\n", line.data);
             (void)fflush(stdout);
             last.len = 0;

@@ -1,9 +1,8 @@
 /*
  * `keyway-cli meta`, and its actions list, add, remove and transfer.
  *
- * Happy path: check the arguments, send one command to the leader, show the
- * members afterwards. Membership changes have no request id: when a reply is
- * lost the outcome is reported as unknown, and the command is not repeated.
+ * A change sends one command to the leader and then prints the members. Membership changes have no request ID, so if
+ * the reply is lost, the outcome is reported as unknown and the command is not retried.
  */
 #include "cli/manage/meta.h"
 
@@ -16,7 +15,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
-enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LOOK_MS = 2000 };
+enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LIST_TIMEOUT_MS = 2000 };
 /* The default exceeds the 30 seconds that raft/store gives a new member, so that the leader's own error is shown. */
 enum { DEFAULT_TIMEOUT_S = 45, TIMEOUT_MAX_S = 3600 };
 enum { ON_LIST = 1, ON_BACKUP = 2 };
@@ -28,7 +27,7 @@ static bool id_parse(const char *text, char id[ID_SIZE]) {
     return true;
 }
 
-/* HOST:PORT[:RAFTPORT]; an IPv6 host in brackets. Reported. */
+/* Validates HOST:PORT[:RAFTPORT], with an IPv6 host in brackets. Returns false after reporting an error. */
 static bool address_check(const char *text) {
     char host_port[ADDRESS_SIZE];
     char why[128];
@@ -53,7 +52,7 @@ static bool address_check(const char *text) {
 static int list(struct kw_cli_context *cli) {
     struct kw_cli_status status;
     struct kw_str out = {0};
-    cli->meta->limit_ms = LOOK_MS;
+    cli->meta->limit_ms = LIST_TIMEOUT_MS;
     kw_cli_status_read_members(&status, cli->meta);
     if (!status.reached) return kw_cli_meta_failed(cli->meta, "meta list");
     if (cli->json) {
@@ -68,8 +67,8 @@ static int list(struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
-/* Shows the members after a change that has succeeded; that they cannot be shown changes nothing about it. */
-static int done(struct kw_cli_context *cli, redisReply *reply) {
+/* Prints the members after a successful change. Failing to list them does not affect the exit code. */
+static int finish_change(struct kw_cli_context *cli, redisReply *reply) {
     freeReplyObject(reply);
     (void)fflush(stdout);
     (void)list(cli);
@@ -79,19 +78,19 @@ static int done(struct kw_cli_context *cli, redisReply *reply) {
 static int add(struct kw_cli_context *cli) {
     char id[ID_SIZE];
     if (!id_parse(cli->args[0], id) || !address_check(cli->args[1])) return KW_EXIT_USAGE;
-    redisReply *reply = kw_cli_meta_ask(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
+    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, cli->args[1]);
-    return done(cli, reply);
+    return finish_change(cli, reply);
 }
 
 static int remove_member(struct kw_cli_context *cli) {
     char id[ID_SIZE];
     if (!id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
-    redisReply *reply = kw_cli_meta_ask(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
+    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
-    return done(cli, reply);
+    return finish_change(cli, reply);
 }
 
 static int transfer(struct kw_cli_context *cli) {
@@ -99,13 +98,13 @@ static int transfer(struct kw_cli_context *cli) {
     bool named = cli->arg_count > 0;
     if (named && !id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
     redisReply *reply =
-        kw_cli_meta_ask(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
+        kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     if (named)
         (void)printf("Metadata node %s is now the leader.\n\n", id);
     else
         (void)printf("Transferred leadership to another metadata node.\n\n");
-    return done(cli, reply);
+    return finish_change(cli, reply);
 }
 
 static const struct kw_cli_option options[] = {

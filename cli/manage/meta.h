@@ -1,5 +1,4 @@
-/* `keyway-cli meta`: the actions in meta_backup.c. Each reports its own trouble and returns an enum kw_exit. Main
- * thread. */
+/* The actions in meta_backup.c. Each reports its own errors and returns an enum kw_exit. Main thread. */
 #ifndef KW_CLI_MANAGE_META_H
 #define KW_CLI_MANAGE_META_H
 

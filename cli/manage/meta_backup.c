@@ -1,14 +1,11 @@
 /*
- * `keyway-cli meta backup|restore`.
+ * `keyway-cli meta backup` and `keyway-cli meta restore`.
  *
- * Happy path of a backup: ask the leader for the image, write it beside FILE
- * (0600: it holds configuration), sync, rename, sync the folder. So FILE is the
- * old one or the complete new one, whatever happens. A restore reads the file,
- * sends it whole and shows what the service holds then.
+ * A backup fetches an image from the leader and writes FILE atomically, with mode 0600 because it contains
+ * configuration. It fails if FILE exists or the disk is full, and then leaves no partial file.
  *
- * What can fail: FILE is there already, the disk is full, the image is refused
- * (not one, damaged, newer), the service is not empty. A failed backup leaves
- * nothing behind.
+ * A restore sends the entire file and prints a summary. It fails if the service is not empty, or if the image is
+ * invalid, corrupt or from a newer version.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -25,19 +22,19 @@
 
 enum { FILE_MAX_BYTES = 512 * 1024 * 1024 };
 
-static int exists_refuse(const char *path) {
+static int report_file_exists(const char *path) {
     kw_report_error("File '%s' already exists. Choose another name, or pass --force to overwrite it.", path);
     return KW_EXIT_FAILED;
 }
 
 int kw_cli_meta_backup(struct kw_cli_context *cli) {
     const char *path = cli->args[0];
-    if (!cli->force && access(path, F_OK) == 0) return exists_refuse(path);
-    redisReply *status = kw_cli_meta_ask(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (!cli->force && access(path, F_OK) == 0) return report_file_exists(path);
+    redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     long long index = kw_cli_map_int(status, "applied_index", 0);
     freeReplyObject(status);
-    redisReply *image = kw_cli_meta_ask(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
+    redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     int code = KW_EXIT_FAILED;
     if (image->type != REDIS_REPLY_STRING || image->len == 0) {
@@ -48,7 +45,7 @@ int kw_cli_meta_backup(struct kw_cli_context *cli) {
                      (size_t)image->len, index, cli->meta->node);
         code = KW_EXIT_OK;
     } else if (errno == EEXIST) {
-        code = exists_refuse(path);
+        code = report_file_exists(path);
     } else {
         kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
     }
@@ -56,7 +53,7 @@ int kw_cli_meta_backup(struct kw_cli_context *cli) {
     return code;
 }
 
-/* The whole file, to be freed with kw_free; NULL when it cannot be read, reported. */
+/* Returns the file's contents, which the caller frees with kw_free, or NULL after reporting an error. */
 static char *file_read(const char *path, size_t *len) {
     struct stat info;
     FILE *file = fopen(path, "re");
@@ -88,7 +85,7 @@ static void tables_print(struct kw_cli_meta_link *link) {
     static const char *const tables[] = {"config", "scripts", "families", "proxies", "operations", "sessions", "locks"};
     const char *separator = "  ";
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
-        redisReply *count = kw_cli_meta_ask(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
+        redisReply *count = kw_cli_meta_call(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
         if (count == NULL) continue;
         if (kw_cli_reply_int(count, 0) > 0) {
             (void)printf("%s%lld %s", separator, kw_cli_reply_int(count, 0), tables[i]);
@@ -101,7 +98,7 @@ static void tables_print(struct kw_cli_meta_link *link) {
 
 static int result_print(struct kw_cli_context *cli, size_t len) {
     (void)printf("Restored %zu bytes from %s.\n", len, cli->args[0]);
-    redisReply *status = kw_cli_meta_ask(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
         kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
         return KW_EXIT_OK;
@@ -121,9 +118,9 @@ int kw_cli_meta_restore(struct kw_cli_context *cli) {
     size_t len;
     char *bytes = file_read(cli->args[0], &len);
     if (bytes == NULL) return KW_EXIT_FAILED;
-    const char *words[] = {"RESTORE", bytes};
+    const char *argv[] = {"RESTORE", bytes};
     const size_t lens[] = {7, len};
-    redisReply *reply = kw_cli_meta_ask_words(cli->meta, KW_CLI_META_ONCE, words, lens, KW_ARRAY_LEN(words));
+    redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
     kw_free(bytes);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     freeReplyObject(reply);

@@ -1,6 +1,6 @@
 /*
- * The leader of the metadata service does the work; here it is asked for, and asked how far it is. So whoever looks on
- * may leave at any time.
+ * Submits a migration to the metadata leader and polls its progress. The leader does the work, so the command can exit
+ * at any time without affecting it.
  */
 #include "cli/manage/migration.h"
 
@@ -17,49 +17,49 @@
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 
-enum { LOOK_MS = 200, SAY_MS = 5000 };
+enum { POLL_MS = 200, LOG_PROGRESS_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */
 enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
 
-struct kw_cli_moves_order kw_cli_moves;
+struct kw_cli_migration_request kw_cli_migration;
 
-void kw_cli_moves_word(const char *word) {
-    KW_ASSERT(kw_cli_moves.count < KW_CLI_MOVES_WORDS_MAX);
-    kw_cli_moves.words[kw_cli_moves.count++] = word;
+void kw_cli_migration_add_arg(const char *arg) {
+    KW_ASSERT(kw_cli_migration.count < KW_CLI_MIGRATION_ARGS_MAX);
+    kw_cli_migration.argv[kw_cli_migration.count++] = arg;
 }
 
 /* Returns the number after "name=" in the text of an operation (cluster/migration/operation.c), or 0. */
 static unsigned long long field(const char *text, const char *name) {
-    char word[32];
-    int len = snprintf(word, sizeof(word), "%s=", name);
-    const char *at = strstr(text, word);
-    while (at != NULL && at > text && at[-1] != ' ') at = strstr(at + 1, word);
+    char prefix[32];
+    int len = snprintf(prefix, sizeof(prefix), "%s=", name);
+    const char *at = strstr(text, prefix);
+    while (at != NULL && at > text && at[-1] != ' ') at = strstr(at + 1, prefix);
     return at != NULL ? strtoull(at + len, NULL, 10) : 0;
 }
 
-/* ---- the plan */
+/* ---- Plan */
 
-static redisReply *ask(struct kw_cli_meta_link *link, bool dry_run) {
-    const char *words[KW_CLI_MOVES_WORDS_MAX + 2];
-    size_t count = kw_cli_moves.count;
-    memcpy((void *)words, (const void *)kw_cli_moves.words, count * sizeof(words[0]));
-    if (kw_cli_moves.large) words[count++] = "LARGE";
-    if (dry_run) words[count++] = "DRYRUN";
-    return kw_cli_meta_ask_words(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE, words, NULL, count);
+static redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
+    const char *argv[KW_CLI_MIGRATION_ARGS_MAX + 2];
+    size_t count = kw_cli_migration.count;
+    memcpy((void *)argv, (const void *)kw_cli_migration.argv, count * sizeof(argv[0]));
+    if (kw_cli_migration.large) argv[count++] = "LARGE";
+    if (dry_run) argv[count++] = "DRYRUN";
+    return kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE, argv, NULL, count);
 }
 
 static void plan_print(const redisReply *plan) {
-    struct kw_cli_grid grid = {.titles = {"FROM", "TO", ">SLOTS", "WHICH"}};
+    struct kw_cli_table table = {.titles = {"FROM", "TO", ">SLOTS", "WHICH"}};
     KW_CLI_FOREACH (leg, plan) {
-        kw_cli_grid_text(&grid, kw_cli_map_text(leg, "from"));
-        kw_cli_grid_text(&grid, kw_cli_map_text(leg, "to"));
-        kw_cli_grid_number(&grid, kw_cli_map_int(leg, "slot_count", 0));
-        kw_cli_grid_text(&grid, kw_cli_map_text(leg, "slots"));
+        kw_cli_table_text(&table, kw_cli_map_text(leg, "from"));
+        kw_cli_table_text(&table, kw_cli_map_text(leg, "to"));
+        kw_cli_table_number(&table, kw_cli_map_int(leg, "slot_count", 0));
+        kw_cli_table_text(&table, kw_cli_map_text(leg, "slots"));
     }
-    kw_cli_grid_output(&grid, 0);
+    kw_cli_table_output(&table, 0);
 }
 
-/* Scripts are not asked. */
+/* Prompts for confirmation, but only on a terminal. */
 static bool plan_is_accepted(const struct kw_cli_context *cli) {
     char answer[16];
     if (cli->yes || cli->json || isatty(STDIN_FILENO) != 1 || isatty(STDOUT_FILENO) != 1) return true;
@@ -70,17 +70,17 @@ static bool plan_is_accepted(const struct kw_cli_context *cli) {
     return false;
 }
 
-/* ---- looking on */
+/* ---- Progress */
 
 /* Returns the text of the running migration, "" if there is none, or NULL after reporting an error. Free `*reply`. */
-static const char *running(struct kw_cli_meta_link *link, redisReply **reply) {
+static const char *fetch_running(struct kw_cli_meta_link *link, redisReply **reply) {
     *reply = kw_cli_meta_query(link, "OPS", "ops");
     return *reply != NULL ? kw_cli_map_text(kw_cli_list_find(*reply, "kind", "move"), "detail") : NULL;
 }
 
-/* Since when it is looked on, and what was done already then. */
+/* The time and counts at which watching began, for computing rates. */
 struct progress {
-    uint64_t begun_ms, said_ms;
+    uint64_t begun_ms, reported_ms;
     unsigned long long slots, keys;
     bool shown;
     unsigned long long last_count; /* migrated slots plus keys, at the last poll */
@@ -102,7 +102,7 @@ static void bar_print(unsigned long long done, unsigned long long total) {
     (void)printf("[%.*s%.*s] ", filled, full, WIDTH - filled, empty);
 }
 
-void kw_cli_moves_describe(struct kw_str *out, const char *text) {
+void kw_cli_migration_describe(struct kw_str *out, const char *text) {
     const char *waits = strstr(text, " waits=");
     kw_str_printf(out, "%llu of %llu slots, %llu key%s", slots_of(text), field(text, "total"), keys_of(text),
                   KW_CLI_PLURAL(keys_of(text)));
@@ -119,7 +119,7 @@ static void progress_print(const struct progress *progress, const char *text) {
     unsigned long long total = field(text, "total"), done = slots_of(text), keys = keys_of(text);
     uint64_t took_ms = kw_clock_ms() - progress->begun_ms;
     struct kw_str out = {0};
-    kw_cli_moves_describe(&out, text);
+    kw_cli_migration_describe(&out, text);
     (void)fputs(out.data, stdout);
     kw_str_deinit(&out);
     if (keys > progress->keys && took_ms > 0)
@@ -128,7 +128,7 @@ static void progress_print(const struct progress *progress, const char *text) {
         (void)printf(", about %llus left", took_ms * (total - done) / (done - progress->slots) / 1000 + 1);
 }
 
-/* On a terminal one line that changes, otherwise a line every few seconds. */
+/* Rewrites one line on a terminal. Otherwise, prints a line every few seconds. */
 static void progress_show(struct progress *progress, const char *text) {
     bool terminal = isatty(STDOUT_FILENO) == 1;
     if (!progress->shown) {
@@ -136,8 +136,8 @@ static void progress_show(struct progress *progress, const char *text) {
         progress->keys = keys_of(text);
         progress->shown = true;
     }
-    if (!terminal && kw_clock_ms() - progress->said_ms < SAY_MS) return;
-    progress->said_ms = kw_clock_ms();
+    if (!terminal && kw_clock_ms() - progress->reported_ms < LOG_PROGRESS_MS) return;
+    progress->reported_ms = kw_clock_ms();
     if (terminal) (void)fputs("\r\033[K", stdout);
     if (terminal) bar_print(slots_of(text), field(text, "total"));
     progress_print(progress, text);
@@ -150,9 +150,9 @@ static json_t *outcome_json(const char *text, const char *why) {
                      field(text, "left"), "keys", field(text, "keys"), "why", kw_json_text(why));
 }
 
-/* The record of the last move stays. */
-static int outcome(struct kw_cli_meta_link *link, bool json) {
-    redisReply *reply = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
+/* Prints the result of the last migration, whose record the service keeps. */
+static int report_outcome(struct kw_cli_meta_link *link, bool json) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, "ops");
     const char *text = kw_cli_reply_text(reply);
     const char *why = strstr(text, " why=");
@@ -192,79 +192,80 @@ static void report_stuck(const struct progress *progress, const char *text) {
                     waits != NULL ? waits + strlen(" waits=") : "see `keyway-cli status`");
 }
 
-/* Waits for the migration to finish. Returns KW_EXIT_LEFT on Ctrl-C, or KW_EXIT_FAILED if it is stuck. */
-static int look_on(struct kw_cli_meta_link *link, bool json) {
-    struct progress progress = {.begun_ms = kw_clock_ms(), .said_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
-    bool runs = true;
-    kw_cli_screen_watch();
-    while (runs && !kw_cli_screen_ended()) {
+/* Waits for the migration to finish. Returns KW_EXIT_INTERRUPTED on Ctrl-C, or KW_EXIT_FAILED if it is stuck. */
+static int follow_progress(struct kw_cli_meta_link *link, bool json) {
+    struct progress progress = {.begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
+    bool active = true;
+    kw_cli_screen_catch_signals();
+    while (active && !kw_cli_screen_interrupted()) {
         redisReply *reply;
-        const char *text = running(link, &reply);
+        const char *text = fetch_running(link, &reply);
         if (text == NULL) {
-            kw_cli_screen_unwatch();
+            kw_cli_screen_restore_signals();
             return KW_EXIT_FAILED;
         }
-        runs = text[0] != '\0';
-        if (runs && is_stuck(&progress, text)) {
-            kw_cli_screen_unwatch();
+        active = text[0] != '\0';
+        if (active && is_stuck(&progress, text)) {
+            kw_cli_screen_restore_signals();
             report_stuck(&progress, text);
             freeReplyObject(reply);
             return KW_EXIT_FAILED;
         }
-        if (runs && !json) progress_show(&progress, text);
+        if (active && !json) progress_show(&progress, text);
         freeReplyObject(reply);
-        if (runs) kw_cli_screen_wait(LOOK_MS);
+        if (active) kw_cli_screen_wait(POLL_MS);
     }
-    kw_cli_screen_unwatch();
-    if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs(runs ? "\n" : "\r\033[K", stdout);
-    if (runs && !json) (void)printf("The slot migration is still running. Run `keyway-cli ops watch` to follow it.\n");
-    return runs ? KW_EXIT_LEFT : KW_EXIT_OK;
+    kw_cli_screen_restore_signals();
+    if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs(active ? "\n" : "\r\033[K", stdout);
+    if (active && !json)
+        (void)printf("The slot migration is still running. Run `keyway-cli ops watch` to follow it.\n");
+    return active ? KW_EXIT_INTERRUPTED : KW_EXIT_OK;
 }
 
-int kw_cli_moves_watch(struct kw_cli_meta_link *link, bool json) {
-    int code = look_on(link, json);
-    return code == KW_EXIT_OK ? outcome(link, json) : code;
+int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json) {
+    int code = follow_progress(link, json);
+    return code == KW_EXIT_OK ? report_outcome(link, json) : code;
 }
 
-int kw_cli_moves_settle(struct kw_cli_meta_link *link, bool json) {
+int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
     redisReply *reply;
-    const char *text = running(link, &reply);
+    const char *text = fetch_running(link, &reply);
     if (text == NULL) return KW_EXIT_FAILED;
-    bool runs = text[0] != '\0';
+    bool active = text[0] != '\0';
     freeReplyObject(reply);
-    if (!runs) return KW_EXIT_OK;
+    if (!active) return KW_EXIT_OK;
     kw_report_progress("A slot migration is already running. Waiting for it to finish.");
-    return look_on(link, json);
+    return follow_progress(link, json);
 }
 
-/* ---- all together */
+/* ---- Running a migration */
 
-int kw_cli_moves_none(const struct kw_cli_context *cli) {
+int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
     if (cli->json)
-        kw_cli_json_print(kw_cli_moves.dry_run ? json_array() : outcome_json("", ""));
+        kw_cli_json_print(kw_cli_migration.dry_run ? json_array() : outcome_json("", ""));
     else
         (void)puts("No slots need to be migrated.");
     return KW_EXIT_OK;
 }
 
-int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
-    redisReply *plan = ask(link, true);
-    if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_moves.words[0]);
+int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
+    redisReply *plan = submit(link, true);
+    if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     size_t legs = kw_cli_list_len(plan);
-    if (legs > 0 && cli->json && kw_cli_moves.dry_run)
+    if (legs > 0 && cli->json && kw_cli_migration.dry_run)
         kw_cli_json_print(kw_cli_json_maps(plan));
     else if (legs > 0 && !cli->json)
         plan_print(plan);
     freeReplyObject(plan);
-    if (legs == 0) return kw_cli_moves_none(cli);
-    if (kw_cli_moves.dry_run) return KW_EXIT_OK;
+    if (legs == 0) return kw_cli_migration_report_none(cli);
+    if (kw_cli_migration.dry_run) return KW_EXIT_OK;
     if (!plan_is_accepted(cli)) return KW_EXIT_FAILED;
-    redisReply *begun = ask(link, false);
-    if (begun == NULL) return kw_cli_meta_failed(link, kw_cli_moves.words[0]);
+    redisReply *begun = submit(link, false);
+    if (begun == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     freeReplyObject(begun);
     if (!cli->json)
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");
     (void)fflush(stdout);
-    return kw_cli_moves.no_watch ? KW_EXIT_OK : kw_cli_moves_watch(link, cli->json);
+    return kw_cli_migration.no_watch ? KW_EXIT_OK : kw_cli_migration_watch(link, cli->json);
 }

@@ -1,4 +1,4 @@
-/* Slots that move to other shards: beginning it, and looking on. Main thread. */
+/* Starts slot migrations and shows their progress. Main thread. */
 #ifndef KW_CLI_MANAGE_MIGRATION_H
 #define KW_CLI_MANAGE_MIGRATION_H
 
@@ -9,47 +9,48 @@
 #include "cli/lib/command.h"
 #include "cli/lib/meta_link.h"
 
-enum { KW_CLI_MOVES_WORDS_MAX = 2048 };
+enum { KW_CLI_MIGRATION_ARGS_MAX = 2048 };
 
-/* What is to be moved: the words behind KEYWAY, borrowed. */
-struct kw_cli_moves_order {
-    const char *words[KW_CLI_MOVES_WORDS_MAX];
+/* A migration request: the borrowed arguments after KEYWAY, and its options. */
+struct kw_cli_migration_request {
+    const char *argv[KW_CLI_MIGRATION_ARGS_MAX];
     size_t count;
-    bool large;    /* also keys that block a node for long */
-    bool dry_run;  /* only show which */
-    bool no_watch; /* do not wait for the end */
+    bool large;    /* include keys that block a node for a long time */
+    bool dry_run;  /* only print the plan */
+    bool no_watch; /* do not wait for the migration to finish */
 };
 
-/* The order of this process's command, to which the options below are bound. */
-extern struct kw_cli_moves_order kw_cli_moves;
+/* The request that this process builds. The options below are bound to it. */
+extern struct kw_cli_migration_request kw_cli_migration;
 
 #define KW_CLI_LARGE_OPTION(mask)                                                                                      \
     KW_CLI_OPTION("large", NULL,                                                                                       \
                   "Also migrate slots that may delay clients: those with a large numbered database, or with a key "    \
                   "that would block a node for longer than 'move-max-block-ms'",                                       \
-                  .flag = &kw_cli_moves.large, .actions = (mask))
-#define KW_CLI_MOVES_OPTIONS                                                                                           \
-    KW_CLI_OPTION("dry-run", NULL, "Print the plan without migrating any slots", .flag = &kw_cli_moves.dry_run),       \
+                  .flag = &kw_cli_migration.large, .actions = (mask))
+#define KW_CLI_MIGRATION_OPTIONS                                                                                       \
+    KW_CLI_OPTION("dry-run", NULL, "Print the plan without migrating any slots", .flag = &kw_cli_migration.dry_run),   \
         KW_CLI_LARGE_OPTION(0), KW_CLI_YES_OPTION(0),                                                                  \
-        KW_CLI_OPTION("no-watch", NULL, "Exit as soon as the migration has started", .flag = &kw_cli_moves.no_watch),  \
+        KW_CLI_OPTION("no-watch", NULL, "Exit as soon as the migration has started",                                   \
+                      .flag = &kw_cli_migration.no_watch),                                                             \
         KW_CLI_OPTION("json", NULL, "Print output as JSON, and skip the confirmation prompt", .flag = &kw_cli.json)
 
-/* Appends a word, borrowed. */
-void kw_cli_moves_word(const char *word);
+/* Appends a borrowed argument to the request. */
+void kw_cli_migration_add_arg(const char *arg);
 
-/* Shows the plan, begins, and looks on until all is done. Returns an enum kw_exit; reports what goes wrong. */
-int kw_cli_moves_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli);
+/* Prints the plan, starts the migration and waits for it. Reports errors, and returns an enum kw_exit. */
+int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli);
 
-/* Looks on while slots move already, if they do. For commands that go on where they were interrupted. */
-int kw_cli_moves_settle(struct kw_cli_meta_link *link, bool json);
+/* Waits for any running migration, so that an interrupted command can resume. Returns an enum kw_exit. */
+int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json);
 
-/* Says that there is nothing to be moved. */
-int kw_cli_moves_none(const struct kw_cli_context *cli);
+/* Prints that no slots need to be migrated. Returns KW_EXIT_OK. */
+int kw_cli_migration_report_none(const struct kw_cli_context *cli);
 
-/* Looks on until nothing moves any more, and tells what came of it. Returns an enum kw_exit. */
-int kw_cli_moves_watch(struct kw_cli_meta_link *link, bool json);
+/* Waits for the running migration and prints its result. Returns an enum kw_exit. */
+int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json);
 
-/* How far a move is, for people, from that text. */
-void kw_cli_moves_describe(struct kw_str *out, const char *text);
+/* Appends a readable summary of a migration's progress. `text` is the operation's "detail" field. */
+void kw_cli_migration_describe(struct kw_str *out, const char *text);
 
 #endif

@@ -1,4 +1,4 @@
-/* `keyway-cli node`: its subcommands. Each reports its own trouble and returns an enum kw_exit. Main thread. */
+/* The actions of `keyway-cli node`. Each reports its own errors and returns an enum kw_exit. Main thread. */
 #ifndef KW_CLI_MANAGE_NODE_H
 #define KW_CLI_MANAGE_NODE_H
 
@@ -12,19 +12,19 @@ enum { KW_CLI_NODE_POLL_MS = 25, KW_CLI_NODE_ANSWER_MS = 2000 };
 
 struct kw_cli_node_options {
     struct kw_cli_login login;
-    const char *address;    /* of the node; borrowed from argv, as the next */
-    const char *replica_of; /* add; NULL: it becomes a shard of its own, without slots */
+    const char *address;    /* borrowed from argv, like `replica_of` */
+    const char *replica_of; /* for add; NULL adds a primary without slots */
     unsigned timeout_s;
-    bool yes; /* remove: also the last replica of a shard */
+    bool yes; /* for remove; allows removing a shard's last replica */
 };
 
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
 
-/* The port of the cluster bus, of "id host:port@bus,..." in a node's own line of CLUSTER NODES; 0: not there. */
+/* Returns the cluster bus port of node `id` from its own CLUSTER NODES output, or 0 if it is missing. */
 unsigned kw_cli_node_bus_port(const char *text, const char *id);
 
-/* Waits; false, and reported with what was being waited for, when the time is over. */
+/* Sleeps before the next poll. After the deadline, reports a timeout waiting for `what` and returns false. */
 bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *what);
 
 #endif

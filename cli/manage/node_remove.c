@@ -1,9 +1,9 @@
 /*
- * `keyway-cli node remove`. Happy path: every other node forgets the replica, then the replica forgets them; the
- * metadata service has seen it. The nodes take no word of it for 60 seconds, so all must have forgotten it by then, or
- * those that have not tell the others of it again.
+ * `keyway-cli node remove`: sends CLUSTER FORGET to every other node, resets the removed node, and waits until the
+ * metadata service no longer lists it. Redis bans a forgotten node for only 60 seconds. Any node that still knows it
+ * after that reintroduces it through gossip.
  *
- * Where it was interrupted it begins anew: to forget twice does no harm.
+ * Every step is idempotent, so an interrupted command can be repeated.
  */
 #include <string.h>
 
@@ -15,12 +15,12 @@
 #include "cli/lib/report.h"
 #include "cli/manage/node.h"
 
-enum { AGAIN_MS = 3000 };
+enum { FORGET_RETRY_MS = 3000 };
 
-/* ---- checks */
+/* ---- Checks */
 
-/* Replicas of the shard, beside this one, that answer. */
-static unsigned others_count(const struct kw_cli_cluster *cluster, const redisReply *node) {
+/* Returns the number of other reachable replicas in the node's shard. */
+static unsigned count_other_replicas(const struct kw_cli_cluster *cluster, const redisReply *node) {
     unsigned count = 0;
     KW_CLI_FOREACH (other, cluster->nodes) {
         bool sibling = strcmp(kw_cli_map_text(other, "primary"), kw_cli_map_text(node, "primary")) == 0;
@@ -30,7 +30,7 @@ static unsigned others_count(const struct kw_cli_cluster *cluster, const redisRe
     return count;
 }
 
-static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
+static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
     const char *address = kw_cli_map_text(node, "address");
     long long slots = kw_cli_map_int(node, "slots", 0);
     const redisReply *primary = kw_cli_cluster_primary(cluster, node);
@@ -47,15 +47,15 @@ static bool may_go(const struct kw_cli_cluster *cluster, const redisReply *node,
                         kw_cli_map_text(replica, "address"), address);
         return false;
     }
-    if (yes || primary == node || primary == NULL || others_count(cluster, node) > 0) return true;
+    if (yes || primary == node || primary == NULL || count_other_replicas(cluster, node) > 0) return true;
     kw_report_error(
         "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
         address, kw_cli_map_text(primary, "address"));
     return false;
 }
 
-/* Whether any node takes the password: else nothing can be done, and waiting would not help. */
-static bool is_let_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
+/* Returns true if any node accepts the credentials. Otherwise, retrying would not help. */
+static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
     KW_CLI_FOREACH (at, cluster->nodes) {
         struct kw_cli_redis_node node;
         unsigned self;
@@ -63,17 +63,17 @@ static bool is_let_in(const struct kw_cli_cluster *cluster, const struct kw_cli_
         if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
             continue;
         struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
-        bool answered = view != NULL;
+        bool responded = view != NULL;
         kw_topology_unref(view);
         kw_cli_redis_node_close(&node);
-        if (answered) return true;
+        if (responded) return true;
     }
     return false;
 }
 
-/* ---- forgetting */
+/* ---- Removal */
 
-/* A node that does not answer cannot forget. */
+/* Sends CLUSTER FORGET to one node. Returns false if it is unreachable or rejects the command. */
 static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
     char error[256];
     struct kw_cli_redis_node node;
@@ -95,8 +95,9 @@ static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const st
     return missed;
 }
 
-/* The address of a dead node may have passed to another server. One that is alone and without slots has nothing to
- * lose. */
+/*
+ * Another server may have taken over a dead node's address. Resetting that is safe only if it is alone with no slots.
+ */
 static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
     unsigned self;
     struct kw_topology *view = kw_cli_redis_node_topology(node, &self, NULL);
@@ -111,8 +112,7 @@ static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
 
 enum reset_result { RESET_FAILED, RESET_DONE, RESET_SETTINGS_REMAIN };
 
-/* Empties the removed node, and gives it a new id, so that it can be used again at once. `id` NULL: whoever is there.
- */
+/* Empties the node and gives it a new ID, so that it can be reused. A NULL `id` skips the identity check. */
 static enum reset_result reset(const char *address, const char *id, const struct kw_cli_login *login) {
     char error[256];
     struct kw_cli_redis_node node;
@@ -128,14 +128,14 @@ static enum reset_result reset(const char *address, const char *id, const struct
     return result;
 }
 
-/* It was interrupted when all others had forgotten the node, but not the node them. */
-static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_cluster *cluster) {
+/* Resumes a removal that was interrupted after CLUSTER FORGET but before the reset. */
+static int resume_removal(const struct kw_cli_node_options *options, const struct kw_cli_cluster *cluster) {
     struct kw_cli_redis_node node;
     unsigned self;
     if (kw_cli_redis_node_open_at(&node, options->address, &options->login, KW_CLI_NODE_ANSWER_MS) != 0)
         return KW_EXIT_FAILED;
     struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
-    bool ours = view != NULL && kw_cli_cluster_is_seen(cluster, view, self);
+    bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, self);
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
     enum reset_result result = ours ? reset(options->address, NULL, &options->login) : RESET_FAILED;
@@ -148,7 +148,7 @@ static int go_on(const struct kw_cli_node_options *options, const struct kw_cli_
     return KW_EXIT_FAILED;
 }
 
-/* Whoever has heard of it again meanwhile, or did not answer before. */
+/* Repeats CLUSTER FORGET, for nodes that were unreachable or have rediscovered the node. */
 static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
     KW_CLI_FOREACH (at, now->nodes) {
         if (kw_cli_map_int(at, "reachable", 0) == 1 && strcmp(kw_cli_map_text(at, "id"), id) != 0)
@@ -157,24 +157,23 @@ static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_l
 }
 
 /*
- * Waits until the metadata service has seen that it is gone. A node that did not answer and is back meanwhile thinks
- * that it belongs to the cluster still: it is emptied then. If it came back while the others forgot it, one of them may
- * know it still: so they are asked again after a while.
+ * Waits until the metadata service no longer lists the node. If the node was unreachable and comes back, resets it. It
+ * may have reintroduced itself by then, so CLUSTER FORGET is repeated periodically.
  */
-static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options, const char *id,
-                      enum reset_result *emptied) {
+static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                                const char *id, enum reset_result *emptied) {
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     struct kw_cli_cluster now = {0};
     bool gone = false;
-    for (uint64_t again_ms = kw_clock_ms() + AGAIN_MS; !gone;) {
+    for (uint64_t retry_ms = kw_clock_ms() + FORGET_RETRY_MS; !gone;) {
         if (!kw_cli_cluster_read(&now, link, "node remove")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
         if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1)
             *emptied = reset(kw_cli_map_text(node, "address"), id, &options->login);
-        if (!gone && kw_clock_ms() >= again_ms) {
+        if (!gone && kw_clock_ms() >= retry_ms) {
             forget_again(&now, &options->login, id);
-            again_ms = kw_clock_ms() + AGAIN_MS;
+            retry_ms = kw_clock_ms() + FORGET_RETRY_MS;
         }
         if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "to be removed from the metadata service")) break;
     }
@@ -182,29 +181,29 @@ static bool be_missed(struct kw_cli_meta_link *link, const struct kw_cli_node_op
     return gone;
 }
 
-/* Valkey meets lost peers again by itself: the node may be back under the id that the reset gave it. */
-static bool stays_away(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
-                       const struct kw_cli_cluster *before, const char *address) {
+/* Valkey reconnects to lost peers automatically, so the node may have rejoined under its new ID. Removes it again. */
+static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                               const struct kw_cli_cluster *before, const char *address) {
     struct kw_cli_cluster now = {0};
     bool good = kw_cli_cluster_read(&now, link, "node remove");
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
     if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
         (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
         enum reset_result emptied = reset(address, kw_cli_map_text(back, "id"), &options->login);
-        good = be_missed(link, options, kw_cli_map_text(back, "id"), &emptied);
+        good = wait_until_unlisted(link, options, kw_cli_map_text(back, "id"), &emptied);
     }
     kw_cli_cluster_deinit(&now);
     return good;
 }
 
-static int work(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
-                const struct kw_cli_cluster *cluster, const redisReply *node) {
+static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                       const struct kw_cli_cluster *cluster, const redisReply *node) {
     const char *address = kw_cli_map_text(node, "address");
     const char *id = kw_cli_map_text(node, "id");
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     enum reset_result emptied = reset(address, id, &options->login);
-    if (!be_missed(link, options, id, &emptied)) return KW_EXIT_FAILED;
-    if (emptied != RESET_FAILED && !stays_away(link, options, cluster, address)) return KW_EXIT_FAILED;
+    if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
+    if (emptied != RESET_FAILED && !remove_if_rejoined(link, options, cluster, address)) return KW_EXIT_FAILED;
     if (emptied != RESET_FAILED)
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
     else
@@ -224,9 +223,9 @@ int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     if (kw_cli_cluster_read(&cluster, link, "node remove")) {
         const redisReply *node = kw_cli_cluster_find(&cluster, options->address);
         if (node == NULL)
-            code = go_on(options, &cluster);
-        else if (may_go(&cluster, node, options->yes) && is_let_in(&cluster, &options->login))
-            code = work(link, options, &cluster, node);
+            code = resume_removal(options, &cluster);
+        else if (can_remove(&cluster, node, options->yes) && can_log_in(&cluster, &options->login))
+            code = remove_node(link, options, &cluster, node);
     }
     kw_cli_cluster_deinit(&cluster);
     return code;

@@ -1,5 +1,4 @@
-/* `keyway-cli ops [list|watch|pause|resume|cancel]`: what the leader of the metadata service is doing with the cluster.
- */
+/* `keyway-cli ops`: lists, watches, pauses, resumes or cancels the operations that the metadata leader is running. */
 #include <stdio.h>
 #include <string.h>
 
@@ -13,27 +12,27 @@
 
 /* Prints the maintenance steps that the leader keeps retrying. They have no operation record. */
 static void print_problems(struct kw_cli_meta_link *link) {
-    redisReply *problems = kw_cli_meta_ask(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
+    redisReply *problems = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
     KW_CLI_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_cli_reply_text(problem));
     freeReplyObject(problems);
 }
 
 static void print_operations(const redisReply *ops) {
-    struct kw_cli_grid grid = {.titles = {"OPERATION", "STEP", "DETAIL"}};
+    struct kw_cli_table table = {.titles = {"OPERATION", "STEP", "DETAIL"}};
     for (size_t i = 0; i < kw_cli_list_len(ops); i++) {
         const redisReply *op = kw_cli_list_at(ops, i);
         struct kw_str detail = {0};
         if (strcmp(kw_cli_map_text(op, "kind"), "move") == 0)
-            kw_cli_moves_describe(&detail, kw_cli_map_text(op, "detail"));
+            kw_cli_migration_describe(&detail, kw_cli_map_text(op, "detail"));
         else
             kw_str_append_text(&detail, kw_cli_map_text(op, "detail"));
-        kw_cli_grid_text(&grid, kw_cli_map_text(op, "kind"));
-        kw_cli_grid_text(&grid, kw_cli_map_text(op, "step"));
-        kw_cli_grid_text(&grid, detail.data);
+        kw_cli_table_text(&table, kw_cli_map_text(op, "kind"));
+        kw_cli_table_text(&table, kw_cli_map_text(op, "step"));
+        kw_cli_table_text(&table, detail.data);
         kw_str_deinit(&detail);
     }
-    if (grid.cells > 0)
-        kw_cli_grid_output(&grid, kw_cli_screen_width());
+    if (table.cells > 0)
+        kw_cli_table_output(&table, kw_cli_screen_width());
     else
         (void)puts("No operations are running.");
 }
@@ -52,15 +51,15 @@ static int list(struct kw_cli_context *cli) {
 }
 
 static int watch(struct kw_cli_context *cli) {
-    return kw_cli_moves_watch(cli->meta, cli->json);
+    return kw_cli_migration_watch(cli->meta, cli->json);
 }
 
-/* The record may change in the moment when it is written: then it is asked for again. */
+/* Retries on a version conflict, because the leader updates the operation's record concurrently. */
 static int change(struct kw_cli_context *cli, const char *command, const char *done) {
     enum { TRIES = 50 };
     redisReply *reply = NULL;
     for (int i = 0; i < TRIES && reply == NULL; i++) {
-        reply = kw_cli_meta_ask(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
+        reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
         if (reply == NULL && strstr(cli->meta->error, "the current version is") == NULL) break;
     }
     if (reply == NULL && strncmp(cli->meta->error, "NOTFOUND", 8) == 0) {
@@ -73,22 +72,25 @@ static int change(struct kw_cli_context *cli, const char *command, const char *d
     return KW_EXIT_OK;
 }
 
-static int cancel(struct kw_cli_context *cli) {
+static int cancel_migration(struct kw_cli_context *cli) {
     return change(cli, "CANCEL", "Canceled the slot migration. Partially migrated slots will finish first.");
 }
 
-static int halt(struct kw_cli_context *cli) {
+static int pause_migration(struct kw_cli_context *cli) {
     return change(cli, "PAUSE", "Paused the slot migration. Run `keyway-cli ops resume` to continue.");
 }
 
-static int go_on(struct kw_cli_context *cli) {
+static int resume_migration(struct kw_cli_context *cli) {
     return change(cli, "RESUME", "Resumed the slot migration.");
 }
 
 static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), KW_CLI_META_OPTIONS, {0}};
-static const struct kw_cli_command actions[] = {{"list", .run = list},     {"watch", .run = watch},
-                                                {"pause", .run = halt},    {"resume", .run = go_on},
-                                                {"cancel", .run = cancel}, {0}};
+static const struct kw_cli_command actions[] = {{"list", .run = list},
+                                                {"watch", .run = watch},
+                                                {"pause", .run = pause_migration},
+                                                {"resume", .run = resume_migration},
+                                                {"cancel", .run = cancel_migration},
+                                                {0}};
 
 const struct kw_cli_command kw_cli_command_ops = {
     .name = "ops",

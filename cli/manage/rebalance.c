@@ -1,6 +1,6 @@
 /*
- * `keyway-cli rebalance`: even shares for all shards. The leader of the metadata service counts slots by itself. What
- * slots cost is asked for here, and the plan is made here, too: it is sent slot by slot (KEYWAY RESHARD SLOTS).
+ * `keyway-cli rebalance`: evens out the shards. The metadata leader plans a rebalance by slot count. For other metrics,
+ * this command measures each slot, builds the plan, and submits it with KEYWAY RESHARD SLOTS.
  */
 #include <stdio.h>
 #include <string.h>
@@ -17,12 +17,12 @@
 #include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
 
-enum { WEIGHTS_MAX = 256, LEG_WORDS = 6 };
+enum { WEIGHTS_MAX = 256, LEG_ARGS = 6 };
 
 static const struct {
     const char *name;
-    const char *title; /* of a column */
-    unsigned percent;  /* so far from its share a shard may be: load is never the same twice */
+    const char *title; /* column title */
+    unsigned percent;  /* tolerated deviation from a shard's share, since measurements vary */
 } costs_table[KW_CLI_COSTS] = {
     [KW_CLI_COST_SLOTS] = {"slots", ">SLOTS", 0},
     [KW_CLI_COST_KEYS] = {"keys", ">KEYS", 2},
@@ -31,8 +31,8 @@ static const struct {
 };
 
 struct weight {
-    char *name;       /* own; of a shard */
-    const char *text; /* behind it */
+    char *name;       /* owned; identifies the shard */
+    const char *text; /* the weight as text; borrowed from argv */
     unsigned weight;
 };
 
@@ -42,9 +42,9 @@ static struct {
     unsigned weight_count;
 } request;
 
-/* ---- the command line */
+/* ---- Command line */
 
-static bool by_take(const char *value) {
+static bool parse_metric(const char *value) {
     for (unsigned i = 0; i < KW_CLI_COSTS; i++) {
         if (strcmp(value, costs_table[i].name) != 0) continue;
         request.by = (enum kw_cli_cost)i;
@@ -54,7 +54,7 @@ static bool by_take(const char *value) {
     return false;
 }
 
-static bool weights_take(const char *value) {
+static bool parse_weights(const char *value) {
     while (*value != '\0') {
         size_t len = strcspn(value, ",");
         const char *sign = memrchr(value, '=', len);
@@ -75,43 +75,43 @@ static bool weights_take(const char *value) {
 }
 
 static const struct kw_cli_option options[] = {
-    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", .parse = by_take},
+    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", .parse = parse_metric},
     {"weights", "NODE=N,...", "Give these shards N times the normal share (default: 1 for every shard)",
-     .parse = weights_take},
-    KW_CLI_MOVES_OPTIONS,
+     .parse = parse_weights},
+    KW_CLI_MIGRATION_OPTIONS,
     KW_CLI_LOGIN_OPTION,
     KW_CLI_META_OPTIONS,
     {0},
 };
 
-/* ---- shares of slots */
+/* ---- Balancing by slot count */
 
 static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     char texts[WEIGHTS_MAX][16];
-    kw_cli_moves_word("REBALANCE");
+    kw_cli_migration_add_arg("REBALANCE");
     for (unsigned i = 0; i < request.weight_count; i++) {
-        const redisReply *primary = kw_cli_cluster_need_primary(&cli->cluster, request.weights[i].name);
+        const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].name);
         if (primary == NULL) return KW_EXIT_FAILED;
         (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request.weights[i].text, ","),
                        request.weights[i].text);
-        kw_cli_moves_word("WEIGHT");
-        kw_cli_moves_word(kw_cli_map_text(primary, "id"));
-        kw_cli_moves_word(texts[i]);
+        kw_cli_migration_add_arg("WEIGHT");
+        kw_cli_migration_add_arg(kw_cli_map_text(primary, "id"));
+        kw_cli_migration_add_arg(texts[i]);
     }
-    return kw_cli_moves_run(link, cli);
+    return kw_cli_migration_run(link, cli);
 }
 
-/* ---- shares of what slots cost */
+/* ---- Balancing by cost */
 
 struct plan {
-    struct kw_move_shard *shards; /* own; their ids are the cluster's */
-    const char **addresses;       /* own; of their primaries, the cluster's */
+    struct kw_move_shard *shards; /* owned; the IDs are borrowed from the cluster */
+    const char **addresses;       /* owned; the primaries' addresses, borrowed from the cluster */
     unsigned count;
     uint64_t costs[KW_SLOT_COUNT];
-    struct kw_move_op op; /* own */
+    struct kw_move_op op; /* owned */
 };
 
-/* In the order of `keyway-cli status`; those without slots are last. */
+/* Sorts the shards as `keyway-cli status` does, with those that have no slots last. */
 static void shards_sort(struct plan *plan) {
     for (unsigned i = 1; i < plan->count; i++) {
         for (unsigned j = i;
@@ -127,10 +127,11 @@ static void shards_sort(struct plan *plan) {
     }
 }
 
-static void shards_take(struct plan *plan, const struct kw_cli_cluster *cluster, const struct kw_topology *topology) {
-    size_t most = kw_cli_list_len(cluster->nodes) + 1;
-    plan->shards = kw_calloc(most, sizeof(*plan->shards));
-    plan->addresses = (const char **)kw_calloc(most, sizeof(*plan->addresses));
+static void collect_shards(struct plan *plan, const struct kw_cli_cluster *cluster,
+                           const struct kw_topology *topology) {
+    size_t capacity = kw_cli_list_len(cluster->nodes) + 1;
+    plan->shards = kw_calloc(capacity, sizeof(*plan->shards));
+    plan->addresses = (const char **)kw_calloc(capacity, sizeof(*plan->addresses));
     KW_CLI_FOREACH (node, cluster->nodes) {
         if (!kw_cli_cluster_is_primary(node) || kw_cli_map_int(node, "failed", 0) != 0) continue;
         struct kw_move_shard *shard = &plan->shards[plan->count];
@@ -146,9 +147,9 @@ static void shards_take(struct plan *plan, const struct kw_cli_cluster *cluster,
     shards_sort(plan);
 }
 
-static bool weights_give(struct plan *plan, const struct kw_cli_context *cli) {
+static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
     for (unsigned i = 0; i < request.weight_count; i++) {
-        const redisReply *primary = kw_cli_cluster_need_primary(&cli->cluster, request.weights[i].name);
+        const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].name);
         if (primary == NULL) return false;
         for (unsigned s = 0; s < plan->count; s++) {
             if (strcmp(plan->shards[s].id, kw_cli_map_text(primary, "id")) != 0) continue;
@@ -166,24 +167,24 @@ static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots
     return cost;
 }
 
-/* What each shard has of the whole, now and then. */
-static void shares_print(const struct plan *plan, const char *what) {
-    struct kw_cli_grid grid = {.titles = {"#", "PRIMARY", what, ">AFTER"}};
+/* Prints each shard's share of the total cost before and after the migration. */
+static void shares_print(const struct plan *plan, const char *title) {
+    struct kw_cli_table table = {.titles = {"#", "PRIMARY", title, ">AFTER"}};
     uint64_t all = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs[slot];
     for (unsigned i = 0; i < plan->count; i++) {
-        uint64_t now = cost_of(plan, &plan->shards[i].slots), then = now;
+        uint64_t now = cost_of(plan, &plan->shards[i].slots), after = now;
         for (unsigned l = 0; l < plan->op.leg_count; l++) {
             const struct kw_move_leg *leg = &plan->op.legs[l];
-            if (strcmp(leg->to, plan->shards[i].id) == 0) then += cost_of(plan, &leg->slots);
-            if (strcmp(leg->from, plan->shards[i].id) == 0) then -= cost_of(plan, &leg->slots);
+            if (strcmp(leg->to, plan->shards[i].id) == 0) after += cost_of(plan, &leg->slots);
+            if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
         }
-        kw_cli_grid_number(&grid, i + 1);
-        kw_cli_grid_text(&grid, plan->addresses[i]);
-        kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
-        kw_cli_grid_format(&grid, "%.1f%%", all > 0 ? 100.0 * (double)then / (double)all : 0.0);
+        kw_cli_table_number(&table, i + 1);
+        kw_cli_table_text(&table, plan->addresses[i]);
+        kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
+        kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)after / (double)all : 0.0);
     }
-    kw_cli_grid_output(&grid, 0);
+    kw_cli_table_output(&table, 0);
     (void)puts("");
 }
 
@@ -191,34 +192,34 @@ static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *
     const struct kw_move_op *op = &plan->op;
     struct kw_str *ranges = kw_calloc(op->leg_count + 1, sizeof(*ranges));
     int code = KW_EXIT_FAILED;
-    if (op->leg_count * LEG_WORDS + 1 > KW_CLI_MOVES_WORDS_MAX) {
+    if (op->leg_count * LEG_ARGS + 1 > KW_CLI_MIGRATION_ARGS_MAX) {
         kw_report_error("The rebalancing plan is too large to submit. Use `keyway-cli reshard` to migrate slots "
                         "between a few shards at a time.");
     } else if (op->leg_count == 0) {
-        code = kw_cli_moves_none(cli);
+        code = kw_cli_migration_report_none(cli);
     } else {
-        kw_cli_moves_word("RESHARD");
+        kw_cli_migration_add_arg("RESHARD");
         for (unsigned i = 0; i < op->leg_count; i++) {
             kw_slot_set_print(&ranges[i], &op->legs[i].slots);
-            const char *words[LEG_WORDS] = {"SLOTS", ranges[i].data, "FROM", op->legs[i].from, "TO", op->legs[i].to};
-            for (size_t w = 0; w < LEG_WORDS; w++) kw_cli_moves_word(words[w]);
+            const char *args[LEG_ARGS] = {"SLOTS", ranges[i].data, "FROM", op->legs[i].from, "TO", op->legs[i].to};
+            for (size_t w = 0; w < LEG_ARGS; w++) kw_cli_migration_add_arg(args[w]);
         }
-        code = kw_cli_moves_run(link, cli);
+        code = kw_cli_migration_run(link, cli);
     }
     for (unsigned i = 0; i < op->leg_count; i++) kw_str_deinit(&ranges[i]);
     kw_free(ranges);
     return code;
 }
 
-static int by_costs(struct kw_cli_fleet *fleet, const struct kw_cli_context *cli) {
+static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *cli) {
     struct plan *plan = kw_calloc(1, sizeof(*plan));
     int code = KW_EXIT_FAILED;
-    KW_ASSERT(fleet->topology != NULL);
-    shards_take(plan, &cli->cluster, fleet->topology);
-    if (weights_give(plan, cli) && kw_cli_slot_costs(fleet, request.by, plan->costs)) {
+    KW_ASSERT(pool->topology != NULL);
+    collect_shards(plan, &cli->cluster, pool->topology);
+    if (apply_weights(plan, cli) && kw_cli_slot_costs(pool, request.by, plan->costs)) {
         kw_rebalance_costs(&plan->op, plan->shards, plan->count, plan->costs, costs_table[request.by].percent);
         if (!cli->json) shares_print(plan, costs_table[request.by].title);
-        code = plan_run(fleet->meta, cli, plan);
+        code = plan_run(pool->meta, cli, plan);
     }
     kw_move_op_deinit(&plan->op);
     kw_free(plan->shards);
@@ -227,15 +228,15 @@ static int by_costs(struct kw_cli_fleet *fleet, const struct kw_cli_context *cli
     return code;
 }
 
-/* ---- all together */
+/* ---- Command */
 
 static int run(struct kw_cli_context *cli) {
     bool by_count = request.by == KW_CLI_COST_SLOTS;
     int code = KW_EXIT_FAILED;
     if (by_count) cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
-    struct kw_cli_meta_link *link = by_count ? cli->meta : kw_cli_open_fleet(cli) ? cli->fleet.meta : NULL;
+    struct kw_cli_meta_link *link = by_count ? cli->meta : kw_cli_open_node_pool(cli) ? cli->pool.meta : NULL;
     if (link != NULL && kw_cli_cluster_read(&cli->cluster, link, cli->command))
-        code = by_count ? by_slots(link, cli) : by_costs(&cli->fleet, cli);
+        code = by_count ? by_slots(link, cli) : by_costs(&cli->pool, cli);
     for (unsigned i = 0; i < request.weight_count; i++) kw_free(request.weights[i].name);
     return code;
 }

@@ -1,4 +1,4 @@
-/* `keyway-cli reshard`: slots move from one shard to another. manage/migration.h does the rest. */
+/* `keyway-cli reshard`: builds a request to migrate slots between two shards, and runs it with migration.h. */
 #include "base/base.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
@@ -13,7 +13,7 @@ static const struct kw_cli_option options[] = {
     {"only", "RANGES", "Migrate exactly these slots, such as 0-99,200", .string = &request.only},
     {"from", "NODE", "Take the slots from this node's shard (required)", .string = &request.from},
     {"to", "NODE", "Give the slots to this node's shard (required)", .string = &request.to},
-    KW_CLI_MOVES_OPTIONS,
+    KW_CLI_MIGRATION_OPTIONS,
     KW_CLI_META_OPTIONS,
     {0},
 };
@@ -28,15 +28,15 @@ static bool check(struct kw_cli_context *cli KW_UNUSED) {
 }
 
 static int run(struct kw_cli_context *cli) {
-    const redisReply *from = kw_cli_cluster_need(&cli->cluster, request.from);
-    const redisReply *to = from != NULL ? kw_cli_cluster_need(&cli->cluster, request.to) : NULL;
+    const redisReply *from = kw_cli_cluster_require(&cli->cluster, request.from);
+    const redisReply *to = from != NULL ? kw_cli_cluster_require(&cli->cluster, request.to) : NULL;
     if (to == NULL) return KW_EXIT_FAILED;
-    kw_cli_moves_word("RESHARD");
-    if (request.only != NULL) kw_cli_moves_word("SLOTS");
-    const char *words[] = {request.only != NULL ? request.only : request.slots, "FROM", kw_cli_map_text(from, "id"),
-                           "TO", kw_cli_map_text(to, "id")};
-    for (size_t i = 0; i < KW_ARRAY_LEN(words); i++) kw_cli_moves_word(words[i]);
-    return kw_cli_moves_run(cli->meta, cli);
+    kw_cli_migration_add_arg("RESHARD");
+    if (request.only != NULL) kw_cli_migration_add_arg("SLOTS");
+    const char *args[] = {request.only != NULL ? request.only : request.slots, "FROM", kw_cli_map_text(from, "id"),
+                          "TO", kw_cli_map_text(to, "id")};
+    for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) kw_cli_migration_add_arg(args[i]);
+    return kw_cli_migration_run(cli->meta, cli);
 }
 
 const struct kw_cli_command kw_cli_command_reshard = {

@@ -1,7 +1,7 @@
 /*
- * `keyway-cli shard add|remove|list`. A new shard's nodes join the cluster first; then slots come from all others. A
- * shard that leaves gives its slots away first; then its nodes leave. Each part looks whether it was done already, so
- * an interrupted command is simply repeated.
+ * `keyway-cli shard`: adds, removes or lists shards. Adding joins the new nodes and then migrates slots to them.
+ * Removing migrates the slots away and then removes the nodes. Every step is idempotent, so an interrupted command can
+ * be repeated.
  */
 #include "cli/inspect/status.h"
 #include "cli/lib/command.h"
@@ -34,7 +34,8 @@ static const struct kw_cli_option options_table[] = {
      .parse = add_replica, .actions = ON_ADD},
     {"empty", NULL, "Add the shard without migrating slots to it", .flag = &request.empty, .actions = ON_ADD},
     KW_CLI_LARGE_OPTION(ON_ADD | ON_REMOVE),
-    {"dry-run", NULL, "Print the plan without changing anything", .flag = &kw_cli_moves.dry_run, .actions = ON_REMOVE},
+    {"dry-run", NULL, "Print the plan without changing anything", .flag = &kw_cli_migration.dry_run,
+     .actions = ON_REMOVE},
     KW_CLI_YES_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
@@ -42,26 +43,26 @@ static const struct kw_cli_option options_table[] = {
     {0},
 };
 
-/* ---- moving slots */
+/* ---- Adding */
 
 static int rebalance(const struct kw_cli_context *cli, const char *without) {
-    int code = kw_cli_moves.dry_run ? KW_EXIT_OK : kw_cli_moves_settle(cli->meta, cli->json);
+    int code = kw_cli_migration.dry_run ? KW_EXIT_OK : kw_cli_migration_wait_idle(cli->meta, cli->json);
     if (code != KW_EXIT_OK) return code;
-    kw_cli_moves_word("REBALANCE");
-    if (without != NULL) kw_cli_moves_word("WITHOUT");
-    if (without != NULL) kw_cli_moves_word(without);
-    return kw_cli_moves_run(cli->meta, cli);
+    kw_cli_migration_add_arg("REBALANCE");
+    if (without != NULL) kw_cli_migration_add_arg("WITHOUT");
+    if (without != NULL) kw_cli_migration_add_arg(without);
+    return kw_cli_migration_run(cli->meta, cli);
 }
 
 static bool read_info(const char *address, const struct kw_cli_login *login, struct kw_node_info *info) {
     struct kw_cli_redis_node node;
     if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return false;
     redisReply *reply = kw_cli_redis_node_text(&node, "INFO");
-    bool answered = reply != NULL;
-    if (answered) (void)kw_node_info_parse(info, reply->str, reply->len);
+    bool responded = reply != NULL;
+    if (responded) (void)kw_node_info_parse(info, reply->str, reply->len);
     freeReplyObject(reply);
     kw_cli_redis_node_close(&node);
-    return answered;
+    return responded;
 }
 
 /* Checks that the new primary can receive keys from every shard. Returns false after reporting an error. */
@@ -92,16 +93,16 @@ static int add(struct kw_cli_context *cli) {
         options.address = request.replicas[i];
         if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
     }
-    return request.empty ? kw_cli_moves_none(cli) : rebalance(cli, NULL);
+    return request.empty ? kw_cli_migration_report_none(cli) : rebalance(cli, NULL);
 }
 
-/* ---- leaving */
+/* ---- Removing */
 
 /*
- * Takes out the nodes that the shard of `primary` had `before` its slots moved. Nobody can forget its own primary, so
- * that goes last: after a failover meanwhile it is another one.
+ * Removes the nodes that were in the shard of `primary` before its slots were migrated. A replica cannot forget its
+ * primary, so the current primary goes last. After a failover, that is a different node.
  */
-static int take_out(struct kw_cli_context *cli, const redisReply *primary) {
+static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
     struct kw_cli_node_options options = {.login = cli->login, .timeout_s = TIMEOUT_S, .yes = true};
     const struct kw_cli_cluster *before = &cli->cluster;
     struct kw_cli_cluster now = {0};
@@ -120,8 +121,8 @@ static int take_out(struct kw_cli_context *cli, const redisReply *primary) {
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-static int leave(struct kw_cli_context *cli) {
-    const redisReply *primary = kw_cli_cluster_need_primary(&cli->cluster, cli->args[0]);
+static int remove_shard(struct kw_cli_context *cli) {
+    const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, cli->args[0]);
     if (primary == NULL) return KW_EXIT_FAILED;
     bool has_slots = kw_cli_map_int(primary, "slots", 0) > 0;
     if (has_slots && kw_cli_list_len(cli->cluster.shards) < 2) {
@@ -130,8 +131,8 @@ static int leave(struct kw_cli_context *cli) {
         return KW_EXIT_FAILED;
     }
     if (cli->json) kw_report_reserve_output();
-    int code = has_slots ? rebalance(cli, kw_cli_map_text(primary, "id")) : kw_cli_moves_none(cli);
-    return code == KW_EXIT_OK && !kw_cli_moves.dry_run ? take_out(cli, primary) : code;
+    int code = has_slots ? rebalance(cli, kw_cli_map_text(primary, "id")) : kw_cli_migration_report_none(cli);
+    return code == KW_EXIT_OK && !kw_cli_migration.dry_run ? remove_nodes(cli, primary) : code;
 }
 
 static int list(struct kw_cli_context *cli) {
@@ -146,7 +147,7 @@ static int list(struct kw_cli_context *cli) {
 
 static const struct kw_cli_command actions[] = {
     {"add", add, ON_ADD, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT"},
-    {"remove", leave, ON_REMOVE, .needs = KW_CLI_CLUSTER, .min_args = 1, .max_args = 1, .synopsis = "NODE"},
+    {"remove", remove_shard, ON_REMOVE, .needs = KW_CLI_CLUSTER, .min_args = 1, .max_args = 1, .synopsis = "NODE"},
     {"list", list, .needs = KW_CLI_CLUSTER, .synopsis = ""},
     {0},
 };

@@ -1,9 +1,8 @@
 /*
- * See slot_costs.h. A script at each primary counts for some slots at a time, at all primaries at once, so that none is
- * busy for long.
+ * Runs a script on all primaries in parallel. Each call measures a small batch of slots, so no node blocks for long.
  *
- * Only Valkey 8 knows how much time each slot takes, and only when it was told to count that. Elsewhere a node's
- * processor time is taken as spread evenly over its keys.
+ * Only Valkey 8 tracks CPU time per slot, and only if that is enabled. Otherwise, a node's CPU time is assumed to be
+ * spread evenly across its keys.
  */
 #include "cli/manage/slot_costs.h"
 
@@ -16,69 +15,69 @@
 #include "cli/lib/report.h"
 #include "lua/scripts/embedded.h"
 
-enum { BATCH = 64, LOOK_MS = 3000, IDLE_PERCENT = 1, SECOND_US = 1000000 };
+enum { BATCH = 64, SAMPLE_MS = 3000, IDLE_PERCENT = 1, SECOND_US = 1000000 };
 
 struct batch {
     unsigned at, count;
     unsigned slots[BATCH];
 };
 
-static bool batch_send(struct kw_cli_fleet *fleet, unsigned shard, struct batch *batch, const char *weighed) {
+static bool batch_send(struct kw_cli_node_pool *pool, unsigned shard, struct batch *batch, const char *sample_size) {
     char numbers[BATCH][8];
-    const char *argv[BATCH + 4] = {"EVAL", kw_lua_checks_slot_costs, "0", weighed};
-    struct kw_cli_fleet_node *node = &fleet->nodes[fleet->primaries[shard]];
+    const char *argv[BATCH + 4] = {"EVAL", kw_lua_checks_slot_costs, "0", sample_size};
+    struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
     batch->count = 0;
     for (; batch->at < KW_SLOT_COUNT && batch->count < BATCH; batch->at++) {
-        if (fleet->topology->owner[batch->at] != (int)fleet->primaries[shard]) continue;
+        if (pool->topology->owner[batch->at] != (int)pool->primaries[shard]) continue;
         (void)snprintf(numbers[batch->count], sizeof(numbers[0]), "%u", batch->at);
         argv[4 + batch->count] = numbers[batch->count];
         batch->slots[batch->count++] = batch->at;
     }
     if (batch->count == 0 || node->link == NULL) return false;
     (void)redisAppendCommandArgv(node->link, (int)(4 + batch->count), argv, NULL);
-    kw_cli_fleet_flush(node);
+    kw_cli_pool_node_flush(node);
     return true;
 }
 
-static bool batch_read(struct kw_cli_fleet *fleet, unsigned shard, const struct batch *batch, uint64_t *costs) {
-    struct kw_cli_fleet_node *node = &fleet->nodes[fleet->primaries[shard]];
-    redisReply *reply = kw_cli_fleet_reply(node);
+static bool batch_read(struct kw_cli_node_pool *pool, unsigned shard, const struct batch *batch, uint64_t *costs) {
+    struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
+    redisReply *reply = kw_cli_pool_node_reply(node);
     bool good = kw_cli_list_len(reply) == batch->count;
     for (unsigned i = 0; good && i < batch->count; i++)
         costs[batch->slots[i]] = (uint64_t)kw_cli_reply_int(kw_cli_list_at(reply, i), 0);
     if (!good && reply != NULL)
-        kw_report_error("Cannot count the keys on node %s: %s", node->at->addr,
+        kw_report_error("Cannot count the keys on node %s: %s", node->topo->addr,
                         reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
     freeReplyObject(reply);
     return good;
 }
 
-static bool keys_weigh(struct kw_cli_fleet *fleet, const char *weighed, uint64_t *costs) {
-    struct batch *batches = kw_calloc(fleet->shard_count + 1, sizeof(*batches));
-    bool *sent = kw_calloc(fleet->shard_count + 1, sizeof(*sent));
+static bool measure_keys(struct kw_cli_node_pool *pool, const char *sample_size, uint64_t *costs) {
+    struct batch *batches = kw_calloc(pool->shard_count + 1, sizeof(*batches));
+    bool *sent = kw_calloc(pool->shard_count + 1, sizeof(*sent));
     bool good = true;
     for (bool more = true; more && good;) {
         more = false;
-        for (unsigned i = 0; i < fleet->shard_count; i++) {
-            sent[i] = batch_send(fleet, i, &batches[i], weighed);
+        for (unsigned i = 0; i < pool->shard_count; i++) {
+            sent[i] = batch_send(pool, i, &batches[i], sample_size);
             more = more || sent[i];
         }
-        for (unsigned i = 0; i < fleet->shard_count; i++)
-            good = (!sent[i] || batch_read(fleet, i, &batches[i], costs)) && good;
+        for (unsigned i = 0; i < pool->shard_count; i++)
+            good = (!sent[i] || batch_read(pool, i, &batches[i], costs)) && good;
     }
     kw_free(batches);
     kw_free(sent);
     return good;
 }
 
-/* ---- time */
+/* ---- CPU time */
 
-/* Takes the times of the slots away from `costs`, or adds them. False: no node counts them. */
-static bool slots_time(struct kw_cli_fleet *fleet, int sign, uint64_t *costs) {
+/* Adds each slot's CPU time, multiplied by `sign`, to `costs`. Returns false if no node tracks it. */
+static bool add_slot_times(struct kw_cli_node_pool *pool, int sign, uint64_t *costs) {
     bool counted = false;
-    redisReply **replies = kw_cli_fleet_ask(fleet, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
-    for (unsigned i = 0; i < fleet->shard_count; i++) {
-        const redisReply *rows = replies[fleet->primaries[i]];
+    redisReply **replies = kw_cli_node_pool_broadcast(pool, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
+    for (unsigned i = 0; i < pool->shard_count; i++) {
+        const redisReply *rows = replies[pool->primaries[i]];
         for (size_t r = 0; r < kw_cli_list_len(rows); r++) {
             const redisReply *row = kw_cli_list_at(rows, r), *us = kw_cli_map_get(kw_cli_list_at(row, 1), "cpu-usec");
             long long slot = kw_cli_reply_int(kw_cli_list_at(row, 0), -1);
@@ -87,47 +86,47 @@ static bool slots_time(struct kw_cli_fleet *fleet, int sign, uint64_t *costs) {
             counted = true;
         }
     }
-    kw_cli_fleet_free(fleet, replies);
+    kw_cli_node_pool_free_replies(pool, replies);
     return counted;
 }
 
-static void nodes_time(struct kw_cli_fleet *fleet, int sign, uint64_t *times) {
-    redisReply **replies = kw_cli_fleet_ask(fleet, "INFO cpu");
-    for (unsigned i = 0; i < fleet->shard_count; i++)
-        times[i] += (uint64_t)(sign * (long long)(kw_cli_info_cpu_s(kw_cli_reply_text(replies[fleet->primaries[i]])) *
+static void add_node_times(struct kw_cli_node_pool *pool, int sign, uint64_t *times) {
+    redisReply **replies = kw_cli_node_pool_broadcast(pool, "INFO cpu");
+    for (unsigned i = 0; i < pool->shard_count; i++)
+        times[i] += (uint64_t)(sign * (long long)(kw_cli_info_cpu_s(kw_cli_reply_text(replies[pool->primaries[i]])) *
                                                   SECOND_US));
-    kw_cli_fleet_free(fleet, replies);
+    kw_cli_node_pool_free_replies(pool, replies);
 }
 
-static void spread(const struct kw_cli_fleet *fleet, const uint64_t *times, uint64_t *costs) {
-    for (unsigned i = 0; i < fleet->shard_count; i++) {
-        int owner = (int)fleet->primaries[i];
+static void spread(const struct kw_cli_node_pool *pool, const uint64_t *times, uint64_t *costs) {
+    for (unsigned i = 0; i < pool->shard_count; i++) {
+        int owner = (int)pool->primaries[i];
         uint64_t keys = 0;
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
-            keys += fleet->topology->owner[slot] == owner ? costs[slot] : 0;
+            keys += pool->topology->owner[slot] == owner ? costs[slot] : 0;
         for (unsigned slot = 0; slot < KW_SLOT_COUNT && keys > 0; slot++) {
-            if (fleet->topology->owner[slot] == owner)
+            if (pool->topology->owner[slot] == owner)
                 costs[slot] = (uint64_t)((double)times[i] * 1000 * (double)costs[slot] / (double)keys);
         }
     }
 }
 
-static bool load_weigh(struct kw_cli_fleet *fleet, uint64_t *costs) {
-    uint64_t *times = kw_calloc(fleet->shard_count + 1, sizeof(*times));
+static bool measure_load(struct kw_cli_node_pool *pool, uint64_t *costs) {
+    uint64_t *times = kw_calloc(pool->shard_count + 1, sizeof(*times));
     uint64_t all = 0;
     bool good = true;
-    nodes_time(fleet, -1, times);
-    bool counted = slots_time(fleet, -1, costs);
-    kw_process_pause_ms(LOOK_MS);
-    nodes_time(fleet, 1, times);
+    add_node_times(pool, -1, times);
+    bool counted = add_slot_times(pool, -1, costs);
+    kw_process_pause_ms(SAMPLE_MS);
+    add_node_times(pool, 1, times);
     if (counted) {
-        (void)slots_time(fleet, 1, costs);
+        (void)add_slot_times(pool, 1, costs);
     } else {
-        good = keys_weigh(fleet, "0", costs);
-        spread(fleet, times, costs);
+        good = measure_keys(pool, "0", costs);
+        spread(pool, times, costs);
     }
-    for (unsigned i = 0; i < fleet->shard_count; i++) all += times[i];
-    if (good && all * 100 < (uint64_t)fleet->shard_count * LOOK_MS * 1000 * IDLE_PERCENT) {
+    for (unsigned i = 0; i < pool->shard_count; i++) all += times[i];
+    if (good && all * 100 < (uint64_t)pool->shard_count * SAMPLE_MS * 1000 * IDLE_PERCENT) {
         kw_report_error("Cannot rebalance by load: the nodes are almost idle. Try again under typical load, or pass "
                         "--by keys or --by bytes.");
         good = false;
@@ -136,14 +135,14 @@ static bool load_weigh(struct kw_cli_fleet *fleet, uint64_t *costs) {
     return good;
 }
 
-bool kw_cli_slot_costs(struct kw_cli_fleet *fleet, enum kw_cli_cost what, uint64_t costs[KW_SLOT_COUNT]) {
+bool kw_cli_slot_costs(struct kw_cli_node_pool *pool, enum kw_cli_cost metric, uint64_t costs[KW_SLOT_COUNT]) {
     bool good = false;
     memset(costs, 0, KW_SLOT_COUNT * sizeof(*costs));
-    switch (what) {
-    case KW_CLI_COST_KEYS: good = keys_weigh(fleet, "0", costs); break;
-    case KW_CLI_COST_BYTES: good = keys_weigh(fleet, "10", costs); break;
-    case KW_CLI_COST_LOAD: good = load_weigh(fleet, costs); break;
+    switch (metric) {
+    case KW_CLI_COST_KEYS: good = measure_keys(pool, "0", costs); break;
+    case KW_CLI_COST_BYTES: good = measure_keys(pool, "10", costs); break;
+    case KW_CLI_COST_LOAD: good = measure_load(pool, costs); break;
     default: break;
     }
-    return good && !kw_cli_fleet_complain(fleet);
+    return good && !kw_cli_node_pool_report_unreachable(pool);
 }

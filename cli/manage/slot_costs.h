@@ -1,4 +1,4 @@
-/* What each slot costs its node: keys, bytes or time. For shares that are even in more than the number of slots. */
+/* Measures the keys, bytes or CPU time of each slot, for rebalancing by a metric other than slot count. */
 #ifndef KW_CLI_MANAGE_SLOT_COSTS_H
 #define KW_CLI_MANAGE_SLOT_COSTS_H
 
@@ -7,9 +7,9 @@
 enum kw_cli_cost { KW_CLI_COST_SLOTS, KW_CLI_COST_KEYS, KW_CLI_COST_BYTES, KW_CLI_COST_LOAD, KW_CLI_COSTS };
 
 /*
- * Asks the primaries; for the load it looks for some seconds. Bytes are estimated from a few keys of each slot. False,
- * and reported, when one does not answer. Main thread.
+ * Fills in `costs` from the primaries. Measuring load takes a few seconds, and bytes are estimated from a sample of
+ * each slot. Returns false after reporting an error, such as an unreachable primary. Main thread.
  */
-bool kw_cli_slot_costs(struct kw_cli_fleet *fleet, enum kw_cli_cost what, uint64_t costs[KW_SLOT_COUNT]);
+bool kw_cli_slot_costs(struct kw_cli_node_pool *pool, enum kw_cli_cost metric, uint64_t costs[KW_SLOT_COUNT]);
 
 #endif

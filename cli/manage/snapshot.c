@@ -1,9 +1,8 @@
 /*
- * `keyway-cli snapshot`: every shard saves its data to its own disk, as it is at one moment. All primaries hold writes
- * back; then each forks, which it does before it answers BGSAVE; then writes go on, and the children write at leisure.
- * So no transaction over several slots is in the files by half.
+ * `keyway-cli snapshot`: saves every shard to its own disk at one point in time. All primaries pause writes, fork with
+ * BGSAVE, and resume writes while the children save. No cross-slot transaction is partly in the files.
  *
- * The pause ends by itself after PAUSE_MS, should this process die. A snapshot for which a fork took longer is none.
+ * The pause expires after PAUSE_MS in case this process dies. The snapshot fails if forking takes longer than that.
  */
 #include <stdio.h>
 
@@ -21,21 +20,21 @@
 enum { PAUSE_MS = 3000, TIMEOUT_S = 3600 };
 /* A shard's primary, and the file that it writes. */
 struct saver {
-    struct kw_cli_redis_node at; /* own */
-    const redisReply *shard;     /* in the cluster */
-    char *file;                  /* own; absolute */
-    long long saves;             /* its rdb_saves with ours: while it says so, no later save has replaced the file */
+    struct kw_cli_redis_node at; /* owned */
+    const redisReply *shard;     /* borrowed from the cluster */
+    char *file;                  /* owned; absolute path */
+    long long saves;             /* rdb_saves after this snapshot; a higher value means the file was replaced */
 };
 
 struct snapshot {
-    struct saver *savers; /* own */
+    struct saver *savers; /* owned */
     size_t count;
     uint64_t held_ms, deadline_ms;
 };
 
-/* ---- before */
+/* ---- Preparation */
 
-static redisReply *setting_of(const struct saver *saver, const char *name) {
+static redisReply *get_setting(const struct saver *saver, const char *name) {
     redisReply *reply = kw_cli_link_command(saver->at.link, "CONFIG GET %s", name);
     if (kw_cli_list_len(reply) == 2) return reply;
     kw_report_error(
@@ -46,14 +45,15 @@ static redisReply *setting_of(const struct saver *saver, const char *name) {
 }
 
 static bool find_file(struct saver *saver) {
-    redisReply *folder = setting_of(saver, "dir"), *name = folder != NULL ? setting_of(saver, "dbfilename") : NULL;
+    redisReply *directory = get_setting(saver, "dir"),
+               *name = directory != NULL ? get_setting(saver, "dbfilename") : NULL;
     if (name != NULL) {
         struct kw_str path = {0};
-        kw_str_printf(&path, "%s/%s", kw_cli_reply_text(folder->element[1]), kw_cli_reply_text(name->element[1]));
+        kw_str_printf(&path, "%s/%s", kw_cli_reply_text(directory->element[1]), kw_cli_reply_text(name->element[1]));
         saver->file = path.data;
         freeReplyObject(name);
     }
-    freeReplyObject(folder);
+    freeReplyObject(directory);
     return saver->file != NULL;
 }
 
@@ -61,7 +61,7 @@ static bool is_idle(const char *info) {
     return kw_cli_info_is(info, "rdb_bgsave_in_progress", "0") && kw_cli_info_is(info, "aof_rewrite_in_progress", "0");
 }
 
-/* A node has one child at a time, whatever it is for. */
+/* Waits until the node has no background save or AOF rewrite, because Redis runs one child process at a time. */
 static bool wait_idle(const struct snapshot *snapshot, struct saver *saver, const char *what) {
     for (;;) {
         redisReply *info = kw_cli_redis_node_text(&saver->at, "INFO persistence");
@@ -76,7 +76,7 @@ static bool wait_idle(const struct snapshot *snapshot, struct saver *saver, cons
     }
 }
 
-static bool nothing_runs(struct kw_cli_meta_link *link) {
+static bool check_no_operations(struct kw_cli_meta_link *link) {
     redisReply *ops = kw_cli_meta_query(link, "OPS", "snapshot");
     if (ops == NULL) return false;
     bool none = kw_cli_list_len(ops) == 0;
@@ -88,7 +88,7 @@ static bool nothing_runs(struct kw_cli_meta_link *link) {
 }
 
 static bool prepare(struct snapshot *snapshot, const struct kw_cli_context *cli) {
-    if (!nothing_runs(cli->meta)) return false;
+    if (!check_no_operations(cli->meta)) return false;
     snapshot->savers = kw_calloc(kw_cli_list_len(cli->cluster.shards), sizeof(*snapshot->savers));
     KW_CLI_FOREACH (shard, cli->cluster.shards) {
         struct saver *saver = &snapshot->savers[snapshot->count];
@@ -102,10 +102,10 @@ static bool prepare(struct snapshot *snapshot, const struct kw_cli_context *cli)
     return true;
 }
 
-/* ---- the moment */
+/* ---- Saving */
 
-/* Sends a command to all, then waits for all: they work side by side. */
-static bool all(const struct snapshot *snapshot, const char *command) {
+/* Sends a command to every primary, then reads the replies. Returns true if all succeed. */
+static bool broadcast(const struct snapshot *snapshot, const char *command) {
     bool good = true;
     for (size_t i = 0; i < snapshot->count; i++) (void)redisAppendCommand(snapshot->savers[i].at.link, command);
     for (size_t i = 0; i < snapshot->count; i++) {
@@ -121,13 +121,13 @@ static bool all(const struct snapshot *snapshot, const char *command) {
     return good;
 }
 
-static bool take(struct snapshot *snapshot) {
+static bool take_snapshot(struct snapshot *snapshot) {
     char pause[48];
     uint64_t began_ms = kw_clock_ms();
     (void)snprintf(pause, sizeof(pause), "CLIENT PAUSE %d WRITE", PAUSE_MS);
-    bool good = all(snapshot, pause) && all(snapshot, "BGSAVE");
+    bool good = broadcast(snapshot, pause) && broadcast(snapshot, "BGSAVE");
     snapshot->held_ms = kw_clock_ms() - began_ms;
-    (void)all(snapshot, "CLIENT UNPAUSE");
+    (void)broadcast(snapshot, "CLIENT UNPAUSE");
     if (good && snapshot->held_ms >= PAUSE_MS) {
         kw_report_error("The snapshot may be inconsistent: the nodes took %llums to fork, and the write pause expired "
                         "first. Try again when the load is lower.",
@@ -144,7 +144,7 @@ static bool wait_written(struct snapshot *snapshot) {
     return true;
 }
 
-/* ---- after */
+/* ---- Output */
 
 static json_t *to_json(const struct snapshot *snapshot) {
     json_t *shards = json_array();
@@ -156,19 +156,19 @@ static json_t *to_json(const struct snapshot *snapshot) {
 }
 
 static void show(const struct snapshot *snapshot) {
-    struct kw_cli_grid grid = {.titles = {"SHARD", "FILE"}};
+    struct kw_cli_table table = {.titles = {"SHARD", "FILE"}};
     (void)printf("Saved a point-in-time snapshot of %zu shard%s. Writes were paused for %llums.\n\n", snapshot->count,
                  KW_CLI_PLURAL(snapshot->count), (unsigned long long)snapshot->held_ms);
     for (size_t i = 0; i < snapshot->count; i++) {
-        kw_cli_grid_text(&grid, snapshot->savers[i].at.name);
-        kw_cli_grid_text(&grid, snapshot->savers[i].file);
+        kw_cli_table_text(&table, snapshot->savers[i].at.name);
+        kw_cli_table_text(&table, snapshot->savers[i].file);
     }
-    kw_cli_grid_output(&grid, 0);
+    kw_cli_table_output(&table, 0);
 }
 
 static int run(struct kw_cli_context *cli) {
     struct snapshot snapshot = {.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL};
-    bool good = prepare(&snapshot, cli) && take(&snapshot) && wait_written(&snapshot);
+    bool good = prepare(&snapshot, cli) && take_snapshot(&snapshot) && wait_written(&snapshot);
     if (good && cli->json) kw_cli_json_print(to_json(&snapshot));
     if (good && !cli->json) show(&snapshot);
     for (size_t i = 0; i < snapshot.count; i++) {

@@ -1,6 +1,5 @@
-/* cli/local_state: the lock of a local cluster's folder. Each holder is a process of its own. */
+/* Tests the lock on a local cluster's directory (cli/lib/local_state.h). Each holder is a separate process. */
 #include <setjmp.h>
-#include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -14,21 +13,21 @@
 #include "base/error.h"
 #include "cli/lib/local_state.h"
 
-struct folder {
+struct fixture {
     char dir[64];
-    int end[2];   /* closed by the test: who waits on it goes away */
-    int ready[2]; /* a byte from each who has come so far */
+    int end[2];   /* the test closes this pipe to make the children exit */
+    int ready[2]; /* each child writes a byte when it is ready */
 };
 
 static int setup(void **state) {
-    struct folder *f = calloc(1, sizeof(*f));
+    struct fixture *f = calloc(1, sizeof(*f));
     snprintf(f->dir, sizeof(f->dir), "/tmp/keyway-lock-XXXXXX");
     *state = f;
     return !mkdtemp(f->dir) || pipe(f->end) || pipe(f->ready);
 }
 
 static int teardown(void **state) {
-    struct folder *f = *state;
+    struct fixture *f = *state;
     char path[100];
     snprintf(path, sizeof(path), "%s/local.lock", f->dir);
     unlink(path);
@@ -41,37 +40,37 @@ static int teardown(void **state) {
     return err;
 }
 
-/* In a child: until the test closes its end of the pipe. */
-static void wait_for_the_end(const struct folder *f) {
+/* Signals readiness from a child, then blocks until the test closes the pipe. */
+static void wait_for_release(const struct fixture *f) {
     char byte;
     close(f->end[1]);
     (void)!write(f->ready[1], "r", 1);
     (void)!read(f->end[0], &byte, 1);
 }
 
-static void wait_ready(const struct folder *f) {
+static void wait_ready(const struct fixture *f) {
     char byte;
     assert_int_equal(read(f->ready[0], &byte, 1), 1);
 }
 
-static void let_go(struct folder *f) {
+static void release_children(struct fixture *f) {
     close(f->end[1]);
     f->end[1] = -1;
 }
 
-static void only_one_has_it(void **state) {
-    struct folder *f = *state;
+static void test_lock_is_exclusive(void **state) {
+    struct fixture *f = *state;
     pid_t holder = -1;
     pid_t child = fork();
     if (child == 0) {
         if (kw_cli_local_lock(f->dir, &holder) < 0) _exit(1);
-        wait_for_the_end(f);
+        wait_for_release(f);
         _exit(0);
     }
     wait_ready(f);
     assert_int_equal(kw_cli_local_lock(f->dir, &holder), KW_ELIMIT);
     assert_int_equal(holder, child);
-    let_go(f);
+    release_children(f);
     int status;
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(status, 0);
@@ -81,27 +80,27 @@ static void only_one_has_it(void **state) {
     close(lock);
 }
 
-/* What `up` has forked and not yet let become another program may outlive it for a moment. */
-static void a_child_does_not_keep_it(void **state) {
-    struct folder *f = *state;
+/* A child of `local up` that has not called exec yet can briefly outlive its parent. */
+static void test_child_does_not_inherit_lock(void **state) {
+    struct fixture *f = *state;
     pid_t holder = -1;
     pid_t parent = fork();
     if (parent == 0) {
         if (kw_cli_local_lock(f->dir, &holder) < 0) _exit(1);
-        if (fork() == 0) wait_for_the_end(f);
+        if (fork() == 0) wait_for_release(f);
         _exit(0);
     }
     int status;
     assert_int_equal(waitpid(parent, &status, 0), parent);
     assert_int_equal(status, 0);
-    wait_ready(f); /* the child still lives, and waits */
+    wait_ready(f); /* the child is still running */
     int lock = kw_cli_local_lock(f->dir, &holder);
     assert_true(lock >= 0);
     close(lock);
-    let_go(f);
+    release_children(f);
 }
 
-static void a_folder_that_is_not_there(void **state KW_UNUSED) {
+static void test_missing_directory_fails(void **state KW_UNUSED) {
     pid_t holder = -1;
     assert_int_equal(kw_cli_local_lock("/nowhere/at/all", &holder), KW_EIO);
     assert_int_equal(holder, 0);
@@ -109,9 +108,9 @@ static void a_folder_that_is_not_there(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(only_one_has_it, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_child_does_not_keep_it, setup, teardown),
-        cmocka_unit_test(a_folder_that_is_not_there),
+        cmocka_unit_test_setup_teardown(test_lock_is_exclusive, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_child_does_not_inherit_lock, setup, teardown),
+        cmocka_unit_test(test_missing_directory_fails),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
