@@ -17,7 +17,7 @@ MAX_FIELDS_PER_STRUCT = 50
 SETTINGS = re.compile(r"kw_\w*settings")
 
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.S)
-PUBLIC_FUNCTION = re.compile(r"^(?!static\b)(?:\w[^\n;=(]*?[ *])?(\w+)\([^;{}]*\) \{$", re.M)
+PUBLIC_FUNCTION = re.compile(r"^(?!.*\bstatic\b)(?:\w[^\n;=(]*?[ *])?(\w+)\([^;{}]*\) \{$", re.M)
 STATIC_NAME = re.compile(r"^static\b[^;=(\[{]*?(\w+) ?[;=(\[]", re.M)
 STRUCT = re.compile(r"^struct (\w+) \{$(.*?)^\}", re.M | re.S)
 
