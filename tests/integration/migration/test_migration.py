@@ -341,6 +341,16 @@ class Migration(harness.ProxyTest):
         self.cli("rebalance", "--large")
         self.check_integrity()
 
+    def test_rebalance_accepts_many_weights(self):
+        """Five weights used to overflow the argument list. The last weight for a shard wins."""
+        primaries = self.primaries()
+        weights = [primaries[0]["address"] + "=7"] * 20 + ["%s=%d" % (node["id"], weight) for node, weight in zip(primaries, (1, 2, 5))]
+        for count in (5, len(weights)):
+            code, out, err = self.cli("rebalance", "--weights", ",".join(weights[-count:]), "--dry-run", "--json")
+            self.assertEqual((code, err), (0, ""), out)
+            moved = sum(leg["slot_count"] for leg in json.loads(out))
+            self.assertEqual(moved, sum(max(0, share - node["slots"]) for share, node in zip((2048, 4096, 10240), primaries)))
+
     @pytest.mark.core
     def test_migrates_specified_slots(self):
         source, target = self.primaries()[:2]
