@@ -263,7 +263,12 @@ static int run(struct ranks *ranks, const struct kw_cli_context *cli) {
         keys_count(ranks, nodes, count);
         scan(ranks, nodes, count);
     }
-    if (count > 0 || ranks->proxies > 0) code = report(ranks, cli->json);
+    if (count > 0 || ranks->proxies > 0)
+        code = report(ranks, cli->json);
+    else if (ranks->pool->shard_count == 0)
+        kw_report_error("Cannot scan any keys: no node in the cluster has any slots.");
+    else
+        (void)kw_cli_node_pool_report_unreachable(ranks->pool);
     for (unsigned i = 0; i < ranks->count; i++) kw_free(ranks->top[i].name);
     kw_free(ranks->top);
     kw_free(nodes);

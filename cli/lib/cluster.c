@@ -103,7 +103,10 @@ const redisReply *kw_cli_cluster_require(const struct kw_cli_cluster *cluster, c
 
 const redisReply *kw_cli_cluster_require_primary(const struct kw_cli_cluster *cluster, const char *name) {
     const redisReply *node = kw_cli_cluster_require(cluster, name);
-    return node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
+    const redisReply *primary = node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
+    if (node != NULL && primary == NULL)
+        kw_report_error("Node '%s' is a replica whose primary is unknown. Run `keyway-cli status` to check it.", name);
+    return primary;
 }
 
 bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self) {

@@ -119,8 +119,8 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
 
 static int run(struct kw_cli_context *cli) {
     const struct kw_cli_cluster *cluster = &cli->cluster;
-    const redisReply *node = kw_cli_cluster_require(cluster, cli->args[0]);
-    const redisReply *primary = node != NULL ? kw_cli_cluster_primary(cluster, node) : NULL;
+    const redisReply *primary = kw_cli_cluster_require_primary(cluster, cli->args[0]);
+    const redisReply *node = kw_cli_cluster_find(cluster, cli->args[0]);
     const redisReply *to = node != primary ? node : NULL;
     if (replica_name != NULL) to = kw_cli_cluster_require(cluster, replica_name);
     if (primary == NULL || (replica_name != NULL && to == NULL)) return KW_EXIT_FAILED;

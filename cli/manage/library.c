@@ -38,6 +38,8 @@ static bool functions_print(redisContext *proxy) {
     redisReply *usages = kw_cli_link_command(proxy, "FCALL_RO kw_help 0");
     size_t count = kw_cli_list_len(usages);
     for (size_t i = 0; i < count; i++) (void)puts(kw_cli_reply_text(usages->element[i]));
+    if (count == 0)
+        kw_report_error("Cannot list the functions: %s", kw_cli_reply_error(usages, "kw_help returned no list"));
     freeReplyObject(usages);
     return count > 0;
 }

@@ -68,6 +68,7 @@ static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli
         kw_cli_redis_node_close(&node);
         if (responded) return true;
     }
+    kw_report_error("Cannot remove the node: no Redis node in the cluster is accessible. Run `keyway-cli status`.");
     return false;
 }
 

@@ -24,7 +24,12 @@ static struct {
 } request;
 
 static bool add_replica(const char *address) {
-    if (request.replica_count == REPLICAS_MAX) return false;
+    if (request.replica_count == REPLICAS_MAX) {
+        kw_report_error(
+            "Option --replica can be passed at most %d times. Add more replicas afterward with `keyway-cli node add`.",
+            REPLICAS_MAX);
+        return false;
+    }
     request.replicas[request.replica_count++] = address;
     return true;
 }

@@ -144,5 +144,5 @@ bool kw_cli_slot_costs(struct kw_cli_node_pool *pool, enum kw_cli_cost metric, u
     case KW_CLI_COST_LOAD: good = measure_load(pool, costs); break;
     default: break;
     }
-    return good && !kw_cli_node_pool_report_unreachable(pool);
+    return !kw_cli_node_pool_report_unreachable(pool) && good;
 }

@@ -353,6 +353,12 @@ class Tools(AttachedTest):
         finally:
             self.cluster.flush()
 
+    def test_key_scans_report_cluster_without_slots(self):
+        node = harness.Server(cluster=True).start()
+        self.addCleanup(node.kill)
+        for command in ("bigkeys", "hotkeys"):
+            self.assertExit(self.cli(command, node.addr, meta=False), FAILED, "no node in the cluster has any slots")
+
     def test_shows_client_key_names(self):
         with self.meta.raw() as c:
             c.ok("KEYWAY", "PUT", "families", "of-all-proxies", "cart cart:{*}:*")
@@ -554,6 +560,7 @@ class Invocation(CliTest):
             (["attach"], "Missing node address"),
             (["attach", "127.0.0.1:1", "--username", "u"], "KEYWAY_CLUSTER_PASSWORD"),
             (["detach", "word"], "Unexpected argument 'word'"),
+            (["shard", "add", "127.0.0.1:1"] + ["--replica", "127.0.0.1:2"] * 9, "--replica can be passed at most 8 times"),
             (["statsu"], "Did you mean 'status'?"),
             (["help", "nothing"], "Unknown command 'nothing'"),
         ):

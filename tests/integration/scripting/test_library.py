@@ -74,6 +74,8 @@ class Library(harness.ProxyTest):
         self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=keyway\nredis.register_function{function_name='kw_help', "
                   "callback=function() return {'old'} end, flags={'no-writes'}}")
         self.assertIn("different version", self.cli("list"))
+        self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=keyway\nredis.register_function('not_help', function() end)")
+        self.assertIn("Cannot list the functions", self.cli("list", code=1))
         self.c.ok("FUNCTION", "DELETE", "keyway")
         self.assertIn("library load", self.cli("list", code=1))
         self.cli("load")
