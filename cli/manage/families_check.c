@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cli/lib/json.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -108,25 +109,30 @@ static void append_problem(struct kw_str *out, unsigned width, const char *fmt, 
     kw_cli_paragraph_print(out, "  ! ", text, len < (int)sizeof(text) ? (size_t)len : sizeof(text) - 1, width);
 }
 
+/* Returns the percentage of its shard's keys that the family has in `slot`, or 0 if the slot is not overloaded. */
+static double overload_percent(const struct check *check, size_t family, unsigned slot) {
+    uint32_t keys = check->stats[family].slots[slot];
+    int owner = check->pool->topology->owner[slot];
+    unsigned long long all = 0;
+    if (keys < SKEW_KEYS || owner < 0) return 0;
+    for (unsigned i = 0; i < check->pool->count; i++) {
+        if (check->pool->nodes[i].shard == check->pool->nodes[owner].shard) all += check->node_keys[i];
+    }
+    double percent = kw_cli_amount_percent(keys, all);
+    return percent < SKEW_PERCENT ? 0 : percent;
+}
+
 /* Reports the slots that the family has overloaded. Returns their number. */
 static unsigned report_skew(const struct check *check, size_t family, unsigned width, struct kw_str *out) {
-    const struct kw_topology *topology = check->pool->topology;
     unsigned found = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        uint32_t keys = check->stats[family].slots[slot];
-        int owner = topology->owner[slot];
-        if (keys < SKEW_KEYS || owner < 0) continue;
-        unsigned long long all = 0;
-        for (unsigned i = 0; i < check->pool->count; i++) {
-            if (check->pool->nodes[i].shard == check->pool->nodes[owner].shard) all += check->node_keys[i];
-        }
-        double percent = kw_cli_amount_percent(keys, all);
+        double percent = overload_percent(check, family, slot);
         if (percent < SKEW_PERCENT) continue;
         append_problem(
             out, width,
             "Slot %u holds %.0f%% of its shard's keys, including %u keys of family '%s'. Adding shards does not split "
             "a slot. To distribute these keys, use a pattern whose {*} covers more of the key name.",
-            slot, percent, (unsigned)keys, kw_families_name(check->families, family));
+            slot, percent, (unsigned)check->stats[family].slots[slot], kw_families_name(check->families, family));
         found++;
     }
     return found;
@@ -168,6 +174,30 @@ static int print(const struct check *check) {
     return found ? KW_EXIT_DEGRADED : KW_EXIT_OK;
 }
 
+static json_t *violations_json(const struct violations *found) {
+    return json_pack("{sI ss?}", "count", found->count, "example", found->example);
+}
+
+static int print_json(const struct check *check) {
+    json_t *families = json_array();
+    size_t problems = 0;
+    for (size_t i = 0; i < kw_families_count(check->families); i++) {
+        const struct family_stats *stats = &check->stats[i];
+        json_t *slots = json_array();
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+            if (overload_percent(check, i, slot) >= SKEW_PERCENT)
+                json_array_append_new(slots, json_pack("{si si}", "slot", slot, "keys", stats->slots[slot]));
+        }
+        problems += json_array_size(slots) + (stats->untagged.count > 0) + (stats->inaccessible.count > 0);
+        json_array_append_new(
+            families, json_pack("{so sI so so so}", "name", kw_json_text(kw_families_name(check->families, i)), "keys",
+                                stats->keys, "untagged", violations_json(&stats->untagged), "inaccessible",
+                                violations_json(&stats->inaccessible), "overloaded_slots", slots));
+    }
+    kw_cli_json_print(json_pack("{sI so}", "problems", (json_int_t)problems, "families", families));
+    return problems > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+}
+
 /* ---- Command */
 
 /* Loads the active families, followed by those from --family. */
@@ -190,14 +220,14 @@ static bool families_read(struct check *check) {
     return false;
 }
 
-static int run(struct check *check) {
+static int run(struct check *check, bool json) {
     if (!families_read(check)) return KW_EXIT_FAILED;
     size_t count = kw_families_count(check->families);
     check->node_keys = kw_calloc(check->pool->count + 1, sizeof(*check->node_keys));
     check->stats = kw_calloc(count, sizeof(*check->stats));
     for (size_t i = 0; i < count; i++) check->stats[i].slots = kw_calloc(KW_SLOT_COUNT, sizeof(uint32_t));
     scan_keys(check);
-    int code = print(check);
+    int code = json ? print_json(check) : print(check);
     return kw_cli_node_pool_report_unreachable(check->pool) ? KW_EXIT_FAILED : code;
 }
 
@@ -214,7 +244,7 @@ static void check_deinit(struct check *check) {
 
 int kw_cli_families_check(struct kw_cli_context *cli) {
     struct check check = {.pool = &cli->pool};
-    int code = run(&check);
+    int code = run(&check, cli->json);
     check_deinit(&check);
     return code;
 }

@@ -4,6 +4,7 @@ replies, scripts, transactions, notifications and logs. The name mapping itself 
 
 import fnmatch
 import hashlib
+import json
 import os
 import select
 import signal
@@ -403,8 +404,16 @@ class Live(harness.ProxyTest):
         found = self.cli("check", "--meta", self.meta.nodes[0].addr, code=3)
         for text in ("'b' without a hash tag: 1, for example board:7:top", "'o' was defined: 1, for example old:1:x", "1200 keys of family 'q'"):
             self.assertIn(text, " ".join(found.split()))
+        report = json.loads(self.cli("check", "--json", "--meta", self.meta.nodes[0].addr, code=3))
+        families = {family["name"]: family for family in report["families"]}
+        self.assertEqual(report["problems"], 3)
+        self.assertEqual(families["b"]["untagged"], {"count": 1, "example": "board:7:top"})
+        self.assertEqual(families["o"]["inaccessible"], {"count": 1, "example": "old:1:x"})
+        self.assertEqual(families["q"]["overloaded_slots"], [{"slot": harness.slot_of("mail"), "keys": 1200}])
         node = "127.0.0.1:%d" % self.cluster.nodes[0].port
         self.assertNotIn("!", self.cli("check", node, "--family", "x x:{*}:*"))
+        report = json.loads(self.cli("check", node, "--json", "--family", "x x:{*}:*"))
+        self.assertEqual((report["problems"], report["families"][0]["untagged"]), (0, {"count": 0, "example": None}))
         self.cli("check", node, code=1)
 
     @pytest.mark.tsan
