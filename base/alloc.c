@@ -1,4 +1,4 @@
-/* A thin layer over malloc. alloc.h explains the two kinds of failure. */
+/* A thin layer over malloc that either aborts or returns NULL on failure, and reads jemalloc's statistics. */
 #include "base/alloc.h"
 
 #include <malloc.h>
@@ -82,9 +82,9 @@ void kw_free(void *ptr) {
     free(ptr);
 }
 
-void kw_alloc_give_back(void) {
+void kw_alloc_purge(void) {
 #ifdef KW_HAVE_JEMALLOC
-    /* jemalloc gives free memory back only when it is called. An idle process never calls it. */
+    /* jemalloc purges free pages only during allocator calls, which an idle process never makes. */
     ssize_t decay_ms = 3000;
     mallctl("arenas.dirty_decay_ms", NULL, NULL, &decay_ms, sizeof(decay_ms));
     mallctl("arena." KW_TEXT(MALLCTL_ARENAS_ALL) ".decay", NULL, NULL, NULL, 0);

@@ -1,8 +1,7 @@
 /*
- * The heap. All code allocates through these functions, so that tests can make an allocation fail, and so that running
- * out of memory is handled in one place. kw_malloc and the like end the process: they are for sizes that we chose. The
- * _try functions return NULL: they are for sizes that a peer chose. Release builds link jemalloc underneath; sanitizer
- * builds use the sanitizer's allocator.
+ * Heap allocation. All code allocates here, so that out-of-memory is handled in one place and tests can inject
+ * failures. kw_malloc and friends abort on failure; use them for sizes that we control. The _try variants return NULL;
+ * use them for sizes that a peer controls. Release builds use jemalloc, and sanitizer builds the sanitizer's allocator.
  */
 #ifndef KW_BASE_ALLOC_H
 #define KW_BASE_ALLOC_H
@@ -22,18 +21,15 @@ char *kw_strndup_try(const char *text, size_t len);
 
 void kw_free(void *ptr);
 
-/*
- * For tests: makes the `nth` _try allocation from now on fail (1 is the next one), and only that one. 0 switches this
- * off. Not thread-safe.
- */
+/* Fault injection for tests: fails only the `nth` _try allocation (1 is the next; 0 disables). Not thread-safe. */
 void kw_alloc_fail_nth(long nth);
 
-/* How many bytes the process has allocated now; 0 where the allocator cannot tell. */
+/* Returns the bytes currently allocated, or 0 if the allocator does not report them. */
 size_t kw_alloc_used_bytes(void);
 /*
  * Lets the allocator return free memory to the system. Call it once before other threads start, then every few seconds
  * from one thread.
  */
-void kw_alloc_give_back(void);
+void kw_alloc_purge(void);
 
 #endif

@@ -1,4 +1,4 @@
-/* Compares and parses arguments. See arg.h. */
+/* Compares, parses and copies command arguments. */
 #include "base/arg.h"
 
 #include <errno.h>
@@ -36,7 +36,7 @@ bool kw_arg_int(const struct kw_arg *arg, long long *out) {
     if (arg->len == 0 || arg->len >= sizeof(text)) return false;
     memcpy(text, arg->data, arg->len);
     text[arg->len] = '\0';
-    char first = text[text[0] == '-']; /* strtoll() would also take blanks, a plus sign and zeros in front */
+    char first = text[text[0] == '-']; /* strtoll() also accepts spaces, '+' and leading zeros */
     if ((first < '1' || first > '9') && strcmp(text, "0") != 0) return false;
     char *end;
     errno = 0;

@@ -1,7 +1,4 @@
-/*
- * One argument of a command, as the parser found it. It is borrowed from the request's bytes and valid as long as they
- * are.
- */
+/* Command arguments as (pointer, length) slices. They borrow the request's bytes and share their lifetime. */
 #ifndef KW_BASE_ARG_H
 #define KW_BASE_ARG_H
 
@@ -15,10 +12,7 @@ struct kw_arg {
     size_t len;       /* bytes */
 };
 
-/*
- * The decimal number that begins at `at` and ends at the first other byte, or at `end`. SIZE_MAX when there is no
- * digit, or when the number is too large.
- */
+/* Parses the leading decimal digits of [at, end). Returns SIZE_MAX if there are none, or on overflow. */
 static inline size_t kw_digits(const char *at, const char *end) {
     size_t number = 0;
     const char *first = at;
@@ -34,16 +28,16 @@ static inline bool kw_starts_with(const char *text, size_t len, const char *pref
     return len >= strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
 }
 
-/* As strtoll(), for bytes that need not end with a NUL: the number that begins at `at`, or 0. */
+/* Like strtoll(), for bytes that are not NUL-terminated. Returns 0 if there is no number. */
 long long kw_signed_digits(const char *at, const char *end);
 
-/* Whether the argument is `word`, ignoring case. */
+/* Returns true if the argument equals `word`, ignoring case. */
 bool kw_arg_is(const struct kw_arg *arg, const char *word);
-/* The same as a server compares the options of a command: whatever follows a NUL does not count. */
+/* Like kw_arg_is, but ignores everything after a NUL, as Redis does when it compares command options. */
 bool kw_arg_is_option(const struct kw_arg *arg, const char *word);
 /* Returns true if it has only printable ASCII without spaces, which Redis requires of client names. */
 bool kw_arg_is_visible(const struct kw_arg *arg);
-/* Parses the argument as an integer, by Redis's rules. False when it is not one. */
+/* Parses an integer by Redis's rules. Returns false if the argument is not one. */
 bool kw_arg_int(const struct kw_arg *arg, long long *out);
 /* Parses up to 20 decimal digits and nothing else. Returns false if that fails, or if the number exceeds `max`. */
 bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out);
@@ -74,7 +68,7 @@ int kw_hex_digit(char c);
  */
 size_t kw_unescape(const char *at, size_t len, char *out);
 
-/* A growing list of arguments that owns their bytes, each followed by a NUL. Initialize it with zeros. */
+/* A growable argument list that owns NUL-terminated copies of its arguments. Zero-initialize it. */
 struct kw_args {
     struct kw_arg *argv;
     size_t argc, cap;

@@ -1,4 +1,4 @@
-/* What every file may use: an assertion that release builds keep, compiler hints, and KW_CONTAINER_OF. */
+/* Common macros: an assertion that stays active in release builds, compiler hints, and KW_CONTAINER_OF. */
 #ifndef KW_BASE_BASE_H
 #define KW_BASE_BASE_H
 
@@ -13,12 +13,12 @@
 #define KW_UNUSED                       __attribute__((unused))
 #define KW_ARRAY_LEN(a)                 (sizeof(a) / sizeof((a)[0]))
 
-/* The object of `type` whose member `member` lives at `ptr`. */
+/* Returns the enclosing object of type `type`, given a pointer to its `member`. */
 #define KW_CONTAINER_OF(ptr, type, member) ((type *)(void *)((char *)(ptr)-offsetof(type, member)))
 
 /*
- * Ends the process when `cond` is false, in every build type, and prints file, line and condition to standard error.
- * For programming errors only, never for what a peer sent.
+ * Aborts if `cond` is false, in every build type, after printing the file, line and condition to standard error. Use it
+ * only for programming errors, never to validate input from a peer.
  */
 #define KW_ASSERT(cond) ((void)(KW_LIKELY(cond) || (kw_assert_failed(#cond, __FILE__, __LINE__), 0)))
 

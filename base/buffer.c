@@ -1,6 +1,6 @@
 /*
- * The pool of chunks, and the queues. In the normal case nothing is allocated: chunks and segments come from free lists
- * that the last loop turn filled. A failed allocation leaves the queue as it was.
+ * The chunk pool and segment queues. In steady state nothing is allocated, because chunks and segments are recycled
+ * through free lists. A failed allocation leaves the queue unchanged.
  */
 #include "base/buffer.h"
 
@@ -20,7 +20,7 @@ static const size_t class_bytes[KW_CHUNK_CLASSES] = {4096, 16 * 1024, 64 * 1024}
 struct kw_pool {
     struct kw_chunk *free_chunks[KW_CHUNK_CLASSES];
     size_t free_count[KW_CHUNK_CLASSES];
-    size_t low_water[KW_CHUNK_CLASSES]; /* the fewest free chunks since the last trim: so many were not needed */
+    size_t low_water[KW_CHUNK_CLASSES]; /* fewest free chunks since the last trim, i.e. the surplus */
     struct kw_seg *free_segs;
     size_t free_seg_count;
     size_t live; /* chunks and segments in use */
@@ -82,18 +82,18 @@ static uint32_t class_for(size_t cap) {
     for (uint32_t cls = 0; cls < KW_CHUNK_CLASSES; cls++) {
         if (cap <= class_bytes[cls]) return cls;
     }
-    return KW_CHUNK_ODD;
+    return KW_CHUNK_OVERSIZE;
 }
 
 struct kw_chunk *kw_chunk_new_try(struct kw_pool *pool, size_t cap) {
     uint32_t cls = class_for(cap);
     struct kw_chunk *chunk = NULL;
-    if (cls != KW_CHUNK_ODD && pool->free_chunks[cls]) {
+    if (cls != KW_CHUNK_OVERSIZE && pool->free_chunks[cls]) {
         chunk = pool->free_chunks[cls];
         pool->free_chunks[cls] = chunk->next;
         if (--pool->free_count[cls] < pool->low_water[cls]) pool->low_water[cls] = pool->free_count[cls];
     } else {
-        if (cls != KW_CHUNK_ODD) cap = class_bytes[cls];
+        if (cls != KW_CHUNK_OVERSIZE) cap = class_bytes[cls];
         chunk = kw_malloc_try(sizeof(*chunk) + cap);
         if (!chunk) return NULL;
         chunk->pool = pool;
@@ -118,7 +118,7 @@ void kw_chunk_unref(struct kw_chunk *chunk) {
     if (--chunk->refs > 0) return;
     struct kw_pool *pool = chunk->pool;
     pool->live--;
-    if (chunk->cls == KW_CHUNK_ODD) {
+    if (chunk->cls == KW_CHUNK_OVERSIZE) {
         chunk_release(pool, chunk);
         return;
     }
@@ -168,7 +168,7 @@ static void push(struct kw_outq *q, struct kw_seg *seg) {
 
 char *kw_outq_copy_try(struct kw_outq *q, struct kw_pool *pool, const void *bytes, size_t len, size_t cap) {
     struct kw_seg *tail = q->tail;
-    /* We may append to the chunk only if nobody else has written behind our last byte. */
+    /* Append in place only if no other queue has written to the chunk after our last byte. */
     if (!tail || tail->off + tail->len != tail->chunk->len || tail->chunk->cap - tail->chunk->len < len) {
         struct kw_seg *seg = seg_new_try(pool);
         if (!seg) return NULL;

@@ -1,6 +1,4 @@
-/*
- * The clocks. The monotonic one is for durations and deadlines, the wall clock for times that people read. Any thread.
- */
+/* Clocks. Use the monotonic clock for durations and deadlines, and the wall clock for timestamps. Thread-safe. */
 #ifndef KW_BASE_CLOCK_H
 #define KW_BASE_CLOCK_H
 

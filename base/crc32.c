@@ -1,6 +1,6 @@
 /*
- * CRC-32, eight bytes at a time (slicing-by-8): table[k] has the effect of a byte that k more bytes follow. So eight
- * independent look-ups replace eight that depend on each other. The tables are made at the first use.
+ * CRC-32 with slicing-by-8: table[k] holds the contribution of a byte that is followed by k more. Eight independent
+ * lookups thus replace eight dependent ones. The tables are built on first use.
  */
 #include "base/crc32.h"
 
@@ -11,7 +11,7 @@ enum { SLICES = 8 };
 static uint32_t table[SLICES][256];
 static pthread_once_t table_once = PTHREAD_ONCE_INIT;
 
-static void table_make(void) {
+static void table_init(void) {
     for (uint32_t byte = 0; byte < 256; byte++) {
         uint32_t crc = byte << 24;
         for (int bit = 0; bit < 8; bit++) crc = crc & 0x80000000U ? crc << 1 ^ 0x04c11db7U : crc << 1;
@@ -31,7 +31,7 @@ static uint32_t big_endian(const unsigned char *p) {
 
 uint32_t kw_crc32(uint32_t crc, const void *data, size_t len) {
     const unsigned char *p = data;
-    pthread_once(&table_once, table_make);
+    pthread_once(&table_once, table_init);
     for (; len >= SLICES; p += SLICES, len -= SLICES) {
         uint32_t high = crc ^ big_endian(p), low = big_endian(p + 4);
         crc = table[7][high >> 24] ^ table[6][high >> 16 & 255] ^ table[5][high >> 8 & 255] ^ table[4][high & 255] ^

@@ -8,7 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* Continues the checksum `crc` (0 at the beginning) with `len` more bytes. Any thread. */
+/* Updates the checksum `crc` (initially 0) with `len` bytes. Thread-safe. */
 uint32_t kw_crc32(uint32_t crc, const void *data, size_t len);
 
 #endif

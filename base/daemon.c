@@ -1,4 +1,4 @@
-/* See daemon.h. */
+/* Handles informational options, log setup, signals and the PID file for both daemons. */
 #include "base/daemon.h"
 
 #include <errno.h>

@@ -1,5 +1,4 @@
-/* What keyway-proxy and keyway-meta share as processes: help options, the log, signals and the PID file. Main thread.
- */
+/* Process setup shared by keyway-proxy and keyway-meta: help options, logging, signals, PID file. Main thread only. */
 #ifndef KW_BASE_DAEMON_H
 #define KW_BASE_DAEMON_H
 

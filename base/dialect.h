@@ -23,10 +23,10 @@ enum kw_dialect_feature {
     KW_DIALECT_FEATURE_COUNT,
 };
 
-/* Selects the dialect of a server, such as "valkey" "9.1.2". An unknown name selects Redis 7.0's. Any thread. */
+/* Selects the dialect of a server, such as "valkey" "9.1.2". An unknown name selects Redis 7.0's. Thread-safe. */
 void kw_dialect_select(const char *name, const char *version);
 
-/* Returns true if the selected dialect has the feature. Any thread. */
+/* Returns true if the selected dialect has the feature. Thread-safe. */
 bool kw_dialect_has(enum kw_dialect_feature feature);
 
 #endif

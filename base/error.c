@@ -1,4 +1,4 @@
-/* Texts for error codes. See error.h. */
+/* Error code descriptions and formatted error messages. */
 #include "base/error.h"
 
 #include <stdarg.h>

@@ -1,6 +1,6 @@
 /*
- * The error codes, one row each. Functions return 0 or a negative code of this table. A node may have run the command
- * despite KW_ELINKLOST, KW_ETIMEOUT and KW_EINDOUBT, but no other error.
+ * Error codes. Functions return 0 or a negative code from this table. After KW_ELINKLOST, KW_ETIMEOUT or KW_EINDOUBT
+ * the node may have executed the command; after any other error it has not.
  */
 #ifndef KW_BASE_ERROR_H
 #define KW_BASE_ERROR_H
@@ -35,7 +35,7 @@ enum kw_error {
 #undef X
 };
 
-/* The text of an error code; "unknown error" for one that is not in the table. Static. */
+/* Returns a static description of an error code, or "unknown error". */
 const char *kw_error_text(int code);
 
 /* Formats an explanation into the buffer `why` as snprintf() does, and returns `code`. */

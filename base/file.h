@@ -1,5 +1,5 @@
 /*
- * Blocking helpers that read and write whole files. Any thread. They retry after signals and partial transfers, and
+ * Blocking helpers that read and write whole files. Thread-safe. They retry after signals and partial transfers, and
  * return KW_EIO with errno set on failure. A relative path starts at the directory `dir_fd`, which may be AT_FDCWD.
  */
 #ifndef KW_BASE_FILE_H
@@ -20,7 +20,7 @@ ssize_t kw_file_read_text(int dir_fd, const char *path, char *out, size_t size);
 /* Syncs the directory that contains `path`, so that its creation or renaming survives a power failure. Returns 0. */
 int kw_file_sync_parent(const char *path);
 
-/* What a replaced file contains after a power failure. */
+/* Durability levels, by the contents of a replaced file after a power failure. */
 enum kw_file_sync {
     KW_FILE_SYNC_ALL,  /* the new version */
     KW_FILE_SYNC_DATA, /* the old or the new version */

@@ -1,14 +1,12 @@
 /*
- * Redis's glob without its recursion. Only the last star ever needs to be
- * tried again: whatever an earlier star could have swallowed more, the later
- * one can swallow instead. So one saved position is enough, and a pattern
- * such as a*a*a*a*b cannot take exponential time.
+ * Redis's glob matching without recursion. Backtracking to the most recent star is sufficient, because it can consume
+ * anything that an earlier star could. A pattern such as a*a*a*a*b therefore cannot take exponential time.
  */
 #include "base/glob.h"
 
 static int fold(char c, bool nocase) {
     if (nocase && c >= 'A' && c <= 'Z') return c - 'A' + 'a';
-    /* Redis compares plain chars; on its platforms of reference they are signed, which matters for ranges. */
+    /* Redis compares plain chars, which are signed on its main platforms. This affects ranges. */
     return (signed char)c;
 }
 
@@ -21,8 +19,8 @@ static bool in_range(char from, char to, char c, bool nocase) {
     return fold(c, nocase) >= fold(from, nocase) && fold(c, nocase) <= fold(to, nocase);
 }
 
-/* Matches `c` against a class; `pattern` starts behind the '['. Returns the length of the class with its ']'. */
-static size_t match_class(const char *pattern, size_t len, char c, bool nocase, bool *holds) {
+/* Matches `c` against the class that starts after '['. Returns the length of the class, including its ']'. */
+static size_t match_class(const char *pattern, size_t len, char c, bool nocase, bool *matched) {
     size_t i = 0;
     bool found = false;
     bool negated = len > 0 && pattern[0] == '^';
@@ -39,18 +37,18 @@ static size_t match_class(const char *pattern, size_t len, char c, bool nocase, 
             i++;
         }
     }
-    *holds = found != negated;
+    *matched = found != negated;
     return i < len ? i + 1 : i;
 }
 
-/* Matches one character of text against the head of the pattern; returns the bytes of pattern it takes, 0: no match. */
+/* Matches one character against the start of the pattern. Returns the pattern bytes consumed, or 0 on a mismatch. */
 static size_t match_one(const char *pattern, size_t len, char c, bool nocase) {
     if (len == 0) return 0;
     if (pattern[0] == '?') return 1;
     if (pattern[0] == '[') {
-        bool holds;
-        size_t used = 1 + match_class(pattern + 1, len - 1, c, nocase, &holds);
-        return holds ? used : 0;
+        bool matched;
+        size_t used = 1 + match_class(pattern + 1, len - 1, c, nocase, &matched);
+        return matched ? used : 0;
     }
     size_t at = pattern[0] == '\\' && len >= 2 ? 1 : 0;
     return fold(pattern[at], nocase) == fold(c, nocase) ? at + 1 : 0;
@@ -58,7 +56,7 @@ static size_t match_one(const char *pattern, size_t len, char c, bool nocase) {
 
 bool kw_glob_match(const char *pattern, size_t pattern_len, const char *text, size_t text_len, bool nocase) {
     size_t p = 0, t = 0;
-    size_t star_p = 0, star_t = 0; /* behind the last star, and where the text stood there */
+    size_t star_p = 0, star_t = 0; /* backtrack point: after the last star, and the text offset there */
     bool star = false;
 
     if (text_len == 0) return pattern_len == 0; /* in Redis not even a star matches the empty text */

@@ -1,4 +1,4 @@
-/* Non-cryptographic hashes. Any thread. See digest.h for cryptographic ones. */
+/* Non-cryptographic hashes. Thread-safe. See digest.h for cryptographic ones. */
 #ifndef KW_BASE_HASH_H
 #define KW_BASE_HASH_H
 

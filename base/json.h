@@ -1,7 +1,7 @@
 /*
  * JSON (RFC 8259) on top of Jansson. Build values with Jansson's API, and use the constructors below for data that
  * Jansson would reject. Jansson allocates through base/alloc.h, so running out of memory aborts the process instead of
- * returning NULL. Any thread, but a value belongs to one thread at a time.
+ * returning NULL. Thread-safe, but a value belongs to one thread at a time.
  */
 #ifndef KW_BASE_JSON_H
 #define KW_BASE_JSON_H

@@ -38,9 +38,9 @@ static _Atomic int journal_fd = -1;
 static struct sockaddr_un journal = {.sun_family = AF_UNIX};
 static _Atomic uint64_t warnings, dropped;
 
-/* Each level has its own allowance, so that a flood of notices hides no warning. */
+/* Each level is rate-limited separately, so that a flood of notices cannot hide a warning. */
 static _Atomic unsigned rate_limit;
-static _Atomic uint64_t over_rate; /* lines left out since that was last said */
+static _Atomic uint64_t over_rate; /* lines suppressed since the last report */
 static struct {
     _Atomic uint64_t second;
     _Atomic unsigned lines;
@@ -50,7 +50,7 @@ static struct {
  * Opens the standard descriptors that are closed. Otherwise the next files and sockets would get their numbers, and
  * whatever a library prints would end up in them.
  */
-static void fill_standard(void) {
+static void open_standard_fds(void) {
     int fd;
     do {
         fd = open("/dev/null", O_RDWR);
@@ -59,20 +59,20 @@ static void fill_standard(void) {
     signal(SIGPIPE, SIG_IGN);
 }
 
-static void note_kind(int fd) {
+static void detect_blocking(int fd) {
     struct stat info;
     atomic_store(&log_may_block, fstat(fd, &info) != 0 || !(S_ISREG(info.st_mode)));
 }
 
 int kw_log_open(const char *path, enum kw_log_level level) {
     int fd = STDOUT_FILENO;
-    fill_standard();
+    open_standard_fds();
     if (path && *path) {
         fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
         if (fd < 0) return KW_EIO;
     }
     snprintf(log_path, sizeof(log_path), "%s", path ? path : "");
-    note_kind(fd);
+    detect_blocking(fd);
     int old = atomic_exchange(&log_fd, fd);
     if (old > STDERR_FILENO) close(old);
     kw_log_set_level(level);
@@ -92,7 +92,7 @@ void kw_log_reopen(void) {
                "SIGHUP again.",
                log_path, strerror(errno));
     } else {
-        note_kind(fd);
+        detect_blocking(fd);
         kw_log(KW_LOG_NOTICE, "Received SIGHUP. Reopened the log file.");
     }
     if (fd >= 0) close(fd);
@@ -102,14 +102,14 @@ void kw_log_set_level(enum kw_log_level level) {
     atomic_store(&log_level, (int)level);
 }
 
-/* systemd names the stream that leads to its journal: see $JOURNAL_STREAM in systemd.exec(5). */
+/* Returns true if the log is the journal's stream. See $JOURNAL_STREAM in systemd.exec(5). */
 static bool goes_to_journal(void) {
     const char *stream = getenv("JOURNAL_STREAM");
     struct stat info;
-    char own[48];
+    char log_id[48];
     if (!stream || fstat(atomic_load(&log_fd), &info) != 0) return false;
-    snprintf(own, sizeof(own), "%llu:%llu", (unsigned long long)info.st_dev, (unsigned long long)info.st_ino);
-    return strcmp(stream, own) == 0;
+    snprintf(log_id, sizeof(log_id), "%llu:%llu", (unsigned long long)info.st_dev, (unsigned long long)info.st_ino);
+    return strcmp(stream, log_id) == 0;
 }
 
 void kw_log_set_format(enum kw_log_format format) {
@@ -135,24 +135,21 @@ bool kw_log_enabled(enum kw_log_level level) {
     return (int)level >= atomic_load_explicit(&log_level, memory_order_relaxed);
 }
 
-/*
- * Writes a line; false when it is lost. Never blocks: a pipe that is ready takes PIPE_BUF bytes, and a line is not
- * longer.
- */
-static bool put(const char *line, size_t len) {
+/* Writes a line, or returns false if it is lost. Never blocks, because a writable pipe accepts PIPE_BUF bytes. */
+static bool write_nonblocking(const char *line, size_t len) {
     int fd = atomic_load(&log_fd);
     if (!atomic_load(&log_may_block)) return write(fd, line, len) == (ssize_t)len;
     struct pollfd ready = {.fd = fd, .events = POLLOUT};
     pthread_mutex_lock(&blocking_lock);
     errno = EAGAIN;
-    bool good = poll(&ready, 1, 0) == 1 && write(fd, line, len) == (ssize_t)len;
+    bool written = poll(&ready, 1, 0) == 1 && write(fd, line, len) == (ssize_t)len;
     int saved = errno;
     pthread_mutex_unlock(&blocking_lock);
     errno = saved;
-    return good;
+    return written;
 }
 
-/* `after_loss`: a newline goes first, because the line before may have been written in part. */
+/* Formats and writes a line. `after_loss` prepends a newline, because the previous line may be incomplete. */
 static bool emit(const struct kw_log_line *line, bool after_loss) {
     char bytes[1 + KW_LOG_LINE_SIZE];
     enum kw_log_format format = (enum kw_log_format)atomic_load(&log_format);
@@ -163,11 +160,11 @@ static bool emit(const struct kw_log_line *line, bool after_loss) {
         format = KW_LOG_TEXT;
     }
     bytes[0] = '\n';
-    return put(bytes, after_loss + kw_log_format(bytes + after_loss, format, line));
+    return write_nonblocking(bytes, after_loss + kw_log_format(bytes + after_loss, format, line));
 }
 
 /* Reports lost lines before the next line is written. */
-static void tell_lost(void) {
+static void report_lost(void) {
     uint64_t lost = atomic_exchange(&log_lost, 0);
     char text[KW_LOG_TEXT_SIZE];
     if (!lost) return;
@@ -178,15 +175,15 @@ static void tell_lost(void) {
 }
 
 void kw_log_tick(void) {
-    uint64_t left_out = atomic_exchange(&over_rate, 0);
+    uint64_t suppressed = atomic_exchange(&over_rate, 0);
     char text[KW_LOG_TEXT_SIZE];
-    if (!left_out) return;
-    snprintf(text, sizeof(text), KW_TROUBLE("Suppressed %llu log line%s because of 'log-rate-limit'."),
-             (unsigned long long)left_out, left_out == 1 ? "" : "s");
+    if (!suppressed) return;
+    snprintf(text, sizeof(text), KW_WARNING_TEXT("Suppressed %llu log line%s because of 'log-rate-limit'."),
+             (unsigned long long)suppressed, suppressed == 1 ? "" : "s");
     emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, false);
 }
 
-/* Whoever switches on the levels below notice wants every line of them. */
+/* Applies the rate limit. Debug and verbose lines are exempt, because they are enabled on purpose. */
 static bool within_rate(enum kw_log_level level) {
     unsigned limit = atomic_load(&rate_limit);
     if (limit == 0 || level < KW_LOG_NOTICE) return true;
@@ -195,8 +192,8 @@ static bool within_rate(enum kw_log_level level) {
     return atomic_fetch_add(&rates[level].lines, 1) < limit;
 }
 
-/* No text can begin another line, or another field of the journal. */
-static const char *printable(char *text) {
+/* Replaces control characters to prevent injection of log lines or journal fields. */
+static const char *sanitize(char *text) {
     for (char *at = text; *at; at++) {
         if ((unsigned char)*at < ' ') *at = '?';
     }
@@ -214,8 +211,8 @@ KW_PRINTF(3, 0) static void write_line(const char *subject, enum kw_log_level le
     snprintf(about, sizeof(about), "%s", subject ? subject : "");
     size_t len = subject ? (size_t)snprintf(text, sizeof(text), "%s: ", about) : 0;
     vsnprintf(text + len, sizeof(text) - len, fmt, args);
-    tell_lost();
-    if (emit(&(struct kw_log_line){level, subject ? printable(about) : NULL, printable(text)}, false)) return;
+    report_lost();
+    if (emit(&(struct kw_log_line){level, subject ? sanitize(about) : NULL, sanitize(text)}, false)) return;
     atomic_store(&log_lost_errno, errno);
     atomic_fetch_add(&log_lost, 1);
     atomic_fetch_add(&dropped, 1);
@@ -245,13 +242,14 @@ void kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const c
         atomic_fetch_add(&limit->suppressed, 1);
         return;
     }
-    uint64_t left_out = atomic_exchange(&limit->suppressed, 0);
+    uint64_t suppressed = atomic_exchange(&limit->suppressed, 0);
     va_list args;
     va_start(args, fmt);
     write_line(NULL, level, fmt, args);
     va_end(args);
-    if (left_out)
-        kw_log(level, "Suppressed %llu similar log line%s.", (unsigned long long)left_out, left_out == 1 ? "" : "s");
+    if (suppressed)
+        kw_log(level, "Suppressed %llu similar log line%s.", (unsigned long long)suppressed,
+               suppressed == 1 ? "" : "s");
 }
 
 void kw_assert_failed(const char *cond, const char *file, int line) {

@@ -1,4 +1,4 @@
-/* See log_format.h. The journal's form is that of https://systemd.io/JOURNAL_NATIVE_PROTOCOL/. */
+/* Log line formats. Journal entries follow https://systemd.io/JOURNAL_NATIVE_PROTOCOL/. */
 #include "base/log_format.h"
 
 #include <errno.h>

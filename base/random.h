@@ -1,6 +1,6 @@
 /*
- * Cryptographically secure random data from the kernel. Any thread. These functions block only early in boot, until the
- * kernel's generator is ready. They abort the process if it is unavailable, because IDs and secrets have no safe
+ * Cryptographically secure random data from the kernel. Thread-safe. These functions block only early in boot, until
+ * the kernel's generator is ready. They abort the process if it is unavailable, because IDs and secrets have no safe
  * fallback. Each call is a system call, so keep them off the request path.
  */
 #ifndef KW_BASE_RANDOM_H

@@ -1,4 +1,4 @@
-/* Knows what is a secret. See secret.h. */
+/* Tables of secret directives and command arguments. */
 #include "base/secret.h"
 #include "base/arg.h"
 
@@ -15,7 +15,7 @@
 static const char *const names[] = {"masteruser", "primaryuser", "masterauth", "primaryauth", "user"};
 static const char *const parts[] = {"pass", "secret", "token", "credential"};
 
-static bool holds(const char *text, size_t len, const char *part) {
+static bool contains_nocase(const char *text, size_t len, const char *part) {
     size_t part_len = strlen(part);
     for (size_t i = 0; i + part_len <= len; i++) {
         if (strncasecmp(text + i, part, part_len) == 0) return true;
@@ -28,20 +28,20 @@ bool kw_secret_name(const char *name, size_t len) {
         if (len == strlen(names[i]) && strncasecmp(name, names[i], len) == 0) return true;
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {
-        if (holds(name, len, parts[i])) return true;
+        if (contains_nocase(name, len, parts[i])) return true;
     }
     return false;
 }
 
 /*
- * Where commands have secrets: the `count` arguments behind `word`, which is looked for from argument `from` on.
- * Without a `word` they begin at argument `from`.
+ * Secret positions: the `count` arguments after `keyword`, which is searched from index `from`. Without a keyword, they
+ * start at `from`.
  */
 static const struct {
     const char *command;
-    const char *word;
+    const char *keyword;
     size_t from, count;
-} places[] = {
+} positions[] = {
     {"auth", NULL, 1, SIZE_MAX},         {"hello", "auth", 2, 2},
     {"migrate", "auth", 2, 1},           {"migrate", "auth2", 2, 2},
     {"acl|setuser", NULL, 2, SIZE_MAX},  {"acl|dryrun", NULL, 4, SIZE_MAX},
@@ -49,31 +49,29 @@ static const struct {
     {"sentinel|set", "auth-pass", 3, 1},
 };
 
-/* Commands that take pairs of name and value. A value is a secret when its name is that of a secret. */
+/* Commands that take name and value pairs. A value is secret if its name is. */
 static const struct {
     const char *command;
     size_t first_name;
 } pairs[] = {{"config|set", 2}, {"keyway", 3}};
 
-/*
- * Scripts give their arguments any meaning they like. An argument is taken for a secret when the one before it is one
- * of these words.
- */
-static const char *const calls[] = {"eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"};
-static const char *const telling[] = {"auth", "masterauth", "requirepass", "password", "passwd", "secret"};
+/* Script arguments have no fixed meaning, so as a heuristic one is secret if it follows one of these keywords. */
+static const char *const script_commands[] = {"eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"};
+static const char *const secret_keywords[] = {"auth", "masterauth", "requirepass", "password", "passwd", "secret"};
 
-static bool is_told(const char *command, const struct kw_arg *before) {
-    size_t call = 0, word = 0;
-    while (call < KW_ARRAY_LEN(calls) && strcmp(calls[call], command) != 0) call++;
-    while (word < KW_ARRAY_LEN(telling) && !kw_arg_is(before, telling[word])) word++;
-    return call < KW_ARRAY_LEN(calls) && word < KW_ARRAY_LEN(telling);
+static bool follows_secret_keyword(const char *command, const struct kw_arg *before) {
+    size_t call = 0, keyword = 0;
+    while (call < KW_ARRAY_LEN(script_commands) && strcmp(script_commands[call], command) != 0) call++;
+    while (keyword < KW_ARRAY_LEN(secret_keywords) && !kw_arg_is(before, secret_keywords[keyword])) keyword++;
+    return call < KW_ARRAY_LEN(script_commands) && keyword < KW_ARRAY_LEN(secret_keywords);
 }
 
 size_t kw_secret_args(const char *command, const struct kw_arg *before, size_t at) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(places); i++) {
-        if (strcmp(places[i].command, command) != 0) continue;
-        if (places[i].word ? at >= places[i].from && kw_arg_is(before, places[i].word) : at == places[i].from) {
-            return places[i].count;
+    for (size_t i = 0; i < KW_ARRAY_LEN(positions); i++) {
+        if (strcmp(positions[i].command, command) != 0) continue;
+        if (positions[i].keyword ? at >= positions[i].from && kw_arg_is(before, positions[i].keyword)
+                                 : at == positions[i].from) {
+            return positions[i].count;
         }
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(pairs); i++) {
@@ -81,7 +79,7 @@ size_t kw_secret_args(const char *command, const struct kw_arg *before, size_t a
         bool is_value = (at - pairs[i].first_name) % 2 == 1;
         if (is_value && before->data && kw_secret_name(before->data, before->len)) return 1;
     }
-    return at > 3 && is_told(command, before);
+    return at > 3 && follows_secret_keyword(command, before);
 }
 
 size_t kw_secret_error_len(const char *text, size_t len) {

@@ -1,4 +1,4 @@
-/* A string whose capacity doubles as it grows. See str.h. */
+/* A byte string whose capacity doubles as it grows, and RESP encoders that append to it. */
 #include "base/str.h"
 
 #include <stdint.h>
@@ -42,10 +42,10 @@ void kw_str_vprintf(struct kw_str *str, const char *fmt, va_list args) {
     va_list again;
     va_copy(again, args);
     reserve(str, 128);
-    size_t room = str->cap - str->len;
-    int need = vsnprintf(str->data + str->len, room, fmt, args);
+    size_t available = str->cap - str->len;
+    int need = vsnprintf(str->data + str->len, available, fmt, args);
     KW_ASSERT(need >= 0);
-    if ((size_t)need >= room) {
+    if ((size_t)need >= available) {
         reserve(str, (size_t)need);
         vsnprintf(str->data + str->len, str->cap - str->len, fmt, again);
     }

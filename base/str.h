@@ -1,6 +1,6 @@
 /*
- * A growing byte string for replies that the proxy writes itself, and for reports. Not for the data path. Always
- * NUL-terminated. The process ends when memory is exhausted, so limit what you append.
+ * A growable, NUL-terminated byte string for locally generated replies and reports; not for the data path. Appending
+ * aborts if memory runs out, so bound the input.
  */
 #ifndef KW_BASE_STR_H
 #define KW_BASE_STR_H
@@ -11,7 +11,7 @@
 #include "base/base.h"
 
 struct kw_str {
-    char *data; /* own; NULL while empty */
+    char *data; /* owned; NULL while empty */
     size_t len; /* bytes, without the NUL */
     size_t cap;
 };
@@ -30,28 +30,25 @@ size_t kw_resp_header(char *out, char type, unsigned long long number);
 
 /* These append RESP2. */
 void kw_str_resp_bulk(struct kw_str *str, const void *bytes, size_t len);
-void kw_str_resp_text(struct kw_str *str, const char *text);          /* a bulk string of a C string */
-void kw_str_resp_count(struct kw_str *str, unsigned long long count); /* a bulk string of its digits */
+void kw_str_resp_text(struct kw_str *str, const char *text);          /* a C string as a bulk string */
+void kw_str_resp_count(struct kw_str *str, unsigned long long count); /* decimal digits as a bulk string */
 void kw_str_resp_int(struct kw_str *str, long long value);
-void kw_str_resp_named_int(struct kw_str *str, const char *name, long long value); /* a pair of a map */
+void kw_str_resp_named_int(struct kw_str *str, const char *name, long long value); /* a map entry */
 void kw_str_resp_named_text(struct kw_str *str, const char *name, const char *value);
 void kw_str_resp_array(struct kw_str *str, size_t count);
 void kw_str_resp_nil(struct kw_str *str);
 void kw_str_resp_simple(struct kw_str *str, const char *text); /* +text */
-/* An error: "-text". CR and LF in the text become spaces, so that they cannot end the reply early. */
+/* Appends "-text". CR and LF become spaces, so that they cannot terminate the reply early. */
 void kw_str_resp_error(struct kw_str *str, const char *fmt, ...) KW_PRINTF(2, 3);
 
-/*
- * These append for a client that speaks RESP version `resp` (2 or 3). RESP2 has no such types: a map becomes a flat
- * array, and a double its text.
- */
+/* These append in RESP version `resp` (2 or 3). In RESP2, a map becomes a flat array and a double a bulk string. */
 void kw_str_resp_map(struct kw_str *str, int resp, size_t pairs);
 void kw_str_resp_set(struct kw_str *str, int resp, size_t count);
 void kw_str_resp_push(struct kw_str *str, int resp, size_t count);
 void kw_str_resp_null(struct kw_str *str, int resp);       /* RESP2: a nil bulk string */
 void kw_str_resp_null_array(struct kw_str *str, int resp); /* RESP2: a nil array */
 void kw_str_resp_double(struct kw_str *str, int resp, double value);
-/* Text for people (INFO, CLIENT LIST): in RESP3 a verbatim string of type "txt". */
+/* Appends human-readable text (INFO, CLIENT LIST), as a "txt" verbatim string in RESP3. */
 void kw_str_resp_verbatim(struct kw_str *str, int resp, const void *bytes, size_t len);
 
 #endif

@@ -1,4 +1,4 @@
-/* Tells the service manager how the process is. See notify.h. */
+/* A minimal sd_notify(3) that does not need libsystemd. Errors are ignored. */
 #include "base/systemd.h"
 
 #include <stddef.h>
@@ -8,7 +8,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-void kw_notify(const char *state) {
+void kw_systemd_notify(const char *state) {
     const char *path = getenv("NOTIFY_SOCKET");
     struct sockaddr_un to = {.sun_family = AF_UNIX};
     size_t len = path ? strlen(path) : 0;

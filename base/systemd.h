@@ -1,11 +1,11 @@
 /*
- * Tells the service manager (systemd, Type=notify) how the process is. Does nothing where none has asked for it. The
- * protocol is that of sd_notify(3): a datagram to the socket that $NOTIFY_SOCKET names.
+ * Reports the process state to systemd (Type=notify) with the sd_notify(3) protocol: a datagram to $NOTIFY_SOCKET. Does
+ * nothing if that variable is unset.
  */
 #ifndef KW_BASE_SYSTEMD_H
 #define KW_BASE_SYSTEMD_H
 
-/* `state` is one or several lines such as "READY=1" or "STOPPING=1". Any thread; never blocks. */
-void kw_notify(const char *state);
+/* Sends one or more lines such as "READY=1" or "STOPPING=1". Thread-safe; never blocks. */
+void kw_systemd_notify(const char *state);
 
 #endif

@@ -7,7 +7,7 @@
 #include "base/base.h"
 #include "base/hash.h"
 
-enum { BUCKETS_FIRST = 8 };
+enum { BUCKETS_INITIAL = 8 };
 
 struct kw_table_node *kw_table_find(const struct kw_table *table, const void *key, size_t len) {
     if (table->count == 0) return NULL;
@@ -18,7 +18,7 @@ struct kw_table_node *kw_table_find(const struct kw_table *table, const void *ke
 }
 
 static void grow(struct kw_table *table) {
-    size_t count = table->bucket_count ? table->bucket_count * 2 : BUCKETS_FIRST;
+    size_t count = table->bucket_count ? table->bucket_count * 2 : BUCKETS_INITIAL;
     struct kw_table_node **buckets = kw_calloc(count, sizeof(struct kw_table_node *));
     for (size_t i = 0; i < table->bucket_count; i++) {
         struct kw_table_node *next;

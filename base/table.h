@@ -1,6 +1,6 @@
 /*
- * A hash table with chaining. Its nodes are embedded in the caller's structs, so it allocates only the buckets, whose
- * number doubles as the table fills. Keys are any bytes. One thread.
+ * An intrusive hash table with separate chaining and binary-safe keys. It allocates only the bucket array, which
+ * doubles as the table fills. Not thread-safe.
  */
 #ifndef KW_BASE_TABLE_H
 #define KW_BASE_TABLE_H
@@ -9,7 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* Embed this in the struct that the table shall hold, and get that struct back with KW_CONTAINER_OF. */
+/* Embed this in each element, and recover the element with KW_CONTAINER_OF. */
 struct kw_table_node {
     struct kw_table_node *next;
     const void *key; /* borrowed: must live as long as the node is in a table */
@@ -19,12 +19,12 @@ struct kw_table_node {
 
 /* An empty table is all zeros. */
 struct kw_table {
-    struct kw_table_node **buckets; /* own */
+    struct kw_table_node **buckets; /* owned */
     size_t bucket_count;            /* a power of two, or 0 */
     size_t count;
 };
 
-/* The node with this key, or NULL. */
+/* Returns the node with this key, or NULL. */
 struct kw_table_node *kw_table_find(const struct kw_table *table, const void *key, size_t len);
 
 /* Adds a node and sets its key and len. The table must not have that key yet. */
@@ -34,8 +34,8 @@ void kw_table_add(struct kw_table *table, struct kw_table_node *node, const void
 void kw_table_remove(struct kw_table *table, struct kw_table_node *node);
 
 /*
- * Iterates over all nodes, in no particular order. Begin with NULL, then pass the node that was returned; NULL is the
- * end. Remove or free a node only after asking for the one behind it.
+ * Iterates in no particular order: pass NULL first, then the previous node. Returns NULL at the end. Fetch the next
+ * node before removing or freeing the current one.
  */
 struct kw_table_node *kw_table_next(const struct kw_table *table, const struct kw_table_node *node);
 

@@ -1,6 +1,6 @@
 /*
- * A fixed table behind a lock, one entry for each problem that goes on. The first occurrence takes an entry, and the
- * end of the problem frees it. When the table is full, the entry that has been quiet for longest is replaced.
+ * A fixed, mutex-protected table with one entry per active problem. The first occurrence claims an entry, and
+ * resolution frees it. If the table is full, the least recently updated entry is evicted.
  */
 #include "base/warning.h"
 
@@ -12,33 +12,33 @@
 #include "base/clock.h"
 #include "base/log.h"
 
-enum { PLACES = 128, SUBJECT_SIZE = 128, TEXT_SIZE = 640, QUIET_MS = 10 * 1000 };
+enum { ENTRIES_MAX = 128, SUBJECT_SIZE = 128, TEXT_SIZE = 640, QUIET_MS = 10 * 1000 };
 
-struct trouble {
+struct warning {
     char subject[SUBJECT_SIZE]; /* "" marks a free entry */
     char text[TEXT_SIZE];
     uint64_t since_ms, last_ms;
-    uint64_t told_ms;
+    uint64_t reported_ms;
     uint64_t times;
-    unsigned tellings;
+    unsigned reports;
 };
 
-static struct trouble places[PLACES];
+static struct warning entries[ENTRIES_MAX];
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
-/* How long after the nth report the next one may come, ms. */
-static uint64_t pause_after(unsigned tellings) {
-    static const uint64_t pauses_s[] = {0, 10, 60, 600, 3600};
-    enum { LAST = sizeof(pauses_s) / sizeof(pauses_s[0]) - 1 };
-    return pauses_s[tellings < LAST ? tellings : LAST] * 1000;
+/* Returns the minimum delay between the nth report and the next one, in milliseconds. */
+static uint64_t report_interval_ms(unsigned reports) {
+    static const uint64_t intervals_s[] = {0, 10, 60, 600, 3600};
+    enum { LAST = sizeof(intervals_s) / sizeof(intervals_s[0]) - 1 };
+    return intervals_s[reports < LAST ? reports : LAST] * 1000;
 }
 
-static struct trouble *place_for(const char *subject, const char *text, uint64_t now_ms) {
-    struct trouble *oldest = &places[0];
-    for (unsigned i = 0; i < PLACES; i++) {
-        struct trouble *at = &places[i];
-        if (strcmp(at->subject, subject) == 0 && strcmp(at->text, text) == 0) return at;
-        if (oldest->subject[0] && (!at->subject[0] || at->last_ms < oldest->last_ms)) oldest = at;
+static struct warning *find_or_add(const char *subject, const char *text, uint64_t now_ms) {
+    struct warning *oldest = &entries[0];
+    for (unsigned i = 0; i < ENTRIES_MAX; i++) {
+        struct warning *entry = &entries[i];
+        if (strcmp(entry->subject, subject) == 0 && strcmp(entry->text, text) == 0) return entry;
+        if (oldest->subject[0] && (!entry->subject[0] || entry->last_ms < oldest->last_ms)) oldest = entry;
     }
     memset(oldest, 0, sizeof(*oldest));
     snprintf(oldest->subject, sizeof(oldest->subject), "%s", subject);
@@ -47,67 +47,67 @@ static struct trouble *place_for(const char *subject, const char *text, uint64_t
     return oldest;
 }
 
-/* How often or how long: "(12 times in 60s)", or "(for 60s)" for what lasts. */
-static const char *extent(const struct trouble *at, uint64_t until_ms, char out[64]) {
-    unsigned long long s = (until_ms - at->since_ms) / 1000;
-    if (at->times > 0) {
-        snprintf(out, 64, "(%llu time%s in %llus)", (unsigned long long)at->times, at->times == 1 ? "" : "s", s);
+/* Formats "(12 times in 60s)", or "(for 60s)" for an ongoing condition. */
+static const char *format_summary(const struct warning *entry, uint64_t until_ms, char out[64]) {
+    unsigned long long s = (until_ms - entry->since_ms) / 1000;
+    if (entry->times > 0) {
+        snprintf(out, 64, "(%llu time%s in %llus)", (unsigned long long)entry->times, entry->times == 1 ? "" : "s", s);
     } else {
         snprintf(out, 64, "(for %llus)", s);
     }
     return out;
 }
 
-static void tell(struct trouble *at, uint64_t now_ms, uint64_t grace_ms) {
+static void report_if_due(struct warning *entry, uint64_t now_ms, uint64_t grace_ms) {
     char text[64];
-    if (now_ms - at->since_ms < grace_ms) return;
-    if (at->tellings > 0 && now_ms - at->told_ms < pause_after(at->tellings)) return;
-    at->told_ms = now_ms;
-    if (at->tellings++ == 0) {
-        kw_log_about(at->subject, KW_LOG_WARNING, "%s", at->text);
+    if (now_ms - entry->since_ms < grace_ms) return;
+    if (entry->reports > 0 && now_ms - entry->reported_ms < report_interval_ms(entry->reports)) return;
+    entry->reported_ms = now_ms;
+    if (entry->reports++ == 0) {
+        kw_log_about(entry->subject, KW_LOG_WARNING, "%s", entry->text);
     } else {
-        kw_log_about(at->subject, KW_LOG_WARNING, "%s %s", at->text, extent(at, now_ms, text));
+        kw_log_about(entry->subject, KW_LOG_WARNING, "%s %s", entry->text, format_summary(entry, now_ms, text));
     }
 }
 
 KW_PRINTF(4, 0)
-static uint64_t happened(const char *subject, uint64_t times, uint64_t grace_ms, const char *text, va_list args) {
+static uint64_t record(const char *subject, uint64_t times, uint64_t grace_ms, const char *text, va_list args) {
     char name[SUBJECT_SIZE], full[TEXT_SIZE];
     vsnprintf(full, sizeof(full), text, args);
-    snprintf(name, sizeof(name), "%s", subject); /* cut to the same length as the stored subject */
+    snprintf(name, sizeof(name), "%s", subject); /* truncate like the stored subject */
     uint64_t now_ms = kw_clock_ms();
     pthread_mutex_lock(&lock);
-    struct trouble *at = place_for(name, full, now_ms);
-    at->last_ms = now_ms;
-    at->times += times;
-    uint64_t all = at->times;
-    tell(at, now_ms, grace_ms);
+    struct warning *entry = find_or_add(name, full, now_ms);
+    entry->last_ms = now_ms;
+    entry->times += times;
+    uint64_t total = entry->times;
+    report_if_due(entry, now_ms, grace_ms);
     pthread_mutex_unlock(&lock);
-    return all;
+    return total;
 }
 
-uint64_t kw_trouble(const char *subject, uint64_t times, const char *text, ...) {
+uint64_t kw_warning(const char *subject, uint64_t times, const char *text, ...) {
     va_list args;
     va_start(args, text);
-    uint64_t all = happened(subject, times, 0, text, args);
+    uint64_t total = record(subject, times, 0, text, args);
     va_end(args);
-    return all;
+    return total;
 }
 
-void kw_trouble_lasts(const char *subject, uint64_t grace_ms, const char *text, ...) {
+void kw_warning_ongoing(const char *subject, uint64_t grace_ms, const char *text, ...) {
     va_list args;
     va_start(args, text);
-    happened(subject, 0, grace_ms, text, args);
+    record(subject, 0, grace_ms, text, args);
     va_end(args);
 }
 
-uint64_t kw_trouble_end(const char *subject) {
+uint64_t kw_warning_clear(const char *subject) {
     uint64_t now_ms = kw_clock_ms(), since_ms = now_ms;
     pthread_mutex_lock(&lock);
-    for (unsigned i = 0; i < PLACES; i++) {
-        if (!places[i].subject[0] || strcmp(places[i].subject, subject) != 0) continue;
-        if (places[i].tellings && places[i].since_ms < since_ms) since_ms = places[i].since_ms;
-        places[i].subject[0] = '\0';
+    for (unsigned i = 0; i < ENTRIES_MAX; i++) {
+        if (!entries[i].subject[0] || strcmp(entries[i].subject, subject) != 0) continue;
+        if (entries[i].reports && entries[i].since_ms < since_ms) since_ms = entries[i].since_ms;
+        entries[i].subject[0] = '\0';
     }
     pthread_mutex_unlock(&lock);
     return now_ms - since_ms;
@@ -121,17 +121,17 @@ static int first_sentence_len(const char *text) {
     return (int)(len > 0 && text[len - 1] == '.' ? len - 1 : len);
 }
 
-void kw_trouble_tick(void) {
+void kw_warning_tick(void) {
     uint64_t now_ms = kw_clock_ms();
     char text[64];
     pthread_mutex_lock(&lock);
-    for (unsigned i = 0; i < PLACES; i++) {
-        struct trouble *at = &places[i];
-        if (!at->subject[0] || now_ms - at->last_ms < QUIET_MS) continue;
-        if (at->tellings)
-            kw_log_about(at->subject, KW_LOG_NOTICE, "Resolved: %.*s %s.", first_sentence_len(at->text), at->text,
-                         extent(at, at->last_ms, text));
-        at->subject[0] = '\0';
+    for (unsigned i = 0; i < ENTRIES_MAX; i++) {
+        struct warning *entry = &entries[i];
+        if (!entry->subject[0] || now_ms - entry->last_ms < QUIET_MS) continue;
+        if (entry->reports)
+            kw_log_about(entry->subject, KW_LOG_NOTICE, "Resolved: %.*s %s.", first_sentence_len(entry->text),
+                         entry->text, format_summary(entry, entry->last_ms, text));
+        entry->subject[0] = '\0';
     }
     pthread_mutex_unlock(&lock);
 }

@@ -1,4 +1,4 @@
-/* Inspects hiredis replies whose shape is not trusted. Every function accepts a NULL reply. Any thread. */
+/* Inspects hiredis replies whose shape is not trusted. Every function accepts a NULL reply. Thread-safe. */
 #ifndef KW_CLUSTER_REDIS_REPLY_H
 #define KW_CLUSTER_REDIS_REPLY_H
 

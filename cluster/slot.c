@@ -1,9 +1,9 @@
 /*
- * CRC16 by slicing: eight bytes at a time with eight tables of 256 entries (4 KiB, which stay in the first-level
- * cache), then four, then single bytes. Table k has the CRC of a byte that k zero bytes follow. The tables are filled
- * before main() and constant from then on.
+ * Computes CRC16 with slicing-by-8: eight bytes at a time, then four, then single bytes. The eight 256-entry tables (4
+ * KiB) fit in the L1 cache. Table k holds the CRC of a byte followed by k zero bytes. The tables are filled before
+ * main() and never change.
  *
- * Slicing: Kounavis and Berry, "A Systematic Approach to Building High Performance Software-Based CRC Generators" (ISCC
+ * See Kounavis and Berry, "A Systematic Approach to Building High Performance Software-Based CRC Generators" (ISCC
  * 2005).
  */
 #include "cluster/slot.h"

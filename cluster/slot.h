@@ -1,4 +1,4 @@
-/* Hash slots: which of the 16384 slots a key belongs to. Any thread. */
+/* Maps keys to the 16384 Redis Cluster hash slots. Thread-safe. */
 #ifndef KW_CLUSTER_SLOT_H
 #define KW_CLUSTER_SLOT_H
 
@@ -8,14 +8,14 @@
 enum { KW_SLOT_COUNT = 16384 };
 
 /*
- * The slot of a key, 0 to KW_SLOT_COUNT - 1: the CRC16-XMODEM of its hash tag modulo 16384 (Redis Cluster
- * specification, "Key distribution model"). `key` may have any bytes, and may be NULL when `len` is 0.
+ * Returns a key's slot: the CRC16-XMODEM of its hash tag modulo 16384 (Redis Cluster specification, "Key distribution
+ * model"). `key` is binary-safe, and may be NULL if `len` is 0.
  */
 unsigned kw_slot_of_key(const char *key, size_t len);
 
 /*
- * The hash tag of a key, which is the part that is hashed: the text between the first '{' and the next '}' when there
- * is any, else the whole key. `*tag` points into `key`.
+ * Finds the part of a key that is hashed: the text between the first '{' and the next '}' if it is not empty, and
+ * otherwise the entire key. `*tag` points into `key`.
  */
 void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag_len);
 
@@ -29,7 +29,7 @@ void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag
 enum { KW_SLOT_TAG_LEN = 4 };
 const char *kw_slot_tag(unsigned slot);
 
-/* Whether a part of the name decides its slot. */
+/* Returns true if the key has a hash tag. */
 static inline bool kw_slot_has_tag(const char *key, size_t len) {
     const char *tag;
     size_t tag_len;

@@ -1,8 +1,6 @@
 /*
- * The callbacks between the folders of proxy/. Includes point one way, from
- * higher to lower folders (tests/tools/check_includes.sh), but a node's reply
- * has to find its way back to the client. So a lower folder declares a table of
- * the functions that it needs, and this file fills the table.
+ * Callback tables between the layers of proxy/. Includes only point downward (tests/tools/check_includes.sh), but
+ * replies travel upward. So a lower layer declares a table of the functions that it needs, and this file fills it in.
  */
 #include "proxy/acl/scripts.h"
 #include "proxy/commands/monitor.h"
@@ -26,7 +24,7 @@
 
 const struct kw_link_user kw_link_user = {
     .received = kw_reply_received,
-    .read_out = kw_session_flush_large,
+    .release_read_buffer = kw_session_flush_large,
     .lost = kw_reply_link_lost,
     .confirmed = kw_durable_confirmed,
     .tick = kw_reply_tick,
@@ -37,28 +35,29 @@ static void close_client(struct kw_pipeline *pipeline) {
 }
 
 static bool client_has_left(const struct kw_pipeline *pipeline) {
-    return pipeline->ended || kw_session_has_left(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
+    return pipeline->input_closed ||
+           kw_session_is_disconnected(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
 static void resume_client(struct kw_pipeline *pipeline) {
     kw_session_resume(kw_session_of(pipeline));
 }
 
-static bool client_is_behind(const struct kw_pipeline *pipeline) {
-    return kw_flow_is_behind(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
+static bool client_is_backlogged(const struct kw_pipeline *pipeline) {
+    return kw_flow_is_backlogged(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
 static void invalidate(struct kw_pipeline *pipeline, const char *frame, size_t len) {
     kw_tracking_invalidate(kw_session_of(pipeline), frame, len);
 }
 
-static struct kw_link *own_link(struct kw_pipeline *pipeline, struct kw_node *node) {
+static struct kw_link *tracking_link(struct kw_pipeline *pipeline, struct kw_node *node) {
     return kw_tracking_link(kw_session_of(pipeline), node);
 }
 
 static const char *client_name(const struct kw_pipeline *pipeline) {
     const struct kw_session *session = KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline);
-    return session->rare && session->rare->name ? session->rare->name : "";
+    return session->cold && session->cold->name ? session->cold->name : "";
 }
 
 static int client_address(const struct kw_pipeline *pipeline, struct sockaddr *addr, int *addr_size) {
@@ -68,37 +67,37 @@ static int client_address(const struct kw_pipeline *pipeline, struct sockaddr *a
 
 const struct kw_pipeline_client kw_pipeline_client = {
     .close = close_client,
-    .has_left = client_has_left,
+    .is_disconnected = client_has_left,
     .resume = resume_client,
-    .is_behind = client_is_behind,
-    .own_link = own_link,
+    .is_backlogged = client_is_backlogged,
+    .tracking_link = tracking_link,
     .invalidate = invalidate,
     .blocked_piece = kw_delivery_piece,
-    .published = kw_publish_count,
+    .published = kw_publish_correct_count,
     .script_reply = kw_restricted_script_reply,
     .resume_script = kw_cross_slot_resume_script,
     .name = client_name,
     .address = client_address,
 };
 
-static void client_closes(struct kw_session *session) {
-    kw_lock_leave(session);
-    kw_script_texts_leave(session);
-    kw_monitor_end(session);
+static void on_session_closing(struct kw_session *session) {
+    kw_lock_on_disconnect(session);
+    kw_script_registry_cancel(session);
+    kw_monitor_stop(session);
     kw_pubsub_leave(session);
     kw_tracking_stop(session);
-    kw_tracking_leave_target(session);
+    kw_tracking_remove_target(session);
 }
 
 const struct kw_session_reader kw_session_reader = {
     .frame = kw_command_request,
     .stream = kw_command_stream,
-    .closing = client_closes,
+    .closing = on_session_closing,
     .freed = kw_transaction_discard,
 };
 
 static void topology_changed(struct kw_worker *worker) {
-    kw_pubsub_topology(worker->pubsub);
+    kw_pubsub_on_topology(worker->pubsub);
 }
 
 const struct kw_topology_listener kw_topology_listener = {

@@ -1,4 +1,4 @@
-/* Plain sockets watched by uv_poll: a descriptor can then be given to another thread's loop. */
+/* Accepts clients on plain sockets with uv_poll, so that their descriptors can be handed to another thread's loop. */
 #include "proxy/listener.h"
 
 #include <errno.h>
@@ -13,7 +13,7 @@
 #include "base/net/bind.h"
 #include "base/warning.h"
 
-enum { ACCEPTS_A_TURN = 256, PAUSE_MS = 100 };
+enum { ACCEPT_BATCH = 256, PAUSE_MS = 100 };
 
 static const char *const directives[KW_PORT_KINDS] = {"port", "cluster-port", "tls-port", "tls-cluster-port"};
 
@@ -24,7 +24,7 @@ struct kw_listener {
     int fds[SOCKETS_MAX];
     unsigned kinds[SOCKETS_MAX];
     unsigned count;
-    uv_timer_t pause; /* out of descriptors: try again a little later */
+    uv_timer_t pause; /* retries accept() after running out of descriptors */
     struct kw_listener_hooks hooks;
     bool closed;
 };
@@ -74,20 +74,20 @@ int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_
     for (unsigned kind = 0; kind < KW_PORT_KINDS && !err; kind++) {
         if (ports[kind]) err = open_port(listener, settings, (unsigned)ports[kind], kind);
     }
-    return err; /* after an error the process ends */
+    return err; /* an error is fatal, so nothing is cleaned up */
 }
 
 const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port) {
     for (unsigned i = 0; i < listener->count; i++) {
-        if (kw_bind_is_at(&listener->fds[i], 1, host, port)) return directives[listener->kinds[i]];
+        if (kw_bind_listens_on(&listener->fds[i], 1, host, port)) return directives[listener->kinds[i]];
     }
     return NULL;
 }
 
-static void refuse(int fd) {
+static void reject_client(int fd) {
     static const char text[] = "-ERR max number of clients reached\r\n";
     ssize_t ignored = write(fd, text, sizeof(text) - 1);
-    /* Reads what the client has sent: a close with unread input is a reset, which may destroy the answer. */
+    /* Drain the input. Closing with unread data sends a reset, which can discard the error reply. */
     char unread[4096];
     shutdown(fd, SHUT_WR);
     while (recv(fd, unread, sizeof(unread), MSG_DONTWAIT) == sizeof(unread)) continue;
@@ -95,7 +95,7 @@ static void refuse(int fd) {
     close(fd);
 }
 
-static void on_pause_over(uv_timer_t *timer) {
+static void on_pause_expired(uv_timer_t *timer) {
     kw_listener_start(timer->data);
 }
 
@@ -103,26 +103,26 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
     struct kw_listener *listener = poll->data;
     int listening = listener->fds[poll - listener->polls];
     unsigned kind = listener->kinds[poll - listener->polls];
-    for (int i = 0; i < ACCEPTS_A_TURN; i++) {
+    for (int i = 0; i < ACCEPT_BATCH; i++) {
         int fd = accept4(listening, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
             if (errno == EINTR || errno == ECONNABORTED) continue;
             if (errno != EAGAIN && errno != EWOULDBLOCK) {
-                kw_trouble("clients", 1,
+                kw_warning("clients", 1,
                            "Cannot accept connections (%s). New clients must wait. Free up memory or raise the file "
                            "descriptor limit (`ulimit -n`, LimitNOFILE=, fs.file-max).",
                            strerror(errno));
                 for (unsigned k = 0; k < listener->count; k++) uv_poll_stop(&listener->polls[k]);
-                uv_timer_start(&listener->pause, on_pause_over, PAUSE_MS, 0);
+                uv_timer_start(&listener->pause, on_pause_expired, PAUSE_MS, 0);
             }
             return;
         }
         if (listener->hooks.may_accept(listener->hooks.ctx, fd)) {
             listener->hooks.on_client(listener->hooks.ctx, fd, kind);
         } else if (kind & KW_PORT_TLS) {
-            close(fd); /* saying why would take a handshake */
+            close(fd); /* sending an error would require a handshake */
         } else {
-            refuse(fd);
+            reject_client(fd);
         }
     }
 }

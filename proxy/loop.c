@@ -1,7 +1,6 @@
 /*
- * The loop of a worker. In each turn, callbacks read and decide first. Then
- * after_poll sends: parked requests that may go now, then what waits on links,
- * then replies to clients. What a flush makes due is done in the same turn.
+ * A worker's event loop. In each iteration, I/O callbacks process input first. Then after_poll() dispatches parked
+ * requests, flushes the links and flushes client replies, repeating while that produces more work.
  */
 #include "proxy/loop.h"
 
@@ -43,8 +42,8 @@ enum {
     TICK_MS = 100,
     RETRY_MS = 1, /* about as long as a cross-slot transaction holds its locks */
     TRIM_US = 2 * 1000 * 1000,
-    TURN_ROUNDS = 8,
-    NODE_TABLE_FIRST = 16,
+    MAX_FLUSH_ROUNDS = 8,
+    INITIAL_NODE_TABLE_SIZE = 16,
 };
 
 struct kw_worker_thread {
@@ -54,7 +53,7 @@ struct kw_worker_thread {
     uv_timer_t tick, retry;
     bool retry_armed;
     uint64_t trim_due_us; /* when to release unused memory next */
-    struct kw_move_latency move_latency;
+    struct kw_migration_latency migration_latency;
 };
 
 static void on_wakeup(uv_async_t *handle) {
@@ -66,24 +65,24 @@ static void before_poll(uv_prepare_t *handle) {
     ((struct kw_worker *)handle->data)->clock.now_valid = false;
 }
 
-static void end_of_turn(struct kw_worker *worker);
+static void finish_iteration(struct kw_worker *worker);
 
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_dispatch_run_passes(worker, KW_RUN_DUE);
-    if (!kw_put_back_retry(worker) && !worker->dispatch.irregular_count) {
+    if (!kw_requeue_retry(worker) && !worker->dispatch.irregular_count) {
         uv_timer_stop(handle);
         worker->thread->retry_armed = false;
     }
     /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
-    if (worker->links.dirty || worker->clients.dirty) end_of_turn(worker);
+    if (worker->links.dirty || worker->clients.dirty) finish_iteration(worker);
 }
 
-static void end_of_turn(struct kw_worker *worker) {
-    for (int round = 0; round < TURN_ROUNDS; round++) {
+static void finish_iteration(struct kw_worker *worker) {
+    for (int round = 0; round < MAX_FLUSH_ROUNDS; round++) {
         kw_dispatch_run_passes(worker, KW_RUN_NEEDED);
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
-        if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_turn(worker);
+        if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_process(worker);
         kw_link_flush_all(worker);
         kw_session_flush_all(worker);
         if (worker->links.recheck_paused) kw_upstream_recheck_paused(worker);
@@ -99,7 +98,7 @@ static void end_of_turn(struct kw_worker *worker) {
 }
 
 static void after_poll(uv_check_t *handle) {
-    end_of_turn(handle->data);
+    finish_iteration(handle->data);
 }
 
 static void begin_stop(struct kw_worker *worker) {
@@ -109,7 +108,7 @@ static void begin_stop(struct kw_worker *worker) {
     while (worker->sessions) kw_session_close(worker->sessions);
     kw_monitor_scripts_stop(worker);
     kw_upstream_close_all(worker);
-    end_of_turn(worker);
+    finish_iteration(worker);
     kw_linger_stop(worker);
     kw_worker_leader_close(worker);
     kw_txn_engine_stop(worker);
@@ -130,7 +129,7 @@ static void on_tick(uv_timer_t *handle) {
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         active += now_s - session->last_s <= 1;
-        if (KW_UNLIKELY(session->rare && session->rare->leases)) kw_lock_tick(session);
+        if (KW_UNLIKELY(session->cold && session->cold->leases)) kw_lock_tick(session);
         kw_session_tick(session);
     }
     kw_evict_end(worker);
@@ -140,24 +139,24 @@ static void on_tick(uv_timer_t *handle) {
     kw_tracking_tick(worker);
     kw_dispatch_expire(worker);
     kw_slots_expire_open(worker);
-    kw_move_latency_tick(&worker->thread->move_latency, worker, active);
+    kw_migration_latency_tick(&worker->thread->migration_latency, worker, active);
     if (kw_worker_now_us(worker) >= worker->thread->trim_due_us) {
         worker->thread->trim_due_us = kw_worker_now_us(worker) + TRIM_US;
         kw_pool_trim(worker->pool);
         kw_request_trim(worker);
-        if (worker->index == 0) kw_alloc_give_back();
+        if (worker->index == 0) kw_alloc_purge();
     }
-    kw_put_back_tick(worker);
+    kw_requeue_tick(worker);
     kw_txn_engine_tick(worker);
-    kw_script_texts_tick(worker);
+    kw_script_registry_tick(worker);
     kw_monitor_scripts_tick(worker);
     kw_family_stats_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
-    kw_history_take(worker->server->history, &worker->stats, kw_worker_now_us(worker));
+    kw_history_record(worker->server->history, &worker->stats, kw_worker_now_us(worker));
     if (worker->draining && kw_drain_step(worker)) begin_stop(worker);
 }
 
-static void on_loop_ended(struct kw_worker *worker) {
+static void free_worker_state(struct kw_worker *worker) {
     kw_txn_engine_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_node_sweep(worker);
@@ -174,7 +173,7 @@ static void on_loop_ended(struct kw_worker *worker) {
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_free(worker->argv);
     kw_script_mapper_free(worker->keyspace.script_mapper);
-    kw_script_texts_free(worker);
+    kw_script_registry_deinit(worker);
     kw_script_mapper_free(worker->keyspace.family_mapper);
     kw_script_mapper_free(worker->keyspace.spread_mapper);
     kw_free(worker->keyspace.family_uses);
@@ -187,7 +186,7 @@ static void on_loop_ended(struct kw_worker *worker) {
 static void run(void *arg) {
     struct kw_worker *worker = arg;
     uv_run(&worker->loop, UV_RUN_DEFAULT);
-    on_loop_ended(worker);
+    free_worker_state(worker);
     int err = uv_loop_close(&worker->loop);
     if (err)
         kw_log(KW_LOG_WARNING, "Worker %u exited with open handles. This is a bug in Keyway. Please report it.",
@@ -207,10 +206,10 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     worker->pubsub = kw_pubsub_new(worker);
     worker->tracking = kw_calloc(1, sizeof(*worker->tracking));
     worker->monitor = kw_calloc(1, sizeof(*worker->monitor));
-    kw_script_texts_init(worker);
+    kw_script_registry_init(worker);
     worker->routes.home_slot = -1;
-    worker->routes.node_table_size = NODE_TABLE_FIRST;
-    worker->routes.node_table = kw_calloc(NODE_TABLE_FIRST, sizeof(struct kw_node *));
+    worker->routes.node_table_size = INITIAL_NODE_TABLE_SIZE;
+    worker->routes.node_table = kw_calloc(INITIAL_NODE_TABLE_SIZE, sizeof(struct kw_node *));
     worker->users = kw_server_users(server);
     kw_request_parse_init(&worker->parse);
     int err = uv_loop_init(&worker->loop);
@@ -248,7 +247,7 @@ struct client_message {
     unsigned port_kind;
 };
 
-static void take_client(struct kw_worker *worker, void *ctx) {
+static void on_client_message(struct kw_worker *worker, void *ctx) {
     struct client_message *client = ctx;
     kw_session_accept(worker, client->fd, client->id, client->port_kind);
     kw_free(client);
@@ -259,19 +258,19 @@ void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind)
     /* The ID is assigned here, not on the worker, so that IDs increase in the order in which clients were accepted. */
     *client = (struct client_message){atomic_fetch_add(&worker->server->next_client_id, 1), fd, port_kind};
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
-    if (kw_mailbox_call(&worker->mailbox, take_client, client)) return;
+    if (kw_mailbox_call(&worker->mailbox, on_client_message, client)) return;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     close(fd);
     kw_free(client);
 }
 
-static void take_topology(struct kw_worker *worker, void *topology) {
-    if (!worker->stopping) kw_slots_topology(worker, topology);
+static void on_topology_message(struct kw_worker *worker, void *topology) {
+    if (!worker->stopping) kw_slots_set_topology(worker, topology);
     kw_topology_unref(topology);
 }
 
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology) {
-    if (!kw_mailbox_call(&worker->mailbox, take_topology, kw_topology_ref(topology))) kw_topology_unref(topology);
+    if (!kw_mailbox_call(&worker->mailbox, on_topology_message, kw_topology_ref(topology))) kw_topology_unref(topology);
 }
 
 void kw_worker_drain(struct kw_worker *worker, void *ctx KW_UNUSED) {

@@ -1,7 +1,4 @@
-/*
- * The loop of a worker: its thread from start to end, what is done in each turn and each tenth of a second, and what
- * the main thread sends it.
- */
+/* A worker's thread and event loop: startup, shutdown, and messages from the main thread. */
 #ifndef KW_PROXY_LOOP_H
 #define KW_PROXY_LOOP_H
 
@@ -11,14 +8,14 @@ struct kw_server;
 struct kw_topology;
 struct kw_worker;
 
-/* Starts the thread. 0 or a negative code. */
+/* Starts the thread. Returns 0 or a negative error code. */
 int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned index);
-/* Waits for the end of the worker's thread. Other threads may still post to it, in vain. */
+/* Waits for the worker's thread to exit. Later messages to it are rejected. */
 void kw_worker_join(struct kw_worker *worker);
-/* To be called when every thread that might post to the worker has ended. */
+/* Frees the remaining state. Call it once no thread can post to the worker. */
 void kw_worker_deinit(struct kw_worker *worker);
 
-/* These send the worker a new client or a new topology. Any thread. */
+/* Send the worker a new client or topology. Thread-safe. */
 void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind);
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology);
 

@@ -1,4 +1,4 @@
-/* keyway-proxy [file] [--directive value ...] */
+/* Entry point of keyway-proxy: parses the configuration file and options, then runs the process. */
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
@@ -53,7 +53,7 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, ch
         fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->daemon.logfile, strerror(errno));
         return EXIT_BAD_SETTING;
     }
-    kw_alloc_give_back();
+    kw_alloc_purge();
     return kw_process_run(cfg, settings);
 }
 
@@ -62,7 +62,7 @@ int main(int argc, char **argv) {
     struct kw_config *cfg = kw_config_new(kw_settings_rows, kw_settings_row_count, &settings);
     int code = 0;
     if (argc == 2 && strcmp(argv[1], "--commands") == 0) {
-        kw_command_reference(stdout);
+        kw_command_reference_write(stdout);
     } else if (argc != 2 || !kw_daemon_print_page(argv[1], "keyway-proxy", usage, cfg, kw_settings_topics)) {
         code = run(cfg, &settings, argc, argv);
     }

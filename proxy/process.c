@@ -1,7 +1,6 @@
 /*
- * The main thread: listens, hands each client to the least busy worker, keeps
- * the topology (discovery) and the settings, and ends the process in order. It
- * binds first, so that a port in use is reported before anything else runs.
+ * The main thread accepts clients and assigns each to the least busy worker. It also runs topology discovery, applies
+ * settings and coordinates shutdown. It binds first, so that a port conflict is reported before anything else starts.
  */
 #include "proxy/process.h"
 
@@ -43,30 +42,30 @@
 #include "proxy/meta/follow.h"
 #include "proxy/pubsub/receivers.h"
 
-enum { OPEN_LATE_MS = 500, FAMILIES_LATE_MS = 3000, TICK_MS = 1000 };
+enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 
 struct kw_process {
-    struct kw_server server; /* what workers share */
+    struct kw_server server; /* shared with the workers */
     uv_loop_t loop;
     struct kw_daemon_signals signals;
-    uv_timer_t tick; /* for kw_trouble_tick */
+    uv_timer_t tick; /* drives rate-limited logging */
     struct kw_listener *listener;
     struct kw_discovery *discovery;
-    struct kw_status *status;       /* own */
-    struct kw_proxy_watch *proxies; /* own */
+    struct kw_status *status;       /* owned */
+    struct kw_proxy_watch *proxies; /* owned */
     struct kw_settings *settings;   /* borrowed */
     uv_thread_t joiner;
-    struct kw_topology *topology;        /* own reference */
-    uv_timer_t open_late;                /* clients wait for the first topology and the families, but not for ever */
-    bool topology_known, families_known; /* or not waited for any more */
-    bool late;                           /* the topology has not come in time */
-    struct kw_families_work *families;   /* own */
-    struct kw_fingerprint *fingerprint;  /* own; NULL: the metadata service decides, or no shard is known yet */
+    struct kw_topology *topology;        /* owned reference */
+    uv_timer_t startup_timer;            /* bounds the wait for the first topology and the key families */
+    bool topology_known, families_known; /* also set when the wait times out */
+    bool topology_timed_out;             /* the topology did not arrive in time */
+    struct kw_family_switch *families;   /* owned */
+    struct kw_fingerprint *fingerprint;  /* owned; NULL with a metadata service or until a shard is known */
     bool stopping;
     _Atomic bool workers_done;
 };
 
-/* Tells the workers which of the announced proxies do not answer. */
+/* Publishes to the workers which of the announced proxies are unreachable. */
 static void on_proxies(void *ctx) {
     struct kw_process *process = ctx;
     struct kw_limits *limits = atomic_load(&process->server.limits);
@@ -90,7 +89,7 @@ static void settings_changed(struct kw_process *process) {
                "'cluster-emulation auto' is treated as 'no'. Set 'cluster-port' to serve cluster clients.");
         process->settings->cluster_emulation = KW_EMULATION_NO;
     }
-    process->settings->cross_slot %= 2; /* off and on are other words for no and yes */
+    process->settings->cross_slot %= 2; /* "off" and "on" are aliases of "no" and "yes" */
     /* The old limits stay allocated because a worker may be reading them. They are few and small. */
     struct kw_limits *limits = kw_limits_new(process->settings, atomic_load(&process->server.limits));
     atomic_store_explicit(&process->server.limits, limits, memory_order_release);
@@ -102,29 +101,29 @@ static void settings_changed(struct kw_process *process) {
 }
 
 int kw_apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    struct kw_process *of = process;
-    settings_changed(of);
-    if (of->server.follow) kw_follow_record_durable(of->server.follow);
+    struct kw_process *self = process;
+    settings_changed(self);
+    if (self->server.follow) kw_follow_record_durable(self->server.follow);
     return 0;
 }
 
 int kw_apply_cluster_username(void *process, char *why, size_t why_size) {
-    struct kw_process *of = process;
-    int err = kw_settings_check_usernames(of->settings, why, why_size);
-    if (!err) settings_changed(of);
+    struct kw_process *self = process;
+    int err = kw_settings_check_usernames(self->settings, why, why_size);
+    if (!err) settings_changed(self);
     return err;
 }
 
 int kw_apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    struct kw_process *of = process;
-    settings_changed(of);
-    kw_keeper_requirepass(of->server.keeper);
+    struct kw_process *self = process;
+    settings_changed(self);
+    kw_user_store_apply_requirepass(self->server.user_store);
     return 0;
 }
 
 int kw_apply_maxclients(void *process, char *why, size_t why_size) {
-    struct kw_process *of = process;
-    return kw_client_limit_set(&of->server.client_limit, of->settings, why, why_size);
+    struct kw_process *self = process;
+    return kw_client_limit_set(&self->server.client_limit, self->settings, why, why_size);
 }
 
 int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
@@ -132,29 +131,29 @@ int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) 
     return 0;
 }
 
-/* Clients may come when it is known which shard has a key, and under which name. */
-static void open_if_known(struct kw_process *process) {
+/* Starts accepting clients once both the slot owners and the key families are known. */
+static void accept_if_ready(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping) return;
-    uv_timer_stop(&process->open_late);
+    uv_timer_stop(&process->startup_timer);
     kw_listener_start(process->listener);
     kw_status_set_phase(process->status, KW_STATUS_SERVING);
-    kw_notify("STATUS=Serving clients");
+    kw_systemd_notify("STATUS=Serving clients");
 }
 
 static void on_families_known(void *ctx) {
     struct kw_process *process = ctx;
     process->families_known = true;
-    open_if_known(process);
+    accept_if_ready(process);
 }
 
-/* Workers learn where the nodes are only when it is known who may use them. */
+/* Sends the topology to the workers, but not before the ACL users are known. */
 static void share_topology(void *ctx) {
     struct kw_process *process = ctx;
-    if (!process->topology || !kw_keeper_is_settled(process->server.keeper)) return;
+    if (!process->topology || !kw_user_store_is_ready(process->server.user_store)) return;
     for (unsigned i = 0; i < process->server.worker_count; i++)
         kw_worker_post_topology(&process->server.workers[i], process->topology);
     process->topology_known = true;
-    open_if_known(process);
+    accept_if_ready(process);
 }
 
 static void on_topology(void *ctx, struct kw_topology *topology) {
@@ -165,22 +164,22 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_status_set_topology(process->status, process->discovery, topology);
     kw_dialect_select(topology->server_name, topology->server_version);
     kw_command_show_valkey(strcmp(topology->server_name, "valkey") == 0);
-    /* All but Redis up to 7.0 may have the newer commands, unknown servers too. */
+    /* Assume the newer commands exist unless the server is Redis 7.0 or older. */
     const char *version = topology->server_version;
     kw_command_accept_newer(strcmp(topology->server_name, "redis") != 0 || strtod(version, NULL) > 7.05);
-    kw_client_limit_nodes(&process->server.client_limit, process->settings, topology->node_count);
+    kw_client_limit_set_nodes(&process->server.client_limit, process->settings, topology->node_count);
     if (!process->settings->meta_nodes[0] && !process->fingerprint && topology->primary_count > 0) {
         process->fingerprint =
             kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
     }
     if (process->settings->meta_nodes[0]) kw_follow_topology(topology);
-    kw_keeper_topology(process->server.keeper, topology);
+    kw_user_store_set_topology(process->server.user_store, topology);
     share_topology(process);
 }
 
 static int learn_commands(void *ctx, const struct redisReply *reply) {
     int learned = kw_command_learn_reply(reply);
-    kw_keeper_commands_learned(((struct kw_process *)ctx)->server.keeper);
+    kw_user_store_validate_commands(((struct kw_process *)ctx)->server.user_store);
     return learned;
 }
 
@@ -189,16 +188,16 @@ static void on_stranded(void *ctx) {
     atomic_store(&process->server.stranded, true);
 }
 
-/* Gives the client to the least busy worker; a tie goes to the next in turn. */
+/* Assigns the client to the least busy worker, breaking ties round-robin. */
 static void on_client(void *ctx, int fd, unsigned port_kind) {
     struct kw_process *process = ctx;
-    static unsigned turn;
-    unsigned best = turn++ % process->server.worker_count;
-    size_t least = atomic_load_explicit(&process->server.workers[best].clients.load, memory_order_relaxed);
+    static unsigned next_worker;
+    unsigned best = next_worker++ % process->server.worker_count;
+    size_t min_load = atomic_load_explicit(&process->server.workers[best].clients.load, memory_order_relaxed);
     for (unsigned i = 0; i < process->server.worker_count; i++) {
         size_t load = atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
-        if (load < least) {
-            least = load;
+        if (load < min_load) {
+            min_load = load;
             best = i;
         }
     }
@@ -212,7 +211,7 @@ static bool may_accept(void *ctx, int fd) {
         clients += atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
     }
     if (kw_client_limit_allows(&process->server.client_limit, clients, fd)) return true;
-    kw_trouble("clients", 1,
+    kw_warning("clients", 1,
                "Rejecting connections because 'maxclients' (%lld) is reached. Run CLIENT LIST to see the connected "
                "clients. Raise 'maxclients', or set 'timeout' to close idle connections.",
                atomic_load(&process->server.client_limit.clients));
@@ -220,13 +219,13 @@ static bool may_accept(void *ctx, int fd) {
     return false;
 }
 
-static void on_open_late(uv_timer_t *timer) {
+static void on_startup_timeout(uv_timer_t *timer) {
     struct kw_process *process = timer->data;
-    if (process->late) kw_keeper_stop_waiting(process->server.keeper);
-    process->families_known |= process->late || !process->settings->meta_nodes[0];
-    process->topology_known = process->late = true;
-    if (!process->families_known) uv_timer_start(timer, on_open_late, FAMILIES_LATE_MS, 0);
-    open_if_known(process);
+    if (process->topology_timed_out) kw_user_store_stop_waiting(process->server.user_store);
+    process->families_known |= process->topology_timed_out || !process->settings->meta_nodes[0];
+    process->topology_known = process->topology_timed_out = true;
+    if (!process->families_known) uv_timer_start(timer, on_startup_timeout, FAMILIES_TIMEOUT_MS, 0);
+    accept_if_ready(process);
 }
 
 static void join_workers(void *arg) {
@@ -248,14 +247,14 @@ static void on_follow_closed(void *ctx) {
 
 static void on_wakeup(uv_async_t *handle) {
     struct kw_process *process = handle->data;
-    bool done = atomic_load(&process->workers_done); /* read first: then the mailbox has their last messages */
-    if (atomic_exchange(&process->server.topology_doubt, false) && process->discovery && !process->stopping) {
+    bool done = atomic_load(&process->workers_done); /* read first, so that their last messages are drained */
+    if (atomic_exchange(&process->server.refresh_requested, false) && process->discovery && !process->stopping) {
         kw_discovery_refresh_soon(process->discovery);
     }
     kw_mailbox_run(&process->server.mailbox, NULL);
     if (!done || uv_is_closing((uv_handle_t *)handle)) return;
     kw_status_close(process->status);
-    kw_keeper_close(process->server.keeper);
+    kw_user_store_close(process->server.user_store);
     if (process->server.follow) {
         kw_follow_close(process->server.follow, on_follow_closed, process);
     } else {
@@ -264,11 +263,11 @@ static void on_wakeup(uv_async_t *handle) {
     kw_proxy_watch_close(process->proxies);
     process->proxies = NULL;
     kw_fingerprint_free(process->fingerprint);
-    kw_families_work_close(process->families);
+    kw_family_switch_close(process->families);
     uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
     kw_daemon_signals_close(&process->signals);
     uv_close((uv_handle_t *)&process->tick, NULL);
-    uv_close((uv_handle_t *)&process->open_late, NULL);
+    uv_close((uv_handle_t *)&process->startup_timer, NULL);
 }
 
 static void on_signal(void *ctx, const char *name) {
@@ -280,7 +279,7 @@ static void on_signal(void *ctx, const char *name) {
     }
     process->stopping = true;
     kw_status_set_phase(process->status, KW_STATUS_STOPPING);
-    kw_notify("STOPPING=1\nSTATUS=Waiting for in-flight requests");
+    kw_systemd_notify("STOPPING=1\nSTATUS=Waiting for in-flight requests");
     kw_log(KW_LOG_NOTICE, "Received %s. Waiting up to %llds for in-flight requests.", name,
            process->settings->shutdown_timeout_s);
     kw_listener_close(process->listener);
@@ -290,26 +289,26 @@ static void on_signal(void *ctx, const char *name) {
 }
 
 static void on_tick(uv_timer_t *timer KW_UNUSED) {
-    kw_trouble_tick();
+    kw_warning_tick();
     kw_log_tick();
 }
 
-/* The port under which the metadata service lists this proxy, and at which keyway-cli looks for it. */
+/* Returns the port that the metadata service lists for this proxy, and that keyway-cli connects to. */
 static long long announced_port(const struct kw_settings *settings) {
     return settings->tls.port && (settings->tls.replication || !settings->port) ? settings->tls.port : settings->port;
 }
 
 static void fill_identity(struct kw_server *server, const struct kw_settings *settings) {
-    server->facts = (struct kw_server_facts){
+    server->info = (struct kw_server_info){
         .config_file = kw_config_path(server->cfg) ? kw_config_path(server->cfg) : "",
         .bind = settings->bind,
         .port = (unsigned)settings->port,
         .tls_port = (unsigned)settings->tls.port,
         .started_ms = kw_clock_ms(),
     };
-    kw_random_hex(server->facts.run_id, sizeof(server->facts.run_id));
-    ssize_t len = readlink("/proc/self/exe", server->facts.executable, sizeof(server->facts.executable) - 1);
-    server->facts.executable[len > 0 ? len : 0] = '\0';
+    kw_random_hex(server->info.run_id, sizeof(server->info.run_id));
+    ssize_t len = readlink("/proc/self/exe", server->info.executable, sizeof(server->info.executable) - 1);
+    server->info.executable[len > 0 ? len : 0] = '\0';
     const char *cursor = settings->bind;
     struct kw_bind_host at = {"", 0, false};
     kw_bind_next(&cursor, &at);
@@ -336,15 +335,15 @@ static int start_workers(struct kw_process *process) {
     return 0;
 }
 
-/* The nodes where discovery begins; NULL: none. With meta-nodes, cluster-nodes counts only if it was set. */
+/* Returns the seed nodes for discovery, or NULL. With meta-nodes, the default of cluster-nodes is ignored. */
 static const char *seeds(const struct kw_process *process) {
     const struct kw_settings *settings = process->settings;
-    bool said = kw_config_is_given(process->server.cfg, "cluster-nodes");
-    bool none = settings->meta_nodes[0] && (!said || !settings->cluster_nodes[0]);
+    bool given = kw_config_is_given(process->server.cfg, "cluster-nodes");
+    bool none = settings->meta_nodes[0] && (!given || !settings->cluster_nodes[0]);
     return none ? NULL : settings->cluster_nodes;
 }
 
-/* Refuses the proxy's own address in cluster-nodes: it would wait for itself at each request. Prints what is wrong. */
+/* Rejects the proxy's own address in cluster-nodes, which would deadlock every request. Prints the error. */
 static int check_seeds(const struct kw_process *process) {
     char why[160];
     struct kw_seed *list = NULL;
@@ -371,8 +370,8 @@ static int start_discovery(struct kw_process *process) {
         .refresh_ms = (unsigned)settings->topology_refresh_ms,
         .connect_timeout_ms = (unsigned)settings->connect_timeout_ms,
         .command_timeout_ms = 1000,
-        .own_id = process->server.facts.run_id,
-        .on_stranded = on_stranded,
+        .own_id = process->server.info.run_id,
+        .on_no_valid_seed = on_stranded,
         .on_topology = on_topology,
         .learn = learn_commands,
         .ctx = process,
@@ -394,17 +393,17 @@ static int start_follow(struct kw_process *process) {
     struct kw_follow_options options = {
         .nodes = settings->meta_nodes,
         .secret = settings->meta_secret,
-        .id = process->server.facts.run_id,
+        .id = process->server.info.run_id,
         .address = process->server.address,
         .workers = worker_count(settings),
         .has_seeds = seeds(process) != NULL,
         .discovery = process->discovery,
         .server = &process->server,
         .cfg = process->server.cfg,
-        .families = {kw_families_work_enter, on_families_known, process->families, process},
+        .families = {kw_family_switch_enter, on_families_known, process->families, process},
         .on_report = kw_status_report,
         .report_ctx = process->status,
-        .on_users = kw_keeper_refresh,
+        .on_users = kw_user_store_refresh,
     };
     int err = kw_follow_start(&process->server.follow, &process->loop, &options);
     if (err)
@@ -413,13 +412,13 @@ static int start_follow(struct kw_process *process) {
     return err;
 }
 
-/* Reads the certificates. Prints why not. */
+/* Loads the certificates. Prints the error on failure. */
 static int start_tls(const struct kw_settings *settings) {
     char why[512];
     struct kw_tls_uses uses = {.accepts = settings->tls.port || settings->tls_cluster_port || settings->metrics.tls};
     uses.dials[KW_TLS_NODES] = settings->tls.cluster;
     uses.dials[KW_TLS_META] = settings->tls.replication;
-    /* cluster-announce-proxies names plain ports as long as cluster clients have one. */
+    /* cluster-announce-proxies lists plaintext ports whenever cluster clients have one. */
     uses.dials[KW_TLS_PROXIES] = !settings->cluster_port && (settings->tls_cluster_port || !settings->port);
     int err = kw_tls_start(&settings->tls, &uses, why, sizeof(why));
     if (err) fprintf(stderr, "keyway-proxy: Cannot configure TLS: %s\n", why);
@@ -445,40 +444,40 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     process->server.mailbox.wakeup.data = process;
     fill_identity(&process->server, settings);
     unsigned databases;
-    if (kw_space_parse_spread(settings->databases_spread, &databases)) kw_space_spread(databases);
-    process->families = kw_families_work_new(&process->loop, &process->server, settings->families);
+    if (kw_namespace_parse_spread(settings->databases_spread, &databases)) kw_namespace_set_spread(databases);
+    process->families = kw_family_switch_new(&process->loop, &process->server, settings->families);
     settings_changed(process);
     kw_config_bind(cfg, process);
 }
 
 int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
-    static struct kw_process only; /* a start that fails leaves its parts to the end of the process */
-    struct kw_process *process = &only;
+    static struct kw_process instance; /* a failed start leaves the cleanup to process exit */
+    struct kw_process *process = &instance;
     process_init(process, cfg, settings);
-    process->server.keeper = kw_keeper_new(&process->loop, &process->server, settings, share_topology, process);
-    if (!process->server.keeper) return 1;
+    process->server.user_store = kw_user_store_new(&process->loop, &process->server, settings, share_topology, process);
+    if (!process->server.user_store) return 1;
     struct kw_listener_hooks hooks = {on_client, may_accept, process};
     if (kw_listener_open(&process->listener, &process->loop, settings, &hooks)) return 1;
     if (start_tls(settings) || check_seeds(process)) return 1;
     if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
     kw_pidfile_write(settings->daemon.pidfile);
-    kw_client_limit_begin(&process->server.client_limit, settings, worker_count(settings));
+    kw_client_limit_init(&process->server.client_limit, settings, worker_count(settings));
     process->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = process};
     kw_daemon_signals_start(&process->signals, &process->loop);
     uv_timer_init(&process->loop, &process->tick);
     uv_timer_start(&process->tick, on_tick, TICK_MS, TICK_MS);
-    /* The workers come last: they read server.follow from their first tick on. */
+    /* Start the workers last, because they read server.follow from their first tick. */
     if (start_discovery(process) || start_follow(process) || start_workers(process)) return 1;
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);
     /*
-     * Clients are accepted once the topology is known, so that none is told that there are no shards. Until then
-     * connections wait in the backlog. When no node answers, they are accepted all the same.
+     * Leave connections in the backlog until the topology is known, so that early clients do not get CLUSTERDOWN. If no
+     * node responds in time, accept them anyway.
      */
-    uv_timer_init(&process->loop, &process->open_late);
-    process->open_late.data = process;
-    uv_timer_start(&process->open_late, on_open_late, OPEN_LATE_MS, 0);
-    kw_notify("READY=1\nSTATUS=Waiting for the cluster topology");
+    uv_timer_init(&process->loop, &process->startup_timer);
+    process->startup_timer.data = process;
+    uv_timer_start(&process->startup_timer, on_startup_timeout, TOPOLOGY_TIMEOUT_MS, 0);
+    kw_systemd_notify("READY=1\nSTATUS=Waiting for the cluster topology");
     const char *nodes = seeds(process);
     kw_log(KW_LOG_NOTICE, "keyway-proxy %s is listening on %s with %u worker%s%s%s%s%s", KW_VERSION,
            process->server.address, process->server.worker_count, process->server.worker_count == 1 ? "" : "s",
@@ -502,11 +501,11 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_receivers_free(process->server.receivers);
     kw_limits_free(atomic_load(&process->server.limits));
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_deinit(&process->server.workers[i]);
-    kw_keeper_free(process->server.keeper);
-    kw_families_work_free(process->families);
+    kw_user_store_free(process->server.user_store);
+    kw_family_switch_free(process->families);
     kw_free(process->server.workers);
     uv_mutex_destroy(&process->server.mailbox.lock);
     uv_loop_close(&process->loop);
-    memset(process, 0, sizeof(*process)); /* so that a leak checker sees what was forgotten */
+    memset(process, 0, sizeof(*process)); /* lets a leak checker find anything that was not freed */
     return 0;
 }

@@ -1,17 +1,11 @@
-/*
- * The process: settings, workers, listeners, discovery, signals. It runs on the
- * main thread's loop. Workers see only its struct kw_server (core/server.h).
- */
+/* The main thread: settings, workers, listeners, discovery and signals. Workers see only its struct kw_server. */
 #ifndef KW_PROXY_PROCESS_H
 #define KW_PROXY_PROCESS_H
 
 #include "base/config/config.h"
 #include "proxy/settings.h"
 
-/*
- * Runs until SIGTERM or SIGINT, and then until the workers have ended. Returns the process's exit code. `cfg` and
- * `settings` are borrowed.
- */
+/* Runs until SIGTERM or SIGINT and waits for the workers. Returns the exit code. Borrows `cfg` and `settings`. */
 int kw_process_run(struct kw_config *cfg, struct kw_settings *settings);
 
 #endif

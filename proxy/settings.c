@@ -1,4 +1,4 @@
-/* The table of settings and the copy that workers read. */
+/* The table of settings, their validators, and the snapshot that workers read. */
 #include "proxy/settings.h"
 
 #include <limits.h>
@@ -31,7 +31,7 @@ static int valid_prefix(const char *value, char *why, size_t why_size) {
                             "argument must be a space-separated list of prefixes, at most 256 bytes in total");
 }
 
-/* The user name goes to the node as one word of ACL SETUSER. */
+/* The username is sent to the nodes as an argument of ACL SETUSER. */
 static int valid_username(const char *value, char *why, size_t why_size) {
     if (!value[strcspn(value, " \t\r\n")]) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "a username must not contain whitespace");
@@ -46,28 +46,27 @@ static int valid_family(const char *value, char *why, size_t why_size) {
 
 static int valid_spread(const char *value, char *why, size_t why_size) {
     unsigned databases;
-    if (kw_space_parse_spread(value, &databases)) return 0;
+    if (kw_namespace_parse_spread(value, &databases)) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a list of databases from 1 to 15");
 }
 
-static uint64_t memory_of_process(void) {
+static uint64_t available_memory(void) {
     uint64_t all = uv_get_total_memory(), allowed = uv_get_constrained_memory();
     return allowed > 0 && allowed < all ? allowed : all;
 }
 
-/* Bytes that "maxmemory-clients" means: a size, or a share of the memory that the process may use ("50%"). -1: neither.
- */
-static long long share_bytes(const char *value) {
+/* Parses maxmemory-clients, a size or a percentage of available memory, into bytes. Returns -1 if invalid. */
+static long long parse_memory_limit(const char *value) {
     size_t len = strlen(value);
     long long bytes;
     if (len > 1 && len <= 4 && value[len - 1] == '%' && strspn(value, "0123456789") == len - 1) {
         unsigned long percent = strtoul(value, NULL, 10);
-        return percent <= 100 ? (long long)(memory_of_process() / 100 * percent) : -1;
+        return percent <= 100 ? (long long)(available_memory() / 100 * percent) : -1;
     }
     return kw_config_parse_bytes(value, len, &bytes) ? bytes : -1;
 }
-static int valid_share(const char *value, char *why, size_t why_size) {
-    if (share_bytes(value) >= 0) return 0;
+static int valid_memory_limit(const char *value, char *why, size_t why_size) {
+    if (parse_memory_limit(value) >= 0) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size,
                             "argument must be a size, or a percentage of memory from 0%% to 100%%");
 }
@@ -130,7 +129,7 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("acl-pubsub-default", acl_all_channels, "resetchannels", channel_defaults, "Initial pub/sub permissions of a new user: no channels ('resetchannels') or all channels ('allchannels')", NULL),
     INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Maximum number of entries in ACL LOG", kw_apply_limits),
     {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbi", NULL, "Close a client whose unread replies exceed a limit. As in Redis, the arguments are the client class, the hard limit, the soft limit, and the number of seconds for which the soft limit may be exceeded. 0 disables a limit", NULL, kw_apply_limits},
-    TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "Maximum memory for all client buffers combined, as a size or as a percentage of the memory available to the process. Above it, the proxy closes the client that uses the most. 0 disables the limit", valid_share, kw_apply_limits),
+    TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "Maximum memory for all client buffers combined, as a size or as a percentage of the memory available to the process. Above it, the proxy closes the client that uses the most. 0 disables the limit", valid_memory_limit, kw_apply_limits),
     BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Maximum size of one client's buffered requests, including partly received requests and those queued after a blocking command. A client that exceeds it is closed"),
     BYTES("proto-max-bulk-len", max_bulk_len, "512mb", 1024 * 1024, LLONG_MAX, "Maximum size of a single command argument"),
     INT("client-max-inflight", max_inflight, KW_CONFIG_MUTABLE, "1024", 1, 1000000, "requests", "Maximum number of in-flight requests per client. Further requests wait", kw_apply_limits),
@@ -160,7 +159,7 @@ int kw_settings_check_usernames(const struct kw_settings *settings, char *why, s
         "removes that user's administrative permissions on the Redis nodes");
 }
 
-int kw_settings_judge(const struct kw_arg *pairs, size_t count, struct kw_config_error *err) {
+int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_config_error *err) {
     struct kw_settings settings;
     struct kw_config_row *rows = kw_calloc(kw_settings_row_count, sizeof(*rows));
     memcpy(rows, kw_settings_rows, kw_settings_row_count * sizeof(*rows));
@@ -172,14 +171,14 @@ int kw_settings_judge(const struct kw_arg *pairs, size_t count, struct kw_config
     return rc;
 }
 
-static int take_output_limit(void *ctx, const struct kw_arg *words, size_t count) {
+static int parse_output_limit(void *ctx, const struct kw_arg *argv, size_t count) {
     struct kw_limits *limits = ctx;
     for (int class = 0; count >= 4 && class < KW_OUTPUT_CLASSES; class ++) {
-        if (strcasecmp(words[0].data, client_classes[class]) != 0) continue;
+        if (strcasecmp(argv[0].data, client_classes[class]) != 0) continue;
         limits->output[class] = (struct kw_output_limit){
-            .hard = strtoull(words[1].data, NULL, 10),
-            .soft = strtoull(words[2].data, NULL, 10),
-            .soft_s = (uint32_t)strtoul(words[3].data, NULL, 10),
+            .hard = strtoull(argv[1].data, NULL, 10),
+            .soft = strtoull(argv[2].data, NULL, 10),
+            .soft_s = (uint32_t)strtoul(argv[3].data, NULL, 10),
         };
     }
     return 0;
@@ -192,7 +191,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .connect_timeout_us = (uint64_t)settings->connect_timeout_ms * 1000,
         .max_inflight = (size_t)settings->max_inflight,
         .request = {{.max_bulk_len = settings->max_bulk_len,
-                     .max_multibulk = 10, /* as Redis */
+                     .max_multibulk = 10, /* as in Redis */
                      .max_bulk_unauth = 16384,
                      .big_min = KW_BIG_MIN,
                      .follows_dialect = true},
@@ -202,7 +201,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
                      .big_min = KW_BIG_MIN,
                      .follows_dialect = true}},
         .query_buffer_max = (size_t)settings->query_buffer_limit,
-        .clients_memory_max = (size_t)share_bytes(settings->clients_memory),
+        .clients_memory_max = (size_t)parse_memory_limit(settings->clients_memory),
         .idle_timeout_s = (uint32_t)settings->timeout_s,
         .tcp_keepalive_s = (unsigned)settings->tcp_keepalive_s,
         .node_links = (unsigned)settings->node_links,
@@ -230,11 +229,11 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
     if (older) {
         bool same = strcmp(limits->cluster_username, older->cluster_username) == 0 &&
                     strcmp(limits->cluster_password, older->cluster_password) == 0;
-        limits->credentials = older->credentials + !same;
+        limits->credentials_version = older->credentials_version + !same;
     }
-    kw_config_table_each(settings->output_limits, take_output_limit, limits);
+    kw_config_table_each(settings->output_limits, parse_output_limit, limits);
     int err = kw_proxies_parse(&limits->proxies, settings->cluster_announce_proxies);
-    KW_ASSERT(err == 0); /* each word was judged when it was set */
+    KW_ASSERT(err == 0); /* validated when it was set */
     return limits;
 }
 

@@ -1,8 +1,7 @@
 /*
- * The settings of keyway-proxy: one row each in settings.c, from which the
- * command line, the file, CONFIG GET/SET and the reference page follow. The
- * main thread owns them; workers read a copy of the numbers (struct kw_limits)
- * that is replaced as a whole.
+ * The settings of keyway-proxy. Each is one row in settings.c, which drives the command line, the file, CONFIG GET/SET
+ * and the reference page. The main thread owns them. Workers read a snapshot (struct kw_limits) that is replaced
+ * atomically.
  */
 #ifndef KW_PROXY_SETTINGS_H
 #define KW_PROXY_SETTINGS_H
@@ -18,11 +17,11 @@
 #include "base/tls/settings.h"
 #include "cluster/topology/proxies.h"
 
-/* Whether the ordinary port speaks cluster. KW_EMULATION_AUTO is a word of older configurations, taken as no. */
+/* Whether `port` presents a cluster. KW_EMULATION_AUTO is a deprecated alias of "no". */
 enum { KW_EMULATION_NO, KW_EMULATION_YES, KW_EMULATION_AUTO };
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 
-/* The ports for clients. The number of each is made of these bits; 0 is `port`. */
+/* Bits that identify a client port. 0 is `port`. */
 enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_KINDS = 4 };
 
 struct kw_settings {
@@ -85,50 +84,50 @@ struct kw_output_limit {
     uint32_t soft_s;
 };
 
-enum { KW_BIG_MIN = 64 * 1024 }; /* bytes; larger arguments of a request stay where they were read */
+enum { KW_BIG_MIN = 64 * 1024 }; /* bytes; larger arguments are kept by reference */
 
-/* What workers read, immutable once published. */
+/* The snapshot of settings that workers read. Immutable once published. */
 struct kw_limits {
     uint64_t request_timeout_us;
     uint64_t connect_timeout_us;
     size_t max_inflight;
-    struct kw_request_limits request[2]; /* the first before authentication, the second after it */
+    struct kw_request_limits request[2]; /* before and after authentication */
     size_t query_buffer_max;
     struct kw_output_limit output[KW_OUTPUT_CLASSES];
-    size_t clients_memory_max; /* of all clients together, bytes; 0: none */
+    size_t clients_memory_max; /* total for all clients, in bytes; 0: none */
     uint32_t idle_timeout_s;   /* 0: none */
     unsigned tcp_keepalive_s;
     unsigned node_links;
     int read_from;
-    unsigned durable; /* replicas that must have a write before its client hears of it; 0: none */
+    unsigned durable; /* replicas that must acknowledge a write; 0: none */
     unsigned databases;
-    bool cross_slot; /* commands over several slots are served in one step */
+    bool cross_slot; /* cross-slot commands run atomically */
     bool mset_atomic;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
     size_t cross_slot_max_hops;
     size_t acllog_max_len;
-    bool cluster_emulation;    /* the ordinary port speaks cluster, as the cluster port does */
-    struct kw_proxies proxies; /* own; empty: this proxy alone */
-    /* Which of `proxies` do not answer, one bit each. The main thread changes this; all else here is immutable. */
+    bool cluster_emulation;    /* `port` presents a cluster, like the cluster port */
+    struct kw_proxies proxies; /* owned; empty: only this proxy */
+    /* A bitmap of the unreachable `proxies`. This is the only mutable field, and the main thread writes it. */
     _Atomic uint64_t absent_proxies[KW_PROXIES_WORDS];
     int64_t slowlog_slower_us; /* negative: off */
     size_t slowlog_max_len;
     uint64_t script_slow_us;        /* UINT64_MAX: off */
     uint64_t script_kill_us;        /* 0: off */
-    char *password, *password_also; /* own */
-    char *cluster_username;         /* own */
-    char *cluster_password;         /* own */
-    char *client_username;          /* own; "": none */
-    unsigned credentials;           /* grows when one of these three changes */
-    struct kw_limits *older;        /* own; earlier ones, which readers may still hold */
+    char *password, *password_also; /* owned */
+    char *cluster_username;         /* owned */
+    char *cluster_password;         /* owned */
+    char *client_username;          /* owned; "": none */
+    unsigned credentials_version;   /* incremented when the node username or password changes */
+    struct kw_limits *older;        /* owned; earlier snapshots, which readers may still hold */
 };
 
 extern const struct kw_config_row kw_settings_rows[];
 extern const size_t kw_settings_row_count;
 extern const struct kw_config_topic kw_settings_topics[];
 
-/* What a changed setting brings about, in process.c; `process` is its struct kw_process. 0, or a code and why not. */
+/* Apply a changed setting (process.c). `process` is the struct kw_process. Return 0, or an error with the reason. */
 int kw_apply_limits(void *process, char *why, size_t why_size);
 int kw_apply_cluster_username(void *process, char *why, size_t why_size);
 int kw_apply_requirepass(void *process, char *why, size_t why_size);
@@ -139,13 +138,13 @@ int kw_apply_log(void *process, char *why, size_t why_size);
 int kw_settings_check_usernames(const struct kw_settings *settings, char *why, size_t why_size);
 
 /*
- * Whether kw_config_set_many would take these pairs of name and value. They are tried in a configuration of their
- * own, without effect. 0, or its code with the reason in `err`. Any thread.
+ * Validates name/value pairs against a scratch configuration, without applying them. Returns 0, or the error of
+ * kw_config_set_many() with the reason in `err`. Thread-safe.
  */
-int kw_settings_judge(const struct kw_arg *pairs, size_t count, struct kw_config_error *err);
+int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_config_error *err);
 
 /* Returns a new copy of the current settings, which takes ownership of `older` (may be NULL). */
 struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older);
-void kw_limits_free(struct kw_limits *limits); /* with all older ones */
+void kw_limits_free(struct kw_limits *limits); /* also frees the older snapshots */
 
 #endif

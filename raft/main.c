@@ -1,4 +1,4 @@
-/* keyway-meta [file] [--directive value ...] */
+/* The entry point of keyway-meta. Parses the command line, then checks a data directory or runs the server. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,7 +38,7 @@ static const char usage[] =
     "\n"
     "Directives:\n";
 
-/* Reads from the identity file which node the folder belongs to. False: there is none that can be read. */
+/* Reads the node ID and cluster name from the data directory's identity file. Returns false if it is unreadable. */
 static bool read_identity(const char *dir, unsigned long long *id, char cluster[256]) {
     char path[1024], line[512];
     bool has_id = false, has_cluster = false;
@@ -61,11 +61,11 @@ static int check_dir(const char *dir) {
         fprintf(stderr,
                 "keyway-meta: Cannot read the 'identity' file in %s. Pass the data directory of a metadata node.\n",
                 dir);
-        return KW_META_EXIT_FOLDER;
+        return KW_META_EXIT_DATA_DIR;
     }
-    if (kw_disk_look(dir, id, cluster, &found, why, sizeof(why))) {
+    if (kw_disk_check(dir, id, cluster, &found, why, sizeof(why))) {
         fprintf(stderr, "keyway-meta: %s\n", why);
-        return KW_META_EXIT_FOLDER;
+        return KW_META_EXIT_DATA_DIR;
     }
     printf("%s: Data directory of node %llu in cluster '%s'. %s\n", dir, id, cluster,
            found == KW_DISK_EMPTY ? "It contains no data yet." : "No problems found.");
@@ -79,7 +79,7 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
         return KW_META_EXIT_CONFIG;
     }
     kw_config_hide_args(cfg, argc, argv);
-    kw_format_pretend(getenv("KEYWAY_META_FORMATS")); /* of tests alone */
+    kw_format_cap_level(getenv("KEYWAY_META_FORMATS")); /* for tests only */
     if (kw_daemon_open_log(&settings->daemon)) {
         fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->daemon.logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;

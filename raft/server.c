@@ -1,12 +1,10 @@
 /*
- * Start: check the settings, bind the port, open the data folder, and only then
- * accept clients. End: accept no new clients; hand leadership on, so that no
- * election is needed (this may take a second); close the observer and the
- * replica; write the replies that are left; close the connections.
+ * Startup validates the settings, binds the ports, opens the data directory and then accepts clients. Shutdown stops
+ * accepting, transfers leadership to avoid an election (for up to a second), closes the leader's tasks and the Raft
+ * node, flushes the remaining replies and closes the connections.
  *
- * What can fail: see the exit codes in server.h. When the disk fails the
- * process ends at once: a majority of the other nodes has every entry that was
- * acknowledged.
+ * server.h lists the exit codes. A disk failure exits immediately, which is safe because every acknowledged entry is
+ * stored on a majority of the nodes.
  */
 #include "raft/server.h"
 
@@ -32,15 +30,15 @@
 #include "raft/store/node.h"
 
 enum {
-    HAND_ON_MS = 1000,
+    TRANSFER_TIMEOUT_MS = 1000,
     WHY_SIZE = 1024,
-    RESERVE = 512, /* descriptors for the other nodes, the Redis nodes and files */
+    RESERVED_FDS = 512, /* file descriptors for peers, Redis nodes and files */
 };
 
 struct kw_meta_server {
     uv_loop_t loop;
     struct kw_daemon_signals signals;
-    uv_timer_t hand_on; /* bounds the transfer of leadership */
+    uv_timer_t transfer_timer; /* bounds the leadership transfer */
     struct kw_config *cfg;
     struct kw_meta_settings *settings;
     struct kw_meta_identity identity;
@@ -48,48 +46,48 @@ struct kw_meta_server {
     struct kw_observer *observer;
     struct kw_failover *failover;
     struct kw_leases *leases;
-    struct kw_moves *moves;
-    struct kw_control_link_auth nodes_auth; /* towards the Redis nodes; borrows from the settings */
+    struct kw_migration *migration;
+    struct kw_control_link_auth nodes_auth; /* for the Redis nodes; borrows from the settings */
     struct kw_api *api;
     bool stopping, closing;
 };
 
-static void complain(const struct kw_meta_settings *settings, const char *why) {
+static void report_fatal(const struct kw_meta_settings *settings, const char *why) {
     fprintf(stderr, "keyway-meta: %s\n", why);
     if (settings->daemon.logfile[0]) kw_log(KW_LOG_WARNING, "%s", why);
 }
 
-/* ---- the replica's events */
+/* ---- Raft node events */
 
 static void update_leader_work(struct kw_meta_server *server) {
     kw_observer_update(server->observer, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
-    kw_moves_update(server->moves);
+    kw_migration_update(server->migration);
     kw_leases_update(server->leases, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
 }
 
 static void on_applied(void *ctx) {
     struct kw_meta_server *server = ctx;
     if (server->closing || !server->observer) return;
-    kw_api_applied(server->api);
+    kw_api_on_applied(server->api);
     update_leader_work(server);
 }
 
 static void on_role(void *ctx) {
     struct kw_meta_server *server = ctx;
     if (server->closing || !server->observer) return;
-    kw_api_role(server->api);
+    kw_api_on_role_change(server->api);
     update_leader_work(server);
 }
 
 static void on_fatal(void *ctx, int code, const char *why) {
     struct kw_meta_server *server = ctx;
-    complain(server->settings, why);
+    report_fatal(server->settings, why);
     kw_pidfile_remove(server->settings->daemon.pidfile);
-    _exit(code == KW_EINVALID ? KW_META_EXIT_FOLDER : KW_META_EXIT_DISK);
+    _exit(code == KW_EINVALID ? KW_META_EXIT_DATA_DIR : KW_META_EXIT_DISK);
 }
 
-/* ---- settings that change */
+/* ---- runtime configuration changes */
 
 int kw_meta_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     kw_daemon_configure_log(&((struct kw_meta_server *)server)->settings->daemon);
@@ -97,27 +95,27 @@ int kw_meta_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUS
 }
 
 int kw_meta_apply_auth(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
-    struct kw_meta_server *of = server;
-    of->nodes_auth.user = of->settings->cluster_username;
-    of->nodes_auth.password = of->settings->cluster_password;
-    of->nodes_auth.generation++;
-    if (of->observer) {
-        kw_observer_set_auth(of->observer, of->settings->cluster_username, of->settings->cluster_password);
+    struct kw_meta_server *self = server;
+    self->nodes_auth.user = self->settings->cluster_username;
+    self->nodes_auth.password = self->settings->cluster_password;
+    self->nodes_auth.generation++;
+    if (self->observer) {
+        kw_observer_set_auth(self->observer, self->settings->cluster_username, self->settings->cluster_password);
     }
     return 0;
 }
 
 int kw_meta_apply_maxclients(void *server, char *why, size_t why_size) {
-    return kw_descriptors_judge(((struct kw_meta_server *)server)->settings->maxclients, RESERVE, why, why_size);
+    return kw_descriptors_check(((struct kw_meta_server *)server)->settings->maxclients, RESERVED_FDS, why, why_size);
 }
 
-/* ---- the end */
+/* ---- shutdown */
 
 static void on_api_closed(void *ctx) {
     struct kw_meta_server *server = ctx;
     server->api = NULL;
     kw_daemon_signals_close(&server->signals);
-    uv_close((uv_handle_t *)&server->hand_on, NULL);
+    uv_close((uv_handle_t *)&server->transfer_timer, NULL);
 }
 
 static void on_raft_node_closed(void *ctx) {
@@ -134,38 +132,38 @@ static void on_component_closed(void *ctx) {
 static void close_all(struct kw_meta_server *server) {
     if (server->closing) return;
     server->closing = true;
-    uv_timer_stop(&server->hand_on);
+    uv_timer_stop(&server->transfer_timer);
     kw_api_stop_serving(server->api);
     kw_observer_close(server->observer, on_component_closed, &server->observer);
-    kw_moves_close(server->moves, on_component_closed, &server->moves);
+    kw_migration_close(server->migration, on_component_closed, &server->migration);
     kw_failover_close(server->failover, on_component_closed, &server->failover);
     kw_leases_close(server->leases, on_component_closed, &server->leases);
     kw_raft_node_close(server->raft_node, on_raft_node_closed, server);
 }
 
-static void on_hand_on_over(uv_timer_t *timer) {
+static void on_transfer_timer(uv_timer_t *timer) {
     close_all(timer->data);
 }
 
-static void on_handed_on(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_transferred(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_meta_server *server = ctx;
     (void)result;
     if (server->closing) return;
     kw_log(KW_LOG_NOTICE, "Leadership was %stransferred%s%s.", code ? "not " : "", code ? ": " : "",
            code ? kw_error_text(code) : "");
-    /* This callback comes from the replica, which must not be closed from within: the timer does it. */
-    uv_timer_start(&server->hand_on, on_hand_on_over, 0, 0);
+    /* The Raft node must not be closed from its own callback, so defer to the timer. */
+    uv_timer_start(&server->transfer_timer, on_transfer_timer, 0, 0);
 }
 
 static void stop(struct kw_meta_server *server) {
     if (server->stopping) return;
     server->stopping = true;
-    kw_notify("STOPPING=1");
+    kw_systemd_notify("STOPPING=1");
     kw_api_stop_accepting(server->api);
-    uv_timer_start(&server->hand_on, on_hand_on_over, HAND_ON_MS, 0);
+    uv_timer_start(&server->transfer_timer, on_transfer_timer, TRANSFER_TIMEOUT_MS, 0);
     bool leads = kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER;
-    int err = leads ? kw_raft_node_transfer(server->raft_node, 0, on_handed_on, server) : KW_ENOTLEADER;
-    if (err) uv_timer_start(&server->hand_on, on_hand_on_over, 0, 0);
+    int err = leads ? kw_raft_node_transfer(server->raft_node, 0, on_transferred, server) : KW_ENOTLEADER;
+    if (err) uv_timer_start(&server->transfer_timer, on_transfer_timer, 0, 0);
 }
 
 static void on_signal(void *ctx, const char *name) {
@@ -183,9 +181,9 @@ static void on_shutdown(void *ctx) {
     stop(ctx);
 }
 
-/* ---- the start */
+/* ---- startup */
 
-/* Members that know each other by their TLS ports use TLS for Raft too, whatever tls-replication says. */
+/* Members that are addressed by their TLS ports also use TLS for Raft, regardless of tls-replication. */
 static int start_tls(const struct kw_meta_server *server, char *why, size_t why_size) {
     const struct kw_tls_settings *tls = &server->settings->tls;
     struct kw_tls_uses uses = {.accepts = tls->port || tls->replication || server->settings->metrics.tls};
@@ -231,32 +229,32 @@ static int open_raft_node(struct kw_meta_server *server, char *why, size_t why_s
     return kw_raft_node_new(&server->raft_node, &server->loop, &options, why, why_size);
 }
 
-static void say_ready(const struct kw_meta_settings *settings) {
+static void log_ready(const struct kw_meta_settings *settings) {
     const char *cursor = settings->bind;
     struct kw_bind_host at;
     if (!kw_bind_next(&cursor, &at)) return;
-    kw_notify("READY=1");
+    kw_systemd_notify("READY=1");
     kw_log(KW_LOG_NOTICE, "Ready to accept connections as node %lld on %.*s:%lld.", settings->id, (int)at.len, at.host,
            settings->port ? settings->port : settings->tls.port);
 }
 
-/* The exit code, or 0 when all is open. */
+/* Opens the API, the Raft node and the metrics port. Returns 0 or an exit code. */
 static int open_all(struct kw_meta_server *server) {
     const struct kw_meta_settings *settings = server->settings;
     char why[WHY_SIZE] = "";
-    if (kw_meta_settings_judge(settings, &server->identity, why, sizeof(why)) || start_tls(server, why, sizeof(why)) ||
+    if (kw_meta_settings_check(settings, &server->identity, why, sizeof(why)) || start_tls(server, why, sizeof(why)) ||
         open_api(server, why, sizeof(why))) {
-        complain(settings, why);
+        report_fatal(settings, why);
         return KW_META_EXIT_CONFIG;
     }
     int err = open_raft_node(server, why, sizeof(why));
     if (err) {
-        complain(settings, why);
-        return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_FOLDER;
+        report_fatal(settings, why);
+        return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_DATA_DIR;
     }
-    /* Last, so that its default never takes a port that was given for something else. */
+    /* Open this last, so that its default cannot take a port that is configured for something else. */
     if (kw_api_open_site(server->api, why, sizeof(why))) {
-        complain(settings, why);
+        report_fatal(settings, why);
         return KW_META_EXIT_CONFIG;
     }
     kw_pidfile_write(settings->daemon.pidfile);
@@ -267,7 +265,7 @@ static bool proxies_are_fenced(void *ctx, uint64_t version) {
     return kw_api_proxies_are_fenced(((struct kw_meta_server *)ctx)->api, version);
 }
 
-/* What watches the Redis nodes. */
+/* Creates the observer, failover, migration and lease components. */
 static void start_leader_work(struct kw_meta_server *server) {
     const struct kw_meta_settings *settings = server->settings;
     server->nodes_auth =
@@ -286,39 +284,39 @@ static void start_leader_work(struct kw_meta_server *server) {
     server->observer =
         kw_observer_new(&server->loop, server->raft_node, settings->cluster_username, settings->cluster_password);
     server->failover = kw_failover_new(&server->loop, &options);
-    struct kw_moves_options moves = {.raft_node = server->raft_node,
-                                     .failover = server->failover,
-                                     .auth = &server->nodes_auth,
-                                     .together_s = &settings->move_together_s,
-                                     .limits = &settings->move};
-    server->moves = kw_moves_new(&server->loop, &moves);
+    struct kw_migration_options migration_options = {.raft_node = server->raft_node,
+                                                     .failover = server->failover,
+                                                     .auth = &server->nodes_auth,
+                                                     .affinity_ttl_s = &settings->affinity_ttl_s,
+                                                     .limits = &settings->migration};
+    server->migration = kw_migration_new(&server->loop, &migration_options);
     server->leases = kw_leases_new(&server->loop, server->raft_node);
 }
 
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings) {
-    static struct kw_meta_server only; /* a start that fails leaves its parts to the end of the process */
-    struct kw_meta_server *server = &only;
+    static struct kw_meta_server instance; /* static, so that a failed startup need not clean up */
+    struct kw_meta_server *server = &instance;
     server->cfg = cfg;
     server->settings = settings;
     uv_loop_init(&server->loop);
     uv_loop_configure(&server->loop, UV_METRICS_IDLE_TIME);
     server->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = server};
     kw_daemon_signals_start(&server->signals, &server->loop);
-    uv_timer_init(&server->loop, &server->hand_on);
-    server->hand_on.data = server;
-    settings->maxclients = kw_descriptors_fit(settings->maxclients, RESERVE).clients;
+    uv_timer_init(&server->loop, &server->transfer_timer);
+    server->transfer_timer.data = server;
+    settings->maxclients = kw_descriptors_fit(settings->maxclients, RESERVED_FDS).clients;
     kw_config_bind(cfg, server);
     int code = open_all(server);
-    if (code) return code; /* nothing is closed: the process ends */
+    if (code) return code; /* no cleanup; the process exits */
     start_leader_work(server);
-    kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->moves);
+    kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->migration);
     on_role(server);
-    say_ready(settings);
+    log_ready(settings);
     uv_run(&server->loop, UV_RUN_DEFAULT);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");
     kw_pidfile_remove(settings->daemon.pidfile);
     kw_tls_stop();
     uv_loop_close(&server->loop);
-    memset(server, 0, sizeof(*server)); /* so that a leak checker sees what was forgotten */
+    memset(server, 0, sizeof(*server)); /* so that a leak checker sees anything left allocated */
     return 0;
 }

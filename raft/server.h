@@ -1,6 +1,6 @@
 /*
- * The process keyway-meta: one loop that runs the replica, the API for clients
- * and the observer of the Redis nodes; signals, pidfile, shutdown.
+ * The keyway-meta process: one event loop that runs the Raft node, the client API and the leader's tasks, and handles
+ * signals and shutdown.
  */
 #ifndef KW_RAFT_SERVER_H
 #define KW_RAFT_SERVER_H
@@ -10,9 +10,9 @@
 struct kw_meta_settings;
 
 /* Exit codes. */
-enum { KW_META_EXIT_CONFIG = 1, KW_META_EXIT_FOLDER = 2, KW_META_EXIT_DISK = 70 };
+enum { KW_META_EXIT_CONFIG = 1, KW_META_EXIT_DATA_DIR = 2, KW_META_EXIT_DISK = 70 };
 
-/* Runs until SIGTERM, SIGINT or SHUTDOWN; answers the exit code. Both are borrowed. */
+/* Runs until SIGTERM, SIGINT or SHUTDOWN, and returns the exit code. The arguments are borrowed. */
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings);
 
 /* The NULL-terminated feature list for kw_api_open(). */

@@ -1,4 +1,4 @@
-/* The table of settings, and the checks that concern several of them at once. */
+/* The table of settings, and the validation that involves more than one setting. */
 #include "raft/settings.h"
 
 #include <arpa/inet.h>
@@ -94,8 +94,8 @@ static bool is_loopback(const char *host, size_t len) {
     return strcmp(text, "::1") == 0 || strcmp(text, "localhost") == 0;
 }
 
-/* Without a secret anybody who can connect may write: then only loopback addresses are allowed. */
-static int judge_secret(const struct kw_meta_settings *settings, char *why, size_t why_size) {
+/* Without a secret, any client can write, so only loopback addresses are allowed. */
+static int check_secret(const struct kw_meta_settings *settings, char *why, size_t why_size) {
     const char *cursor = settings->bind;
     struct kw_bind_host at;
     while (!settings->secret[0] && kw_bind_next(&cursor, &at)) {
@@ -109,14 +109,14 @@ static int judge_secret(const struct kw_meta_settings *settings, char *why, size
     return 0;
 }
 
-static const struct kw_meta_peer *own_entry(const struct kw_meta_identity *out, uint64_t id) {
+static const struct kw_meta_peer *find_self(const struct kw_meta_identity *out, uint64_t id) {
     for (unsigned i = 0; i < out->peer_count; i++) {
         if (out->peers[i].id == id) return &out->peers[i];
     }
     return NULL;
 }
 
-static int judge_peers(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
+static int check_peers(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
                        size_t why_size) {
     char reason[256] = "";
     if (!settings->peers[0]) {
@@ -132,31 +132,31 @@ static int judge_peers(const struct kw_meta_settings *settings, struct kw_meta_i
         return kw_error_explain(KW_EINVALID, why, why_size, "Invalid 'peers' value '%.200s': %s.", settings->peers,
                                 reason);
     out->peer_count = (unsigned)count;
-    if (own_entry(out, (uint64_t)settings->id) || settings->join) return 0;
+    if (find_self(out, (uint64_t)settings->id) || settings->join) return 0;
     return kw_error_explain(
         KW_EINVALID, why, why_size,
         "'peers' does not include this node (ID %lld). Use the same complete list on all initial members.",
         settings->id);
 }
 
-static int judge_ports(const struct kw_meta_settings *settings, char *why, size_t why_size) {
+static int check_ports(const struct kw_meta_settings *settings, char *why, size_t why_size) {
     if (settings->port != settings->tls.port) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "'port' and 'tls-port' are both %lld. %s", settings->port,
                             settings->port ? "Use different ports, or set 'port 0'." : "Set at least one of them.");
 }
 
-/* A member has one address for clients. Of two ports it is the one in `peers`, else tls-replication decides. */
-static long long announced_port(const struct kw_meta_settings *settings, const struct kw_meta_peer *own) {
+/* Returns the client port to advertise. With two ports, the entry in `peers` decides, or else tls-replication. */
+static long long announced_port(const struct kw_meta_settings *settings, const struct kw_meta_peer *self) {
     if (!settings->port) return settings->tls.port;
-    bool tls = own ? own->address.port == settings->tls.port : settings->tls.replication;
+    bool tls = self ? self->address.port == settings->tls.port : settings->tls.replication;
     return tls && settings->tls.port ? settings->tls.port : settings->port;
 }
 
-/* The address under which other nodes reach this one: `announce`, else the one in `peers`, else the first of `bind`. */
-static int judge_address(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
-                         size_t why_size) {
-    const struct kw_meta_peer *own = own_entry(out, (uint64_t)settings->id);
-    long long port = announced_port(settings, own);
+/* Derives the advertised address from `announce`, the entry in `peers`, or the first `bind` address, in that order. */
+static int derive_address(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
+                          size_t why_size) {
+    const struct kw_meta_peer *self = find_self(out, (uint64_t)settings->id);
+    long long port = announced_port(settings, self);
     long long raft_port = settings->raft_port ? settings->raft_port : port + KW_META_RAFT_PORT_OFFSET;
     if (raft_port > PORT_MAX) {
         snprintf(
@@ -165,22 +165,22 @@ static int judge_address(const struct kw_meta_settings *settings, struct kw_meta
             KW_META_RAFT_PORT_OFFSET, raft_port);
         return KW_EINVALID;
     }
-    if (own && !settings->announce[0]) {
-        if (own->address.port != (unsigned)port ||
-            (settings->raft_port && own->address.raft_port != (unsigned)settings->raft_port))
+    if (self && !settings->announce[0]) {
+        if (self->address.port != (unsigned)port ||
+            (settings->raft_port && self->address.raft_port != (unsigned)settings->raft_port))
             return kw_error_explain(
                 KW_EINVALID, why, why_size,
                 "'peers' lists ports %u and %u for this node, but 'port' and 'raft-port' are %lld and %lld. Make "
                 "them match, or set 'announce'.",
-                (unsigned)own->address.port, (unsigned)own->address.raft_port, port, raft_port);
-        out->address = own->address;
+                (unsigned)self->address.port, (unsigned)self->address.raft_port, port, raft_port);
+        out->address = self->address;
         return 0;
     }
     const char *cursor = settings->bind;
     struct kw_bind_host at = {settings->announce, strlen(settings->announce), false};
     if (!settings->announce[0] && !kw_bind_next(&cursor, &at))
         return kw_error_explain(KW_EINVALID, why, why_size, "'bind' is empty. Set at least one address.");
-    if (kw_bind_everywhere(at.host, at.len) || at.len > KW_META_HOST_MAX) {
+    if (kw_bind_is_wildcard(at.host, at.len) || at.len > KW_META_HOST_MAX) {
         return kw_error_explain(
             KW_EINVALID, why, why_size,
             "Other nodes cannot connect to %.*s, the first 'bind' address. Set 'announce' to this node's address.",
@@ -193,20 +193,20 @@ static int judge_address(const struct kw_meta_settings *settings, struct kw_meta
     return 0;
 }
 
-static int judge_times(const struct kw_meta_settings *settings, char *why, size_t why_size) {
+static int check_timeouts(const struct kw_meta_settings *settings, char *why, size_t why_size) {
     if (settings->election_timeout_ms >= 2 * settings->heartbeat_ms) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size,
                             "'election-timeout' (%lldms) must be at least twice 'heartbeat' (%lldms).",
                             settings->election_timeout_ms, settings->heartbeat_ms);
 }
 
-int kw_meta_settings_judge(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
+int kw_meta_settings_check(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
                            size_t why_size) {
     *out = (struct kw_meta_identity){0};
-    int err = judge_secret(settings, why, why_size);
-    if (!err) err = judge_ports(settings, why, why_size);
-    if (!err) err = judge_times(settings, why, why_size);
-    if (!err) err = judge_peers(settings, out, why, why_size);
-    if (!err) err = judge_address(settings, out, why, why_size);
+    int err = check_secret(settings, why, why_size);
+    if (!err) err = check_ports(settings, why, why_size);
+    if (!err) err = check_timeouts(settings, why, why_size);
+    if (!err) err = check_peers(settings, out, why, why_size);
+    if (!err) err = derive_address(settings, out, why, why_size);
     return err;
 }

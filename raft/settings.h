@@ -1,7 +1,6 @@
 /*
- * The settings of keyway-meta: one row each in settings.c, from which the
- * command line, the file, CONFIG GET/SET and the reference page follow. The
- * process has one thread, which reads them where they are.
+ * The settings of keyway-meta. One table in settings.c drives the command line, the configuration file, CONFIG GET and
+ * SET, and the reference page. The process has one thread, so it reads the settings without locking.
  */
 #ifndef KW_RAFT_SETTINGS_H
 #define KW_RAFT_SETTINGS_H
@@ -40,8 +39,8 @@ struct kw_meta_settings {
     long long lock_quota, prefix_quota, prefix_user_quota; /* bytes */
     bool failover, keep_lost;
     long long down_after_ms;
-    struct kw_pace_limits move;
-    long long move_together_s;
+    struct kw_pace_limits migration;
+    long long affinity_ttl_s;
     char *cluster_username;
     char *cluster_password;
     struct kw_site_settings metrics;
@@ -53,20 +52,20 @@ extern const struct kw_config_row kw_meta_settings_rows[];
 extern const size_t kw_meta_settings_row_count;
 extern const struct kw_config_topic kw_meta_settings_topics[];
 
-/* What follows from a change: server.c does it, `server` is its struct kw_meta_server. 0, or a code and why not. */
+/* Apply a changed setting to `server`, a struct kw_meta_server. Return 0, or an error code and set `why`. */
 int kw_meta_apply_log(void *server, char *why, size_t why_size);
 int kw_meta_apply_auth(void *server, char *why, size_t why_size);
 int kw_meta_apply_maxclients(void *server, char *why, size_t why_size);
 
-/* What follows from several settings together. */
+/* The node's address and peers, derived from several settings. */
 struct kw_meta_identity {
-    struct kw_meta_address address; /* as the others reach this node */
+    struct kw_meta_address address; /* advertised to other nodes */
     struct kw_meta_peer peers[KW_META_PEERS_MAX];
     unsigned peer_count;
 };
 
-/* 0, or KW_EINVALID with the reason and what to do in `why`. */
-int kw_meta_settings_judge(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
+/* Validates the settings and derives the identity. Returns 0, or KW_EINVALID with the cause and fix in `why`. */
+int kw_meta_settings_check(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
                            size_t why_size);
 
 #endif

@@ -1,7 +1,7 @@
 /*
- * The command line. The optional file and standard input are loaded first, and then each --directive with the words
- * behind it is treated like a line of a file. So the command line wins. Arguments are taken literally, because the
- * shell has already handled the quotes. Errors are those of files, but name the option in place of file and line.
+ * Command-line parsing. The optional file and standard input are loaded first. Each --directive and its values are then
+ * treated like a line of a file, so the command line takes precedence. Arguments are literal, because the shell has
+ * already removed quotes. Errors name the option instead of a file and line.
  */
 #include <string.h>
 
@@ -19,61 +19,61 @@ static bool is_stdin(const char *arg) {
     return strcmp(arg, "-") == 0;
 }
 
-/* Whether the argument is `--name` or `--name=...` of a directive that exists. */
-static bool names_directive(const struct kw_config *cfg, const char *arg) {
+/* Returns true if the argument is `--name` or `--name=...` for a known directive. */
+static bool is_directive(const struct kw_config *cfg, const char *arg) {
     return is_option(arg) && kw_config_find(cfg, arg + 2, strcspn(arg + 2, "=")) != NULL;
 }
 
-/* How many arguments belong to the option argv[i]: itself and its values. */
+/* Returns the number of arguments that the option argv[i] spans, including itself. */
 static int option_extent(const struct kw_config *cfg, int argc, char *const *argv, int i) {
     int next = i + 1;
     bool has_value = strpbrk(argv[i], "= \t") != NULL;
-    if (!has_value && next < argc && !names_directive(cfg, argv[next])) next++;
+    if (!has_value && next < argc && !is_directive(cfg, argv[next])) next++;
     while (next < argc && !is_option(argv[next])) next++;
     return next - i;
 }
 
-/* Treats an option and its values like the words of a line. `head` has the words of the option's own argument. */
-static int take_words(struct kw_config *cfg, const struct kw_arg *head, size_t head_count, char *const *values,
-                      size_t value_count, struct kw_config_error *err) {
-    struct kw_arg *words = kw_malloc_try((head_count + value_count) * sizeof(*words));
-    if (!words) return kw_config_fail_nomem(err);
-    memcpy(words, head, head_count * sizeof(*words));
-    for (size_t i = 0; i < value_count; i++) words[head_count + i] = (struct kw_arg){values[i], strlen(values[i])};
-    int rc = kw_config_take(cfg, where, "--", words, head_count + value_count, err);
-    kw_free(words);
+/* Loads an option like a line of a file. `head` holds the tokens of the option's own argument. */
+static int load_tokens(struct kw_config *cfg, const struct kw_arg *head, size_t head_count, char *const *values,
+                       size_t value_count, struct kw_config_error *err) {
+    struct kw_arg *tokens = kw_malloc_try((head_count + value_count) * sizeof(*tokens));
+    if (!tokens) return kw_config_fail_nomem(err);
+    memcpy(tokens, head, head_count * sizeof(*tokens));
+    for (size_t i = 0; i < value_count; i++) tokens[head_count + i] = (struct kw_arg){values[i], strlen(values[i])};
+    int rc = kw_config_load_directive(cfg, where, "--", tokens, head_count + value_count, err);
+    kw_free(tokens);
     return rc;
 }
 
-/* "--name=value": the value is everything behind the first '=', whatever it contains. */
-static int take_assignment(struct kw_config *cfg, const char *option, size_t name_len, char *const *values,
+/* Loads "--name=value". The value is everything after the first '='. */
+static int load_assignment(struct kw_config *cfg, const char *option, size_t name_len, char *const *values,
                            size_t value_count, struct kw_config_error *err) {
     char *name = kw_strndup_try(option, name_len);
     if (!name) return kw_config_fail_nomem(err);
     struct kw_arg head[2] = {{name, name_len}, kw_arg_of(option + name_len + 1)};
-    int rc = take_words(cfg, head, 2, values, value_count, err);
+    int rc = load_tokens(cfg, head, 2, values, value_count, err);
     kw_free(name);
     return rc;
 }
 
-static int take_option(struct kw_config *cfg, char *const *argv, int count, struct kw_config_error *err) {
+static int load_option(struct kw_config *cfg, char *const *argv, int count, struct kw_config_error *err) {
     const char *option = argv[0] + 2;
     char *const *values = argv + 1;
     size_t value_count = (size_t)(count - 1);
     size_t name_len = strcspn(option, "= \t");
-    if (option[name_len] == '=') return take_assignment(cfg, option, name_len, values, value_count, err);
+    if (option[name_len] == '=') return load_assignment(cfg, option, name_len, values, value_count, err);
 
-    struct kw_config_words head; /* "--port 7379" in a single argument is split like a line */
-    int rc = kw_config_words_split(&head, option, strlen(option));
+    struct kw_config_tokens head; /* "--port 7379" in a single argument is split like a line */
+    int rc = kw_config_tokens_split(&head, option, strlen(option));
     if (rc == KW_ENOMEM) return kw_config_fail_nomem(err);
     if (rc || head.count == 0) {
         rc = kw_config_fail(err, KW_EINVALID,
                             rc ? "%s: unbalanced quotes in '--%.*s'" : "%s: missing directive name after '--'", where,
                             (int)(name_len < 64 ? name_len : 64), option);
     } else {
-        rc = take_words(cfg, head.word, head.count, values, value_count, err);
+        rc = load_tokens(cfg, head.items, head.count, values, value_count, err);
     }
-    kw_config_words_deinit(&head);
+    kw_config_tokens_deinit(&head);
     return rc;
 }
 
@@ -82,9 +82,9 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
     bool from_stdin = false;
     if (rc == 0 && i < end && argv[i][0] != '-') {
         rc = kw_config_load_file(cfg, argv[i++], err);
-        if (rc == 0) rc = kw_config_remember_file(cfg, err);
+        if (rc == 0) rc = kw_config_snapshot_file(cfg, err);
     }
-    cfg->past_file = true;
+    cfg->overriding = true;
     if (rc == 0 && i < end && is_stdin(argv[i])) {
         from_stdin = true;
         i++;
@@ -102,7 +102,7 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
                 where, argv[i]);
         }
         int count = option_extent(cfg, end, argv, i);
-        rc = take_option(cfg, argv + i, count, err);
+        rc = load_option(cfg, argv + i, count, err);
         i += count;
     }
     return rc;
@@ -110,6 +110,6 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
 
 int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
     int rc = load_args(cfg, argc, argv, err);
-    cfg->past_file = false;
+    cfg->overriding = false;
     return rc;
 }

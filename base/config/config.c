@@ -1,6 +1,6 @@
 /*
- * The engine itself: checks the table once, fills the settings with the defaults, finds directives by name, and guesses
- * which one a misspelt name meant. Only a lack of memory can make these functions fail.
+ * The core of the configuration engine: validates the table, sets defaults, looks up directives, and suggests
+ * corrections for misspelled names. The only possible failure is running out of memory.
  */
 #include "base/config/config.h"
 
@@ -34,7 +34,7 @@ int kw_config_fail_nomem(struct kw_config_error *err) {
     return kw_config_fail(err, KW_ENOMEM, "%s", kw_error_text(KW_ENOMEM));
 }
 
-/* ---- life ---- */
+/* ---- lifecycle ---- */
 
 static void check_row(const struct kw_config *cfg, const struct kw_config_row *row) {
     size_t len = strlen(row->name);
@@ -71,13 +71,13 @@ struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row
     struct kw_config *cfg = kw_calloc_try(1, sizeof(*cfg));
     if (!cfg) return NULL;
     cfg->given = kw_calloc_try(row_count, sizeof(*cfg->given));
-    cfg->outvotes = kw_calloc_try(row_count, sizeof(*cfg->outvotes));
-    int rc = cfg->given && cfg->outvotes ? 0 : KW_ENOMEM;
+    cfg->overridden = kw_calloc_try(row_count, sizeof(*cfg->overridden));
+    int rc = cfg->given && cfg->overridden ? 0 : KW_ENOMEM;
     cfg->rows = rows;
     cfg->settings = settings;
     cfg->checking = checking;
     for (size_t i = 0; i < row_count && rc == 0; i++) {
-        cfg->row_count = i + 1; /* kw_config_free looks at so many rows */
+        cfg->row_count = i + 1; /* kw_config_free visits this many rows */
         check_row(cfg, &rows[i]);
         memset((char *)settings + rows[i].offset, 0, kw_config_field_size(&rows[i]));
         rc = set_default(cfg, &rows[i]);
@@ -89,7 +89,7 @@ struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row
 
 struct kw_config *kw_config_new(const struct kw_config_row *rows, size_t row_count, void *settings) {
     struct kw_config *cfg = kw_config_new_try(rows, row_count, settings, false);
-    KW_ASSERT(cfg); /* the sizes are our own, so memory may not run out here */
+    KW_ASSERT(cfg); /* we control these sizes, so out of memory is fatal */
     return cfg;
 }
 
@@ -103,7 +103,7 @@ void kw_config_free(struct kw_config *cfg) {
     }
     kw_config_scratch_deinit(&cfg->file);
     kw_free(cfg->given);
-    kw_free(cfg->outvotes);
+    kw_free(cfg->overridden);
     kw_free(cfg->path);
     kw_free(cfg);
 }
@@ -132,26 +132,23 @@ bool kw_config_is_given(const struct kw_config *cfg, const char *name) {
     return cfg->given[row - cfg->rows];
 }
 
-static int smaller(int a, int b) {
+static int min_int(int a, int b) {
     return a < b ? a : b;
 }
 
-/*
- * The optimal string alignment distance: how many insertions, deletions, replacements and swaps of neighbours turn one
- * name into the other.
- */
+/* Returns the optimal string alignment distance: insertions, deletions, substitutions and adjacent transpositions. */
 static int edit_distance(const char *a, int a_len, const char *b, int b_len) {
     int row[3][NAME_MAX_LEN + 1];
     for (int j = 0; j <= b_len; j++) row[0][j] = j;
     for (int i = 1; i <= a_len; i++) {
-        int *now = row[i % 3], *above = row[(i + 2) % 3], *twice = row[(i + 1) % 3];
-        now[0] = i;
+        int *current = row[i % 3], *previous = row[(i + 2) % 3], *previous2 = row[(i + 1) % 3];
+        current[0] = i;
         for (int j = 1; j <= b_len; j++) {
             int cost = strncasecmp(&a[i - 1], &b[j - 1], 1) != 0;
-            now[j] = smaller(smaller(above[j] + 1, now[j - 1] + 1), above[j - 1] + cost);
+            current[j] = min_int(min_int(previous[j] + 1, current[j - 1] + 1), previous[j - 1] + cost);
             bool swapped = i > 1 && j > 1 && strncasecmp(&a[i - 1], &b[j - 2], 1) == 0 &&
                            strncasecmp(&a[i - 2], &b[j - 1], 1) == 0;
-            if (swapped) now[j] = smaller(now[j], twice[j - 2] + 1);
+            if (swapped) current[j] = min_int(current[j], previous2[j - 2] + 1);
         }
     }
     return row[a_len % 3][b_len];
@@ -160,7 +157,7 @@ static int edit_distance(const char *a, int a_len, const char *b, int b_len) {
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len) {
     if (len == 0 || len > NAME_MAX_LEN) return NULL;
     const char *nearest = NULL;
-    int best = smaller((int)len / 3 + 1, 4); /* names at this distance or farther are no suggestion */
+    int best = min_int((int)len / 3 + 1, 4); /* suggest only names closer than this */
     for (size_t i = 0; i < cfg->row_count; i++) {
         const char *known = cfg->rows[i].name;
         int distance = edit_distance(name, (int)len, known, (int)strlen(known));

@@ -1,9 +1,8 @@
 /*
- * Configuration files. A file is read whole (up to a limit) and split into lines, each line into words, and each
- * directive is stored in the settings. `include` does the same one level deeper. The file may be missing, a folder or
- * too large; a line may be too long or have unbalanced quotes; a directive may be unknown or have a bad value; includes
- * may form a loop, be nested too deeply or be too many. The error names file and line. The text of a file is wiped
- * before it is freed, because it may hold secrets.
+ * Loads configuration files: reads a file into memory, tokenizes each line, and stores each directive. `include`
+ * recurses. Loading fails on a missing or oversized file, an overlong line, unbalanced quotes, an unknown directive, an
+ * invalid value, or includes that are cyclic, too deep or too many. Errors give the file and line. The text is wiped
+ * before it is freed, because it may contain secrets.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -23,11 +22,11 @@
 
 #define WHERE_MAX 300
 
-/* A file that is being read. `from` leads to the one that includes it. */
+/* A file that is being loaded. `from` is the file that includes it. */
 struct source {
     const struct source *from; /* borrowed; NULL for the main file */
     const char *name;          /* borrowed; for errors */
-    const char *path;          /* borrowed; relative includes start at its folder; NULL: at the working directory */
+    const char *path;          /* borrowed; anchors relative includes; NULL uses the working directory */
     struct stat id;
     unsigned depth;
     bool may_include;
@@ -39,50 +38,51 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
 
 /* ---- one directive ---- */
 
-/* Prints the words as they were typed, cut to fit an error line. */
-static void show_words(const struct kw_config_row *row, const struct kw_arg *words, size_t count, char *buf,
-                       size_t size) {
+/* Formats the values for an error message, truncating them and redacting secrets. */
+static void format_values(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, char *buf,
+                          size_t size) {
     size_t used = 0;
     buf[0] = '\0';
     if (kw_config_is_secret(row)) {
-        snprintf(buf, size, KW_SECRET_SHOWN);
+        snprintf(buf, size, KW_SECRET_REDACTED);
         return;
     }
     for (size_t i = 0; i < count && used < size; i++) {
-        int n = snprintf(buf + used, size - used, "%s%s", i ? " " : "", words[i].data);
+        int n = snprintf(buf + used, size - used, "%s%s", i ? " " : "", tokens[i].data);
         used += (size_t)n;
     }
     if (used >= size) memcpy(buf + size - 4, "...", 4);
 }
 
-static int refuse_unknown(const struct kw_config *cfg, const char *where, const char *prefix, const struct kw_arg *name,
+static int reject_unknown(const struct kw_config *cfg, const char *where, const char *prefix, const struct kw_arg *name,
                           struct kw_config_error *err) {
-    const char *near = kw_config_suggest(cfg, name->data, name->len);
-    if (!near) return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'", where, prefix, name->data);
+    const char *suggestion = kw_config_suggest(cfg, name->data, name->len);
+    if (!suggestion)
+        return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'", where, prefix, name->data);
     return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'; did you mean '%s%s'?", where, prefix,
-                          name->data, prefix, near);
+                          name->data, prefix, suggestion);
 }
 
-int kw_config_take(struct kw_config *cfg, const char *where, const char *option_prefix, const struct kw_arg *words,
-                   size_t count, struct kw_config_error *err) {
-    const struct kw_config_row *row = kw_config_find(cfg, words[0].data, words[0].len);
-    if (!row) return refuse_unknown(cfg, where, option_prefix, &words[0], err);
+int kw_config_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
+                             const struct kw_arg *tokens, size_t count, struct kw_config_error *err) {
+    const struct kw_config_row *row = kw_config_find(cfg, tokens[0].data, tokens[0].len);
+    if (!row) return reject_unknown(cfg, where, option_prefix, &tokens[0], err);
 
     bool *given = &cfg->given[row - cfg->rows];
     bool merges = row->type == KW_CONFIG_TABLE && (*given || kw_config_table_keyed(row));
     const char *base = merges ? kw_config_value_peek(cfg, row).text : "";
     char why[KW_CONFIG_WHY_MAX], shown[64];
     struct kw_config_value value;
-    int rc = kw_config_value_parse(row, words + 1, count - 1, base, !cfg->checking, &value, why, sizeof(why));
+    int rc = kw_config_value_parse(row, tokens + 1, count - 1, base, !cfg->checking, &value, why, sizeof(why));
     if (rc) {
-        show_words(row, words + 1, count - 1, shown, sizeof(shown));
+        format_values(row, tokens + 1, count - 1, shown, sizeof(shown));
         return kw_config_fail(err, rc, "%s: invalid value '%s' for '%s%s': %s", where, shown, option_prefix, row->name,
                               why);
     }
     kw_config_value_swap(cfg, row, &value);
     kw_config_value_deinit(row, &value);
     *given = true;
-    cfg->outvotes[row - cfg->rows] |= cfg->past_file;
+    cfg->overridden[row - cfg->rows] |= cfg->overriding;
     return 0;
 }
 
@@ -107,7 +107,7 @@ static int include_one(struct kw_config *cfg, const struct source *source, const
     return load_path(cfg, path, source, source->files, err);
 }
 
-/* Returns the path, made relative to the working directory. Own; NULL when memory is exhausted. */
+/* Resolves an include path against the including file. The caller frees the result. Returns NULL if out of memory. */
 static char *resolve(const struct source *source, const char *path) {
     struct kw_config_text full = {0};
     const char *slash = source->path && path[0] != '/' ? strrchr(source->path, '/') : NULL;
@@ -120,7 +120,7 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
                            struct kw_config_error *err) {
     glob_t found;
     int rc = glob(pattern, 0, NULL, &found);
-    if (rc == GLOB_NOMATCH) return 0; /* an empty conf.d is no error, as in Redis */
+    if (rc == GLOB_NOMATCH) return 0; /* an empty conf.d is not an error, as in Redis */
     if (rc)
         return kw_config_fail(err, rc == GLOB_NOSPACE ? KW_ENOMEM : KW_EIO,
                               "%s: cannot include '%.100s': the pattern cannot be expanded", where, pattern);
@@ -131,16 +131,16 @@ static int include_matches(struct kw_config *cfg, const struct source *source, c
     return rc;
 }
 
-static int include(struct kw_config *cfg, const struct source *source, const char *where, const struct kw_arg *words,
+static int include(struct kw_config *cfg, const struct source *source, const char *where, const struct kw_arg *tokens,
                    size_t count, struct kw_config_error *err) {
     if (!source->may_include) return kw_config_fail(err, KW_EINVALID, "%s: 'include' is not allowed here", where);
-    if (count != 2 || words[1].len == 0 || memchr(words[1].data, '\0', words[1].len)) {
+    if (count != 2 || tokens[1].len == 0 || memchr(tokens[1].data, '\0', tokens[1].len)) {
         return kw_config_fail(err, KW_EINVALID, "%s: 'include' requires exactly one path", where);
     }
-    char *path = resolve(source, words[1].data);
+    char *path = resolve(source, tokens[1].data);
     if (!path) return kw_config_fail_nomem(err);
-    int rc = strpbrk(words[1].data, "*?[") ? include_matches(cfg, source, where, path, err)
-                                           : include_one(cfg, source, where, path, err);
+    int rc = strpbrk(tokens[1].data, "*?[") ? include_matches(cfg, source, where, path, err)
+                                            : include_one(cfg, source, where, path, err);
     kw_free(path);
     return rc;
 }
@@ -157,18 +157,18 @@ static int load_line(struct kw_config *cfg, const struct source *source, const c
     if (len == 0 || *line == '#') return 0;
     if (len > KW_CONFIG_LINE_MAX)
         return kw_config_fail(err, KW_ELIMIT, "%s: line longer than %zu bytes", where, KW_CONFIG_LINE_MAX);
-    struct kw_config_words words;
-    int rc = kw_config_words_split(&words, line, len);
+    struct kw_config_tokens tokens;
+    int rc = kw_config_tokens_split(&tokens, line, len);
     if (rc == KW_ENOMEM) {
         kw_config_fail_nomem(err);
     } else if (rc) {
         kw_config_fail(err, rc, "%s: unbalanced quotes, or no space after a closing quote", where);
-    } else if (words.count > 0 && strcasecmp(words.word[0].data, "include") == 0) {
-        rc = include(cfg, source, where, words.word, words.count, err);
-    } else if (words.count > 0) {
-        rc = kw_config_take(cfg, where, "", words.word, words.count, err);
+    } else if (tokens.count > 0 && strcasecmp(tokens.items[0].data, "include") == 0) {
+        rc = include(cfg, source, where, tokens.items, tokens.count, err);
+    } else if (tokens.count > 0) {
+        rc = kw_config_load_directive(cfg, where, "", tokens.items, tokens.count, err);
     }
-    kw_config_words_deinit(&words);
+    kw_config_tokens_deinit(&tokens);
     return rc;
 }
 
@@ -188,7 +188,7 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
     return rc;
 }
 
-int kw_config_slurp(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
+int kw_config_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
     struct kw_config_text all = {0};
     char chunk[16 * 1024];
     int rc = 0;
@@ -222,7 +222,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
     (*files)++;
     char *data;
     size_t len;
-    int rc = kw_config_slurp(fd, path, &data, &len, err);
+    int rc = kw_config_read_fd(fd, path, &data, &len, err);
     close(fd);
     if (rc) return rc;
     rc = load_lines(cfg, &source, data, len, err);
@@ -249,7 +249,7 @@ int kw_config_load_text_at(struct kw_config *cfg, const char *source_name, const
                            size_t len, struct kw_config_error *err) {
     unsigned files = 1;
     struct source source = {.name = source_name, .path = path, .may_include = true, .files = &files};
-    if (path && stat(path, &source.id) != 0) source.id = (struct stat){0}; /* no file yet: no include can name it */
+    if (path && stat(path, &source.id) != 0) source.id = (struct stat){0}; /* a missing file cannot be included */
     return load_lines(cfg, &source, text, len, err);
 }
 
@@ -263,7 +263,7 @@ int kw_config_load_text(struct kw_config *cfg, const char *source_name, const ch
 int kw_config_load_stdin(struct kw_config *cfg, struct kw_config_error *err) {
     char *data;
     size_t len;
-    int rc = kw_config_slurp(STDIN_FILENO, "standard input", &data, &len, err);
+    int rc = kw_config_read_fd(STDIN_FILENO, "standard input", &data, &len, err);
     if (rc) return rc;
     rc = kw_config_load_text_at(cfg, "standard input", NULL, data, len, err);
     explicit_bzero(data, len);

@@ -1,7 +1,4 @@
-/*
- * Prints the pages that are made from the table: --help for the terminal, and the reference page in Markdown. Write
- * errors are not checked here: the caller looks at ferror().
- */
+/* Generates --help and the Markdown reference page from the directive table. The caller checks ferror(). */
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
@@ -24,17 +21,17 @@ static void describe_range(const struct kw_config_row *row, char *buf, size_t si
     char low[32], high[32];
     long long min, max;
     kw_config_range(row, &min, &max);
-    const char *what = row->type == KW_CONFIG_BYTES ? "size" : (row->flags & KW_CONFIG_OCTAL ? "octal" : "integer");
+    const char *kind = row->type == KW_CONFIG_BYTES ? "size" : (row->flags & KW_CONFIG_OCTAL ? "octal" : "integer");
     print_number(low, sizeof(low), row, min);
     print_number(high, sizeof(high), row, max);
     if (max == LLONG_MAX) {
-        snprintf(buf, size, "%s, %s or more", what, low);
+        snprintf(buf, size, "%s, %s or more", kind, low);
     } else {
-        snprintf(buf, size, "%s, %s to %s", what, low, high);
+        snprintf(buf, size, "%s, %s to %s", kind, low, high);
     }
 }
 
-/* Describes the words of a table's entry: "<normal|pubsub> <size> <size> <integer>". */
+/* Describes the fields of a table entry: "<normal|pubsub> <size> <size> <integer>". */
 static void describe_shape(const struct kw_config_row *row, char *buf, size_t size) {
     size_t used = 0;
     buf[0] = '\0';
@@ -45,8 +42,8 @@ static void describe_shape(const struct kw_config_row *row, char *buf, size_t si
     for (const char *letter = row->shape; *letter && used < size; letter++) {
         char names[200] = "text";
         if (*letter == 'e') kw_config_names_join(row->names, "|", names, sizeof(names));
-        const char *word = *letter == 'b' ? "size" : (*letter == 'i' ? "integer" : names);
-        int n = snprintf(buf + used, size - used, "%s<%s>", used ? " " : "", word);
+        const char *field = *letter == 'b' ? "size" : (*letter == 'i' ? "integer" : names);
+        int n = snprintf(buf + used, size - used, "%s<%s>", used ? " " : "", field);
         used += (size_t)n;
     }
     if (used < size) snprintf(buf + used, size - used, "; may be repeated");
@@ -65,11 +62,11 @@ static void describe_type(const struct kw_config_row *row, char *buf, size_t siz
     }
 }
 
-/* Prints the default on one line, with `between` between the entries of a table. */
-static void print_default(const struct kw_config_row *row, const char *between, FILE *to) {
+/* Prints the default on one line, with `separator` between table entries. */
+static void print_default(const struct kw_config_row *row, const char *separator, FILE *to) {
     for (const char *c = row->value; *c; c++) {
         if (*c == '\n') {
-            fputs(between, to);
+            fputs(separator, to);
         } else {
             fputc(*c, to);
         }

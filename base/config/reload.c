@@ -1,7 +1,7 @@
 /*
- * SIGHUP: puts into effect what has changed in the configuration file. It is compared with what the file said when it
- * was last read, and not with the present settings: so what came by CONFIG SET, from the metadata service or from the
- * environment stays, unless somebody has written something else into the file since.
+ * Reloads the configuration file on SIGHUP. The file is compared with its previous contents, not with the current
+ * settings. Values from CONFIG SET, the metadata service or the environment therefore survive unless their line
+ * changed.
  */
 #include <string.h>
 #include <sys/stat.h>
@@ -11,11 +11,11 @@
 #include "base/log.h"
 #include "base/str.h"
 
-/* What has changed in the file, and what becomes of it. */
+/* The changes found in the file, grouped by outcome. */
 struct reload {
-    struct kw_arg *args; /* own; name and value, as for kw_config_set_many; the values are own, too */
+    struct kw_arg *args; /* owned, including the values; pairs for kw_config_set_many */
     size_t arg_count;
-    struct kw_str set, later, outvoted; /* names, for the log */
+    struct kw_str applied, need_restart, overridden; /* names, for the log */
 };
 
 static int read_file(const struct kw_config *cfg, const char *path, struct kw_config_scratch *scratch,
@@ -27,46 +27,47 @@ static int read_file(const struct kw_config *cfg, const char *path, struct kw_co
     return rc;
 }
 
-int kw_config_remember_file(struct kw_config *cfg, struct kw_config_error *err) {
-    struct stat is;
-    /* A pipe, as of a shell's <(...), cannot be read twice. */
-    if (stat(cfg->path, &is) != 0 || !S_ISREG(is.st_mode)) return 0;
+int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err) {
+    struct stat info;
+    /* A pipe, such as a shell's <(...), cannot be read twice. */
+    if (stat(cfg->path, &info) != 0 || !S_ISREG(info.st_mode)) return 0;
     return read_file(cfg, cfg->path, &cfg->file, err);
 }
 
-static void note(struct kw_str *names, const char *name) {
+static void append_name(struct kw_str *names, const char *name) {
     if (names->len) kw_str_append_text(names, ", ");
     kw_str_printf(names, "'%s'", name);
 }
 
-static void compare(const struct kw_config *cfg, const struct kw_config *fresh, struct reload *reload) {
+static void collect_changes(const struct kw_config *cfg, const struct kw_config *fresh, struct reload *reload) {
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
         struct kw_config_value before = kw_config_value_peek(cfg->file.cfg, row);
         struct kw_config_value after = kw_config_value_peek(fresh, row), now = kw_config_value_peek(cfg, row);
-        if (kw_config_value_same(row, &before, &after) || kw_config_value_same(row, &after, &now)) continue;
-        if (cfg->outvotes[i]) {
-            note(&reload->outvoted, row->name);
+        if (kw_config_value_equal(row, &before, &after) || kw_config_value_equal(row, &after, &now)) continue;
+        if (cfg->overridden[i]) {
+            append_name(&reload->overridden, row->name);
         } else if (!(row->flags & KW_CONFIG_MUTABLE)) {
-            note(&reload->later, row->name);
+            append_name(&reload->need_restart, row->name);
         } else {
             char *value = kw_config_value_format(row, &after);
             if (!value) value = kw_strdup("");
             reload->args[reload->arg_count++] = (struct kw_arg){row->name, strlen(row->name)};
             reload->args[reload->arg_count++] = (struct kw_arg){value, strlen(value)};
-            note(&reload->set, row->name);
+            append_name(&reload->applied, row->name);
         }
     }
 }
 
-static void say(const struct kw_config *cfg, const struct reload *reload) {
-    if (reload->set.len) kw_log(KW_LOG_NOTICE, "Reloaded %s. Applied changes to %s.", cfg->path, reload->set.data);
-    if (reload->later.len) {
-        kw_log(KW_LOG_WARNING, "Reloaded %s. Changes to %s require a restart.", cfg->path, reload->later.data);
+static void log_result(const struct kw_config *cfg, const struct reload *reload) {
+    if (reload->applied.len)
+        kw_log(KW_LOG_NOTICE, "Reloaded %s. Applied changes to %s.", cfg->path, reload->applied.data);
+    if (reload->need_restart.len) {
+        kw_log(KW_LOG_WARNING, "Reloaded %s. Changes to %s require a restart.", cfg->path, reload->need_restart.data);
     }
-    if (reload->outvoted.len) {
+    if (reload->overridden.len) {
         kw_log(KW_LOG_WARNING, "Reloaded %s. Changes to %s are overridden by the command line.", cfg->path,
-               reload->outvoted.data);
+               reload->overridden.data);
     }
 }
 
@@ -76,9 +77,9 @@ static void reload_deinit(struct reload *reload) {
         kw_free((char *)reload->args[i].data);
     }
     kw_free(reload->args);
-    kw_str_deinit(&reload->set);
-    kw_str_deinit(&reload->later);
-    kw_str_deinit(&reload->outvoted);
+    kw_str_deinit(&reload->applied);
+    kw_str_deinit(&reload->need_restart);
+    kw_str_deinit(&reload->overridden);
 }
 
 void kw_config_reload(struct kw_config *cfg) {
@@ -89,14 +90,14 @@ void kw_config_reload(struct kw_config *cfg) {
     int rc = read_file(cfg, cfg->path, &fresh, &err);
     if (rc == 0) {
         reload.args = kw_calloc(2 * cfg->row_count, sizeof(*reload.args));
-        compare(cfg, fresh.cfg, &reload);
+        collect_changes(cfg, fresh.cfg, &reload);
         if (reload.arg_count) rc = kw_config_set_many(cfg, reload.args, reload.arg_count, &err);
     }
     if (rc) {
         kw_log(KW_LOG_WARNING, "Cannot reload %s, so all settings are unchanged: %s", cfg->path, err.text);
         kw_config_scratch_deinit(&fresh);
     } else {
-        say(cfg, &reload);
+        log_result(cfg, &reload);
         kw_config_scratch_deinit(&cfg->file);
         cfg->file = fresh;
     }

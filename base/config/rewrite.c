@@ -1,12 +1,11 @@
 /*
- * CONFIG REWRITE: makes the new text of the file. Each line of the old file is kept when it is still true, updated when
- * it is not, and dropped when it repeats an earlier one. The result is loaded into a scratch engine. Settings that come
- * out differently there are appended under a marker: they are new, or an included file overrides them. The result is
- * loaded once more, and must now give exactly the present values. Where a line in the file prevents that, another round
- * drops it and appends its setting.
+ * Generates the new file for CONFIG REWRITE. Each old line is kept if it is up to date, updated if not, and dropped if
+ * it is a duplicate. The result is loaded into a scratch engine. Settings that differ there, because they are new or an
+ * include overrides them, are appended after a marker. A second load must yield exactly the current values. If an
+ * existing line conflicts, another round drops it and appends its setting.
  *
- * This fails when memory is exhausted, when the old file is not valid any more, or when the result exceeds the limits
- * of a file. Nothing has been written by then.
+ * Rewriting fails, before anything is written, if memory runs out, the old file is no longer valid, or the result
+ * exceeds the file limits.
  */
 #include <string.h>
 
@@ -19,21 +18,21 @@
 
 struct row_state {
     bool seen;                     /* the file has a line for it */
-    bool drop;                     /* leave out its lines and append it */
+    bool drop;                     /* omit its lines and append it instead */
     struct kw_config_text emitted; /* TABLE: the entries that have a line already */
 };
 
 struct rewrite {
     struct kw_config *cfg; /* borrowed */
-    const char *path;      /* borrowed; NULL refuses includes */
+    const char *path;      /* borrowed; NULL rejects includes */
     struct kw_config_text out;
-    struct row_state *rows; /* own; one for each row */
+    struct row_state *rows; /* owned; one per row */
     bool marker;            /* the file has the marker line */
 };
 
 /* ---- scratch ---- */
 
-/* Loads the text made so far into a scratch engine. After an error there is nothing to free. */
+/* Loads the output so far into a scratch engine. On error there is nothing to free. */
 static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, struct kw_config_error *err) {
     if (rw->out.failed || kw_config_scratch_init(scratch, rw->cfg)) return kw_config_fail_nomem(err);
     struct kw_config_error why = {""};
@@ -45,12 +44,12 @@ static int scratch_load(struct kw_config_scratch *scratch, struct rewrite *rw, s
     return kw_config_fail(err, rc, "cannot rewrite the configuration file: %s", why.text);
 }
 
-static bool holds(const struct rewrite *rw, const struct kw_config *other, const struct kw_config_row *row) {
+static bool value_matches(const struct rewrite *rw, const struct kw_config *other, const struct kw_config_row *row) {
     struct kw_config_value ours = kw_config_value_peek(rw->cfg, row), theirs = kw_config_value_peek(other, row);
-    return kw_config_value_same(row, &ours, &theirs);
+    return kw_config_value_equal(row, &ours, &theirs);
 }
 
-/* ---- making lines ---- */
+/* ---- generating lines ---- */
 
 static void emit_list(struct kw_config_text *out, const char *value) {
     const char *cursor = value, *token;
@@ -58,7 +57,7 @@ static void emit_list(struct kw_config_text *out, const char *value) {
     bool any = false;
     while ((token = kw_config_list_next(&cursor, &len))) {
         kw_config_text_append(out, " ", 1);
-        kw_config_text_word(out, token, len);
+        kw_config_text_token(out, token, len);
         any = true;
     }
     if (!any) kw_config_text_puts(out, " \"\"");
@@ -75,7 +74,7 @@ static void emit_setting(struct rewrite *rw, const struct kw_config_row *row) {
     }
     kw_config_text_append(&rw->out, " ", 1);
     if (kw_config_is_text(row)) {
-        kw_config_text_word(&rw->out, value.text, strlen(value.text));
+        kw_config_text_token(&rw->out, value.text, strlen(value.text));
     } else if (row->type == KW_CONFIG_BYTES) {
         kw_config_format_bytes(value.number, number, sizeof(number));
         kw_config_text_puts(&rw->out, number);
@@ -89,25 +88,25 @@ static void emit_setting(struct rewrite *rw, const struct kw_config_row *row) {
 
 /* Writes one entry of a table, with sizes such as "64mb". */
 static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, struct kw_arg entry) {
-    struct kw_config_words words;
+    struct kw_config_tokens tokens;
     kw_config_text_puts(&rw->out, row->name);
-    if (kw_config_words_split(&words, entry.data, entry.len)) {
+    if (kw_config_tokens_split(&tokens, entry.data, entry.len)) {
         rw->out.failed = true; /* a canonical entry can always be split, so memory was exhausted */
         return;
     }
-    for (size_t i = 0; i < words.count; i++) {
-        const struct kw_arg *word = &words.word[i];
+    for (size_t i = 0; i < tokens.count; i++) {
+        const struct kw_arg *token = &tokens.items[i];
         char number[32];
         long long value;
         kw_config_text_append(&rw->out, " ", 1);
-        if (row->shape && row->shape[i] == 'b' && kw_config_parse_bytes(word->data, word->len, &value)) {
+        if (row->shape && row->shape[i] == 'b' && kw_config_parse_bytes(token->data, token->len, &value)) {
             kw_config_format_bytes(value, number, sizeof(number));
             kw_config_text_puts(&rw->out, number);
         } else {
-            kw_config_text_word(&rw->out, word->data, word->len);
+            kw_config_text_token(&rw->out, token->data, token->len);
         }
     }
-    kw_config_words_deinit(&words);
+    kw_config_tokens_deinit(&tokens);
 }
 
 /* ---- the old file's lines ---- */
@@ -117,7 +116,7 @@ static void append_line(struct kw_config_text *out, struct kw_arg line) {
     kw_config_text_append(out, "\n", 1);
 }
 
-/* Ends a new line in the same way as the old `line` that it replaces. */
+/* Terminates a new line with the same line ending as the `line` that it replaces. */
 static void end_line(struct rewrite *rw, struct kw_arg line) {
     kw_config_text_puts(&rw->out, line.len > 0 && line.data[line.len - 1] == '\r' ? "\r\n" : "\n");
 }
@@ -126,7 +125,7 @@ static void rewrite_setting(struct rewrite *rw, const struct kw_config_row *row,
                             const struct kw_config_value *value, struct kw_arg line) {
     struct kw_config_value now = kw_config_value_peek(rw->cfg, row);
     if (state->seen) return;
-    if (value && kw_config_value_same(row, value, &now)) {
+    if (value && kw_config_value_equal(row, value, &now)) {
         append_line(&rw->out, line);
         return;
     }
@@ -139,10 +138,7 @@ static bool has_entry(const char *table, struct kw_arg entry) {
     return found.data && kw_arg_same(found, entry);
 }
 
-/*
- * A line may have several entries. It is kept when the table has all of them as they are. Otherwise each entry that
- * still exists gets a line of its own.
- */
+/* Keeps a line if all of its entries are unchanged. Otherwise writes each remaining entry on a separate line. */
 static void rewrite_entries(struct rewrite *rw, const struct kw_config_row *row, struct row_state *state,
                             const char *entries, struct kw_arg line) {
     const char *now = kw_config_value_peek(rw->cfg, row).text;
@@ -163,13 +159,13 @@ static void rewrite_entries(struct rewrite *rw, const struct kw_config_row *row,
     }
 }
 
-static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *row, const struct kw_config_words *words,
-                              struct kw_arg line) {
+static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *row,
+                              const struct kw_config_tokens *tokens, struct kw_arg line) {
     struct row_state *state = &rw->rows[row - rw->cfg->rows];
     char why[KW_CONFIG_WHY_MAX];
     struct kw_config_value value;
     if (state->drop) return;
-    int rc = kw_config_value_parse(row, words->word + 1, words->count - 1, "", false, &value, why, sizeof(why));
+    int rc = kw_config_value_parse(row, tokens->items + 1, tokens->count - 1, "", false, &value, why, sizeof(why));
     if (rc == KW_ENOMEM) {
         rw->out.failed = true;
         return;
@@ -193,17 +189,17 @@ static void rewrite_line(struct rewrite *rw, struct kw_arg line) {
         append_line(&rw->out, line);
         return;
     }
-    struct kw_config_words words;
-    int rc = kw_config_words_split(&words, start, (size_t)(end - start));
+    struct kw_config_tokens tokens;
+    int rc = kw_config_tokens_split(&tokens, start, (size_t)(end - start));
     if (rc == KW_ENOMEM) rw->out.failed = true;
     const struct kw_config_row *row = NULL;
-    if (rc == 0 && words.count > 0) row = kw_config_find(rw->cfg, words.word[0].data, words.word[0].len);
+    if (rc == 0 && tokens.count > 0) row = kw_config_find(rw->cfg, tokens.items[0].data, tokens.items[0].len);
     if (row) {
-        rewrite_directive(rw, row, &words, line);
+        rewrite_directive(rw, row, &tokens, line);
     } else {
         append_line(&rw->out, line); /* an include, or an invalid line, which loading the text will report */
     }
-    kw_config_words_deinit(&words);
+    kw_config_tokens_deinit(&tokens);
 }
 
 static void rewrite_lines(struct rewrite *rw, const char *old, size_t old_len) {
@@ -229,10 +225,7 @@ static void append_marker(struct rewrite *rw) {
     rw->marker = true;
 }
 
-/*
- * The entries of the table `now` that `base` does not have, or has differently, one a line. Own; NULL when memory is
- * exhausted.
- */
+/* Returns the entries of `now` that are missing or different in `base`. The caller frees it. NULL if out of memory. */
 static char *missing_entries(const char *now, const char *base) {
     struct kw_config_text missing = {0};
     for (struct kw_arg rest = kw_arg_of(now); rest.len > 0;) {
@@ -242,9 +235,7 @@ static char *missing_entries(const char *now, const char *base) {
     return kw_config_text_take(&missing);
 }
 
-/*
- * Appends lines that turn the file's table into the present one. Returns true when they had to empty the table first.
- */
+/* Appends lines that turn the file's table into the current one. Returns true if they must clear the table first. */
 static bool append_table(struct rewrite *rw, const struct kw_config_row *row, const struct kw_config *file) {
     const char *now = kw_config_value_peek(rw->cfg, row).text;
     KW_ASSERT(file);
@@ -273,47 +264,44 @@ static bool append_table(struct rewrite *rw, const struct kw_config_row *row, co
     return !suffices;
 }
 
-/*
- * Appends every setting that differs in `file`, which has the meaning of the lines so far. Returns true when it would
- * be better to drop lines and try again.
- */
+/* Appends every setting that differs in `file`, the output so far. Returns true if conflicts require a retry. */
 static bool append_missing(struct rewrite *rw, const struct kw_config *file) {
-    bool untidy = false;
+    bool retry = false;
     for (size_t i = 0; i < rw->cfg->row_count; i++) {
         const struct kw_config_row *row = &rw->cfg->rows[i];
         struct row_state *state = &rw->rows[i];
-        if (holds(rw, file, row)) continue;
-        bool in_the_way = state->seen;
+        if (value_matches(rw, file, row)) continue;
+        bool conflicts = state->seen;
         append_marker(rw);
         if (row->type == KW_CONFIG_TABLE) {
-            in_the_way = append_table(rw, row, file) && in_the_way;
+            conflicts = append_table(rw, row, file) && conflicts;
         } else {
             emit_setting(rw, row);
             kw_config_text_append(&rw->out, "\n", 1);
         }
-        if (in_the_way) state->drop = untidy = true;
+        if (conflicts) state->drop = retry = true;
     }
-    return untidy;
+    return retry;
 }
 
 /* ---- rounds ---- */
 
-/* One round. *done is set when rw->out gives exactly the present values. */
+/* Runs one round. Sets *done if rw->out yields exactly the current values. */
 static int rewrite_round(struct rewrite *rw, const char *old, size_t old_len, bool last, bool *done,
                          struct kw_config_error *err) {
     struct kw_config_scratch scratch = {0};
     rewrite_lines(rw, old, old_len);
     int rc = scratch_load(&scratch, rw, err);
     if (rc) return rc;
-    bool untidy = append_missing(rw, scratch.cfg);
+    bool retry = append_missing(rw, scratch.cfg);
     kw_config_scratch_deinit(&scratch);
     *done = false;
-    if (untidy && !last) return 0;
+    if (retry && !last) return 0;
 
     rc = scratch_load(&scratch, rw, err);
     if (rc) return rc;
     for (size_t i = 0; i < rw->cfg->row_count; i++) {
-        if (holds(rw, scratch.cfg, &rw->cfg->rows[i])) continue;
+        if (value_matches(rw, scratch.cfg, &rw->cfg->rows[i])) continue;
         rc = kw_config_fail(err, KW_EINVALID,
                             "cannot rewrite the configuration file: the value of '%s' would not be preserved",
                             rw->cfg->rows[i].name);

@@ -21,7 +21,7 @@ static int save(const char *path, struct stat *like, bool holds_secret, const ch
     return rc ? kw_config_fail(err, rc, "cannot %s '%.200s': %s", step, path, strerror(errno)) : 0;
 }
 
-/* Reads the old file. When there is none yet, *exists is false and the text is "". *data is own. */
+/* Reads the old file, or returns "" and clears *exists if there is none. The caller frees *data. */
 static int read_old(const char *path, bool *exists, struct stat *like, char **data, size_t *len,
                     struct kw_config_error *err) {
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* opening a FIFO must not block */
@@ -37,7 +37,7 @@ static int read_old(const char *path, bool *exists, struct stat *like, char **da
         return KW_EIO;
     }
     int rc = S_ISREG(like->st_mode)
-                 ? kw_config_slurp(fd, path, data, len, err)
+                 ? kw_config_read_fd(fd, path, data, len, err)
                  : kw_config_fail(err, KW_EINVALID, "cannot rewrite '%.200s': not a regular file", path);
     close(fd);
     return rc;
@@ -71,7 +71,7 @@ static int rewrite_file(struct kw_config *cfg, const char *path, struct kw_confi
 int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_error *err) {
     if (!path) path = cfg->path;
     if (!path) return kw_config_fail(err, KW_EINVALID, "The server is running without a config file");
-    char *real = realpath(path, NULL); /* a symbolic link stays: the file that it leads to is replaced */
+    char *real = realpath(path, NULL); /* replace a symbolic link's target, not the link */
     int rc = rewrite_file(cfg, real ? real : path, err);
     free(real); /* realpath() allocates with malloc() */
     return rc;

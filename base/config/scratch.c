@@ -1,4 +1,4 @@
-/* A scratch engine finds out what a file or a text means without touching the settings. See internal.h. */
+/* Scratch engines evaluate a file or string without changing the live settings. */
 #include "base/alloc.h"
 #include "base/config/internal.h"
 #include "base/error.h"

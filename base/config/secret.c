@@ -1,7 +1,6 @@
 /*
- * Reads secrets from the environment, and hides those on the command line from `ps`. The environment counts only where
- * neither a file nor the command line names the directive. Both functions overwrite the process's own copy of the text,
- * so that /proc does not show it either.
+ * Reads secrets from the environment, at the lowest precedence, and hides those on the command line from `ps`. Both
+ * functions overwrite the process's copy of the secret, so that /proc does not expose it.
  */
 #include <ctype.h>
 #include <stdio.h>
@@ -12,13 +11,13 @@
 
 enum { NAME_BYTES = 80 };
 
-/* The environment variable of a directive: KEYWAY_META_SECRET for "meta-secret". */
-static void variable_of(const struct kw_config_row *row, char name[NAME_BYTES]) {
+/* Formats a directive's environment variable name: KEYWAY_META_SECRET for "meta-secret". */
+static void format_env_name(const struct kw_config_row *row, char name[NAME_BYTES]) {
     snprintf(name, NAME_BYTES, "KEYWAY_%s", row->name);
     for (char *c = name; *c; c++) *c = *c == '-' ? '_' : (char)toupper((unsigned char)*c);
 }
 
-static void blank(char *text) {
+static void mask(char *text) {
     for (; *text; text++) *text = '*';
 }
 
@@ -28,12 +27,12 @@ int kw_config_load_environment(struct kw_config *cfg, struct kw_config_error *er
         const struct kw_config_row *row = &cfg->rows[i];
         char variable[NAME_BYTES];
         if (!kw_config_is_secret(row) || row->type == KW_CONFIG_TABLE) continue; /* KEYWAY_USER may mean anything */
-        variable_of(row, variable);
+        format_env_name(row, variable);
         char *value = getenv(variable);
         if (!value || !value[0]) continue;
-        struct kw_arg words[] = {{row->name, strlen(row->name)}, {value, strlen(value)}};
-        rc = kw_config_take(cfg, variable, "", words, KW_ARRAY_LEN(words), err);
-        blank(value);
+        struct kw_arg tokens[] = {{row->name, strlen(row->name)}, {value, strlen(value)}};
+        rc = kw_config_load_directive(cfg, variable, "", tokens, KW_ARRAY_LEN(tokens), err);
+        mask(value);
     }
     return rc;
 }
@@ -47,9 +46,9 @@ void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv) {
         if (row) {
             secret = kw_config_is_secret(row);
             arg += 2 + name_len;
-            if (secret && *arg) blank(arg + 1);
+            if (secret && *arg) mask(arg + 1);
         } else if (secret) {
-            blank(arg);
+            mask(arg);
             secret = false; /* the directive has only one value */
         }
     }

@@ -1,8 +1,7 @@
 /*
- * CONFIG SET as one transaction. All values are parsed and validated, then swapped into the settings, and then each
- * `apply` function runs once. If one fails, the old values are swapped back, and the functions that had run are run
- * again, last first. The list of changes owns the new values before the swap and the old ones after it, and frees what
- * it has at the end.
+ * CONFIG SET as a transaction. All values are parsed, validated and swapped into the settings, and then each `apply`
+ * hook runs once. If a hook fails, the old values are swapped back and the earlier hooks rerun in reverse order. The
+ * change list owns the new values before the swap and the old ones after it.
  */
 #include <stdio.h>
 #include <string.h>
@@ -18,36 +17,36 @@ struct change {
     bool applied;                 /* the `apply` of this row has run */
 };
 
-static int refuse(struct kw_config_error *err, const struct kw_config_row *row, int rc, const char *why) {
+static int reject(struct kw_config_error *err, const struct kw_config_row *row, int rc, const char *why) {
     return kw_config_fail(err, rc, "CONFIG SET failed (possibly related to argument '%s') - %s", row->name, why);
 }
 
-static int refuse_unknown(const struct kw_config *cfg, const struct kw_arg *name, struct kw_config_error *err) {
-    const char *near = kw_config_suggest(cfg, name->data, name->len);
+static int reject_unknown(const struct kw_config *cfg, const struct kw_arg *name, struct kw_config_error *err) {
+    const char *suggestion = kw_config_suggest(cfg, name->data, name->len);
     return kw_config_fail(err, KW_EUNKNOWN, "Unknown option or number of arguments for CONFIG SET - '%.*s'%s%s%s",
-                          (int)(name->len < 128 ? name->len : 128), name->data, near ? "; did you mean '" : "",
-                          near ? near : "", near ? "'?" : "");
+                          (int)(name->len < 128 ? name->len : 128), name->data, suggestion ? "; did you mean '" : "",
+                          suggestion ? suggestion : "", suggestion ? "'?" : "");
 }
 
-/* Makes changes[at] from a name and a value. The changes before it are complete. */
+/* Parses a name and value into changes[at]. Earlier changes are already staged. */
 static int stage(struct kw_config *cfg, struct change *changes, size_t at, const struct kw_arg *name,
                  const struct kw_arg *value, struct kw_config_error *err) {
     const struct kw_config_row *row = kw_config_find(cfg, name->data, name->len);
-    if (!row) return refuse_unknown(cfg, name, err);
+    if (!row) return reject_unknown(cfg, name, err);
     if (!(row->flags & KW_CONFIG_MUTABLE)) {
-        return refuse(err, row, KW_EINVALID, "can't set immutable config: changing it requires a restart");
+        return reject(err, row, KW_EINVALID, "can't set immutable config: changing it requires a restart");
     }
     for (size_t i = 0; i < at; i++) {
-        if (changes[i].row == row) return refuse(err, row, KW_EINVALID, "duplicate parameter");
+        if (changes[i].row == row) return reject(err, row, KW_EINVALID, "duplicate parameter");
     }
     char why[KW_CONFIG_WHY_MAX];
     struct kw_config_value now = kw_config_value_peek(cfg, row);
     bool merges = row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row);
     int rc = kw_config_value_parse_text(row, value->data, value->len, merges ? now.text : "", true, &changes[at].value,
                                         why, sizeof(why));
-    if (rc) return refuse(err, row, rc, why);
+    if (rc) return reject(err, row, rc, why);
     changes[at].row = row;
-    changes[at].changed = !kw_config_value_same(row, &changes[at].value, &now);
+    changes[at].changed = !kw_config_value_equal(row, &changes[at].value, &now);
     return 0;
 }
 
@@ -65,18 +64,15 @@ static bool hook_ran(const struct change *changes, size_t count, const struct kw
     return false;
 }
 
-/*
- * Restores the old values. `apply` has been called for the first `tried` changes. Returns how many of these functions
- * failed with the old values.
- */
+/* Restores the old values and reruns the hooks of the first `tried` changes. Returns the number that failed. */
 static size_t roll_back(struct kw_config *cfg, struct change *changes, size_t count, size_t tried) {
     char why[KW_CONFIG_WHY_MAX];
-    size_t stuck = 0;
+    size_t failures = 0;
     swap_all(cfg, changes, count);
     for (size_t i = tried; i-- > 0;) {
-        if (changes[i].applied && changes[i].row->apply(cfg->ctx, why, sizeof(why)) != 0) stuck++;
+        if (changes[i].applied && changes[i].row->apply(cfg->ctx, why, sizeof(why)) != 0) failures++;
     }
-    return stuck;
+    return failures;
 }
 
 static int apply_all(struct kw_config *cfg, struct change *changes, size_t count, struct kw_config_error *err) {
@@ -87,11 +83,12 @@ static int apply_all(struct kw_config *cfg, struct change *changes, size_t count
         char why[KW_CONFIG_WHY_MAX] = "the value could not be applied";
         int rc = row->apply(cfg->ctx, why, sizeof(why));
         if (rc) {
-            size_t stuck = roll_back(cfg, changes, count, i);
+            size_t failures = roll_back(cfg, changes, count, i);
             size_t used = strlen(why);
-            if (stuck)
-                snprintf(why + used, sizeof(why) - used, " (previous values that could not be restored: %zu)", stuck);
-            return refuse(err, row, rc, why);
+            if (failures)
+                snprintf(why + used, sizeof(why) - used, " (previous values that could not be restored: %zu)",
+                         failures);
+            return reject(err, row, rc, why);
         }
         changes[i].applied = true;
     }
@@ -115,7 +112,7 @@ int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t 
         rc = apply_all(cfg, changes, count, err);
     }
     for (size_t i = 0; i < staged; i++) {
-        if (!changes[i].row) continue; /* the change that was refused */
+        if (!changes[i].row) continue; /* the rejected change */
         if (rc == 0) cfg->given[changes[i].row - cfg->rows] = true;
         kw_config_value_deinit(changes[i].row, &changes[i].value);
     }

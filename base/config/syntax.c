@@ -1,8 +1,6 @@
 /*
- * Helpers for the configuration syntax: splitting a line into words, quoting a word, and a
- * growing text. The sizes depend on files, so running out of memory must not end the process: all allocations are _try
- * ones, and kw_config_text_take reports a failure. Words are freed by kw_config_words_deinit, texts by whoever took
- * them.
+ * Configuration syntax helpers: a tokenizer, quoting, and a string builder. Sizes depend on input files, so every
+ * allocation uses a _try function and failures are reported instead of aborting.
  */
 #include <ctype.h>
 #include <stdio.h>
@@ -34,7 +32,7 @@ void kw_config_text_puts(struct kw_config_text *text, const char *string) {
 }
 
 char *kw_config_text_take(struct kw_config_text *text) {
-    kw_config_text_append(text, "", 0); /* makes an empty text "" and not NULL */
+    kw_config_text_append(text, "", 0); /* an empty text becomes "" instead of NULL */
     char *data = text->failed ? NULL : text->data;
     if (!data) kw_free(text->data);
     *text = (struct kw_config_text){0};
@@ -46,10 +44,10 @@ void kw_config_text_deinit(struct kw_config_text *text) {
     *text = (struct kw_config_text){0};
 }
 
-static bool needs_quotes(const char *word, size_t len) {
+static bool needs_quotes(const char *token, size_t len) {
     if (len == 0) return true;
     for (size_t i = 0; i < len; i++) {
-        unsigned char c = (unsigned char)word[i];
+        unsigned char c = (unsigned char)token[i];
         if (c <= ' ' || c == 0x7f || c == '"' || c == '\'') return true;
     }
     return false;
@@ -73,13 +71,13 @@ static void append_escaped(struct kw_config_text *text, char c) {
     kw_config_text_puts(text, escape);
 }
 
-void kw_config_text_word(struct kw_config_text *text, const char *word, size_t len) {
-    if (!needs_quotes(word, len)) {
-        kw_config_text_append(text, word, len);
+void kw_config_text_token(struct kw_config_text *text, const char *token, size_t len) {
+    if (!needs_quotes(token, len)) {
+        kw_config_text_append(text, token, len);
         return;
     }
     kw_config_text_append(text, "\"", 1);
-    for (size_t i = 0; i < len; i++) append_escaped(text, word[i]);
+    for (size_t i = 0; i < len; i++) append_escaped(text, token[i]);
     kw_config_text_append(text, "\"", 1);
 }
 
@@ -87,21 +85,18 @@ static bool is_space(char c) {
     return isspace((unsigned char)c) != 0;
 }
 
-static bool ends_word(char c) {
+static bool ends_token(char c) {
     return c == ' ' || c == '\t' || c == '\n' || c == '\r';
 }
 
-/*
- * Copies one word, unquoted, from *at to *out. False when a quote is not closed, or when text follows the closing quote
- * without a space.
- */
-static bool take_word(const char **at, const char *end, char **out) {
+/* Unquotes one token from *at into *out. Returns false if a quote is unclosed or not followed by a space. */
+static bool read_token(const char **at, const char *end, char **out) {
     const char *p = *at;
     char *o = *out;
     char quote = 0;
     for (; p < end; p++) {
         if (!quote) {
-            if (ends_word(*p)) break;
+            if (ends_token(*p)) break;
             if (*p == '"' || *p == '\'') {
                 quote = *p;
             } else {
@@ -125,32 +120,29 @@ static bool take_word(const char **at, const char *end, char **out) {
     return quote == 0;
 }
 
-int kw_config_words_split(struct kw_config_words *words, const char *text, size_t len) {
-    /*
-     * At least one byte separates two words. So len + 1 bytes have room for their NULs, and there are at most len / 2 +
-     * 1 words.
-     */
+int kw_config_tokens_split(struct kw_config_tokens *tokens, const char *text, size_t len) {
+    /* Tokens have separators, so there are at most len / 2 + 1, and len + 1 bytes also hold their NULs. */
     size_t array = (len / 2 + 1) * sizeof(struct kw_arg);
-    struct kw_arg *word = kw_malloc_try(array + len + 1);
-    *words = (struct kw_config_words){word, 0};
-    if (!word) return KW_ENOMEM;
+    struct kw_arg *token = kw_malloc_try(array + len + 1);
+    *tokens = (struct kw_config_tokens){token, 0};
+    if (!token) return KW_ENOMEM;
 
     const char *at = text, *end = text + len;
-    char *out = (char *)word + array;
+    char *out = (char *)token + array;
     for (;;) {
         while (at < end && is_space(*at)) at++;
         if (at == end) return 0;
         char *start = out;
-        if (!take_word(&at, end, &out)) {
-            kw_config_words_deinit(words);
+        if (!read_token(&at, end, &out)) {
+            kw_config_tokens_deinit(tokens);
             return KW_EINVALID;
         }
-        word[words->count++] = (struct kw_arg){start, (size_t)(out - start)};
+        token[tokens->count++] = (struct kw_arg){start, (size_t)(out - start)};
         *out++ = '\0';
     }
 }
 
-void kw_config_words_deinit(struct kw_config_words *words) {
-    kw_free(words->word);
-    *words = (struct kw_config_words){0};
+void kw_config_tokens_deinit(struct kw_config_tokens *tokens) {
+    kw_free(tokens->items);
+    *tokens = (struct kw_config_tokens){0};
 }

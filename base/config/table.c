@@ -1,7 +1,7 @@
 /*
- * Lists and tables. Each is stored as one text in a canonical form, so that equal values have equal texts. A list is
- * its words joined by spaces. A table has one entry a line: its words are quoted where needed and joined by spaces, and
- * its numbers are plain. The caller owns the texts that are returned.
+ * List and table values. Each is stored as one string in canonical form, so equal values compare equal. A list joins
+ * its items with spaces. A table has one entry per line, with space-separated fields that are quoted where needed and
+ * numbers without units. The caller owns the returned strings.
  */
 #include <stdio.h>
 #include <string.h>
@@ -12,15 +12,15 @@
 
 /* ---- lists ---- */
 
-static bool between_tokens(char c) {
+static bool is_separator(char c) {
     return c == ',' || c == ' ' || c == '\t' || c == '\n' || c == '\r';
 }
 
 const char *kw_config_list_next(const char **cursor, size_t *len) {
     const char *start = *cursor;
-    while (*start && between_tokens(*start)) start++;
+    while (*start && is_separator(*start)) start++;
     const char *end = start;
-    while (*end && !between_tokens(*end)) end++;
+    while (*end && !is_separator(*end)) end++;
     *cursor = end;
     *len = (size_t)(end - start);
     return *len > 0 ? start : NULL;
@@ -35,11 +35,11 @@ static int append_token(const struct kw_config_row *row, struct kw_config_text *
     return hooks && row->validate ? row->validate(list->data + start, why, why_size) : 0;
 }
 
-int kw_config_list_parse(const struct kw_config_row *row, const struct kw_arg *words, size_t count, bool hooks,
+int kw_config_list_parse(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, bool hooks,
                          char **out, char *why, size_t why_size) {
     struct kw_config_text list = {0};
     for (size_t i = 0; i < count; i++) {
-        const char *cursor = words[i].data, *token;
+        const char *cursor = tokens[i].data, *token;
         size_t len;
         while ((token = kw_config_list_next(&cursor, &len))) {
             int rc = append_token(row, &list, token, len, hooks, why, why_size);
@@ -59,7 +59,7 @@ bool kw_config_table_keyed(const struct kw_config_row *row) {
     return row->shape && row->shape[0] == 'e';
 }
 
-/* Returns an entry's first word, with its quotes. Equal words have equal bytes in the canonical form. */
+/* Returns an entry's key (its first field), including quotes. Canonical keys can be compared bytewise. */
 static struct kw_arg key_of(struct kw_arg entry) {
     size_t i = 0;
     if (entry.len > 0 && entry.data[0] == '"') {
@@ -90,7 +90,7 @@ static bool key_precedes(const struct kw_config_row *row, struct kw_arg a, struc
            kw_config_name_index(row->names, a.data, a.len) < kw_config_name_index(row->names, b.data, b.len);
 }
 
-/* Replaces the entry with the same first word, or inserts the new one where it belongs. */
+/* Replaces the entry with the same key, or inserts the new one in order. */
 static int merge(const struct kw_config_row *row, const char *table, struct kw_arg entry, char **out, char *why,
                  size_t why_size) {
     struct kw_config_text text = {0};
@@ -117,31 +117,31 @@ static int merge(const struct kw_config_row *row, const char *table, struct kw_a
     return *out ? 0 : KW_ENOMEM;
 }
 
-/* Appends one word in the canonical form for its letter of the shape. */
-static int append_word(const struct kw_config_row *row, char letter, const struct kw_arg *word,
-                       struct kw_config_text *entry, char *why, size_t why_size) {
+/* Appends one field in the canonical form for its shape letter. */
+static int append_field(const struct kw_config_row *row, char letter, const struct kw_arg *field,
+                        struct kw_config_text *entry, char *why, size_t why_size) {
     char number[32], names[200];
     long long value;
     bool ok = true;
     switch (letter) {
     case 'e':
-        value = kw_config_name_index(row->names, word->data, word->len);
+        value = kw_config_name_index(row->names, field->data, field->len);
         if (value >= 0) {
-            kw_config_text_word(entry, row->names[value], strlen(row->names[value]));
+            kw_config_text_token(entry, row->names[value], strlen(row->names[value]));
             return 0;
         }
         kw_config_names_join(row->names, ", ", names, sizeof(names));
-        return kw_error_explain(KW_EINVALID, why, why_size, "'%.40s' must be one of the following: %s", word->data,
+        return kw_error_explain(KW_EINVALID, why, why_size, "'%.40s' must be one of the following: %s", field->data,
                                 names);
     case 'b':
-        ok = kw_config_parse_bytes(word->data, word->len, &value);
-        if (!ok) snprintf(why, why_size, "'%.40s' must be a memory value (such as 100, 64kb, 1gb)", word->data);
+        ok = kw_config_parse_bytes(field->data, field->len, &value);
+        if (!ok) snprintf(why, why_size, "'%.40s' must be a memory value (such as 100, 64kb, 1gb)", field->data);
         break;
     case 'i':
-        ok = kw_config_parse_int(word->data, word->len, 10, &value) && value >= 0;
-        if (!ok) snprintf(why, why_size, "'%.40s' must be a non-negative integer", word->data);
+        ok = kw_config_parse_int(field->data, field->len, 10, &value) && value >= 0;
+        if (!ok) snprintf(why, why_size, "'%.40s' must be a non-negative integer", field->data);
         break;
-    default: kw_config_text_word(entry, word->data, word->len); return 0;
+    default: kw_config_text_token(entry, field->data, field->len); return 0;
     }
     if (!ok) return KW_EINVALID;
     snprintf(number, sizeof(number), "%lld", value);
@@ -149,13 +149,13 @@ static int append_word(const struct kw_config_row *row, char letter, const struc
     return 0;
 }
 
-static int make_entry(const struct kw_config_row *row, const struct kw_arg *words, size_t count, bool hooks, char **out,
-                      char *why, size_t why_size) {
+static int build_entry(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, bool hooks,
+                       char **out, char *why, size_t why_size) {
     struct kw_config_text entry = {0};
     int rc = 0;
     for (size_t i = 0; i < count && rc == 0; i++) {
         if (i > 0) kw_config_text_append(&entry, " ", 1);
-        rc = append_word(row, row->shape ? row->shape[i] : 's', &words[i], &entry, why, why_size);
+        rc = append_field(row, row->shape ? row->shape[i] : 's', &tokens[i], &entry, why, why_size);
     }
     if (rc) {
         kw_config_text_deinit(&entry);
@@ -168,9 +168,9 @@ static int make_entry(const struct kw_config_row *row, const struct kw_arg *word
     return rc;
 }
 
-int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *words, size_t count, const char *base,
+int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, const char *base,
                           bool hooks, char **out, char *why, size_t why_size) {
-    bool clear = count == 1 && words[0].len == 0 && !kw_config_table_keyed(row);
+    bool clear = count == 1 && tokens[0].len == 0 && !kw_config_table_keyed(row);
     size_t width = row->shape ? strlen(row->shape) : count;
     if (!clear && count % width != 0)
         return kw_error_explain(KW_EINVALID, why, why_size,
@@ -179,7 +179,7 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
     int rc = table ? 0 : KW_ENOMEM;
     for (size_t i = 0; i < count && rc == 0 && !clear; i += width) {
         char *entry, *merged = NULL;
-        rc = make_entry(row, words + i, width, hooks, &entry, why, why_size);
+        rc = build_entry(row, tokens + i, width, hooks, &entry, why, why_size);
         if (rc) break;
         rc = merge(row, table, kw_arg_of(entry), &merged, why, why_size);
         kw_free(entry);
@@ -195,15 +195,15 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
     return 0;
 }
 
-int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *words, size_t count),
+int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *tokens, size_t count),
                          void *ctx) {
     int rc = 0;
     for (struct kw_arg rest = kw_arg_of(value); rc == 0 && rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
-        struct kw_config_words words;
-        rc = kw_config_words_split(&words, line.data, line.len);
-        if (rc == 0) rc = entry(ctx, words.word, words.count);
-        kw_config_words_deinit(&words);
+        struct kw_config_tokens tokens;
+        rc = kw_config_tokens_split(&tokens, line.data, line.len);
+        if (rc == 0) rc = entry(ctx, tokens.items, tokens.count);
+        kw_config_tokens_deinit(&tokens);
     }
     return rc;
 }
@@ -213,7 +213,7 @@ void kw_config_table_replace(struct kw_config *cfg, const char *name, const char
     struct kw_config_text text = {0};
     while (*lines) {
         size_t len = strcspn(lines, " \n");
-        kw_config_text_word(&text, lines, len);
+        kw_config_text_token(&text, lines, len);
         lines += len;
         if (*lines && *++lines) kw_config_text_append(&text, lines - 1, 1);
     }

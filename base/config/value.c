@@ -1,7 +1,6 @@
 /*
- * A single value: made from words, stored in its field of the settings, and printed as CONFIG GET does. A struct
- * kw_config_value owns its text. Swapped into the settings, it owns the text that was there before. Error texts are
- * Redis's, because clients may look for them.
+ * Parses, stores and formats a single value. A struct kw_config_value owns its text; after a swap into the settings, it
+ * owns the previous text. Error messages match Redis's, because clients may depend on them.
  */
 #include <limits.h>
 #include <stdio.h>
@@ -33,7 +32,7 @@ bool kw_config_parse_int(const char *text, size_t len, int base, long long *valu
     size_t i = 0;
     bool negative = len > 1 && text[0] == '-';
     if (negative) i++;
-    if (i == len || (base == 10 && text[i] == '0' && len > 1)) return false; /* 007 is a mistake, as in Redis */
+    if (i == len || (base == 10 && text[i] == '0' && len > 1)) return false; /* reject 007, as Redis does */
     long long sum = 0;
     for (; i < len; i++) {
         int digit = text[i] - '0';
@@ -86,11 +85,11 @@ int kw_config_name_index(const char *const *names, const char *text, size_t len)
     return -1;
 }
 
-void kw_config_names_join(const char *const *names, const char *between, char *buf, size_t size) {
+void kw_config_names_join(const char *const *names, const char *separator, char *buf, size_t size) {
     size_t used = 0;
     buf[0] = '\0';
     for (int i = 0; names[i] && used < size; i++) {
-        int n = snprintf(buf + used, size - used, "%s%s", i ? between : "", names[i]);
+        int n = snprintf(buf + used, size - used, "%s%s", i ? separator : "", names[i]);
         used += (size_t)n;
     }
 }
@@ -149,24 +148,24 @@ void kw_config_value_deinit(const struct kw_config_row *row, struct kw_config_va
     value->text = NULL;
 }
 
-bool kw_config_value_same(const struct kw_config_row *row, const struct kw_config_value *a,
-                          const struct kw_config_value *b) {
+bool kw_config_value_equal(const struct kw_config_row *row, const struct kw_config_value *a,
+                           const struct kw_config_value *b) {
     if (!kw_config_is_text(row)) return a->number == b->number;
     return strcmp(a->text, b->text) == 0;
 }
 
 /* ---- parsing ---- */
 
-static int parse_number(const struct kw_config_row *row, const struct kw_arg *word, long long *number, char *why,
+static int parse_number(const struct kw_config_row *row, const struct kw_arg *token, long long *number, char *why,
                         size_t why_size) {
     long long min, max;
     kw_config_range(row, &min, &max);
     int base = row->flags & KW_CONFIG_OCTAL ? 8 : 10;
     if (row->type == KW_CONFIG_BYTES) {
-        if (!kw_config_parse_bytes(word->data, word->len, number))
+        if (!kw_config_parse_bytes(token->data, token->len, number))
             return kw_error_explain(KW_EINVALID, why, why_size,
                                     "argument must be a memory value (such as 100, 64kb, 1gb)");
-    } else if (!kw_config_parse_int(word->data, word->len, base, number)) {
+    } else if (!kw_config_parse_int(token->data, token->len, base, number)) {
         return kw_error_explain(KW_EINVALID, why, why_size,
                                 base == 8 ? "argument couldn't be parsed as an octal number (%llo to %llo)"
                                           : "argument couldn't be parsed into an integer (%lld to %lld)",
@@ -179,95 +178,95 @@ static int parse_number(const struct kw_config_row *row, const struct kw_arg *wo
                             min, max, row->unit ? ", " : "", row->unit ? row->unit : "");
 }
 
-static int parse_name(const struct kw_config_row *row, const struct kw_arg *word, long long *number, char *why,
+static int parse_name(const struct kw_config_row *row, const struct kw_arg *token, long long *number, char *why,
                       size_t why_size) {
-    *number = kw_config_name_index(row->names, word->data, word->len);
+    *number = kw_config_name_index(row->names, token->data, token->len);
     if (*number >= 0) return 0;
     char names[256];
     kw_config_names_join(row->names, ", ", names, sizeof(names));
     return kw_error_explain(KW_EINVALID, why, why_size, "argument(s) must be one of the following: %s", names);
 }
 
-static int parse_bool(const struct kw_arg *word, long long *number, char *why, size_t why_size) {
-    *number = strcasecmp(word->data, "yes") == 0;
-    if (*number || strcasecmp(word->data, "no") == 0) return 0;
+static int parse_bool(const struct kw_arg *token, long long *number, char *why, size_t why_size) {
+    *number = strcasecmp(token->data, "yes") == 0;
+    if (*number || strcasecmp(token->data, "no") == 0) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "argument must be 'yes' or 'no'");
 }
 
-static int parse_scalar(const struct kw_config_row *row, const struct kw_arg *word, struct kw_config_value *value,
+static int parse_scalar(const struct kw_config_row *row, const struct kw_arg *token, struct kw_config_value *value,
                         char *why, size_t why_size) {
     switch (row->type) {
-    case KW_CONFIG_BOOL: return parse_bool(word, &value->number, why, why_size);
+    case KW_CONFIG_BOOL: return parse_bool(token, &value->number, why, why_size);
     case KW_CONFIG_INT:
-    case KW_CONFIG_BYTES: return parse_number(row, word, &value->number, why, why_size);
-    case KW_CONFIG_ENUM: return parse_name(row, word, &value->number, why, why_size);
+    case KW_CONFIG_BYTES: return parse_number(row, token, &value->number, why, why_size);
+    case KW_CONFIG_ENUM: return parse_name(row, token, &value->number, why, why_size);
     default: break;
     }
-    value->text = kw_strndup_try(word->data, word->len);
+    value->text = kw_strndup_try(token->data, token->len);
     return value->text ? 0 : KW_ENOMEM;
 }
 
-/* Checks what holds for every type: a limited length, and no NUL byte, which a C string could not hold. */
-static int check_words(const struct kw_arg *words, size_t count, char *why, size_t why_size) {
+/* Checks the constraints common to all types: a bounded length and no NUL bytes. */
+static int check_tokens(const struct kw_arg *tokens, size_t count, char *why, size_t why_size) {
     size_t total = 0;
     for (size_t i = 0; i < count; i++) {
-        if (memchr(words[i].data, '\0', words[i].len))
+        if (memchr(tokens[i].data, '\0', tokens[i].len))
             return kw_error_explain(KW_EINVALID, why, why_size, "argument must not contain a NUL byte");
-        total += words[i].len + 1;
+        total += tokens[i].len + 1;
     }
     if (total <= KW_CONFIG_VALUE_MAX) return 0;
     return kw_error_explain(KW_ELIMIT, why, why_size, "argument is longer than %zu bytes", KW_CONFIG_VALUE_MAX);
 }
 
-static int check_arity(const struct kw_config_row *row, const struct kw_arg *words, size_t count, char *why,
+static int check_arity(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, char *why,
                        size_t why_size) {
     bool one = row->type != KW_CONFIG_LIST && row->type != KW_CONFIG_TABLE;
     if (count == 1 || (count > 1 && !one)) return 0;
     if (count == 0)
         return kw_error_explain(KW_EINVALID, why, why_size, "wrong number of arguments: a value is required");
-    bool comment = words[1].len > 0 && words[1].data[0] == '#';
+    bool comment = tokens[1].len > 0 && tokens[1].data[0] == '#';
     return kw_error_explain(KW_EINVALID, why, why_size, "wrong number of arguments: expected 1, got %zu%s", count,
                             comment ? " (put comments on their own line)"
                                     : (row->type == KW_CONFIG_STRING ? " (quote values that contain spaces)" : ""));
 }
 
-int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *words, size_t count, const char *base,
+int kw_config_value_parse(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, const char *base,
                           bool hooks, struct kw_config_value *value, char *why, size_t why_size) {
     *value = (struct kw_config_value){0};
     snprintf(why, why_size, "%s", kw_error_text(KW_ENOMEM)); /* every other failure overwrites this text */
-    int rc = check_arity(row, words, count, why, why_size);
-    if (rc == 0) rc = check_words(words, count, why, why_size);
+    int rc = check_arity(row, tokens, count, why, why_size);
+    if (rc == 0) rc = check_tokens(tokens, count, why, why_size);
     if (rc) return rc;
     if (row->type == KW_CONFIG_LIST) {
-        return kw_config_list_parse(row, words, count, hooks, &value->text, why, why_size);
+        return kw_config_list_parse(row, tokens, count, hooks, &value->text, why, why_size);
     }
     if (row->type == KW_CONFIG_TABLE) {
-        return kw_config_table_parse(row, words, count, base, hooks, &value->text, why, why_size);
+        return kw_config_table_parse(row, tokens, count, base, hooks, &value->text, why, why_size);
     }
-    if (kw_config_is_secret(row) && strcmp(words[0].data, KW_SECRET_SHOWN) == 0)
+    if (kw_config_is_secret(row) && strcmp(tokens[0].data, KW_SECRET_REDACTED) == 0)
         return kw_error_explain(KW_EINVALID, why, why_size,
                                 "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
-                                KW_SECRET_SHOWN);
-    rc = parse_scalar(row, &words[0], value, why, why_size);
+                                KW_SECRET_REDACTED);
+    rc = parse_scalar(row, &tokens[0], value, why, why_size);
     if (rc == 0 && hooks && row->validate) {
-        rc = row->validate(words[0].data, why, why_size);
+        rc = row->validate(tokens[0].data, why, why_size);
         if (rc) kw_config_value_deinit(row, value);
     }
     return rc;
 }
 
-/* Parses the text of a table, which has one entry a line, or several when the shape says how long they are. */
+/* Parses a table from text with one entry per line, or several if the shape fixes their width. */
 static int parse_table_text(const struct kw_config_row *row, const char *text, size_t len, const char *base, bool hooks,
                             struct kw_config_value *value, char *why, size_t why_size) {
     bool any = false;
     for (struct kw_arg rest = {text, len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
-        struct kw_config_words words;
+        struct kw_config_tokens tokens;
         struct kw_config_value merged = {0};
-        int rc = kw_config_words_split(&words, line.data, line.len);
+        int rc = kw_config_tokens_split(&tokens, line.data, line.len);
         if (rc == KW_EINVALID) snprintf(why, why_size, "unbalanced quotes");
-        if (rc == 0 && words.count > 0) {
-            rc = kw_config_value_parse(row, words.word, words.count, any ? value->text : base, hooks, &merged, why,
+        if (rc == 0 && tokens.count > 0) {
+            rc = kw_config_value_parse(row, tokens.items, tokens.count, any ? value->text : base, hooks, &merged, why,
                                        why_size);
             if (rc == 0) {
                 kw_config_value_deinit(row, value);
@@ -275,7 +274,7 @@ static int parse_table_text(const struct kw_config_row *row, const char *text, s
                 any = true;
             }
         }
-        kw_config_words_deinit(&words);
+        kw_config_tokens_deinit(&tokens);
         if (rc) {
             kw_config_value_deinit(row, value);
             return rc;
@@ -295,8 +294,8 @@ int kw_config_value_parse_text(const struct kw_config_row *row, const char *text
     if (row->type == KW_CONFIG_TABLE) return parse_table_text(row, text, len, base, hooks, value, why, why_size);
     char *copy = kw_strndup_try(text, len); /* a command's arguments are not NUL-terminated */
     if (!copy) return KW_ENOMEM;
-    struct kw_arg word = {copy, len};
-    int rc = kw_config_value_parse(row, &word, 1, base, hooks, value, why, why_size);
+    struct kw_arg token = {copy, len};
+    int rc = kw_config_value_parse(row, &token, 1, base, hooks, value, why, why_size);
     explicit_bzero(copy, len);
     kw_free(copy);
     return rc;

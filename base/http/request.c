@@ -1,4 +1,4 @@
-/* See request.h. A head is small, so it is parsed from its start whenever more of it has come. */
+/* HTTP request parsing. The head is small, so it is reparsed from the start whenever more bytes arrive. */
 #include "base/http/request.h"
 
 #include <arpa/inet.h>
@@ -28,7 +28,7 @@ static bool next_line(struct kw_arg *rest, struct kw_arg *line) {
     return true;
 }
 
-static enum kw_http_status take_request_line(struct kw_http_request *request, struct kw_arg line) {
+static enum kw_http_status parse_request_line(struct kw_http_request *request, struct kw_arg line) {
     struct kw_arg method, target;
     if (!split(&line, ' ', &method) || !split(&line, ' ', &target)) return KW_HTTP_BAD_REQUEST;
     if (!kw_arg_is(&line, "http/1.1") && !kw_arg_is(&line, "http/1.0")) return KW_HTTP_BAD_REQUEST;
@@ -37,7 +37,7 @@ static enum kw_http_status take_request_line(struct kw_http_request *request, st
     return request->head_only || kw_arg_is(&method, "get") ? KW_HTTP_OK : KW_HTTP_BAD_METHOD;
 }
 
-static enum kw_http_status take_field(struct kw_http_request *request, struct kw_arg line) {
+static enum kw_http_status parse_header(struct kw_http_request *request, struct kw_arg line) {
     struct kw_arg name;
     if (!split(&line, ':', &name) || name.len == 0 || trimmed(name).len != name.len) return KW_HTTP_BAD_REQUEST;
     if (kw_arg_is(&name, "host")) request->host = trimmed(line);
@@ -49,28 +49,28 @@ static enum kw_http_status take_field(struct kw_http_request *request, struct kw
 enum kw_http_status kw_http_parse(struct kw_http_request *request, const char *bytes, size_t len) {
     struct kw_arg rest = {bytes, len < KW_HTTP_HEAD_MAX ? len : KW_HTTP_HEAD_MAX}, line;
     *request = (struct kw_http_request){0};
-    /* Another protocol, such as TLS, would wait in vain for the end of the line. */
+    /* Fail early on other protocols, such as TLS, which may never send a newline. */
     if (len > 0 && (bytes[0] < 'A' || bytes[0] > 'Z')) return KW_HTTP_BAD_REQUEST;
     for (bool first = true; next_line(&rest, &line); first = false) {
         if (line.len == 0) return KW_HTTP_OK;
-        enum kw_http_status status = first ? take_request_line(request, line) : take_field(request, line);
+        enum kw_http_status status = first ? parse_request_line(request, line) : parse_header(request, line);
         if (status != KW_HTTP_OK) return status;
     }
     return len < KW_HTTP_HEAD_MAX ? KW_HTTP_INCOMPLETE : KW_HTTP_TOO_LARGE;
 }
 
 bool kw_http_login(const struct kw_http_request *request, struct kw_http_login *login) {
-    struct kw_arg coded = request->authorization, scheme;
-    if (!split(&coded, ' ', &scheme) || !kw_arg_is(&scheme, "basic")) return false;
-    int len = EVP_DecodeBlock((unsigned char *)login->decoded, (const unsigned char *)coded.data, (int)coded.len);
+    struct kw_arg encoded = request->authorization, scheme;
+    if (!split(&encoded, ' ', &scheme) || !kw_arg_is(&scheme, "basic")) return false;
+    int len = EVP_DecodeBlock((unsigned char *)login->decoded, (const unsigned char *)encoded.data, (int)encoded.len);
     if (len < 3) return false;
     /* OpenSSL counts the padding as bytes. */
-    len -= (coded.data[coded.len - 1] == '=') + (coded.data[coded.len - 2] == '=');
+    len -= (encoded.data[encoded.len - 1] == '=') + (encoded.data[encoded.len - 2] == '=');
     login->password = (struct kw_arg){login->decoded, (size_t)len};
     return split(&login->password, ':', &login->user);
 }
 
-bool kw_http_host_is_named(const struct kw_http_request *request) {
+bool kw_http_host_is_dns_name(const struct kw_http_request *request) {
     struct kw_arg authority = request->host, host = kw_arg_cut(&authority, ':');
     char text[INET_ADDRSTRLEN];
     struct in_addr address;

@@ -1,6 +1,6 @@
 /*
- * Parses the head of an HTTP/1 request (RFC 9112), as far as a read-only server needs it. Bodies are never read: a
- * connection carries one request. The bytes are not trusted. Pure; any thread.
+ * Parses the head of an untrusted HTTP/1 request (RFC 9112) for a read-only server. Bodies are never read, because each
+ * connection carries one request. No I/O; thread-safe.
  */
 #ifndef KW_BASE_HTTP_REQUEST_H
 #define KW_BASE_HTTP_REQUEST_H
@@ -25,14 +25,14 @@ enum kw_http_status {
     KW_HTTP_UNAVAILABLE = 503,
 };
 
-/* Borrows from the bytes. A header field that is missing has NULL as its data. */
+/* Points into the input. A missing header field has NULL data. */
 struct kw_http_request {
-    bool head_only;     /* the method is HEAD; else it is GET */
+    bool head_only;     /* the method is HEAD instead of GET */
     struct kw_arg path; /* without the query; not decoded */
     struct kw_arg host, accept, authorization;
 };
 
-/* Parses all that has come so far. Returns KW_HTTP_OK, KW_HTTP_INCOMPLETE, or the status to refuse it with. */
+/* Parses the bytes received so far. Returns KW_HTTP_OK, KW_HTTP_INCOMPLETE, or an error status for the response. */
 enum kw_http_status kw_http_parse(struct kw_http_request *request, const char *bytes, size_t len);
 
 struct kw_http_login {
@@ -40,10 +40,10 @@ struct kw_http_login {
     char decoded[KW_HTTP_HEAD_MAX];
 };
 
-/* Decodes Basic credentials (RFC 7617). False when the request has none, or malformed ones. */
+/* Decodes Basic credentials (RFC 7617). Returns false if they are missing or malformed. */
 bool kw_http_login(const struct kw_http_request *request, struct kw_http_login *login);
 
-/* Whether Host has a name that somebody else's DNS could lead here: it is neither an address nor localhost. */
-bool kw_http_host_is_named(const struct kw_http_request *request);
+/* Returns true if Host is a DNS name other than localhost, which makes DNS rebinding possible. */
+bool kw_http_host_is_dns_name(const struct kw_http_request *request);
 
 #endif

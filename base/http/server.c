@@ -1,9 +1,9 @@
 /*
- * An exchange reads a head, waits for its response, writes it, and reads on until the client closes: closing with
- * unread input is a reset, which may destroy the response.
+ * Each exchange reads a request head, waits for the response, writes it, and then drains input until the client closes
+ * (lingering close). Closing with unread input would send a reset, which can discard the response.
  *
- * A client that is too slow at any of this is closed at the deadline. When all places are taken, a new connection
- * replaces the oldest one that is not being served, so that silent connections cannot lock out a health check.
+ * Slow clients are disconnected at a deadline. At the connection limit, a new connection evicts the oldest idle one, so
+ * that idle connections cannot lock out a health check.
  */
 #include "base/http/server.h"
 
@@ -24,7 +24,7 @@ struct kw_http_exchange {
     struct kw_http_server *server;
     struct kw_http_exchange *next;
     enum state state;
-    bool closed; /* its stream is; only a response that is due keeps it */
+    bool closed; /* the stream is closed; only a pending response keeps the exchange alive */
     uint64_t deadline_ms;
     struct kw_http_request request;
     struct kw_outq out;
@@ -37,8 +37,8 @@ struct kw_http_server {
     uv_tcp_t listeners[KW_BIND_MAX];
     unsigned listener_count;
     uv_timer_t sweep;                   /* runs while there are exchanges */
-    struct kw_pool *pool;               /* own */
-    struct kw_http_exchange *exchanges; /* own; newest first */
+    struct kw_pool *pool;               /* owned */
+    struct kw_http_exchange *exchanges; /* owned; newest first */
     unsigned refs;                      /* handles and exchanges */
 };
 
@@ -63,7 +63,7 @@ static const struct status_row *status_row(enum kw_http_status status) {
     return &statuses[i];
 }
 
-/* ---- the end of an exchange ---- */
+/* ---- teardown ---- */
 
 static struct kw_http_exchange *exchange_of(struct kw_stream *stream) {
     return KW_CONTAINER_OF(stream, struct kw_http_exchange, stream);
@@ -92,19 +92,19 @@ static void on_closed(struct kw_stream *stream) {
     if (exchange->state != WAITING) exchange_free(exchange);
 }
 
-static void hang_up(struct kw_http_exchange *exchange) {
+static void exchange_close(struct kw_http_exchange *exchange) {
     if (!kw_stream_is_closing(&exchange->stream)) kw_stream_close(&exchange->stream);
 }
 
 static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
-    hang_up(exchange_of(stream));
+    exchange_close(exchange_of(stream));
 }
 
 static void on_sweep(uv_timer_t *timer) {
     struct kw_http_server *server = timer->data;
     if (!server->exchanges) uv_timer_stop(timer);
     for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) {
-        if (uv_now(timer->loop) >= exchange->deadline_ms) hang_up(exchange);
+        if (uv_now(timer->loop) >= exchange->deadline_ms) exchange_close(exchange);
     }
 }
 
@@ -115,7 +115,7 @@ static void flush(struct kw_stream *stream, int err) {
     if (!err) err = kw_stream_flush(stream, &exchange->out, exchange->server->pool);
     if (!err && stream->writing) return;
     if (err || stream->tls) {
-        hang_up(exchange); /* TLS ends with an alert, which only closing sends */
+        exchange_close(exchange); /* TLS ends with an alert, which only closing sends */
     } else {
         exchange->state = LINGERING;
         shutdown(kw_stream_fd(stream), SHUT_WR);
@@ -153,7 +153,7 @@ void kw_http_respond_text(struct kw_http_exchange *exchange, enum kw_http_status
 
 /* ---- the request ---- */
 
-static char *room(struct kw_stream *stream, size_t *size) {
+static char *alloc_read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_http_exchange *exchange = exchange_of(stream);
     size_t used = exchange->state == READING ? exchange->len : 0;
     *size = sizeof(exchange->head) - used;
@@ -182,8 +182,8 @@ struct sockaddr_storage kw_http_peer(const struct kw_http_exchange *exchange) {
 
 /* ---- listening ---- */
 
-/* Closes one exchange if there are too many. That is the newest itself when all others are being served. */
-static void make_room(struct kw_http_server *server) {
+/* Closes the oldest idle exchange if over the limit. If all others are busy, that is the new one. */
+static void evict_if_full(struct kw_http_server *server) {
     struct kw_http_exchange *oldest_idle = NULL;
     unsigned count = 0;
     for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) {
@@ -191,28 +191,28 @@ static void make_room(struct kw_http_server *server) {
         count++;
         if (exchange->state == READING || exchange->state == LINGERING) oldest_idle = exchange;
     }
-    if (count > EXCHANGES_MAX && oldest_idle) hang_up(oldest_idle);
+    if (count > EXCHANGES_MAX && oldest_idle) exchange_close(oldest_idle);
 }
 
 static void on_connection(uv_stream_t *listener, int err) {
-    static const struct kw_stream_user user = {
-        .room = room, .on_read = on_read, .on_end = on_end, .on_flushed = flush, .on_closed = on_closed};
+    static const struct kw_stream_ops callbacks = {
+        .alloc = alloc_read_buffer, .on_read = on_read, .on_end = on_end, .on_flushed = flush, .on_closed = on_closed};
     struct kw_http_server *server = listener->data;
-    if (err) return; /* no descriptor is left: libuv has turned the client away */
+    if (err) return; /* out of file descriptors; libuv has dropped the client */
     struct kw_http_exchange *exchange = kw_calloc(1, sizeof(*exchange));
     exchange->server = server;
     exchange->deadline_ms = uv_now(listener->loop) + DEADLINE_MS;
     exchange->next = server->exchanges;
     server->exchanges = exchange;
     server->refs++;
-    kw_stream_init(&exchange->stream, listener->loop, &user);
+    kw_stream_init(&exchange->stream, listener->loop, &callbacks);
     if (uv_accept(listener, (uv_stream_t *)&exchange->stream.tcp) ||
         (server->options.tls && kw_stream_secure(&exchange->stream, KW_TLS_SERVER, NULL))) {
-        hang_up(exchange);
+        exchange_close(exchange);
         return;
     }
     kw_stream_read(&exchange->stream, true);
-    make_room(server);
+    evict_if_full(server);
     if (!uv_is_active((uv_handle_t *)&server->sweep)) uv_timer_start(&server->sweep, on_sweep, SWEEP_MS, SWEEP_MS);
 }
 
@@ -234,7 +234,7 @@ int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_h
         tcp->data = server;
         int err = uv_tcp_open(tcp, fds[i]);
         if (!err) err = uv_listen((uv_stream_t *)tcp, BACKLOG, on_connection);
-        KW_ASSERT(err == 0); /* the socket listens already */
+        KW_ASSERT(err == 0); /* the socket is already listening */
     }
     *out = server;
     return 0;
@@ -245,7 +245,8 @@ static void on_handle_closed(uv_handle_t *handle) {
 }
 
 void kw_http_close(struct kw_http_server *server) {
-    for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next) hang_up(exchange);
+    for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next)
+        exchange_close(exchange);
     for (unsigned i = 0; i < server->listener_count; i++) {
         uv_close((uv_handle_t *)&server->listeners[i], on_handle_closed);
     }

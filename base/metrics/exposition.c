@@ -1,4 +1,4 @@
-/* See exposition.h. The two formats differ only in the names of counter families, in UNIT and in the last line. */
+/* Prometheus exposition. The two formats differ only in counter family names, UNIT lines and the final line. */
 #include "base/metrics/exposition.h"
 
 #include <inttypes.h>

@@ -1,11 +1,11 @@
-/* See histogram.h. */
+/* Histogram arithmetic and quantile estimation. */
 #include "base/metrics/histogram.h"
 
 #include <math.h>
 
-void kw_histogram_add(struct kw_histogram *sum, const struct kw_histogram *more) {
-    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) sum->counts[i] += more->counts[i];
-    sum->sum_us += more->sum_us;
+void kw_histogram_add(struct kw_histogram *sum, const struct kw_histogram *other) {
+    for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) sum->counts[i] += other->counts[i];
+    sum->sum_us += other->sum_us;
 }
 
 void kw_histogram_subtract(struct kw_histogram *histogram, const struct kw_histogram *earlier) {
@@ -24,16 +24,16 @@ uint64_t kw_histogram_count(const struct kw_histogram *histogram) {
 uint64_t kw_histogram_quantile_us(const struct kw_histogram *histogram, double quantile) {
     double rank = quantile * (double)kw_histogram_count(histogram);
     for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) {
-        double here = (double)histogram->counts[i];
+        double in_bucket = (double)histogram->counts[i];
         uint64_t lower_us = (UINT64_C(1) << i) / 2; /* also the width of the bucket */
-        if (here > 0 && rank <= here) return lower_us + (uint64_t)((double)lower_us * rank / here);
-        rank -= here;
+        if (in_bucket > 0 && rank <= in_bucket) return lower_us + (uint64_t)((double)lower_us * rank / in_bucket);
+        rank -= in_bucket;
     }
     return 0;
 }
 
 uint64_t kw_histogram_tail_quantile_us(const struct kw_histogram *histogram, double quantile) {
-    /* How many lie above the bucket's lower edge, and above the quantile; plus a half, since 0 has no logarithm. */
+    /* Sample counts above the bucket's lower edge and above the quantile, each plus 0.5 to avoid log(0). */
     double from = (double)kw_histogram_count(histogram) + 0.5, beyond = (1 - quantile) * (from - 0.5) + 0.5;
     for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) {
         double above = from - (double)histogram->counts[i];

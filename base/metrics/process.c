@@ -1,4 +1,4 @@
-/* See process.h. The names process_... are those of Prometheus's own client libraries. */
+/* Process-level metrics. The process_* names match those of the Prometheus client libraries. */
 #include "base/metrics/process.h"
 
 #include <stdio.h>
@@ -22,7 +22,7 @@ uint64_t kw_resident_bytes(void) {
 static void expose_tls(struct kw_exposition *e) {
     static const char *const outcomes[KW_TLS_OUTCOMES] = {
         [KW_TLS_FULL] = "full", [KW_TLS_RESUMED] = "resumed", [KW_TLS_FAILED] = "failed"};
-    struct kw_tls_facts tls = kw_tls_facts();
+    struct kw_tls_stats tls = kw_tls_stats();
     const struct {
         const char *name;
         const uint64_t *handshakes;
@@ -30,7 +30,7 @@ static void expose_tls(struct kw_exposition *e) {
     } roles[] = {{"server", tls.accepted, tls.server_expires_s}, {"client", tls.opened, tls.client_expires_s}};
     kw_expose_family(e, "keyway_tls_handshakes_total", KW_COUNTER,
                      "TLS handshakes by outcome: full, resumed or failed.");
-    for (size_t i = 0; tls.on && i < KW_ARRAY_LEN(roles); i++) {
+    for (size_t i = 0; tls.enabled && i < KW_ARRAY_LEN(roles); i++) {
         for (size_t outcome = 0; outcome < KW_TLS_OUTCOMES; outcome++) {
             kw_expose_label(e, "role", roles[i].name);
             kw_expose_label(e, "outcome", outcomes[outcome]);

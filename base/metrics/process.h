@@ -1,4 +1,4 @@
-/* What the kernel knows of this process. Any thread. */
+/* Process-level metrics: CPU, memory, logging and TLS. Thread-safe. */
 #ifndef KW_BASE_METRICS_PROCESS_H
 #define KW_BASE_METRICS_PROCESS_H
 
@@ -6,10 +6,10 @@
 
 #include "base/metrics/exposition.h"
 
-/* 0 where /proc cannot be read. */
+/* Returns the resident set size, or 0 if /proc cannot be read. */
 uint64_t kw_resident_bytes(void);
 
-/* Writes the metrics that every Keyway process has. `started_s`: since the Unix epoch. */
+/* Writes the metrics common to all Keyway processes. `started_s` is a Unix timestamp. */
 void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t started_s);
 
 #endif

@@ -1,6 +1,7 @@
 /*
- * See sketch.h. The paper keeps the counters sorted. Here a hand goes round them and stops at one with the least count.
- * Each round raises the least count by one, which takes as many items as there are counters: a step for each item.
+ * Space-Saving sketch. The paper keeps the counters sorted; here a clock hand sweeps to the next one with the minimum
+ * count. Each full sweep raises the minimum by one, which takes one item per counter, so the amortized cost is
+ * constant.
  */
 #include "base/metrics/sketch.h"
 
@@ -15,10 +16,10 @@ static struct kw_sketch_counter *find(struct kw_sketch *sketch, const void *item
     return NULL;
 }
 
-static unsigned smallest(struct kw_sketch *sketch) {
-    while (sketch->counters[sketch->hand].count > sketch->least) {
+static unsigned find_min(struct kw_sketch *sketch) {
+    while (sketch->counters[sketch->hand].count > sketch->min_count) {
         sketch->hand = (sketch->hand + 1) % KW_SKETCH_SIZE;
-        if (sketch->hand == 0) sketch->least++;
+        if (sketch->hand == 0) sketch->min_count++;
     }
     return sketch->hand;
 }
@@ -26,7 +27,7 @@ static unsigned smallest(struct kw_sketch *sketch) {
 void kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash) {
     struct kw_sketch_counter *counter = find(sketch, item, len, hash);
     if (!counter) {
-        unsigned index = smallest(sketch);
+        unsigned index = find_min(sketch);
         sketch->hashes[index] = hash;
         counter = &sketch->counters[index];
         counter->error = counter->count;

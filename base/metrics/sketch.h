@@ -1,9 +1,9 @@
 /*
- * The most frequent items of a stream, in constant memory: the Space-Saving algorithm (Metwally, Agrawal, El Abbadi,
- * "Efficient Computation of Frequent and Top-k Elements in Data Streams", 2005). A new item takes over the smallest
- * counter. Every item that makes up more than one part in KW_SKETCH_SIZE of the stream has a counter.
+ * Tracks the most frequent items of a stream in constant memory with the Space-Saving algorithm (Metwally, Agrawal, El
+ * Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data Streams", 2005). A new item takes over the
+ * smallest counter. Any item with a frequency above 1 / KW_SKETCH_SIZE is guaranteed a counter.
  *
- * An empty sketch is all zeros. One thread.
+ * Zero-initialize a sketch. Not thread-safe.
  */
 #ifndef KW_BASE_METRICS_SKETCH_H
 #define KW_BASE_METRICS_SKETCH_H
@@ -16,16 +16,16 @@
 enum { KW_SKETCH_SIZE = 256 };
 
 struct kw_sketch_counter {
-    struct kw_str item; /* own */
-    uint32_t count;     /* the item came at most so often ... */
-    uint32_t error;     /* ... and at least count - error times */
+    struct kw_str item; /* owned */
+    uint32_t count;     /* upper bound on the item's occurrences */
+    uint32_t error;     /* count - error is the lower bound */
 };
 
 struct kw_sketch {
-    struct kw_sketch_counter counters[KW_SKETCH_SIZE]; /* those that are not used have a count of 0 */
-    uint8_t hashes[KW_SKETCH_SIZE];                    /* of their items: few enough bytes to search them all */
-    uint32_t least;                                    /* no count is smaller */
-    unsigned hand;                                     /* the counts before this one are above `least` */
+    struct kw_sketch_counter counters[KW_SKETCH_SIZE]; /* unused counters have a count of 0 */
+    uint8_t hashes[KW_SKETCH_SIZE];                    /* item hashes; small enough for a linear scan */
+    uint32_t min_count;                                /* lower bound on all counts */
+    unsigned hand;                                     /* clock hand; earlier counts exceed `min_count` */
 };
 
 /* Counts an item, which is copied and not empty. Equal items must have equal hashes. Amortized constant time. */

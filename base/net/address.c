@@ -1,4 +1,4 @@
-/* Prints socket addresses. See address.h. */
+/* Formats socket addresses and detects loopback addresses. */
 #include "base/net/address.h"
 
 #include <arpa/inet.h>

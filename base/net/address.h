@@ -1,4 +1,4 @@
-/* Socket addresses as text. Any thread. */
+/* Socket addresses as text. Thread-safe. */
 #ifndef KW_BASE_NET_ADDRESS_H
 #define KW_BASE_NET_ADDRESS_H
 
@@ -9,7 +9,7 @@
 /* Writes ip:port, with an IPv6 address in brackets. Writes ?:0 for an address that is neither IPv4 nor IPv6. */
 void kw_address_print(const struct sockaddr *addr, char *out, size_t len);
 
-/* Whether it is in 127.0.0.0/8, or ::1. */
+/* Returns true for 127.0.0.0/8 and ::1. */
 bool kw_address_is_loopback(const struct sockaddr *addr);
 /* The same for an address as text. Host names are not resolved. */
 bool kw_host_is_loopback(const char *host);

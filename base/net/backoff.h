@@ -1,7 +1,6 @@
 /*
- * The pause between attempts to connect. It doubles with each attempt, up to a limit. It is jittered, so that processes
- * that lost the same peer do not all come back at once. `random` is any number that differs between processes, such as
- * the clock's microseconds.
+ * Exponential backoff with jitter for reconnects. The jitter keeps processes that lost the same peer from reconnecting
+ * at once. `random` is any number that differs between processes, such as the clock's microseconds.
  */
 #ifndef KW_BASE_NET_BACKOFF_H
 #define KW_BASE_NET_BACKOFF_H
@@ -9,23 +8,23 @@
 #include <stdint.h>
 
 struct kw_backoff {
-    unsigned first_ms, last_ms; /* the shortest and the longest pause */
-    unsigned ms;                /* the next pause; 0: first_ms */
+    unsigned min_ms, max_ms; /* minimum and maximum delay */
+    unsigned ms;             /* the next delay; 0 means min_ms */
 };
 
-/* Returns a pause between half of `ms` and all of it. */
+/* Returns a delay between ms / 2 and ms. */
 static inline unsigned kw_backoff_jitter(unsigned ms, uint64_t random) {
     return ms - (unsigned)(random % (ms / 2 + 1));
 }
 
 static inline unsigned kw_backoff_ms(const struct kw_backoff *backoff) {
-    return backoff->ms ? backoff->ms : backoff->first_ms;
+    return backoff->ms ? backoff->ms : backoff->min_ms;
 }
 
-/* Returns the pause before the next attempt, ms, and doubles the one after it. */
+/* Returns the delay before the next attempt in milliseconds, and doubles the following one. */
 static inline unsigned kw_backoff_next(struct kw_backoff *backoff, uint64_t random) {
     unsigned ms = kw_backoff_ms(backoff);
-    backoff->ms = ms < backoff->last_ms / 2 ? ms * 2 : backoff->last_ms;
+    backoff->ms = ms < backoff->max_ms / 2 ? ms * 2 : backoff->max_ms;
     return kw_backoff_jitter(ms, random);
 }
 

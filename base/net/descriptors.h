@@ -1,6 +1,6 @@
 /*
- * Shares out the file descriptors: one for each client, and a reserve for everything else (links to nodes, files, the
- * log). Clients must never use the reserve, or the process would accept clients that it cannot serve.
+ * Budgets file descriptors: one per client, plus a reserve for backend connections, files and the log. Clients must
+ * never use the reserve, or the process would accept clients that it cannot serve.
  */
 #ifndef KW_BASE_NET_DESCRIPTORS_H
 #define KW_BASE_NET_DESCRIPTORS_H
@@ -8,31 +8,25 @@
 #include <stddef.h>
 
 struct kw_descriptors {
-    long long clients; /* how many clients may be connected; at most the wanted number, at least 1 */
-    int end;           /* a client whose descriptor has this number or a higher one uses the reserve */
-    int links_end;     /* the same for a link that serves only one client: such links may use half of the reserve */
+    long long clients; /* client limit; between 1 and the requested number */
+    int end;           /* client descriptors from this number up would use the reserve */
+    int links_end;     /* likewise for dedicated backend connections, which may use half of the reserve */
 };
 
 /*
- * Raises the process's limit so that `wanted` clients and the reserve fit, and returns what is possible. Asks for twice
- * as many clients where the system allows it, because some clients hold a link to a node of their own. The reserve is
- * at most half of the limit. Main thread.
+ * Raises the descriptor limit to fit `wanted` clients and the reserve, and returns the resulting budget. It requests
+ * two descriptors per client, because some clients hold a dedicated backend connection. The reserve is capped at half
+ * of the limit. Main thread only.
  */
-struct kw_descriptors kw_descriptors_ask(long long wanted, long long reserve);
+struct kw_descriptors kw_descriptors_request(long long wanted, long long reserve);
 
-/* Does the same, and logs a warning when fewer clients fit than wanted. */
+/* Like kw_descriptors_request, but logs a warning if fewer than `wanted` clients fit. */
 struct kw_descriptors kw_descriptors_fit(long long wanted, long long reserve);
 
-/*
- * The number that the process's next descriptor will have: the system always gives the lowest free one. `any` is an
- * open descriptor.
- */
+/* Returns the lowest free descriptor number, which the kernel will assign next. `any` is any open descriptor. */
 int kw_descriptors_next(int any);
 
-/*
- * For CONFIG SET maxclients. Returns 0, or KW_ELIMIT with Redis's error text in `why` when the system does not allow so
- * many clients.
- */
-int kw_descriptors_judge(long long wanted, long long reserve, char *why, size_t why_size);
+/* Validates CONFIG SET maxclients. Returns 0, or KW_ELIMIT with Redis's error message in `why`. */
+int kw_descriptors_check(long long wanted, long long reserve, char *why, size_t why_size);
 
 #endif

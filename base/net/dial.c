@@ -1,11 +1,10 @@
 /*
- * One attempt to connect. Name resolution fills `to`; an address in digits needs none. Each address gets its own
- * socket, and `poll` waits for its connect() to finish. The first socket that connects goes to the caller. The timer is
- * the deadline of one address. It also reports an attempt that fails before any connect() has begun, because `fn` is
- * never called from within kw_dial_start.
+ * A single connection attempt. Name resolution fills `addrs`, unless the address is numeric. Each address gets its own
+ * socket, and `poll` waits for its connect(). The first socket that connects goes to the caller. The timer enforces the
+ * per-address timeout. It also reports early failures, because kw_dial_start never calls `fn` synchronously.
  *
- * For the caller the dial ends when `fn` is cleared. Its memory is freed when timer, poll handle and name resolution
- * have all ended.
+ * Clearing `fn` completes the dial for the caller. The struct is freed once the timer, poll handle and resolver are
+ * done.
  */
 #include "base/net/dial.h"
 
@@ -19,38 +18,38 @@
 #include "base/alloc.h"
 #include "base/base.h"
 
-enum { ADDRESSES_MAX = 8, PROBE_EVERY_S = 5, PROBES = 3 };
+enum { ADDRESSES_MAX = 8, PROBE_INTERVAL_S = 5, PROBES = 3 };
 
 struct kw_dial {
     uv_loop_t *loop;
-    kw_dial_fn *fn; /* NULL: it has run, or the dial was cancelled */
+    kw_dial_fn *fn; /* NULL once it has run or the dial is canceled */
     void *ctx;
-    struct kw_dial_options options; /* without the host */
-    struct kw_dial_memory own;      /* used when the caller passes no memory */
+    struct kw_dial_options options;         /* without the host */
+    struct kw_dial_history default_history; /* used if the caller passes no history */
     uv_getaddrinfo_t resolve;
     uv_timer_t timer;
     uv_poll_t poll;
-    struct sockaddr_storage to[ADDRESSES_MAX];
-    unsigned count, tried, first, at;
-    int fd;  /* the socket that is connecting; -1: none */
-    int err; /* of the last address that was tried */
+    struct sockaddr_storage addrs[ADDRESSES_MAX];
+    unsigned count, tried, first, current;
+    int fd;  /* the connecting socket, or -1 */
+    int err; /* error from the last address tried */
     bool resolving;
-    unsigned open; /* how many of timer, poll handle and name resolution have not ended */
+    unsigned refs; /* references held by the timer, poll handle and resolver */
 };
 
-static void release(struct kw_dial *dial) {
-    if (--dial->open == 0) kw_free(dial);
+static void dial_unref(struct kw_dial *dial) {
+    if (--dial->refs == 0) kw_free(dial);
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
-    release(KW_CONTAINER_OF(handle, struct kw_dial, timer));
+    dial_unref(KW_CONTAINER_OF(handle, struct kw_dial, timer));
 }
 
-/* Ends the dial for the caller, and returns the function to call. The caller may free `options.memory` from now on. */
-static kw_dial_fn *end(struct kw_dial *dial) {
+/* Completes the dial and returns the callback to invoke. The caller may then free `options.history`. */
+static kw_dial_fn *finish(struct kw_dial *dial) {
     kw_dial_fn *fn = dial->fn;
     dial->fn = NULL;
-    dial->options.memory = &dial->own;
+    dial->options.history = &dial->default_history;
     uv_close((uv_handle_t *)&dial->timer, on_timer_closed);
     return fn;
 }
@@ -62,22 +61,22 @@ static void connect_next(struct kw_dial *dial);
 static void on_poll_closed(uv_handle_t *handle) {
     struct kw_dial *dial = KW_CONTAINER_OF(handle, struct kw_dial, poll);
     if (dial->fn) connect_next(dial);
-    release(dial);
+    dial_unref(dial);
 }
 
 /* Stops watching the socket, and returns it. */
-static int take_socket(struct kw_dial *dial) {
+static int detach_socket(struct kw_dial *dial) {
     int fd = dial->fd;
     dial->fd = -1;
     uv_close((uv_handle_t *)&dial->poll, on_poll_closed);
     return fd;
 }
 
-/* The next address is tried in on_poll_closed, when the poll handle can be used again. */
-static void give_up_address(struct kw_dial *dial, int err) {
+/* Abandons this address. on_poll_closed tries the next one, once the poll handle is reusable. */
+static void abandon_address(struct kw_dial *dial, int err) {
     dial->err = err;
     uv_timer_stop(&dial->timer);
-    close(take_socket(dial));
+    close(detach_socket(dial));
 }
 
 static void set_option(int fd, int level, int option, unsigned value) {
@@ -92,19 +91,19 @@ static void on_ready(uv_poll_t *poll, int status, int events) {
     (void)events;
     if (getsockopt(dial->fd, SOL_SOCKET, SO_ERROR, &err, &len) != 0) err = errno;
     if (err != 0 || status != 0) {
-        give_up_address(dial, err ? uv_translate_sys_error(err) : status);
+        abandon_address(dial, err ? uv_translate_sys_error(err) : status);
         return;
     }
-    int fd = take_socket(dial);
-    /* Not before: it would limit the time for connecting as well. */
+    int fd = detach_socket(dial);
+    /* Set this only now, because it would also limit the time to connect. */
     unsigned timeout_ms = dial->options.user_timeout_ms;
     if (timeout_ms) set_option(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, timeout_ms);
-    dial->options.memory->turn = dial->at;
-    end(dial)(dial->ctx, fd, 0);
+    dial->options.history->next_index = dial->current;
+    finish(dial)(dial->ctx, fd, 0);
 }
 
 static void on_address_timeout(uv_timer_t *timer) {
-    give_up_address(KW_CONTAINER_OF(timer, struct kw_dial, timer), UV_ETIMEDOUT);
+    abandon_address(KW_CONTAINER_OF(timer, struct kw_dial, timer), UV_ETIMEDOUT);
 }
 
 static void set_options(int fd, const struct kw_dial_options *options) {
@@ -112,12 +111,12 @@ static void set_options(int fd, const struct kw_dial_options *options) {
     if (options->keepalive_s) {
         set_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
         set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, options->keepalive_s);
-        set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, PROBE_EVERY_S);
+        set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, PROBE_INTERVAL_S);
         set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, PROBES);
     }
 }
 
-/* Begins to connect. Returns 0, or a libuv error. */
+/* Starts a non-blocking connect. Returns 0 or a libuv error. */
 static int connect_to(struct kw_dial *dial, const struct sockaddr *address) {
     socklen_t len = address->sa_family == AF_INET6 ? sizeof(struct sockaddr_in6) : sizeof(struct sockaddr_in);
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
@@ -130,26 +129,27 @@ static int connect_to(struct kw_dial *dial, const struct sockaddr *address) {
         return err;
     }
     dial->fd = fd;
-    dial->open++;
+    dial->refs++;
     uv_poll_start(&dial->poll, UV_WRITABLE, on_ready);
     unsigned timeout_ms = dial->options.address_timeout_ms;
     if (timeout_ms) uv_timer_start(&dial->timer, on_address_timeout, timeout_ms, 0);
     return 0;
 }
 
-/* Begins with the next address to which connect() can be started. False when none is left. */
+/* Starts connecting to the next usable address. Returns false if none is left. */
 static bool begin_next(struct kw_dial *dial) {
     while (dial->tried < dial->count) {
-        dial->at = (dial->first + dial->tried++) % dial->count;
-        dial->options.memory->turn = dial->at + 1; /* a dial after a cancelled one goes on behind this address */
-        dial->err = connect_to(dial, (const struct sockaddr *)&dial->to[dial->at]);
+        dial->current = (dial->first + dial->tried++) % dial->count;
+        dial->options.history->next_index =
+            dial->current + 1; /* if canceled, the next dial resumes after this address */
+        dial->err = connect_to(dial, (const struct sockaddr *)&dial->addrs[dial->current]);
         if (dial->err == 0) return true;
     }
     return false;
 }
 
 static void connect_next(struct kw_dial *dial) {
-    if (!begin_next(dial)) end(dial)(dial->ctx, -1, dial->err);
+    if (!begin_next(dial)) finish(dial)(dial->ctx, -1, dial->err);
 }
 
 /* ---- all addresses ---- */
@@ -158,44 +158,44 @@ static void on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *
     struct kw_dial *dial = KW_CONTAINER_OF(resolve, struct kw_dial, resolve);
     dial->resolving = false;
     for (const struct addrinfo *at = found; at && dial->count < ADDRESSES_MAX; at = at->ai_next) {
-        memcpy(&dial->to[dial->count++], at->ai_addr, at->ai_addrlen);
+        memcpy(&dial->addrs[dial->count++], at->ai_addr, at->ai_addrlen);
     }
     uv_freeaddrinfo(found);
     if (dial->fn) {
-        struct kw_dial_memory *memory = dial->options.memory;
+        struct kw_dial_history *history = dial->options.history;
         dial->err = status ? status : UV_EAI_NONAME;
-        memory->unresolved = dial->count == 0;
-        memory->addresses = dial->count;
-        dial->first = memory->turn;
+        history->unresolved = dial->count == 0;
+        history->address_count = dial->count;
+        dial->first = history->next_index;
         connect_next(dial);
     }
-    release(dial);
+    dial_unref(dial);
 }
 
-static void on_nothing_begun(uv_timer_t *timer) {
+static void on_start_failed(uv_timer_t *timer) {
     struct kw_dial *dial = KW_CONTAINER_OF(timer, struct kw_dial, timer);
-    end(dial)(dial->ctx, -1, dial->err);
+    finish(dial)(dial->ctx, -1, dial->err);
 }
 
-/* Whether the address is known without name resolution. It is in to[0] then. */
-static bool is_known(struct kw_dial *dial, const char *host) {
-    struct kw_dial_memory *memory = dial->options.memory;
+/* Returns true, and stores the address in addrs[0], if no name resolution is needed. */
+static bool use_known_address(struct kw_dial *dial, const char *host) {
+    struct kw_dial_history *history = dial->options.history;
     int port = (int)dial->options.port;
-    if (uv_ip4_addr(host, port, (struct sockaddr_in *)&dial->to[0]) == 0) return true;
-    if (uv_ip6_addr(host, port, (struct sockaddr_in6 *)&dial->to[0]) == 0) return true;
-    if (!memory->unresolved || !memory->served.ss_family) return false;
-    memory->unresolved = false; /* if the peer is not there any more, the next dial resolves the name again */
-    dial->to[0] = memory->served;
+    if (uv_ip4_addr(host, port, (struct sockaddr_in *)&dial->addrs[0]) == 0) return true;
+    if (uv_ip6_addr(host, port, (struct sockaddr_in6 *)&dial->addrs[0]) == 0) return true;
+    if (!history->unresolved || !history->last_good.ss_family) return false;
+    history->unresolved = false; /* if the peer has moved, the next dial resolves the name again */
+    dial->addrs[0] = history->last_good;
     return true;
 }
 
-static int look_up(struct kw_dial *dial, const char *host) {
+static int start_resolve(struct kw_dial *dial, const char *host) {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
     char service[16];
     snprintf(service, sizeof(service), "%u", dial->options.port);
     int err = uv_getaddrinfo(dial->loop, &dial->resolve, on_resolved, host, service, &hints);
     dial->resolving = err == 0;
-    dial->options.memory->unresolved = err != 0;
+    dial->options.history->unresolved = err != 0;
     return err;
 }
 
@@ -207,19 +207,19 @@ struct kw_dial *kw_dial_start(uv_loop_t *loop, const struct kw_dial_options *opt
     dial->ctx = ctx;
     dial->options = *options;
     dial->options.host = NULL;
-    if (!options->memory) dial->options.memory = &dial->own;
+    if (!options->history) dial->options.history = &dial->default_history;
     dial->fd = -1;
-    dial->open = 1;
+    dial->refs = 1;
     uv_timer_init(loop, &dial->timer);
-    if (is_known(dial, options->host)) {
-        dial->count = dial->options.memory->addresses = 1;
+    if (use_known_address(dial, options->host)) {
+        dial->count = dial->options.history->address_count = 1;
     } else {
-        dial->err = look_up(dial, options->host);
+        dial->err = start_resolve(dial, options->host);
     }
     if (dial->resolving) {
-        dial->open++;
+        dial->refs++;
     } else if (!begin_next(dial)) {
-        uv_timer_start(&dial->timer, on_nothing_begun, 0, 0);
+        uv_timer_start(&dial->timer, on_start_failed, 0, 0);
     }
     return dial;
 }
@@ -227,9 +227,9 @@ struct kw_dial *kw_dial_start(uv_loop_t *loop, const struct kw_dial_options *opt
 void kw_dial_cancel(struct kw_dial *dial) {
     KW_ASSERT(dial->fn);
     if (dial->resolving) {
-        dial->options.memory->unresolved = true;
+        dial->options.history->unresolved = true;
         uv_cancel((uv_req_t *)&dial->resolve);
     }
-    if (dial->fd >= 0) close(take_socket(dial));
-    end(dial);
+    if (dial->fd >= 0) close(detach_socket(dial));
+    finish(dial);
 }

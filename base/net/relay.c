@@ -1,6 +1,6 @@
 /*
- * See relay.h. The two sides are alike: what one reads is queued for the other, and it stops reading while that queue
- * is long. When a side has ended, the other gets what is left for it, and then both are closed.
+ * A symmetric TLS relay. Bytes read on one side are queued for the other, and a long queue pauses reading
+ * (backpressure). When one side reaches EOF, the other is drained and both are closed.
  */
 #include "base/net/relay.h"
 
@@ -18,16 +18,16 @@ struct side {
     struct kw_stream stream;
     struct relay *relay;
     struct side *other;
-    struct kw_outq out; /* own; to be written to this side */
-    bool ended;
+    struct kw_outq out; /* owned; pending output for this side */
+    bool eof;
 };
 
 struct relay {
     struct side library, peer;
-    struct kw_pool *pool; /* own */
-    char *host;           /* own */
+    struct kw_pool *pool; /* owned */
+    char *host;           /* owned */
     kw_relay_failed_fn *failed;
-    unsigned open; /* streams */
+    unsigned open; /* streams not yet closed */
     char buffer[READ_SIZE];
 };
 
@@ -40,18 +40,18 @@ static void relay_close(struct relay *relay) {
     kw_stream_close(&relay->peer.stream);
 }
 
-static void pass_on(struct side *to) {
+static void forward(struct side *to) {
     struct relay *relay = to->relay;
-    /* A side that cannot be written to may have sent its last words: it ends when they have been read. */
+    /* After a write error the side may still have unread input, so keep it open until EOF. */
     if (kw_stream_flush(&to->stream, &to->out, relay->pool)) kw_outq_clear(&to->out, relay->pool);
-    if (!to->other->ended) {
+    if (!to->other->eof) {
         kw_stream_read(&to->other->stream, to->out.bytes < READ_SIZE);
-    } else if (!to->stream.writing || to->ended || kw_stream_in_handshake(&to->stream)) {
+    } else if (!to->stream.writing || to->eof || kw_stream_in_handshake(&to->stream)) {
         relay_close(relay);
     }
 }
 
-static char *room(struct kw_stream *stream, size_t *size) {
+static char *alloc_read_buffer(struct kw_stream *stream, size_t *size) {
     *size = READ_SIZE;
     return side_of(stream)->relay->buffer;
 }
@@ -59,7 +59,7 @@ static char *room(struct kw_stream *stream, size_t *size) {
 static void on_read(struct kw_stream *stream, size_t len) {
     struct side *to = side_of(stream)->other;
     if (kw_outq_copy_try(&to->out, to->relay->pool, to->relay->buffer, len, len)) {
-        pass_on(to);
+        forward(to);
     } else {
         relay_close(to->relay);
     }
@@ -69,12 +69,12 @@ static void on_end(struct kw_stream *stream, int err) {
     struct side *side = side_of(stream);
     struct relay *relay = side->relay;
     if (err == UV_EPROTO && relay->failed) relay->failed(relay->host, kw_stream_strerror(stream, err));
-    side->ended = true;
-    pass_on(side->other);
+    side->eof = true;
+    forward(side->other);
 }
 
 static void on_flushed(struct kw_stream *stream, int status KW_UNUSED) {
-    pass_on(side_of(stream));
+    forward(side_of(stream));
 }
 
 static void on_closed(struct kw_stream *stream) {
@@ -86,11 +86,11 @@ static void on_closed(struct kw_stream *stream) {
     kw_free(relay);
 }
 
-static const struct kw_stream_user stream_user = {
-    .room = room, .on_read = on_read, .on_end = on_end, .on_flushed = on_flushed, .on_closed = on_closed};
+static const struct kw_stream_ops stream_ops = {
+    .alloc = alloc_read_buffer, .on_read = on_read, .on_end = on_end, .on_flushed = on_flushed, .on_closed = on_closed};
 
-/* Gives the socket behind `fd` to the peer's side, and puts a socket pair in its place. 0 or a libuv error. */
-static int take_socket(struct relay *relay, int fd) {
+/* Moves the socket behind `fd` to the peer side and substitutes a socket pair. Returns 0 or a libuv error. */
+static int substitute_socket(struct relay *relay, int fd) {
     int pair[2];
     int nonblocking = fcntl(fd, F_GETFL) & O_NONBLOCK ? SOCK_NONBLOCK : 0;
     int tcp = fcntl(fd, F_DUPFD_CLOEXEC, 0);
@@ -111,9 +111,9 @@ int kw_relay_start(uv_loop_t *loop, int fd, enum kw_tls_role role, const char *h
     relay->host = kw_strdup(host ? host : "");
     relay->failed = failed;
     relay->open = 2;
-    kw_stream_init(&relay->library.stream, loop, &stream_user);
-    kw_stream_init(&relay->peer.stream, loop, &stream_user);
-    int err = take_socket(relay, fd);
+    kw_stream_init(&relay->library.stream, loop, &stream_ops);
+    kw_stream_init(&relay->peer.stream, loop, &stream_ops);
+    int err = substitute_socket(relay, fd);
     if (!err) err = kw_stream_secure(&relay->peer.stream, role, host);
     if (err) {
         relay_close(relay);

@@ -1,6 +1,6 @@
 /*
- * A thin layer over uv_tcp_t; TLS is in stream_tls.c. Queues are written by uv_try_write as long as the kernel takes
- * the bytes; one uv_write waits for the rest.
+ * A thin layer over uv_tcp_t; TLS is in stream_tls.c. Queues are written with uv_try_write until the kernel stops
+ * accepting bytes, and a single uv_write then waits for the rest.
  */
 #include "base/net/stream.h"
 
@@ -18,7 +18,7 @@ struct copy {
     char bytes[];
 };
 
-/* Pieces of a queue that the kernel did not take at once. */
+/* Segments that the kernel did not accept immediately. */
 struct kw_stream_write {
     uv_write_t req;
     struct kw_pool *pool;
@@ -35,17 +35,17 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
     struct kw_stream *stream = KW_CONTAINER_OF(handle, struct kw_stream, tcp);
     size_t size = 0;
     (void)suggested;
-    char *room = stream->user->room(stream, &size);
-    *buf = uv_buf_init(room, room ? (unsigned)size : 0);
+    char *buffer = stream->ops->alloc(stream, &size);
+    *buf = uv_buf_init(buffer, buffer ? (unsigned)size : 0);
 }
 
 static void on_read(uv_stream_t *tcp, ssize_t count, const uv_buf_t *buf) {
     struct kw_stream *stream = KW_CONTAINER_OF(tcp, struct kw_stream, tcp);
     (void)buf;
     if (KW_LIKELY(count > 0)) {
-        stream->user->on_read(stream, (size_t)count);
+        stream->ops->on_read(stream, (size_t)count);
     } else if (count < 0 && count != UV_ENOBUFS) {
-        stream->user->on_end(stream, (int)count);
+        stream->ops->on_end(stream, (int)count);
     }
 }
 
@@ -59,16 +59,16 @@ void kw_stream_read(struct kw_stream *stream, bool on) {
     }
 }
 
-bool kw_stream_at_end(const struct kw_stream *stream) {
+bool kw_stream_at_eof(const struct kw_stream *stream) {
     char byte;
-    if (stream->tls) return kw_stream_tls_at_end(stream->tls);
+    if (stream->tls) return kw_stream_tls_at_eof(stream->tls);
     return recv(kw_stream_fd(stream), &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
 }
 
 /* ---- writing ---- */
 
 static void on_copy_written(uv_write_t *req, int status) {
-    (void)status; /* a broken socket shows in on_read too */
+    (void)status; /* on_read also reports a broken socket */
     kw_free(KW_CONTAINER_OF(req, struct copy, req));
 }
 
@@ -104,16 +104,16 @@ static void write_free(struct kw_stream *stream) {
 static void on_rest_written(uv_write_t *req, int status) {
     struct kw_stream *stream = KW_CONTAINER_OF(req->handle, struct kw_stream, tcp);
     write_free(stream);
-    if (!kw_stream_is_closing(stream)) stream->user->on_flushed(stream, status);
+    if (!kw_stream_is_closing(stream)) stream->ops->on_flushed(stream, status);
 }
 
-void kw_stream_hold(struct kw_stream *stream) {
+void kw_stream_pause_flush(struct kw_stream *stream) {
     stream->writing = kw_calloc(1, sizeof(*stream->writing));
 }
 
-int kw_stream_release(struct kw_stream *stream) {
-    uv_buf_t nothing = uv_buf_init("", 0); /* libuv completes writes in their order */
-    int err = uv_write(&stream->writing->req, uv_of(stream), &nothing, 1, on_rest_written);
+int kw_stream_resume_flush(struct kw_stream *stream) {
+    uv_buf_t empty = uv_buf_init("", 0); /* libuv completes writes in order */
+    int err = uv_write(&stream->writing->req, uv_of(stream), &empty, 1, on_rest_written);
     if (err) write_free(stream);
     return err;
 }
@@ -155,10 +155,10 @@ size_t kw_stream_unsent(const struct kw_stream *stream) {
 
 /* ---- the socket ---- */
 
-void kw_stream_init(struct kw_stream *stream, uv_loop_t *loop, const struct kw_stream_user *user) {
+void kw_stream_init(struct kw_stream *stream, uv_loop_t *loop, const struct kw_stream_ops *ops) {
     int err = uv_tcp_init(loop, &stream->tcp);
-    KW_ASSERT(err == 0); /* it asks the system for nothing */
-    stream->user = user;
+    KW_ASSERT(err == 0); /* it allocates no system resources */
+    stream->ops = ops;
     stream->tls = NULL;
     stream->writing = NULL;
 }
@@ -171,7 +171,7 @@ int kw_stream_open(struct kw_stream *stream, int fd) {
 
 int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, const char *host) {
     int err = kw_stream_open(stream, fd);
-    if (!err && kw_tls_dials(peer)) err = kw_stream_secure(stream, KW_TLS_CLIENT, host);
+    if (!err && kw_tls_enabled_for(peer)) err = kw_stream_secure(stream, KW_TLS_CLIENT, host);
     if (!err) kw_stream_read(stream, true);
     return err;
 }
@@ -202,7 +202,7 @@ struct sockaddr_storage kw_stream_peer(const struct kw_stream *stream) {
 static void on_closed(uv_handle_t *handle) {
     struct kw_stream *stream = KW_CONTAINER_OF(handle, struct kw_stream, tcp);
     write_free(stream);
-    stream->user->on_closed(stream);
+    stream->ops->on_closed(stream);
 }
 
 void kw_stream_close(struct kw_stream *stream) {

@@ -1,13 +1,13 @@
 /*
- * The TLS layer of a stream. libuv says when the socket is readable, and OpenSSL reads it through the BIO below. For
- * OpenSSL a write never blocks: what the kernel does not take of a record is queued in libuv. So no call has to be
- * repeated, and reading never waits for writing. A flush stops at the first record that was queued.
+ * The TLS layer of a stream. libuv signals readability, and OpenSSL reads through a custom BIO. Writes never block
+ * OpenSSL, because libuv queues any part of a record that the kernel does not accept. No call has to be retried, and
+ * reads never wait for writes. A flush stops at the first queued record.
  *
- * The BIO keeps the end of the socket to itself. To OpenSSL an end without close_notify is fatal, but a client that
- * closes its sending side is still to be answered. RESP says where each value ends, so a truncation does not go unseen.
+ * The BIO hides EOF from OpenSSL, which treats EOF without close_notify as fatal. A client that half-closes must still
+ * get its replies, and RESP framing detects truncation anyway.
  *
- * The timer is the deadline of the handshake. Later it delivers what OpenSSL has read ahead, for which the socket
- * gives no event. Its close callback frees the layer.
+ * The timer first enforces the handshake timeout. Later it delivers data that OpenSSL has read ahead, for which the
+ * socket raises no event. Its close callback frees the layer.
  */
 #include <errno.h>
 #include <openssl/err.h>
@@ -23,40 +23,40 @@
 
 enum {
     RECORD_MAX = SSL3_RT_MAX_PLAIN_LENGTH,
-    RECORDS_A_TURN = 64,       /* in each direction; then other connections have their turn */
-    PROVOKED_MAX = 256 * 1024, /* bytes */
-    NO_ROOM_MS = 10,
+    RECORDS_PER_ITERATION = 64,     /* per direction, for fairness between connections */
+    CONTROL_BYTES_MAX = 256 * 1024, /* bytes */
+    ALLOC_RETRY_MS = 10,
 };
 
 struct kw_stream_tls {
     struct kw_stream *stream; /* borrowed until it is closed */
-    SSL *ssl;                 /* own */
+    SSL *ssl;                 /* owned */
     int fd;
-    struct sockaddr_storage peer; /* for the log: after a reset the kernel does not tell */
+    struct sockaddr_storage peer; /* saved for the log, because a reset makes it unavailable */
     uv_timer_t timer;
-    struct kw_str early;      /* own; written before the handshake was done */
-    struct kw_str why;        /* own; the failure of TLS, if `end` is UV_EPROTO */
-    bool handshake_cut_off;   /* the connection ended during the handshake, without a TLS error */
-    size_t provoked;          /* bytes of handshake and alerts that were queued since the kernel last kept up */
-    unsigned reads_left;      /* system calls in this turn; 0 too when the socket is drained */
-    int recv_end, send_error; /* of the socket, libuv's codes; 0: none */
-    int end;                  /* for `on_end`; 0: more may come */
-    bool secured;             /* the handshake is done */
+    struct kw_str early;        /* owned; data written before the handshake completed */
+    struct kw_str why;          /* owned; the TLS error, if `read_status` is UV_EPROTO */
+    bool handshake_cut_off;     /* the connection ended during the handshake, without a TLS error */
+    size_t control_bytes;       /* handshake and alert bytes queued since the kernel last kept up */
+    unsigned reads_left;        /* recv() budget for this iteration; 0 once the socket is drained */
+    int recv_error, send_error; /* socket errors as libuv codes, or 0 */
+    int read_status;            /* the error for `on_end`; 0 while more input may arrive */
+    bool secured;               /* the handshake is done */
     bool reading;
-    bool sends_data;   /* within SSL_write */
-    bool more_follows; /* another record is written right behind this one */
+    bool in_write;     /* inside SSL_write */
+    bool more_follows; /* another record follows immediately */
 };
 
-/* ---- the socket, for OpenSSL ---- */
+/* ---- the BIO ---- */
 
 static int bio_read(BIO *bio, char *into, size_t size, size_t *got) {
     struct kw_stream_tls *tls = BIO_get_data(bio);
     BIO_set_retry_read(bio);
-    if (tls->reads_left == 0 || tls->recv_end) return 0;
+    if (tls->reads_left == 0 || tls->recv_error) return 0;
     ssize_t count = recv(tls->fd, into, size, 0);
     tls->reads_left = count == (ssize_t)size ? tls->reads_left - 1 : 0;
-    if (count == 0) tls->recv_end = UV_EOF;
-    if (count < 0 && errno != EAGAIN && errno != EINTR) tls->recv_end = uv_translate_sys_error(errno);
+    if (count == 0) tls->recv_error = UV_EOF;
+    if (count < 0 && errno != EAGAIN && errno != EINTR) tls->recv_error = uv_translate_sys_error(errno);
     if (count <= 0) return 0;
     BIO_clear_retry_flags(bio);
     *got = (size_t)count;
@@ -70,15 +70,15 @@ static int send_or_queue(struct kw_stream_tls *tls, const char *bytes, size_t le
         if (KW_LIKELY(count == (ssize_t)len)) return 0;
         if (count < 0 && errno != EAGAIN && errno != EINTR) return uv_translate_sys_error(errno);
         if (count > 0) sent = (size_t)count;
-        tls->provoked = 0;
+        tls->control_bytes = 0;
     }
-    /* A peer that keeps asking for alerts and reads none must not fill our memory. */
-    if (!tls->sends_data) tls->provoked += len;
-    if (tls->provoked > PROVOKED_MAX) return tls->recv_end = UV_ECONNABORTED;
+    /* Bound the memory used by a peer that keeps triggering alerts without reading them. */
+    if (!tls->in_write) tls->control_bytes += len;
+    if (tls->control_bytes > CONTROL_BYTES_MAX) return tls->recv_error = UV_ECONNABORTED;
     return kw_stream_write_raw(tls->stream, bytes + sent, len - sent);
 }
 
-/* Never fails, so that what the peer sent before it went can still be read: the alert that says why, above all. */
+/* Never fails, so that the peer's final input, especially an explanatory alert, can still be read. */
 static int bio_write(BIO *bio, const char *bytes, size_t len, size_t *wrote) {
     struct kw_stream_tls *tls = BIO_get_data(bio);
     if (!tls->send_error) tls->send_error = send_or_queue(tls, bytes, len);
@@ -104,30 +104,30 @@ static void bio_method_init(void) {
 
 static void fail(struct kw_stream_tls *tls, const char *reason) {
     long verified = SSL_get_verify_result(tls->ssl);
-    if (tls->end == UV_EPROTO) return;
-    tls->end = UV_EPROTO;
+    if (tls->read_status == UV_EPROTO) return;
+    tls->read_status = UV_EPROTO;
     kw_str_printf(&tls->why, "TLS: %s", reason);
     if (verified != X509_V_OK && SSL_get_verify_mode(tls->ssl) != SSL_VERIFY_NONE) {
         kw_str_printf(&tls->why, ": %s", X509_verify_cert_error_string(verified));
     }
 }
 
-/* A call of OpenSSL has given nothing: sets `end`, unless it only waits for bytes. */
-static void judge(struct kw_stream_tls *tls, int result) {
+/* Handles an OpenSSL call that returned no data. Sets `read_status` unless it merely needs more input. */
+static void check_ssl_error(struct kw_stream_tls *tls, int result) {
     switch (SSL_get_error(tls->ssl, result)) {
-    case SSL_ERROR_WANT_READ: tls->end = tls->recv_end; break;
-    case SSL_ERROR_ZERO_RETURN: tls->end = UV_EOF; break;
+    case SSL_ERROR_WANT_READ: tls->read_status = tls->recv_error; break;
+    case SSL_ERROR_ZERO_RETURN: tls->read_status = UV_EOF; break;
     default: fail(tls, kw_tls_reason());
     }
 }
 
-/* Whoever dialled reports the failure with what it was for. Of a stranger nobody else would. */
+/* Counts a failed handshake. Logs only accepted connections; the dialer reports outgoing ones with more context. */
 static void handshake_failed(struct kw_stream_tls *tls) {
     static struct kw_log_limit limit;
     bool accepted = SSL_is_server(tls->ssl);
-    bool health_check = accepted && tls->end != UV_EPROTO && BIO_number_read(SSL_get_rbio(tls->ssl)) == 0;
+    bool health_check = accepted && tls->read_status != UV_EPROTO && BIO_number_read(SSL_get_rbio(tls->ssl)) == 0;
     if (health_check) return;
-    tls->handshake_cut_off = tls->end != UV_EPROTO;
+    tls->handshake_cut_off = tls->read_status != UV_EPROTO;
     fail(tls, "the peer closed the connection during the handshake");
     kw_tls_count(accepted, KW_TLS_FAILED);
     if (!accepted) return;
@@ -138,7 +138,7 @@ static void handshake_failed(struct kw_stream_tls *tls) {
 }
 
 bool kw_stream_tls_rejected(const struct kw_stream *stream) {
-    return stream->tls && stream->tls->end == UV_EPROTO && !stream->tls->handshake_cut_off;
+    return stream->tls && stream->tls->read_status == UV_EPROTO && !stream->tls->handshake_cut_off;
 }
 
 const char *kw_stream_strerror(const struct kw_stream *stream, int err) {
@@ -149,11 +149,11 @@ const char *kw_stream_strerror(const struct kw_stream *stream, int err) {
 
 static int send_data(struct kw_stream_tls *tls, const void *bytes, size_t len, bool more_follows) {
     size_t wrote;
-    if (tls->end == UV_EPROTO) return UV_EPROTO;
-    tls->sends_data = true;
+    if (tls->read_status == UV_EPROTO) return UV_EPROTO;
+    tls->in_write = true;
     tls->more_follows = more_follows;
     int result = SSL_write_ex(tls->ssl, bytes, len, &wrote);
-    tls->sends_data = tls->more_follows = false;
+    tls->in_write = tls->more_follows = false;
     if (KW_LIKELY(result == 1)) return tls->send_error;
     fail(tls, kw_tls_reason());
     return UV_EPROTO;
@@ -165,7 +165,7 @@ int kw_stream_tls_write(struct kw_stream_tls *tls, const void *bytes, size_t len
     return 0;
 }
 
-/* Small pieces are gathered: a record costs far more than a copy. */
+/* Writes one record, coalescing small segments, because a record costs far more than a copy. */
 static int flush_record(struct kw_stream_tls *tls, struct kw_outq *out, struct kw_pool *pool, bool last) {
     char gathered[RECORD_MAX];
     size_t len = out->bytes < RECORD_MAX ? out->bytes : RECORD_MAX;
@@ -181,73 +181,73 @@ static int flush_record(struct kw_stream_tls *tls, struct kw_outq *out, struct k
 
 int kw_stream_tls_flush(struct kw_stream_tls *tls, struct kw_outq *out, struct kw_pool *pool) {
     if (out->bytes == 0) return 0;
-    for (int left = RECORDS_A_TURN; tls->secured && left > 0; left--) {
+    for (int left = RECORDS_PER_ITERATION; tls->secured && left > 0; left--) {
         int err = flush_record(tls, out, pool, left == 1);
         if (err) return err;
         if (kw_stream_unsent(tls->stream) > 0) break;
         if (out->bytes == 0) return 0;
     }
-    kw_stream_hold(tls->stream);
-    return tls->secured ? kw_stream_release(tls->stream) : 0;
+    kw_stream_pause_flush(tls->stream);
+    return tls->secured ? kw_stream_resume_flush(tls->stream) : 0;
 }
 
 /* ---- reading ---- */
 
 static void on_timer(uv_timer_t *timer);
 
-static void shake_hands(struct kw_stream_tls *tls) {
+static void continue_handshake(struct kw_stream_tls *tls) {
     struct kw_stream *stream = tls->stream;
     int result = SSL_do_handshake(tls->ssl);
     if (result != 1) {
-        judge(tls, result);
-        if (tls->end) handshake_failed(tls);
+        check_ssl_error(tls, result);
+        if (tls->read_status) handshake_failed(tls);
         return;
     }
     ERR_clear_error();
     tls->secured = true;
     uv_timer_stop(&tls->timer);
     kw_tls_count(SSL_is_server(tls->ssl), SSL_session_reused(tls->ssl) ? KW_TLS_RESUMED : KW_TLS_FULL);
-    /* If these fail, reading will tell. */
+    /* The next read reports any failure here. */
     if (tls->early.len) (void)send_data(tls, tls->early.data, tls->early.len, false);
-    if (stream->writing) (void)kw_stream_release(stream);
+    if (stream->writing) (void)kw_stream_resume_flush(stream);
     kw_str_deinit(&tls->early);
-    if (stream->user->on_secured) stream->user->on_secured(stream);
+    if (stream->ops->on_secured) stream->ops->on_secured(stream);
 }
 
-/* Fills the user's room once. False: there is nothing more for now. */
+/* Fills the owner's read buffer once. Returns false if no more input is available for now. */
 static bool deliver(struct kw_stream_tls *tls) {
     struct kw_stream *stream = tls->stream;
     size_t size = 0, len = 0;
-    char *room = stream->user->room(stream, &size);
-    bool more = room && size > 0;
-    if (!more) uv_timer_start(&tls->timer, on_timer, NO_ROOM_MS, 0);
+    char *buffer = stream->ops->alloc(stream, &size);
+    bool more = buffer && size > 0;
+    if (!more) uv_timer_start(&tls->timer, on_timer, ALLOC_RETRY_MS, 0);
     while (more && len < size) {
         size_t got = 0;
-        if (SSL_read_ex(tls->ssl, room + len, size - len, &got)) {
+        if (SSL_read_ex(tls->ssl, buffer + len, size - len, &got)) {
             len += got;
             more = tls->reads_left > 0 || SSL_has_pending(tls->ssl);
         } else {
-            judge(tls, 0);
+            check_ssl_error(tls, 0);
             more = false;
         }
     }
-    if (len > 0) stream->user->on_read(stream, len);
+    if (len > 0) stream->ops->on_read(stream, len);
     return more;
 }
 
-/* Any callback may stop reading, or close the stream, which stops it too. */
+/* Drives the handshake and delivers input. Any callback may stop reading or close the stream. */
 static void pump(struct kw_stream_tls *tls) {
-    tls->reads_left = RECORDS_A_TURN;
-    if (KW_UNLIKELY(!tls->secured) && !tls->end) shake_hands(tls);
-    while (tls->secured && tls->reading && !tls->end && deliver(tls)) continue;
-    if (KW_LIKELY(!tls->end) || !tls->reading) return;
+    tls->reads_left = RECORDS_PER_ITERATION;
+    if (KW_UNLIKELY(!tls->secured) && !tls->read_status) continue_handshake(tls);
+    while (tls->secured && tls->reading && !tls->read_status && deliver(tls)) continue;
+    if (KW_LIKELY(!tls->read_status) || !tls->reading) return;
     kw_stream_tls_read(tls, false);
-    tls->stream->user->on_end(tls->stream, tls->end);
+    tls->stream->ops->on_end(tls->stream, tls->read_status);
 }
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_stream_tls *tls = KW_CONTAINER_OF(timer, struct kw_stream_tls, timer);
-    if (!tls->secured && !tls->end) {
+    if (!tls->secured && !tls->read_status) {
         fail(tls, "handshake timed out");
         handshake_failed(tls);
     }
@@ -264,7 +264,7 @@ static void on_readable(uv_stream_t *tcp, ssize_t status KW_UNUSED, const uv_buf
 }
 
 static void deliver_soon(struct kw_stream_tls *tls) {
-    if (tls->end || (tls->secured && SSL_has_pending(tls->ssl))) uv_timer_start(&tls->timer, on_timer, 0, 0);
+    if (tls->read_status || (tls->secured && SSL_has_pending(tls->ssl))) uv_timer_start(&tls->timer, on_timer, 0, 0);
 }
 
 void kw_stream_tls_read(struct kw_stream_tls *tls, bool on) {
@@ -278,17 +278,17 @@ void kw_stream_tls_read(struct kw_stream_tls *tls, bool on) {
     }
 }
 
-bool kw_stream_tls_at_end(struct kw_stream_tls *tls) {
+bool kw_stream_tls_at_eof(struct kw_stream_tls *tls) {
     char byte;
-    if (tls->secured && !tls->end) {
+    if (tls->secured && !tls->read_status) {
         tls->reads_left = 1;
-        if (SSL_peek(tls->ssl, &byte, 1) <= 0) judge(tls, 0);
+        if (SSL_peek(tls->ssl, &byte, 1) <= 0) check_ssl_error(tls, 0);
         deliver_soon(tls);
     }
-    return tls->end != 0;
+    return tls->read_status != 0;
 }
 
-/* ---- beginning and end ---- */
+/* ---- setup and teardown ---- */
 
 int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host) {
     static uv_once_t once = UV_ONCE_INIT;
@@ -310,7 +310,7 @@ int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char
     SSL_set_bio(ssl, bio, bio);
     uv_timer_init(stream->tcp.loop, &tls->timer);
     uv_timer_start(&tls->timer, on_timer, timeout_ms, 0);
-    if (role == KW_TLS_CLIENT) shake_hands(tls); /* only says hello: there are no reads left */
+    if (role == KW_TLS_CLIENT) continue_handshake(tls); /* only sends ClientHello, since reads_left is 0 */
     return 0;
 }
 
@@ -326,16 +326,17 @@ bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out) {
     if (at < 0 || X509_NAME_get_index_by_NID(subject, NID_commonName, at) >= 0) return false;
     unsigned char *text = NULL;
     int len = ASN1_STRING_to_UTF8(&text, X509_NAME_ENTRY_get_data(X509_NAME_get_entry(subject, at)));
-    bool good = len > 0 && !memchr(text, '\0', (size_t)len);
-    if (good) kw_str_append(out, text, (size_t)len);
+    bool valid = len > 0 && !memchr(text, '\0', (size_t)len);
+    if (valid) kw_str_append(out, text, (size_t)len);
     OPENSSL_free(text);
     ERR_clear_error();
-    return good;
+    return valid;
 }
 
 void kw_stream_notify_close(struct kw_stream *stream) {
     struct kw_stream_tls *tls = stream->tls;
-    if (!tls || !tls->secured || tls->end == UV_EPROTO || SSL_get_shutdown(tls->ssl) & SSL_SENT_SHUTDOWN) return;
+    if (!tls || !tls->secured || tls->read_status == UV_EPROTO || SSL_get_shutdown(tls->ssl) & SSL_SENT_SHUTDOWN)
+        return;
     if (SSL_shutdown(tls->ssl) < 0) ERR_clear_error();
 }
 

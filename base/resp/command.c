@@ -1,4 +1,4 @@
-/* See command.h. Each argument is expanded twice, first to measure it, so that no temporary buffer is needed. */
+/* The RESP command builder. Each argument is expanded twice, first to measure it, which avoids a temporary buffer. */
 #include "base/resp/command.h"
 
 #include <stdio.h>

@@ -1,5 +1,5 @@
 /*
- * Builds commands in RESP, as arrays of bulk strings. Any thread.
+ * Builds commands in RESP, as arrays of bulk strings. Thread-safe.
  *
  *     kw_resp_command(&out, "HSET keyway:{%s}locks %.*s %llu", tag, KW_ARG(key), token);
  *

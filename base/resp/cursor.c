@@ -1,4 +1,4 @@
-/* See cursor.h. Skipping counts elements and needs no stack. */
+/* The RESP cursor. Skipping only counts elements, so nesting needs no stack. */
 #include "base/resp/cursor.h"
 
 #include <string.h>
@@ -38,7 +38,7 @@ bool kw_resp_skip(struct kw_resp_cursor *c, uint64_t count) {
     struct kw_resp_item item;
     for (; count > 0; count--) {
         if (!kw_resp_next(c, &item)) return false;
-        count += item.count + (item.type == '|'); /* attributes stand before their element */
+        count += item.count + (item.type == '|'); /* attributes precede their element */
     }
     return true;
 }

@@ -1,6 +1,6 @@
 /*
- * Reads RESP values that lie whole in memory, element by element. The children of an aggregate follow it. The bytes are
- * not trusted. Pure; any thread.
+ * Iterates over complete, untrusted RESP values in memory, element by element. An aggregate's children follow its
+ * header. No I/O; thread-safe.
  */
 #ifndef KW_BASE_RESP_CURSOR_H
 #define KW_BASE_RESP_CURSOR_H
@@ -14,17 +14,17 @@
 struct kw_resp_item {
     char type;
     bool null;
-    uint64_t count;   /* elements that follow as its children */
-    struct kw_arg at; /* borrowed; payload of a string, text of a line */
+    uint64_t count;   /* number of child elements that follow */
+    struct kw_arg at; /* borrowed; a string's payload or a line's text */
 };
 
 struct kw_resp_cursor {
     const char *at, *end;
 };
 
-/* Reads one element. False at the end, and where the bytes are not RESP. */
+/* Reads one element. Returns false at the end of input or on invalid RESP. */
 bool kw_resp_next(struct kw_resp_cursor *c, struct kw_resp_item *item);
-/* Steps over `count` elements with all that is in them. */
+/* Skips `count` elements, including their children. */
 bool kw_resp_skip(struct kw_resp_cursor *c, uint64_t count);
 
 #endif

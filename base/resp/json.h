@@ -1,4 +1,4 @@
-/* Converts RESP to JSON. Any thread. */
+/* Converts RESP to JSON. Thread-safe. */
 #ifndef KW_BASE_RESP_JSON_H
 #define KW_BASE_RESP_JSON_H
 

@@ -1,4 +1,4 @@
-/* See reader.h. */
+/* Typed accessors over a RESP cursor, with a sticky failure flag, and helpers for error replies. */
 #include "base/resp/reader.h"
 
 #include <string.h>

@@ -1,6 +1,6 @@
 /*
  * Reads a complete RESP reply of a known shape, without copying or allocating. After an unexpected or missing
- * element, `failed` is set and every function returns an empty result. Any thread.
+ * element, `failed` is set and every function returns an empty result. Thread-safe.
  */
 #ifndef KW_BASE_RESP_READER_H
 #define KW_BASE_RESP_READER_H

@@ -1,6 +1,6 @@
 /*
- * Nested aggregates need no stack: the scanner only counts the elements that are still to come, and the header of an
- * aggregate adds its own. Numbers are limited, so that a hostile node cannot make the count overflow.
+ * The reply scanner's state machine. Nesting needs no stack, because it only counts the remaining elements and each
+ * aggregate header adds to that count. Lengths are bounded, so a hostile node cannot overflow it.
  */
 #include "base/resp/reply.h"
 
@@ -19,7 +19,7 @@ void kw_reply_scan_unwrap(struct kw_reply_scan *scan) {
     scan->state = STATE_UNWRAP;
 }
 
-/* The state after a type byte; -1 when RESP has no such type. */
+/* Returns the state after a type byte, or -1 for an invalid type. */
 static int state_for_type(char type) {
     switch (type) {
     case '+':
@@ -41,8 +41,8 @@ static int state_for_type(char type) {
     }
 }
 
-/* The header of the current element says `n`. Returns how many elements are still to come behind that header. */
-static uint64_t announced(uint64_t pending, char type, int64_t n) {
+/* Returns the number of elements that remain after a header with length `n`. */
+static uint64_t pending_after(uint64_t pending, char type, int64_t n) {
     pending--;
     if (n < 0) return pending;
     switch (type) {
@@ -56,7 +56,7 @@ static bool has_payload(char type) {
     return type == '$' || type == '=' || type == '!';
 }
 
-/* The header line of the element is complete: add what it announces. */
+/* Applies a complete header line. Returns false if it declares too many elements. */
 static bool header_done(struct kw_reply_scan *scan) {
     int64_t n = scan->negative ? -1 : scan->number;
     scan->state = STATE_TYPE;
@@ -65,7 +65,7 @@ static bool header_done(struct kw_reply_scan *scan) {
         scan->state = STATE_SKIP;
         return true;
     }
-    scan->pending = scan->unwraps ? 0 : announced(scan->pending, scan->type, has_payload(scan->type) ? -1 : n);
+    scan->pending = scan->unwraps ? 0 : pending_after(scan->pending, scan->type, has_payload(scan->type) ? -1 : n);
     scan->unwraps = false;
     return scan->pending <= PENDING_MAX;
 }
@@ -109,11 +109,8 @@ static bool step_type(struct kw_reply_scan *scan, char c) {
 static const char nil[] = "$-1\r\n";
 enum { NIL_LEN = sizeof(nil) - 1 };
 
-/*
- * Parses digits and the CRLF behind them. Returns the offset behind the CRLF, or 0 when they are incomplete or anything
- * else.
- */
-static inline size_t whole_number(const char *buf, size_t at, size_t len, int64_t *out) {
+/* Parses digits followed by CRLF. Returns the offset after the CRLF, or 0 if they are incomplete or malformed. */
+static inline size_t parse_length_fast(const char *buf, size_t at, size_t len, int64_t *out) {
     enum { DIGITS_MAX = 9 };
     size_t first = at;
     int64_t n = 0;
@@ -129,11 +126,11 @@ static inline size_t whole_number(const char *buf, size_t at, size_t len, int64_
 }
 
 /*
- * The fast path: skips common elements that are complete in the buffer, with all state in registers. `buf` begins with
- * an element. Stops at the first element that is incomplete, of a rare type or invalid, and leaves it to the state
- * machine. Returns how many bytes it skipped. The reply is complete when that is more than 0 and scan->pending is 0.
+ * Fast path: skips common elements that are complete in `buf`, which starts at an element, keeping all state in
+ * registers. Leaves an incomplete, uncommon or invalid element to the state machine. Returns the bytes skipped. The
+ * reply is complete if that is nonzero and scan->pending is 0.
  */
-static size_t whole_elements(struct kw_reply_scan *scan, const char *buf, size_t len) {
+static size_t skip_elements_fast(struct kw_reply_scan *scan, const char *buf, size_t len) {
     size_t at = 0;
     uint64_t pending = scan->pending;
     if (pending == 0) {
@@ -145,7 +142,7 @@ static size_t whole_elements(struct kw_reply_scan *scan, const char *buf, size_t
         int64_t n;
         size_t next = 0;
         if (type == '$') {
-            next = whole_number(buf, at + 1, len, &n);
+            next = parse_length_fast(buf, at + 1, len, &n);
             if (next > 0 && len - next >= (size_t)n + 2) {
                 next += (size_t)n + 2;
             } else if (len - at >= NIL_LEN && memcmp(buf + at, nil, NIL_LEN) == 0) {
@@ -160,9 +157,9 @@ static size_t whole_elements(struct kw_reply_scan *scan, const char *buf, size_t
             next = (size_t)(lf - buf) + 1;
             pending--;
         } else if (type == '*' || type == '%' || type == '~' || type == '>') {
-            next = whole_number(buf, at + 1, len, &n);
-            if (next == 0 || announced(pending, type, n) > PENDING_MAX) break;
-            pending = announced(pending, type, n);
+            next = parse_length_fast(buf, at + 1, len, &n);
+            if (next == 0 || pending_after(pending, type, n) > PENDING_MAX) break;
+            pending = pending_after(pending, type, n);
         } else {
             break;
         }
@@ -177,7 +174,7 @@ enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, 
     while (i < len) {
         switch (scan->state) {
         case STATE_TYPE:
-            i += whole_elements(scan, buf + i, len - i);
+            i += skip_elements_fast(scan, buf + i, len - i);
             if (i > 0 && scan->pending == 0) return done(scan, used, i);
             if (i == len) break;
             if (!step_type(scan, buf[i++])) return KW_REPLY_ERROR;

@@ -1,6 +1,6 @@
 /*
- * Finds where a RESP reply ends. The scanner takes the reply in any number of pieces and keeps none of its bytes; it
- * does not parse values. RESP2 and RESP3 (https://github.com/redis/redis-specifications, RESP3.md).
+ * Finds the end of a RESP2 or RESP3 reply. The scanner is incremental, buffers nothing, and does not parse values. See
+ * RESP3.md at https://github.com/redis/redis-specifications.
  */
 #ifndef KW_BASE_RESP_REPLY_H
 #define KW_BASE_RESP_REPLY_H
@@ -17,26 +17,23 @@ enum kw_reply_result {
 
 /* The scanner's state. All zeros at the start of a reply, and again after each KW_REPLY_DONE. */
 struct kw_reply_scan {
-    uint64_t pending; /* elements still to come, the current one included */
-    uint64_t skip;    /* payload bytes (with CRLF) still to come */
-    int64_t number;   /* in the header line that is being read */
+    uint64_t pending; /* remaining elements, including the current one */
+    uint64_t skip;    /* remaining payload bytes, including CRLF */
+    int64_t number;   /* value of the current header line */
     uint8_t state;
-    char type;  /* of the element that is being read */
-    char first; /* of the whole reply */
+    char type;  /* type of the current element */
+    char first; /* type of the top-level element */
     bool negative;
     uint8_t digits;
-    bool unwraps; /* what is read is the header of an array that is unwrapped */
+    bool unwraps; /* reading the header of an unwrapped array */
 };
 
 enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used);
 
-/*
- * Between two replies: if the next one is an array, it ends behind its header, and its elements are replies of their
- * own.
- */
+/* If the next reply is an array, treats its header and each element as separate replies. Call it while idle. */
 void kw_reply_scan_unwrap(struct kw_reply_scan *scan);
 
-/* Whether the scanner is between two replies. */
+/* Returns true if the scanner is between two replies. */
 bool kw_reply_scan_idle(const struct kw_reply_scan *scan);
 
 #endif

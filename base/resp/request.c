@@ -1,6 +1,6 @@
 /*
- * A state machine over lines and payloads. LEN reads "*n", HEADER reads "$n", PAYLOAD waits for n bytes and the CRLF,
- * BIG waits for the CRLF behind a payload that the caller has taken.
+ * The request parser's state machine. LEN reads "*n", HEADER reads "$n", PAYLOAD waits for n bytes and CRLF, and BIG
+ * waits for the CRLF after a payload that the caller has consumed.
  */
 #include "base/resp/request.h"
 
@@ -17,7 +17,7 @@ enum { STATE_START, STATE_LEN, STATE_HEADER, STATE_PAYLOAD, STATE_BIG, STATE_INL
 enum {
     LINE_LIMIT = 64 * 1024, /* PROTO_INLINE_MAX_SIZE in Redis */
     ARGS_KEPT = 1024,
-    ARGS_FIRST = 16,
+    ARGS_INITIAL = 16,
 };
 
 void kw_request_parse_init(struct kw_request_parse *p) {
@@ -68,13 +68,13 @@ static inline bool is_crlf(const char *at) {
  * Returns true if the two bytes at `at` are not a valid line ending. Requests are forwarded as they are, so accepting
  * one that the node rejects would close a backend connection that other clients share.
  */
-static bool ends_badly(const struct kw_request_limits *limits, const char *at) {
+static bool is_bad_line_end(const struct kw_request_limits *limits, const char *at) {
     return !is_crlf(at) && limits->follows_dialect && kw_dialect_has(KW_DIALECT_STRICT_CRLF);
 }
 
 static const char invalid_crlf[] = "invalid CRLF in request";
 
-/* The rules of Redis's string2ll: the only sign is '-', and there are no leading zeros or blanks. */
+/* Parses an integer like Redis's string2ll: only '-' as a sign, and no leading zeros or spaces. */
 static bool parse_number(const char *text, size_t len, long long *out) {
     bool negative = len > 0 && text[0] == '-';
     struct kw_arg digits = {text + negative, len - negative};
@@ -87,7 +87,7 @@ static bool parse_number(const char *text, size_t len, long long *out) {
 
 static bool args_reserve(struct kw_request_parse *p, uint32_t count) {
     if (KW_LIKELY(count <= p->args_cap)) return true;
-    uint32_t cap = p->args_cap ? p->args_cap : ARGS_FIRST;
+    uint32_t cap = p->args_cap ? p->args_cap : ARGS_INITIAL;
     while (cap < count) cap *= 2;
     struct kw_request_arg *grown = kw_realloc_try(p->args, cap * sizeof(*grown));
     if (!grown) return false;
@@ -102,10 +102,7 @@ static bool args_push(struct kw_request_parse *p, size_t off, size_t len, bool b
     return true;
 }
 
-/*
- * Finds the end of the line that starts at p->pos. Returns the offset of its CR, or SIZE_MAX when the CR or the byte
- * behind it has not come yet.
- */
+/* Returns the offset of the CR that ends the line at p->pos, or SIZE_MAX if it or the next byte has not arrived. */
 static size_t find_line(struct kw_request_parse *p, const char *buf, size_t len) {
     size_t from = p->scanned > p->pos ? p->scanned : p->pos;
     const char *cr = memchr(buf + from, '\r', len - from);
@@ -127,7 +124,7 @@ static enum kw_request_result step_len(struct kw_request_parse *p, const struct 
                                        const char *buf, size_t len) {
     size_t cr = find_line(p, buf, len);
     if (cr == SIZE_MAX) return len > LINE_LIMIT ? fail(p, "too big mbulk count string") : KW_REQUEST_MORE;
-    if (ends_badly(limits, buf + cr)) return fail(p, invalid_crlf);
+    if (is_bad_line_end(limits, buf + cr)) return fail(p, invalid_crlf);
     long long count;
     if (!parse_number(buf + 1, cr - 1, &count) || count > INT_MAX) return fail(p, "invalid multibulk length");
     if (count > limits->max_multibulk) return fail(p, "unauthenticated multibulk length");
@@ -153,7 +150,7 @@ static enum kw_request_result step_header(struct kw_request_parse *p, const stru
         snprintf(p->error, sizeof(p->error), "expected '$', got '%c'", buf[p->pos]);
         return KW_REQUEST_ERROR;
     }
-    if (ends_badly(limits, buf + cr)) return fail(p, invalid_crlf);
+    if (is_bad_line_end(limits, buf + cr)) return fail(p, invalid_crlf);
     long long bulk;
     if (!parse_number(buf + p->pos + 1, cr - p->pos - 1, &bulk) || bulk < 0 || bulk > limits->max_bulk_len) {
         return fail(p, "invalid bulk length");
@@ -177,7 +174,7 @@ static enum kw_request_result step_payload(struct kw_request_parse *p, const str
         p->need = want - len;
         return KW_REQUEST_MORE;
     }
-    if (ends_badly(limits, buf + want - 2)) return fail(p, invalid_crlf);
+    if (is_bad_line_end(limits, buf + want - 2)) return fail(p, invalid_crlf);
     if (!args_push(p, p->pos, (size_t)p->bulk_len, false)) return KW_REQUEST_NOMEM;
     p->pos = want;
     p->state = STATE_HEADER;
@@ -190,17 +187,15 @@ static enum kw_request_result step_big(struct kw_request_parse *p, const struct 
         p->need = p->pos + 2 - len;
         return KW_REQUEST_MORE;
     }
-    if (ends_badly(limits, buf + p->pos)) return fail(p, invalid_crlf);
+    if (is_bad_line_end(limits, buf + p->pos)) return fail(p, invalid_crlf);
     p->pos += 2;
     p->state = STATE_HEADER;
     return KW_REQUEST_COMPLETE;
 }
 
-/*
- * Appends one word of an inline command, from line[*i] on, to p->unquoted, by the rules of sdssplitargs. False when
- * quotes are not balanced.
- */
-static bool inline_word(struct kw_request_parse *p, const char *line, size_t len, size_t *i, bool adjacent_quotes) {
+/* Unquotes the inline argument at line[*i] into p->unquoted, like sdssplitargs. Returns false on unbalanced quotes. */
+static bool parse_inline_arg(struct kw_request_parse *p, const char *line, size_t len, size_t *i,
+                             bool adjacent_quotes) {
     char quote = 0;
     for (;; (*i)++) {
         if (*i >= len || line[*i] == '\0') return quote == 0;
@@ -213,7 +208,7 @@ static bool inline_word(struct kw_request_parse *p, const char *line, size_t len
         } else if (quote && c == quote && adjacent_quotes) {
             quote = 0;
         } else if (quote && c == quote) {
-            /* A closing quote must be followed by a blank or the end. */
+            /* A closing quote must be followed by whitespace or the end of the line. */
             (*i)++;
             return *i >= len || line[*i] == '\0' || isspace((unsigned char)line[*i]);
         } else if (quote) {
@@ -239,7 +234,7 @@ static enum kw_request_result split_inline(struct kw_request_parse *p, const cha
         while (i < len && line[i] != '\0' && isspace((unsigned char)line[i])) i++;
         if (i >= len || line[i] == '\0') break;
         size_t start = p->unquoted_len;
-        if (!inline_word(p, line, len, &i, adjacent_quotes)) return fail(p, "unbalanced quotes in request");
+        if (!parse_inline_arg(p, line, len, &i, adjacent_quotes)) return fail(p, "unbalanced quotes in request");
         if (!args_push(p, start, p->unquoted_len - start, false)) return KW_REQUEST_NOMEM;
     }
     p->argc = p->argc_seen;
@@ -261,8 +256,8 @@ static enum kw_request_result step_inline(struct kw_request_parse *p, const stru
     return split_inline(p, buf, line, limits->follows_dialect && kw_dialect_has(KW_DIALECT_ADJACENT_QUOTES));
 }
 
-/* Parses "<type><digits>\r\n" at `at`. Returns the offset behind it, or 0 when it is incomplete or unusual. */
-static inline size_t whole_header(const char *buf, size_t at, size_t len, char type, uint32_t *out) {
+/* Parses "<type><digits>\r\n" at `at`. Returns the offset after it, or 0 if it is incomplete or unusual. */
+static inline size_t parse_header_fast(const char *buf, size_t at, size_t len, char type, uint32_t *out) {
     enum { DIGITS_MAX = 9 };
     if (at + 4 > len || buf[at] != type) return 0;
     unsigned first = (unsigned)(unsigned char)buf[++at] - '0';
@@ -281,22 +276,24 @@ static inline size_t whole_header(const char *buf, size_t at, size_t len, char t
 }
 
 /*
- * The fast path: parses a request that is complete in the buffer and has nothing unusual, in one pass. Returns
- * KW_REQUEST_MORE for any other; the parser's state is unchanged then, and the state machine begins at the first byte.
+ * Fast path: parses a complete, ordinary request in one pass. Otherwise returns KW_REQUEST_MORE with the parser's state
+ * unchanged, and the state machine starts from the first byte.
  */
-static enum kw_request_result parse_whole(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                          const char *buf, size_t len) {
-    enum { ARG_BYTES_LEAST = 6 };
+static enum kw_request_result parse_fast(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                         const char *buf, size_t len) {
+    enum { ARG_BYTES_MIN = 6 };
     uint32_t argc, bulk;
-    size_t pos = whole_header(buf, 0, len, '*', &argc);
-    if (pos == 0 || argc == 0 || argc > len / ARG_BYTES_LEAST || (long long)argc > limits->max_multibulk) {
+    size_t pos = parse_header_fast(buf, 0, len, '*', &argc);
+    if (pos == 0 || argc == 0 || argc > len / ARG_BYTES_MIN || (long long)argc > limits->max_multibulk) {
         return KW_REQUEST_MORE;
     }
     if (!args_reserve(p, argc)) return KW_REQUEST_NOMEM;
-    long long most = limits->max_bulk_len < limits->max_bulk_unauth ? limits->max_bulk_len : limits->max_bulk_unauth;
+    long long max_bulk =
+        limits->max_bulk_len < limits->max_bulk_unauth ? limits->max_bulk_len : limits->max_bulk_unauth;
     for (uint32_t i = 0; i < argc; i++) {
-        size_t at = whole_header(buf, pos, len, '$', &bulk);
-        if (at == 0 || bulk > most || bulk >= limits->big_min || len - at < (size_t)bulk + 2) return KW_REQUEST_MORE;
+        size_t at = parse_header_fast(buf, pos, len, '$', &bulk);
+        if (at == 0 || bulk > max_bulk || bulk >= limits->big_min || len - at < (size_t)bulk + 2)
+            return KW_REQUEST_MORE;
         if (!is_crlf(buf + at + bulk)) return KW_REQUEST_MORE;
         p->args[i] = (struct kw_request_arg){.off = at, .len = bulk};
         pos = at + bulk + 2;
@@ -314,8 +311,8 @@ enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct
             p->need = 1;
             return KW_REQUEST_MORE;
         }
-        enum kw_request_result whole = parse_whole(p, limits, buf, len);
-        if (KW_LIKELY(whole != KW_REQUEST_MORE)) return whole;
+        enum kw_request_result fast = parse_fast(p, limits, buf, len);
+        if (KW_LIKELY(fast != KW_REQUEST_MORE)) return fast;
         p->state = buf[0] == '*' ? STATE_LEN : STATE_INLINE;
     }
     for (;;) {
@@ -344,7 +341,7 @@ const struct kw_request_limits kw_request_unlimited = {
     .big_min = SIZE_MAX,
 };
 
-bool kw_request_word(const char *frame, size_t len, unsigned nth, struct kw_arg *out) {
+bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out) {
     const char *end = frame + len, *lf = memchr(frame, '\n', len);
     for (unsigned i = 0; lf; i++) {
         const char *size = lf + 1;
@@ -358,14 +355,14 @@ bool kw_request_word(const char *frame, size_t len, unsigned nth, struct kw_arg 
     return false;
 }
 
-size_t kw_next_words(struct kw_arg *rest, struct kw_arg **words) {
+size_t kw_request_next_argv(struct kw_arg *rest, struct kw_arg **argv) {
     struct kw_request_parse parse;
     size_t count = 0;
     kw_request_parse_init(&parse);
     if (rest->len && kw_request_parse(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
-        *words = kw_realloc(*words, parse.argc * sizeof(**words));
+        *argv = kw_realloc(*argv, parse.argc * sizeof(**argv));
         for (; count < parse.argc; count++) {
-            (*words)[count] = (struct kw_arg){rest->data + parse.args[count].off, parse.args[count].len};
+            (*argv)[count] = (struct kw_arg){rest->data + parse.args[count].off, parse.args[count].len};
         }
         *rest = (struct kw_arg){rest->data + parse.frame_len, rest->len - parse.frame_len};
     }

@@ -1,4 +1,4 @@
-/* The files of the status page, from page/. The build makes strings of them. */
+/* The status page's assets from page/, which the build embeds as strings. */
 #ifndef KW_BASE_STATUS_PAGE_H
 #define KW_BASE_STATUS_PAGE_H
 

@@ -5,8 +5,8 @@
 #include <stdbool.h>
 
 struct kw_site_settings {
-    long long port; /* 0: none */
-    char *bind;     /* "": that of the program */
+    long long port; /* 0 disables it */
+    char *bind;     /* "" uses the program's `bind` */
     bool tls;
 };
 

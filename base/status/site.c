@@ -1,4 +1,4 @@
-/* See site.h. A request finds its row in `routes`, is admitted or refused, and is served by the row's function. */
+/* The metrics port. Each request is matched against `routes`, authorized, and passed to the route's handler. */
 #include "base/status/site.h"
 
 #include <stdio.h>
@@ -17,7 +17,7 @@
 #define UTF8(type)   type "; charset=utf-8"
 #define OPEN_METRICS "application/openmetrics-text"
 
-/* Clients choose the names of keys. Should the page ever take one for markup, the browser refuses it. */
+/* Clients control key names, so these headers block script injection even if the page mishandles one. */
 static const char headers[] =
     "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -27,15 +27,15 @@ static const char headers[] =
     "Cache-Control: no-store\r\n";
 
 struct kw_site {
-    struct kw_http_server *http; /* own */
+    struct kw_http_server *http; /* owned */
     const struct kw_site_source *source;
     void *ctx;
-    bool local_only;    /* while no password is needed */
+    bool local_only;    /* applies only while no password is required */
     uint64_t started_s; /* since the Unix epoch */
     struct kw_throttle logins;
 };
 
-struct visit {
+struct call {
     struct kw_site *site;
     struct kw_http_exchange *exchange;
     const struct kw_http_request *request;
@@ -44,32 +44,32 @@ struct visit {
 
 struct route {
     const char *path;
-    void (*serve)(const struct visit *visit);
-    bool open;    /* to everybody */
-    bool gathers; /* the program has to bring its content up to date first */
+    void (*serve)(const struct call *call);
+    bool is_public; /* needs no authorization */
+    bool gathers;   /* the program must refresh its content first */
     enum kw_site_content content;
-    const char *type, *text; /* of a file */
+    const char *type, *text; /* for static files */
 };
 
 /* ---- content ---- */
 
-static void serve_file(const struct visit *visit) {
-    const struct route *route = visit->route;
-    kw_http_respond(visit->exchange, KW_HTTP_OK, route->type, route->text, strlen(route->text));
+static void serve_file(const struct call *call) {
+    const struct route *route = call->route;
+    kw_http_respond(call->exchange, KW_HTTP_OK, route->type, route->text, strlen(route->text));
 }
 
-static void serve_health(const struct visit *visit) {
-    kw_http_respond_text(visit->exchange, KW_HTTP_OK, "ok");
+static void serve_health(const struct call *call) {
+    kw_http_respond_text(call->exchange, KW_HTTP_OK, "ok");
 }
 
-static void serve_readiness(const struct visit *visit) {
-    const char *why = visit->site->source->unready(visit->site->ctx);
-    kw_http_respond_text(visit->exchange, why ? KW_HTTP_UNAVAILABLE : KW_HTTP_OK, why ? why : "ok");
+static void serve_readiness(const struct call *call) {
+    const char *why = call->site->source->unready(call->site->ctx);
+    kw_http_respond_text(call->exchange, why ? KW_HTTP_UNAVAILABLE : KW_HTTP_OK, why ? why : "ok");
 }
 
-static void serve_metrics(const struct visit *visit) {
-    const struct kw_site *site = visit->site;
-    const struct kw_arg *accept = &visit->request->accept;
+static void serve_metrics(const struct call *call) {
+    const struct kw_site *site = call->site;
+    const struct kw_arg *accept = &call->request->accept;
     struct kw_str body = {0};
     struct kw_exposition e = {
         .out = &body,
@@ -81,12 +81,12 @@ static void serve_metrics(const struct visit *visit) {
     site->source->metrics(site->ctx, &e);
     kw_expose_end(&e);
     const char *type = e.open_metrics ? UTF8(OPEN_METRICS "; version=1.0.0") : UTF8("text/plain; version=0.0.4");
-    kw_http_respond(visit->exchange, KW_HTTP_OK, type, body.data, body.len);
+    kw_http_respond(call->exchange, KW_HTTP_OK, type, body.data, body.len);
     kw_str_deinit(&body);
 }
 
-static void serve_status(const struct visit *visit) {
-    const struct kw_site *site = visit->site;
+static void serve_status(const struct call *call) {
+    const struct kw_site *site = call->site;
     const char *why = site->source->unready(site->ctx);
     struct kw_str body = {0};
     json_t *status = json_pack("{s:s, s:s, s:o, s:o, s:s}", "program", site->source->program, "version", KW_VERSION,
@@ -95,7 +95,7 @@ static void serve_status(const struct visit *visit) {
     site->source->status(site->ctx, status);
     kw_json_append(&body, status);
     kw_str_append_text(&body, "\n");
-    kw_http_respond(visit->exchange, KW_HTTP_OK, "application/json", body.data, body.len);
+    kw_http_respond(call->exchange, KW_HTTP_OK, "application/json", body.data, body.len);
     kw_str_deinit(&body);
 }
 
@@ -103,8 +103,8 @@ static void serve_status(const struct visit *visit) {
     { path, serve_file, .content = KW_SITE_PAGE, .type = UTF8(media), .text = (file) }
 
 static const struct route routes[] = {
-    {"/healthz", serve_health, .open = true},
-    {"/readyz", serve_readiness, .open = true},
+    {"/healthz", serve_health, .is_public = true},
+    {"/readyz", serve_readiness, .is_public = true},
     {"/metrics", serve_metrics, .gathers = true, .content = KW_SITE_METRICS},
     {"/status.json", serve_status, .gathers = true, .content = KW_SITE_PAGE},
     PAGE_FILE("/", "text/html", kw_page_index_html),
@@ -120,76 +120,74 @@ static const struct route routes[] = {
 /* ---- access ---- */
 
 /*
- * Why a visitor is refused although no password is needed; NULL: it is not. A port that nobody has asked for may be
- * missing from the firewall. And a web site can give its own name the address 127.0.0.1 (DNS rebinding), to read the
- * page through a browser on this machine.
+ * Returns the reason to deny a request that needs no password, or NULL. A firewall may not cover a port that is open by
+ * default. Also, a website can point its own name at 127.0.0.1 (DNS rebinding) to read the page through a local
+ * browser.
  */
-static const char *protection(const struct visit *visit) {
-    struct sockaddr_storage peer = kw_http_peer(visit->exchange);
+static const char *protected_mode_error(const struct call *call) {
+    struct sockaddr_storage peer = kw_http_peer(call->exchange);
     bool local = kw_address_is_loopback((const struct sockaddr *)&peer);
-    if (!local && visit->site->local_only) {
+    if (!local && call->site->local_only) {
         return "Remote access is denied by default. Set a password, or see docs/operate/monitoring.md.";
     }
-    if (local && visit->route->content == KW_SITE_PAGE && kw_http_host_is_named(visit->request)) {
+    if (local && call->route->content == KW_SITE_PAGE && kw_http_host_is_dns_name(call->request)) {
         return "Access by this host name requires a password. Use localhost or an IP address.";
     }
     return NULL;
 }
 
-static void record_failed_login(const struct visit *visit) {
-    struct sockaddr_storage peer = kw_http_peer(visit->exchange);
+static void record_failed_login(const struct call *call) {
+    struct sockaddr_storage peer = kw_http_peer(call->exchange);
     char address[64], subject[80];
-    kw_throttle_record(&visit->site->logins, &peer, kw_clock_ms());
+    kw_throttle_record(&call->site->logins, &peer, kw_clock_ms());
     kw_address_print((const struct sockaddr *)&peer, address, sizeof(address));
     char *port = strrchr(address, ':');
     if (port) *port = '\0';
     snprintf(subject, sizeof(subject), "client %s", address);
-    kw_trouble(subject, 1,
+    kw_warning(subject, 1,
                "Login to the metrics port failed with a wrong username or password. Further attempts are rate limited. "
                "Correct the client's credentials, or block it if you do not recognize it.");
 }
 
-static bool is_throttled(const struct visit *visit) {
-    struct sockaddr_storage peer = kw_http_peer(visit->exchange);
-    return visit->request->authorization.data && !kw_throttle_allows(&visit->site->logins, &peer, kw_clock_ms());
+static bool is_throttled(const struct call *call) {
+    struct sockaddr_storage peer = kw_http_peer(call->exchange);
+    return call->request->authorization.data && !kw_throttle_allows(&call->site->logins, &peer, kw_clock_ms());
 }
 
-/* `proven` is set when it is a password that admits the visitor, and not the lack of any. */
-static enum kw_site_verdict judge(const struct visit *visit, bool *proven) {
+/* Checks the credentials. Sets `*by_password` if the user requires a password and it was correct. */
+static enum kw_site_auth authenticate(const struct call *call, bool *by_password) {
     static const struct kw_arg default_user = {"default", sizeof("default") - 1}, none = {"", 0};
-    const struct kw_site_source *source = visit->site->source;
-    void *ctx = visit->site->ctx;
-    enum kw_site_content content = visit->route->content;
-    enum kw_site_verdict verdict = KW_SITE_UNKNOWN;
+    const struct kw_site_source *source = call->site->source;
+    void *ctx = call->site->ctx;
+    enum kw_site_content content = call->route->content;
+    enum kw_site_auth result = KW_SITE_UNAUTHENTICATED;
     struct kw_http_login login;
-    if (kw_http_login(visit->request, &login)) {
+    if (kw_http_login(call->request, &login)) {
         const struct kw_arg *user = login.user.len ? &login.user : &default_user;
-        verdict = source->admit(ctx, content, user, &login.password);
-        *proven = verdict == KW_SITE_ADMITTED && source->admit(ctx, content, user, &none) != KW_SITE_ADMITTED;
+        result = source->authorize(ctx, content, user, &login.password);
+        *by_password = result == KW_SITE_ALLOWED && source->authorize(ctx, content, user, &none) != KW_SITE_ALLOWED;
         explicit_bzero(&login, sizeof(login));
-        if (verdict == KW_SITE_UNKNOWN) record_failed_login(visit);
+        if (result == KW_SITE_UNAUTHENTICATED) record_failed_login(call);
     }
-    return source->admit(ctx, content, &default_user, &none) == KW_SITE_ADMITTED ? KW_SITE_ADMITTED : verdict;
+    return source->authorize(ctx, content, &default_user, &none) == KW_SITE_ALLOWED ? KW_SITE_ALLOWED : result;
 }
 
-/* False when the visitor has been sent a refusal. */
-static bool admit(const struct visit *visit) {
+/* Returns true if the request may proceed. Otherwise sends an error response. */
+static bool authorize(const struct call *call) {
     const char *forbidden = NULL;
-    bool proven = false;
-    if (visit->route->open) return true;
-    if (is_throttled(visit)) {
-        kw_http_respond_text(visit->exchange, KW_HTTP_TOO_MANY_REQUESTS,
+    bool by_password = false;
+    if (call->route->is_public) return true;
+    if (is_throttled(call)) {
+        kw_http_respond_text(call->exchange, KW_HTTP_TOO_MANY_REQUESTS,
                              "Too many failed logins. Try again in a second.");
         return false;
     }
-    switch (judge(visit, &proven)) {
-    case KW_SITE_ADMITTED: forbidden = proven ? NULL : protection(visit); break;
-    case KW_SITE_NOT_PERMITTED:
-        forbidden = "Permission denied. These credentials do not grant access to this path.";
-        break;
-    case KW_SITE_UNKNOWN: kw_http_respond_text(visit->exchange, KW_HTTP_UNAUTHORIZED, NULL); return false;
+    switch (authenticate(call, &by_password)) {
+    case KW_SITE_ALLOWED: forbidden = by_password ? NULL : protected_mode_error(call); break;
+    case KW_SITE_FORBIDDEN: forbidden = "Permission denied. These credentials do not grant access to this path."; break;
+    case KW_SITE_UNAUTHENTICATED: kw_http_respond_text(call->exchange, KW_HTTP_UNAUTHORIZED, NULL); return false;
     }
-    if (forbidden) kw_http_respond_text(visit->exchange, KW_HTTP_FORBIDDEN, forbidden);
+    if (forbidden) kw_http_respond_text(call->exchange, KW_HTTP_FORBIDDEN, forbidden);
     return !forbidden;
 }
 
@@ -202,30 +200,30 @@ static const struct route *find_route(const struct kw_arg *path) {
     return NULL;
 }
 
-static void on_gathered(void *arg, bool good) {
-    struct visit *visit = arg;
-    if (!good) {
-        kw_http_respond_text(visit->exchange, KW_HTTP_UNAVAILABLE, "stopping");
-    } else if (admit(visit)) { /* again: the users may have changed meanwhile */
-        visit->route->serve(visit);
+static void on_gathered(void *arg, bool ok) {
+    struct call *call = arg;
+    if (!ok) {
+        kw_http_respond_text(call->exchange, KW_HTTP_UNAVAILABLE, "stopping");
+    } else if (authorize(call)) { /* recheck, because the users may have changed */
+        call->route->serve(call);
     }
-    kw_free(visit);
+    kw_free(call);
 }
 
 static void on_request(void *ctx, struct kw_http_exchange *exchange, const struct kw_http_request *request) {
     struct kw_site *site = ctx;
-    struct visit visit = {site, exchange, request, find_route(&request->path)};
-    if (!visit.route) {
+    struct call call = {site, exchange, request, find_route(&request->path)};
+    if (!call.route) {
         kw_http_respond_text(exchange, KW_HTTP_NOT_FOUND, NULL);
         return;
     }
-    if (!admit(&visit)) return;
-    if (visit.route->gathers) {
-        struct visit *kept = kw_malloc(sizeof(*kept));
-        *kept = visit;
-        site->source->gather(site->ctx, visit.route->content, on_gathered, kept);
+    if (!authorize(&call)) return;
+    if (call.route->gathers) {
+        struct call *deferred = kw_malloc(sizeof(*deferred));
+        *deferred = call;
+        site->source->gather(site->ctx, call.route->content, on_gathered, deferred);
     } else {
-        visit.route->serve(&visit);
+        call.route->serve(&call);
     }
 }
 

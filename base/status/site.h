@@ -1,7 +1,7 @@
 /*
- * What `metrics-port` serves, at a proxy and at a metadata node alike: the status page and its data, /metrics, /healthz
- * and /readyz. It decides who may see what; the program supplies the content. docs/operate/monitoring.md. Thread of the
- * loop.
+ * The HTTP endpoints on `metrics-port`, for both proxies and metadata nodes: the status page and its data, /metrics,
+ * /healthz and /readyz. This module handles access control; the program supplies the content. See
+ * docs/operate/monitoring.md. Event loop thread only.
  */
 #ifndef KW_BASE_STATUS_SITE_H
 #define KW_BASE_STATUS_SITE_H
@@ -17,23 +17,23 @@
 
 struct kw_site;
 
-/* The page shows names of keys and arguments of slow commands; metrics do not. */
+/* The page reveals key names and slow command arguments; the metrics do not. */
 enum kw_site_content { KW_SITE_METRICS, KW_SITE_PAGE };
 
-enum kw_site_verdict { KW_SITE_ADMITTED, KW_SITE_UNKNOWN, KW_SITE_NOT_PERMITTED };
+enum kw_site_auth { KW_SITE_ALLOWED, KW_SITE_UNAUTHENTICATED, KW_SITE_FORBIDDEN };
 
-/* `good`: the content can be written now. Otherwise the process is ending. */
-typedef void kw_site_gathered(void *arg, bool good);
+/* If `ok`, the content is ready to be written. Otherwise the process is shutting down. */
+typedef void kw_site_gathered_fn(void *arg, bool ok);
 
 struct kw_site_source {
     const char *program;
-    /* Is also asked with an empty password, to learn whether the user needs one. */
-    enum kw_site_verdict (*admit)(void *ctx, enum kw_site_content content, const struct kw_arg *user,
-                                  const struct kw_arg *password);
-    /* Why the process should get no clients now, as a static text; NULL: it is ready. */
+    /* Authorizes a user. Also called with an empty password to find out whether one is required. */
+    enum kw_site_auth (*authorize)(void *ctx, enum kw_site_content content, const struct kw_arg *user,
+                                   const struct kw_arg *password);
+    /* Returns a static reason why the process should not receive clients, or NULL if it is ready. */
     const char *(*unready)(void *ctx);
-    /* Brings the content up to date. Calls `done` exactly once, now or later, and before the site is closed. */
-    void (*gather)(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg);
+    /* Refreshes the content. Must call `done` exactly once, now or later, before the site is closed. */
+    void (*gather)(void *ctx, enum kw_site_content content, kw_site_gathered_fn *done, void *arg);
     void (*metrics)(void *ctx, struct kw_exposition *e);
     /* Sets the members "cluster", "service" and "reports" of /status.json, as status/page/model.js reads them. */
     void (*status)(void *ctx, json_t *status);
@@ -42,19 +42,19 @@ struct kw_site_source {
 struct kw_site_options {
     const struct kw_site_settings *settings;
     const struct kw_config *cfg;
-    const char *bind; /* of the program */
-    bool tls_only;    /* the program has no plain port, so certificates may be all that keeps strangers out */
+    const char *bind; /* the program's `bind` */
+    bool tls_only;    /* there is no plaintext port, so certificates may be the only access control */
     const struct kw_site_source *source;
     void *ctx;
 };
 
 /*
- * Returns 0, or KW_EIO or KW_EINVALID with the reason in `why`. A default port that cannot be had is no error, since
- * several processes may share a machine. `*out` is NULL then, as with port 0.
+ * Returns 0, or KW_EIO or KW_EINVALID with the reason in `why`. An unavailable default port is not an error, because
+ * several processes may share a host. In that case, as with port 0, `*out` is NULL.
  */
 int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_options *options, char *why,
                  size_t why_size);
-/* Closes and frees it. NULL is allowed. */
+/* Closes and frees the site, which may be NULL. */
 void kw_site_close(struct kw_site *site);
 
 #endif

@@ -1,4 +1,4 @@
-/* See throttle.h. */
+/* A fixed table of token buckets for failed logins. Each stores only the time at which it is full again. */
 #include "base/status/throttle.h"
 
 #include <netinet/in.h>

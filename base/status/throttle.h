@@ -1,9 +1,9 @@
 /*
- * Limits password guessing on the metrics port. Each source address has a token bucket: it may fail
- * KW_THROTTLE_BURST logins in a row, and then one per KW_THROTTLE_INTERVAL_MS. HTTP clients can open a new connection
- * for each guess and need not wait for the response, so delaying the response would not slow them down.
+ * Limits password guessing on the metrics port. Each source address has a token bucket: it may fail KW_THROTTLE_BURST
+ * logins in a row, and then one per KW_THROTTLE_INTERVAL_MS. HTTP clients can open a new connection for each guess and
+ * need not wait for the response, so delaying the response would not slow them down.
  *
- * Pure. Times are monotonic milliseconds. A zeroed struct is an empty throttle.
+ * No I/O. Times are monotonic milliseconds. A zeroed struct is an empty throttle.
  */
 #ifndef KW_BASE_STATUS_THROTTLE_H
 #define KW_BASE_STATUS_THROTTLE_H

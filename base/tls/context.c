@@ -1,5 +1,4 @@
-/* See context.h. Each step sets one aspect of a new context; the first that fails says why, and the context is freed.
- */
+/* Builds an SSL_CTX step by step. The first step that fails records the reason, and the context is freed. */
 #include "base/tls/context.h"
 
 #include <openssl/err.h>
@@ -46,7 +45,7 @@ static bool is_set(const char *text) {
     return text && text[0];
 }
 
-static bool refuse(struct build *build, const char *what, const char *value, const char *reason) {
+static bool build_error(struct build *build, const char *what, const char *value, const char *reason) {
     snprintf(build->why, build->why_size, "%s '%s': %s", what, value, reason);
     return false;
 }
@@ -55,15 +54,15 @@ static bool set_protocols(struct build *build) {
     const char *list = is_set(build->settings->protocols) ? build->settings->protocols : "TLSv1.2 TLSv1.3";
     const char *cursor = list;
     uint64_t off = SSL_OP_NO_SSL_MASK;
-    struct kw_arg word;
-    while ((word.data = kw_config_list_next(&cursor, &word.len))) {
+    struct kw_arg item;
+    while ((item.data = kw_config_list_next(&cursor, &item.len))) {
         size_t i = 0;
-        while (i < KW_ARRAY_LEN(versions) && !kw_arg_is(&word, versions[i].name)) i++;
+        while (i < KW_ARRAY_LEN(versions) && !kw_arg_is(&item, versions[i].name)) i++;
         if (i == KW_ARRAY_LEN(versions)) break;
         off &= ~versions[i].off;
     }
-    if (word.data || off == SSL_OP_NO_SSL_MASK) {
-        return refuse(build, "tls-protocols", list, "valid versions are TLSv1, TLSv1.1, TLSv1.2 and TLSv1.3");
+    if (item.data || off == SSL_OP_NO_SSL_MASK) {
+        return build_error(build, "tls-protocols", list, "valid versions are TLSv1, TLSv1.1, TLSv1.2 and TLSv1.3");
     }
     SSL_CTX_set_options(build->ctx, off);
     return true;
@@ -72,36 +71,36 @@ static bool set_protocols(struct build *build) {
 static bool set_ciphers(struct build *build) {
     const struct kw_tls_settings *settings = build->settings;
     if (is_set(settings->ciphers) && !SSL_CTX_set_cipher_list(build->ctx, settings->ciphers)) {
-        return refuse(build, "tls-ciphers", settings->ciphers, kw_tls_reason());
+        return build_error(build, "tls-ciphers", settings->ciphers, kw_tls_reason());
     }
     if (is_set(settings->ciphersuites) && !SSL_CTX_set_ciphersuites(build->ctx, settings->ciphersuites)) {
-        return refuse(build, "tls-ciphersuites", settings->ciphersuites, kw_tls_reason());
+        return build_error(build, "tls-ciphersuites", settings->ciphersuites, kw_tls_reason());
     }
     return true;
 }
 
-static bool set_authorities(struct build *build) {
+static bool set_ca_certs(struct build *build) {
     const char *file = build->settings->ca_cert_file, *dir = build->settings->ca_cert_dir;
     if (is_set(file) && !SSL_CTX_load_verify_file(build->ctx, file)) {
-        return refuse(build, "CA certificate", file, kw_tls_reason());
+        return build_error(build, "CA certificate", file, kw_tls_reason());
     }
-    /* OpenSSL looks into the folder only during handshakes. */
+    /* OpenSSL reads the directory only during handshakes, so check it now. */
     if (is_set(dir) && (access(dir, X_OK) != 0 || !SSL_CTX_load_verify_dir(build->ctx, dir))) {
-        return refuse(build, "CA directory", dir, "cannot be opened");
+        return build_error(build, "CA directory", dir, "cannot be opened");
     }
     return true;
 }
 
 struct passphrase {
     const char *text;
-    bool asked;
+    bool requested;
 };
 
-/* Without this function OpenSSL would ask at the terminal. */
-static int give_passphrase(char *out, int size, int writing KW_UNUSED, void *ctx) {
+/* Supplies the key passphrase. Without this callback, OpenSSL would prompt on the terminal. */
+static int passphrase_cb(char *out, int size, int writing KW_UNUSED, void *ctx) {
     struct passphrase *passphrase = ctx;
     if (!passphrase) return -1;
-    passphrase->asked = true;
+    passphrase->requested = true;
     int len = snprintf(out, (size_t)size, "%s", passphrase->text ? passphrase->text : "");
     return len < size ? len : -1;
 }
@@ -110,17 +109,19 @@ static bool set_identity(struct build *build, const struct kw_tls_identity *iden
     const char *cert = identity->cert_file, *key = identity->key_file;
     struct passphrase passphrase = {.text = identity->key_pass};
     if (!is_set(cert)) return true;
-    if (!is_set(key)) return refuse(build, "certificate", cert, "no private key is configured");
-    SSL_CTX_set_default_passwd_cb(build->ctx, give_passphrase);
+    if (!is_set(key)) return build_error(build, "certificate", cert, "no private key is configured");
+    SSL_CTX_set_default_passwd_cb(build->ctx, passphrase_cb);
     SSL_CTX_set_default_passwd_cb_userdata(build->ctx, &passphrase);
     bool loaded = SSL_CTX_use_PrivateKey_file(build->ctx, key, SSL_FILETYPE_PEM) == 1;
     SSL_CTX_set_default_passwd_cb_userdata(build->ctx, NULL);
     if (!loaded) {
-        return refuse(build, "private key", key, passphrase.asked ? "wrong or missing passphrase" : kw_tls_reason());
+        return build_error(build, "private key", key,
+                           passphrase.requested ? "wrong or missing passphrase" : kw_tls_reason());
     }
     if (SSL_CTX_use_certificate_chain_file(build->ctx, cert) != 1)
-        return refuse(build, "certificate", cert, kw_tls_reason());
-    return SSL_CTX_check_private_key(build->ctx) || refuse(build, "private key", key, "does not match the certificate");
+        return build_error(build, "certificate", cert, kw_tls_reason());
+    return SSL_CTX_check_private_key(build->ctx) ||
+           build_error(build, "private key", key, "does not match the certificate");
 }
 
 static bool set_dh_params(struct build *build) {
@@ -131,10 +132,10 @@ static bool set_dh_params(struct build *build) {
     BIO_free(file);
     if (params && SSL_CTX_set0_tmp_dh_pkey(build->ctx, params)) return true;
     EVP_PKEY_free(params);
-    return refuse(build, "tls-dh-params-file", path, kw_tls_reason());
+    return build_error(build, "tls-dh-params-file", path, kw_tls_reason());
 }
 
-/* All threads share the context, and with it the cache and the keys of tickets. */
+/* Configures session resumption. All threads share the context, including its cache and ticket keys. */
 static void set_resumption(SSL_CTX *ctx, const struct kw_tls_settings *settings) {
     static const unsigned char scope[] = "clients";
     SSL_CTX_set_session_id_context(ctx, scope, sizeof(scope));
@@ -146,28 +147,28 @@ static void set_resumption(SSL_CTX *ctx, const struct kw_tls_settings *settings)
 }
 
 static bool set_common(struct build *build, const struct kw_tls_identity *identity) {
-    if (!build->ctx) return refuse(build, "library", "OpenSSL", kw_tls_reason());
+    if (!build->ctx) return build_error(build, "library", "OpenSSL", kw_tls_reason());
     SSL_CTX_set_options(build->ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION);
-    SSL_CTX_set_mode(build->ctx, SSL_MODE_RELEASE_BUFFERS); /* 33 KiB that an idle connection does not need */
-    SSL_CTX_set_read_ahead(build->ctx, 1);                  /* else each record takes two system calls */
-    return set_protocols(build) && set_ciphers(build) && set_authorities(build) && set_identity(build, identity);
+    SSL_CTX_set_mode(build->ctx, SSL_MODE_RELEASE_BUFFERS); /* saves 33 KiB per idle connection */
+    SSL_CTX_set_read_ahead(build->ctx, 1);                  /* otherwise each record takes two system calls */
+    return set_protocols(build) && set_ciphers(build) && set_ca_certs(build) && set_identity(build, identity);
 }
 
-/* OpenSSL notes a certificate's extensions in it at its first use: better now than when threads share it. */
+/* OpenSSL caches a certificate's extensions on first use. Trigger that now, before threads share it. */
 static void cache_extensions(SSL_CTX *ctx) {
-    STACK_OF(X509_OBJECT) *authorities = X509_STORE_get0_objects(SSL_CTX_get_cert_store(ctx));
-    for (int i = 0; i < sk_X509_OBJECT_num(authorities); i++) {
-        X509 *authority = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(authorities, i));
-        if (authority) (void)X509_get_extension_flags(authority);
+    STACK_OF(X509_OBJECT) *ca_certs = X509_STORE_get0_objects(SSL_CTX_get_cert_store(ctx));
+    for (int i = 0; i < sk_X509_OBJECT_num(ca_certs); i++) {
+        X509 *ca_cert = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(ca_certs, i));
+        if (ca_cert) (void)X509_get_extension_flags(ca_cert);
     }
-    X509 *own = SSL_CTX_get0_certificate(ctx);
-    if (own) (void)X509_get_extension_flags(own);
+    X509 *local_cert = SSL_CTX_get0_certificate(ctx);
+    if (local_cert) (void)X509_get_extension_flags(local_cert);
 }
 
-static SSL_CTX *finish(struct build *build, bool good) {
-    if (good) cache_extensions(build->ctx);
-    ERR_clear_error(); /* what stayed in the queue would be blamed on the next connection of this thread */
-    if (good) return build->ctx;
+static SSL_CTX *finish(struct build *build, bool ok) {
+    if (ok) cache_extensions(build->ctx);
+    ERR_clear_error(); /* a stale error would be attributed to this thread's next connection */
+    if (ok) return build->ctx;
     SSL_CTX_free(build->ctx);
     return NULL;
 }

@@ -1,4 +1,4 @@
-/* Makes OpenSSL's contexts from the settings, and sentences from its errors. Any thread. */
+/* Builds OpenSSL contexts from the settings, and describes OpenSSL errors. Thread-safe. */
 #ifndef KW_BASE_TLS_CONTEXT_H
 #define KW_BASE_TLS_CONTEXT_H
 
@@ -8,13 +8,13 @@
 #include "base/tls/settings.h"
 
 /*
- * A context for connections that are accepted, or for those that are opened. Blocks on the disk. The caller frees it
- * with SSL_CTX_free. NULL: `why` says what is wrong with which file or directive.
+ * These create a context for incoming or outgoing connections, blocking on disk I/O. Free it with SSL_CTX_free. On
+ * failure they return NULL, and `why` identifies the file or directive at fault.
  */
 SSL_CTX *kw_tls_context_server(const struct kw_tls_settings *settings, char *why, size_t why_size);
 SSL_CTX *kw_tls_context_client(const struct kw_tls_settings *settings, char *why, size_t why_size);
 
-/* Why the last call of OpenSSL on this thread failed; static. Empties the thread's queue of errors. */
+/* Returns a static description of this thread's last OpenSSL failure, and clears its error queue. */
 const char *kw_tls_reason(void);
 
 #endif

@@ -14,9 +14,9 @@ struct kw_tls_identity {
     char *cert_file, *key_file, *key_pass;
 };
 
-/* A text that is NULL or "" is not set. Every field needs a row: nothing else initialises it in the servers. */
+/* NULL or "" means unset. Every field needs a directive row, because nothing else initializes it in the servers. */
 struct kw_tls_settings {
-    long long port; /* 0: none */
+    long long port; /* 0 disables it */
     bool cluster, replication;
     struct kw_tls_identity server, client;
     char *ca_cert_file, *ca_cert_dir, *dh_params_file;

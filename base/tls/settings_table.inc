@@ -1,6 +1,6 @@
 /*
- * The rows for struct kw_tls_settings that mean the same in both servers, to be included in a table of struct
- * kw_config_row. `S` is the struct of the program's settings. Setting a file reads it again, even under the same name.
+ * The TLS directive rows shared by both servers. Include this file in a table of struct kw_config_row, with `S` defined
+ * as the settings struct. Setting a file directive reloads the file, even if its name is unchanged.
  */
 /* clang-format off */
 #define TLS_TEXT(name, type, flags, field, help) {name, type, KW_CONFIG_MUTABLE | (flags), KW_CONFIG_TEXT_AT(S, tls.field), "", 0, 0, NULL, NULL, NULL, help, NULL, kw_tls_apply}

@@ -1,6 +1,6 @@
 /*
- * See tls.h. OpenSSL counts the references to a context, so the lock is held only to take one. A new context has new
- * keys for tickets: a session that the old authorities allowed cannot be resumed under the new ones.
+ * Owns the active TLS contexts. They are reference-counted, so the lock is held only to take a reference. Each new
+ * context has new ticket keys, so a session verified by the old CAs cannot be resumed under the new ones.
  */
 #include "base/tls/tls.h"
 
@@ -18,17 +18,17 @@
 #include "base/tls/context.h"
 
 struct loaded {
-    SSL_CTX *server, *client; /* own references; NULL: not needed */
+    SSL_CTX *server, *client; /* owned references; NULL if not needed */
     bool verify_host;
     uint64_t handshake_timeout_ms;
 };
 
 static struct {
-    const struct kw_tls_settings *settings; /* borrowed; main thread; NULL: TLS is not used */
+    const struct kw_tls_settings *settings; /* borrowed; main thread only; NULL if TLS is disabled */
     struct kw_tls_uses uses;
-    pthread_mutex_t lock; /* for what follows */
+    pthread_mutex_t lock; /* protects the fields below */
     struct loaded loaded;
-    struct kw_tls_facts facts;
+    struct kw_tls_stats stats;
 } tls = {.lock = PTHREAD_MUTEX_INITIALIZER};
 
 /* ---- loading ---- */
@@ -40,13 +40,13 @@ static bool dials_any(void) {
     return false;
 }
 
-/* What the settings lack for their uses; NULL: nothing. */
-static const char *lack(const struct kw_tls_settings *settings) {
+/* Returns an error message if a required setting is missing, or NULL. */
+static const char *find_missing_setting(const struct kw_tls_settings *settings) {
     const struct kw_tls_uses *uses = &tls.uses;
     if (uses->accepts && !(settings->server.cert_file[0] && settings->server.key_file[0])) {
         return "a TLS port requires 'tls-cert-file' and 'tls-key-file'";
     }
-    if (uses->system_authorities || settings->ca_cert_file[0] || settings->ca_cert_dir[0]) return NULL;
+    if (uses->system_cas || settings->ca_cert_file[0] || settings->ca_cert_dir[0]) return NULL;
     if (uses->dials[KW_TLS_NODES] || uses->dials[KW_TLS_META] || uses->dials[KW_TLS_RAFT]) {
         return "cannot verify the certificates of other nodes: set 'tls-ca-cert-file' or 'tls-ca-cert-dir'";
     }
@@ -65,9 +65,9 @@ static void install(struct loaded fresh) {
     pthread_mutex_lock(&tls.lock);
     struct loaded old = tls.loaded;
     tls.loaded = fresh;
-    tls.facts.on = fresh.server || fresh.client;
-    tls.facts.server_expires_s = expiry_of(fresh.server);
-    tls.facts.client_expires_s = expiry_of(fresh.client);
+    tls.stats.enabled = fresh.server || fresh.client;
+    tls.stats.server_expires_s = expiry_of(fresh.server);
+    tls.stats.client_expires_s = expiry_of(fresh.client);
     pthread_mutex_unlock(&tls.lock);
     SSL_CTX_free(old.server);
     SSL_CTX_free(old.client);
@@ -77,8 +77,8 @@ static int load(char *why, size_t why_size) {
     const struct kw_tls_settings *settings = tls.settings;
     struct loaded fresh = {.verify_host = settings->verify_host,
                            .handshake_timeout_ms = (uint64_t)settings->handshake_timeout_ms};
-    const char *lacking = lack(settings);
-    if (lacking) return kw_error_explain(KW_EINVALID, why, why_size, "%s", lacking);
+    const char *missing = find_missing_setting(settings);
+    if (missing) return kw_error_explain(KW_EINVALID, why, why_size, "%s", missing);
     if (tls.uses.accepts) {
         fresh.server = kw_tls_context_server(settings, why, why_size);
         if (!fresh.server) return KW_EINVALID;
@@ -111,9 +111,9 @@ void kw_tls_stop(void) {
 int kw_tls_apply(void *unused KW_UNUSED, char *why, size_t why_size) {
     char reason[400];
     if (!tls.settings || load(reason, sizeof(reason)) == 0) return 0;
-    snprintf(why, why_size, "Unable to update TLS configuration: %s", reason); /* begins as Redis's error does */
+    snprintf(why, why_size, "Unable to update TLS configuration: %s", reason); /* same prefix as Redis's error */
     pthread_mutex_lock(&tls.lock);
-    tls.facts.reloads_failed++;
+    tls.stats.reloads_failed++;
     pthread_mutex_unlock(&tls.lock);
     return KW_EINVALID;
 }
@@ -130,7 +130,7 @@ void kw_tls_reload(void) {
 
 /* ---- connections ---- */
 
-bool kw_tls_dials(enum kw_tls_peer peer) {
+bool kw_tls_enabled_for(enum kw_tls_peer peer) {
     return tls.uses.dials[peer];
 }
 
@@ -138,7 +138,7 @@ static bool set_client(SSL *ssl, const char *host, bool verify_host) {
     struct in6_addr address;
     SSL_set_connect_state(ssl);
     if (tls.uses.insecure) SSL_set_verify(ssl, SSL_VERIFY_NONE, NULL);
-    /* An address is not sent as the server's name: RFC 6066, section 3. */
+    /* SNI must not contain an IP address (RFC 6066, section 3). */
     if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1) {
         return !verify_host || X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host);
     }
@@ -150,7 +150,7 @@ static bool set_server(SSL *ssl, enum kw_tls_role role) {
     SSL_set_accept_state(ssl);
     if (role == KW_TLS_SERVER) return true;
     SSL_set_verify(ssl, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
-    /* A session that began without a certificate at another port must not be resumed here. */
+    /* Prevent resumption of a session that started without a certificate on another port. */
     return SSL_set_session_id_context(ssl, scope, sizeof(scope));
 }
 
@@ -170,19 +170,19 @@ SSL *kw_tls_connection_new(enum kw_tls_role role, const char *host, uint64_t *ti
     return NULL;
 }
 
-/* ---- facts ---- */
+/* ---- statistics ---- */
 
 void kw_tls_count(bool accepted, enum kw_tls_outcome outcome) {
     pthread_mutex_lock(&tls.lock);
-    (accepted ? tls.facts.accepted : tls.facts.opened)[outcome]++;
+    (accepted ? tls.stats.accepted : tls.stats.opened)[outcome]++;
     pthread_mutex_unlock(&tls.lock);
 }
 
-struct kw_tls_facts kw_tls_facts(void) {
+struct kw_tls_stats kw_tls_stats(void) {
     pthread_mutex_lock(&tls.lock);
-    struct kw_tls_facts facts = tls.facts;
+    struct kw_tls_stats stats = tls.stats;
     pthread_mutex_unlock(&tls.lock);
-    return facts;
+    return stats;
 }
 
 static void print_handshakes(struct kw_str *out, const char *which, const uint64_t counts[KW_TLS_OUTCOMES]) {
@@ -195,11 +195,11 @@ static void print_expiry(struct kw_str *out, const char *which, int64_t expires_
 }
 
 void kw_tls_info(struct kw_str *out) {
-    struct kw_tls_facts facts = kw_tls_facts();
-    if (!facts.on) return;
-    print_handshakes(out, "accepted", facts.accepted);
-    print_handshakes(out, "opened", facts.opened);
-    print_expiry(out, "server", facts.server_expires_s);
-    print_expiry(out, "client", facts.client_expires_s);
-    kw_str_printf(out, "tls_reloads_failed:%" PRIu64 "\r\n", facts.reloads_failed);
+    struct kw_tls_stats stats = kw_tls_stats();
+    if (!stats.enabled) return;
+    print_handshakes(out, "accepted", stats.accepted);
+    print_handshakes(out, "opened", stats.opened);
+    print_expiry(out, "server", stats.server_expires_s);
+    print_expiry(out, "client", stats.client_expires_s);
+    kw_str_printf(out, "tls_reloads_failed:%" PRIu64 "\r\n", stats.reloads_failed);
 }

@@ -1,6 +1,6 @@
 /*
- * The TLS configuration in force: one for the process, as in Redis. It is replaced as a whole or not at all. A
- * connection keeps the one that it began with, so no client notices a reload. Connections are in base/net/stream.h.
+ * The active TLS configuration. As in Redis there is one per process, and it is replaced atomically. A connection keeps
+ * the configuration that it started with, so reloads do not affect clients. See base/net/stream.h for connections.
  */
 #ifndef KW_BASE_TLS_TLS_H
 #define KW_BASE_TLS_TLS_H
@@ -13,62 +13,62 @@
 #include "base/str.h"
 #include "base/tls/settings.h"
 
-/* Whom a process connects to. */
+/* The kinds of peer that a process connects to. */
 enum kw_tls_peer { KW_TLS_NODES, KW_TLS_META, KW_TLS_RAFT, KW_TLS_PROXIES, KW_TLS_PEERS };
 
-/* Where a process speaks TLS; fixed for its life. */
+/* Where a process uses TLS. Fixed at startup. */
 struct kw_tls_uses {
     bool accepts;
     bool dials[KW_TLS_PEERS];
-    bool system_authorities; /* where no authority is set those of the system serve; otherwise that is an error */
-    bool insecure;           /* the certificates of servers are not checked: keyway-cli --insecure */
+    bool system_cas; /* fall back to the system's CAs if none is configured, instead of failing */
+    bool insecure;   /* skip server certificate verification (keyway-cli --insecure) */
 };
 
 enum kw_tls_role {
     KW_TLS_CLIENT,
-    KW_TLS_SERVER,        /* asks for a certificate as tls-auth-clients says */
-    KW_TLS_SERVER_MUTUAL, /* always wants one */
+    KW_TLS_SERVER,        /* requests a client certificate according to tls-auth-clients */
+    KW_TLS_SERVER_MUTUAL, /* always requires a client certificate */
 };
 
-/* ---- main thread; these block on the disk ---- */
+/* ---- main thread only; these block on disk I/O ---- */
 
 /*
- * Reads the files, before other threads start; does nothing if `uses` names nothing. `settings` is borrowed until
- * kw_tls_stop. 0, or KW_EINVALID with the reason in `why`.
+ * Loads the TLS files, unless `uses` is empty. Call it before other threads start. `settings` is borrowed until
+ * kw_tls_stop. Returns 0, or KW_EINVALID with the reason in `why`.
  */
 int kw_tls_start(const struct kw_tls_settings *settings, const struct kw_tls_uses *uses, char *why, size_t why_size);
 void kw_tls_stop(void);
 
-/* Reads settings and files again; the `apply` of their rows (config.h). After KW_EINVALID all is as before. */
+/* Reloads the settings and files; this is their `apply` hook (config.h). KW_EINVALID leaves everything unchanged. */
 int kw_tls_apply(void *unused, char *why, size_t why_size);
-/* The same for SIGHUP: says in the log how it went. */
+/* Reloads on SIGHUP and logs the result. */
 void kw_tls_reload(void);
 
 /* ---- any thread ---- */
 
-/* Whether connections to such peers use TLS. */
-bool kw_tls_dials(enum kw_tls_peer peer);
+/* Returns true if connections to this kind of peer use TLS. */
+bool kw_tls_enabled_for(enum kw_tls_peer peer);
 
 /*
- * The state of a new connection, without its BIO; the caller frees it. `host` is the name or address that a client has
- * dialled. `timeout_ms` gets the time for the handshake. NULL when memory is exhausted.
+ * Creates the SSL object for a connection, without a BIO; the caller frees it. `host` is the dialed name or address.
+ * Stores the handshake timeout in `timeout_ms`. Returns NULL if out of memory.
  */
 SSL *kw_tls_connection_new(enum kw_tls_role role, const char *host, uint64_t *timeout_ms);
 
 enum kw_tls_outcome { KW_TLS_FULL, KW_TLS_RESUMED, KW_TLS_FAILED, KW_TLS_OUTCOMES };
 
-/* Counts a handshake, of a connection that was accepted or of one that was opened. */
+/* Counts a handshake on an incoming (`accepted`) or outgoing connection. */
 void kw_tls_count(bool accepted, enum kw_tls_outcome outcome);
 
-struct kw_tls_facts {
-    bool on;
+struct kw_tls_stats {
+    bool enabled;
     uint64_t accepted[KW_TLS_OUTCOMES], opened[KW_TLS_OUTCOMES]; /* handshakes */
     uint64_t reloads_failed;
-    int64_t server_expires_s, client_expires_s; /* of our certificates, Unix time; 0: there is none */
+    int64_t server_expires_s, client_expires_s; /* certificate expiry as Unix time; 0 if there is none */
 };
-struct kw_tls_facts kw_tls_facts(void);
+struct kw_tls_stats kw_tls_stats(void);
 
-/* Appends the facts as lines of INFO; nothing where TLS is not used. */
+/* Appends the statistics as INFO lines, if TLS is enabled. */
 void kw_tls_info(struct kw_str *out);
 
 #endif

@@ -92,7 +92,7 @@ static bool file_parse(int fd, const char *path) {
     char *text = NULL;
     size_t len = 0;
     config = kw_config_new(rows, KW_ARRAY_LEN(rows), &settings);
-    int rc = kw_config_slurp(fd, path, &text, &len, &error);
+    int rc = kw_config_read_fd(fd, path, &text, &len, &error);
     if (rc == 0) {
         rc = kw_config_load_text(config, path, text, len, &error);
         explicit_bzero(text, len);

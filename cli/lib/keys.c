@@ -140,9 +140,9 @@ static void name_show(struct kw_str *out, const char *name, size_t len, size_t m
 }
 
 void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t max_len) {
-    const struct kw_space *space = kw_space_of_stored(name, len);
+    const struct kw_namespace *space = kw_namespace_of_stored(name, len);
     char *buffer = kw_malloc(len + 1);
-    struct kw_arg client_name = space != NULL ? kw_space_restore(space, name, len, buffer) : (struct kw_arg){0};
+    struct kw_arg client_name = space != NULL ? kw_namespace_restore(space, name, len, buffer) : (struct kw_arg){0};
     if (client_name.data == NULL)
         name_show(out, name, len, max_len);
     else

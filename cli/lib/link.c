@@ -71,7 +71,7 @@ redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
 
 redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
                                   const char *password, unsigned timeout_ms, char *error, size_t error_size) {
-    redisContext *link = connect_to(host, port, kw_tls_dials(peer), timeout_ms, error, error_size);
+    redisContext *link = connect_to(host, port, kw_tls_enabled_for(peer), timeout_ms, error, error_size);
     if (link == NULL || password == NULL || password[0] == '\0') return link;
     bool good = user != NULL && user[0] != '\0'
                     ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)

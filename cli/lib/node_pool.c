@@ -252,7 +252,7 @@ static void load_families(struct kw_cli_node_pool *pool) {
     redisReply *reply = kw_cli_node_pool_families(pool);
     static struct kw_families *families;
     if (families == NULL) families = kw_families_new(kw_cli_reply_text(reply), why, sizeof(why));
-    if (families != NULL) kw_space_use_families(families);
+    if (families != NULL) kw_namespace_set_families(families);
     freeReplyObject(reply);
 }
 

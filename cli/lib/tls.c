@@ -149,7 +149,7 @@ static bool peers_parse(struct kw_tls_uses *uses, const char *list) {
 
 bool kw_cli_tls_start(void) {
     static struct kw_tls_settings settings;
-    struct kw_tls_uses uses = {.system_authorities = true, .insecure = is_on(INSECURE)};
+    struct kw_tls_uses uses = {.system_cas = true, .insecure = is_on(INSECURE)};
     char why[512];
     bool wanted = is_on(TLS) || value_of(TLS_FOR) != NULL;
     if (!options_check(wanted)) return false;

@@ -11,7 +11,7 @@
 /* Removes the TLS options from main's arguments. Returns the new argument count, or -1 after reporting an error. */
 int kw_cli_tls_take_options(int argc, char **argv);
 
-/* Loads the certificates if TLS is enabled (see kw_tls_dials). Returns false after reporting an error. */
+/* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */
 bool kw_cli_tls_start(void);
 
 /* Prints the TLS section of the top-level help. */

@@ -72,19 +72,20 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
     size_t len = key->name->len;
     int family;
     check->node_keys[key->node]++;
-    if (kw_space_owner(stored, len)) return;
+    if (kw_namespace_database_of(stored, len)) return;
     char *buffer = kw_malloc(len + 1);
     struct kw_arg name = kw_families_restore(check->families, stored, len, buffer);
     bool lost = name.data == NULL;
-    enum kw_family_fit fit = lost ? kw_families_find(check->families, stored, len, &family)
-                                  : kw_families_find(check->families, name.data, name.len, &family);
+    enum kw_family_match fit = lost ? kw_families_find(check->families, stored, len, &family)
+                                    : kw_families_find(check->families, name.data, name.len, &family);
     kw_free(buffer);
     if (family < 0) return;
     struct family_stats *stats = &check->stats[family];
     stats->keys++;
     stats->slots[kw_slot_of_key(stored, len)]++;
     if (lost) record_violation(&stats->inaccessible, key->name);
-    if (!lost && (fit == KW_FAMILY_BARE || fit == KW_FAMILY_PLAIN)) record_violation(&stats->untagged, key->name);
+    if (!lost && (fit == KW_FAMILY_TAG_MISSING || fit == KW_FAMILY_PLAIN))
+        record_violation(&stats->untagged, key->name);
 }
 
 static void scan_keys(struct check *check) {

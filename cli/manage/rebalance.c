@@ -104,11 +104,11 @@ static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *
 /* ---- Balancing by cost */
 
 struct plan {
-    struct kw_move_shard *shards; /* owned; the IDs are borrowed from the cluster */
-    const char **addresses;       /* owned; the primaries' addresses, borrowed from the cluster */
+    struct kw_rebalance_shard *shards; /* owned; the IDs are borrowed from the cluster */
+    const char **addresses;            /* owned; the primaries' addresses, borrowed from the cluster */
     unsigned count;
     uint64_t costs[KW_SLOT_COUNT];
-    struct kw_move_op op; /* owned */
+    struct kw_migration_op op; /* owned */
 };
 
 /* Sorts the shards as `keyway-cli status` does, with those that have no slots last. */
@@ -117,7 +117,7 @@ static void shards_sort(struct plan *plan) {
         for (unsigned j = i;
              j > 0 && kw_slot_set_next(&plan->shards[j].slots, 0) < kw_slot_set_next(&plan->shards[j - 1].slots, 0);
              j--) {
-            struct kw_move_shard shard = plan->shards[j];
+            struct kw_rebalance_shard shard = plan->shards[j];
             const char *address = plan->addresses[j];
             plan->shards[j] = plan->shards[j - 1];
             plan->addresses[j] = plan->addresses[j - 1];
@@ -134,7 +134,7 @@ static void collect_shards(struct plan *plan, const struct kw_cli_cluster *clust
     plan->addresses = (const char **)kw_calloc(capacity, sizeof(*plan->addresses));
     KW_CLI_FOREACH (node, cluster->nodes) {
         if (!kw_cli_cluster_is_primary(node) || kw_cli_map_int(node, "failed", 0) != 0) continue;
-        struct kw_move_shard *shard = &plan->shards[plan->count];
+        struct kw_rebalance_shard *shard = &plan->shards[plan->count];
         plan->addresses[plan->count++] = kw_cli_map_text(node, "address");
         shard->id = kw_cli_map_text(node, "id");
         int index = kw_topology_find_id(topology, shard->id);
@@ -154,7 +154,7 @@ static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
         for (unsigned s = 0; s < plan->count; s++) {
             if (strcmp(plan->shards[s].id, kw_cli_map_text(primary, "id")) != 0) continue;
             plan->shards[s].weight = request.weights[i].weight;
-            plan->shards[s].leaves = request.weights[i].weight == 0;
+            plan->shards[s].draining = request.weights[i].weight == 0;
         }
     }
     return true;
@@ -174,8 +174,8 @@ static void shares_print(const struct plan *plan, const char *title) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs[slot];
     for (unsigned i = 0; i < plan->count; i++) {
         uint64_t now = cost_of(plan, &plan->shards[i].slots), after = now;
-        for (unsigned l = 0; l < plan->op.leg_count; l++) {
-            const struct kw_move_leg *leg = &plan->op.legs[l];
+        for (unsigned l = 0; l < plan->op.transfer_count; l++) {
+            const struct kw_migration_transfer *leg = &plan->op.transfers[l];
             if (strcmp(leg->to, plan->shards[i].id) == 0) after += cost_of(plan, &leg->slots);
             if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
         }
@@ -189,24 +189,25 @@ static void shares_print(const struct plan *plan, const char *title) {
 }
 
 static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
-    const struct kw_move_op *op = &plan->op;
-    struct kw_str *ranges = kw_calloc(op->leg_count + 1, sizeof(*ranges));
+    const struct kw_migration_op *op = &plan->op;
+    struct kw_str *ranges = kw_calloc(op->transfer_count + 1, sizeof(*ranges));
     int code = KW_EXIT_FAILED;
-    if (op->leg_count * LEG_ARGS + 1 > KW_CLI_MIGRATION_ARGS_MAX) {
+    if (op->transfer_count * LEG_ARGS + 1 > KW_CLI_MIGRATION_ARGS_MAX) {
         kw_report_error("The rebalancing plan is too large to submit. Use `keyway-cli reshard` to migrate slots "
                         "between a few shards at a time.");
-    } else if (op->leg_count == 0) {
+    } else if (op->transfer_count == 0) {
         code = kw_cli_migration_report_none(cli);
     } else {
         kw_cli_migration_add_arg("RESHARD");
-        for (unsigned i = 0; i < op->leg_count; i++) {
-            kw_slot_set_print(&ranges[i], &op->legs[i].slots);
-            const char *args[LEG_ARGS] = {"SLOTS", ranges[i].data, "FROM", op->legs[i].from, "TO", op->legs[i].to};
+        for (unsigned i = 0; i < op->transfer_count; i++) {
+            kw_slot_set_print(&ranges[i], &op->transfers[i].slots);
+            const char *args[LEG_ARGS] = {"SLOTS", ranges[i].data,     "FROM", op->transfers[i].from,
+                                          "TO",    op->transfers[i].to};
             for (size_t w = 0; w < LEG_ARGS; w++) kw_cli_migration_add_arg(args[w]);
         }
         code = kw_cli_migration_run(link, cli);
     }
-    for (unsigned i = 0; i < op->leg_count; i++) kw_str_deinit(&ranges[i]);
+    for (unsigned i = 0; i < op->transfer_count; i++) kw_str_deinit(&ranges[i]);
     kw_free(ranges);
     return code;
 }
@@ -221,7 +222,7 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
         if (!cli->json) shares_print(plan, costs_table[request.by].title);
         code = plan_run(pool->meta, cli, plan);
     }
-    kw_move_op_deinit(&plan->op);
+    kw_migration_op_deinit(&plan->op);
     kw_free(plan->shards);
     kw_free((void *)plan->addresses);
     kw_free(plan);

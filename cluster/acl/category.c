@@ -1,4 +1,4 @@
-/* See category.h. */
+/* Defines Keyway's own ACL categories. All other categories come from the command table. */
 #include "cluster/acl/category.h"
 
 #include <string.h>
@@ -9,27 +9,27 @@ enum { MEMBERS_MAX = 16 };
 
 static const struct {
     const char *name, *members[MEMBERS_MAX];
-} own[] = {
-    /* What administers the whole. All of it is @admin and @dangerous, too. */
+} keyway_categories[] = {
+    /* Deployment-wide administration. These commands are also @admin and @dangerous. */
     {"keyway",
      {"keyway", "config|set", "config|rewrite", "config|resetstat", "client|kill", "client|pause", "client|unpause",
       "client|unblock", "lock|force", "acl|setuser", "acl|deluser", "acl|load", "acl|save"}},
-    /* What an application needs for its locks. */
+    /* Commands that an application needs to use locks. */
     {"lock",
      {"fenced", "lock|acquire", "lock|cancel", "lock|check", "lock|help", "lock|info", "lock|release", "lock|renew",
       "session|close", "session|help", "session|keep", "session|open"}},
 };
 
 int kw_category_find(const char *name, size_t len) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(own); i++) {
-        if (kw_arg_is(&(struct kw_arg){name, len}, own[i].name)) return KW_ACL_CATEGORIES_MAX + (int)i;
+    for (size_t i = 0; i < KW_ARRAY_LEN(keyway_categories); i++) {
+        if (kw_arg_is(&(struct kw_arg){name, len}, keyway_categories[i].name)) return KW_ACL_CATEGORIES_MAX + (int)i;
     }
     return kw_command_acl_category_find(name, len);
 }
 
 bool kw_category_has(int category, const struct kw_command *cmd) {
     if (category < KW_ACL_CATEGORIES_MAX) return kw_command_categories(cmd) >> category & 1;
-    for (const char *const *member = own[category - KW_ACL_CATEGORIES_MAX].members; *member; member++) {
+    for (const char *const *member = keyway_categories[category - KW_ACL_CATEGORIES_MAX].members; *member; member++) {
         if (strcmp(*member, cmd->name) == 0) return true;
     }
     return false;

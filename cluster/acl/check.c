@@ -1,9 +1,9 @@
 /*
- * See check.h. Keys are found by the key specs, as in Redis, so that the same one is named as the reason. Specs only
- * approximate the options of a few commands: those are also read as the command itself reads them. Where it cannot be
- * told which keys a command touches, it needs all.
+ * Checks commands against ACL selectors. Keys are found through key specs, as in Redis, so that errors report the same
+ * key. Specs only approximate the options of a few commands, so those options are also parsed exactly. A command whose
+ * keys cannot be determined requires access to all keys.
  *
- * lua/scripts/acl_preamble.lua does the same for what scripts call.
+ * lua/scripts/acl_preamble.lua applies the same checks to the commands that scripts call.
  */
 #include "cluster/acl/check.h"
 
@@ -12,7 +12,7 @@
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
 
-enum { FENCED_WORDS = 3 }; /* in front of its command */
+enum { FENCED_PREFIX_ARGC = 3 }; /* arguments before the wrapped command */
 
 const char *const kw_denial_names[] = {[KW_DENIED_DATABASE] = "database",
                                        [KW_DENIED_COMMAND] = "command",
@@ -20,8 +20,8 @@ const char *const kw_denial_names[] = {[KW_DENIED_DATABASE] = "database",
                                        [KW_DENIED_CHANNEL] = "channel",
                                        [KW_DENIED_AUTH] = "auth"};
 
-/* One command before one selector. The first refusal stands. */
-struct trial {
+/* State of checking one command against one selector. The first denial wins. */
+struct check {
     const struct kw_selector *selector;
     unsigned database;
     const struct kw_command *cmd;
@@ -30,80 +30,82 @@ struct trial {
     struct kw_verdict verdict;
 };
 
-static void deny(struct trial *trial, enum kw_denial denial, struct kw_arg object, size_t at) {
-    if (!trial->verdict.denial) trial->verdict = (struct kw_verdict){denial, object, at};
+static void deny(struct check *check, enum kw_denial denial, struct kw_arg object, size_t at) {
+    if (!check->verdict.denial) check->verdict = (struct kw_verdict){denial, object, at};
 }
 
-static void need_key(struct trial *trial, size_t at, unsigned access) {
-    if (at >= trial->argc || kw_selector_allows_key(trial->selector, &trial->argv[at], access)) return;
-    deny(trial, KW_DENIED_KEY, trial->argv[at], at);
+static void require_key(struct check *check, size_t at, unsigned access) {
+    if (at >= check->argc || kw_selector_allows_key(check->selector, &check->argv[at], access)) return;
+    deny(check, KW_DENIED_KEY, check->argv[at], at);
 }
 
-static void need_all_keys(struct trial *trial, unsigned access) {
-    if (!kw_selector_allows_key(trial->selector, NULL, access)) deny(trial, KW_DENIED_KEY, (struct kw_arg){"*", 1}, 0);
+static void require_all_keys(struct check *check, unsigned access) {
+    if (!kw_selector_allows_key(check->selector, NULL, access)) deny(check, KW_DENIED_KEY, (struct kw_arg){"*", 1}, 0);
 }
 
-static bool is(const struct trial *trial, size_t at, const char *option) {
-    return kw_arg_is_option(&trial->argv[at], option);
+static bool is_option(const struct check *check, size_t at, const char *option) {
+    return kw_arg_is_option(&check->argv[at], option);
 }
 
-unsigned kw_access_of(unsigned key_flags) {
+unsigned kw_access_from_key_flags(unsigned key_flags) {
     return (key_flags & KW_KEY_ACCESS ? KW_ACCESS_READ : 0U) |
            (key_flags & (KW_KEY_INSERT | KW_KEY_UPDATE | KW_KEY_DELETE) ? KW_ACCESS_WRITE : 0U);
 }
 
 /* ---- keys */
 
-static void try_specs(struct trial *trial) {
-    const struct kw_command *cmd = trial->cmd;
+static void check_key_specs(struct check *check) {
+    const struct kw_command *cmd = check->cmd;
     struct kw_key_positions keys, flags;
     bool learned = cmd->origin == KW_COMMAND_LEARNED;
     kw_key_positions_init(&keys);
     kw_key_positions_init(&flags);
-    int count = kw_command_keys_as_server(cmd, trial->argv, trial->argc, &keys, &flags);
+    int count = kw_command_keys_as_server(cmd, check->argv, check->argc, &keys, &flags);
     for (int i = 0; i < count; i++) {
-        need_key(trial, keys.pos[i], learned && !flags.pos[i] ? KW_ACCESS_BOTH : kw_access_of(flags.pos[i]));
+        require_key(check, keys.pos[i],
+                    learned && !flags.pos[i] ? KW_ACCESS_BOTH : kw_access_from_key_flags(flags.pos[i]));
     }
     if (count < 0 || (count == 0 && learned && kw_command_has_keys(cmd))) {
-        need_all_keys(trial, KW_ACCESS_BOTH);
+        require_all_keys(check, KW_ACCESS_BOTH);
     } else if (count == 0 && cmd->keys_simple && cmd->serving->how == KW_SERVE_KEYS) {
-        need_key(trial, (size_t)cmd->first_key, KW_ACCESS_BOTH); /* PFMERGE without sources */
+        require_key(check, (size_t)cmd->first_key, KW_ACCESS_BOTH); /* PFMERGE without sources */
     }
     kw_key_positions_deinit(&keys);
     kw_key_positions_deinit(&flags);
 }
 
 /* Checks the keys that options introduce, at the positions that routing and name mapping use. */
-static void try_option_keys(struct trial *trial, unsigned access) {
+static void check_option_keys(struct check *check, unsigned access) {
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
-    if (kw_command_keys(trial->cmd, trial->argv, trial->argc, &keys) == KW_ENOMEM) need_all_keys(trial, access);
+    if (kw_command_keys(check->cmd, check->argv, check->argc, &keys) == KW_ENOMEM) require_all_keys(check, access);
     for (unsigned i = 0; i < keys.count; i++) {
-        if (keys.pos[i] > 1) need_key(trial, keys.pos[i], access);
+        if (keys.pos[i] > 1) require_key(check, keys.pos[i], access);
     }
     kw_key_positions_deinit(&keys);
 }
 
-static void try_keys(struct trial *trial) {
-    enum kw_key_extractor extractor = (enum kw_key_extractor)trial->cmd->extractor;
-    try_specs(trial);
-    if (extractor == KW_EXTRACT_SORT || extractor == KW_EXTRACT_GEORADIUS) try_option_keys(trial, KW_ACCESS_WRITE);
-    if (extractor == KW_EXTRACT_XREAD) try_option_keys(trial, KW_ACCESS_READ);
-    /* A pattern can name any key. */
-    const char *option = kw_command_sort_pattern(trial->cmd, trial->argv, trial->argc);
-    if (option && !kw_selector_allows_key(trial->selector, NULL, KW_ACCESS_READ))
-        deny(trial, KW_DENIED_PATTERN, kw_arg_of(option), 0);
+static void check_keys(struct check *check) {
+    enum kw_key_extractor extractor = (enum kw_key_extractor)check->cmd->extractor;
+    check_key_specs(check);
+    if (extractor == KW_EXTRACT_SORT || extractor == KW_EXTRACT_GEORADIUS) check_option_keys(check, KW_ACCESS_WRITE);
+    if (extractor == KW_EXTRACT_XREAD) check_option_keys(check, KW_ACCESS_READ);
+    /* A SORT pattern can refer to any key. */
+    const char *option = kw_command_sort_pattern(check->cmd, check->argv, check->argc);
+    if (option && !kw_selector_allows_key(check->selector, NULL, KW_ACCESS_READ))
+        deny(check, KW_DENIED_PATTERN, kw_arg_of(option), 0);
 }
 
-/* ---- Keyway's own commands: the name of a lock counts as a key */
+/* ---- Keyway's own commands: lock names are checked as keys */
 
-static void try_locks(struct trial *trial) {
-    switch (trial->cmd->serving->handler) {
-    case KW_HANDLER_fenced: need_key(trial, 1, KW_ACCESS_WRITE); break;
+static void check_locks(struct check *check) {
+    switch (check->cmd->serving->handler) {
+    case KW_HANDLER_fenced: require_key(check, 1, KW_ACCESS_WRITE); break;
     case KW_HANDLER_lock:
-        if (is(trial, 1, "list")) break;
-        for (size_t at = 2; at < trial->argc && (at == 2 || !kw_arg_is(&trial->argv[at], "owner")); at++) {
-            need_key(trial, at, is(trial, 1, "check") || is(trial, 1, "info") ? KW_ACCESS_READ : KW_ACCESS_WRITE);
+        if (is_option(check, 1, "list")) break;
+        for (size_t at = 2; at < check->argc && (at == 2 || !kw_arg_is(&check->argv[at], "owner")); at++) {
+            require_key(check, at,
+                        is_option(check, 1, "check") || is_option(check, 1, "info") ? KW_ACCESS_READ : KW_ACCESS_WRITE);
         }
         break;
     default: break;
@@ -112,14 +114,14 @@ static void try_locks(struct trial *trial) {
 
 /* ---- channels */
 
-static void try_channels(struct trial *trial) {
-    enum kw_handler handler = trial->cmd->serving->handler;
+static void check_channels(struct check *check) {
+    enum kw_handler handler = check->cmd->serving->handler;
     bool patterns = handler == KW_HANDLER_psubscribe;
-    size_t end = trial->cmd->serving->how == KW_SERVE_PUBLISH ? 2 : 0;
-    if (patterns || handler == KW_HANDLER_subscribe || handler == KW_HANDLER_ssubscribe) end = trial->argc;
+    size_t end = check->cmd->serving->how == KW_SERVE_PUBLISH ? 2 : 0;
+    if (patterns || handler == KW_HANDLER_subscribe || handler == KW_HANDLER_ssubscribe) end = check->argc;
     for (size_t at = 1; at < end; at++) {
-        if (!kw_selector_allows_channel(trial->selector, &trial->argv[at], patterns)) {
-            deny(trial, KW_DENIED_CHANNEL, trial->argv[at], at);
+        if (!kw_selector_allows_channel(check->selector, &check->argv[at], patterns)) {
+            deny(check, KW_DENIED_CHANNEL, check->argv[at], at);
         }
     }
 }
@@ -155,28 +157,28 @@ bool kw_selector_allows_stored_names(const struct kw_selector *selector, unsigne
 }
 
 /* An argument that is not a valid database is left to the command, which rejects it. */
-static void need_database(struct trial *trial, size_t at) {
+static void require_database(struct check *check, size_t at) {
     long long number;
-    if (at >= trial->argc || !kw_arg_int(&trial->argv[at], &number) || number < 0 || number >= KW_DATABASES_MAX) return;
-    if (kw_selector_allows_database(trial->selector, (unsigned)number)) return;
-    deny(trial, KW_DENIED_DATABASE, trial->argv[at], at);
+    if (at >= check->argc || !kw_arg_int(&check->argv[at], &number) || number < 0 || number >= KW_DATABASES_MAX) return;
+    if (kw_selector_allows_database(check->selector, (unsigned)number)) return;
+    deny(check, KW_DENIED_DATABASE, check->argv[at], at);
 }
 
 /* COMMAND does not report which arguments are database numbers, so those commands are listed here. */
-static void try_databases(struct trial *trial) {
-    const struct kw_command *cmd = trial->cmd;
-    if (is_named(cmd, "select") || is_named(cmd, "swapdb")) need_database(trial, 1);
-    if (is_named(cmd, "move") || is_named(cmd, "swapdb")) need_database(trial, 2);
-    for (size_t at = 3; at < trial->argc && is_named(cmd, "copy"); at++) {
-        if (is(trial, at, "db")) need_database(trial, at + 1);
+static void check_databases(struct check *check) {
+    const struct kw_command *cmd = check->cmd;
+    if (is_named(cmd, "select") || is_named(cmd, "swapdb")) require_database(check, 1);
+    if (is_named(cmd, "move") || is_named(cmd, "swapdb")) require_database(check, 2);
+    for (size_t at = 3; at < check->argc && is_named(cmd, "copy"); at++) {
+        if (is_option(check, at, "db")) require_database(check, at + 1);
     }
     bool allowed = is_named(cmd, "flushall")
-                       ? allows_all_databases(trial->selector)
-                       : !uses_selected_database(cmd) || kw_selector_allows_database(trial->selector, trial->database);
-    if (kw_command_has_sort_patterns(cmd, trial->argv, trial->argc)) {
-        allowed &= kw_selector_allows_stored_names(trial->selector, trial->database);
+                       ? allows_all_databases(check->selector)
+                       : !uses_selected_database(cmd) || kw_selector_allows_database(check->selector, check->database);
+    if (kw_command_has_sort_patterns(cmd, check->argv, check->argc)) {
+        allowed &= kw_selector_allows_stored_names(check->selector, check->database);
     }
-    if (!allowed) deny(trial, KW_DENIED_DATABASE, trial->argv[0], 0);
+    if (!allowed) deny(check, KW_DENIED_DATABASE, check->argv[0], 0);
 }
 
 bool kw_selector_allows_script_database(const struct kw_selector *selector, unsigned database,
@@ -189,47 +191,49 @@ bool kw_selector_allows_script_database(const struct kw_selector *selector, unsi
     return !uses_selected_database(cmd) || kw_selector_allows_database(selector, database);
 }
 
-/* ---- the whole */
+/* ---- entry points */
 
-static void try_all(struct trial *trial) {
-    const struct kw_command *cmd = trial->cmd;
+static void check_selector(struct check *check) {
+    const struct kw_command *cmd = check->cmd;
     if (cmd->flags & KW_CMD_NO_AUTH) return;
-    if (trial->selector->limits_databases) try_databases(trial);
-    if (!kw_selector_allows_command(trial->selector, cmd, trial->argc > 1 ? &trial->argv[1] : NULL)) {
-        deny(trial, KW_DENIED_COMMAND, (struct kw_arg){cmd->name, cmd->name_len}, 0);
+    if (check->selector->limits_databases) check_databases(check);
+    if (!kw_selector_allows_command(check->selector, cmd, check->argc > 1 ? &check->argv[1] : NULL)) {
+        deny(check, KW_DENIED_COMMAND, (struct kw_arg){cmd->name, cmd->name_len}, 0);
         return;
     }
-    if (!trial->selector->all_keys) (cmd->origin == KW_COMMAND_OWN ? try_locks : try_keys)(trial);
-    if (cmd->flags & KW_CMD_PUBSUB) try_channels(trial);
+    if (!check->selector->all_keys) (cmd->origin == KW_COMMAND_OWN ? check_locks : check_keys)(check);
+    if (cmd->flags & KW_CMD_PUBSUB) check_channels(check);
 }
 
-static struct kw_verdict try_selectors(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
-                                       const struct kw_arg *argv, size_t argc) {
-    struct kw_verdict told = {0};
+static struct kw_verdict check_selectors(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
+                                         const struct kw_arg *argv, size_t argc) {
+    struct kw_verdict reported = {0};
     for (size_t i = 0; i < user->selector_count; i++) {
-        struct trial trial = {
+        struct check check = {
             .selector = &user->selectors[i], .database = database, .cmd = cmd, .argv = argv, .argc = argc};
-        try_all(&trial);
-        const struct kw_verdict *one = &trial.verdict;
-        if (!one->denial) return *one;
-        if (one->denial > told.denial || (one->denial == told.denial && one->at > told.at)) told = *one;
+        check_selector(&check);
+        const struct kw_verdict *current = &check.verdict;
+        if (!current->denial) return *current;
+        if (current->denial > reported.denial ||
+            (current->denial == reported.denial && current->arg_index > reported.arg_index))
+            reported = *current;
     }
-    return told;
+    return reported;
 }
 
 struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
                                 const struct kw_arg *argv, size_t argc) {
     if (!user->restricted) return (struct kw_verdict){0};
-    struct kw_verdict verdict = try_selectors(user, database, cmd, argv, argc);
+    struct kw_verdict verdict = check_selectors(user, database, cmd, argv, argc);
     if (verdict.denial || cmd->serving->handler != KW_HANDLER_fenced) return verdict;
-    argv += FENCED_WORDS;
-    argc -= FENCED_WORDS;
+    argv += FENCED_PREFIX_ARGC;
+    argc -= FENCED_PREFIX_ARGC;
     cmd = kw_command_resolve(argv, argc);
-    /* FENCED itself refuses what is no command, and one that runs others. */
-    return cmd && kw_command_arity_ok(cmd, argc) ? try_selectors(user, database, cmd, argv, argc) : verdict;
+    /* FENCED itself rejects unknown commands and commands that run other commands. */
+    return cmd && kw_command_arity_ok(cmd, argc) ? check_selectors(user, database, cmd, argv, argc) : verdict;
 }
 
-/* An option behind the value may make a write a read (SET ... GET), so both must be allowed. */
+/* An option after the value can turn a write into a read (SET ... GET), so both kinds of access are required. */
 bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc, size_t have) {
     struct kw_key_positions keys;

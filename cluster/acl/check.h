@@ -1,6 +1,6 @@
 /*
- * Whether a user may run a command. One selector must allow all of it: the command, each key and each channel. Names
- * are those that the client has sent. Pure; any thread.
+ * ACL permission checks. A single selector must allow the command and all of its keys and channels. Names are checked
+ * as the client sent them, before any mapping. No I/O; thread-safe.
  */
 #ifndef KW_CLUSTER_ACL_CHECK_H
 #define KW_CLUSTER_ACL_CHECK_H
@@ -10,55 +10,55 @@
 
 #include "cluster/acl/user.h"
 
-/* Where several selectors refuse a command, the reason that stands last here is told. */
+/* If several selectors deny a command, the reason with the highest value is reported. */
 enum kw_denial {
     KW_DENIED_NOTHING,
     KW_DENIED_DATABASE,
     KW_DENIED_COMMAND,
     KW_DENIED_KEY,
     KW_DENIED_CHANNEL,
-    KW_DENIED_AUTH, /* a wrong password; no verdict has it */
-    /* SORT has a pattern, and not all keys may be read. To Redis that is an error of SORT, and none of the ACL. */
+    KW_DENIED_AUTH, /* wrong password; never appears in a verdict */
+    /* SORT has a pattern, but the user cannot read all keys. Redis reports this as a SORT error, not an ACL error. */
     KW_DENIED_PATTERN,
 };
 
-/* As in ACL LOG: "command", "key" ... */
+/* Reasons as shown by ACL LOG: "command", "key" and so on. */
 extern const char *const kw_denial_names[];
 
 struct kw_verdict {
     enum kw_denial denial;
-    struct kw_arg object; /* the command, key, channel or database, or BY or GET; static, or borrowed from argv */
-    size_t at;            /* the place of the key or channel in argv */
+    struct kw_arg object; /* command, key, channel, database, BY or GET; static or borrowed from argv */
+    size_t arg_index;     /* index of the key or channel in argv */
 };
 
-/* `database` is the selected one. The number of arguments must be right, and each must have its data. */
+/* Checks a command in the selected `database`. The arity must be valid, and every argument must have its data. */
 struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
                                 const struct kw_arg *argv, size_t argc);
 
 /*
- * Whether the selector's database rules allow a script that runs in `database` to call the command. A script's
- * arguments are not known in advance, so a selector with such rules allows no command that always names a database.
+ * Returns true if the selector's database rules let a script in `database` call the command. Script arguments are not
+ * known in advance, so a selector with such rules denies every command that always takes a database number.
  */
 bool kw_selector_allows_script_database(const struct kw_selector *selector, unsigned database,
                                         const struct kw_command *cmd);
 
 /*
- * Whether a command in `database` may use key names that cannot be checked, as SORT patterns do. In database 0, such a
- * name can be the stored name of a key in any other database.
+ * Returns true if a command in `database` may use key names that cannot be checked, such as SORT patterns. In database
+ * 0, such a name can be the stored name of a key in any other database.
  */
 bool kw_selector_allows_stored_names(const struct kw_selector *selector, unsigned database);
 
-/* Whether a command of which only `have` arguments are there is allowed, whatever the others will be. */
+/* Returns true if a partially received command (`have` of `argc` arguments) is allowed regardless of the rest. */
 bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc, size_t have);
 
-/* Whether any selector has the channel, or the pattern of PSUBSCRIBE. */
+/* Returns true if any selector allows the channel or PSUBSCRIBE pattern. */
 bool kw_user_allows_channel(const struct kw_user *user, const struct kw_arg *name, bool is_pattern);
 
 /* Returns true if the user may run LOCK FORCE on every lock, and may therefore use other users' lock sessions. */
 bool kw_user_administers_locks(const struct kw_user *user);
 
-/* The KW_ACCESS_ flags that a key with these KW_KEY_ flags needs. */
-unsigned kw_access_of(unsigned key_flags);
+/* Converts KW_KEY_ flags to the KW_ACCESS_ flags that they require. */
+unsigned kw_access_from_key_flags(unsigned key_flags);
 
 #endif

@@ -1,4 +1,4 @@
-/* See describe.h. Each word is written with a blank in front; whoever begins a text leaves the first one out. */
+/* Formats ACL users for ACL LIST, ACL GETUSER and storage. Rules get a leading space; callers skip the first. */
 #include "cluster/acl/describe.h"
 
 #include <string.h>
@@ -9,15 +9,15 @@
 
 enum { FLAGS_MAX = 3 };
 
-/* ---- Commands as Redis 7.0 shows them. It keeps no rules, and finds a short way to say what is allowed. */
+/* ---- Redis 7.0 format. That version does not store rules, and derives a short summary of the allowed commands. */
 
 struct summary {
     const struct kw_selector *selector;
-    bool *said; /* own; by id: whether the words so far allow the command */
+    bool *covered; /* owned; by command ID: allowed by the rules written so far */
     struct kw_str *out;
 };
 
-/* Of the categories in which most commands still have to be turned, the one with the fewest others. -1: none. */
+/* Returns the category with the fewest misses among those where most commands still need flipping, or -1. */
 static int best_category(const struct summary *summary) {
     const struct kw_selector *selector = summary->selector;
     unsigned best_hits = 0, best_misses = UINT32_MAX;
@@ -27,7 +27,8 @@ static int best_category(const struct summary *summary) {
         for (unsigned id = 0; id < kw_command_table_count(); id++) {
             const struct kw_command *cmd = kw_command_by_id(id);
             if (cmd->origin != KW_COMMAND_REDIS || !kw_category_has(category, cmd)) continue;
-            bool hit = selector->allowed[id] != selector->all_commands && summary->said[id] == selector->all_commands;
+            bool hit =
+                selector->allowed[id] != selector->all_commands && summary->covered[id] == selector->all_commands;
             hits += hit;
             misses += !hit;
         }
@@ -39,14 +40,14 @@ static int best_category(const struct summary *summary) {
     return best;
 }
 
-static void say_command(struct summary *summary, const struct kw_command *cmd) {
+static void summarize_command(struct summary *summary, const struct kw_command *cmd) {
     const struct kw_selector *selector = summary->selector;
-    bool allowed = selector->allowed[cmd->id], turns = summary->said[cmd->id] != allowed;
+    bool allowed = selector->allowed[cmd->id], flips = summary->covered[cmd->id] != allowed;
     if (cmd->origin != KW_COMMAND_REDIS) return;
-    if (turns) kw_str_printf(summary->out, " %c%s", allowed ? '+' : '-', cmd->name);
+    if (flips) kw_str_printf(summary->out, " %c%s", allowed ? '+' : '-', cmd->name);
     for (unsigned i = 0; i < cmd->subcommand_count; i++) {
-        if (turns) summary->said[cmd->subcommands[i].id] = allowed;
-        say_command(summary, &cmd->subcommands[i]);
+        if (flips) summary->covered[cmd->subcommands[i].id] = allowed;
+        summarize_command(summary, &cmd->subcommands[i]);
     }
     for (size_t i = 0; i < selector->rules.count; i++) {
         const struct kw_acl_item *rule = &selector->rules.items[i];
@@ -54,24 +55,24 @@ static void say_command(struct summary *summary, const struct kw_command *cmd) {
     }
 }
 
-static void sum_up(const struct kw_selector *selector, struct kw_str *out) {
+static void summarize(const struct kw_selector *selector, struct kw_str *out) {
     unsigned count = kw_command_table_count();
     struct summary summary = {selector, kw_malloc(count * sizeof(bool)), out};
-    memset(summary.said, selector->all_commands, count * sizeof(bool));
+    memset(summary.covered, selector->all_commands, count * sizeof(bool));
     for (int category; (category = best_category(&summary)) >= 0;) {
         kw_str_printf(out, " %c@%s", selector->all_commands ? '-' : '+', kw_command_acl_category((unsigned)category));
         for (unsigned id = 0; id < count; id++) {
-            if (kw_category_has(category, kw_command_by_id(id))) summary.said[id] = !selector->all_commands;
+            if (kw_category_has(category, kw_command_by_id(id))) summary.covered[id] = !selector->all_commands;
         }
     }
     for (unsigned id = 0; id < count; id++) {
-        if (!kw_command_by_id(id)->parent) say_command(&summary, kw_command_by_id(id));
+        if (!kw_command_by_id(id)->parent) summarize_command(&summary, kw_command_by_id(id));
     }
-    kw_free(summary.said);
+    kw_free(summary.covered);
 }
 
-/* Whether Redis 7.0 knows all that the rules name. A summary would leave out the rest. */
-static bool can_sum_up(const struct kw_acl_list *rules) {
+/* Returns true if Redis 7.0 knows every name in the rules. A summary would omit unknown names. */
+static bool can_summarize(const struct kw_acl_list *rules) {
     for (size_t i = 0; i < rules->count; i++) {
         const char *name = rules->items[i].text;
         const struct kw_command *cmd = kw_command_lookup(name, strcspn(name, "|"));
@@ -81,13 +82,13 @@ static bool can_sum_up(const struct kw_acl_list *rules) {
     return true;
 }
 
-/* ---- the parts of a selector */
+/* ---- selector fields */
 
-static void put_commands(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+static void append_commands(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
     const struct kw_acl_list *rules = &selector->rules;
     kw_str_append_text(out, selector->all_commands ? " +@all" : " -@all");
-    if (form == KW_FORM_REDIS_7_0 && can_sum_up(rules)) {
-        sum_up(selector, out);
+    if (form == KW_FORM_REDIS_7_0 && can_summarize(rules)) {
+        summarize(selector, out);
         return;
     }
     for (size_t i = 0; i < rules->count; i++) {
@@ -95,30 +96,30 @@ static void put_commands(const struct kw_selector *selector, enum kw_acl_form fo
     }
 }
 
-static void put_keys(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
-    static const char *const signs[] = {[KW_ACCESS_READ] = "%R", [KW_ACCESS_WRITE] = "%W", [KW_ACCESS_BOTH] = "%RW"};
+static void append_keys(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+    static const char *const prefixes[] = {[KW_ACCESS_READ] = "%R", [KW_ACCESS_WRITE] = "%W", [KW_ACCESS_BOTH] = "%RW"};
     if (selector->all_keys) kw_str_append_text(out, " ~*");
     for (size_t i = 0; i < selector->keys.count; i++) {
         const struct kw_acl_item *pattern = &selector->keys.items[i];
-        /* Behind a plain ~* no other pattern could be read again. */
+        /* No other pattern could be parsed after a plain ~*. */
         bool plain = pattern->value == KW_ACCESS_BOTH && (form < KW_FORM_FILE || strcmp(pattern->text, "*") != 0);
-        kw_str_printf(out, " %s~%s", plain ? "" : signs[pattern->value], pattern->text);
+        kw_str_printf(out, " %s~%s", plain ? "" : prefixes[pattern->value], pattern->text);
     }
 }
 
-static void put_channels(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
+static void append_channels(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
     (void)form;
     if (selector->all_channels) kw_str_append_text(out, " &*");
     for (size_t i = 0; i < selector->channels.count; i++) kw_str_printf(out, " &%s", selector->channels.items[i].text);
 }
 
-static void put_databases(const struct kw_selector *selector, struct kw_str *out) {
+static void append_databases(const struct kw_selector *selector, struct kw_str *out) {
     for (size_t i = 0; i < selector->database_count; i++) {
         kw_str_printf(out, "%s%u", i ? "," : " db=", selector->databases[i]);
     }
 }
 
-/* ---- a line */
+/* ---- rule line */
 
 static size_t flags_of(const struct kw_user *user, enum kw_acl_form form, const char *flags[FLAGS_MAX]) {
     size_t count = 0;
@@ -133,25 +134,25 @@ static size_t flags_of(const struct kw_user *user, enum kw_acl_form form, const 
     return count;
 }
 
-static void put_limits(const struct kw_user *user, struct kw_str *out) {
+static void append_limits(const struct kw_user *user, struct kw_str *out) {
     for (size_t kind = 0; kind < KW_QUOTA_KINDS; kind++) {
         unsigned long long limit = user->limits[kind];
         if (limit) kw_str_printf(out, " %s=%llu", kw_quota_names[kind], limit);
     }
 }
 
-void kw_user_describe_rights(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out) {
+void kw_user_describe_selectors(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out) {
     for (size_t i = 0; i < user->selector_count; i++) {
         const struct kw_selector *selector = &user->selectors[i];
-        struct kw_str words = {0};
-        put_keys(selector, form, &words);
-        if (!selector->all_channels) kw_str_append_text(&words, " resetchannels");
-        put_channels(selector, form, &words);
-        if (selector->limits_databases && !selector->database_count) kw_str_append_text(&words, " resetdbs");
-        put_databases(selector, &words);
-        put_commands(selector, form, &words);
-        kw_str_printf(out, i ? " (%s)" : " %s", words.data + 1);
-        kw_str_deinit(&words);
+        struct kw_str rules = {0};
+        append_keys(selector, form, &rules);
+        if (!selector->all_channels) kw_str_append_text(&rules, " resetchannels");
+        append_channels(selector, form, &rules);
+        if (selector->limits_databases && !selector->database_count) kw_str_append_text(&rules, " resetdbs");
+        append_databases(selector, &rules);
+        append_commands(selector, form, &rules);
+        kw_str_printf(out, i ? " (%s)" : " %s", rules.data + 1);
+        kw_str_deinit(&rules);
     }
 }
 
@@ -163,8 +164,8 @@ void kw_user_describe(const struct kw_user *user, enum kw_acl_form form, struct 
     for (size_t i = 0; i < user->passwords.count && !(user->by_requirepass && form >= KW_FORM_CONFIG); i++) {
         kw_str_printf(out, " #%s", user->passwords.items[i].text);
     }
-    put_limits(user, out);
-    kw_user_describe_rights(user, form, out);
+    append_limits(user, out);
+    kw_user_describe_selectors(user, form, out);
 }
 
 /* ---- ACL GETUSER */
@@ -172,34 +173,35 @@ void kw_user_describe(const struct kw_user *user, enum kw_acl_form form, struct 
 static const struct {
     const char *name;
     void (*put)(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out);
-} fields[] = {{"commands", put_commands}, {"keys", put_keys}, {"channels", put_channels}};
+} fields[] = {{"commands", append_commands}, {"keys", append_keys}, {"channels", append_channels}};
 
-/* Frees the words. */
-static void reply_words(const char *name, struct kw_str *words, struct kw_str *out) {
+/* Appends a name and its rules, and frees `text`. */
+static void reply_rules(const char *name, struct kw_str *text, struct kw_str *out) {
     kw_str_resp_text(out, name);
-    kw_str_resp_text(out, words->len ? words->data + 1 : "");
-    kw_str_deinit(words);
+    kw_str_resp_text(out, text->len ? text->data + 1 : "");
+    kw_str_deinit(text);
 }
 
 static void reply_selector(const struct kw_selector *selector, enum kw_acl_form form, struct kw_str *out) {
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        struct kw_str words = {0};
-        fields[i].put(selector, form, &words);
-        reply_words(fields[i].name, &words, out);
+        struct kw_str text = {0};
+        fields[i].put(selector, form, &text);
+        reply_rules(fields[i].name, &text, out);
     }
     if (form != KW_FORM_VALKEY_9) return;
-    struct kw_str words = {0};
-    if (!selector->limits_databases) kw_str_append_text(&words, " alldbs");
-    put_databases(selector, &words);
-    reply_words("databases", &words, out);
+    struct kw_str text = {0};
+    if (!selector->limits_databases) kw_str_append_text(&text, " alldbs");
+    append_databases(selector, &text);
+    reply_rules("databases", &text, out);
 }
 
 void kw_user_reply(const struct kw_user *user, enum kw_acl_form form, int resp, struct kw_str *out) {
     const char *flags[FLAGS_MAX];
-    size_t flag_count = flags_of(user, form, flags), of_selector = KW_ARRAY_LEN(fields) + (form == KW_FORM_VALKEY_9);
+    size_t flag_count = flags_of(user, form, flags),
+           selector_fields = KW_ARRAY_LEN(fields) + (form == KW_FORM_VALKEY_9);
     struct kw_str limits = {0};
-    put_limits(user, &limits);
-    kw_str_resp_map(out, resp, 3 + of_selector + (limits.len > 0));
+    append_limits(user, &limits);
+    kw_str_resp_map(out, resp, 3 + selector_fields + (limits.len > 0));
     kw_str_resp_text(out, "flags");
     kw_str_resp_set(out, resp, flag_count);
     for (size_t i = 0; i < flag_count; i++) kw_str_resp_text(out, flags[i]);
@@ -210,8 +212,8 @@ void kw_user_reply(const struct kw_user *user, enum kw_acl_form form, int resp, 
     kw_str_resp_text(out, "selectors");
     kw_str_resp_array(out, user->selector_count - 1);
     for (size_t i = 1; i < user->selector_count; i++) {
-        kw_str_resp_map(out, resp, of_selector);
+        kw_str_resp_map(out, resp, selector_fields);
         reply_selector(&user->selectors[i], form, out);
     }
-    if (limits.len) reply_words("limits", &limits, out);
+    if (limits.len) reply_rules("limits", &limits, out);
 }

@@ -1,4 +1,4 @@
-/* See quota.h. */
+/* Per-user connection counts and rate limiters, updated with compare-and-swap. */
 #include "cluster/acl/quota.h"
 
 #include <stdatomic.h>
@@ -28,7 +28,7 @@ void kw_quota_unref(struct kw_quota *quota) {
     if (atomic_fetch_sub(&quota->refs, 1) == 1) kw_free(quota);
 }
 
-bool kw_quota_enter(struct kw_quota *quota, uint64_t limit) {
+bool kw_quota_add_connection(struct kw_quota *quota, uint64_t limit) {
     uint64_t count = atomic_load(&quota->connections);
     do {
         if (limit && count >= limit) return false;
@@ -36,7 +36,7 @@ bool kw_quota_enter(struct kw_quota *quota, uint64_t limit) {
     return true;
 }
 
-void kw_quota_leave(struct kw_quota *quota) {
+void kw_quota_remove_connection(struct kw_quota *quota) {
     atomic_fetch_sub(&quota->connections, 1);
 }
 
@@ -54,6 +54,6 @@ uint64_t kw_quota_wait_ms(const struct kw_quota *quota, enum kw_quota_kind kind,
     return until_ns < allowed_ns ? 0 : (until_ns - allowed_ns) / 1000000 + 1;
 }
 
-void kw_quota_forgive(struct kw_quota *quota, enum kw_quota_kind kind) {
+void kw_quota_reset(struct kw_quota *quota, enum kw_quota_kind kind) {
     atomic_store(&quota->spent_until_ns[kind], 0);
 }

@@ -1,9 +1,9 @@
 /*
- * What the clients of one user use of a process, to be held against the user's limits. It outlives changes of the
- * user's rules. Any thread; no lock.
+ * Per-process resource usage of one user's clients, for enforcing the user's limits. A quota survives changes to the
+ * user's rules. Thread-safe and lock-free.
  *
- * A rate is kept by the generic cell rate algorithm (ITU-T I.371): one number says until when the user has spent its
- * allowance. That may be a second ahead, so a second's worth may come at once.
+ * Rates use the generic cell rate algorithm (ITU-T I.371): one timestamp records until when the allowance is spent. It
+ * may run one second ahead, which allows a burst of one second's worth.
  */
 #ifndef KW_CLUSTER_ACL_QUOTA_H
 #define KW_CLUSTER_ACL_QUOTA_H
@@ -13,7 +13,7 @@
 
 enum kw_quota_kind { KW_QUOTA_CONNECTIONS, KW_QUOTA_REQUESTS, KW_QUOTA_BYTES, KW_QUOTA_KINDS };
 
-/* As in rules: "max-connections". */
+/* Rule names, such as "max-connections". */
 extern const char *const kw_quota_names[KW_QUOTA_KINDS];
 
 struct kw_quota;
@@ -22,15 +22,15 @@ struct kw_quota *kw_quota_new(void);
 struct kw_quota *kw_quota_ref(struct kw_quota *quota);
 void kw_quota_unref(struct kw_quota *quota);
 
-/* Counts a connection, unless there are `limit` already. A limit of 0 is none, here and below. */
-bool kw_quota_enter(struct kw_quota *quota, uint64_t limit);
-void kw_quota_leave(struct kw_quota *quota);
+/* Counts a connection, or returns false if `limit` is reached. Here and below, a limit of 0 means unlimited. */
+bool kw_quota_add_connection(struct kw_quota *quota, uint64_t limit);
+void kw_quota_remove_connection(struct kw_quota *quota);
 
-/* Counts requests or bytes, of which `limit` are allowed in a second. `now_us` is monotonic. */
+/* Charges `amount` requests or bytes against `limit` per second. `now_us` is monotonic. */
 void kw_quota_spend(struct kw_quota *quota, enum kw_quota_kind kind, uint64_t limit, uint64_t amount, uint64_t now_us);
-/* In how many milliseconds more may be spent; 0: now. */
+/* Returns the time until more can be spent, or 0 if no wait is needed. */
 uint64_t kw_quota_wait_ms(const struct kw_quota *quota, enum kw_quota_kind kind, uint64_t now_us);
-/* Forgets what was spent, because the limit has changed. */
-void kw_quota_forgive(struct kw_quota *quota, enum kw_quota_kind kind);
+/* Clears past usage. Call this when the limit changes. */
+void kw_quota_reset(struct kw_quota *quota, enum kw_quota_kind kind);
 
 #endif

@@ -1,4 +1,4 @@
-/* See selector.h. The rules and their errors are those of Redis 7.0's ACL SETUSER. */
+/* Parses and evaluates selector rules. The syntax and error messages match ACL SETUSER in Redis 7.0. */
 #include "cluster/acl/selector.h"
 
 #include <ctype.h>
@@ -14,7 +14,7 @@
 const char kw_acl_syntax_error[] = "Syntax error";
 static const char unknown_name[] = "Unknown command or category name in ACL";
 
-bool kw_acl_has_blank(const char *text, size_t len) {
+bool kw_acl_has_whitespace(const char *text, size_t len) {
     for (size_t i = 0; i < len; i++) {
         if (text[i] == '\0' || isspace((unsigned char)text[i])) return true;
     }
@@ -68,7 +68,7 @@ static const char *add_keys(struct kw_selector *selector, const struct kw_arg *r
         }
         at += at < end;
     }
-    if (!access || kw_acl_has_blank(rule->data, rule->len)) return kw_acl_syntax_error;
+    if (!access || kw_acl_has_whitespace(rule->data, rule->len)) return kw_acl_syntax_error;
     kw_acl_list_add(&selector->keys, at, (size_t)(end - at))->value |= access;
     return NULL;
 }
@@ -78,7 +78,7 @@ static const char *add_channels(struct kw_selector *selector, const struct kw_ar
         return "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any "
                "effect. Try 'resetchannels' to start with an empty list of channels";
     }
-    if (kw_acl_has_blank(rule->data, rule->len)) return kw_acl_syntax_error;
+    if (kw_acl_has_whitespace(rule->data, rule->len)) return kw_acl_syntax_error;
     kw_acl_list_add(&selector->channels, rule->data + 1, rule->len - 1);
     return NULL;
 }
@@ -126,9 +126,9 @@ static const struct kw_command *known_command(const char *name, size_t len) {
     return cmd && kw_command_is_accepted(cmd) ? cmd : NULL;
 }
 
-/* What is wrong with the name behind + or -; NULL: nothing. */
-static const char *judge_name(const char *name, size_t len, bool allow, bool any_name) {
-    if (len == 0 || kw_acl_has_blank(name, len)) return unknown_name;
+/* Validates the name after + or -. Returns an error message, or NULL. */
+static const char *check_name(const char *name, size_t len, bool allow, bool any_name) {
+    if (len == 0 || kw_acl_has_whitespace(name, len)) return unknown_name;
     if (any_name) return NULL;
     if (name[0] == '@') return kw_category_find(name + 1, len - 1) < 0 ? unknown_name : NULL;
     if (known_command(name, len)) return NULL;
@@ -140,22 +140,22 @@ static const char *judge_name(const char *name, size_t len, bool allow, bool any
     return cmd->container ? unknown_name : NULL;
 }
 
-/* Whether `name` is `whole`, or a part of it: "config|get" of "config". */
-static bool is_part(const char *name, const char *whole, size_t whole_len) {
-    return strncmp(name, whole, whole_len) == 0 && (name[whole_len] == '\0' || name[whole_len] == '|');
+/* Returns true if `name` is `parent` or one of its subcommands, such as "config|get" for "config". */
+static bool is_within(const char *name, const char *parent, size_t parent_len) {
+    return strncmp(name, parent, parent_len) == 0 && (name[parent_len] == '\0' || name[parent_len] == '|');
 }
 
-/* Earlier rules that the new one overrides wholly are dropped, so that the list does not grow for ever. */
+/* Adds a command rule. Drops earlier rules that it fully overrides, so that the list stays bounded. */
 static const char *add_commands(struct kw_selector *selector, const struct kw_arg *rule, bool any_name) {
     struct kw_acl_list *rules = &selector->rules;
     size_t len = rule->len - 1;
     bool allow = rule->data[0] == '+';
-    const char *why = judge_name(rule->data + 1, len, allow, any_name);
-    if (why) return why;
+    const char *error = check_name(rule->data + 1, len, allow, any_name);
+    if (error) return error;
     char *name = kw_strndup(rule->data + 1, len);
     for (size_t i = 0; i < len; i++) name[i] = (char)tolower((unsigned char)name[i]);
     for (size_t i = rules->count; i-- > 0;) {
-        if (is_part(rules->items[i].text, name, len)) kw_acl_list_remove(rules, &rules->items[i]);
+        if (is_within(rules->items[i].text, name, len)) kw_acl_list_remove(rules, &rules->items[i]);
     }
     kw_acl_list_add(rules, name, len)->value = allow;
     kw_free(name);
@@ -200,14 +200,14 @@ void kw_selector_deinit(struct kw_selector *selector) {
     kw_free(selector->allowed);
 }
 
-/* ---- questions */
+/* ---- queries */
 
 static int category_of(const struct kw_acl_item *rule) {
     return rule->text[0] == '@' ? kw_category_find(rule->text + 1, rule->len - 1) : -1;
 }
 
-static bool concerns(const struct kw_acl_item *rule, int category, const struct kw_command *cmd) {
-    return category < 0 ? is_part(cmd->name, rule->text, rule->len) : kw_category_has(category, cmd);
+static bool rule_matches(const struct kw_acl_item *rule, int category, const struct kw_command *cmd) {
+    return category < 0 ? is_within(cmd->name, rule->text, rule->len) : kw_category_has(category, cmd);
 }
 
 void kw_selector_seal(struct kw_selector *selector) {
@@ -218,15 +218,15 @@ void kw_selector_seal(struct kw_selector *selector) {
         const struct kw_acl_item *rule = &selector->rules.items[i];
         int category = category_of(rule);
         for (unsigned id = 0; id < count; id++) {
-            if (concerns(rule, category, kw_command_by_id(id))) selector->allowed[id] = rule->value;
+            if (rule_matches(rule, category, kw_command_by_id(id))) selector->allowed[id] = rule->value;
         }
     }
 }
 
-/* What stands behind "name|" in the rule; NULL: it is for something else. */
+/* Returns the text after "name|" in the rule, or NULL if the rule is for another command. */
 static const char *argument_in(const struct kw_acl_item *rule, const struct kw_command *cmd) {
     bool has = !cmd->container && !cmd->parent && rule->len > cmd->name_len;
-    return has && is_part(rule->text, cmd->name, cmd->name_len) ? rule->text + cmd->name_len + 1 : NULL;
+    return has && is_within(rule->text, cmd->name, cmd->name_len) ? rule->text + cmd->name_len + 1 : NULL;
 }
 
 bool kw_selector_allows_command(const struct kw_selector *selector, const struct kw_command *cmd,
@@ -237,7 +237,7 @@ bool kw_selector_allows_command(const struct kw_selector *selector, const struct
     for (size_t i = selector->rules.count; i-- > 0;) {
         const struct kw_acl_item *rule = &selector->rules.items[i];
         const char *argument = first ? argument_in(rule, cmd) : NULL;
-        if (argument ? kw_arg_is(first, argument) : concerns(rule, category_of(rule), cmd)) return rule->value;
+        if (argument ? kw_arg_is(first, argument) : rule_matches(rule, category_of(rule), cmd)) return rule->value;
     }
     return selector->all_commands;
 }
@@ -246,9 +246,9 @@ struct kw_arg kw_selector_first_argument(const struct kw_selector *selector, con
                                          const struct kw_command *cmd) {
     const char *text = argument_in(rule, cmd);
     struct kw_arg first = {text, text ? strlen(text) : 0};
-    bool counts =
+    bool effective =
         text && !kw_selector_allows_command(selector, cmd, NULL) && kw_selector_allows_command(selector, cmd, &first);
-    return counts ? first : (struct kw_arg){NULL, 0};
+    return effective ? first : (struct kw_arg){NULL, 0};
 }
 
 static bool matches(const struct kw_acl_list *patterns, const struct kw_arg *name, unsigned access) {

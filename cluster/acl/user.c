@@ -1,4 +1,4 @@
-/* See user.h. Rules that concern commands, keys and channels are in selector.c. */
+/* Builds ACL users from rules and verifies passwords. Command, key and channel rules are in selector.c. */
 #include "cluster/acl/user.h"
 
 #include <string.h>
@@ -15,9 +15,9 @@ static const char sanitize[] = "sanitize-payload", skip_sanitize[] = "skip-sanit
 struct kw_arg *kw_acl_split(const char *text, size_t len, size_t *count) {
     *count = 1;
     for (size_t i = 0; i < len; i++) *count += text[i] == ' ';
-    struct kw_arg *words = kw_calloc(*count, sizeof(*words)), rest = {text, len};
-    for (size_t i = 0; i < *count; i++) words[i] = kw_arg_cut(&rest, ' ');
-    return words;
+    struct kw_arg *args = kw_calloc(*count, sizeof(*args)), rest = {text, len};
+    for (size_t i = 0; i < *count; i++) args[i] = kw_arg_cut(&rest, ' ');
+    return args;
 }
 
 static struct kw_selector *add_selector(struct kw_user *user, const struct kw_acl_context *context) {
@@ -26,7 +26,7 @@ static struct kw_selector *add_selector(struct kw_user *user, const struct kw_ac
     return &user->selectors[user->selector_count++];
 }
 
-static void keep_selectors(struct kw_user *user, size_t count) {
+static void truncate_selectors(struct kw_user *user, size_t count) {
     while (user->selector_count > count) kw_selector_deinit(&user->selectors[--user->selector_count]);
 }
 
@@ -40,7 +40,7 @@ struct kw_user *kw_user_new(const struct kw_arg *name, const struct kw_acl_conte
 }
 
 void kw_user_free(struct kw_user *user) {
-    keep_selectors(user, 0);
+    truncate_selectors(user, 0);
     kw_acl_list_clear(&user->passwords);
     kw_quota_unref(user->quota);
     kw_free(user->selectors);
@@ -50,21 +50,21 @@ void kw_user_free(struct kw_user *user) {
 
 /* ---- passwords */
 
-static void drop_passwords(struct kw_user *user, bool nopass) {
+static void clear_passwords(struct kw_user *user, bool nopass) {
     kw_acl_list_clear(&user->passwords);
     user->nopass = nopass;
     user->by_requirepass = false;
 }
 
-static void take_requirepass(struct kw_user *user, const char *password) {
+static void use_requirepass(struct kw_user *user, const char *password) {
     char digest[KW_SHA256_HEX + 1];
-    drop_passwords(user, password[0] == '\0');
+    clear_passwords(user, password[0] == '\0');
     user->by_requirepass = true;
     kw_sha256_hex(password, strlen(password), digest);
     if (password[0]) kw_acl_list_add(&user->passwords, digest, KW_SHA256_HEX);
 }
 
-/* >password and #digest add one, <password and !digest remove it. */
+/* >password and #digest add a password. <password and !digest remove it. */
 static const char *change_password(struct kw_user *user, const struct kw_arg *rule) {
     char digest[KW_SHA256_HEX + 1] = "", sign = rule->data[0];
     if (sign == '>' || sign == '<') {
@@ -87,16 +87,16 @@ static const char *change_password(struct kw_user *user, const struct kw_arg *ru
     return NULL;
 }
 
-bool kw_user_accepts(const struct kw_user *user, const struct kw_arg *password, const char *also) {
+bool kw_user_check_password(const struct kw_user *user, const struct kw_arg *password, const char *alternate) {
     char given[KW_SHA256_HEX + 1], other[KW_SHA256_HEX + 1];
-    kw_sha256_hex(password->data, password->len, given); /* first, so that the time does not tell which users exist */
+    kw_sha256_hex(password->data, password->len, given); /* first, so that timing hides which users exist */
     if (!user || !user->enabled) return false;
-    bool good = user->nopass;
+    bool valid = user->nopass;
     for (size_t i = 0; i < user->passwords.count; i++) {
-        good |= CRYPTO_memcmp(user->passwords.items[i].text, given, KW_SHA256_HEX) == 0;
+        valid |= CRYPTO_memcmp(user->passwords.items[i].text, given, KW_SHA256_HEX) == 0;
     }
-    if (good || !also[0] || !kw_user_is_default(user)) return good;
-    kw_sha256_hex(also, strlen(also), other);
+    if (valid || !alternate[0] || !kw_user_is_default(user)) return valid;
+    kw_sha256_hex(alternate, strlen(alternate), other);
     return CRYPTO_memcmp(other, given, KW_SHA256_HEX) == 0;
 }
 
@@ -108,30 +108,30 @@ static const char *apply_to_selector(struct kw_selector *selector, const struct 
     return kw_selector_apply(selector, rule, context->any_name);
 }
 
-static bool opens(const struct kw_arg *word) {
-    return word->len && word->data[0] == '(';
+static bool opens_selector(const struct kw_arg *arg) {
+    return arg->len && arg->data[0] == '(';
 }
 
-static bool closes(const struct kw_arg *word) {
-    return word->len && word->data[word->len - 1] == ')';
+static bool closes_selector(const struct kw_arg *arg) {
+    return arg->len && arg->data[arg->len - 1] == ')';
 }
 
-/* A rule that itself ends with a parenthesis is refused: written to a file, it would end the selector there. */
+/* Rejects an inner rule that ends with a parenthesis, because it would close the selector when saved to a file. */
 static const char *apply_selector(struct kw_user *user, const struct kw_arg *rule,
                                   const struct kw_acl_context *context) {
     struct kw_selector *selector = add_selector(user, context);
     const char *why = NULL;
     size_t count;
-    struct kw_arg *words = kw_acl_split(rule->data + 1, rule->len - 2, &count);
+    struct kw_arg *args = kw_acl_split(rule->data + 1, rule->len - 2, &count);
     for (size_t i = 0; i < count && !why; i++) {
-        if (words[i].len) why = apply_to_selector(selector, &words[i], context);
-        if (!why && closes(&words[i])) why = kw_acl_syntax_error;
+        if (args[i].len) why = apply_to_selector(selector, &args[i], context);
+        if (!why && closes_selector(&args[i])) why = kw_acl_syntax_error;
     }
-    kw_free(words);
+    kw_free(args);
     return why;
 }
 
-/* name=number. False: it is no such rule. */
+/* Applies a name=number rule. Returns false if the rule is not one. */
 static bool apply_number(struct kw_user *user, const struct kw_arg *rule, const struct kw_acl_context *context) {
     const char *sign = memchr(rule->data, '=', rule->len);
     if (!sign) return false;
@@ -148,8 +148,8 @@ static bool apply_number(struct kw_user *user, const struct kw_arg *rule, const 
 }
 
 static void reset(struct kw_user *user, const struct kw_acl_context *context) {
-    drop_passwords(user, false);
-    keep_selectors(user, 0);
+    clear_passwords(user, false);
+    truncate_selectors(user, 0);
     add_selector(user, context);
     memset(user->limits, 0, sizeof(user->limits));
     user->enabled = false;
@@ -159,17 +159,17 @@ static void reset(struct kw_user *user, const struct kw_acl_context *context) {
 static const char *apply_rule(struct kw_user *user, const struct kw_arg *rule, const struct kw_acl_context *context) {
     if (rule->len == 0) return NULL;
     if (rule->data[0] && strchr("><#!", rule->data[0])) return change_password(user, rule);
-    if (opens(rule)) return apply_selector(user, rule, context);
+    if (opens_selector(rule)) return apply_selector(user, rule, context);
     if (kw_arg_is(rule, "on") || kw_arg_is(rule, "off")) {
         user->enabled = kw_arg_is(rule, "on");
     } else if (kw_arg_is(rule, sanitize) || kw_arg_is(rule, skip_sanitize)) {
         user->payload = kw_arg_is(rule, sanitize) ? sanitize : skip_sanitize;
     } else if (kw_arg_is(rule, "nopass") || kw_arg_is(rule, "resetpass")) {
-        drop_passwords(user, kw_arg_is(rule, "nopass"));
+        clear_passwords(user, kw_arg_is(rule, "nopass"));
     } else if (kw_arg_is(rule, "requirepass") && kw_user_is_default(user)) {
-        take_requirepass(user, context->requirepass);
+        use_requirepass(user, context->requirepass);
     } else if (kw_arg_is(rule, "clearselectors")) {
-        keep_selectors(user, 1);
+        truncate_selectors(user, 1);
     } else if (kw_arg_is(rule, "reset")) {
         reset(user, context);
     } else if (!apply_number(user, rule, context)) {
@@ -178,9 +178,9 @@ static const char *apply_rule(struct kw_user *user, const struct kw_arg *rule, c
     return NULL;
 }
 
-/* ---- all rules together */
+/* ---- rule lists */
 
-/* Whether a rule may take something away. `in_scripts`: commands that no script can call do not count. */
+/* Returns true if a rule may deny something. With `in_scripts`, ignores commands that scripts cannot call. */
 static bool forbids(const struct kw_acl_item *rule, bool in_scripts) {
     const struct kw_command *cmd = in_scripts ? kw_command_by_full_name(rule->text, rule->len) : NULL;
     if (rule->value || (in_scripts && strcmp(rule->text, "@keyway") == 0)) return false;
@@ -188,12 +188,14 @@ static bool forbids(const struct kw_acl_item *rule, bool in_scripts) {
 }
 
 static bool restricts(const struct kw_selector *selector, bool in_scripts) {
-    bool some = !selector->all_commands || !selector->all_keys || !selector->all_channels || selector->limits_databases;
-    for (size_t i = 0; i < selector->rules.count && !some; i++) some = forbids(&selector->rules.items[i], in_scripts);
-    return some;
+    bool restricted =
+        !selector->all_commands || !selector->all_keys || !selector->all_channels || selector->limits_databases;
+    for (size_t i = 0; i < selector->rules.count && !restricted; i++)
+        restricted = forbids(&selector->rules.items[i], in_scripts);
+    return restricted;
 }
 
-/* A name or a prefix without a brace does not. */
+/* Returns false if every pattern is a literal name or a prefix without a brace. */
 static bool matches_braces(const struct kw_acl_list *patterns) {
     for (size_t i = 0; i < patterns->count; i++) {
         const char *special = strpbrk(patterns->items[i].text, "*?[{");
@@ -213,37 +215,37 @@ static void seal(struct kw_user *user) {
         user->limits_databases |= user->selectors[i].limits_databases;
         user->matches_braces |= matches_braces(&user->selectors[i].keys);
     }
-    kw_user_describe_rights(user, KW_FORM_FILE, &text);
-    kw_sha1_hex(text.data, text.len, user->rights);
+    kw_user_describe_selectors(user, KW_FORM_FILE, &text);
+    kw_sha1_hex(text.data, text.len, user->permissions_sha1);
     kw_str_deinit(&text);
 }
 
-/* The last word of the rule that begins at `first`: a selector may come in several. `count`: it has no end. */
-static size_t last_word(const struct kw_arg *words, size_t count, size_t first) {
+/* Returns the index of the last argument of the rule at `first`, or `count` if a selector is not closed. */
+static size_t find_rule_end(const struct kw_arg *args, size_t count, size_t first) {
     size_t last = first;
-    while (opens(&words[first]) && last < count && !closes(&words[last])) last++;
+    while (opens_selector(&args[first]) && last < count && !closes_selector(&args[last])) last++;
     return last;
 }
 
 bool kw_user_apply(struct kw_user *user, const struct kw_arg *rules, size_t count, const struct kw_acl_context *context,
-                   struct kw_acl_fault *fault) {
-    struct kw_str *rule = &fault->rule;
-    *fault = (struct kw_acl_fault){0};
+                   struct kw_acl_error *error) {
+    struct kw_str *rule = &error->rule;
+    *error = (struct kw_acl_error){0};
     for (size_t first = 0, last; first < count; first = last + 1) {
-        last = last_word(rules, count, first);
+        last = find_rule_end(rules, count, first);
         if (last < count) continue;
         kw_str_append(rule, rules[first].data, rules[first].len);
         return false;
     }
     for (size_t first = 0, last; first < count; first = last + 1) {
-        last = last_word(rules, count, first);
+        last = find_rule_end(rules, count, first);
         kw_str_clear(rule);
         for (size_t i = first; i <= last; i++) {
             kw_str_append(rule, " ", i > first);
             kw_str_append(rule, rules[i].data, rules[i].len);
         }
-        fault->why = apply_rule(user, &(struct kw_arg){rule->data, rule->len}, context);
-        if (fault->why) return false;
+        error->message = apply_rule(user, &(struct kw_arg){rule->data, rule->len}, context);
+        if (error->message) return false;
     }
     kw_str_deinit(rule);
     seal(user);

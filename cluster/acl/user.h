@@ -1,6 +1,6 @@
 /*
- * A user of Redis's ACL: a name, digests of passwords, selectors, and Keyway's limits. It is made from rules by one
- * thread. Once others can see it, it is never changed: a change makes a new one. Pure.
+ * A Redis ACL user: name, password digests, selectors and Keyway's limits. One thread builds it from rules. It is
+ * immutable once published, so a change creates a new user. No I/O.
  */
 #ifndef KW_CLUSTER_ACL_USER_H
 #define KW_CLUSTER_ACL_USER_H
@@ -15,59 +15,59 @@
 
 #define KW_DEFAULT_USER "default"
 
-/* What rules mean at this proxy. */
+/* Proxy settings that affect how rules are interpreted. */
 struct kw_acl_context {
-    const char *requirepass; /* "": none */
+    const char *requirepass; /* "" if unset */
     bool all_channels;       /* acl-pubsub-default */
-    bool any_name;           /* rules may name unknown commands and categories */
+    bool any_name;           /* accept unknown commands and categories */
     bool no_database_rules;  /* db=, alldbs and resetdbs are syntax errors, as on servers that lack them */
-    bool shared;             /* the rules come from the metadata service, and have the user's id */
+    bool shared;             /* the rules come from the metadata service and include the user ID */
 };
 
 struct kw_user {
-    char *name;  /* own */
-    uint64_t id; /* tells it from a user of this name that was deleted; 0 for the default user */
+    char *name;  /* owned */
+    uint64_t id; /* distinguishes it from a deleted user of the same name; 0 for the default user */
     bool enabled, nopass;
-    bool by_requirepass;             /* its password is that setting, at each proxy its own */
-    const char *payload;             /* static; the flag for RESTORE, which is only shown; NULL: none */
-    struct kw_acl_list passwords;    /* SHA-256, in hexadecimal digits */
-    struct kw_selector *selectors;   /* own; the first has the rules outside of parentheses */
+    bool by_requirepass;             /* the password is each proxy's requirepass setting */
+    const char *payload;             /* static RESTORE flag, for display only; may be NULL */
+    struct kw_acl_list passwords;    /* SHA-256 digests in hex */
+    struct kw_selector *selectors;   /* owned; the first holds the rules outside parentheses */
     size_t selector_count;           /* at least 1 */
-    uint64_t limits[KW_QUOTA_KINDS]; /* 0: none */
-    struct kw_quota *quota;          /* own reference */
-    /* These follow from the rules. */
-    bool restricted;              /* there is something that it may not do */
-    bool restricts_scripts;       /* and a script could do it */
-    bool limits_databases;        /* a selector has db= or resetdbs */
-    bool matches_braces;          /* a pattern may allow a name with a hash tag, and not the same without braces */
-    char rights[KW_SHA1_HEX + 1]; /* equal for equal selectors */
+    uint64_t limits[KW_QUOTA_KINDS]; /* 0 means unlimited */
+    struct kw_quota *quota;          /* owned reference */
+    /* Derived from the rules. */
+    bool restricted;                        /* at least one operation is denied */
+    bool restricts_scripts;                 /* a script could perform a denied operation */
+    bool limits_databases;                  /* a selector has db= or resetdbs */
+    bool matches_braces;                    /* a pattern may allow a name with a hash tag but not without the braces */
+    char permissions_sha1[KW_SHA1_HEX + 1]; /* digest of the selectors */
 };
 
-/* A user that is off and may do nothing. Own. Call kw_user_apply before it is used, if only without rules. */
+/* Creates a disabled user with no permissions. Call kw_user_apply() before using it, even with no rules. */
 struct kw_user *kw_user_new(const struct kw_arg *name, const struct kw_acl_context *context);
 void kw_user_free(struct kw_user *user);
 
-/* Why rules were refused. */
-struct kw_acl_fault {
-    const char *why;    /* static; NULL: a parenthesis is not closed */
-    struct kw_str rule; /* own; it may have a password */
+/* Describes a rejected rule. */
+struct kw_acl_error {
+    const char *message; /* static; NULL for an unmatched parenthesis */
+    struct kw_str rule;  /* owned; may contain a password */
 };
 
-/* Applies the rules of ACL SETUSER. False: some may have been applied, and the user is of no use. */
+/* Applies ACL SETUSER rules. On failure, some rules may have been applied and the user must be discarded. */
 bool kw_user_apply(struct kw_user *user, const struct kw_arg *rules, size_t count, const struct kw_acl_context *context,
-                   struct kw_acl_fault *fault);
+                   struct kw_acl_error *error);
 
 /*
- * Whether the user may log in with this password. `also` is one more that the default user may give; "": none. The time
- * does not depend on where passwords differ. `user` may be NULL.
+ * Returns true if the user can log in with this password. `alternate` is a second password for the default user, or "".
+ * The comparison runs in constant time. `user` may be NULL.
  */
-bool kw_user_accepts(const struct kw_user *user, const struct kw_arg *password, const char *also);
+bool kw_user_check_password(const struct kw_user *user, const struct kw_arg *password, const char *alternate);
 
 static inline bool kw_user_is_default(const struct kw_user *user) {
     return user->id == 0;
 }
 
-/* The words between single blanks, empty ones too. The array is own; its words are borrowed from the text. */
+/* Splits text at each space, keeping empty fields. The caller frees the array, whose entries point into `text`. */
 struct kw_arg *kw_acl_split(const char *text, size_t len, size_t *count);
 
 #endif

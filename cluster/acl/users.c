@@ -1,4 +1,4 @@
-/* See users.h. */
+/* Stores ACL users in a sorted array, and converts them to and from aclfile text. */
 #include "cluster/acl/users.h"
 
 #include <stdatomic.h>
@@ -7,9 +7,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 
-enum { ERRORS_MAX = 4096 }; /* bytes, after which no more lines are read */
+enum { ERRORS_MAX_BYTES = 4096 }; /* parsing stops after this many bytes of errors */
 
-#define PLAIN_RULES "on requirepass ~* &* +@all"
+#define INITIAL_RULES "on requirepass ~* &* +@all"
 
 struct kw_users *kw_users_ref(struct kw_users *users) {
     atomic_fetch_add(&users->refs, 1);
@@ -23,7 +23,7 @@ void kw_users_unref(struct kw_users *users) {
     kw_free(users);
 }
 
-/* ---- by name */
+/* ---- lookup and update */
 
 static int compare(const struct kw_user *user, const struct kw_arg *name) {
     size_t len = strlen(user->name);
@@ -31,7 +31,7 @@ static int compare(const struct kw_user *user, const struct kw_arg *name) {
     return order ? order : (len > name->len) - (len < name->len);
 }
 
-/* `*at` becomes where the user is, or belongs. */
+/* Binary search. Sets `*at` to the user's index or insertion point. */
 static bool search(const struct kw_users *users, const struct kw_arg *name, size_t *at) {
     size_t low = 0, high = users->count;
     while (low < high) {
@@ -78,15 +78,15 @@ bool kw_users_remove(struct kw_users *users, const struct kw_arg *name) {
 
 void kw_users_change_default(struct kw_users *users, const char *rules, const struct kw_acl_context *context) {
     static const struct kw_arg name = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
-    struct kw_acl_fault fault;
+    struct kw_acl_error error;
     size_t count;
-    struct kw_arg *words = kw_acl_split(rules, strlen(rules), &count);
-    bool good = kw_user_apply(kw_users_add(users, &name, context), words, count, context, &fault);
-    KW_ASSERT(good);
-    kw_free(words);
+    struct kw_arg *args = kw_acl_split(rules, strlen(rules), &count);
+    bool valid = kw_user_apply(kw_users_add(users, &name, context), args, count, context, &error);
+    KW_ASSERT(valid);
+    kw_free(args);
 }
 
-void kw_users_inherit(struct kw_users *users, const struct kw_users *older) {
+void kw_users_inherit_quotas(struct kw_users *users, const struct kw_users *older) {
     for (size_t i = 0; i < users->count; i++) {
         struct kw_user *user = users->list[i];
         const struct kw_user *before = kw_users_find_same(older, user);
@@ -94,12 +94,12 @@ void kw_users_inherit(struct kw_users *users, const struct kw_users *older) {
         kw_quota_unref(user->quota);
         user->quota = kw_quota_ref(before->quota);
         for (enum kw_quota_kind kind = 0; kind < KW_QUOTA_KINDS; kind++) {
-            if (user->limits[kind] != before->limits[kind]) kw_quota_forgive(user->quota, kind);
+            if (user->limits[kind] != before->limits[kind]) kw_quota_reset(user->quota, kind);
         }
     }
 }
 
-/* ---- as text */
+/* ---- parsing and formatting */
 
 struct reader {
     struct kw_users *users;
@@ -109,35 +109,35 @@ struct reader {
     struct kw_str *errors;
 };
 
-static void read_words(struct reader *reader, const struct kw_arg *words, size_t count) {
-    const struct kw_arg *name = &words[1];
-    struct kw_acl_fault fault;
-    if (count < 2 || !kw_arg_equals(words[0], "user")) {
+static void parse_user(struct reader *reader, const struct kw_arg *args, size_t count) {
+    const struct kw_arg *name = &args[1];
+    struct kw_acl_error error;
+    if (count < 2 || !kw_arg_equals(args[0], "user")) {
         kw_str_printf(reader->errors, "%s:%u should start with user keyword followed by the username. ", reader->source,
                       reader->line);
-    } else if (kw_acl_has_blank(name->data, name->len)) {
-        /* It is not shown: where tabs stand between the words, it has the password. */
+    } else if (kw_acl_has_whitespace(name->data, name->len)) {
+        /* Omit the name: if the line is separated by tabs, the name includes the password. */
         kw_str_printf(reader->errors, "%s:%u: username contains invalid characters. ", reader->source, reader->line);
     } else if (kw_users_find(reader->users, name)) {
         kw_str_printf(reader->errors, "WARNING: Duplicate user '%.*s' found on line %u. ", (int)name->len, name->data,
                       reader->line);
-    } else if (!kw_user_apply(kw_users_add(reader->users, name, reader->context), words + 2, count - 2, reader->context,
-                              &fault)) {
+    } else if (!kw_user_apply(kw_users_add(reader->users, name, reader->context), args + 2, count - 2, reader->context,
+                              &error)) {
         kw_str_printf(reader->errors, "%s:%u: %s. ", reader->source, reader->line,
-                      fault.why ? fault.why : "Unmatched parenthesis in selector definition");
-        kw_str_deinit(&fault.rule);
+                      error.message ? error.message : "Unmatched parenthesis in selector definition");
+        kw_str_deinit(&error.rule);
     }
 }
 
-static void read_line(struct reader *reader, const char *at, const char *end) {
+static void parse_line(struct reader *reader, const char *at, const char *end) {
     size_t count;
     reader->line++;
-    while (at < end && kw_acl_has_blank(at, 1)) at++;
-    while (at < end && kw_acl_has_blank(end - 1, 1)) end--;
+    while (at < end && kw_acl_has_whitespace(at, 1)) at++;
+    while (at < end && kw_acl_has_whitespace(end - 1, 1)) end--;
     if (at == end) return;
-    struct kw_arg *words = kw_acl_split(at, (size_t)(end - at), &count);
-    read_words(reader, words, count);
-    kw_free(words);
+    struct kw_arg *args = kw_acl_split(at, (size_t)(end - at), &count);
+    parse_user(reader, args, count);
+    kw_free(args);
 }
 
 struct kw_users *kw_users_parse(const struct kw_arg *text, const char *source, const struct kw_acl_context *context,
@@ -145,30 +145,30 @@ struct kw_users *kw_users_parse(const struct kw_arg *text, const char *source, c
     struct kw_users *users = kw_users_ref(kw_calloc(1, sizeof(*users)));
     struct reader reader = {users, context, source, 0, errors};
     kw_str_clear(errors);
-    for (struct kw_arg rest = *text; rest.len > 0 && errors->len < ERRORS_MAX;) {
+    for (struct kw_arg rest = *text; rest.len > 0 && errors->len < ERRORS_MAX_BYTES;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
-        read_line(&reader, line.data, line.data + line.len);
+        parse_line(&reader, line.data, line.data + line.len);
     }
     if (errors->len) {
         kw_users_unref(users);
         return NULL;
     }
-    if (!users->default_user) kw_users_change_default(users, PLAIN_RULES, context);
+    if (!users->default_user) kw_users_change_default(users, INITIAL_RULES, context);
     return users;
 }
 
-bool kw_users_default_is_plain(const struct kw_users *users) {
+bool kw_users_default_is_initial(const struct kw_users *users) {
     struct kw_str text = {0};
     kw_user_describe(users->default_user, KW_FORM_CONFIG, &text);
-    bool plain = strcmp(text.data, KW_DEFAULT_USER " " PLAIN_RULES) == 0;
+    bool initial = strcmp(text.data, KW_DEFAULT_USER " " INITIAL_RULES) == 0;
     kw_str_deinit(&text);
-    return plain;
+    return initial;
 }
 
 void kw_users_describe(const struct kw_users *users, enum kw_acl_form form, struct kw_str *out) {
     for (size_t i = 0; i < users->count; i++) {
         const struct kw_user *user = users->list[i];
-        if (form == KW_FORM_CONFIG && kw_user_is_default(user) && kw_users_default_is_plain(users)) continue;
+        if (form == KW_FORM_CONFIG && kw_user_is_default(user) && kw_users_default_is_initial(users)) continue;
         if (form != KW_FORM_CONFIG) kw_str_append_text(out, "user ");
         kw_user_describe(user, form, out);
         kw_str_append(out, "\n", 1);

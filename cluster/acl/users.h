@@ -1,6 +1,6 @@
 /*
- * All users, of whom `default` is always one. A set is built by one thread, and from then on it is immutable and
- * counted by references, like a topology. As text it is an aclfile: a line `user NAME RULE ...` for each. Pure.
+ * A set of ACL users, which always includes `default`. One thread builds a set. After that it is immutable and
+ * reference counted. Its text form is an aclfile: one `user NAME RULE ...` line per user. No I/O.
  */
 #ifndef KW_CLUSTER_ACL_USERS_H
 #define KW_CLUSTER_ACL_USERS_H
@@ -11,51 +11,51 @@
 #include "cluster/acl/describe.h"
 #include "cluster/acl/user.h"
 
-/* Until the metadata service has answered, a set with the default user alone stands in for its own. */
+/* Until the metadata service responds, the proxy uses a placeholder set that has only the default user. */
 enum kw_users_state {
     KW_USERS_FINAL,
-    KW_USERS_PROVISIONAL, /* the shards have said whether that user may be served */
-    KW_USERS_UNCONFIRMED, /* not even they have: its clients must not do anything that lasts */
+    KW_USERS_PROVISIONAL, /* the shards have reported whether that user may be served */
+    KW_USERS_UNCONFIRMED, /* the shards have not responded either: no lasting changes are allowed */
 };
 
 struct kw_users {
     _Atomic unsigned refs;
-    struct kw_user **list; /* own, sorted by name */
+    struct kw_user **list; /* owned; sorted by name */
     size_t count;
-    struct kw_user *default_user; /* one of the list */
+    struct kw_user *default_user; /* points into `list` */
     enum kw_users_state state;
 };
 
 /*
- * Reads the text of an aclfile. Without a line for it, the default user may do everything, and its password is
- * requirepass. Own reference; NULL: `errors` has Redis's words for them, which name the text `source`, and no password.
+ * Parses an aclfile and returns an owned reference. An undefined default user gets all permissions and the requirepass
+ * password. On failure, returns NULL and fills `errors` with Redis's messages, which cite `source` and omit passwords.
  */
 struct kw_users *kw_users_parse(const struct kw_arg *text, const char *source, const struct kw_acl_context *context,
                                 struct kw_str *errors);
-/* A set that may be changed, with the requirepass of `context`. Own reference. */
+/* Returns an owned, mutable copy that uses the requirepass of `context`. */
 struct kw_users *kw_users_copy(const struct kw_users *users, const struct kw_acl_context *context);
 struct kw_users *kw_users_ref(struct kw_users *users);
-void kw_users_unref(struct kw_users *users); /* NULL is allowed */
+void kw_users_unref(struct kw_users *users); /* accepts NULL */
 
-/* Borrowed from the set; NULL: there is none. */
+/* Returns the user (borrowed from the set), or NULL. */
 struct kw_user *kw_users_find(const struct kw_users *users, const struct kw_arg *name);
-/* What has become of a user of another set; NULL: it was deleted, even if there is a new one of its name. */
+/* Returns this set's version of a user from another set, or NULL if it was deleted, even if its name was reused. */
 struct kw_user *kw_users_find_same(const struct kw_users *users, const struct kw_user *user);
 
-/* Appends the lines. For KW_FORM_CONFIG they lack the word `user`, and a default user that nobody has changed. */
+/* Appends one line per user. KW_FORM_CONFIG omits the `user` keyword and an unmodified default user. */
 void kw_users_describe(const struct kw_users *users, enum kw_acl_form form, struct kw_str *out);
-/* Whether the default user is as it is without any rule. */
-bool kw_users_default_is_plain(const struct kw_users *users);
+/* Returns true if the default user still has its initial rules. */
+bool kw_users_default_is_initial(const struct kw_users *users);
 
-/* ---- while nobody else sees the set */
+/* ---- mutators: only before the set is published */
 
-/* The user of that name, which has no blank; a new one if there was none. */
+/* Returns the user with this name, creating it if needed. The name must not contain whitespace. */
 struct kw_user *kw_users_add(struct kw_users *users, const struct kw_arg *name, const struct kw_acl_context *context);
-/* Not for the default user. False: there was none. */
+/* Removes a user other than the default user. Returns false if it does not exist. */
 bool kw_users_remove(struct kw_users *users, const struct kw_arg *name);
-/* Applies rules that are known to be right, with blanks between them, to the default user. */
+/* Applies space-separated rules to the default user. The rules must be valid. */
 void kw_users_change_default(struct kw_users *users, const char *rules, const struct kw_acl_context *context);
-/* The users go on with the quotas that they have in the set that this one replaces. */
-void kw_users_inherit(struct kw_users *users, const struct kw_users *older);
+/* Carries over the quotas from the set that this one replaces. */
+void kw_users_inherit_quotas(struct kw_users *users, const struct kw_users *older);
 
 #endif

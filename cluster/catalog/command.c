@@ -1,8 +1,7 @@
 /*
- * Finds commands by name. The first and last 8 bytes of a name, in lower case, become two integers. Their hash leads to
- * a place in an open-addressed index, which the generator has filled. So a look-up compares one or two entries as
- * integers; only names above 16 bytes are compared byte by byte. A name that is not in the table is looked for among
- * the learned commands. Allocates nothing.
+ * Looks up commands by name. The first and last 8 bytes of the lowercased name form two integers, which are hashed into
+ * a pregenerated open-addressing index. A lookup compares one or two entries as integers; only names longer than 16
+ * bytes are compared bytewise. On a miss, the learned commands are searched. Never allocates.
  */
 #include "cluster/catalog/command.h"
 
@@ -30,7 +29,7 @@ static const char *const tips[] = {
 #include "cluster/catalog/command_table.inc"
 };
 
-/* Constant after start: `serving` and `traits` are filled before main(). */
+/* Constant after startup: `serving` and `traits` are set before main(). */
 static struct kw_command commands[KW_COMMAND_TABLE_COUNT] = {
 #define COMMAND(id_, name_, len_, arity_, newer_, flags_, acl_, first_, last_, step_, simple_, extractor_, spec_,      \
                 spec_n, tip_, tip_n, request_, response_, sub_, sub_n, parent_, origin_)                               \
@@ -60,12 +59,12 @@ static struct kw_command commands[KW_COMMAND_TABLE_COUNT] = {
 #include "cluster/catalog/command_table.inc"
 };
 
-/* An entry of the index. It has everything that a comparison needs, so that a hit touches only one cache line. */
+/* An index entry. It holds everything needed for a comparison, so a hit touches only one cache line. */
 struct index_slot {
     uint64_t head, tail;
     uint16_t scope; /* the container's id + 1, or 0 */
     uint16_t id;
-    uint8_t len; /* 0: the entry is empty */
+    uint8_t len; /* 0 if the entry is empty */
 };
 
 enum { INDEX_SIZE = 1 << KW_COMMAND_INDEX_BITS };
@@ -82,19 +81,19 @@ static const char *const category_names[KW_ACL_BITS] = {
 #undef X
 };
 
-/* Compares a name above 16 bytes whole: the index lacks its middle bytes. */
+/* Compares a name longer than 16 bytes in full, because the index lacks its middle bytes. */
 static bool long_name_is(const struct kw_command *cmd, const char *name, size_t len) {
-    size_t own_len;
-    const char *own = kw_command_own_name(cmd, &own_len);
-    return own_len == len && strncasecmp(own, name, len) == 0;
+    size_t local_len;
+    const char *local = kw_command_local_name(cmd, &local_len);
+    return local_len == len && strncasecmp(local, name, len) == 0;
 }
 
 static const struct kw_command *find(const char *name, size_t len, unsigned scope) {
-    struct kw_name_words words = kw_name_words(name, len);
-    uint64_t hash = kw_name_hash(words, len, scope, KW_COMMAND_INDEX_MULTIPLIER);
+    struct kw_packed_name packed = kw_packed_name(name, len);
+    uint64_t hash = kw_name_hash(packed, len, scope, KW_COMMAND_INDEX_MULTIPLIER);
     for (size_t at = (size_t)(hash >> (64 - KW_COMMAND_INDEX_BITS));; at = (at + 1) % INDEX_SIZE) {
         const struct index_slot *slot = &command_index[at];
-        if (KW_LIKELY(slot->head == words.head && slot->tail == words.tail && slot->len == len &&
+        if (KW_LIKELY(slot->head == packed.head && slot->tail == packed.tail && slot->len == len &&
                       slot->scope == scope)) {
             if (len <= 16 || long_name_is(&commands[slot->id], name, len)) return &commands[slot->id];
         }
@@ -102,7 +101,7 @@ static const struct kw_command *find(const char *name, size_t len, unsigned scop
     }
 }
 
-/* Gives each command its row, or its container's, so that nobody has to look for it by name. */
+/* Points each command at its serve table row, or its container's, to avoid lookups by name later. */
 __attribute__((constructor)) static void fill_serving(void) {
     const struct kw_serving *row;
     for (size_t n = 0; (row = kw_serving_row(n)); n++) {
@@ -187,7 +186,7 @@ static uint64_t reported(const struct kw_command *cmd) {
     return atomic_load_explicit(&reported_categories[cmd->id], memory_order_acquire);
 }
 
-void kw_command_note_reported(const struct kw_command *cmd, uint64_t categories) {
+void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories) {
     if (cmd->id >= KW_COMMAND_TABLE_COUNT || cmd->origin == KW_COMMAND_OWN || !categories) return;
     if (kw_command_categories(cmd) != cmd->acl_categories) return;
     atomic_store_explicit(&reported_categories[cmd->id], categories, memory_order_release);

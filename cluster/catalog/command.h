@@ -1,13 +1,12 @@
 /*
- * The command table. It has every command and subcommand of Redis 7.0 and Valkey 8 as data: arity, flags, key specs,
- * policies and docs. A command is found by name in a few nanoseconds. Commands of modules and newer servers are learned
- * from the nodes at start.
+ * The command table: arity, flags, key specs, policies and docs of every command and subcommand of Redis 7.0 and Valkey
+ * 8. Commands of modules and newer servers are learned from the nodes at startup.
  *
- * The table is constant (command_table.inc, generated from running servers by tests/tools/gen_commands.py). One thread
- * at a time adds learned commands while all others look up. Learned commands are never changed or freed. So every
- * `const struct kw_command *` is valid until the process ends.
+ * The built-in table is constant (command_table.inc, generated from running servers by tests/tools/gen_commands.py).
+ * One thread at a time adds learned commands, concurrently with lookups. Learned commands are never changed or freed,
+ * so every `const struct kw_command *` is valid until the process exits.
  *
- * serve_table.inc says how Keyway serves each command, and is written by hand.
+ * serve_table.inc, which is maintained by hand, defines how Keyway serves each command.
  */
 #ifndef KW_CLUSTER_CATALOG_COMMAND_H
 #define KW_CLUSTER_CATALOG_COMMAND_H
@@ -22,7 +21,7 @@
 
 struct redisReply;
 
-/* Flags, in the order in which servers print them. `text` is the word in a COMMAND reply; NULL: not shown. */
+/* Flags, in the order that servers print them. `text` is the name in a COMMAND reply, or NULL if hidden. */
 #define KW_COMMAND_FLAG_MAP(X)                                                                                         \
     X(WRITE, "write")                                                                                                  \
     X(READONLY, "readonly")                                                                                            \
@@ -70,7 +69,7 @@ struct redisReply;
     X(TRANSACTION, "transaction")                                                                                      \
     X(SCRIPTING, "scripting")
 
-/* What a command does with a key. */
+/* Key spec flags: how a command accesses a key. */
 #define KW_KEY_FLAG_MAP(X)                                                                                             \
     X(RO, "RO")                                                                                                        \
     X(RW, "RW")                                                                                                        \
@@ -84,7 +83,7 @@ struct redisReply;
     X(INCOMPLETE, "incomplete")                                                                                        \
     X(VARIABLE_FLAGS, "variable_flags")
 
-/* Each list becomes two enums: bit numbers, and bits. */
+/* Each list expands to two enums: bit numbers and bit masks. */
 #define X(name, text) KW_CMD_BIT_##name,
 enum { KW_COMMAND_FLAG_MAP(X) KW_CMD_BITS };
 #undef X
@@ -104,7 +103,7 @@ enum { KW_KEY_FLAG_MAP(X) KW_KEY_BITS };
 enum { KW_KEY_FLAG_MAP(X) };
 #undef X
 
-/* The policies of the command tips: on which nodes a command must run, and how the replies are merged into one. */
+/* Policies from the command tips: which nodes run a command, and how their replies are merged. */
 enum kw_request_policy {
     KW_REQ_DEFAULT,
     KW_REQ_ALL_NODES,
@@ -128,20 +127,18 @@ enum kw_response_policy {
 enum kw_command_origin {
     KW_COMMAND_REDIS,   /* Redis 7.0, and Valkey 8 too */
     KW_COMMAND_VALKEY,  /* Valkey 8 only */
-    KW_COMMAND_OWN,     /* only Keyway; COMMAND shows it only when asked for it by name */
+    KW_COMMAND_OWN,     /* Keyway only; COMMAND shows it only when requested by name */
     KW_COMMAND_LEARNED, /* learned from a node, or added by another caller of kw_command_learn() */
 };
 
 enum kw_key_begin { KW_BEGIN_UNKNOWN, KW_BEGIN_INDEX, KW_BEGIN_KEYWORD };
 enum kw_key_find { KW_FIND_UNKNOWN, KW_FIND_RANGE, KW_FIND_KEYNUM };
 
-/*
- * One key spec: how to find the first key, and then the others. Redis's page "Key specifications" explains the fields.
- */
+/* A key spec: how to find the first key and then the rest. See "Key specifications" in the Redis documentation. */
 struct kw_key_spec {
     enum kw_key_begin begin;
-    int begin_at;        /* INDEX: position of the first key; KEYWORD: where the search starts, negative from the end */
-    const char *keyword; /* KEYWORD, else NULL */
+    int begin_at;        /* INDEX: position of the first key; KEYWORD: search start, from the end if negative */
+    const char *keyword; /* NULL unless `begin` is KEYWORD */
     enum kw_key_find find;
     union {
         struct {
@@ -156,7 +153,7 @@ struct kw_key_spec {
     const char *notes; /* may be NULL */
 };
 
-/* Functions that find the keys where key specs do not suffice, like `getkeys_proc` in the servers. */
+/* Functions that find keys when key specs are insufficient, like `getkeys_proc` in Redis. */
 enum kw_key_extractor {
     KW_EXTRACT_NONE,
     KW_EXTRACT_SORT,
@@ -174,10 +171,10 @@ enum kw_key_extractor {
 struct kw_command {
     const char *name; /* lower case; a subcommand is "config|get" */
     unsigned name_len;
-    /* The table's commands have 0..kw_command_table_count()-1, learned ones follow without gaps. */
+    /* Built-in commands have IDs 0..kw_command_table_count()-1. Learned commands follow without gaps. */
     unsigned id;
-    int arity;                         /* as in COMMAND: counts the name(s); a negative one is a minimum */
-    int arity_newer;                   /* in Valkey 8; mostly the same */
+    int arity;                         /* as in COMMAND: includes the name; negative means a minimum */
+    int arity_newer;                   /* arity in Valkey 8; usually the same */
     uint64_t flags;                    /* KW_CMD_ flags */
     uint64_t acl_categories;           /* KW_ACL_ flags, and the bits of learned categories */
     int first_key, last_key, key_step; /* as in COMMAND */
@@ -188,93 +185,92 @@ struct kw_command {
     unsigned key_spec_count;
     const char *const *tips; /* as in COMMAND, with the policies */
     unsigned tip_count;
-    enum kw_request_policy request_policy;   /* Redis 7.0's, or Valkey 8's where Redis has none */
-    enum kw_response_policy response_policy; /* the same */
+    enum kw_request_policy request_policy;   /* from Redis 7.0, or Valkey 8 if Redis has none */
+    enum kw_response_policy response_policy; /* likewise */
     bool container;                          /* has subcommands */
-    /* Contiguous; only those of the table, as learned ones are found by name. */
+    /* Contiguous array of the built-in subcommands. Learned subcommands are found only by name. */
     const struct kw_command *subcommands;
     unsigned subcommand_count;
-    const struct kw_command *parent;  /* the container of a subcommand; else NULL */
+    const struct kw_command *parent;  /* container of a subcommand, or NULL */
     const struct kw_serving *serving; /* how it is served; never NULL */
-    unsigned traits;                  /* KW_TRAIT_ flags, with those of the container */
+    unsigned traits;                  /* KW_TRAIT_ flags, including the container's */
 };
 
-/* ---- Finding a command. Any thread; no lock, no allocation. */
+/* ---- Lookup. Thread-safe, lock-free and allocation-free. */
 
-/* The command or container with this name, ignoring case; NULL when unknown. Does not take "config|get". */
+/* Returns the command or container with this name (case-insensitive), or NULL. Does not accept "config|get". */
 const struct kw_command *kw_command_lookup(const char *name, size_t len);
 
-/* The subcommand with this name ("get"); NULL when unknown, or when `container` has no subcommands. */
+/* Returns the subcommand with this name ("get"), or NULL if `container` has no such subcommand. */
 const struct kw_command *kw_command_lookup_sub(const struct kw_command *container, const char *sub, size_t len);
 
 /*
- * The command of a request: the subcommand when argv[0] is a container that has argv[1], else the command argv[0]; NULL
- * when unknown. An argument whose data is NULL matches no name.
+ * Returns a request's command: the subcommand argv[1] if argv[0] is a container that has it, otherwise the command
+ * argv[0]. Returns NULL if it is unknown. An argument with NULL data matches no name.
  */
 const struct kw_command *kw_command_resolve(const struct kw_arg *argv, size_t argc);
 
-/* Finds a command by its full name, which may be "config|get"; NULL when unknown. */
+/* Returns the command with this full name, such as "config|get", or NULL. */
 const struct kw_command *kw_command_by_full_name(const char *name, size_t len);
 
-unsigned kw_command_table_count(void);                  /* commands and subcommands of the table */
-unsigned kw_command_count(void);                        /* those and the learned ones */
-const struct kw_command *kw_command_by_id(unsigned id); /* NULL when there is no such id */
+unsigned kw_command_table_count(void);                  /* built-in commands and subcommands */
+unsigned kw_command_count(void);                        /* built-in plus learned */
+const struct kw_command *kw_command_by_id(unsigned id); /* NULL if the ID is unknown */
 
-/* Whether the number of arguments is right for at least one of the two kinds of server. */
+/* Returns true if `argc` is valid for Redis 7.0 or, if newer servers are accepted, for Valkey 8. */
 bool kw_command_arity_ok(const struct kw_command *cmd, size_t argc);
 
 /*
- * The command's ACL categories as the nodes report them, which can differ from the table's: WAIT became @blocking after
- * Redis 7.0. The result changes at most once, from cmd->acl_categories to another value. Any thread.
+ * Returns the command's ACL categories as the nodes report them. They can differ from the table: WAIT became @blocking
+ * after Redis 7.0. The result changes at most once, from cmd->acl_categories to another value. Thread-safe.
  */
 uint64_t kw_command_categories(const struct kw_command *cmd);
 
 enum { KW_ACL_CATEGORIES_MAX = 64 }; /* the servers' own limit, including module categories */
 
 /*
- * The name of an ACL category: "read" for KW_ACL_BIT_READ; NULL after the last learned one. And the number of a name,
- * ignoring case, or KW_EUNKNOWN.
+ * Convert between ACL category bit numbers and names (case-insensitive), such as KW_ACL_BIT_READ and "read". They
+ * return NULL and KW_EUNKNOWN, respectively, for an unknown category.
  */
 const char *kw_command_acl_category(unsigned bit);
 int kw_command_acl_category_find(const char *name, size_t len);
 
-/* ---- Keys of a request. */
+/* ---- Key extraction. */
 
 /* Returns true for the commands of Keyway's own module (KW.*), which clients can neither see nor run. */
 bool kw_command_is_hidden(const char *name, size_t len);
 
-/* The positions of a request's keys. Reuse it: it grows and never shrinks. Do not copy it. One thread. */
+/* Positions of a request's keys. The buffer only grows, so reuse it. Must not be copied. Not thread-safe. */
 struct kw_key_positions {
-    unsigned *pos; /* indexes into argv, ascending; own, or inline_pos */
+    unsigned *pos; /* ascending indexes into argv; owned, or inline_pos */
     unsigned count;
     unsigned cap;
     unsigned inline_pos[16];
 };
 
 void kw_key_positions_init(struct kw_key_positions *keys);
-void kw_key_positions_deinit(struct kw_key_positions *keys); /* frees the memory; call init before the next use */
+void kw_key_positions_deinit(struct kw_key_positions *keys); /* call init before reusing */
 
 /*
- * Finds the positions of all keys that the command uses, in ascending order. For ordinary requests they are the keys
- * that COMMAND GETKEYS reports, plus the destination of a PFMERGE without sources. The options of SORT, GEORADIUS and
- * XREAD are parsed by the command's syntax. Returns the number of keys. 0 means that the command has no keys, or is an
- * EVAL that declares none. Returns KW_EINVALID where the keys cannot be determined (wrong arity, bad numkeys, missing
- * keyword, movable keys of a module), or KW_ENOMEM. After an error `out` is empty. An argument that is not contiguous
- * (data NULL) is taken for neither a keyword nor a number. Source: getKeysFromCommandWithSpecs() in Redis's db.c.
+ * Finds the positions of all keys, in ascending order. These are normally the keys that COMMAND GETKEYS reports, plus
+ * the destination of a PFMERGE without sources. The options of SORT, GEORADIUS and XREAD are parsed exactly.
+ * Returns the number of keys, which is 0 for a keyless command or an EVAL that declares none. Returns KW_EINVALID if
+ * the keys cannot be determined (wrong arity, bad numkeys, missing keyword, movable keys of a module), or KW_ENOMEM. On
+ * error, `out` is empty. A non-contiguous argument (NULL data) is never treated as a keyword or number.
+ * Based on getKeysFromCommandWithSpecs() in Redis's db.c.
  */
 int kw_command_keys(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, struct kw_key_positions *out);
 
 /*
- * Does the same for a request that is still arriving. It will have `argc` arguments; only the first `have` are there,
- * and the others are not read. Returns 1 when all keys are certainly among them (`out` has them, and may be empty), 0
- * when that is not certain yet, or the error that kw_command_keys() would return.
+ * Like kw_command_keys(), for a request of which only `have` of `argc` arguments have arrived. Returns 1 if all keys
+ * are known (`out` holds them and may be empty), 0 if more arguments are needed, or the same errors.
  */
 int kw_command_keys_early(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, size_t have,
                           struct kw_key_positions *out);
 
 /*
- * Finds keys in the order of the server, for COMMAND GETKEYS. Unlike kw_command_keys(), it returns 0 for any request
- * without keys, be it valid or not. `flags` gets the KW_KEY_ flags of each key, and may be NULL.
+ * Finds keys in the server's order, for COMMAND GETKEYS. Unlike kw_command_keys(), returns 0 for any request without
+ * keys, even an invalid one. If `flags` is not NULL, it receives the KW_KEY_ flags of each key.
  */
 int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                               struct kw_key_positions *out, struct kw_key_positions *flags);
@@ -289,21 +285,21 @@ static inline bool kw_command_has_sort_patterns(const struct kw_command *cmd, co
     return kw_command_sort_pattern(cmd, argv, argc) != NULL;
 }
 
-/* Whether any form of the command has keys. COMMAND GETKEYS checks this first. */
+/* Returns true if any form of the command has keys. COMMAND GETKEYS checks this first. */
 bool kw_command_has_keys(const struct kw_command *cmd);
 
-/* ---- Learning commands that the table does not have. Learning takes a lock; look-ups never wait. */
+/* ---- Learned commands. Learning takes a lock; lookups never block. */
 
 enum { KW_COMMAND_LEARNED_MAX = 4096 };
 
-struct kw_command_learned {
-    const char *name; /* copied, in lower case; "container|sub" for a subcommand, which must come after its container */
+struct kw_command_definition {
+    const char *name; /* copied and lowercased; "container|sub" must be learned after its container */
     size_t name_len;
     int arity; /* not 0 */
     uint64_t flags;
     uint64_t acl_categories;
     int first_key, last_key, key_step;
-    /* Copied with their texts; NULL: first_key, last_key and key_step give all keys. */
+    /* Deep-copied. If NULL, first_key, last_key and key_step describe all keys. */
     const struct kw_key_spec *key_specs;
     unsigned key_spec_count;
     const char *const *tips; /* copied */
@@ -312,43 +308,40 @@ struct kw_command_learned {
 };
 
 /*
- * Adds one command. Returns 1 when it was added; 0 when it was known already, and then the first definition stays.
- * Returns KW_EINVALID for a name, arity or position that no server would give, or for a subcommand of something that is
- * not a container; KW_ELIMIT above KW_COMMAND_LEARNED_MAX; KW_ENOMEM. Any thread.
+ * Adds a command. Returns 1 if it was added, or 0 if it was already known (the first definition wins). Returns
+ * KW_EINVALID for an invalid name, arity or position, or for a subcommand without a container; KW_ELIMIT beyond
+ * KW_COMMAND_LEARNED_MAX; or KW_ENOMEM. Thread-safe.
  */
-int kw_command_learn(const struct kw_command_learned *what);
+int kw_command_learn(const struct kw_command_definition *def);
 
 /*
- * Adds the commands of a node's reply to COMMAND or COMMAND INFO that are not known yet. An entry may have 7 or 10
- * elements. Entries that are nil or malformed are skipped. Returns how many were added; KW_EPROTOCOL when the reply is
- * not an array; KW_ELIMIT or KW_ENOMEM, and then those added before stay. The reply remains the caller's. Any thread.
+ * Adds the unknown commands from a node's reply to COMMAND or COMMAND INFO. Entries may have 7 or 10 elements; nil or
+ * malformed entries are skipped. Returns the number added, KW_EPROTOCOL if the reply is not an array, KW_ELIMIT or
+ * KW_ENOMEM. Commands added before an error remain. The caller still owns the reply. Thread-safe.
  */
 int kw_command_learn_reply(const struct redisReply *reply);
 
-/* ---- The proxy's replies to COMMAND. Each is appended to `out`, for RESP version `resp` (2 or 3). Any thread. */
+/* ---- Replies to COMMAND, appended to `out` in RESP version `resp` (2 or 3). Thread-safe. */
 
-/* Whether these replies list commands that only Valkey has. Off at start. The commands can be looked up either way. */
+/* Sets whether these replies list Valkey-only commands (initially off). Lookups are not affected. */
 void kw_command_show_valkey(bool on);
 
-/*
- * Whether the servers are newer than Redis 7.0, so that commands and arities that only Valkey 8 has are accepted. On at
- * start. Any thread.
- */
+/* Sets whether Valkey 8 commands and arities are accepted, for servers newer than Redis 7.0. Initially on. */
 void kw_command_accept_newer(bool on);
 bool kw_command_accepts_newer(void);
-/* Whether the servers have the command. Any thread. */
+/* Returns true if the servers support the command. */
 bool kw_command_is_accepted(const struct kw_command *cmd);
 
-/* Replies to COMMAND and all its subcommands, with HELP and errors. argv[0] is "command". */
+/* Replies to COMMAND or any of its subcommands, including HELP and errors. argv[0] is "command". */
 void kw_command_reply(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
 
-/* COMMAND DOCS. No names: all commands. Unknown names are left out. */
+/* Replies to COMMAND DOCS. Without names, describes all commands. Unknown names are skipped. */
 void kw_command_reply_docs(struct kw_str *out, int resp, const struct kw_arg *names, size_t count);
 
-/* COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN x]. `argv` begins behind LIST. */
+/* Replies to COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN x]. `argv` starts after LIST. */
 void kw_command_reply_list(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
 
-/* COMMAND GETKEYS and GETKEYSANDFLAGS. `argv` is the command whose keys are wanted. */
+/* Replies to COMMAND GETKEYS or GETKEYSANDFLAGS. `argv` is the command to inspect. */
 void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc, bool with_flags);
 
 #endif

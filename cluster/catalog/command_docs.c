@@ -1,6 +1,6 @@
 /*
- * COMMAND DOCS, from the table and in the form of Redis 7.0.15: summary, history and the nested arguments of each
- * command. A learned command has only its group.
+ * Implements COMMAND DOCS in the format of Redis 7.0.15: the summary, history and nested arguments of each command. For
+ * a learned command, only the group is known.
  */
 #include "cluster/catalog/command_internal.h"
 
@@ -55,7 +55,7 @@ static const struct arg args[] = {
 #include "cluster/catalog/command_table.inc"
 };
 
-/* One for each command id. */
+/* Indexed by command ID. */
 static const struct doc docs[] = {
 #define DOC(summary_, since_, group_, complexity_, flags_, deprecated_, replaced_, history_, history_n, arg_, arg_n)   \
     {.summary = summary_,                                                                                              \
@@ -79,31 +79,31 @@ static const char *const arg_type_names[] = {"string",    "integer",    "double"
 
 /* ---- COMMAND DOCS. */
 
-static void put_args(struct kw_str *out, int resp, const struct arg *first, size_t count) {
+static void append_args(struct kw_str *out, int resp, const struct arg *first, size_t count) {
     kw_str_resp_array(out, count);
     for (const struct arg *arg = first; arg < first + count; arg++) {
         bool nested = arg->type == ARG_ONEOF || arg->type == ARG_BLOCK;
         kw_str_resp_map(out, resp,
                         2 + (size_t)(arg->key_spec >= 0) + !!arg->token + !!arg->since + !!arg->deprecated_since +
                             !!arg->flags + nested);
-        kw_put_text_field(out, "name", arg->name);
-        kw_put_text_field(out, "type", arg_type_names[arg->type]);
+        kw_command_append_field(out, "name", arg->name);
+        kw_command_append_field(out, "type", arg_type_names[arg->type]);
         if (arg->key_spec >= 0) kw_str_resp_named_int(out, "key_spec_index", arg->key_spec);
-        kw_put_text_field(out, "token", arg->token);
-        kw_put_text_field(out, "since", arg->since);
-        kw_put_text_field(out, "deprecated_since", arg->deprecated_since);
+        kw_command_append_field(out, "token", arg->token);
+        kw_command_append_field(out, "since", arg->since);
+        kw_command_append_field(out, "deprecated_since", arg->deprecated_since);
         if (arg->flags) {
             kw_str_resp_text(out, "flags");
-            kw_put_bits(out, resp, arg->flags, arg_flag_names, KW_ARRAY_LEN(arg_flag_names), "");
+            kw_command_append_flags(out, resp, arg->flags, arg_flag_names, KW_ARRAY_LEN(arg_flag_names), "");
         }
         if (nested) {
             kw_str_resp_text(out, "arguments");
-            put_args(out, resp, &args[arg->first], arg->count);
+            append_args(out, resp, &args[arg->first], arg->count);
         }
     }
 }
 
-static void put_history(struct kw_str *out, int resp, const struct doc *doc) {
+static void append_history(struct kw_str *out, int resp, const struct doc *doc) {
     kw_str_resp_text(out, "history");
     kw_str_resp_set(out, resp, doc->history_count);
     for (const struct history *row = &histories[doc->history_first], *end = row + doc->history_count; row < end;
@@ -119,34 +119,34 @@ static const struct doc *doc_of(const struct kw_command *cmd) {
     return cmd->id < KW_ARRAY_LEN(docs) ? &docs[cmd->id] : &learned;
 }
 
-/* Writes a command's name and its map: one entry of the reply's map. */
-static void put_doc(struct kw_str *out, int resp, const struct kw_command *cmd) {
+/* Appends one entry of the reply map: a command's name and its documentation. */
+static void append_doc(struct kw_str *out, int resp, const struct kw_command *cmd) {
     const struct doc *doc = doc_of(cmd);
     kw_str_resp_bulk(out, cmd->name, cmd->name_len);
     kw_str_resp_map(out, resp,
                     1 + (size_t) !!doc->summary + !!doc->since + !!doc->complexity + !!doc->flags +
                         !!doc->deprecated_since + !!doc->replaced_by + !!doc->history_count + !!doc->arg_count +
                         cmd->container);
-    kw_put_text_field(out, "summary", doc->summary);
-    kw_put_text_field(out, "since", doc->since);
-    kw_put_text_field(out, "group", doc->group);
-    kw_put_text_field(out, "complexity", doc->complexity);
+    kw_command_append_field(out, "summary", doc->summary);
+    kw_command_append_field(out, "since", doc->since);
+    kw_command_append_field(out, "group", doc->group);
+    kw_command_append_field(out, "complexity", doc->complexity);
     if (doc->flags) {
         kw_str_resp_text(out, "doc_flags");
-        kw_put_bits(out, resp, doc->flags, doc_flag_names, KW_ARRAY_LEN(doc_flag_names), "");
+        kw_command_append_flags(out, resp, doc->flags, doc_flag_names, KW_ARRAY_LEN(doc_flag_names), "");
     }
-    kw_put_text_field(out, "deprecated_since", doc->deprecated_since);
-    kw_put_text_field(out, "replaced_by", doc->replaced_by);
-    if (doc->history_count) put_history(out, resp, doc);
+    kw_command_append_field(out, "deprecated_since", doc->deprecated_since);
+    kw_command_append_field(out, "replaced_by", doc->replaced_by);
+    if (doc->history_count) append_history(out, resp, doc);
     if (doc->arg_count) {
         kw_str_resp_text(out, "arguments");
-        put_args(out, resp, &args[doc->arg_first], doc->arg_count);
+        append_args(out, resp, &args[doc->arg_first], doc->arg_count);
     }
     if (cmd->container) {
         kw_str_resp_text(out, "subcommands");
         kw_str_resp_map(out, resp, kw_command_count_shown(cmd));
         const struct kw_command *sub;
-        for (unsigned at = 0; (sub = kw_command_next_shown(cmd, &at));) put_doc(out, resp, sub);
+        for (unsigned at = 0; (sub = kw_command_next_shown(cmd, &at));) append_doc(out, resp, sub);
     }
 }
 
@@ -154,7 +154,7 @@ void kw_command_reply_docs(struct kw_str *out, int resp, const struct kw_arg *na
     const struct kw_command *cmd;
     if (count == 0) {
         kw_str_resp_map(out, resp, kw_command_count_shown(NULL));
-        for (unsigned at = 0; (cmd = kw_command_next_shown(NULL, &at));) put_doc(out, resp, cmd);
+        for (unsigned at = 0; (cmd = kw_command_next_shown(NULL, &at));) append_doc(out, resp, cmd);
         return;
     }
     size_t known = 0;
@@ -162,6 +162,6 @@ void kw_command_reply_docs(struct kw_str *out, int resp, const struct kw_arg *na
     kw_str_resp_map(out, resp, known);
     for (size_t i = 0; i < count; i++) {
         cmd = kw_command_find_shown(&names[i]);
-        if (cmd) put_doc(out, resp, cmd);
+        if (cmd) append_doc(out, resp, cmd);
     }
 }

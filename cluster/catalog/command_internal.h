@@ -1,4 +1,4 @@
-/* What the files command*.c share: names as integers, extractors of keys, learned commands, and parts of replies. */
+/* Internals shared by command*.c: packed names, learned commands and reply helpers. */
 #ifndef KW_CLUSTER_CATALOG_COMMAND_INTERNAL_H
 #define KW_CLUSTER_CATALOG_COMMAND_INTERNAL_H
 
@@ -7,13 +7,13 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 
-/* A name as two integers, in lower case. For names of up to 16 bytes they are equal exactly when the names are. */
-struct kw_name_words {
+/* A lowercased name packed into two integers. This is lossless for names of up to 16 bytes. */
+struct kw_packed_name {
     uint64_t head; /* first 8 bytes, zero padded, little endian */
-    uint64_t tail; /* last 8 bytes of a longer name, else 0 */
+    uint64_t tail; /* last 8 bytes of a longer name, otherwise 0 */
 };
 
-/* Turns ASCII upper case into lower case in each of the 8 bytes. Other bytes stay as they are. */
+/* Lowercases the ASCII letters in all 8 bytes at once. */
 static inline uint64_t kw_name_fold(uint64_t word) {
     const uint64_t ones = 0x0101010101010101ULL;
     uint64_t low = word & (ones * 0x7f);
@@ -40,63 +40,58 @@ static inline uint64_t kw_name_load(const char *bytes, size_t len) {
     return word;
 }
 
-static inline struct kw_name_words kw_name_words(const char *name, size_t len) {
-    return (struct kw_name_words){
+static inline struct kw_packed_name kw_packed_name(const char *name, size_t len) {
+    return (struct kw_packed_name){
         .head = kw_name_fold(kw_name_load(name, len)),
         .tail = len > 8 ? kw_name_fold(kw_name_load(name + len - 8, 8)) : 0,
     };
 }
 
-/*
- * Hashes a name within a scope: 0, or its container's id + 1. Use the top bits. gen_commands.py has the same function.
- */
-static inline uint64_t kw_name_hash(struct kw_name_words words, size_t len, unsigned scope, uint64_t multiplier) {
-    uint64_t mixed = ((words.head ^ (words.tail << 1 | words.tail >> 63)) + scope + len) * multiplier;
+/* Hashes a name within a scope (0, or the container's ID + 1). Use the top bits. Must match gen_commands.py. */
+static inline uint64_t kw_name_hash(struct kw_packed_name packed, size_t len, unsigned scope, uint64_t multiplier) {
+    uint64_t mixed = ((packed.head ^ (packed.tail << 1 | packed.tail >> 63)) + scope + len) * multiplier;
     return (mixed ^ mixed >> 29) * multiplier;
 }
 
-/* The name within the scope: "get" for "config|get". */
-static inline const char *kw_command_own_name(const struct kw_command *cmd, size_t *len) {
+/* Returns the name without its container: "get" for "config|get". */
+static inline const char *kw_command_local_name(const struct kw_command *cmd, size_t *len) {
     size_t skip = cmd->parent ? cmd->parent->name_len + 1 : 0;
     *len = cmd->name_len - skip;
     return cmd->name + skip;
 }
 
-/* The learned commands: their number, the n-th one, and one by name. Any thread. */
+/* Accessors for learned commands. Thread-safe. */
 unsigned kw_command_learned_count(void);
 const struct kw_command *kw_command_learned_at(unsigned n);
 const struct kw_command *kw_command_learned_find(const char *name, size_t len, unsigned scope);
-/* The name of the n-th learned ACL category, which is never freed; NULL after the last. Any thread. */
+/* Returns the name of the n-th learned ACL category (never freed), or NULL past the end. Thread-safe. */
 const char *kw_command_learned_category(unsigned n);
 
-/* Decides how to serve a learned command, whose other fields must be set. Any thread. */
+/* Decides how to serve a learned command, whose other fields must be set. Thread-safe. */
 struct kw_serving kw_declared_serving(const struct kw_command *cmd);
 
-/* Records that a node has the table's command, with these ACL categories. The caller holds the learning lock. */
-void kw_command_note_reported(const struct kw_command *cmd, uint64_t categories);
-/* Whether a node has reported the table's command. Any thread. */
+/* Records that a node has this built-in command, with these ACL categories. The caller holds the learning lock. */
+void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories);
+/* Returns true if a node has reported this built-in command. Thread-safe. */
 bool kw_command_is_reported(const struct kw_command *cmd);
 
-/* ---- Parts of the replies to COMMAND (command_reply.c, command_docs.c). */
+/* ---- Helpers for COMMAND replies (command_reply.c, command_docs.c). */
+
+/* Appends a set with one status reply for each named bit that is set. `sigil` ("@" or "") prefixes each name. */
+void kw_command_append_flags(struct kw_str *out, int resp, uint64_t bits, const char *const *names, unsigned count,
+                             const char *sigil);
+
+/* Appends a map entry, unless `text` is NULL. */
+void kw_command_append_field(struct kw_str *out, const char *key, const char *text);
 
 /*
- * Writes a set of status replies, one for each bit that is set and has a name. `sigil` is put in front of each ("@" or
- * "").
- */
-void kw_put_bits(struct kw_str *out, int resp, uint64_t bits, const char *const *names, unsigned count,
-                 const char *sigil);
-
-/* Writes a key and its value in a map. A NULL text is left out with its key. */
-void kw_put_text_field(struct kw_str *out, const char *key, const char *text);
-
-/*
- * Iterates over the commands that COMMAND shows: the subcommands of `parent`, or all others when it is NULL. Starts at
- * id *at; NULL at the end.
+ * Iterates over the commands that COMMAND lists: the subcommands of `parent`, or the top-level commands if it is NULL.
+ * Starts at ID *at. Returns NULL at the end.
  */
 const struct kw_command *kw_command_next_shown(const struct kw_command *parent, unsigned *at);
 size_t kw_command_count_shown(const struct kw_command *parent);
 
-/* Finds a command by its full name; NULL when it is unknown or not shown. */
+/* Returns the command with this full name, or NULL if it is unknown or hidden. */
 const struct kw_command *kw_command_find_shown(const struct kw_arg *name);
 
 #endif

@@ -1,10 +1,9 @@
 /*
- * Learned commands: those of modules and newer servers, which nodes report at start. Each unknown command of a COMMAND
- * reply is copied into one allocation and published.
+ * Learns the commands of modules and newer servers, which the nodes report at startup. Each unknown command in a
+ * COMMAND reply is copied into a single allocation and published.
  *
- * Readers take no lock. Entries never change, and a place of the index is filled once, with a release store. Threads
- * that add commands share a mutex. Entries are never freed, so their number is limited (KW_COMMAND_LEARNED_MAX), and so
- * are their texts, which a node chose.
+ * Readers are lock-free: entries are immutable, and each index bucket is written once with a release store. Writers
+ * share a mutex. Entries are never freed, so their number (KW_COMMAND_LEARNED_MAX) and string lengths are limited.
  */
 #include <pthread.h>
 #include <stdatomic.h>
@@ -20,9 +19,9 @@ enum {
     INDEX_SIZE = 1 << INDEX_BITS, /* twice KW_COMMAND_LEARNED_MAX */
     NAME_MAX_BYTES = 128,
     TEXT_MAX_BYTES = 512,
-    LIST_MAX = 64,          /* key specs, or tips, of one command */
+    LIST_MAX = 64,          /* key specs or tips per command */
     POSITION_MAX = 1 << 20, /* largest number in a key spec */
-    SUBCOMMANDS_MAX = 1024, /* of one container */
+    SUBCOMMANDS_MAX = 1024, /* per container */
 };
 
 static const uint64_t multiplier = 0x9e3779b97f4a7c15ULL;
@@ -48,36 +47,36 @@ const struct kw_command *kw_command_learned_at(unsigned n) {
     return n < kw_command_learned_count() ? atomic_load_explicit(&learned[n], memory_order_acquire) : NULL;
 }
 
-static size_t first_place(const char *own_name, size_t len, unsigned scope) {
-    return (size_t)(kw_name_hash(kw_name_words(own_name, len), len, scope, multiplier) >> (64 - INDEX_BITS));
+static size_t first_bucket(const char *local_name, size_t len, unsigned scope) {
+    return (size_t)(kw_name_hash(kw_packed_name(local_name, len), len, scope, multiplier) >> (64 - INDEX_BITS));
 }
 
 const struct kw_command *kw_command_learned_find(const char *name, size_t len, unsigned scope) {
     if (KW_LIKELY(kw_command_learned_count() == 0)) return NULL;
-    for (size_t at = first_place(name, len, scope);; at = (at + 1) % INDEX_SIZE) {
+    for (size_t at = first_bucket(name, len, scope);; at = (at + 1) % INDEX_SIZE) {
         unsigned n = atomic_load_explicit(&learned_index[at], memory_order_acquire);
         if (n == 0) return NULL;
         const struct kw_command *cmd = atomic_load_explicit(&learned[n - 1], memory_order_acquire);
-        size_t own_len;
-        const char *own = kw_command_own_name(cmd, &own_len);
-        unsigned own_scope = cmd->parent ? cmd->parent->id + 1 : 0;
-        if (own_scope == scope && own_len == len && strncasecmp(own, name, len) == 0) return cmd;
+        size_t local_len;
+        const char *local = kw_command_local_name(cmd, &local_len);
+        unsigned cmd_scope = cmd->parent ? cmd->parent->id + 1 : 0;
+        if (cmd_scope == scope && local_len == len && strncasecmp(local, name, len) == 0) return cmd;
     }
 }
 
-/* The caller holds the lock, and there is room. */
+/* The caller holds the lock and has checked the capacity. */
 static void publish(const struct kw_command *cmd) {
     unsigned n = cmd->id - kw_command_table_count();
     size_t len;
-    const char *own = kw_command_own_name(cmd, &len);
-    size_t at = first_place(own, len, cmd->parent ? cmd->parent->id + 1 : 0);
+    const char *local = kw_command_local_name(cmd, &len);
+    size_t at = first_bucket(local, len, cmd->parent ? cmd->parent->id + 1 : 0);
     while (atomic_load_explicit(&learned_index[at], memory_order_relaxed)) at = (at + 1) % INDEX_SIZE;
     atomic_store_explicit(&learned[n], cmd, memory_order_release);
     atomic_store_explicit(&learned_count, n + 1, memory_order_release);
     atomic_store_explicit(&learned_index[at], (uint16_t)(n + 1), memory_order_release);
 }
 
-/* ---- Checks. A malformed report of a node must not lead the extraction of keys astray. */
+/* ---- Validation. A malformed reply from a node must not break key extraction. */
 
 static bool name_ok(const char *name, size_t len) {
     return len > 0 && len <= NAME_MAX_BYTES && kw_arg_is_visible(&(struct kw_arg){name, len});
@@ -105,58 +104,58 @@ static bool spec_ok(const struct kw_key_spec *spec) {
     return true;
 }
 
-static bool learned_ok(const struct kw_command_learned *what) {
-    if (!name_ok(what->name, what->name_len) || what->arity == 0 || !position_ok(what->arity)) return false;
-    if (!position_ok(what->first_key) || !position_ok(what->last_key) || !position_ok(what->key_step)) return false;
-    if (what->first_key < 0 || (what->first_key > 0 && what->key_step < 1)) return false;
-    if (what->key_spec_count > LIST_MAX || what->tip_count > LIST_MAX) return false;
-    for (unsigned i = 0; i < what->key_spec_count; i++) {
-        if (!spec_ok(&what->key_specs[i])) return false;
+static bool definition_ok(const struct kw_command_definition *def) {
+    if (!name_ok(def->name, def->name_len) || def->arity == 0 || !position_ok(def->arity)) return false;
+    if (!position_ok(def->first_key) || !position_ok(def->last_key) || !position_ok(def->key_step)) return false;
+    if (def->first_key < 0 || (def->first_key > 0 && def->key_step < 1)) return false;
+    if (def->key_spec_count > LIST_MAX || def->tip_count > LIST_MAX) return false;
+    for (unsigned i = 0; i < def->key_spec_count; i++) {
+        if (!spec_ok(&def->key_specs[i])) return false;
     }
-    for (unsigned i = 0; i < what->tip_count; i++) {
-        if (!what->tips[i] || !text_ok(what->tips[i])) return false;
+    for (unsigned i = 0; i < def->tip_count; i++) {
+        if (!def->tips[i] || !text_ok(def->tips[i])) return false;
     }
     return true;
 }
 
-/* Whether first_key, last_key and key_step give all keys, and the arity guarantees that there is a first one. */
-static bool is_simple(const struct kw_command_learned *what) {
-    if ((what->arity < 0 ? -what->arity : what->arity) <= what->first_key) return false;
-    if (what->first_key == 0 || (what->flags & KW_CMD_MOVABLEKEYS) || what->key_spec_count > 1) return false;
-    if (what->key_spec_count == 0) return true;
-    const struct kw_key_spec *spec = &what->key_specs[0];
+/* Returns true if first_key, last_key and key_step describe all keys, and the arity guarantees at least one. */
+static bool is_simple(const struct kw_command_definition *def) {
+    if ((def->arity < 0 ? -def->arity : def->arity) <= def->first_key) return false;
+    if (def->first_key == 0 || (def->flags & KW_CMD_MOVABLEKEYS) || def->key_spec_count > 1) return false;
+    if (def->key_spec_count == 0) return true;
+    const struct kw_key_spec *spec = &def->key_specs[0];
     if (spec->begin != KW_BEGIN_INDEX || spec->find != KW_FIND_RANGE || spec->range.limit) return false;
     if (spec->flags & (KW_KEY_NOT_KEY | KW_KEY_INCOMPLETE)) return false;
     int last = spec->range.last < 0 ? spec->range.last : spec->begin_at + spec->range.last;
-    return spec->begin_at == what->first_key && last == what->last_key && spec->range.step == what->key_step;
+    return spec->begin_at == def->first_key && last == def->last_key && spec->range.step == def->key_step;
 }
 
-/* ---- Policies, which are among the tips. */
+/* ---- Policies, parsed from the tips. */
 
 static const char *const request_names[] = {"default", "all_nodes", "all_shards", "multi_shard", "special"};
 static const char *const response_names[] = {"default",         "one_succeeded",  "all_succeeded",
                                              "agg_logical_and", "agg_logical_or", "agg_min",
                                              "agg_max",         "agg_sum",        "special"};
 
-static unsigned policy(const struct kw_command_learned *what, const char *prefix, const char *const *names,
+static unsigned policy(const struct kw_command_definition *def, const char *prefix, const char *const *names,
                        unsigned count) {
     size_t prefix_len = strlen(prefix);
-    for (unsigned i = 0; i < what->tip_count; i++) {
-        if (strncmp(what->tips[i], prefix, prefix_len) != 0) continue;
+    for (unsigned i = 0; i < def->tip_count; i++) {
+        if (strncmp(def->tips[i], prefix, prefix_len) != 0) continue;
         for (unsigned n = 0; n < count; n++) {
-            if (strcmp(what->tips[i] + prefix_len, names[n]) == 0) return n;
+            if (strcmp(def->tips[i] + prefix_len, names[n]) == 0) return n;
         }
     }
     return 0;
 }
 
-/* ---- One allocation for the command, how it is served, its key specs, its tips and all texts. */
+/* ---- A single allocation holds the command, its serving row, key specs, tips and strings. */
 
-static char *copy_text(char **room, const char *text) {
+static char *copy_text(char **next, const char *text) {
     if (!text) return NULL;
     size_t size = strlen(text) + 1;
-    char *copy = memcpy(*room, text, size);
-    *room += size;
+    char *copy = memcpy(*next, text, size);
+    *next += size;
     return copy;
 }
 
@@ -164,53 +163,53 @@ static size_t text_size(const char *text) {
     return text ? strlen(text) + 1 : 0;
 }
 
-static struct kw_command *new_entry(const struct kw_command_learned *what, const struct kw_command *parent) {
+static struct kw_command *new_entry(const struct kw_command_definition *def, const struct kw_command *parent) {
     size_t size = sizeof(struct kw_command) + sizeof(struct kw_serving) +
-                  what->key_spec_count * sizeof(struct kw_key_spec) + what->tip_count * sizeof(char *) +
-                  what->name_len + 1;
-    for (unsigned i = 0; i < what->key_spec_count; i++) {
-        size += text_size(what->key_specs[i].keyword) + text_size(what->key_specs[i].notes);
+                  def->key_spec_count * sizeof(struct kw_key_spec) + def->tip_count * sizeof(char *) + def->name_len +
+                  1;
+    for (unsigned i = 0; i < def->key_spec_count; i++) {
+        size += text_size(def->key_specs[i].keyword) + text_size(def->key_specs[i].notes);
     }
-    for (unsigned i = 0; i < what->tip_count; i++) size += text_size(what->tips[i]);
+    for (unsigned i = 0; i < def->tip_count; i++) size += text_size(def->tips[i]);
     struct kw_command *cmd = kw_calloc_try(1, size);
     if (!cmd) return NULL;
     struct kw_serving *serving = (struct kw_serving *)(cmd + 1);
     struct kw_key_spec *specs = (struct kw_key_spec *)(serving + 1);
-    const char **tips = (const char **)(specs + what->key_spec_count);
-    char *room = (char *)(tips + what->tip_count);
-    char *name = room;
-    for (size_t i = 0; i < what->name_len; i++) {
-        char c = what->name[i];
-        *room++ = (char)(c >= 'A' && c <= 'Z' ? c - 'A' + 'a' : c);
+    const char **tips = (const char **)(specs + def->key_spec_count);
+    char *next = (char *)(tips + def->tip_count);
+    char *name = next;
+    for (size_t i = 0; i < def->name_len; i++) {
+        char c = def->name[i];
+        *next++ = (char)(c >= 'A' && c <= 'Z' ? c - 'A' + 'a' : c);
     }
-    room++;
-    for (unsigned i = 0; i < what->key_spec_count; i++) {
-        specs[i] = what->key_specs[i];
-        specs[i].keyword = copy_text(&room, what->key_specs[i].keyword);
-        specs[i].notes = copy_text(&room, what->key_specs[i].notes);
+    next++;
+    for (unsigned i = 0; i < def->key_spec_count; i++) {
+        specs[i] = def->key_specs[i];
+        specs[i].keyword = copy_text(&next, def->key_specs[i].keyword);
+        specs[i].notes = copy_text(&next, def->key_specs[i].notes);
     }
-    for (unsigned i = 0; i < what->tip_count; i++) tips[i] = copy_text(&room, what->tips[i]);
+    for (unsigned i = 0; i < def->tip_count; i++) tips[i] = copy_text(&next, def->tips[i]);
     *cmd = (struct kw_command){
         .name = name,
-        .name_len = (unsigned)what->name_len,
+        .name_len = (unsigned)def->name_len,
         .id = kw_command_table_count() + kw_command_learned_count(),
-        .arity = what->arity,
-        .arity_newer = what->arity,
-        .flags = what->flags,
-        .acl_categories = what->acl_categories,
-        .first_key = what->first_key,
-        .last_key = what->first_key ? what->last_key : 0,
-        .key_step = what->first_key ? what->key_step : 0,
-        .keys_simple = is_simple(what),
+        .arity = def->arity,
+        .arity_newer = def->arity,
+        .flags = def->flags,
+        .acl_categories = def->acl_categories,
+        .first_key = def->first_key,
+        .last_key = def->first_key ? def->last_key : 0,
+        .key_step = def->first_key ? def->key_step : 0,
+        .keys_simple = is_simple(def),
         .extractor = KW_EXTRACT_NONE,
         .origin = KW_COMMAND_LEARNED,
         .key_specs = specs,
-        .key_spec_count = what->key_spec_count,
+        .key_spec_count = def->key_spec_count,
         .tips = tips,
-        .tip_count = what->tip_count,
-        .request_policy = policy(what, "request_policy:", request_names, KW_ARRAY_LEN(request_names)),
-        .response_policy = policy(what, "response_policy:", response_names, KW_ARRAY_LEN(response_names)),
-        .container = what->container && !parent,
+        .tip_count = def->tip_count,
+        .request_policy = policy(def, "request_policy:", request_names, KW_ARRAY_LEN(request_names)),
+        .response_policy = policy(def, "response_policy:", response_names, KW_ARRAY_LEN(response_names)),
+        .container = def->container && !parent,
         .parent = parent,
         .serving = serving,
     };
@@ -220,21 +219,21 @@ static struct kw_command *new_entry(const struct kw_command_learned *what, const
 }
 
 /* The caller holds the lock. */
-static int add(const struct kw_command_learned *what) {
+static int add(const struct kw_command_definition *def) {
     const struct kw_command *parent = NULL;
-    const char *bar = memchr(what->name, '|', what->name_len);
+    const char *bar = memchr(def->name, '|', def->name_len);
     if (bar) {
-        size_t container_len = (size_t)(bar - what->name);
-        parent = kw_command_lookup(what->name, container_len);
-        if (!parent || !parent->container || container_len + 1 == what->name_len) return KW_EINVALID;
+        size_t container_len = (size_t)(bar - def->name);
+        parent = kw_command_lookup(def->name, container_len);
+        if (!parent || !parent->container || container_len + 1 == def->name_len) return KW_EINVALID;
     }
-    const struct kw_command *known = kw_command_by_full_name(what->name, what->name_len);
+    const struct kw_command *known = kw_command_by_full_name(def->name, def->name_len);
     if (known) {
-        kw_command_note_reported(known, what->acl_categories);
+        kw_command_mark_reported(known, def->acl_categories);
         return 0;
     }
     if (kw_command_learned_count() == KW_COMMAND_LEARNED_MAX) return KW_ELIMIT;
-    struct kw_command *cmd = new_entry(what, parent);
+    struct kw_command *cmd = new_entry(def, parent);
     if (!cmd) return KW_ENOMEM;
     publish(cmd);
     return 1;
@@ -244,26 +243,26 @@ bool kw_command_is_hidden(const char *name, size_t len) {
     return len >= 3 && strncasecmp(name, "kw.", 3) == 0;
 }
 
-int kw_command_learn(const struct kw_command_learned *what) {
-    if (!learned_ok(what)) return KW_EINVALID;
-    if (kw_command_is_hidden(what->name, what->name_len)) return 0;
+int kw_command_learn(const struct kw_command_definition *def) {
+    if (!definition_ok(def)) return KW_EINVALID;
+    if (kw_command_is_hidden(def->name, def->name_len)) return 0;
     pthread_mutex_lock(&learn_lock);
-    int result = add(what);
+    int result = add(def);
     pthread_mutex_unlock(&learn_lock);
     return result;
 }
 
-/* ---- Reading a node's reply. */
+/* ---- Parsing a node's reply. */
 
 static int int_of(const redisReply *reply) {
     if (!reply || reply->type != REDIS_REPLY_INTEGER) return 0;
-    /* learned_ok() refuses this value. */
+    /* definition_ok() rejects this value. */
     if (reply->integer > POSITION_MAX || reply->integer < -POSITION_MAX) return POSITION_MAX + 1;
     return (int)reply->integer;
 }
 
-/* The bits of the names in a list. Unknown names are ignored. */
-static uint64_t bits_of(const redisReply *list, const char *const *names, unsigned count) {
+/* Converts a list of names to a bit mask, ignoring unknown names. */
+static uint64_t parse_flags(const redisReply *list, const char *const *names, unsigned count) {
     uint64_t bits = 0;
     for (size_t i = 0; kw_redis_is(list, REDIS_REPLY_ARRAY) && i < list->elements; i++) {
         for (unsigned n = 0; n < count; n++) {
@@ -273,7 +272,7 @@ static uint64_t bits_of(const redisReply *list, const char *const *names, unsign
     return bits;
 }
 
-/* Returns the bit number of an ACL category, and adds the category if it is new. Negative if there is no room. */
+/* Returns the bit number of an ACL category, adding it if it is new. Returns a negative value if the table is full. */
 static int learn_category(const char *name, size_t len) {
     pthread_mutex_lock(&learn_lock);
     int bit = kw_command_acl_category_find(name, len);
@@ -286,13 +285,14 @@ static int learn_category(const char *name, size_t len) {
     return bit;
 }
 
-/* The bits of a list such as "@read", "@array". */
-static uint64_t categories_of(const redisReply *list) {
+/* Converts a list such as "@read", "@array" to a bit mask. */
+static uint64_t parse_categories(const redisReply *list) {
     uint64_t bits = 0;
     for (size_t i = 0; kw_redis_is(list, REDIS_REPLY_ARRAY) && i < list->elements; i++) {
-        const redisReply *word = list->element[i];
-        if (!kw_redis_text(word) || word->str[0] != '@' || !name_ok(word->str + 1, word->len - 1)) continue;
-        int bit = learn_category(word->str + 1, word->len - 1);
+        const redisReply *category = list->element[i];
+        if (!kw_redis_text(category) || category->str[0] != '@' || !name_ok(category->str + 1, category->len - 1))
+            continue;
+        int bit = learn_category(category->str + 1, category->len - 1);
         if (bit >= 0) bits |= 1ULL << bit;
     }
     return bits;
@@ -303,12 +303,12 @@ static const char *const command_flag_names[] = {KW_COMMAND_FLAG_MAP(X)};
 static const char *const key_flag_names[] = {KW_KEY_FLAG_MAP(X)};
 #undef X
 
-/* Reads a key spec. A part that it does not understand stays "unknown", and no keys are found by it. */
-static struct kw_key_spec spec_of(const redisReply *map) {
+/* Parses a key spec. An unrecognized part stays "unknown" and yields no keys. */
+static struct kw_key_spec parse_key_spec(const redisReply *map) {
     const redisReply *begin = kw_redis_map_get(map, "begin_search"), *start = kw_redis_map_get(begin, "spec");
     const redisReply *find = kw_redis_map_get(map, "find_keys"), *how = kw_redis_map_get(find, "spec");
     struct kw_key_spec spec = {
-        .flags = (unsigned)bits_of(kw_redis_map_get(map, "flags"), key_flag_names, KW_ARRAY_LEN(key_flag_names)),
+        .flags = (unsigned)parse_flags(kw_redis_map_get(map, "flags"), key_flag_names, KW_ARRAY_LEN(key_flag_names)),
         .notes = kw_redis_text(kw_redis_map_get(map, "notes")),
     };
     if (kw_redis_text_is(kw_redis_map_get(begin, "type"), "index")) {
@@ -333,42 +333,39 @@ static struct kw_key_spec spec_of(const redisReply *map) {
     return spec;
 }
 
-/* Adds one entry of the reply, without its subcommands. Returns what kw_command_learn() returns. */
+/* Adds one reply entry, without its subcommands. Returns the result of kw_command_learn(). */
 static int learn_entry(const redisReply *entry) {
     size_t n = entry->elements;
     struct kw_key_spec specs[LIST_MAX];
     const char *tips[LIST_MAX];
-    struct kw_command_learned what = {
+    struct kw_command_definition def = {
         .name = entry->element[0]->str,
         .name_len = entry->element[0]->len,
         .arity = int_of(entry->element[1]),
-        .flags = bits_of(entry->element[2], command_flag_names, KW_ARRAY_LEN(command_flag_names)),
+        .flags = parse_flags(entry->element[2], command_flag_names, KW_ARRAY_LEN(command_flag_names)),
         .first_key = int_of(entry->element[3]),
         .last_key = int_of(entry->element[4]),
         .key_step = int_of(entry->element[5]),
         .key_specs = specs,
         .tips = tips,
     };
-    if (n > 6) what.acl_categories = categories_of(entry->element[6]);
+    if (n > 6) def.acl_categories = parse_categories(entry->element[6]);
     for (size_t i = 0;
          n > 7 && kw_redis_is(entry->element[7], REDIS_REPLY_ARRAY) && i < entry->element[7]->elements && i < LIST_MAX;
          i++) {
-        if (kw_redis_text(entry->element[7]->element[i])) tips[what.tip_count++] = entry->element[7]->element[i]->str;
+        if (kw_redis_text(entry->element[7]->element[i])) tips[def.tip_count++] = entry->element[7]->element[i]->str;
     }
     if (n > 8 && kw_redis_is(entry->element[8], REDIS_REPLY_ARRAY)) {
         if (entry->element[8]->elements > LIST_MAX) return KW_EINVALID;
         for (size_t i = 0; i < entry->element[8]->elements; i++) {
-            specs[what.key_spec_count++] = spec_of(entry->element[8]->element[i]);
+            specs[def.key_spec_count++] = parse_key_spec(entry->element[8]->element[i]);
         }
     }
-    what.container = n > 9 && kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY) && entry->element[9]->elements > 0;
-    return kw_command_learn(&what);
+    def.container = n > 9 && kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY) && entry->element[9]->elements > 0;
+    return kw_command_learn(&def);
 }
 
-/*
- * Adds an entry and its subcommands, which have depth 1, and counts those that are new. Returns 0, or the error that
- * ends the walk.
- */
+/* Adds an entry and its subcommands (depth 1), counting new ones in `added`. Returns 0 or a fatal error. */
 static int walk_entry(const redisReply *entry, int depth, int *added) {
     if (!kw_redis_is(entry, REDIS_REPLY_ARRAY) || entry->elements < 6 || !kw_redis_text(entry->element[0])) return 0;
     int result = learn_entry(entry);
@@ -377,8 +374,8 @@ static int walk_entry(const redisReply *entry, int depth, int *added) {
     if (depth > 0 || entry->elements < 10 || !kw_redis_is(entry->element[9], REDIS_REPLY_ARRAY)) return 0;
     const redisReply *subs = entry->element[9];
     for (size_t i = 0; i < subs->elements && i < SUBCOMMANDS_MAX; i++) {
-        int failed = walk_entry(subs->element[i], depth + 1, added);
-        if (failed) return failed;
+        int err = walk_entry(subs->element[i], depth + 1, added);
+        if (err) return err;
     }
     return 0;
 }
@@ -387,8 +384,8 @@ int kw_command_learn_reply(const struct redisReply *reply) {
     if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) return KW_EPROTOCOL;
     int added = 0;
     for (size_t i = 0; i < reply->elements; i++) {
-        int failed = walk_entry(reply->element[i], 0, &added);
-        if (failed) return failed;
+        int err = walk_entry(reply->element[i], 0, &added);
+        if (err) return err;
     }
     return added;
 }

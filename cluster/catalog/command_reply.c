@@ -1,6 +1,6 @@
 /*
- * COMMAND, from the table and in the form of Redis 7.0.15: COMMAND INFO, LIST with its filters, and GETKEYS. Commands
- * come in the order of the table; a server's order is that of its hash table. Learned commands are included.
+ * Implements COMMAND INFO, LIST and GETKEYS in the format of Redis 7.0.15, including learned commands. Commands are
+ * listed in table order, whereas a server lists them in hash table order.
  */
 #include <stdatomic.h>
 
@@ -20,10 +20,10 @@ void kw_command_show_valkey(bool on) {
     atomic_store_explicit(&show_valkey, on, memory_order_relaxed);
 }
 
-/* ---- Parts of replies. */
+/* ---- Reply helpers. */
 
-void kw_put_bits(struct kw_str *out, int resp, uint64_t bits, const char *const *names, unsigned count,
-                 const char *sigil) {
+void kw_command_append_flags(struct kw_str *out, int resp, uint64_t bits, const char *const *names, unsigned count,
+                             const char *sigil) {
     size_t named = 0;
     for (unsigned n = 0; n < count; n++) named += names[n] && (bits >> n & 1);
     kw_str_resp_set(out, resp, named);
@@ -32,7 +32,7 @@ void kw_put_bits(struct kw_str *out, int resp, uint64_t bits, const char *const 
     }
 }
 
-void kw_put_text_field(struct kw_str *out, const char *key, const char *text) {
+void kw_command_append_field(struct kw_str *out, const char *key, const char *text) {
     if (text) kw_str_resp_named_text(out, key, text);
 }
 
@@ -64,86 +64,86 @@ const struct kw_command *kw_command_find_shown(const struct kw_arg *name) {
 
 /* ---- COMMAND INFO. */
 
-static void put_begin_search(struct kw_str *out, int resp, const struct kw_key_spec *spec) {
+static void append_begin_search(struct kw_str *out, int resp, const struct kw_key_spec *spec) {
     static const char *const types[] = {"unknown", "index", "keyword"};
     kw_str_resp_text(out, "begin_search");
     kw_str_resp_map(out, resp, 2);
-    kw_put_text_field(out, "type", types[spec->begin]);
+    kw_command_append_field(out, "type", types[spec->begin]);
     kw_str_resp_text(out, "spec");
     if (spec->begin == KW_BEGIN_INDEX) {
         kw_str_resp_map(out, resp, 1);
         kw_str_resp_named_int(out, "index", spec->begin_at);
     } else if (spec->begin == KW_BEGIN_KEYWORD) {
         kw_str_resp_map(out, resp, 2);
-        kw_put_text_field(out, "keyword", spec->keyword);
+        kw_command_append_field(out, "keyword", spec->keyword);
         kw_str_resp_named_int(out, "startfrom", spec->begin_at);
     } else {
         kw_str_resp_map(out, resp, 0);
     }
 }
 
-static void put_find_keys(struct kw_str *out, int resp, const struct kw_key_spec *spec) {
+static void append_find_keys(struct kw_str *out, int resp, const struct kw_key_spec *spec) {
     static const char *const types[] = {"unknown", "range", "keynum"};
     static const char *const fields[][3] = {
         {NULL, NULL, NULL}, {"lastkey", "keystep", "limit"}, {"keynumidx", "firstkey", "keystep"}};
     kw_str_resp_text(out, "find_keys");
     kw_str_resp_map(out, resp, 2);
-    kw_put_text_field(out, "type", types[spec->find]);
+    kw_command_append_field(out, "type", types[spec->find]);
     kw_str_resp_text(out, "spec");
     kw_str_resp_map(out, resp, spec->find == KW_FIND_UNKNOWN ? 0 : 3);
     for (int i = 0; i < 3 && fields[spec->find][i]; i++)
         kw_str_resp_named_int(out, fields[spec->find][i], spec->numbers[i]);
 }
 
-static void put_key_specs(struct kw_str *out, int resp, const struct kw_command *cmd) {
+static void append_key_specs(struct kw_str *out, int resp, const struct kw_command *cmd) {
     kw_str_resp_set(out, resp, cmd->key_spec_count);
     for (unsigned i = 0; i < cmd->key_spec_count; i++) {
         const struct kw_key_spec *spec = &cmd->key_specs[i];
         kw_str_resp_map(out, resp, spec->notes ? 4 : 3);
-        kw_put_text_field(out, "notes", spec->notes);
+        kw_command_append_field(out, "notes", spec->notes);
         kw_str_resp_text(out, "flags");
-        kw_put_bits(out, resp, spec->flags, key_flag_names, KW_KEY_BITS, "");
-        put_begin_search(out, resp, spec);
-        put_find_keys(out, resp, spec);
+        kw_command_append_flags(out, resp, spec->flags, key_flag_names, KW_KEY_BITS, "");
+        append_begin_search(out, resp, spec);
+        append_find_keys(out, resp, spec);
     }
 }
 
-static void put_categories(struct kw_str *out, int resp, uint64_t categories) {
+static void append_categories(struct kw_str *out, int resp, uint64_t categories) {
     const char *names[KW_ACL_CATEGORIES_MAX];
     for (unsigned bit = 0; bit < KW_ACL_CATEGORIES_MAX; bit++) names[bit] = kw_command_acl_category(bit);
-    kw_put_bits(out, resp, categories, names, KW_ACL_CATEGORIES_MAX, "@");
+    kw_command_append_flags(out, resp, categories, names, KW_ACL_CATEGORIES_MAX, "@");
 }
 
-static void put_info(struct kw_str *out, int resp, const struct kw_command *cmd) {
+static void append_info(struct kw_str *out, int resp, const struct kw_command *cmd) {
     kw_str_resp_array(out, 10);
     kw_str_resp_bulk(out, cmd->name, cmd->name_len);
     kw_str_resp_int(out, cmd->arity);
-    kw_put_bits(out, resp, cmd->flags, command_flag_names, KW_CMD_BITS, "");
+    kw_command_append_flags(out, resp, cmd->flags, command_flag_names, KW_CMD_BITS, "");
     kw_str_resp_int(out, cmd->first_key);
     kw_str_resp_int(out, cmd->last_key);
     kw_str_resp_int(out, cmd->key_step);
-    put_categories(out, resp, kw_command_categories(cmd));
+    append_categories(out, resp, kw_command_categories(cmd));
     kw_str_resp_set(out, resp, cmd->tip_count);
     for (unsigned i = 0; i < cmd->tip_count; i++) kw_str_resp_text(out, cmd->tips[i]);
-    put_key_specs(out, resp, cmd);
+    append_key_specs(out, resp, cmd);
     if (!cmd->container) {
         kw_str_resp_set(out, resp, 0);
         return;
     }
     kw_str_resp_array(out, kw_command_count_shown(cmd));
     const struct kw_command *sub;
-    for (unsigned at = 0; (sub = kw_command_next_shown(cmd, &at));) put_info(out, resp, sub);
+    for (unsigned at = 0; (sub = kw_command_next_shown(cmd, &at));) append_info(out, resp, sub);
 }
 
-/* Without names, describes all commands. An unknown name gives a null. */
+/* Without names, describes all commands. An unknown name yields a null. */
 static void reply_info(struct kw_str *out, int resp, const struct kw_arg *names, size_t count) {
     const struct kw_command *cmd;
     kw_str_resp_array(out, count ? count : kw_command_count_shown(NULL));
-    for (unsigned at = 0; count == 0 && (cmd = kw_command_next_shown(NULL, &at));) put_info(out, resp, cmd);
+    for (unsigned at = 0; count == 0 && (cmd = kw_command_next_shown(NULL, &at));) append_info(out, resp, cmd);
     for (size_t i = 0; i < count; i++) {
         cmd = kw_command_find_shown(&names[i]);
         if (cmd)
-            put_info(out, resp, cmd);
+            append_info(out, resp, cmd);
         else
             kw_str_resp_null(out, resp);
     }
@@ -170,8 +170,8 @@ static bool listed(const struct kw_command *cmd, enum list_filter filter, const 
     return bit >= 0 && (kw_command_categories(cmd) >> bit & 1);
 }
 
-static size_t put_names(struct kw_str *out, const struct kw_command *parent, enum list_filter filter,
-                        const struct kw_arg *value) {
+static size_t append_names(struct kw_str *out, const struct kw_command *parent, enum list_filter filter,
+                           const struct kw_arg *value) {
     size_t count = 0;
     const struct kw_command *cmd;
     for (unsigned at = 0; (cmd = kw_command_next_shown(parent, &at));) {
@@ -179,7 +179,7 @@ static size_t put_names(struct kw_str *out, const struct kw_command *parent, enu
             kw_str_resp_bulk(out, cmd->name, cmd->name_len);
             count++;
         }
-        if (cmd->container) count += put_names(out, cmd, filter, value);
+        if (cmd->container) count += append_names(out, cmd, filter, value);
     }
     return count;
 }
@@ -192,7 +192,7 @@ void kw_command_reply_list(struct kw_str *out, int resp, const struct kw_arg *ar
         return;
     }
     struct kw_str names = {0};
-    size_t count = put_names(&names, NULL, filter, argc ? &argv[2] : NULL);
+    size_t count = append_names(&names, NULL, filter, argc ? &argv[2] : NULL);
     kw_str_resp_array(out, count);
     if (count) kw_str_append(out, names.data, names.len);
     kw_str_deinit(&names);
@@ -207,8 +207,8 @@ static const char *getkeys_error(const struct kw_command *cmd, size_t argc) {
     return NULL;
 }
 
-static void put_keys(struct kw_str *out, int resp, const struct kw_arg *argv, const struct kw_key_positions *keys,
-                     const struct kw_key_positions *flags) {
+static void append_keys(struct kw_str *out, int resp, const struct kw_arg *argv, const struct kw_key_positions *keys,
+                        const struct kw_key_positions *flags) {
     kw_str_resp_array(out, keys->count);
     for (unsigned i = 0; i < keys->count; i++) {
         const struct kw_arg *key = &argv[keys->pos[i]];
@@ -217,16 +217,16 @@ static void put_keys(struct kw_str *out, int resp, const struct kw_arg *argv, co
             kw_str_resp_bulk(out, key->data, key->len);
         else
             kw_str_resp_null(out, resp);
-        if (flags) kw_put_bits(out, resp, flags->pos[i], key_flag_names, KW_KEY_BITS, "");
+        if (flags) kw_command_append_flags(out, resp, flags->pos[i], key_flag_names, KW_KEY_BITS, "");
     }
 }
 
 void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc, bool with_flags) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    if (cmd && cmd->container && argc > 1) cmd = NULL; /* the container does not have this subcommand */
-    const char *wrong = getkeys_error(cmd, argc);
-    if (wrong) {
-        kw_str_resp_error(out, "%s", wrong);
+    if (cmd && cmd->container && argc > 1) cmd = NULL; /* unknown subcommand */
+    const char *error = getkeys_error(cmd, argc);
+    if (error) {
+        kw_str_resp_error(out, "%s", error);
         return;
     }
     struct kw_key_positions keys, flags;
@@ -238,13 +238,13 @@ void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg 
     } else if (count <= 0 && !(cmd->flags & KW_CMD_NO_MANDATORY_KEYS)) {
         kw_str_resp_error(out, "ERR Invalid arguments specified for command");
     } else {
-        put_keys(out, resp, argv, &keys, with_flags ? &flags : NULL);
+        append_keys(out, resp, argv, &keys, with_flags ? &flags : NULL);
     }
     kw_key_positions_deinit(&keys);
     kw_key_positions_deinit(&flags);
 }
 
-/* ---- COMMAND with any subcommand. */
+/* ---- Subcommand dispatch. */
 
 static void reply_help(struct kw_str *out) {
     static const char *const lines[] = {
@@ -280,23 +280,24 @@ void kw_command_reply(struct kw_str *out, int resp, const struct kw_arg *argv, s
         return;
     }
     const struct kw_command *sub = kw_command_resolve(argv, argc);
-    const struct kw_arg *word = &argv[1], *rest = argv + 2;
+    const struct kw_arg *subcommand = &argv[1], *rest = argv + 2;
     size_t rest_count = argc - 2;
     if (!sub || !sub->parent) {
-        int len = word->data ? (int)(word->len < 128 ? word->len : 128) : 0;
-        kw_str_resp_error(out, "ERR unknown subcommand '%.*s'. Try COMMAND HELP.", len, word->data ? word->data : "");
+        int len = subcommand->data ? (int)(subcommand->len < 128 ? subcommand->len : 128) : 0;
+        kw_str_resp_error(out, "ERR unknown subcommand '%.*s'. Try COMMAND HELP.", len,
+                          subcommand->data ? subcommand->data : "");
     } else if (!kw_command_arity_ok(sub, argc)) {
         kw_str_resp_error(out, "ERR wrong number of arguments for '%s' command", sub->name);
-    } else if (kw_arg_is(word, "count")) {
+    } else if (kw_arg_is(subcommand, "count")) {
         kw_str_resp_int(out, (long long)kw_command_count_shown(NULL));
-    } else if (kw_arg_is(word, "info")) {
+    } else if (kw_arg_is(subcommand, "info")) {
         reply_info(out, resp, rest, rest_count);
-    } else if (kw_arg_is(word, "docs")) {
+    } else if (kw_arg_is(subcommand, "docs")) {
         kw_command_reply_docs(out, resp, rest, rest_count);
-    } else if (kw_arg_is(word, "list")) {
+    } else if (kw_arg_is(subcommand, "list")) {
         kw_command_reply_list(out, resp, rest, rest_count);
-    } else if (kw_arg_is(word, "getkeys") || kw_arg_is(word, "getkeysandflags")) {
-        kw_command_reply_getkeys(out, resp, rest, rest_count, kw_arg_is(word, "getkeysandflags"));
+    } else if (kw_arg_is(subcommand, "getkeys") || kw_arg_is(subcommand, "getkeysandflags")) {
+        kw_command_reply_getkeys(out, resp, rest, rest_count, kw_arg_is(subcommand, "getkeysandflags"));
     } else {
         reply_help(out);
     }

@@ -1,6 +1,6 @@
 /*
- * The planner. For a command with one key it needs a look-up, a hash and no memory. Several keys are grouped by slot in
- * linear time. The scratch memory grows with the largest request and belongs to the caller's thread.
+ * Plans requests. A single-key command costs one hash and no allocation. Multiple keys are grouped by slot in linear
+ * time. Scratch memory grows to fit the largest request and belongs to the calling thread.
  */
 #include "cluster/catalog/planner.h"
 
@@ -48,23 +48,23 @@ static void plan_error(struct kw_planner *planner, struct kw_plan *plan) {
     plan->error = &planner->error;
 }
 
-static int shown(size_t len) {
+static int clamp_name_len(size_t len) {
     return len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)len;
 }
 
-/* Writes "-CROSSSLOT ..." with two of the keys, their slots, and a hash tag that would bring them together. */
+/* Appends a CROSSSLOT error that shows two of the keys and their slots, and suggests a common hash tag. */
 static void cross_slot_error(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *a,
                              const struct kw_arg *b) {
     const char *tag;
     size_t tag_len;
     kw_slot_hash_tag(a->data, a->len, &tag, &tag_len);
-    bool whole_key = tag_len == a->len;
+    bool untagged = tag_len == a->len;
     kw_str_resp_error(out,
                       "CROSSSLOT Keys in request don't hash to the same slot: '%.*s' is in slot %u and '%.*s' is in "
                       "slot %u, so '%s' cannot run atomically. Give both keys a common hash tag, such as {%.*s}%s.",
-                      shown(a->len), a->data, kw_slot_of_key(a->data, a->len), shown(b->len), b->data,
-                      kw_slot_of_key(b->data, b->len), cmd->name, shown(tag_len), tag,
-                      whole_key ? "" : " (the first key already has it)");
+                      clamp_name_len(a->len), a->data, kw_slot_of_key(a->data, a->len), clamp_name_len(b->len), b->data,
+                      kw_slot_of_key(b->data, b->len), cmd->name, clamp_name_len(tag_len), tag,
+                      untagged ? "" : " (the first key already has it)");
 }
 
 static bool grow(struct kw_planner *planner, uint32_t need) {
@@ -115,15 +115,12 @@ static int group_by_slot(struct kw_planner *planner, const struct kw_arg *argv, 
     return 0;
 }
 
-/*
- * Decides what happens to a request whose keys are in several slots: it is split where the command allows it, else
- * refused.
- */
+/* Splits a cross-slot request if the command allows it, and rejects it otherwise. */
 static void plan_cross_slot(struct kw_planner *planner, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, unsigned other, struct kw_plan *plan) {
     switch (plan->serve) {
     case KW_SERVE_SPLIT_SET:
-        /* The last key has no value. Redis checks this before it looks at any key. */
+        /* The last key has no value. Redis checks this before it checks slots. */
         if (argc % 2 == 0) {
             kw_planner_arity_error(&planner->error, cmd);
             break;
@@ -136,13 +133,13 @@ static void plan_cross_slot(struct kw_planner *planner, const struct kw_command 
         break;
     default:
         cross_slot_error(&planner->error, cmd, &argv[planner->keys.pos[0]], &argv[planner->keys.pos[other]]);
-        plan->crosses = true;
+        plan->cross_slot = true;
         break;
     }
     plan_error(planner, plan);
 }
 
-static bool takes_a_link(enum kw_serve serve) {
+static bool needs_private_link(enum kw_serve serve) {
     return serve == KW_SERVE_BLOCKING || serve == KW_SERVE_WATCH;
 }
 
@@ -151,7 +148,7 @@ static void plan_by_keys(struct kw_planner *planner, const struct kw_command *cm
     const struct kw_key_positions *keys = &planner->keys;
     const struct kw_arg *first = &argv[keys->pos[0]];
     unsigned slot = kw_slot_of_key(first->data, first->len);
-    plan->kind = takes_a_link(plan->serve) ? KW_PLAN_EXCLUSIVE : KW_PLAN_FORWARD;
+    plan->kind = needs_private_link(plan->serve) ? KW_PLAN_EXCLUSIVE : KW_PLAN_FORWARD;
     plan->slot = (int)slot;
     for (unsigned i = 1; i < keys->count; i++) {
         const struct kw_arg *key = &argv[keys->pos[i]];
@@ -162,7 +159,7 @@ static void plan_by_keys(struct kw_planner *planner, const struct kw_command *cm
     }
 }
 
-/* XREAD and XREADGROUP block only with the word BLOCK. */
+/* XREAD and XREADGROUP block only with the BLOCK option. */
 static bool stream_read_blocks(const struct kw_arg *argv, size_t argc) {
     for (size_t i = 1; i < argc && !kw_arg_is(&argv[i], "streams"); i++) {
         if (kw_arg_is(&argv[i], "block")) return true;
@@ -170,21 +167,18 @@ static bool stream_read_blocks(const struct kw_arg *argv, size_t argc) {
     return false;
 }
 
-/* XINFO HELP and the like: every node has the same text. */
+/* HELP subcommands, such as XINFO HELP, return the same text on every node. */
 static bool is_help(const struct kw_command *cmd) {
     return cmd->name_len > 5 && strcmp(cmd->name + cmd->name_len - 5, "|help") == 0;
 }
 
-/* The slot number in an argument. -1 when it is not one; a node will refuse it then. */
+/* Parses a slot number. Returns -1 if it is invalid, in which case a node rejects the command. */
 static int slot_argument(const struct kw_arg *arg) {
     uint64_t slot;
     return arg->len <= 5 && kw_arg_uint(*arg, KW_SLOT_COUNT - 1, &slot) ? (int)slot : -1;
 }
 
-/*
- * The command should have keys, but they cannot be determined. A node might run it all the same, and it would be the
- * wrong node.
- */
+/* Rejects a command whose keys cannot be determined. Forwarding it could run it on the wrong node. */
 static void plan_no_key_found(struct kw_planner *planner, const struct kw_command *cmd, size_t argc,
                               struct kw_plan *plan) {
     if (argc < 2) {
@@ -208,7 +202,7 @@ static void plan_keyless(struct kw_planner *planner, const struct kw_command *cm
     plan_error(planner, plan);
 }
 
-static void plan_refused(struct kw_planner *planner, const struct kw_command *cmd, struct kw_plan *plan) {
+static void plan_rejected(struct kw_planner *planner, const struct kw_command *cmd, struct kw_plan *plan) {
     kw_str_resp_error(&planner->error, "ERR '%s' is not supported through Keyway: %s", cmd->name, cmd->serving->why);
     plan_error(planner, plan);
 }
@@ -222,8 +216,8 @@ static bool is_other_database(const struct kw_arg *arg) {
 }
 
 /*
- * Whether this is COPY ... DB n with another number than 0. Nodes in cluster mode refuse it with the same text, unless
- * they have several databases. Something that is not a number is left to the node.
+ * Returns true for COPY ... DB n with n other than 0. Cluster nodes reject this with the same message, unless they
+ * support multiple databases. A non-numeric argument is left for the node to reject.
  */
 static bool leaves_database(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (argc < 5 || !(cmd->traits & KW_TRAIT_DATABASE)) return false;
@@ -238,22 +232,22 @@ void kw_planner_plan(struct kw_planner *planner, const struct kw_command *cmd, c
     *plan = (struct kw_plan){.serve = cmd->serving->how, .slot = -1};
     kw_str_clear(&planner->error);
     switch (plan->serve) {
-    case KW_SERVE_ANSWERED: plan->kind = KW_PLAN_ANSWERED; return;
+    case KW_SERVE_LOCAL: plan->kind = KW_PLAN_LOCAL; return;
     case KW_SERVE_SHARDS: plan->kind = KW_PLAN_SHARDS; return;
-    case KW_SERVE_REFUSED: plan_refused(planner, cmd, plan); return;
+    case KW_SERVE_REJECTED: plan_rejected(planner, cmd, plan); return;
     case KW_SERVE_SLOT:
         plan->kind = KW_PLAN_FORWARD;
         plan->slot = slot_argument(&argv[2]);
         return;
     case KW_SERVE_PUBLISH:
-        /* A shard channel is in the slot of its name, although it is not a key. */
+        /* A shard channel is not a key, but is routed by the slot of its name. */
         plan->kind = KW_PLAN_FORWARD;
         if (cmd->first_key > 0) plan->slot = (int)kw_slot_of_key(argv[1].data, argv[1].len);
         return;
     default: break;
     }
     if (cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == 1) {
-        plan->kind = takes_a_link(plan->serve) ? KW_PLAN_EXCLUSIVE : KW_PLAN_FORWARD;
+        plan->kind = needs_private_link(plan->serve) ? KW_PLAN_EXCLUSIVE : KW_PLAN_FORWARD;
         plan->slot = (int)kw_slot_of_key(argv[1].data, argv[1].len);
         return;
     }
@@ -266,14 +260,14 @@ void kw_planner_plan(struct kw_planner *planner, const struct kw_command *cmd, c
     } else if (KW_UNLIKELY(count < 0 && cmd->origin == KW_COMMAND_LEARNED)) {
         plan_no_key_found(planner, cmd, argc, plan);
     } else if (count <= 0) {
-        /* No keys were found. If the request is invalid, a node will say so. */
+        /* No keys were found. If the request is invalid, the node reports the error. */
         plan_keyless(planner, cmd, plan);
     } else if (KW_UNLIKELY(cmd->first_key == 1 && cmd->last_key == 2 && leaves_database(cmd, argv, argc))) {
         kw_str_resp_error(&planner->error, "ERR Copying to another database is not allowed in cluster mode");
         plan_error(planner, plan);
     } else {
         plan_by_keys(planner, cmd, argv, argc, plan);
-        if (plan->kind == KW_PLAN_EXCLUSIVE && cmd->serving->timeout == KW_TIMEOUT_BEHIND_BLOCK &&
+        if (plan->kind == KW_PLAN_EXCLUSIVE && cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK &&
             !stream_read_blocks(argv, argc)) {
             plan->kind = KW_PLAN_FORWARD;
         }
@@ -282,7 +276,7 @@ void kw_planner_plan(struct kw_planner *planner, const struct kw_command *cmd, c
 
 int kw_planner_plan_early(struct kw_planner *planner, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc, size_t have, int *slot) {
-    if (cmd->serving->how == KW_SERVE_ANSWERED || cmd->serving->how == KW_SERVE_REFUSED ||
+    if (cmd->serving->how == KW_SERVE_LOCAL || cmd->serving->how == KW_SERVE_REJECTED ||
         cmd->serving->how == KW_SERVE_SHARDS) {
         return 0;
     }
@@ -300,17 +294,17 @@ int kw_planner_plan_early(struct kw_planner *planner, const struct kw_command *c
 
 void kw_planner_unknown_error(struct kw_str *out, const struct kw_arg *argv, size_t argc) {
     if (argc == 1 && kw_dialect_has(KW_DIALECT_SHORT_UNKNOWN)) {
-        kw_str_resp_error(out, "ERR unknown command '%.*s'", shown(argv[0].len), argv[0].data);
+        kw_str_resp_error(out, "ERR unknown command '%.*s'", clamp_name_len(argv[0].len), argv[0].data);
         return;
     }
     struct kw_str args = {0};
     for (size_t i = 1; i < argc && args.len < NAME_SHOWN_BYTES; i++) {
-        int room = (int)(NAME_SHOWN_BYTES - args.len);
-        int len = argv[i].len < (size_t)room ? (int)argv[i].len : room;
+        int remaining = (int)(NAME_SHOWN_BYTES - args.len);
+        int len = argv[i].len < (size_t)remaining ? (int)argv[i].len : remaining;
         kw_str_printf(&args, "'%.*s' ", argv[i].data ? len : 0, argv[i].data ? argv[i].data : "");
     }
-    kw_str_resp_error(out, "ERR unknown command '%.*s', with args beginning with: %s", shown(argv[0].len), argv[0].data,
-                      args.data ? args.data : "");
+    kw_str_resp_error(out, "ERR unknown command '%.*s', with args beginning with: %s", clamp_name_len(argv[0].len),
+                      argv[0].data, args.data ? args.data : "");
     kw_str_deinit(&args);
 }
 
@@ -320,7 +314,7 @@ void kw_planner_unknown_sub_error(struct kw_str *out, const struct kw_command *c
         char up = (char)(*c >= 'a' && *c <= 'z' ? *c - 32 : *c);
         kw_str_append(&upper, &up, 1);
     }
-    kw_str_resp_error(out, "ERR unknown subcommand '%.*s'. Try %s HELP.", shown(argv[1].len),
+    kw_str_resp_error(out, "ERR unknown subcommand '%.*s'. Try %s HELP.", clamp_name_len(argv[1].len),
                       argv[1].data ? argv[1].data : "", upper.data);
     kw_str_deinit(&upper);
 }

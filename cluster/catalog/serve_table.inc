@@ -1,68 +1,68 @@
 /*
- * How Keyway serves each command. A new command begins here. One that goes to the slot of its keys, as GET does, needs
- * no row. A container's row also holds for its subcommands that have none ("config|get" is a subcommand of "config").
- * Rows are macros: whoever includes this file defines those that it wants.
+ * Defines how Keyway serves each command. Add new commands here. A command that is routed by its keys, like GET, needs
+ * no row. A container's row applies to subcommands without their own ("config|get" is a subcommand of "config").
+ * Rows are X macros: define the ones that you need before including this file.
  *
- *   ANSWERED(name, function, when, traits)  the proxy answers: kw_cmd_FUNCTION() (proxy/session/call.h)
- *   CONTAINER(name, traits)                 the proxy answers the subcommands that have a row, and refuses the others
- *   SHARDS(name, merge, traits)             sent to every shard; the replies become one
- *   SPLIT(name, merge)                      keys of several slots: a part to each; the replies become one
- *   BLOCKING(name, timeout, taken)          to the slot of its keys, on a link that no other client uses meanwhile
- *   SENT(name, to, traits)                  to one shard
- *   REFUSED(name, traits, why)              the client is told `why`
+ *   LOCAL(name, function, when, traits)  handled by the proxy in kw_cmd_FUNCTION() (proxy/session/call.h)
+ *   CONTAINER(name, traits)              the proxy handles subcommands that have a row and rejects the others
+ *   SHARDS(name, merge, traits)          sent to every shard; the replies are merged
+ *   SPLIT(name, merge)                   split into one part per slot; the replies are merged
+ *   BLOCKING(name, timeout, popped)      routed by its keys, on a dedicated connection
+ *   FORWARD(name, to, traits)            sent to one shard
+ *   REJECTED(name, traits, reason)       fails with `reason`
  *
- * when: how an answer of the proxy keeps its place in a pipeline, where others are still on their way to the nodes
- *   AT_ONCE        it runs at once: the proxy knows the answer, or asks on the links that the requests before it took
- *   IDLE           it waits until all before it is answered, for it changes the form of replies or reports on them
- *   ALONE          the same, and what comes after it waits, too, for it uses other links or takes several steps
+ * when: how a local command is ordered relative to in-flight requests in the same pipeline
+ *   IMMEDIATE      runs immediately: the proxy knows the reply, or uses the same connections as earlier requests
+ *   IDLE           waits for all earlier replies, because it changes the reply format or reports on them
+ *   ALONE          like IDLE, and later requests wait too, because it uses other connections or several steps
  *
- * merge: how the replies become one
- *   FIRST          they are the same: one stands for all, or an error does
- *   SUM, LEAST, MOST  of numbers
- *   CONCAT         lists, one behind the other
- *   GET, SET, SUM  of SPLIT: values in the order of the keys; as FIRST; as SUM
+ * merge: how replies are combined
+ *   FIRST          all are equal, so return the first one or an error
+ *   SUM, MIN, MAX  of integers
+ *   CONCAT         concatenate lists
+ *   GET, SET, SUM  for SPLIT: values in key order; like FIRST; like SUM
  *
- * timeout: which argument says how long the command blocks
- *   LAST, FIRST    the last or the first one
- *   BEHIND_BLOCK   the one behind the word BLOCK; without that word it does not block
+ * timeout: which argument holds the blocking timeout
+ *   LAST, FIRST    the last or first argument
+ *   AFTER_BLOCK    the value of the BLOCK option; without that option, the command does not block
  *
- * taken: what has to be put back when the client has left before the reply comes
- *   HEAD, TAIL     one element of a list
- *   ELEMENTS       several elements of a list, from the end that the command names
- *   MEMBERS        members of a sorted set
- *   NOTHING        it removes nothing, or moves it to another key
+ * popped: what to requeue if the client disconnects before the reply arrives
+ *   HEAD, TAIL     one list element
+ *   ELEMENTS       several list elements, from the end that the command specifies
+ *   MEMBERS        sorted set members
+ *   NOTHING        the command removes nothing, or moves it to another key
  *
- * to: the shard that gets it
- *   KEYS           the one of its keys (a row that is there for its traits)
- *   ANY            any
- *   SLOT           the one of the slot whose number is the argument
- *   PUBLISH        the one where the channel lives
- *   WATCH          the one of its keys, on a link that stays the client's until EXEC or UNWATCH
+ * to: the target shard
+ *   KEYS           the owner of its keys (the row exists only for its traits)
+ *   ANY            any shard
+ *   SLOT           the owner of the slot given as an argument
+ *   PUBLISH        the shard that serves the channel
+ *   WATCH          the owner of its keys, on a connection that the client keeps until EXEC or UNWATCH
  *
- * traits: KW_TRAIT_x, joined by |, or 0; those of a container hold for all its subcommands
- *   MULTI_NOW      inside MULTI it runs at once
- *   MULTI_NODE     inside MULTI it is queued, and the node answers in place of the proxy. Without one of these two,
- *                  SENT and BLOCKING are queued there, and so is a SPLIT of one slot; all else is refused
- *   EXEC           it runs what MULTI has queued
- *   SUBSCRIBED     a RESP2 client with subscriptions may send it
- *   CLUSTER        for cluster clients: at the ordinary port it fails as in a Redis without cluster mode,
- *   PLAIN_SINCE_8  but not in front of Valkey 8.0 and newer,
- *   PLAIN_SINCE_9  or Valkey 9.0 and newer, which take it without cluster mode
- *   SCRIPT_TEXT    it runs the script whose text is the first argument
- *   SCRIPT_DIGEST  it runs the script whose SHA-1 is the first argument
- *   SCRIPT_LOAD    it adds a text to the cache of scripts
- *   SCRIPT_FLUSH   it empties that cache
- *   CACHING        CLIENT CACHING before it also holds for the command after it
- *   DATABASE       it may write to another database
- *   CLIENT_USER    ordinary clients' user at the nodes may run it, though it is @admin or @dangerous there
- *   SCRIPT_WRAP    a node runs it even for a slot of another node, unless it comes in a script: see
+ * traits: KW_TRAIT_x flags, or 0; subcommands inherit their container's traits
+ *   MULTI_NOW      runs immediately inside MULTI
+ *   MULTI_NODE     is queued inside MULTI, and runs on the node instead of the proxy. Without either trait,
+ *                  FORWARD, BLOCKING and single-slot SPLIT commands are queued, and all others are rejected
+ *   EXEC           runs the commands queued by MULTI
+ *   SUBSCRIBED     allowed for a subscribed RESP2 client
+ *   CLUSTER        for cluster clients; on the standalone port it fails as on standalone Redis
+ *   PLAIN_SINCE_8  exempt from CLUSTER on Valkey 8.0 and newer, which accept it in standalone mode
+ *   PLAIN_SINCE_9  the same for Valkey 9.0 and newer
+ *   SCRIPT_TEXT    runs the script whose source is the first argument
+ *   SCRIPT_DIGEST  runs the script whose SHA-1 is the first argument
+ *   SCRIPT_LOAD    adds a script to the script cache
+ *   SCRIPT_FLUSH   clears the script cache
+ *   CACHING        does not consume a preceding CLIENT CACHING
+ *   DATABASE       may write to another database
+ *   CLIENT_USER    allowed for the restricted user, although it is @admin or @dangerous
+ *   SCRIPT_WRAP    a node runs it even for another node's slot, unless it is wrapped in a script; see
  *                  proxy/request/script_wrap.h
- *   NEWER          command_table.inc lacks it; it is learned from servers that have it
- *   VALKEY_ONLY    it is an unknown command if the shards run Redis
- *   CURSOR         it goes through one collection by a cursor: see proxy/request/element_cursor.h
+ *   NEWER          missing from command_table.inc; learned from servers that have it
+ *   VALKEY_ONLY    treated as an unknown command if the shards run Redis
+ *   CURSOR         iterates over one collection with a cursor; see proxy/request/element_cursor.h
  */
-#ifndef ANSWERED
-#define ANSWERED(...)
+#ifndef LOCAL
+#define LOCAL(...)
 #endif
 #ifndef CONTAINER
 #define CONTAINER(...)
@@ -76,126 +76,126 @@
 #ifndef BLOCKING
 #define BLOCKING(...)
 #endif
-#ifndef SENT
-#define SENT(...)
+#ifndef FORWARD
+#define FORWARD(...)
 #endif
-#ifndef REFUSED
-#define REFUSED(...)
+#ifndef REJECTED
+#define REJECTED(...)
 #endif
 
-ANSWERED("acl|cat", acl_cat, AT_ONCE, 0)
-ANSWERED("acl|deluser", acl_deluser, ALONE, 0)
-ANSWERED("acl|dryrun", acl_dryrun, AT_ONCE, 0)
-ANSWERED("acl|genpass", acl_genpass, AT_ONCE, 0)
-ANSWERED("acl|getuser", acl_getuser, AT_ONCE, 0)
-ANSWERED("acl|list", acl_list, AT_ONCE, 0)
-ANSWERED("acl|load", acl_load, ALONE, 0)
-ANSWERED("acl|log", acl_log, IDLE, 0)
-ANSWERED("acl|save", acl_save, ALONE, 0)
-ANSWERED("acl|setuser", acl_setuser, ALONE, 0)
-ANSWERED("acl|users", acl_users, AT_ONCE, 0)
-ANSWERED("acl|whoami", acl_whoami, AT_ONCE, 0)
-ANSWERED("asking", asking, AT_ONCE, KW_TRAIT_CLUSTER)
-ANSWERED("auth", auth, IDLE, 0)
-ANSWERED("bgsave", bgsave, ALONE, 0)
-ANSWERED("client|caching", client_caching, AT_ONCE, 0)
-ANSWERED("client|capa", client_capa, AT_ONCE, KW_TRAIT_VALKEY_ONLY)
-ANSWERED("client|getname", client_getname, AT_ONCE, 0)
-ANSWERED("client|getredir", client_getredir, AT_ONCE, 0)
-ANSWERED("client|id", client_id, AT_ONCE, 0)
-ANSWERED("client|info", client_info, AT_ONCE, 0)
-ANSWERED("client|kill", client_kill, AT_ONCE, 0)
-ANSWERED("client|list", client_list, AT_ONCE, 0)
-ANSWERED("client|no-evict", client_no_evict, AT_ONCE, 0)
-ANSWERED("client|no-touch", client_no_touch, IDLE, 0)
-ANSWERED("client|pause", client_pause, AT_ONCE, 0)
-ANSWERED("client|reply", client_reply, AT_ONCE, 0)
-ANSWERED("client|setinfo", client_setinfo, AT_ONCE, 0)
-ANSWERED("client|setname", client_setname, AT_ONCE, 0)
-ANSWERED("client|tracking", client_tracking, IDLE, 0)
-ANSWERED("client|trackinginfo", client_trackinginfo, AT_ONCE, 0)
-ANSWERED("client|unblock", client_unblock, AT_ONCE, 0)
-ANSWERED("client|unpause", client_unpause, AT_ONCE, 0)
-ANSWERED("cluster|count-failure-reports", cluster_count_failure_reports, AT_ONCE, 0)
-ANSWERED("cluster|help", cluster_help, AT_ONCE, 0)
-ANSWERED("cluster|info", cluster_info, AT_ONCE, 0)
-ANSWERED("cluster|keyslot", cluster_keyslot, AT_ONCE, KW_TRAIT_PLAIN_SINCE_9)
-ANSWERED("cluster|links", cluster_links, AT_ONCE, 0)
-ANSWERED("cluster|myid", cluster_myid, AT_ONCE, 0)
-ANSWERED("cluster|myshardid", cluster_myshardid, AT_ONCE, 0)
-ANSWERED("cluster|nodes", cluster_nodes, AT_ONCE, 0)
-ANSWERED("cluster|replicas", cluster_replicas, AT_ONCE, 0)
-ANSWERED("cluster|shards", cluster_shards, AT_ONCE, 0)
-ANSWERED("cluster|slaves", cluster_slaves, AT_ONCE, 0)
-ANSWERED("cluster|slots", cluster_slots, AT_ONCE, 0)
-ANSWERED("command", command, AT_ONCE, 0)
-ANSWERED("commandlog|get", commandlog_get, IDLE, KW_TRAIT_NEWER)
-ANSWERED("commandlog|len", commandlog_len, IDLE, KW_TRAIT_NEWER)
-ANSWERED("commandlog|reset", commandlog_reset, ALONE, KW_TRAIT_NEWER)
-ANSWERED("config|get", config_get, AT_ONCE, 0)
-ANSWERED("config|resetstat", config_resetstat, ALONE, 0)
-ANSWERED("config|rewrite", config_rewrite, AT_ONCE, 0)
-ANSWERED("config|set", config_set, ALONE, 0)
-ANSWERED("discard", discard, AT_ONCE, KW_TRAIT_MULTI_NOW)
-ANSWERED("echo", echo, AT_ONCE, KW_TRAIT_MULTI_NODE)
-ANSWERED("exec", exec, AT_ONCE, KW_TRAIT_MULTI_NOW | KW_TRAIT_EXEC)
-ANSWERED("fenced", fenced, AT_ONCE, 0)
-ANSWERED("function|kill", function_kill, ALONE, 0)
-ANSWERED("function|stats", function_stats, ALONE, 0)
-ANSWERED("hello", hello, IDLE, 0)
-ANSWERED("hotkeys|get", hotkeys_get, ALONE, KW_TRAIT_NEWER)
-ANSWERED("hotkeys|start", hotkeys_start, ALONE, KW_TRAIT_NEWER)
-ANSWERED("hotkeys|stop", hotkeys_stop, ALONE, KW_TRAIT_NEWER)
-ANSWERED("info", info, IDLE, KW_TRAIT_CLIENT_USER)
-ANSWERED("keyway", keyway, AT_ONCE, 0)
-ANSWERED("latency|doctor", latency_doctor, ALONE, 0)
-ANSWERED("latency|graph", latency_graph, ALONE, 0)
-ANSWERED("latency|histogram", latency_histogram, ALONE, 0)
-ANSWERED("latency|history", latency_history, ALONE, 0)
-ANSWERED("latency|latest", latency_latest, ALONE, 0)
-ANSWERED("lock", lock, ALONE, 0)
-ANSWERED("memory|doctor", memory_doctor, AT_ONCE, 0)
-ANSWERED("memory|malloc-stats", memory_malloc_stats, AT_ONCE, 0)
-ANSWERED("memory|stats", memory_stats, AT_ONCE, 0)
-ANSWERED("module|list", module_list, AT_ONCE, KW_TRAIT_CLIENT_USER)
-ANSWERED("monitor", monitor, IDLE, 0)
-ANSWERED("move", move, IDLE, KW_TRAIT_DATABASE)
-ANSWERED("multi", multi, AT_ONCE, KW_TRAIT_MULTI_NOW)
-ANSWERED("ping", ping, AT_ONCE, KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED)
-ANSWERED("psubscribe", psubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
-ANSWERED("pubsub|channels", pubsub_channels, AT_ONCE, 0)
-ANSWERED("pubsub|numpat", pubsub_numpat, AT_ONCE, 0)
-ANSWERED("pubsub|numsub", pubsub_numsub, AT_ONCE, 0)
-ANSWERED("pubsub|shardchannels", pubsub_shardchannels, AT_ONCE, 0)
-ANSWERED("pubsub|shardnumsub", pubsub_shardnumsub, AT_ONCE, 0)
-ANSWERED("punsubscribe", punsubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
-ANSWERED("quit", quit, AT_ONCE, KW_TRAIT_MULTI_NOW | KW_TRAIT_SUBSCRIBED)
-ANSWERED("randomkey", randomkey, AT_ONCE, 0)
-ANSWERED("readonly", readonly, AT_ONCE, KW_TRAIT_CLUSTER | KW_TRAIT_PLAIN_SINCE_8)
-ANSWERED("readwrite", readwrite, AT_ONCE, KW_TRAIT_CLUSTER | KW_TRAIT_PLAIN_SINCE_8)
-ANSWERED("replicaof", replicaof, AT_ONCE, 0)
-ANSWERED("reset", reset, IDLE, KW_TRAIT_MULTI_NOW | KW_TRAIT_SUBSCRIBED)
-ANSWERED("role", role, AT_ONCE, 0)
-ANSWERED("save", save, ALONE, 0)
-ANSWERED("scan", scan, ALONE, 0)
-ANSWERED("script|debug", script_debug, AT_ONCE, 0)
-ANSWERED("script|exists", script_exists, AT_ONCE, 0)
-ANSWERED("script|kill", script_kill, ALONE, 0)
-ANSWERED("script|show", script_show, AT_ONCE, KW_TRAIT_VALKEY_ONLY)
-ANSWERED("select", select, AT_ONCE, 0)
-ANSWERED("session", session, ALONE, 0)
-ANSWERED("slaveof", slaveof, AT_ONCE, 0)
-ANSWERED("slowlog|get", slowlog_get, IDLE, 0)
-ANSWERED("slowlog|len", slowlog_len, IDLE, 0)
-ANSWERED("slowlog|reset", slowlog_reset, ALONE, 0)
-ANSWERED("ssubscribe", ssubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
-ANSWERED("subscribe", subscribe, IDLE, KW_TRAIT_SUBSCRIBED)
-ANSWERED("sunsubscribe", sunsubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
-ANSWERED("time", time, AT_ONCE, KW_TRAIT_MULTI_NODE)
-ANSWERED("unsubscribe", unsubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
-ANSWERED("unwatch", unwatch, AT_ONCE, KW_TRAIT_MULTI_NODE)
-ANSWERED("wait", wait, AT_ONCE, 0)
-ANSWERED("waitaof", waitaof, AT_ONCE, 0)
+LOCAL("acl|cat", acl_cat, IMMEDIATE, 0)
+LOCAL("acl|deluser", acl_deluser, ALONE, 0)
+LOCAL("acl|dryrun", acl_dryrun, IMMEDIATE, 0)
+LOCAL("acl|genpass", acl_genpass, IMMEDIATE, 0)
+LOCAL("acl|getuser", acl_getuser, IMMEDIATE, 0)
+LOCAL("acl|list", acl_list, IMMEDIATE, 0)
+LOCAL("acl|load", acl_load, ALONE, 0)
+LOCAL("acl|log", acl_log, IDLE, 0)
+LOCAL("acl|save", acl_save, ALONE, 0)
+LOCAL("acl|setuser", acl_setuser, ALONE, 0)
+LOCAL("acl|users", acl_users, IMMEDIATE, 0)
+LOCAL("acl|whoami", acl_whoami, IMMEDIATE, 0)
+LOCAL("asking", asking, IMMEDIATE, KW_TRAIT_CLUSTER)
+LOCAL("auth", auth, IDLE, 0)
+LOCAL("bgsave", bgsave, ALONE, 0)
+LOCAL("client|caching", client_caching, IMMEDIATE, 0)
+LOCAL("client|capa", client_capa, IMMEDIATE, KW_TRAIT_VALKEY_ONLY)
+LOCAL("client|getname", client_getname, IMMEDIATE, 0)
+LOCAL("client|getredir", client_getredir, IMMEDIATE, 0)
+LOCAL("client|id", client_id, IMMEDIATE, 0)
+LOCAL("client|info", client_info, IMMEDIATE, 0)
+LOCAL("client|kill", client_kill, IMMEDIATE, 0)
+LOCAL("client|list", client_list, IMMEDIATE, 0)
+LOCAL("client|no-evict", client_no_evict, IMMEDIATE, 0)
+LOCAL("client|no-touch", client_no_touch, IDLE, 0)
+LOCAL("client|pause", client_pause, IMMEDIATE, 0)
+LOCAL("client|reply", client_reply, IMMEDIATE, 0)
+LOCAL("client|setinfo", client_setinfo, IMMEDIATE, 0)
+LOCAL("client|setname", client_setname, IMMEDIATE, 0)
+LOCAL("client|tracking", client_tracking, IDLE, 0)
+LOCAL("client|trackinginfo", client_trackinginfo, IMMEDIATE, 0)
+LOCAL("client|unblock", client_unblock, IMMEDIATE, 0)
+LOCAL("client|unpause", client_unpause, IMMEDIATE, 0)
+LOCAL("cluster|count-failure-reports", cluster_count_failure_reports, IMMEDIATE, 0)
+LOCAL("cluster|help", cluster_help, IMMEDIATE, 0)
+LOCAL("cluster|info", cluster_info, IMMEDIATE, 0)
+LOCAL("cluster|keyslot", cluster_keyslot, IMMEDIATE, KW_TRAIT_PLAIN_SINCE_9)
+LOCAL("cluster|links", cluster_links, IMMEDIATE, 0)
+LOCAL("cluster|myid", cluster_myid, IMMEDIATE, 0)
+LOCAL("cluster|myshardid", cluster_myshardid, IMMEDIATE, 0)
+LOCAL("cluster|nodes", cluster_nodes, IMMEDIATE, 0)
+LOCAL("cluster|replicas", cluster_replicas, IMMEDIATE, 0)
+LOCAL("cluster|shards", cluster_shards, IMMEDIATE, 0)
+LOCAL("cluster|slaves", cluster_slaves, IMMEDIATE, 0)
+LOCAL("cluster|slots", cluster_slots, IMMEDIATE, 0)
+LOCAL("command", command, IMMEDIATE, 0)
+LOCAL("commandlog|get", commandlog_get, IDLE, KW_TRAIT_NEWER)
+LOCAL("commandlog|len", commandlog_len, IDLE, KW_TRAIT_NEWER)
+LOCAL("commandlog|reset", commandlog_reset, ALONE, KW_TRAIT_NEWER)
+LOCAL("config|get", config_get, IMMEDIATE, 0)
+LOCAL("config|resetstat", config_resetstat, ALONE, 0)
+LOCAL("config|rewrite", config_rewrite, IMMEDIATE, 0)
+LOCAL("config|set", config_set, ALONE, 0)
+LOCAL("discard", discard, IMMEDIATE, KW_TRAIT_MULTI_NOW)
+LOCAL("echo", echo, IMMEDIATE, KW_TRAIT_MULTI_NODE)
+LOCAL("exec", exec, IMMEDIATE, KW_TRAIT_MULTI_NOW | KW_TRAIT_EXEC)
+LOCAL("fenced", fenced, IMMEDIATE, 0)
+LOCAL("function|kill", function_kill, ALONE, 0)
+LOCAL("function|stats", function_stats, ALONE, 0)
+LOCAL("hello", hello, IDLE, 0)
+LOCAL("hotkeys|get", hotkeys_get, ALONE, KW_TRAIT_NEWER)
+LOCAL("hotkeys|start", hotkeys_start, ALONE, KW_TRAIT_NEWER)
+LOCAL("hotkeys|stop", hotkeys_stop, ALONE, KW_TRAIT_NEWER)
+LOCAL("info", info, IDLE, KW_TRAIT_CLIENT_USER)
+LOCAL("keyway", keyway, IMMEDIATE, 0)
+LOCAL("latency|doctor", latency_doctor, ALONE, 0)
+LOCAL("latency|graph", latency_graph, ALONE, 0)
+LOCAL("latency|histogram", latency_histogram, ALONE, 0)
+LOCAL("latency|history", latency_history, ALONE, 0)
+LOCAL("latency|latest", latency_latest, ALONE, 0)
+LOCAL("lock", lock, ALONE, 0)
+LOCAL("memory|doctor", memory_doctor, IMMEDIATE, 0)
+LOCAL("memory|malloc-stats", memory_malloc_stats, IMMEDIATE, 0)
+LOCAL("memory|stats", memory_stats, IMMEDIATE, 0)
+LOCAL("module|list", module_list, IMMEDIATE, KW_TRAIT_CLIENT_USER)
+LOCAL("monitor", monitor, IDLE, 0)
+LOCAL("move", move, IDLE, KW_TRAIT_DATABASE)
+LOCAL("multi", multi, IMMEDIATE, KW_TRAIT_MULTI_NOW)
+LOCAL("ping", ping, IMMEDIATE, KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED)
+LOCAL("psubscribe", psubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
+LOCAL("pubsub|channels", pubsub_channels, IMMEDIATE, 0)
+LOCAL("pubsub|numpat", pubsub_numpat, IMMEDIATE, 0)
+LOCAL("pubsub|numsub", pubsub_numsub, IMMEDIATE, 0)
+LOCAL("pubsub|shardchannels", pubsub_shardchannels, IMMEDIATE, 0)
+LOCAL("pubsub|shardnumsub", pubsub_shardnumsub, IMMEDIATE, 0)
+LOCAL("punsubscribe", punsubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
+LOCAL("quit", quit, IMMEDIATE, KW_TRAIT_MULTI_NOW | KW_TRAIT_SUBSCRIBED)
+LOCAL("randomkey", randomkey, IMMEDIATE, 0)
+LOCAL("readonly", readonly, IMMEDIATE, KW_TRAIT_CLUSTER | KW_TRAIT_PLAIN_SINCE_8)
+LOCAL("readwrite", readwrite, IMMEDIATE, KW_TRAIT_CLUSTER | KW_TRAIT_PLAIN_SINCE_8)
+LOCAL("replicaof", replicaof, IMMEDIATE, 0)
+LOCAL("reset", reset, IDLE, KW_TRAIT_MULTI_NOW | KW_TRAIT_SUBSCRIBED)
+LOCAL("role", role, IMMEDIATE, 0)
+LOCAL("save", save, ALONE, 0)
+LOCAL("scan", scan, ALONE, 0)
+LOCAL("script|debug", script_debug, IMMEDIATE, 0)
+LOCAL("script|exists", script_exists, IMMEDIATE, 0)
+LOCAL("script|kill", script_kill, ALONE, 0)
+LOCAL("script|show", script_show, IMMEDIATE, KW_TRAIT_VALKEY_ONLY)
+LOCAL("select", select, IMMEDIATE, 0)
+LOCAL("session", session, ALONE, 0)
+LOCAL("slaveof", slaveof, IMMEDIATE, 0)
+LOCAL("slowlog|get", slowlog_get, IDLE, 0)
+LOCAL("slowlog|len", slowlog_len, IDLE, 0)
+LOCAL("slowlog|reset", slowlog_reset, ALONE, 0)
+LOCAL("ssubscribe", ssubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
+LOCAL("subscribe", subscribe, IDLE, KW_TRAIT_SUBSCRIBED)
+LOCAL("sunsubscribe", sunsubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
+LOCAL("time", time, IMMEDIATE, KW_TRAIT_MULTI_NODE)
+LOCAL("unsubscribe", unsubscribe, IDLE, KW_TRAIT_SUBSCRIBED)
+LOCAL("unwatch", unwatch, IMMEDIATE, KW_TRAIT_MULTI_NODE)
+LOCAL("wait", wait, IMMEDIATE, 0)
+LOCAL("waitaof", waitaof, IMMEDIATE, 0)
 
 CONTAINER("acl", 0)
 CONTAINER("client", KW_TRAIT_CACHING)
@@ -213,7 +213,7 @@ SHARDS("function|load", FIRST, 0)
 SHARDS("function|restore", FIRST, 0)
 SHARDS("hotkeys|reset", FIRST, KW_TRAIT_NEWER)
 SHARDS("keys", CONCAT, KW_TRAIT_CLIENT_USER)
-SHARDS("lastsave", LEAST, 0)
+SHARDS("lastsave", MIN, 0)
 SHARDS("latency|reset", SUM, 0)
 SHARDS("memory|purge", FIRST, 0)
 SHARDS("script|flush", FIRST, KW_TRAIT_SCRIPT_FLUSH)
@@ -234,59 +234,59 @@ BLOCKING("brpoplpush", LAST, NOTHING)
 BLOCKING("bzmpop", FIRST, MEMBERS)
 BLOCKING("bzpopmax", LAST, MEMBERS)
 BLOCKING("bzpopmin", LAST, MEMBERS)
-BLOCKING("xread", BEHIND_BLOCK, NOTHING)
-BLOCKING("xreadgroup", BEHIND_BLOCK, NOTHING)
+BLOCKING("xread", AFTER_BLOCK, NOTHING)
+BLOCKING("xreadgroup", AFTER_BLOCK, NOTHING)
 
-SENT("acl|help", ANY, 0)
-SENT("client|help", ANY, 0)
-SENT("cluster|countkeysinslot", SLOT, 0)
-SENT("cluster|getkeysinslot", SLOT, 0)
-SENT("command|help", ANY, 0)
-SENT("config|help", ANY, 0)
-SENT("copy", KEYS, KW_TRAIT_DATABASE)
-SENT("eval", KEYS, KW_TRAIT_SCRIPT_TEXT)
-SENT("eval_ro", KEYS, KW_TRAIT_SCRIPT_TEXT)
-SENT("evalsha", KEYS, KW_TRAIT_SCRIPT_DIGEST)
-SENT("evalsha_ro", KEYS, KW_TRAIT_SCRIPT_DIGEST)
-SENT("function|dump", ANY, 0)
-SENT("function|list", ANY, 0)
-SENT("hscan", KEYS, KW_TRAIT_CURSOR)
-SENT("lolwut", ANY, 0)
-SENT("module|help", ANY, 0)
-SENT("msetex", KEYS, KW_TRAIT_SCRIPT_WRAP | KW_TRAIT_NEWER)
-SENT("publish", PUBLISH, 0)
-SENT("pubsub|help", ANY, 0)
-SENT("restore", KEYS, KW_TRAIT_CLIENT_USER)
-SENT("slowlog|help", ANY, 0)
-SENT("sort", KEYS, KW_TRAIT_CLIENT_USER)
-SENT("sort_ro", KEYS, KW_TRAIT_CLIENT_USER)
-SENT("spublish", PUBLISH, 0)
-SENT("sscan", KEYS, KW_TRAIT_CURSOR)
-SENT("watch", WATCH, 0)
-SENT("zscan", KEYS, KW_TRAIT_CURSOR)
+FORWARD("acl|help", ANY, 0)
+FORWARD("client|help", ANY, 0)
+FORWARD("cluster|countkeysinslot", SLOT, 0)
+FORWARD("cluster|getkeysinslot", SLOT, 0)
+FORWARD("command|help", ANY, 0)
+FORWARD("config|help", ANY, 0)
+FORWARD("copy", KEYS, KW_TRAIT_DATABASE)
+FORWARD("eval", KEYS, KW_TRAIT_SCRIPT_TEXT)
+FORWARD("eval_ro", KEYS, KW_TRAIT_SCRIPT_TEXT)
+FORWARD("evalsha", KEYS, KW_TRAIT_SCRIPT_DIGEST)
+FORWARD("evalsha_ro", KEYS, KW_TRAIT_SCRIPT_DIGEST)
+FORWARD("function|dump", ANY, 0)
+FORWARD("function|list", ANY, 0)
+FORWARD("hscan", KEYS, KW_TRAIT_CURSOR)
+FORWARD("lolwut", ANY, 0)
+FORWARD("module|help", ANY, 0)
+FORWARD("msetex", KEYS, KW_TRAIT_SCRIPT_WRAP | KW_TRAIT_NEWER)
+FORWARD("publish", PUBLISH, 0)
+FORWARD("pubsub|help", ANY, 0)
+FORWARD("restore", KEYS, KW_TRAIT_CLIENT_USER)
+FORWARD("slowlog|help", ANY, 0)
+FORWARD("sort", KEYS, KW_TRAIT_CLIENT_USER)
+FORWARD("sort_ro", KEYS, KW_TRAIT_CLIENT_USER)
+FORWARD("spublish", PUBLISH, 0)
+FORWARD("sscan", KEYS, KW_TRAIT_CURSOR)
+FORWARD("watch", WATCH, 0)
+FORWARD("zscan", KEYS, KW_TRAIT_CURSOR)
 
-REFUSED("client|import-source", KW_TRAIT_NEWER, "use keyway-cli import to import data")
-REFUSED("cluster", KW_TRAIT_CLUSTER,
+REJECTED("client|import-source", KW_TRAIT_NEWER, "use keyway-cli import to import data")
+REJECTED("cluster", KW_TRAIT_CLUSTER,
         "use keyway-cli, or run it directly on a Redis node (INFO keyway lists the primaries)")
-REFUSED("cluster|slot-stats", 0, "run it directly on each Redis node (INFO keyway lists the primaries)")
-REFUSED("debug", 0, "run it directly on the Redis node")
-REFUSED("failover", 0, "use keyway-cli failover, or run CLUSTER FAILOVER directly on the replica")
-REFUSED("migrate", 0, "use keyway-cli reshard to migrate slots")
-REFUSED("module", 0, "load modules in the configuration file of each Redis node")
-REFUSED("pfdebug", 0, "run it directly on the Redis node")
-REFUSED("pfselftest", 0, "run it directly on the Redis node")
-REFUSED("psync", 0, "replicas must connect directly to a Redis node")
-REFUSED("replconf", 0, "replicas must connect directly to a Redis node")
-REFUSED("restore-asking", 0, "the proxy handles redirects itself")
-REFUSED("shutdown", 0, "run it directly on the Redis node, or send SIGTERM to stop the proxy")
-REFUSED("swapdb", 0, "stored key names include the database number and cannot all be renamed atomically")
-REFUSED("sync", 0, "replicas must connect directly to a Redis node")
-REFUSED("trimslots", KW_TRAIT_NEWER, "run it directly on the Redis node")
+REJECTED("cluster|slot-stats", 0, "run it directly on each Redis node (INFO keyway lists the primaries)")
+REJECTED("debug", 0, "run it directly on the Redis node")
+REJECTED("failover", 0, "use keyway-cli failover, or run CLUSTER FAILOVER directly on the replica")
+REJECTED("migrate", 0, "use keyway-cli reshard to migrate slots")
+REJECTED("module", 0, "load modules in the configuration file of each Redis node")
+REJECTED("pfdebug", 0, "run it directly on the Redis node")
+REJECTED("pfselftest", 0, "run it directly on the Redis node")
+REJECTED("psync", 0, "replicas must connect directly to a Redis node")
+REJECTED("replconf", 0, "replicas must connect directly to a Redis node")
+REJECTED("restore-asking", 0, "the proxy handles redirects itself")
+REJECTED("shutdown", 0, "run it directly on the Redis node, or send SIGTERM to stop the proxy")
+REJECTED("swapdb", 0, "stored key names include the database number and cannot all be renamed atomically")
+REJECTED("sync", 0, "replicas must connect directly to a Redis node")
+REJECTED("trimslots", KW_TRAIT_NEWER, "run it directly on the Redis node")
 
-#undef ANSWERED
+#undef LOCAL
 #undef CONTAINER
 #undef SHARDS
 #undef SPLIT
 #undef BLOCKING
-#undef SENT
-#undef REFUSED
+#undef FORWARD
+#undef REJECTED

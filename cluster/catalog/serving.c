@@ -1,4 +1,4 @@
-/* The rows of serve_table.inc. See serving.h. */
+/* Expands serve_table.inc into an array of struct kw_serving, and looks up its rows. */
 #include "cluster/catalog/serving.h"
 
 #include <string.h>
@@ -6,20 +6,20 @@
 #include "base/base.h"
 
 static const struct kw_serving rows[] = {
-#define ANSWERED(name_, function, when_, traits_)                                                                      \
+#define LOCAL(name_, function, when_, traits_)                                                                         \
     {.name = name_,                                                                                                    \
-     .how = KW_SERVE_ANSWERED,                                                                                         \
+     .how = KW_SERVE_LOCAL,                                                                                            \
      .traits = traits_,                                                                                                \
      .handler = KW_HANDLER_##function,                                                                                 \
      .when = KW_WHEN_##when_},
-#define CONTAINER(name_, traits_) {.name = name_, .how = KW_SERVE_ANSWERED, .traits = traits_},
+#define CONTAINER(name_, traits_) {.name = name_, .how = KW_SERVE_LOCAL, .traits = traits_},
 #define SHARDS(name_, merge_, traits_)                                                                                 \
     {.name = name_, .how = KW_SERVE_SHARDS, .traits = traits_, .merge = KW_MERGE_##merge_},
 #define SPLIT(name_, merge_) {.name = name_, .how = KW_SERVE_SPLIT_##merge_},
-#define BLOCKING(name_, timeout_, taken_)                                                                              \
-    {.name = name_, .how = KW_SERVE_BLOCKING, .timeout = KW_TIMEOUT_##timeout_, .taken = KW_TAKEN_##taken_},
-#define SENT(name_, to, traits_)      {.name = name_, .how = KW_SERVE_##to, .traits = traits_},
-#define REFUSED(name_, traits_, why_) {.name = name_, .how = KW_SERVE_REFUSED, .traits = traits_, .why = why_},
+#define BLOCKING(name_, timeout_, popped_)                                                                             \
+    {.name = name_, .how = KW_SERVE_BLOCKING, .timeout = KW_TIMEOUT_##timeout_, .popped = KW_POPPED_##popped_},
+#define FORWARD(name_, to, traits_)    {.name = name_, .how = KW_SERVE_##to, .traits = traits_},
+#define REJECTED(name_, traits_, why_) {.name = name_, .how = KW_SERVE_REJECTED, .traits = traits_, .why = why_},
 #include "cluster/catalog/serve_table.inc"
 };
 

@@ -1,6 +1,6 @@
 /*
- * How each command is served: the rows of serve_table.inc, which explains the words used here. Code that has a struct
- * kw_command finds its row in `serving` and `traits`. Constant; any thread.
+ * Types for the rows of serve_table.inc, which documents these values. Each struct kw_command points to its row through
+ * `serving` and `traits`. Constant and thread-safe.
  */
 #ifndef KW_CLUSTER_CATALOG_SERVING_H
 #define KW_CLUSTER_CATALOG_SERVING_H
@@ -8,29 +8,29 @@
 #include <stddef.h>
 
 enum kw_serve {
-    KW_SERVE_KEYS,      /* to the shard of its keys; most commands, which have no row */
-    KW_SERVE_SPLIT_GET, /* split by slot; the reply is the list of values: MGET */
-    KW_SERVE_SPLIT_SET, /* split by slot; takes pairs of key and value, and the reply is OK: MSET */
-    KW_SERVE_SPLIT_SUM, /* split by slot; the reply is the sum: DEL, EXISTS... */
-    KW_SERVE_ANSWERED,  /* answered by the proxy */
-    KW_SERVE_SHARDS,    /* to every primary; the replies are merged */
-    KW_SERVE_ANY,       /* has no key: to any primary */
-    KW_SERVE_BLOCKING,  /* to the shard of its keys, on a private link while it blocks */
-    KW_SERVE_PUBLISH,   /* to the shard of its channel */
-    KW_SERVE_SLOT,      /* to the shard of the slot whose number is its first argument; for cluster clients */
-    KW_SERVE_WATCH,     /* to the shard of its keys, on a private link that the client keeps */
-    KW_SERVE_REFUSED,   /* refused, because it would harm other clients, or is not supported yet */
+    KW_SERVE_KEYS,      /* routed by its keys; the default for commands without a row */
+    KW_SERVE_SPLIT_GET, /* split by slot; replies with a list of values (MGET) */
+    KW_SERVE_SPLIT_SET, /* split by slot; takes key-value pairs and replies OK (MSET) */
+    KW_SERVE_SPLIT_SUM, /* split by slot; replies with the sum (DEL, EXISTS) */
+    KW_SERVE_LOCAL,     /* handled by the proxy */
+    KW_SERVE_SHARDS,    /* sent to every primary; the replies are merged */
+    KW_SERVE_ANY,       /* keyless; sent to any primary */
+    KW_SERVE_BLOCKING,  /* routed by its keys, on a dedicated connection while it blocks */
+    KW_SERVE_PUBLISH,   /* routed by its channel */
+    KW_SERVE_SLOT,      /* routed by the slot number in its first argument; for cluster clients */
+    KW_SERVE_WATCH,     /* routed by its keys, on a dedicated connection that the client keeps */
+    KW_SERVE_REJECTED,  /* unsupported, or would harm other clients */
 };
 
-enum kw_when { KW_WHEN_AT_ONCE, KW_WHEN_IDLE, KW_WHEN_ALONE };
-enum kw_merge { KW_MERGE_FIRST, KW_MERGE_SUM, KW_MERGE_LEAST, KW_MERGE_MOST, KW_MERGE_CONCAT };
-enum kw_timeout { KW_TIMEOUT_UNKNOWN, KW_TIMEOUT_LAST, KW_TIMEOUT_FIRST, KW_TIMEOUT_BEHIND_BLOCK };
-enum kw_taken {
-    KW_TAKEN_NOTHING,
-    KW_TAKEN_HEAD,
-    KW_TAKEN_TAIL,
-    KW_TAKEN_ELEMENTS,
-    KW_TAKEN_MEMBERS,
+enum kw_when { KW_WHEN_IMMEDIATE, KW_WHEN_IDLE, KW_WHEN_ALONE };
+enum kw_merge { KW_MERGE_FIRST, KW_MERGE_SUM, KW_MERGE_MIN, KW_MERGE_MAX, KW_MERGE_CONCAT };
+enum kw_timeout { KW_TIMEOUT_UNKNOWN, KW_TIMEOUT_LAST, KW_TIMEOUT_FIRST, KW_TIMEOUT_AFTER_BLOCK };
+enum kw_popped {
+    KW_POPPED_NOTHING,
+    KW_POPPED_HEAD,
+    KW_POPPED_TAIL,
+    KW_POPPED_ELEMENTS,
+    KW_POPPED_MEMBERS,
 };
 
 enum {
@@ -54,31 +54,31 @@ enum {
     KW_TRAIT_VALKEY_ONLY = 1 << 17,
 };
 
-/* Numbers for the functions of the rows ANSWERED. proxy/dispatch/handlers.c has the functions. */
+/* Handler IDs of the LOCAL rows. The functions are in proxy/dispatch/handlers.c. */
 enum kw_handler {
     KW_HANDLER_NONE,
-#define ANSWERED(name, function, when, traits) KW_HANDLER_##function,
+#define LOCAL(name, function, when, traits) KW_HANDLER_##function,
 #include "cluster/catalog/serve_table.inc"
 };
 
 struct kw_serving {
-    const char *name; /* as in struct kw_command; NULL when there is no row */
+    const char *name; /* as in struct kw_command; NULL if there is no row */
     enum kw_serve how;
-    unsigned traits;         /* KW_TRAIT_ flags, without the container's: use those of struct kw_command */
-    enum kw_handler handler; /* for ANSWERED; NONE for a container */
-    enum kw_when when;       /* for ANSWERED */
+    unsigned traits;         /* KW_TRAIT_ flags without the container's; prefer kw_command.traits */
+    enum kw_handler handler; /* for LOCAL; NONE for a container */
+    enum kw_when when;       /* for LOCAL */
     enum kw_merge merge;     /* for SHARDS */
     enum kw_timeout timeout; /* for BLOCKING */
-    enum kw_taken taken;     /* for BLOCKING */
-    const char *why;         /* for REFUSED: the reason; else NULL */
+    enum kw_popped popped;   /* for BLOCKING */
+    const char *why;         /* for REJECTED; otherwise NULL */
 };
 
-/* The n-th row; NULL behind the last one. */
+/* Returns the n-th row, or NULL past the end. */
 const struct kw_serving *kw_serving_row(size_t n);
-/* The row with this full name ("config|get"); NULL when there is none. */
+/* Returns the row with this full name ("config|get"), or NULL. */
 const struct kw_serving *kw_serving_find(const char *name);
 
-/* The row of all commands without one: to the shard of their keys, like GET. */
+/* The default row: routed by its keys, like GET. */
 extern const struct kw_serving kw_serving_by_keys;
 
 #endif

@@ -1,9 +1,9 @@
 /*
- * How much of a replaced primary's writes its successor never got, by what both say in INFO. Pure.
+ * Estimates from INFO how many bytes of a replaced primary's writes never reached its successor. No I/O.
  *
- * A promoted replica goes on from the history of its primary, and says at which offset its own begins. The old primary
- * keeps its offset until it has copied the successor's data. After a restart it has none any more; then the growth of
- * its append-only file stands for it, which has the same commands in the same form.
+ * A promoted replica continues its primary's replication history and reports the offset at which it diverged. The old
+ * primary keeps its offset until it resynchronizes. If it restarted, the offset is lost, and the growth of its
+ * append-only file is used instead, because that holds the same commands in the same encoding.
  */
 #ifndef KW_CLUSTER_FAILOVER_LOSS_H
 #define KW_CLUSTER_FAILOVER_LOSS_H
@@ -12,19 +12,19 @@
 
 #include "cluster/topology/node_info.h"
 
-/* How well the number is known; the best last. */
-enum kw_loss_kind { KW_LOSS_UNKNOWN, KW_LOSS_AT_LEAST, KW_LOSS_ABOUT, KW_LOSS_EXACT };
+/* Accuracy of the estimate, from worst to best. */
+enum kw_loss_kind { KW_LOSS_UNKNOWN, KW_LOSS_AT_LEAST, KW_LOSS_APPROXIMATE, KW_LOSS_EXACT };
 
 struct kw_loss {
-    long long bytes; /* of the replication stream; 0: none are known */
-    enum kw_loss_kind how;
+    long long bytes; /* of the replication stream; 0 if no loss is known */
+    enum kw_loss_kind accuracy;
 };
 
 /*
- * `last`: what the old primary said before it was replaced. `now`: what it says since it is back; without a role it is
- * not. True when nothing more can be found out.
+ * Computes the loss. `last` is the old primary's INFO from before the failover. `now` is its INFO since it returned,
+ * with an empty role if it has not. Returns true if the result is final.
  */
-bool kw_loss_count(struct kw_loss *loss, const struct kw_node_info *last, const struct kw_node_info *now,
-                   const struct kw_node_info *successor);
+bool kw_loss_estimate(struct kw_loss *loss, const struct kw_node_info *last, const struct kw_node_info *now,
+                      const struct kw_node_info *successor);
 
 #endif

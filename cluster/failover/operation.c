@@ -1,5 +1,7 @@
-/* The text: "failover STEP reason=WORD from=ID [to=ID [before=N]]". Words that a newer version adds at the end are
- * passed over. */
+/*
+ * Formats, parses and validates failover records: "failover STEP reason=WORD from=ID [to=ID [before=N]]". Trailing
+ * fields from newer versions are ignored.
+ */
 #include "cluster/failover/operation.h"
 
 #include <stdio.h>
@@ -12,7 +14,7 @@ static const char *const steps[KW_FAILOVER_STEPS] = {
 
 static const char *const reasons[KW_FAILOVER_REASONS] = {
     [KW_FAILOVER_DEAD] = "dead",
-    [KW_FAILOVER_SILENT] = "silent",
+    [KW_FAILOVER_UNRESPONSIVE] = "silent",
     [KW_FAILOVER_PLANNED] = "planned",
     [KW_FAILOVER_FORCED] = "forced",
 };
@@ -20,8 +22,8 @@ static const char *const reasons[KW_FAILOVER_REASONS] = {
 enum { IDLE = KW_FAILOVER_STEPS, ANY_REASON = (1 << KW_FAILOVER_REASONS) - 1 };
 
 /*
- * transitions[from][to] has a bit for each reason that the new record may have. Any step may end. Once a replica is
- * chosen, there is no way back to FENCE, because that would forget a promotion that may still take effect.
+ * transitions[from][to] has a bit for each reason that the new record may have. A failover may end at any step. It
+ * cannot return to FENCE once a replica is chosen, because that would forget a promotion that may still take effect.
  */
 static const unsigned transitions[KW_FAILOVER_STEPS + 1][KW_FAILOVER_STEPS] = {
     [IDLE] = {[KW_FAILOVER_FENCE] = ANY_REASON, [KW_FAILOVER_PROMOTE] = 1 << KW_FAILOVER_DEAD},
@@ -40,17 +42,18 @@ bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct
     if (!is_valid(after) || !(transitions[before ? before->step : IDLE][after->step] & 1U << after->reason))
         return false;
     if (before && strcmp(before->from, after->from) != 0) return false;
-    if (!before || after->step == KW_FAILOVER_FENCE) return after->before == 0;
-    /* The new primary's epoch must exceed that of every replica that was chosen earlier, so none may go uncounted. */
+    if (!before || after->step == KW_FAILOVER_FENCE) return after->prior_candidates == 0;
+    /* The new primary's epoch must exceed that of every earlier candidate, so each one must be counted. */
     bool replaced = before->step == KW_FAILOVER_PROMOTE && strcmp(before->to, after->to) != 0;
-    bool escalated = before->reason == KW_FAILOVER_PLANNED && after->reason == KW_FAILOVER_SILENT;
-    return after->before == before->before + replaced && (after->reason == before->reason || escalated);
+    bool escalated = before->reason == KW_FAILOVER_PLANNED && after->reason == KW_FAILOVER_UNRESPONSIVE;
+    return after->prior_candidates == before->prior_candidates + replaced &&
+           (after->reason == before->reason || escalated);
 }
 
 const char *kw_failover_reason_text(enum kw_failover_reason reason) {
     static const char *const texts[KW_FAILOVER_REASONS] = {
         [KW_FAILOVER_DEAD] = "down",
-        [KW_FAILOVER_SILENT] = "unresponsive",
+        [KW_FAILOVER_UNRESPONSIVE] = "unresponsive",
         [KW_FAILOVER_PLANNED] = "being replaced on request",
         [KW_FAILOVER_FORCED] = "being replaced by a forced failover",
     };
@@ -60,12 +63,12 @@ const char *kw_failover_reason_text(enum kw_failover_reason reason) {
 void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op) {
     kw_str_printf(out, "failover %s reason=%s from=%s", steps[op->step], reasons[op->reason], op->from);
     if (op->to[0]) kw_str_printf(out, " to=%s", op->to);
-    if (op->to[0] && op->before) kw_str_printf(out, " before=%u", op->before);
+    if (op->to[0] && op->prior_candidates) kw_str_printf(out, " before=%u", op->prior_candidates);
 }
 
-static int index_of(const char *const *words, int count, const char *word) {
+static int index_of(const char *const *names, int count, const char *name) {
     int i = 0;
-    while (i < count && strcmp(words[i], word) != 0) i++;
+    while (i < count && strcmp(names[i], name) != 0) i++;
     return i;
 }
 
@@ -76,7 +79,7 @@ bool kw_failover_op_parse(struct kw_failover_op *op, const char *text, size_t le
     line[len] = '\0';
     *op = (struct kw_failover_op){0};
     int fields = sscanf(line, "failover %15s reason=%15s from=%40s to=%40s before=%u", step, reason, op->from, op->to,
-                        &op->before);
+                        &op->prior_candidates);
     if (fields < 3) return false;
     op->step = (enum kw_failover_step)index_of(steps, KW_FAILOVER_STEPS, step);
     op->reason = (enum kw_failover_reason)index_of(reasons, KW_FAILOVER_REASONS, reason);

@@ -1,15 +1,15 @@
 /*
- * See plan.h. The order of the steps is that of the sequences that were found to be safe on real servers:
+ * Plans failovers. These sequences were verified to be safe on real servers:
  *
- *   dead:    ask the replicas - RECORD promote - TAKEOVER - VIEW - FINISH
- *   silent:  RECORD fence - proxies stop - ask the replicas - RECORD promote - TAKEOVER - VIEW - FINISH
- *   planned: RECORD promote - proxies hold durable writes - PAUSE the old primary - the replica catches up -
- *            TAKEOVER - VIEW - RESUME - FINISH
+ *   dead:          query replicas - RECORD promote - TAKEOVER - VIEW - FINISH
+ *   unresponsive:  RECORD fence - proxies stop - query replicas - RECORD promote - TAKEOVER - VIEW - FINISH
+ *   planned:       RECORD promote - proxies hold durable writes - PAUSE the old primary - the replica catches up -
+ *                  TAKEOVER - VIEW - RESUME - FINISH
  *
- * TAKEOVER has no vote and no check of its own: two replicas of a shard that get it both acknowledge writes for
- * seconds, and the loser's are dropped. So it is sent to one committed replica, and to another only when that one has
- * died, or has been silent until it is certain that it was not promoted. A TAKEOVER that was sent may still arrive: an
- * operation is given up only when that cannot be any more.
+ * TAKEOVER involves no vote. If two replicas of a shard receive it, both acknowledge writes for seconds, and the
+ * loser's writes are discarded. It is therefore sent to one committed replica. Another is chosen only if that one has
+ * died, or has been unresponsive long enough to rule out its promotion. A failover is canceled only after every
+ * TAKEOVER in flight has expired.
  */
 #include "cluster/failover/plan.h"
 
@@ -18,31 +18,31 @@
 #include "cluster/failover/witness.h"
 
 enum {
-    SETTLE_MS = 50,        /* between two failovers: until all nodes know the first */
-    ANSWER_MS = 100,       /* replicas that have not said by then how far they are do not delay the others */
-    TOGETHER_MS = 150,     /* shards that fall silent together are noticed within this time */
-    AT_ONCE_MS = 5000,     /* what lies further apart has not one cause */
-    RETRY_MS = 200,        /* a TAKEOVER without effect is sent again */
-    HEAR_AGAIN_MS = 20,    /* between two looks at what a replica has heard */
-    DOUBT_MS = 600,        /* the votes about a node that this leader does not hear have come by then */
-    AGAIN_MS = 2,          /* between two questions to a node that is still on its way */
-    CATCH_UP_MS = 1500,    /* a planned failover is given up when the replica has not caught up by then */
-    CONFIRM_MS = 100,      /* proxies whose last durable writes are not confirmed by then do not delay the others */
-    HEAR_MS = 500,         /* by then all nodes should have heard of the last failover */
-    PAUSE_MS = 1000,       /* then PAUSE is renewed: it must outlast a TAKEOVER that is sent now */
-    GIVE_UP_MS = 5000,     /* a fence is taken back when no replica can be promoted; so is a replica that is silent */
-    STAY_SILENT_MS = 10000 /* how much more time a primary gets that has replaced a silent one */
+    SETTLE_MS = 50,          /* gap between failovers, so that all nodes learn of the first */
+    REPLY_WAIT_MS = 100,     /* how long to wait for a replica's offset before ignoring it */
+    DETECTION_SKEW_MS = 150, /* simultaneous failures are all detected within this time */
+    CORRELATION_MS = 5000,   /* failures further apart are considered unrelated */
+    RETRY_MS = 200,          /* before resending a TAKEOVER that had no effect */
+    EPOCH_POLL_MS = 20,      /* between polls of a replica's highest known epoch */
+    VOTE_WAIT_MS = 600,      /* for votes on a node that this leader cannot reach */
+    OFFSET_POLL_MS = 2,      /* between polls of a node that is catching up */
+    CATCH_UP_MS = 1500,      /* a planned failover is canceled if the replica has not caught up by then */
+    CONFIRM_MS = 100,        /* how long to wait for proxies to confirm their last durable writes */
+    GOSSIP_MS = 500,         /* for the last failover to propagate to all nodes */
+    PAUSE_MS = 1000,         /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
+    GIVE_UP_MS = 5000,       /* before lifting a useless fence, or abandoning an unresponsive replica */
+    FLAP_GRACE_MS = 10000    /* grace period for a primary that replaced an unresponsive one */
 };
 
-static void say(struct kw_failover_next *next, enum kw_failover_action action, int node, const char *why) {
+static void set_action(struct kw_failover_next *next, enum kw_failover_action action, int node, const char *why) {
     next->action = action;
     next->node = node < 0 ? 0 : (unsigned)node;
     next->why = why;
 }
 
-static void alarm_about(struct kw_failover_next *next, unsigned node, const char *why) {
-    say(next, KW_DO_ALARM, (int)node, why);
-    next->wait_ms = ANSWER_MS;
+static void raise_alarm(struct kw_failover_next *next, unsigned node, const char *why) {
+    set_action(next, KW_DO_ALARM, (int)node, why);
+    next->wait_ms = REPLY_WAIT_MS;
 }
 
 static void wait_for(struct kw_failover_next *next, unsigned ms) {
@@ -50,21 +50,21 @@ static void wait_for(struct kw_failover_next *next, unsigned ms) {
     next->wait_ms = ms;
 }
 
-static bool is_primary(const struct kw_failover_world *world, unsigned index) {
-    return world->nodes[index].primary_index == (int)index && world->nodes[index].slots > 0;
+static bool is_primary(const struct kw_failover_input *input, unsigned index) {
+    return input->nodes[index].primary_index == (int)index && input->nodes[index].slots > 0;
 }
 
-static int find(const struct kw_failover_world *world, const char *id) {
-    for (unsigned i = 0; i < world->count; i++) {
-        if (strcmp(world->nodes[i].id, id) == 0) return (int)i;
+static int find_node(const struct kw_failover_input *input, const char *id) {
+    for (unsigned i = 0; i < input->count; i++) {
+        if (strcmp(input->nodes[i].id, id) == 0) return (int)i;
     }
     return -1;
 }
 
-/* ---- which replica */
+/* ---- replica selection */
 
-/* Why the replica must not be promoted; NULL: it may. */
-static const char *unfit(const struct kw_failover_node *node) {
+/* Returns why the replica must not be promoted, or NULL if it is eligible. */
+static const char *check_candidate(const struct kw_failover_node *node) {
     const struct kw_node_info *info = node->info;
     if (!info || !kw_node_info_is_replica(info)) return "its replicas do not report the replica role";
     if (node->restricted) return "its nodes deny commands that a safe failover needs";
@@ -91,59 +91,59 @@ static bool is_better(const struct kw_failover_node *primary, const struct kw_no
 }
 
 /* A planned failover waits for the replica to catch up, and a forced one accepts the loss. */
-static bool needs_quorum(const struct kw_failover_world *world) {
-    const struct kw_failover_op *op = world->op;
+static bool needs_quorum(const struct kw_failover_input *input) {
+    const struct kw_failover_op *op = input->op;
     if (op && op->reason == KW_FAILOVER_FORCED) return false;
-    return world->durable && !(op && op->reason == KW_FAILOVER_PLANNED && op->step == KW_FAILOVER_FENCE);
+    return input->durable && !(op && op->reason == KW_FAILOVER_PLANNED && op->step == KW_FAILOVER_FENCE);
 }
 
 /*
- * Finds the replica to promote: of those that answer and have a whole copy the one that has got furthest. What a
- * replica said before `since_ms` does not count. -1: `next` says what has to be done first, or why there is none.
+ * Chooses the reachable, fully synchronized replica with the highest offset, ignoring INFO from before `since_ms`.
+ * Returns -1 if there is none yet, and sets `next` to the prerequisite action or an alarm.
  */
-static int choose(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned primary,
-                  uint64_t since_ms) {
+static int choose_replica(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned primary,
+                          uint64_t since_ms) {
     const char *why = "it has no replica";
     int best = -1;
-    for (unsigned i = 0; i < world->count; i++) {
-        const struct kw_failover_node *node = &world->nodes[i];
+    for (unsigned i = 0; i < input->count; i++) {
+        const struct kw_failover_node *node = &input->nodes[i];
         if (node->primary_index != (int)primary || i == primary) continue;
-        const char *fault = node->health == KW_HEALTH_UP ? NULL : "its replicas are unreachable";
-        if (!fault && node->info_ms < since_ms) {
-            if (!node->asked_ms) {
-                say(next, KW_DO_ASK_ALL, (int)primary, NULL);
+        const char *problem = node->health == KW_HEALTH_UP ? NULL : "its replicas are unreachable";
+        if (!problem && node->info_ms < since_ms) {
+            if (!node->queried_ms) {
+                set_action(next, KW_DO_QUERY_REPLICAS, (int)primary, NULL);
                 return -1;
             }
-            if (world->now_ms - node->asked_ms < ANSWER_MS) {
-                wait_for(next, ANSWER_MS);
+            if (input->now_ms - node->queried_ms < REPLY_WAIT_MS) {
+                wait_for(next, REPLY_WAIT_MS);
                 return -1;
             }
-            fault = "its replicas have not reported their replication offsets";
+            problem = "its replicas have not reported their replication offsets";
         }
-        if (!fault) fault = unfit(node);
-        if (fault) {
-            why = fault;
-        } else if (best < 0 || is_better(&world->nodes[primary], node->info, world->nodes[best].info)) {
+        if (!problem) problem = check_candidate(node);
+        if (problem) {
+            why = problem;
+        } else if (best < 0 || is_better(&input->nodes[primary], node->info, input->nodes[best].info)) {
             best = (int)i;
         }
     }
-    if (best >= 0 && needs_quorum(world) && !kw_witness_has_quorum(world, primary, (unsigned)best, since_ms)) {
+    if (best >= 0 && needs_quorum(input) && !kw_witness_has_quorum(input, primary, (unsigned)best, since_ms)) {
         why = "a replica that is unreachable, has restarted or cannot be promoted may have durable writes that the "
               "others lack, and a forced failover would lose them";
         best = -1;
     }
-    if (best < 0) alarm_about(next, primary, why);
+    if (best < 0) raise_alarm(next, primary, why);
     return best;
 }
 
-/* Asks the node, unless its answer is still to come. */
-static void ask(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned node) {
-    if (world->nodes[node].asked_ms) {
-        wait_for(next, ANSWER_MS);
-    } else if (world->now_ms - world->nodes[node].info_ms < AGAIN_MS) {
-        wait_for(next, AGAIN_MS);
+/* Requests INFO from the node, unless a request is pending. */
+static void query_node(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned node) {
+    if (input->nodes[node].queried_ms) {
+        wait_for(next, REPLY_WAIT_MS);
+    } else if (input->now_ms - input->nodes[node].info_ms < OFFSET_POLL_MS) {
+        wait_for(next, OFFSET_POLL_MS);
     } else {
-        say(next, KW_DO_ASK, (int)node, NULL);
+        set_action(next, KW_DO_QUERY, (int)node, NULL);
     }
 }
 
@@ -151,286 +151,289 @@ static void record(struct kw_failover_next *next, const struct kw_failover_op *o
     next->action = KW_DO_RECORD;
     next->op = *op;
     if (!to) return;
-    next->op.before += op->step == KW_FAILOVER_PROMOTE && strcmp(op->to, to) != 0;
+    next->op.prior_candidates += op->step == KW_FAILOVER_PROMOTE && strcmp(op->to, to) != 0;
     next->op.step = KW_FAILOVER_PROMOTE;
     memcpy(next->op.to, to, KW_TOPO_ID_LEN);
 }
 
-/* ---- no failover runs */
+/* ---- failure detection */
 
-static bool relieved_another_lately(const struct kw_failover_world *world, const struct kw_failover_node *node) {
-    return node->relieved_ms && world->now_ms - node->relieved_ms < STAY_SILENT_MS;
+static bool took_over_recently(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    return node->took_over_ms && input->now_ms - node->took_over_ms < FLAP_GRACE_MS;
 }
 
-/* Another primary may have fallen silent, too. */
-static bool another_in_doubt(const struct kw_failover_world *world) {
-    for (unsigned i = 0; i < world->count; i++) {
-        bool unknown = is_primary(world, i) && world->nodes[i].health == KW_HEALTH_UNKNOWN;
-        if (unknown && world->now_ms - world->nodes[i].health_ms < DOUBT_MS) return true;
+/* Returns true if another primary may have become unresponsive too. */
+static bool has_undecided_primary(const struct kw_failover_input *input) {
+    for (unsigned i = 0; i < input->count; i++) {
+        bool unknown = is_primary(input, i) && input->nodes[i].health == KW_HEALTH_UNKNOWN;
+        if (unknown && input->now_ms - input->nodes[i].health_ms < VOTE_WAIT_MS) return true;
     }
     return false;
 }
 
 /*
- * A silent primary is fenced before its replicas are asked; here they only show that it is worth a try. One that has
- * just taken the place of another silent one gets more time, or two slow nodes would take turns for ever.
+ * Starts a failover. An unresponsive primary is fenced before its replicas' offsets are read, so here they only show
+ * that a candidate exists. A recently promoted primary gets a grace period, or two slow nodes would flap forever.
  */
-static void begin(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned primary) {
-    const struct kw_failover_node *node = &world->nodes[primary];
+static void start_failover(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned primary) {
+    const struct kw_failover_node *node = &input->nodes[primary];
     bool gone = node->health == KW_HEALTH_GONE;
-    if (!gone && relieved_another_lately(world, node)) {
-        alarm_about(
+    if (!gone && took_over_recently(input, node)) {
+        raise_alarm(
             next, primary,
             "it is unresponsive, but it recently replaced another unresponsive primary and gets more time to recover");
         return;
     }
-    if (!gone && (world->now_ms - node->health_ms < TOGETHER_MS || another_in_doubt(world))) {
-        wait_for(next, TOGETHER_MS);
+    if (!gone && (input->now_ms - node->health_ms < DETECTION_SKEW_MS || has_undecided_primary(input))) {
+        wait_for(next, DETECTION_SKEW_MS);
         return;
     }
-    int to = choose(next, world, primary, gone ? node->health_ms : 1);
+    int to = choose_replica(next, input, primary, gone ? node->health_ms : 1);
     if (to < 0) return;
-    struct kw_failover_op op = {.reason = gone ? KW_FAILOVER_DEAD : KW_FAILOVER_SILENT, .step = KW_FAILOVER_FENCE};
+    struct kw_failover_op op = {.reason = gone ? KW_FAILOVER_DEAD : KW_FAILOVER_UNRESPONSIVE,
+                                .step = KW_FAILOVER_FENCE};
     memcpy(op.from, node->id, KW_TOPO_ID_LEN);
-    record(next, &op, gone ? world->nodes[to].id : NULL);
+    record(next, &op, gone ? input->nodes[to].id : NULL);
 }
 
-static bool is_down(const struct kw_failover_world *world, unsigned index) {
-    enum kw_health health = world->nodes[index].health;
-    return is_primary(world, index) && (health == KW_HEALTH_GONE || health == KW_HEALTH_SILENT);
+static bool is_down(const struct kw_failover_input *input, unsigned index) {
+    enum kw_health health = input->nodes[index].health;
+    return is_primary(input, index) && (health == KW_HEALTH_GONE || health == KW_HEALTH_UNRESPONSIVE);
 }
 
 /*
- * More than a third of the shards went down together with this one. A shard that nobody could help for longer says
- * nothing about the observers.
+ * Returns true if more than a third of the shards failed at about the same time as this one. Older failures are not
+ * counted, because they do not suggest that the metadata nodes are partitioned.
  */
-static bool fell_with_many(const struct kw_failover_world *world, unsigned primary) {
-    uint64_t when = world->nodes[primary].health_ms;
+static bool is_mass_failure(const struct kw_failover_input *input, unsigned primary) {
+    uint64_t when = input->nodes[primary].health_ms;
     unsigned shards = 0, down = 0;
-    for (unsigned i = 0; i < world->count; i++) {
-        uint64_t then = world->nodes[i].health_ms;
-        shards += is_primary(world, i);
-        down += is_down(world, i) && then < when + AT_ONCE_MS && when < then + AT_ONCE_MS;
+    for (unsigned i = 0; i < input->count; i++) {
+        uint64_t then = input->nodes[i].health_ms;
+        shards += is_primary(input, i);
+        down += is_down(input, i) && then < when + CORRELATION_MS && when < then + CORRELATION_MS;
     }
     return down > 1 && down * 3 > shards;
 }
 
 /*
- * Shards that cannot be helped do not keep the others waiting. With durable writes, a mass failure is not waited out:
- * after a power failure, the primaries would return without their last writes and overwrite their replicas. A needless
- * failover, by contrast, loses no durable write.
+ * Starts the first possible failover, skipping shards that cannot be recovered. With durable writes, a mass failure is
+ * not waited out: after a power failure, the primaries would return without their last writes and overwrite their
+ * replicas. An unnecessary failover, by contrast, loses no durable write.
  */
-static void begin_any(struct kw_failover_next *next, const struct kw_failover_world *world, enum kw_health health) {
-    for (unsigned i = 0; i < world->count; i++) {
-        if (!is_primary(world, i) || world->nodes[i].health != health) continue;
-        if (!world->durable && fell_with_many(world, i)) {
-            alarm_about(next, i,
+static void start_first_failover(struct kw_failover_next *next, const struct kw_failover_input *input,
+                                 enum kw_health health) {
+    for (unsigned i = 0; i < input->count; i++) {
+        if (!is_primary(input, i) || input->nodes[i].health != health) continue;
+        if (!input->durable && is_mass_failure(input, i)) {
+            raise_alarm(next, i,
                         "more than a third of the primaries appear to be down, so the metadata nodes may be "
                         "partitioned from them");
         } else {
-            begin(next, world, i);
+            start_failover(next, input, i);
         }
         if (next->action != KW_DO_ALARM) return;
     }
 }
 
 /* A restarted primary that cannot be replaced yet must not serve its incomplete data in the meantime. */
-static void fence_restarted(struct kw_failover_next *next, const struct kw_failover_world *world) {
-    for (unsigned i = 0; i < world->count; i++) {
-        if (!is_down(world, i) || !world->nodes[i].restarted) continue;
+static void fence_restarted(struct kw_failover_next *next, const struct kw_failover_input *input) {
+    for (unsigned i = 0; i < input->count; i++) {
+        if (!is_down(input, i) || !input->nodes[i].restarted) continue;
         struct kw_failover_op op = {.reason = KW_FAILOVER_DEAD, .step = KW_FAILOVER_FENCE};
-        memcpy(op.from, world->nodes[i].id, KW_TOPO_ID_LEN);
+        memcpy(op.from, input->nodes[i].id, KW_TOPO_ID_LEN);
         record(next, &op, NULL);
         return;
     }
 }
 
-static unsigned count_down(const struct kw_failover_world *world) {
+static unsigned count_failed(const struct kw_failover_input *input) {
     unsigned down = 0;
-    for (unsigned i = 0; i < world->count; i++) down += is_down(world, i);
+    for (unsigned i = 0; i < input->count; i++) down += is_down(input, i);
     return down;
 }
 
-static void detect(struct kw_failover_next *next, const struct kw_failover_world *world) {
-    if (count_down(world) == 0) return;
-    if (world->ended_ms && world->now_ms - world->ended_ms < SETTLE_MS) {
+static void detect(struct kw_failover_next *next, const struct kw_failover_input *input) {
+    if (count_failed(input) == 0) return;
+    if (input->ended_ms && input->now_ms - input->ended_ms < SETTLE_MS) {
         wait_for(next, SETTLE_MS);
     } else {
-        begin_any(next, world, KW_HEALTH_GONE);
-        if (next->action == KW_DO_NOTHING || next->action == KW_DO_ALARM) begin_any(next, world, KW_HEALTH_SILENT);
-        if (next->action == KW_DO_ALARM) fence_restarted(next, world);
+        start_first_failover(next, input, KW_HEALTH_GONE);
+        if (next->action == KW_DO_NOTHING || next->action == KW_DO_ALARM)
+            start_first_failover(next, input, KW_HEALTH_UNRESPONSIVE);
+        if (next->action == KW_DO_ALARM) fence_restarted(next, input);
     }
 }
 
 /* ---- step FENCE */
 
-/* Somebody asked for a failover, and may have named the replica. */
-static void begin_asked(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from) {
-    const struct kw_failover_op *op = world->op;
-    int to = find(world, op->to);
-    if (world->nodes[from].health != KW_HEALTH_UP && op->reason == KW_FAILOVER_PLANNED) {
-        say(next, KW_DO_CANCEL, (int)from,
-            "the primary is unreachable, and a failover without FORCE must not lose writes");
+/* Handles a requested failover, which may specify the replica. */
+static void start_requested(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
+    const struct kw_failover_op *op = input->op;
+    int to = find_node(input, op->to);
+    if (input->nodes[from].health != KW_HEALTH_UP && op->reason == KW_FAILOVER_PLANNED) {
+        set_action(next, KW_DO_CANCEL, (int)from,
+                   "the primary is unreachable, and a failover without FORCE must not lose writes");
         return;
     }
-    if (world->move_first) {
-        wait_for(next, ANSWER_MS);
-        if (world->now_ms - world->progress.since_ms >= GIVE_UP_MS)
-            say(next, KW_DO_CANCEL, (int)from, "some of its slots are still being migrated");
+    if (input->awaits_migration) {
+        wait_for(next, REPLY_WAIT_MS);
+        if (input->now_ms - input->progress.since_ms >= GIVE_UP_MS)
+            set_action(next, KW_DO_CANCEL, (int)from, "some of its slots are still being migrated");
         return;
     }
-    if (to >= 0 && world->nodes[to].health == KW_HEALTH_UP && world->nodes[to].info_ms < world->progress.since_ms) {
-        ask(next, world, (unsigned)to); /* what it said before may be of the time when it was the primary */
+    if (to >= 0 && input->nodes[to].health == KW_HEALTH_UP && input->nodes[to].info_ms < input->progress.since_ms) {
+        query_node(next, input, (unsigned)to); /* older INFO may date from when it was the primary */
         return;
     }
-    if (to < 0) to = choose(next, world, from, world->progress.since_ms);
+    if (to < 0) to = choose_replica(next, input, from, input->progress.since_ms);
     if (to >= 0) {
-        const char *fault =
-            world->nodes[to].health == KW_HEALTH_UP ? unfit(&world->nodes[to]) : "the chosen replica is unreachable";
-        if (fault) {
-            say(next, KW_DO_CANCEL, (int)from, fault);
+        const char *problem = input->nodes[to].health == KW_HEALTH_UP ? check_candidate(&input->nodes[to])
+                                                                      : "the chosen replica is unreachable";
+        if (problem) {
+            set_action(next, KW_DO_CANCEL, (int)from, problem);
         } else {
-            record(next, op, world->nodes[to].id);
+            record(next, op, input->nodes[to].id);
         }
-    } else if (next->action == KW_DO_ALARM && world->now_ms - world->progress.since_ms >= HEAR_MS) {
+    } else if (next->action == KW_DO_ALARM && input->now_ms - input->progress.since_ms >= GOSSIP_MS) {
         next->action = KW_DO_CANCEL;
     } else if (next->action == KW_DO_ALARM) {
-        wait_for(next, ANSWER_MS); /* right after another failover the map may not show yet who follows whom */
+        wait_for(next, REPLY_WAIT_MS); /* the slot map may not yet reflect the previous failover */
     }
 }
 
-static void fence(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from) {
-    const struct kw_failover_node *old = &world->nodes[from];
-    const struct kw_failover_progress *progress = &world->progress;
-    if (world->op->reason == KW_FAILOVER_PLANNED || world->op->reason == KW_FAILOVER_FORCED) {
-        begin_asked(next, world, from);
+static void fence(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
+    const struct kw_failover_node *old = &input->nodes[from];
+    const struct kw_failover_progress *progress = &input->progress;
+    if (input->op->reason == KW_FAILOVER_PLANNED || input->op->reason == KW_FAILOVER_FORCED) {
+        start_requested(next, input, from);
         return;
     }
     if (old->health == KW_HEALTH_UP) {
-        say(next, KW_DO_CANCEL, (int)from, "the primary is reachable again");
+        set_action(next, KW_DO_CANCEL, (int)from, "the primary is reachable again");
         return;
     }
     bool gone = old->health == KW_HEALTH_GONE;
     if (!gone && !progress->fenced_ms) {
-        wait_for(next, ANSWER_MS);
+        wait_for(next, REPLY_WAIT_MS);
         return;
     }
-    int to = choose(next, world, from, gone ? old->health_ms : progress->fenced_ms);
+    int to = choose_replica(next, input, from, gone ? old->health_ms : progress->fenced_ms);
     if (to >= 0) {
-        record(next, world->op, world->nodes[to].id);
-    } else if (next->action == KW_DO_ALARM && world->now_ms - progress->since_ms >= GIVE_UP_MS) {
+        record(next, input->op, input->nodes[to].id);
+    } else if (next->action == KW_DO_ALARM && input->now_ms - progress->since_ms >= GIVE_UP_MS) {
         /* A restarted primary stays fenced, unless another shard needs the only failover slot. */
-        if (!old->restarted || count_down(world) > 1) next->action = KW_DO_CANCEL;
+        if (!old->restarted || count_failed(input) > 1) next->action = KW_DO_CANCEL;
     }
 }
 
 /* ---- step PROMOTE */
 
-/* The old primary stays. Should it hold writes, it goes on first. */
-static void leave(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
-                  const char *why) {
-    bool holds = world->op->reason == KW_FAILOVER_PLANNED && !world->progress.resumed;
-    bool up = world->nodes[from].health == KW_HEALTH_UP;
-    say(next, holds && up ? KW_DO_RESUME : KW_DO_CANCEL, (int)from, why);
+/* Cancels the failover, after resuming the old primary if it may be paused. */
+static void cancel(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
+                   const char *why) {
+    bool holds = input->op->reason == KW_FAILOVER_PLANNED && !input->progress.resumed;
+    bool up = input->nodes[from].health == KW_HEALTH_UP;
+    set_action(next, holds && up ? KW_DO_RESUME : KW_DO_CANCEL, (int)from, why);
 }
 
-/* When the last TAKEOVER was sent to `to`, by this leader or the one before, at the latest. */
-static uint64_t tried_last_ms(const struct kw_failover_world *world) {
-    const struct kw_failover_progress *progress = &world->progress;
-    return progress->tried_ms ? progress->tried_ms : progress->since_ms;
+/* Returns the latest time at which this leader or the previous one may have sent TAKEOVER to `to`. */
+static uint64_t last_takeover_ms(const struct kw_failover_input *input) {
+    const struct kw_failover_progress *progress = &input->progress;
+    return progress->takeover_ms ? progress->takeover_ms : progress->since_ms;
 }
 
-/*
- * Gives the operation up, once it is certain that `to` was not promoted and will not be: whoever sent it a TAKEOVER,
- * this leader or the one before, that has expired.
- */
-static void give_up(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from, unsigned to,
-                    const char *why) {
-    const struct kw_failover_progress *progress = &world->progress;
-    uint64_t certain_ms = tried_last_ms(world) + KW_FAILOVER_EXPIRE_MS;
+/* Cancels the failover once every TAKEOVER has expired and `to` is confirmed not to have been promoted. */
+static void cancel_when_safe(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
+                             unsigned to, const char *why) {
+    const struct kw_failover_progress *progress = &input->progress;
+    uint64_t certain_ms = last_takeover_ms(input) + KW_FAILOVER_EXPIRE_MS;
     if (progress->view_ms > certain_ms) {
-        leave(next, world, from, why);
-    } else if (world->now_ms > certain_ms) {
-        say(next, KW_DO_VIEW, (int)to, NULL);
+        cancel(next, input, from, why);
+    } else if (input->now_ms > certain_ms) {
+        set_action(next, KW_DO_VIEW, (int)to, NULL);
     } else {
-        wait_for(next, (unsigned)(certain_ms + 1 - world->now_ms));
+        wait_for(next, (unsigned)(certain_ms + 1 - input->now_ms));
     }
 }
 
-/* The old primary says that it has become a replica. */
-static bool has_given_way(const struct kw_failover_world *world, const struct kw_failover_node *old) {
-    return old->info && old->info_ms >= world->progress.since_ms && kw_node_info_is_replica(old->info);
+/* Returns true if the old primary reports that it has become a replica. */
+static bool is_demoted(const struct kw_failover_input *input, const struct kw_failover_node *old) {
+    return old->info && old->info_ms >= input->progress.since_ms && kw_node_info_is_replica(old->info);
 }
 
 /*
- * Whether no client can get an answer from the old primary any more. One that does not know of the new primary would
- * run the writes that it holds, and those that wait in its sockets. So where a planned failover finds it silent, the
- * proxies have to leave it first, as in a failover for its silence.
+ * Returns true if no client can get a reply from the old primary anymore. Until it learns of the new primary, it would
+ * run its paused writes and those in its sockets. If it becomes unresponsive during a planned failover, the proxies
+ * must therefore fence it first, as in an unplanned one.
  */
-static bool is_out(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from) {
-    const struct kw_failover_progress *progress = &world->progress;
-    const struct kw_failover_node *old = &world->nodes[from];
-    bool planned = world->op->reason == KW_FAILOVER_PLANNED;
+static bool is_isolated(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
+    const struct kw_failover_progress *progress = &input->progress;
+    const struct kw_failover_node *old = &input->nodes[from];
+    bool planned = input->op->reason == KW_FAILOVER_PLANNED;
     if (old->health == KW_HEALTH_GONE && !old->info) return true;
-    if (has_given_way(world, old)) {
-        /* The leader before this one may have paused it. */
-        bool holds = planned && !progress->resumed && world->now_ms - progress->since_ms < KW_FAILOVER_HOLD_MS;
+    if (is_demoted(input, old)) {
+        /* The previous leader may have paused it. */
+        bool holds = planned && !progress->resumed && input->now_ms - progress->since_ms < KW_FAILOVER_HOLD_MS;
         if (!holds || old->health != KW_HEALTH_UP) return true;
-        say(next, KW_DO_RESUME, (int)from, NULL);
+        set_action(next, KW_DO_RESUME, (int)from, NULL);
     } else if (!planned && progress->fenced_ms) {
         return true;
-    } else if (planned && (old->health == KW_HEALTH_SILENT || world->now_ms - progress->since_ms >= CATCH_UP_MS)) {
-        record(next, world->op, world->op->to);
-        next->op.reason = KW_FAILOVER_SILENT;
+    } else if (planned &&
+               (old->health == KW_HEALTH_UNRESPONSIVE || input->now_ms - progress->since_ms >= CATCH_UP_MS)) {
+        record(next, input->op, input->op->to);
+        next->op.reason = KW_FAILOVER_UNRESPONSIVE;
     } else if (old->health == KW_HEALTH_UP) {
-        ask(next, world, from);
+        query_node(next, input, from);
     } else {
-        wait_for(next, ANSWER_MS);
+        wait_for(next, REPLY_WAIT_MS);
     }
     return false;
 }
 
 /*
- * The highest epoch that any node may have. A replica that was chosen before `to` may have taken one and told only
- * some: they would not follow another primary with the same.
+ * Returns the highest epoch that any node may have. An earlier candidate may have taken a new epoch and announced it to
+ * only some nodes, which would not follow another primary with the same epoch.
  */
-static uint64_t highest_epoch(const struct kw_failover_world *world) {
-    return world->highest_epoch + world->op->before;
+static uint64_t highest_epoch(const struct kw_failover_input *input) {
+    return input->highest_epoch + input->op->prior_candidates;
 }
 
-/* `to` says that it is the primary. */
-static void conclude(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from, unsigned to) {
-    const struct kw_failover_progress *progress = &world->progress;
-    if (!is_out(next, world, from)) return;
-    bool low = progress->epoch <= highest_epoch(world) && !is_primary(world, to);
-    if (!low || world->now_ms - progress->since_ms >= HEAR_MS) {
-        say(next, KW_DO_FINISH, (int)to, NULL);
-    } else if (progress->bumped_ms && world->now_ms - progress->bumped_ms < SETTLE_MS) {
+/* Completes the failover after `to` reports that it is the primary. */
+static void complete_promotion(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
+                               unsigned to) {
+    const struct kw_failover_progress *progress = &input->progress;
+    if (!is_isolated(next, input, from)) return;
+    bool low = progress->epoch <= highest_epoch(input) && !is_primary(input, to);
+    if (!low || input->now_ms - progress->since_ms >= GOSSIP_MS) {
+        set_action(next, KW_DO_FINISH, (int)to, NULL);
+    } else if (progress->bumped_ms && input->now_ms - progress->bumped_ms < SETTLE_MS) {
         wait_for(next, SETTLE_MS);
     } else {
-        say(next, KW_DO_BUMP, (int)to, NULL);
+        set_action(next, KW_DO_BUMP, (int)to, NULL);
     }
 }
 
-/* A planned failover: the replica must have all that the old primary acknowledged. True when it has. */
-static bool caught_up(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
+/* For a planned failover, returns true once the replica has every write that the old primary acknowledged. */
+static bool caught_up(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                       unsigned to) {
-    const struct kw_failover_progress *progress = &world->progress;
-    const struct kw_failover_node *old = &world->nodes[from], *fresh = &world->nodes[to];
+    const struct kw_failover_progress *progress = &input->progress;
+    const struct kw_failover_node *old = &input->nodes[from], *candidate = &input->nodes[to];
     if (old->health != KW_HEALTH_UP) {
-        give_up(next, world, from, to, "the primary became unreachable");
-    } else if (progress->resumed || world->now_ms - progress->since_ms >= CATCH_UP_MS) {
-        give_up(next, world, from, to, "the replica did not catch up in time");
-    } else if (world->move_first) {
-        wait_for(next, ANSWER_MS); /* that was recorded in the same moment as this */
-    } else if (!progress->fenced_ms && !progress->paused_ms && world->now_ms - progress->since_ms < CONFIRM_MS) {
-        wait_for(next, CONFIRM_MS); /* while it is paused it does not ask its replicas what they have */
-    } else if (!progress->paused_ms || world->now_ms - progress->paused_ms >= PAUSE_MS) {
-        say(next, KW_DO_PAUSE, (int)from, NULL);
-    } else if (!old->info || old->info_ms <= progress->held_ms) { /* in the same millisecond it may have been before */
-        ask(next, world, from);
-    } else if (!fresh->info || strcmp(fresh->info->link, "up") != 0 || fresh->info->offset < old->info->offset) {
-        ask(next, world, to);
+        cancel_when_safe(next, input, from, to, "the primary became unreachable");
+    } else if (progress->resumed || input->now_ms - progress->since_ms >= CATCH_UP_MS) {
+        cancel_when_safe(next, input, from, to, "the replica did not catch up in time");
+    } else if (input->awaits_migration) {
+        wait_for(next, REPLY_WAIT_MS); /* both were recorded at the same time */
+    } else if (!progress->fenced_ms && !progress->paused_ms && input->now_ms - progress->since_ms < CONFIRM_MS) {
+        wait_for(next, CONFIRM_MS); /* a paused primary does not poll its replicas' offsets */
+    } else if (!progress->paused_ms || input->now_ms - progress->paused_ms >= PAUSE_MS) {
+        set_action(next, KW_DO_PAUSE, (int)from, NULL);
+    } else if (!old->info || old->info_ms <= progress->pause_confirmed_ms) { /* the same millisecond may be too early */
+        query_node(next, input, from);
+    } else if (!candidate->info || strcmp(candidate->info->link, "up") != 0 ||
+               candidate->info->offset < old->info->offset) {
+        query_node(next, input, to);
     } else {
         return true;
     }
@@ -438,122 +441,121 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_wo
 }
 
 /*
- * Whether the chosen replica is out of the question. One that is only silent may have been promoted before: then all
- * have heard of it after a while, and the map names it. Later it can not be promoted any more, since a TAKEOVER that
- * waits in its socket has expired.
+ * Returns true if the chosen replica must be abandoned. If an unresponsive one was promoted, the slot map eventually
+ * shows it as primary. Otherwise, it can no longer be promoted once any TAKEOVER in its socket has expired.
  */
-static bool is_lost(const struct kw_failover_world *world, unsigned to) {
-    if (world->nodes[to].health != KW_HEALTH_SILENT) return world->nodes[to].health == KW_HEALTH_GONE;
-    return is_primary(world, to) || world->now_ms - tried_last_ms(world) >= GIVE_UP_MS;
+static bool is_lost(const struct kw_failover_input *input, unsigned to) {
+    if (input->nodes[to].health != KW_HEALTH_UNRESPONSIVE) return input->nodes[to].health == KW_HEALTH_GONE;
+    return is_primary(input, to) || input->now_ms - last_takeover_ms(input) >= GIVE_UP_MS;
 }
 
 /*
- * The chosen replica has died, or is silent for good. Had it been promoted already, the old primary follows it, and
- * comes back as a replica that serves nothing: then only the dead one has the newest writes. A shard that nobody can
- * help does not keep the others waiting.
+ * Handles the loss of the chosen replica. If it was already promoted, the old primary follows it and returns as a
+ * replica, so only the lost node has the latest writes. An unrecoverable shard must not block other failovers.
  */
-static void choose_again(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
+static void choose_again(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                          unsigned dead) {
-    const struct kw_failover_node *old = &world->nodes[from];
-    uint64_t heard_ms = world->nodes[dead].health_ms + SETTLE_MS; /* by then the old primary knows of the new one */
-    if (old->health == KW_HEALTH_UP && is_primary(world, from) && (!old->info || old->info_ms < heard_ms)) {
-        if (world->now_ms < heard_ms) {
-            wait_for(next, (unsigned)(heard_ms - world->now_ms));
+    const struct kw_failover_node *old = &input->nodes[from];
+    uint64_t propagated_ms =
+        input->nodes[dead].health_ms + SETTLE_MS; /* the old primary knows of the new one by then */
+    if (old->health == KW_HEALTH_UP && is_primary(input, from) && (!old->info || old->info_ms < propagated_ms)) {
+        if (input->now_ms < propagated_ms) {
+            wait_for(next, (unsigned)(propagated_ms - input->now_ms));
         } else {
-            ask(next, world, from);
+            query_node(next, input, from);
         }
         return;
     }
-    if (old->health == KW_HEALTH_UP && old->info && old->info_ms >= world->progress.since_ms &&
+    if (old->health == KW_HEALTH_UP && old->info && old->info_ms >= input->progress.since_ms &&
         !kw_node_info_is_replica(old->info)) {
-        leave(next, world, from, "the chosen replica is unreachable and the primary is reachable");
+        cancel(next, input, from, "the chosen replica is unreachable and the primary is reachable");
         return;
     }
-    if (!is_primary(world, from)) {
-        if (!is_out(next, world, from)) return;
-        say(next, KW_DO_CANCEL, (int)from,
-            "the chosen replica is unreachable and the slot map lists a different primary");
+    if (!is_primary(input, from)) {
+        if (!is_isolated(next, input, from)) return;
+        set_action(next, KW_DO_CANCEL, (int)from,
+                   "the chosen replica is unreachable and the slot map lists a different primary");
         return;
     }
-    int to = choose(next, world, from, world->nodes[dead].health_ms);
+    int to = choose_replica(next, input, from, input->nodes[dead].health_ms);
     if (to >= 0) {
-        record(next, world->op, world->nodes[to].id);
-    } else if (next->action == KW_DO_ALARM && world->now_ms - world->progress.since_ms >= GIVE_UP_MS) {
+        record(next, input->op, input->nodes[to].id);
+    } else if (next->action == KW_DO_ALARM && input->now_ms - input->progress.since_ms >= GIVE_UP_MS) {
         next->action = KW_DO_CANCEL;
     }
 }
 
 /*
- * The new primary needs a higher epoch than every one before, or the old one may take its slots back. It finds one when
- * it knows of all the others. Where it has missed the last failover another primary rises, of which it will hear.
+ * The new primary's epoch must exceed all earlier ones, or the old primary may take its slots back. Returns true once
+ * `to` knows the highest epoch. If it missed the last failover, bumps another primary's epoch, which gossip delivers.
  */
-static bool has_heard(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
-                      unsigned to) {
-    const struct kw_failover_progress *progress = &world->progress;
-    if (progress->highest_epoch >= highest_epoch(world)) return true;
-    /* A replica that was stalled has not processed the cluster bus either, so count from its first answer. */
-    if (world->now_ms - progress->first_view_ms >= HEAR_MS) return true;
-    if (world->now_ms - progress->view_ms < HEAR_AGAIN_MS) {
-        wait_for(next, HEAR_AGAIN_MS);
+static bool knows_highest_epoch(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
+                                unsigned to) {
+    const struct kw_failover_progress *progress = &input->progress;
+    if (progress->highest_epoch >= highest_epoch(input)) return true;
+    /* A stalled replica has not processed the cluster bus either, so count from its first reply. */
+    if (input->now_ms - progress->first_view_ms >= GOSSIP_MS) return true;
+    if (input->now_ms - progress->view_ms < EPOCH_POLL_MS) {
+        wait_for(next, EPOCH_POLL_MS);
         return false;
     }
-    say(next, KW_DO_VIEW, (int)to, NULL);
-    for (unsigned i = 0; !progress->bumped_ms && i < world->count; i++) {
-        bool other = i != from && i != to && is_primary(world, i) && world->nodes[i].health == KW_HEALTH_UP;
-        if (other) say(next, KW_DO_BUMP, (int)i, NULL);
+    set_action(next, KW_DO_VIEW, (int)to, NULL);
+    for (unsigned i = 0; !progress->bumped_ms && i < input->count; i++) {
+        bool other = i != from && i != to && is_primary(input, i) && input->nodes[i].health == KW_HEALTH_UP;
+        if (other) set_action(next, KW_DO_BUMP, (int)i, NULL);
     }
     return false;
 }
 
-/* `to` says that it is a replica. It may have been started anew since it was chosen, and have lost its data. */
-static void take_over(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from,
+/* Promotes `to`, which reports that it is a replica. It may have restarted and lost its data since it was chosen. */
+static void take_over(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                       unsigned to) {
-    const struct kw_failover_node *fresh = &world->nodes[to];
-    const char *fault = unfit(fresh);
-    if (!fresh->info) {
-        ask(next, world, to);
-    } else if (fault) {
-        give_up(next, world, from, to, fault);
-    } else if (has_heard(next, world, from, to) &&
-               (world->op->reason != KW_FAILOVER_PLANNED || caught_up(next, world, from, to))) {
-        say(next, KW_DO_TAKEOVER, (int)to, NULL);
+    const struct kw_failover_node *candidate = &input->nodes[to];
+    const char *problem = check_candidate(candidate);
+    if (!candidate->info) {
+        query_node(next, input, to);
+    } else if (problem) {
+        cancel_when_safe(next, input, from, to, problem);
+    } else if (knows_highest_epoch(next, input, from, to) &&
+               (input->op->reason != KW_FAILOVER_PLANNED || caught_up(next, input, from, to))) {
+        set_action(next, KW_DO_TAKEOVER, (int)to, NULL);
     }
 }
 
-static void promote(struct kw_failover_next *next, const struct kw_failover_world *world, unsigned from, unsigned to) {
-    const struct kw_failover_progress *progress = &world->progress;
-    enum kw_health health = world->nodes[to].health;
+static void promote(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from, unsigned to) {
+    const struct kw_failover_progress *progress = &input->progress;
+    enum kw_health health = input->nodes[to].health;
     if (progress->view_ms && progress->primary && progress->slots) {
-        conclude(next, world, from, to);
-    } else if (is_lost(world, to)) {
-        choose_again(next, world, from, to);
-    } else if (health == KW_HEALTH_SILENT) {
-        alarm_about(
+        complete_promotion(next, input, from, to);
+    } else if (is_lost(input, to)) {
+        choose_again(next, input, from, to);
+    } else if (health == KW_HEALTH_UNRESPONSIVE) {
+        raise_alarm(
             next, to,
             "this replica became unreachable during its promotion, and it is not yet safe to promote another one");
     } else if (!progress->view_ms) {
-        say(next, KW_DO_VIEW, (int)to, NULL);
-    } else if (!is_primary(world, from)) {
-        give_up(next, world, from, to, "the node owns no slots, or the slot map lists a different primary");
-    } else if (progress->tried_ms && world->now_ms - progress->tried_ms < RETRY_MS) {
+        set_action(next, KW_DO_VIEW, (int)to, NULL);
+    } else if (!is_primary(input, from)) {
+        cancel_when_safe(next, input, from, to, "the node owns no slots, or the slot map lists a different primary");
+    } else if (progress->takeover_ms && input->now_ms - progress->takeover_ms < RETRY_MS) {
         wait_for(next, RETRY_MS);
     } else {
-        take_over(next, world, from, to);
+        take_over(next, input, from, to);
     }
 }
 
-void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_world *world) {
+void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input) {
     *next = (struct kw_failover_next){.action = KW_DO_NOTHING};
-    if (!world->op) {
-        detect(next, world);
+    if (!input->op) {
+        detect(next, input);
         return;
     }
-    int from = find(world, world->op->from), to = find(world, world->op->to);
-    if (from < 0 || (to < 0 && world->op->step == KW_FAILOVER_PROMOTE)) {
-        say(next, KW_DO_CANCEL, from, "the shard's nodes are no longer in the slot map");
-    } else if (world->op->step == KW_FAILOVER_FENCE) {
-        fence(next, world, (unsigned)from);
+    int from = find_node(input, input->op->from), to = find_node(input, input->op->to);
+    if (from < 0 || (to < 0 && input->op->step == KW_FAILOVER_PROMOTE)) {
+        set_action(next, KW_DO_CANCEL, from, "the shard's nodes are no longer in the slot map");
+    } else if (input->op->step == KW_FAILOVER_FENCE) {
+        fence(next, input, (unsigned)from);
     } else {
-        promote(next, world, (unsigned)from, (unsigned)to);
+        promote(next, input, (unsigned)from, (unsigned)to);
     }
 }

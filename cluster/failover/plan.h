@@ -1,10 +1,9 @@
 /*
- * What to do next about the shards' primaries. One function looks at what was committed and at what is known of the
- * nodes, and names one step. Each step may be done twice, or be lost: whoever leads looks again and is told what is
- * still missing. So a new leader goes on from any point, and tests can lose every message
- * (tests/unit/cluster/test_failover_plan.c).
+ * The failover planner: a stateless function that maps the committed state and the observed nodes to the next action.
+ * Actions are idempotent and may be lost, because the leader plans again until the failover completes. A new leader can
+ * therefore resume at any point, and tests can drop any message (tests/unit/cluster/test_failover_plan.c).
  *
- * Pure: no clock, no socket. Times are monotonic milliseconds of the leader.
+ * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
 #ifndef KW_CLUSTER_FAILOVER_PLAN_H
 #define KW_CLUSTER_FAILOVER_PLAN_H
@@ -15,74 +14,74 @@
 #include "cluster/failover/operation.h"
 #include "cluster/topology/node_info.h"
 
-/* A node of the committed map. */
+/* A node in the committed slot map. */
 struct kw_failover_node {
-    const char *id;        /* borrowed */
-    int primary_index;     /* its own for a primary; -1: not known */
-    unsigned slots;        /* that it owns */
-    enum kw_health health; /* by the majority of the metadata nodes */
-    uint64_t health_ms;    /* since when */
-    uint64_t relieved_ms;  /* when it took the place of a silent primary, as far as this leader knows; 0: never */
-    const struct kw_node_info *info; /* borrowed; what this process said last; NULL: nothing, or it has ended */
-    uint64_t info_ms;                /* when it was asked for that */
-    uint64_t asked_ms;               /* since when a question for INFO is under way; 0: none is */
-    const char *history; /* borrowed; a primary's replication ID, from before the restart if any; NULL: not known */
-    bool restarted;      /* a primary whose new process may lack writes that its replicas have */
-    bool restricted;     /* a replica that must not be promoted, because needed commands are denied */
-    bool needs_module;   /* a replica that may be promoted only if it has loaded the module */
+    const char *id;                  /* borrowed */
+    int primary_index;               /* its own index for a primary; -1 if unknown */
+    unsigned slots;                  /* number of slots owned */
+    enum kw_health health;           /* majority vote of the metadata nodes */
+    uint64_t health_ms;              /* time of the last health change */
+    uint64_t took_over_ms;           /* when it replaced an unresponsive primary under this leader; 0 if never */
+    const struct kw_node_info *info; /* borrowed; latest INFO; NULL if there is none or the process exited */
+    uint64_t info_ms;                /* when that INFO was requested */
+    uint64_t queried_ms;             /* send time of the pending INFO request; 0 if none */
+    const char *history;             /* borrowed; a primary's replication ID from before any restart; may be NULL */
+    bool restarted;                  /* a primary whose new process may lack writes that its replicas have */
+    bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
+    bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
 };
 
 enum {
     /*
-     * `from` holds writes for so long after a PAUSE, unless it is told to go on. Should it freeze meanwhile, that is
-     * noticed, and the proxies have left it, before it could answer them.
+     * How long a PAUSE blocks writes on `from` unless it is resumed. If the node freezes, this is long enough to detect
+     * that and fence it before it can reply to the proxies.
      */
     KW_FAILOVER_HOLD_MS = 7000,
-    /* A TAKEOVER that reaches its node later than this has no effect. */
+    /* A TAKEOVER that arrives later than this has no effect. */
     KW_FAILOVER_EXPIRE_MS = 300,
 };
 
-/* How far the committed failover has come, as far as this leader knows. All 0 for a new leader, or a new step. */
+/* This leader's knowledge of the committed failover. Zeroed for a new leader or a new step. */
 struct kw_failover_progress {
-    uint64_t since_ms;      /* when this leader saw the step committed */
-    uint64_t paused_ms;     /* when the PAUSE was sent that `from` has confirmed; 0: it holds nothing */
-    uint64_t held_ms;       /* when the confirmation came: from then on it did hold the writes */
-    bool resumed;           /* it was told to go on */
-    uint64_t tried_ms;      /* when TAKEOVER was sent to `to` last; 0: never */
-    uint64_t view_ms;       /* when `to` was asked for what follows; 0: not since the last TAKEOVER or BUMP */
-    uint64_t first_view_ms; /* when `to` first answered */
+    uint64_t since_ms;           /* when this leader saw the step committed */
+    uint64_t paused_ms;          /* send time of the PAUSE that `from` confirmed; 0 if not paused */
+    uint64_t pause_confirmed_ms; /* when the confirmation arrived; writes are blocked from then on */
+    bool resumed;                /* RESUME was sent */
+    uint64_t takeover_ms;        /* when TAKEOVER was last sent to `to`; 0 if never */
+    uint64_t view_ms;            /* when `to` was queried for the fields below; reset by TAKEOVER and BUMP */
+    uint64_t first_view_ms;      /* when `to` first replied */
     bool primary;
     unsigned slots;
-    uint64_t epoch, highest_epoch; /* its own, and the highest that it knows of */
-    uint64_t bumped_ms;            /* when `to`, or another, was told to take a higher epoch */
-    uint64_t fenced_ms; /* since when no proxy sends to `from` (planned: durable writes) any more; 0: some may */
+    uint64_t epoch, highest_epoch; /* its own epoch, and the highest that it has seen */
+    uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
+    uint64_t fenced_ms;            /* when all proxies stopped sending to `from` (if planned: durable writes); or 0 */
 };
 
-struct kw_failover_world {
+struct kw_failover_input {
     uint64_t now_ms;
-    uint64_t ended_ms; /* when the last failover ended; 0: none */
+    uint64_t ended_ms; /* when the last failover finished; 0 if none */
     uint64_t highest_epoch;
     const struct kw_failover_node *nodes;
     unsigned count;
-    unsigned durable;                /* the weakest level of "durable" that any proxy has promised; 0: none */
-    const struct kw_failover_op *op; /* NULL: none runs */
-    bool move_first;                 /* it is planned, and waits for slots that are changing their owner */
+    unsigned durable;                /* lowest "durable" level that any proxy uses; 0 if none */
+    const struct kw_failover_op *op; /* NULL if no failover is running */
+    bool awaits_migration;           /* a planned failover is waiting for a slot migration */
     struct kw_failover_progress progress;
 };
 
 enum kw_failover_action {
-    KW_DO_NOTHING,  /* until something changes, or `wait_ms` have passed */
-    KW_DO_ALARM,    /* tell people `why` nothing can be done about `node` */
-    KW_DO_ASK,      /* ask `node` for INFO */
-    KW_DO_ASK_ALL,  /* ask all replicas of `node` */
-    KW_DO_RECORD,   /* commit `op`, in place of the present one */
-    KW_DO_PAUSE,    /* have `node` hold its clients' writes */
-    KW_DO_RESUME,   /* have it go on: writes that were held are redirected to the new primary */
-    KW_DO_TAKEOVER, /* promote `node` */
-    KW_DO_VIEW,     /* ask `node` for its role, slots and epoch */
-    KW_DO_BUMP,     /* have `node` take a higher epoch */
-    KW_DO_FINISH,   /* commit the map in which `node` is the primary, and forget the operation */
-    KW_DO_CANCEL,   /* forget the operation, because of `why` */
+    KW_DO_NOTHING,        /* wait for a change, or for `wait_ms` */
+    KW_DO_ALARM,          /* report `why` `node` cannot be failed over */
+    KW_DO_QUERY,          /* request INFO from `node` */
+    KW_DO_QUERY_REPLICAS, /* request INFO from all replicas of `node` */
+    KW_DO_RECORD,         /* commit `op`, replacing the current record */
+    KW_DO_PAUSE,          /* block client writes on `node` */
+    KW_DO_RESUME,         /* unblock them; blocked writes are redirected to the new primary */
+    KW_DO_TAKEOVER,       /* promote `node` */
+    KW_DO_VIEW,           /* query the role, slots and epoch of `node` */
+    KW_DO_BUMP,           /* raise the epoch of `node` */
+    KW_DO_FINISH,         /* commit the slot map with `node` as primary, and delete the record */
+    KW_DO_CANCEL,         /* delete the record because of `why` */
 };
 
 struct kw_failover_next {
@@ -93,6 +92,6 @@ struct kw_failover_next {
     const char *why; /* static */
 };
 
-void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_world *world);
+void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input);
 
 #endif

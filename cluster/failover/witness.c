@@ -1,17 +1,17 @@
-/* See witness.h. Offsets are comparable only within one replication history, which Redis names by a replication ID. */
+/* Quorum checks for durable writes. Offsets are comparable only within one history, identified by a replication ID. */
 #include "cluster/failover/witness.h"
 
 #include <string.h>
 
-static bool is_replica_of(const struct kw_failover_world *world, unsigned index, unsigned primary) {
-    return index != primary && world->nodes[index].primary_index == (int)primary;
+static bool is_replica_of(const struct kw_failover_input *input, unsigned index, unsigned primary) {
+    return index != primary && input->nodes[index].primary_index == (int)primary;
 }
 
 /* Unreachable replicas count toward n, because they may have confirmed writes before they failed. */
-static unsigned quorum_size(const struct kw_failover_world *world, unsigned primary) {
+static unsigned quorum_size(const struct kw_failover_input *input, unsigned primary) {
     unsigned replicas = 0;
-    for (unsigned i = 0; i < world->count; i++) replicas += is_replica_of(world, i, primary);
-    return replicas > world->durable ? replicas - world->durable + 1 : 1;
+    for (unsigned i = 0; i < input->count; i++) replicas += is_replica_of(input, i, primary);
+    return replicas > input->durable ? replicas - input->durable + 1 : 1;
 }
 
 bool kw_witness_is_valid(const struct kw_failover_node *primary, const struct kw_node_info *replica) {
@@ -29,26 +29,26 @@ bool kw_witness_covers(const struct kw_failover_node *primary, const struct kw_n
     return primary->history && strcmp(one->replid, primary->history) == 0;
 }
 
-bool kw_witness_has_quorum(const struct kw_failover_world *world, unsigned primary, unsigned candidate,
+bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms) {
-    const struct kw_failover_node *old = &world->nodes[primary];
+    const struct kw_failover_node *old = &input->nodes[primary];
     unsigned covered = 0;
-    if (!kw_witness_is_valid(old, world->nodes[candidate].info)) return false;
-    for (unsigned i = 0; i < world->count; i++) {
-        const struct kw_failover_node *node = &world->nodes[i];
-        if (!is_replica_of(world, i, primary) || !node->info || node->info_ms < since_ms) continue;
+    if (!kw_witness_is_valid(old, input->nodes[candidate].info)) return false;
+    for (unsigned i = 0; i < input->count; i++) {
+        const struct kw_failover_node *node = &input->nodes[i];
+        if (!is_replica_of(input, i, primary) || !node->info || node->info_ms < since_ms) continue;
         covered +=
-            kw_witness_is_valid(old, node->info) && kw_witness_covers(old, world->nodes[candidate].info, node->info);
+            kw_witness_is_valid(old, node->info) && kw_witness_covers(old, input->nodes[candidate].info, node->info);
     }
-    return covered >= quorum_size(world, primary);
+    return covered >= quorum_size(input, primary);
 }
 
-bool kw_witness_quorum_is_possible(const struct kw_failover_world *world, unsigned primary) {
+bool kw_witness_quorum_is_possible(const struct kw_failover_input *input, unsigned primary) {
     unsigned possible = 0;
-    for (unsigned i = 0; i < world->count; i++) {
-        const struct kw_failover_node *node = &world->nodes[i];
-        if (!is_replica_of(world, i, primary) || node->health == KW_HEALTH_GONE) continue;
-        possible += !node->info || kw_witness_is_valid(&world->nodes[primary], node->info);
+    for (unsigned i = 0; i < input->count; i++) {
+        const struct kw_failover_node *node = &input->nodes[i];
+        if (!is_replica_of(input, i, primary) || node->health == KW_HEALTH_GONE) continue;
+        possible += !node->info || kw_witness_is_valid(&input->nodes[primary], node->info);
     }
-    return possible >= quorum_size(world, primary);
+    return possible >= quorum_size(input, primary);
 }

@@ -1,8 +1,8 @@
 /*
- * Decides whether promoting a replica keeps every durable write. With "durable" d, each acknowledged write is on d of a
- * shard's n replicas, so any n - d + 1 of them include one that has it (quorum intersection).
+ * Decides whether promoting a replica preserves every durable write. With "durable" d, each acknowledged write is on d
+ * of a shard's n replicas, so any n - d + 1 of them include one that has it (quorum intersection).
  *
- * A witness is a replica that still has everything that it ever confirmed. Pure; any thread.
+ * A witness is a replica that still has every write that it confirmed. No I/O; thread-safe.
  */
 #ifndef KW_CLUSTER_FAILOVER_WITNESS_H
 #define KW_CLUSTER_FAILOVER_WITNESS_H
@@ -24,12 +24,12 @@ bool kw_witness_covers(const struct kw_failover_node *primary, const struct kw_n
 
 /*
  * Returns true if `candidate` covers n - d + 1 witnesses, including itself. Only reports from `since_ms` onward count.
- * `primary` and `candidate` are indexes into world->nodes.
+ * `primary` and `candidate` are indexes into input->nodes.
  */
-bool kw_witness_has_quorum(const struct kw_failover_world *world, unsigned primary, unsigned candidate,
+bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms);
 
 /* Returns true if a quorum could still form, assuming that every unresponsive replica turns out to be a witness. */
-bool kw_witness_quorum_is_possible(const struct kw_failover_world *world, unsigned primary);
+bool kw_witness_quorum_is_possible(const struct kw_failover_input *input, unsigned primary);
 
 #endif

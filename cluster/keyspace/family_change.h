@@ -1,6 +1,6 @@
 /*
- * From one list of families (family.h) to another: the new list, what differs, and which keys an application would not
- * find any more. Pure; any thread.
+ * Edits and compares lists of key families (family.h), and finds the keys that a change would make unreachable. No I/O;
+ * thread-safe.
  */
 #ifndef KW_CLUSTER_KEYSPACE_FAMILY_CHANGE_H
 #define KW_CLUSTER_KEYSPACE_FAMILY_CHANGE_H
@@ -13,21 +13,21 @@
 #include "cluster/keyspace/family.h"
 
 /*
- * The list with another family: `words` are those of its line, and replace the family of that name or stand at the end.
- * The name alone: without that family. Own; NULL when it cannot be, with the reason in `why`.
+ * Returns a new list (owned) in which the family defined by `args` is replaced or appended. A name alone removes the
+ * family. Returns NULL and fills `why` on error.
  */
-struct kw_families *kw_families_edit(const struct kw_families *families, const struct kw_arg *words, size_t count,
+struct kw_families *kw_families_edit(const struct kw_families *families, const struct kw_arg *args, size_t count,
                                      char *why, size_t why_size);
 
-/* Appends what only one of the two lists has, for people. Nothing: they are the same. */
-void kw_families_put_difference(const struct kw_families *here, const struct kw_families *there, struct kw_str *out);
+/* Appends a description of the differences between two lists, or nothing if they are equal. */
+void kw_families_append_diff(const struct kw_families *local, const struct kw_families *remote, struct kw_str *out);
 
-/* Whether every name is stored alike: then a change concerns no key. */
-bool kw_families_store_alike(const struct kw_families *from, const struct kw_families *to);
+/* Returns true if both lists store every name the same way, so that a change affects no key. */
+bool kw_families_same_mapping(const struct kw_families *from, const struct kw_families *to);
 
-/* Whether an application that uses this name finds the same key after the change. */
+/* Returns true if this name refers to the same key after the change. */
 bool kw_families_keep_name(const struct kw_families *from, const struct kw_families *to, const char *name, size_t len);
-/* The same for the name under which a key is stored. One that no application could name before is not missed. */
+/* Like kw_families_keep_name(), for a stored name. Returns true for a key that was already unreachable. */
 bool kw_families_keep_key(const struct kw_families *from, const struct kw_families *to, const char *stored, size_t len);
 
 #endif

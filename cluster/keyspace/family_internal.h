@@ -1,4 +1,4 @@
-/* Families taken apart. For the files family*.c. */
+/* The parsed form of key families, shared by family*.c. */
 #ifndef KW_CLUSTER_KEYSPACE_FAMILY_INTERNAL_H
 #define KW_CLUSTER_KEYSPACE_FAMILY_INTERNAL_H
 
@@ -8,38 +8,38 @@
 #include "base/str.h"
 #include "cluster/keyspace/family.h"
 
-struct kw_piece {
-    char *data; /* own */
+struct kw_pattern_part {
+    char *data; /* owned */
     size_t len;
 };
 
 struct kw_family {
-    char *name, *pattern;               /* own */
-    struct kw_piece before, tag, after; /* of the pattern */
-    bool any;                           /* the tag is whatever stands before `after` */
-    bool open;                          /* more may follow behind `after` */
-    bool tags;                          /* Keyway puts the tag in */
-    bool requires;                      /* names without one are refused */
-    bool warns;                         /* they are counted */
+    char *name, *pattern;                      /* owned */
+    struct kw_pattern_part before, tag, after; /* parts of the pattern */
+    bool wildcard;                             /* the tag is a wildcard that extends to `after` */
+    bool open;                                 /* the pattern ends with * */
+    bool adds_tag;                             /* Keyway adds the tag */
+    bool requires_tag;                         /* untagged names are rejected */
+    bool warns;                                /* untagged names are counted */
     struct kw_family_rules rules;
 };
 
 struct kw_families {
-    struct kw_family *list; /* own */
+    struct kw_family *list; /* owned */
     size_t count;
     struct kw_family_rules strictest;
-    bool concerned[256]; /* first bytes of names, and of stored names, that need a closer look */
-    struct kw_str text;  /* as kw_families_text() gives it */
+    bool may_match[256]; /* by first byte: a name or stored name may match a family */
+    struct kw_str text;  /* returned by kw_families_text() */
     struct kw_str lua;
-    char *why; /* while they are being made */
+    char *why; /* error buffer, only during parsing */
     size_t why_size;
 };
 
-/* family_parse.c: append a word so that it is read as the same one, and the line of a family behind others. */
-void kw_family_put_word(struct kw_str *out, const char *word, size_t len);
-void kw_family_put_line(struct kw_str *out, const struct kw_family *family);
+/* family_parse.c: append an argument with any quoting that it needs, or a family's configuration line. */
+void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len);
+void kw_family_append_line(struct kw_str *out, const struct kw_family *family);
 
 /* family_lua.c: see kw_families_lua(). */
-void kw_family_put_lua(const struct kw_family *list, size_t count, struct kw_str *out);
+void kw_family_append_lua(const struct kw_family *list, size_t count, struct kw_str *out);
 
 #endif

@@ -4,8 +4,8 @@
 
 #include "cluster/keyspace/family_internal.h"
 
-/* As a string of Lua. Whatever might end it, or look like code, is written as a number. */
-static void put_text(struct kw_str *out, const struct kw_piece *text) {
+/* Appends a Lua string literal. Escapes every byte that could end the literal or look like code. */
+static void append_string(struct kw_str *out, const struct kw_pattern_part *text) {
     kw_str_append(out, "'", 1);
     for (size_t i = 0; i < text->len; i++) {
         unsigned char byte = (unsigned char)text->data[i];
@@ -17,38 +17,38 @@ static void put_text(struct kw_str *out, const struct kw_piece *text) {
     kw_str_append(out, "'", 1);
 }
 
-/* Whether no name can begin as this family's and as that of an earlier one. */
-static bool is_sure(const struct kw_family *list, size_t family) {
-    const struct kw_piece *own = &list[family].before;
+/* Returns true if no name can match the prefixes of both this family and an earlier one. */
+static bool has_unique_prefix(const struct kw_family *list, size_t family) {
+    const struct kw_pattern_part *prefix = &list[family].before;
     for (size_t i = 0; i < family; i++) {
-        const struct kw_piece *other = &list[i].before;
-        if (memcmp(own->data, other->data, own->len < other->len ? own->len : other->len) == 0) return false;
+        const struct kw_pattern_part *other = &list[i].before;
+        if (memcmp(prefix->data, other->data, prefix->len < other->len ? prefix->len : other->len) == 0) return false;
     }
     return true;
 }
 
 bool kw_families_affect_scripts(const struct kw_families *families) {
     for (size_t i = 0; i < families->count; i++) {
-        if (families->list[i].tags) return true;
+        if (families->list[i].adds_tag) return true;
     }
     return families->strictest.stream_maxlen != 0;
 }
 
-void kw_family_put_lua(const struct kw_family *list, size_t count, struct kw_str *out) {
+void kw_family_append_lua(const struct kw_family *list, size_t count, struct kw_str *out) {
     kw_str_append_text(out, "{");
     for (size_t i = 0; i < count; i++) {
         const struct kw_family *family = &list[i];
         kw_str_append_text(out, "{before=");
-        put_text(out, &family->before);
+        append_string(out, &family->before);
         kw_str_append_text(out, ",after=");
-        put_text(out, &family->after);
-        if (!family->any) {
+        append_string(out, &family->after);
+        if (!family->wildcard) {
             kw_str_append_text(out, ",tag=");
-            put_text(out, &family->tag);
+            append_string(out, &family->tag);
         }
         if (family->open) kw_str_append_text(out, ",open=true");
-        if (family->tags) kw_str_append_text(out, ",tags=true");
-        if (is_sure(list, i)) kw_str_append_text(out, ",first=true");
+        if (family->adds_tag) kw_str_append_text(out, ",tags=true");
+        if (has_unique_prefix(list, i)) kw_str_append_text(out, ",first=true");
         if (family->rules.stream_maxlen) kw_str_printf(out, ",stream_maxlen='%lld'", family->rules.stream_maxlen);
         kw_str_append_text(out, "},");
     }

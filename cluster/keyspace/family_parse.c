@@ -1,4 +1,4 @@
-/* See family.h. The lines of a configuration become families, and these become lines again. */
+/* Parses family configuration lines, including presets, and formats them in canonical form. */
 #include <ctype.h>
 #include <stddef.h>
 #include <stdio.h>
@@ -12,11 +12,11 @@
 
 const struct kw_families kw_families_none;
 
-static struct kw_piece piece(const char *text, size_t len) {
-    return (struct kw_piece){kw_strndup(text, len), len};
+static struct kw_pattern_part copy_part(const char *text, size_t len) {
+    return (struct kw_pattern_part){kw_strndup(text, len), len};
 }
 
-/* A pattern that changes no name. */
+/* Parses a pattern without braces, which changes no names. */
 static const char *parse_plain(struct kw_family *family, const char *pattern) {
     size_t len = strlen(pattern);
     family->open = len > 0 && pattern[len - 1] == '*';
@@ -24,60 +24,61 @@ static const char *parse_plain(struct kw_family *family, const char *pattern) {
     if (len == 0 || strpbrk(pattern, "{}") || memchr(pattern, '*', len))
         return "a pattern without braces must be literal text, optionally followed by one '*'";
     family->pattern = kw_strdup(pattern);
-    family->before = piece(pattern, len);
-    family->tag = piece("", 0);
-    family->after = piece("", 0);
+    family->before = copy_part(pattern, len);
+    family->tag = copy_part("", 0);
+    family->after = copy_part("", 0);
     return NULL;
 }
 
-/* Takes the pattern apart. Returns why that cannot be done; NULL: it is. */
-static const char *parse(struct kw_family *family, const char *pattern) {
+/* Splits the pattern into its parts. Returns an error message, or NULL on success. */
+static const char *parse_pattern(struct kw_family *family, const char *pattern) {
     const char *open = strchr(pattern, '{'), *close = open ? strchr(open, '}') : NULL;
     if (!close) return "the pattern must mark the hash tag with braces, as in limiter:{*}:*";
     const char *after = close + 1;
     size_t tag_len = (size_t)(close - open) - 1, after_len = strlen(after);
-    family->any = tag_len == 1 && open[1] == '*';
+    family->wildcard = tag_len == 1 && open[1] == '*';
     family->open = after_len > 0 && after[after_len - 1] == '*';
     after_len -= family->open;
     if (memchr(pattern, '*', (size_t)(open - pattern))) return "'*' is not allowed before the braces";
     if (tag_len == 0) return "the braces must not be empty";
-    if (!family->any && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
+    if (!family->wildcard && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
         return "the braces must contain either a single '*' or text without '*' and '{'";
     if (memchr(after, '*', after_len)) return "after the braces, '*' is allowed only at the end";
     if (strpbrk(after, "{}")) return "the pattern has more than one pair of braces";
-    if (family->any && family->open && after_len == 0) return "a separator is required between '{*}' and the final '*'";
+    if (family->wildcard && family->open && after_len == 0)
+        return "a separator is required between '{*}' and the final '*'";
     family->pattern = kw_strdup(pattern);
-    family->before = piece(pattern, (size_t)(open - pattern));
-    family->tag = piece(open + 1, family->any ? 0 : tag_len);
-    family->after = piece(after, after_len);
+    family->before = copy_part(pattern, (size_t)(open - pattern));
+    family->tag = copy_part(open + 1, family->wildcard ? 0 : tag_len);
+    family->after = copy_part(after, after_len);
     return NULL;
 }
 
 /* ---- Lines. */
 
-void kw_family_put_word(struct kw_str *out, const char *word, size_t len) {
-    bool plain = len > 0 && word[0] != '#';
-    for (size_t i = 0; i < len; i++) plain = plain && isgraph((unsigned char)word[i]) && !strchr("\"'\\", word[i]);
+void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len) {
+    bool plain = len > 0 && arg[0] != '#';
+    for (size_t i = 0; i < len; i++) plain = plain && isgraph((unsigned char)arg[i]) && !strchr("\"'\\", arg[i]);
     if (plain) {
-        kw_str_append(out, word, len);
+        kw_str_append(out, arg, len);
         return;
     }
     kw_str_append(out, "\"", 1);
     for (size_t i = 0; i < len; i++) {
-        unsigned char byte = (unsigned char)word[i];
+        unsigned char byte = (unsigned char)arg[i];
         bool safe = byte == ' ' || (isgraph(byte) && byte != '"' && byte != '\\');
         kw_str_printf(out, safe ? "%c" : "\\x%02x", byte);
     }
     kw_str_append(out, "\"", 1);
 }
 
-static const char *const ways[] = {"add", "required", "warn"};
+static const char *const tag_modes[] = {"add", "required", "warn"};
 
-/* The options behind the pattern that have a number. */
+/* Numeric options that can follow the pattern. */
 static const struct number {
     const char *name;
-    size_t at; /* in the rules */
-    long long most;
+    size_t at; /* offset in struct kw_family_rules */
+    long long max;
 } numbers[] = {
     {"stream-maxlen", offsetof(struct kw_family_rules, stream_maxlen), 1000LL * 1000 * 1000 * 1000},
     {"member-max", offsetof(struct kw_family_rules, member_max), 512LL * 1024 * 1024},
@@ -89,30 +90,30 @@ static long long *number_at(struct kw_family_rules *rules, const struct number *
     return (long long *)(void *)((char *)rules + number->at);
 }
 
-void kw_family_put_line(struct kw_str *out, const struct kw_family *family) {
+void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
     struct kw_family_rules rules = family->rules;
     if (out->len) kw_str_append(out, "\n", 1);
-    kw_family_put_word(out, family->name, strlen(family->name));
+    kw_family_append_arg(out, family->name, strlen(family->name));
     kw_str_append(out, " ", 1);
-    kw_family_put_word(out, family->pattern, strlen(family->pattern));
-    if (family->requires || family->warns) kw_str_printf(out, " tag %s", ways[family->requires ? 1 : 2]);
+    kw_family_append_arg(out, family->pattern, strlen(family->pattern));
+    if (family->requires_tag || family->warns) kw_str_printf(out, " tag %s", tag_modes[family->requires_tag ? 1 : 2]);
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         long long value = *number_at(&rules, &numbers[i]);
         if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
     }
 }
 
-static bool is_taken(const struct kw_families *families, const char *name) {
+static bool has_family(const struct kw_families *families, const char *name) {
     for (size_t i = 0; i < families->count; i++) {
         if (strcmp(families->list[i].name, name) == 0) return true;
     }
     return false;
 }
 
-/* What suits the keys of well-known libraries and uses: %s is the prefix of their names. */
+/* Presets for common libraries and use cases. %s is the key prefix. */
 static const struct preset {
     const char *name, *prefix, *pattern;
-    const char *option, *number; /* NULL: none */
+    const char *option, *number; /* may be NULL */
 } presets[] = {
     {"bullmq", "bull", "%s:{*}:*", NULL, NULL},
     {"bullmq-flows", "bull", "{%s}:*", NULL, NULL},
@@ -122,108 +123,109 @@ static const struct preset {
     {"stream", "stream", "%s:*", "stream-maxlen", "100000"},
 };
 
-static const char *read_words(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
-                              size_t count);
+static const char *parse_family(const struct kw_families *families, struct kw_family *family, const struct kw_arg *args,
+                                size_t count);
 
-/* NAME preset PRESET [prefix TEXT] [OPTION ...]. Options that are given come last, and win. */
-static const char *read_preset(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
-                               size_t count) {
-    enum { WORDS_MAX = 24 };
-    struct kw_arg whole[WORDS_MAX];
+/* Parses NAME preset PRESET [prefix TEXT] [OPTION ...]. Explicit options override the preset's. */
+static const char *parse_preset(const struct kw_families *families, struct kw_family *family, const struct kw_arg *args,
+                                size_t count) {
+    enum { ARGS_MAX = 24 };
+    struct kw_arg expanded[ARGS_MAX];
     char pattern[512];
     const struct preset *preset = NULL;
     for (size_t i = 0; i < KW_ARRAY_LEN(presets) && !preset; i++) {
-        if (kw_arg_is(&words[2], presets[i].name)) preset = &presets[i];
+        if (kw_arg_is(&args[2], presets[i].name)) preset = &presets[i];
     }
     if (!preset) return "unknown preset (expected bullmq, bullmq-flows, rq, leaderboard, limiter or stream)";
-    bool prefixed = count > 4 && kw_arg_is(&words[3], "prefix");
+    bool prefixed = count > 4 && kw_arg_is(&args[3], "prefix");
     size_t from = prefixed ? 5 : 3, at = 2;
-    if (count - from + 4 > WORDS_MAX) return "too many options";
-    const char *prefix = prefixed ? words[4].data : preset->prefix;
-    const char *place = strstr(preset->pattern, "%s");
-    snprintf(pattern, sizeof(pattern), "%.*s%s%s", (int)(place - preset->pattern), preset->pattern, prefix, place + 2);
-    whole[0] = words[0];
-    whole[1] = (struct kw_arg){pattern, strlen(pattern)};
+    if (count - from + 4 > ARGS_MAX) return "too many options";
+    const char *prefix = prefixed ? args[4].data : preset->prefix;
+    const char *placeholder = strstr(preset->pattern, "%s");
+    snprintf(pattern, sizeof(pattern), "%.*s%s%s", (int)(placeholder - preset->pattern), preset->pattern, prefix,
+             placeholder + 2);
+    expanded[0] = args[0];
+    expanded[1] = (struct kw_arg){pattern, strlen(pattern)};
     if (preset->option) {
-        whole[at++] = (struct kw_arg){preset->option, strlen(preset->option)};
-        whole[at++] = (struct kw_arg){preset->number, strlen(preset->number)};
+        expanded[at++] = (struct kw_arg){preset->option, strlen(preset->option)};
+        expanded[at++] = (struct kw_arg){preset->number, strlen(preset->number)};
     }
-    for (size_t i = from; i < count; i++) whole[at++] = words[i];
-    return read_words(families, family, whole, at);
+    for (size_t i = from; i < count; i++) expanded[at++] = args[i];
+    return parse_family(families, family, expanded, at);
 }
 
-static const char *read_number(struct kw_family *family, const struct kw_arg *name, const struct kw_arg *value) {
+static const char *parse_number(struct kw_family *family, const struct kw_arg *name, const struct kw_arg *value) {
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         long long *to = number_at(&family->rules, &numbers[i]);
         if (!kw_arg_is(name, numbers[i].name)) continue;
-        return kw_arg_int(value, to) && *to > 0 && *to <= numbers[i].most
+        return kw_arg_int(value, to) && *to > 0 && *to <= numbers[i].max
                    ? NULL
                    : "an option value is not a positive integer or is out of range";
     }
     return "unknown option (expected tag, stream-maxlen, member-max, script-budget or durable)";
 }
 
-/* Reads the options. `tag` is what they say of it; NULL: nothing. */
-static const char *read_options(struct kw_family *family, const struct kw_arg *words, size_t count,
-                                const struct kw_arg **tag) {
-    const char *wrong = count % 2 ? "each option requires one value" : NULL;
-    for (size_t i = 0; i + 1 < count && !wrong; i += 2) {
-        if (kw_arg_is(&words[i], "tag"))
-            *tag = &words[i + 1];
+/* Parses the options, and sets `*tag` to the value of the tag option if there is one. */
+static const char *parse_options(struct kw_family *family, const struct kw_arg *args, size_t count,
+                                 const struct kw_arg **tag) {
+    const char *error = count % 2 ? "each option requires one value" : NULL;
+    for (size_t i = 0; i + 1 < count && !error; i += 2) {
+        if (kw_arg_is(&args[i], "tag"))
+            *tag = &args[i + 1];
         else
-            wrong = read_number(family, &words[i], &words[i + 1]);
+            error = parse_number(family, &args[i], &args[i + 1]);
     }
-    return wrong;
+    return error;
 }
 
-static const char *read_words(const struct kw_families *families, struct kw_family *family, const struct kw_arg *words,
-                              size_t count) {
+static const char *parse_family(const struct kw_families *families, struct kw_family *family, const struct kw_arg *args,
+                                size_t count) {
     const struct kw_arg *tag = NULL;
     if (count < 2) return "expected NAME PATTERN [OPTION VALUE ...]";
-    if (is_taken(families, words[0].data)) return "duplicate family name";
-    if (count > 2 && kw_arg_is(&words[1], "preset")) return read_preset(families, family, words, count);
-    const char *wrong = read_options(family, words + 2, count - 2, &tag);
-    if (wrong) return wrong;
-    if (!tag && count > 2 && !strpbrk(words[1].data, "{}")) return parse_plain(family, words[1].data);
-    family->requires = tag && kw_arg_is(tag, ways[1]);
-    family->warns = tag && kw_arg_is(tag, ways[2]);
-    family->tags = !tag || kw_arg_is(tag, ways[0]);
-    if (!family->requires && !family->warns && !family->tags) return "'tag' must be add, required or warn";
-    return parse(family, words[1].data);
+    if (has_family(families, args[0].data)) return "duplicate family name";
+    if (count > 2 && kw_arg_is(&args[1], "preset")) return parse_preset(families, family, args, count);
+    const char *error = parse_options(family, args + 2, count - 2, &tag);
+    if (error) return error;
+    if (!tag && count > 2 && !strpbrk(args[1].data, "{}")) return parse_plain(family, args[1].data);
+    family->requires_tag = tag && kw_arg_is(tag, tag_modes[1]);
+    family->warns = tag && kw_arg_is(tag, tag_modes[2]);
+    family->adds_tag = !tag || kw_arg_is(tag, tag_modes[0]);
+    if (!family->requires_tag && !family->warns && !family->adds_tag) return "'tag' must be add, required or warn";
+    return parse_pattern(family, args[1].data);
 }
 
-static int add(void *ctx, const struct kw_arg *words, size_t count) {
+static int add_family(void *ctx, const struct kw_arg *args, size_t count) {
     struct kw_families *families = ctx;
     struct kw_family family = {0};
-    const char *wrong = read_words(families, &family, words, count);
-    if (wrong)
+    const char *error = parse_family(families, &family, args, count);
+    if (error)
         return kw_error_explain(KW_EINVALID, families->why, families->why_size, "family '%.64s': %s",
-                                count ? words[0].data : "", wrong);
-    family.name = kw_strdup(words[0].data);
+                                count ? args[0].data : "", error);
+    family.name = kw_strdup(args[0].data);
     families->list = kw_realloc(families->list, (families->count + 1) * sizeof(family));
     families->list[families->count++] = family;
-    kw_family_put_line(&families->text, &family);
+    kw_family_append_line(&families->text, &family);
     return 0;
 }
 
-static void note_strictest(struct kw_family_rules *most, const struct kw_family_rules *rules) {
-    if (rules->stream_maxlen && (!most->stream_maxlen || rules->stream_maxlen < most->stream_maxlen))
-        most->stream_maxlen = rules->stream_maxlen;
-    if (rules->durable > most->durable) most->durable = rules->durable;
-    if (rules->script_ms && (!most->script_ms || rules->script_ms < most->script_ms))
-        most->script_ms = rules->script_ms;
+static void update_strictest(struct kw_family_rules *strictest, const struct kw_family_rules *rules) {
+    if (rules->stream_maxlen && (!strictest->stream_maxlen || rules->stream_maxlen < strictest->stream_maxlen))
+        strictest->stream_maxlen = rules->stream_maxlen;
+    if (rules->durable > strictest->durable) strictest->durable = rules->durable;
+    if (rules->script_ms && (!strictest->script_ms || rules->script_ms < strictest->script_ms))
+        strictest->script_ms = rules->script_ms;
 }
 
-static void note_first_bytes(struct kw_families *families) {
+static void build_index(struct kw_families *families) {
     for (size_t i = 0; i < families->count; i++) {
         const struct kw_family *family = &families->list[i];
-        note_strictest(&families->strictest, &family->rules);
+        update_strictest(&families->strictest, &family->rules);
         if (family->before.len) {
-            families->concerned[(unsigned char)family->before.data[0]] = true;
-        } else if (family->any) {
-            memset(families->concerned, true, sizeof(families->concerned));
+            families->may_match[(unsigned char)family->before.data[0]] = true;
+        } else if (family->wildcard) {
+            memset(families->may_match, true, sizeof(families->may_match));
         } else {
-            families->concerned[(unsigned char)family->tag.data[0]] = families->concerned['{'] = true;
+            families->may_match[(unsigned char)family->tag.data[0]] = families->may_match['{'] = true;
         }
     }
 }
@@ -232,12 +234,12 @@ struct kw_families *kw_families_new(const char *lines, char *why, size_t why_siz
     struct kw_families *families = kw_calloc(1, sizeof(*families));
     families->why = why;
     families->why_size = why_size;
-    if (lines[0] && kw_config_table_each(lines, add, families)) {
+    if (lines[0] && kw_config_table_each(lines, add_family, families)) {
         kw_families_free(families);
         return NULL;
     }
-    note_first_bytes(families);
-    kw_family_put_lua(families->list, families->count, &families->lua);
+    build_index(families);
+    kw_family_append_lua(families->list, families->count, &families->lua);
     return families;
 }
 

@@ -1,4 +1,4 @@
-/* What one worker has counted about each family: KEYWAY FAMILY STATS. One thread. */
+/* Per-worker counters for each key family, shown by KEYWAY FAMILY STATS. Not thread-safe. */
 #ifndef KW_CLUSTER_KEYSPACE_FAMILY_STATS_H
 #define KW_CLUSTER_KEYSPACE_FAMILY_STATS_H
 
@@ -8,32 +8,32 @@
 #include "base/arg.h"
 
 enum kw_family_event {
-    KW_FAMILY_CALLS,        /* commands whose first key is of the family */
-    KW_FAMILY_UNTAGGED,     /* those of them whose key lacks the tag, where `tag warn` is set */
-    KW_FAMILY_TRIMS,        /* XADD without a limit, which got the family's */
-    KW_FAMILY_LONG_MEMBERS, /* members of sorted sets that are longer than member-max */
+    KW_FAMILY_CALLS,        /* commands whose first key is in the family */
+    KW_FAMILY_UNTAGGED,     /* calls whose key lacks the tag, with `tag warn` */
+    KW_FAMILY_TRIMS,        /* XADD calls that were given the family's limit */
+    KW_FAMILY_LONG_MEMBERS, /* sorted set members longer than member-max */
     KW_FAMILY_SLOW_SCRIPTS, /* scripts that took longer than script-budget */
     KW_FAMILY_EVENTS,
 };
 
-enum { KW_FAMILY_EXAMPLE = 80 };
+enum { KW_FAMILY_EXAMPLE_SIZE = 80 };
 
-struct kw_family_use {
+struct kw_family_counters {
     uint64_t counts[KW_FAMILY_EVENTS];
-    char examples[KW_FAMILY_EVENTS][KW_FAMILY_EXAMPLE]; /* the last one, cut off; "": none */
+    char examples[KW_FAMILY_EVENTS][KW_FAMILY_EXAMPLE_SIZE]; /* most recent example, truncated; or "" */
 };
 
-struct kw_family_uses {
+struct kw_family_stats {
     size_t count;
-    struct kw_family_use rows[]; /* as the families stand */
+    struct kw_family_counters rows[]; /* indexed by family */
 };
 
-struct kw_family_uses *kw_family_uses_new(size_t count);
+struct kw_family_stats *kw_family_stats_new(size_t count);
 
-/* `example`, which may be NULL, is what people should look at. */
-void kw_family_use_note(struct kw_family_use *use, enum kw_family_event event, const struct kw_arg *example);
+/* Counts an event. `example` identifies it for operators, and may be NULL. */
+void kw_family_counters_record(struct kw_family_counters *counters, enum kw_family_event event,
+                               const struct kw_arg *example);
 
-/* Adds `from` to `sum`. */
-void kw_family_use_add(struct kw_family_use *sum, const struct kw_family_use *from);
+void kw_family_counters_add(struct kw_family_counters *sum, const struct kw_family_counters *from);
 
 #endif

@@ -1,10 +1,10 @@
 /*
- * The names that keys of a numbered database have at the nodes, which have database 0 only. Key `foo` of database 3 is
- * stored as `{db3q}foo`: by this hash tag a database lies whole in one slot, and every command may combine its keys.
- * Database 0 keeps its names, and is spread over all slots; families (family.h) may add hash tags there. A numbered
- * database may be spread, too: `foo` is then stored as `<db3q>foo`, which has no hash tag but the application's own.
+ * Namespaces map the keys of numbered databases onto the nodes, which have only database 0. Key `foo` of database 3 is
+ * stored as `{db3q}foo`. The hash tag puts the database in one slot, so any command can combine its keys. Database 0
+ * keeps its names and uses all slots, although key families (family.h) may add hash tags. A numbered database can also
+ * be distributed: `foo` is then stored as `<db3q>foo`, which adds no hash tag.
  *
- * Whoever maps names does it by these functions, and supposes nothing of how a stored name looks. Constant; any thread.
+ * All name mapping must use these functions, and must not assume a format for stored names. Thread-safe.
  */
 #ifndef KW_CLUSTER_KEYSPACE_NAMESPACE_H
 #define KW_CLUSTER_KEYSPACE_NAMESPACE_H
@@ -20,88 +20,85 @@ struct kw_families;
 
 enum {
     KW_DATABASES_MAX = 16,
-    KW_SPACE_FAMILIES = KW_DATABASES_MAX, /* the number of database 0's space, where families are configured */
-    KW_NAME_GROWTH = 8,                   /* a stored name is at most so many bytes longer */
+    KW_NAMESPACE_FAMILIES = KW_DATABASES_MAX, /* namespace number of database 0 when it has key families */
+    KW_NAME_GROWTH = 8,                       /* maximum bytes added to a stored name */
 };
 
-/* The names of one database. */
-struct kw_space {
+/* The key namespace of one database. */
+struct kw_namespace {
     unsigned database;
-    unsigned slot;   /* where all its keys are, unless they are spread */
-    bool spread;     /* a numbered database over all slots */
-    const char *tag; /* the name of its empty key at the nodes; for scripts that go through a whole database */
+    unsigned slot;   /* slot of all its keys, unless it is distributed */
+    bool spread;     /* distributed across all slots */
+    const char *tag; /* prefix of its stored names; used by scripts that scan the database */
     size_t tag_len;
-    const struct kw_families *families; /* database 0: they alone change names, and the three fields above are empty */
+    const struct kw_families *families; /* database 0 only; the three fields above are then unused */
 };
 
-/*
- * The space with this number: that of database 1 to 15, or KW_SPACE_FAMILIES. NULL for 0: names are stored as they are.
- */
-const struct kw_space *kw_space_of(unsigned number);
+/* Returns namespace 1 to 15 or KW_NAMESPACE_FAMILIES. Returns NULL for 0, whose names are stored unchanged. */
+const struct kw_namespace *kw_namespace_get(unsigned number);
 
-/* Whether all keys share a slot: then a command may combine any of them. */
-static inline bool kw_space_is_whole(const struct kw_space *space) {
-    return !space->spread && !space->families;
+/* Returns true if all keys share a slot, so that a command can combine any of them. */
+static inline bool kw_namespace_is_single_slot(const struct kw_namespace *ns) {
+    return !ns->spread && !ns->families;
 }
 
-/* Reads a list of numbered databases, one bit for each. False when one is none. */
-bool kw_space_parse_spread(const char *list, unsigned *databases);
-/* Has these databases spread. Once, before other threads begin. */
-void kw_space_spread(unsigned databases);
-bool kw_space_any_spread(void);
+/* Parses a list of database numbers into a bit mask. Returns false if an entry is invalid. */
+bool kw_namespace_parse_spread(const char *list, unsigned *databases);
+/* Marks these databases as distributed. Call this once, before starting other threads. */
+void kw_namespace_set_spread(unsigned databases);
+bool kw_namespace_any_spread(void);
 
-/* The number of the space that a database has now. */
-unsigned kw_space_number(unsigned database);
-
-/*
- * Has database 0 use these families, borrowed for the life of the process, as are those before. One thread; others see
- * them at their next call of these functions.
- */
-void kw_space_use_families(const struct kw_families *families);
-/* Those that it uses. Any thread. */
-const struct kw_families *kw_space_families(void);
-
-/* The length of the stored name: at most `len` + KW_NAME_GROWTH. */
-size_t kw_space_stored_length(const struct kw_space *space, const char *name, size_t len);
-/* Writes the stored name to `out`, which has room for it. */
-void kw_space_store(const struct kw_space *space, const char *name, size_t len, char *out);
-/* Appends the stored name. If `space` is NULL, that is `name` itself. */
-void kw_space_append_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out);
-/* Appends the stored name as a bulk string of RESP. */
-void kw_space_put_stored(const struct kw_space *space, const struct kw_arg *name, struct kw_str *out);
+/* Returns the current namespace number of a database. */
+unsigned kw_namespace_number(unsigned database);
 
 /*
- * The application's name for a stored one. It is in `room`, which has `len` bytes, or borrows from `stored`, as names
- * of databases 1 to 15 always do: `room` may be NULL for them. Its data is NULL when the stored name is not of this
- * space.
+ * Sets the key families of database 0. They are borrowed for the life of the process, even after they are replaced.
+ * Call this from one thread only; other threads see the change on their next call.
  */
-struct kw_arg kw_space_restore(const struct kw_space *space, const char *stored, size_t len, char *room);
+void kw_namespace_set_families(const struct kw_families *families);
+/* Returns the active key families. */
+const struct kw_families *kw_namespace_families(void);
 
-/* Like kw_space_restore(), but returns `stored` itself if `space` is NULL or does not have the name. */
-struct kw_arg kw_space_client_name(const struct kw_space *space, struct kw_arg stored, char *room);
-
-/* The space that a stored name belongs to; NULL: it is the application's name in database 0. */
-const struct kw_space *kw_space_of_stored(const char *stored, size_t len);
-
-/* The database that a stored name belongs to. */
-unsigned kw_space_owner(const char *stored, size_t len);
+/* Returns the length of the stored name, at most `len` + KW_NAME_GROWTH. */
+size_t kw_namespace_stored_len(const struct kw_namespace *ns, const char *name, size_t len);
+/* Writes the stored name to `out`, which must be large enough. */
+void kw_namespace_store(const struct kw_namespace *ns, const char *name, size_t len, char *out);
+/* Appends the stored name. If `ns` is NULL, that is `name` itself. */
+void kw_namespace_append_stored(const struct kw_namespace *ns, const struct kw_arg *name, struct kw_str *out);
+/* Appends the stored name as a RESP bulk string. */
+void kw_namespace_append_bulk(const struct kw_namespace *ns, const struct kw_arg *name, struct kw_str *out);
 
 /*
- * Whether the key is one of Keyway's own, which no client is shown: the tokens of locks (keyway:fence:{...), and what
- * work over several slots leaves for a moment (keyway:{...).
+ * Returns the application's name for a stored name, with NULL data if it is not in this namespace. The result points
+ * into `buf` (`len` bytes) or `stored`. Databases 1 to 15 always use `stored`, so `buf` may be NULL for them.
  */
-bool kw_space_is_own(const char *stored, size_t len);
+struct kw_arg kw_namespace_restore(const struct kw_namespace *ns, const char *stored, size_t len, char *buf);
 
-/* One bit for each slot of a numbered database, by its last ten bits: two lines of the processor's cache. */
-enum { KW_SPACE_SLOT_WORDS = 16 };
-extern uint64_t kw_space_slots[KW_SPACE_SLOT_WORDS];
+/* Like kw_namespace_restore(), but returns `stored` itself if `ns` is NULL or does not contain the name. */
+struct kw_arg kw_namespace_client_name(const struct kw_namespace *ns, struct kw_arg stored, char *buf);
 
-/* Whether keys of a numbered database may be in this slot. Quick, and wrong for one other slot in 68. */
-static inline bool kw_space_may_own(int slot) {
-    return (kw_space_slots[(unsigned)slot / 64 % KW_SPACE_SLOT_WORDS] >> ((unsigned)slot % 64)) & 1;
+/* Returns the namespace of a stored name, or NULL for an unmapped name in database 0. */
+const struct kw_namespace *kw_namespace_of_stored(const char *stored, size_t len);
+
+/* Returns the database of a stored name. */
+unsigned kw_namespace_database_of(const char *stored, size_t len);
+
+/*
+ * Returns true for Keyway's internal keys, which are hidden from clients: fencing tokens (keyway:fence:{...) and the
+ * temporary keys of cross-slot operations (keyway:{...).
+ */
+bool kw_namespace_is_internal(const char *stored, size_t len);
+
+/* Bitmap of the numbered databases' slots, indexed by the low ten bits so that it fits in two cache lines. */
+enum { KW_NAMESPACE_SLOT_WORDS = 16 };
+extern uint64_t kw_namespace_slots[KW_NAMESPACE_SLOT_WORDS];
+
+/* Returns true if the slot may hold keys of a numbered database. About 1 in 68 slots is a false positive. */
+static inline bool kw_namespace_may_use_slot(int slot) {
+    return (kw_namespace_slots[(unsigned)slot / 64 % KW_NAMESPACE_SLOT_WORDS] >> ((unsigned)slot % 64)) & 1;
 }
 
-/* Appends a text for people in which stored names become the application's. */
-void kw_space_clean(const struct kw_space *space, const char *text, size_t len, struct kw_str *out);
+/* Appends a message with stored names replaced by the application's names. */
+void kw_namespace_restore_text(const struct kw_namespace *ns, const char *text, size_t len, struct kw_str *out);
 
 #endif

@@ -9,7 +9,7 @@
 
 #include "base/base.h"
 
-/* What COMMAND cannot describe: key names in replies, patterns, database numbers, and commands that run others. */
+/* Cases that COMMAND cannot describe: key names in replies, patterns, database numbers and nested commands. */
 static const struct {
     enum kw_name_rule rule;
     const char *commands; /* full names, separated by spaces */
@@ -34,7 +34,7 @@ static bool has_word(const char *words, const char *word, size_t len) {
     return false;
 }
 
-/* Whether the command is routed by an argument that is not a key, such as the cursor of CLUSTERSCAN. */
+/* Returns true if the command is routed by an argument that is not a key, such as the cursor of CLUSTERSCAN. */
 static bool routes_by_other_argument(const struct kw_command *cmd) {
     for (unsigned i = 0; i < cmd->key_spec_count; i++) {
         if (cmd->key_specs[i].flags & KW_KEY_NOT_KEY) return true;
@@ -57,9 +57,9 @@ static enum kw_name_rule derive(const struct kw_command *cmd) {
     }
     if (cmd->container) return container_rule(cmd);
     /* The proxy's own handlers map the names that they use. */
-    if (cmd->serving->how == KW_SERVE_ANSWERED) return KW_NAMES_NONE;
+    if (cmd->serving->how == KW_SERVE_LOCAL) return KW_NAMES_NONE;
     bool learned = cmd->origin == KW_COMMAND_LEARNED;
-    bool rejected = cmd->serving->how == KW_SERVE_REFUSED;
+    bool rejected = cmd->serving->how == KW_SERVE_REJECTED;
     if (learned && routes_by_other_argument(cmd)) return KW_NAMES_UNKNOWN;
     /* A command whose key specs are incomplete is rejected by the catalog. */
     if (kw_command_has_keys(cmd)) return rejected ? KW_NAMES_UNKNOWN : KW_NAMES_KEYS;

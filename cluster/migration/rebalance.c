@@ -1,6 +1,6 @@
 /*
- * A shard gives its highest slots, so that what it keeps stays in one piece. Where the slots cannot be divided evenly,
- * those shards have one more that have most already: that spares moves.
+ * Computes each shard's share and plans the transfers. A shard gives up its highest slots, so its range stays
+ * contiguous. The remainder of an uneven split goes to the shards with the largest surplus, which saves migrations.
  */
 #include "cluster/migration/rebalance.h"
 
@@ -12,40 +12,42 @@
 
 static bool has_database(unsigned slot) {
     for (unsigned number = 1; number < KW_DATABASES_MAX; number++) {
-        if (kw_space_of(number)->slot == slot) return true;
+        if (kw_namespace_get(number)->slot == slot) return true;
     }
     return false;
 }
 
-/* Moves the highest slots of `left`, and those in which a whole database lies last: its scripts notice it. */
-static void give(struct kw_move_op *op, const struct kw_move_shard *from, const char *to, struct kw_slot_set *left,
-                 unsigned slots) {
+/*
+ * Transfers the highest slots of `left`. Slots of numbered databases go last, because migration affects their scripts.
+ */
+static void add_transfer(struct kw_migration_op *op, const struct kw_rebalance_shard *from, const char *to,
+                         struct kw_slot_set *left, unsigned slots) {
     if (slots == 0) return;
-    struct kw_move_leg *leg = kw_move_op_add(op, from->id, to);
+    struct kw_migration_transfer *transfer = kw_migration_op_add(op, from->id, to);
     op->total += slots;
     for (int round = 0; round < 2; round++) {
         for (unsigned slot = KW_SLOT_COUNT; slots > 0 && slot-- > 0;) {
             if (!kw_slot_set_has(left, slot) ||
-                (round == 0 && (has_database(slot) || kw_slot_set_has(&from->settled, slot))))
+                (round == 0 && (has_database(slot) || kw_slot_set_has(&from->colocated, slot))))
                 continue;
             kw_slot_set_remove(left, slot);
-            kw_slot_set_add(&leg->slots, slot);
+            kw_slot_set_add(&transfer->slots, slot);
             slots--;
         }
     }
 }
 
-void kw_reshard(struct kw_move_op *op, const struct kw_move_shard *from, const struct kw_move_shard *to,
+void kw_reshard(struct kw_migration_op *op, const struct kw_rebalance_shard *from, const struct kw_rebalance_shard *to,
                 unsigned slots) {
     struct kw_slot_set left = from->slots;
-    give(op, from, to->id, &left, slots < from->count ? slots : from->count);
+    add_transfer(op, from, to->id, &left, slots < from->count ? slots : from->count);
 }
 
 /* ---- shares */
 
 bool kw_weight_parse(const char *text, size_t len, unsigned *weight) {
     const char *end = text + len, *point = memchr(text, '.', len);
-    size_t whole = kw_digits(text, end), part = 0, unit = 1000;
+    size_t integer = kw_digits(text, end), part = 0, unit = 1000;
     for (const char *at = point ? point + 1 : end; at < end; at++) {
         if (*at < '0' || *at > '9') return false;
         unit /= 10;
@@ -54,25 +56,25 @@ bool kw_weight_parse(const char *text, size_t len, unsigned *weight) {
     for (const char *at = text; at < (point ? point : end); at++) {
         if (*at < '0' || *at > '9') return false;
     }
-    if (whole > KW_WEIGHT_MAX / 1000) return false;
-    *weight = (unsigned)(whole * 1000 + part);
+    if (integer > KW_WEIGHT_MAX / 1000) return false;
+    *weight = (unsigned)(integer * 1000 + part);
     return *weight <= KW_WEIGHT_MAX;
 }
 
 struct part {
-    uint64_t has, share;
+    uint64_t load, share;
 };
 
-static unsigned weight_of(const struct kw_move_shard *shard) {
-    if (shard->leaves) return 0;
+static unsigned weight_of(const struct kw_rebalance_shard *shard) {
+    if (shard->draining) return 0;
     return shard->weight ? shard->weight : 1000;
 }
 
-/* `parts` have what each shard has. False: no shard stays. Rounded down. */
-static bool share_out(struct part *parts, const struct kw_move_shard *shards, unsigned count) {
+/* Sets each shard's share of the total, rounded down. Returns false if all shards are draining. */
+static bool compute_shares(struct part *parts, const struct kw_rebalance_shard *shards, unsigned count) {
     uint64_t all = 0, weights = 0;
     for (unsigned i = 0; i < count; i++) {
-        all += parts[i].has;
+        all += parts[i].load;
         weights += weight_of(&shards[i]);
     }
     for (unsigned i = 0; weights && i < count; i++) {
@@ -81,132 +83,137 @@ static bool share_out(struct part *parts, const struct kw_move_shard *shards, un
     return weights > 0;
 }
 
-/* How many shards that stay have more beyond their share, or as much and stand before it. */
-static unsigned rank_of(const struct part *parts, const struct kw_move_shard *shards, unsigned count, unsigned index) {
-    int64_t own = (int64_t)(parts[index].has - parts[index].share);
+/* Returns the shard's rank by surplus among the remaining shards. Ties go to the lower index. */
+static unsigned rank_of(const struct part *parts, const struct kw_rebalance_shard *shards, unsigned count,
+                        unsigned index) {
+    int64_t own_surplus = (int64_t)(parts[index].load - parts[index].share);
     unsigned rank = 0;
     for (unsigned i = 0; i < count; i++) {
-        int64_t spare = (int64_t)(parts[i].has - parts[i].share);
-        rank += !shards[i].leaves && (spare > own || (spare == own && i < index));
+        int64_t surplus = (int64_t)(parts[i].load - parts[i].share);
+        rank += !shards[i].draining && (surplus > own_surplus || (surplus == own_surplus && i < index));
     }
     return rank;
 }
 
-/* What was lost by rounding. */
-static void share_rest(struct part *parts, const struct kw_move_shard *shards, unsigned count) {
+/* Distributes the remainder lost to rounding. */
+static void distribute_remainder(struct part *parts, const struct kw_rebalance_shard *shards, unsigned count) {
     uint64_t rest = 0;
     unsigned *ranks = kw_calloc(count + 1, sizeof(*ranks));
     for (unsigned i = 0; i < count; i++) {
-        rest += parts[i].has - parts[i].share;
+        rest += parts[i].load - parts[i].share;
         ranks[i] = rank_of(parts, shards, count, i);
     }
-    for (unsigned i = 0; i < count; i++) parts[i].share += !shards[i].leaves && ranks[i] < rest;
+    for (unsigned i = 0; i < count; i++) parts[i].share += !shards[i].draining && ranks[i] < rest;
     kw_free(ranks);
 }
 
-void kw_rebalance(struct kw_move_op *op, const struct kw_move_shard *shards, unsigned count) {
+void kw_rebalance(struct kw_migration_op *op, const struct kw_rebalance_shard *shards, unsigned count) {
     struct part *parts = kw_calloc(count + 1, sizeof(*parts));
-    for (unsigned i = 0; i < count; i++) parts[i].has = shards[i].count;
-    bool stays = share_out(parts, shards, count);
-    if (stays) share_rest(parts, shards, count);
-    for (unsigned from = 0, to = 0; stays && from < count; from++) {
+    for (unsigned i = 0; i < count; i++) parts[i].load = shards[i].count;
+    bool has_targets = compute_shares(parts, shards, count);
+    if (has_targets) distribute_remainder(parts, shards, count);
+    for (unsigned from = 0, to = 0; has_targets && from < count; from++) {
         struct kw_slot_set left = shards[from].slots;
-        while (parts[from].has > parts[from].share) {
-            while (parts[to].has >= parts[to].share) to++;
-            uint64_t spare = parts[from].has - parts[from].share, room = parts[to].share - parts[to].has;
-            unsigned slots = (unsigned)(spare < room ? spare : room);
-            give(op, &shards[from], shards[to].id, &left, slots);
-            parts[from].has -= slots;
-            parts[to].has += slots;
+        while (parts[from].load > parts[from].share) {
+            while (parts[to].load >= parts[to].share) to++;
+            uint64_t surplus = parts[from].load - parts[from].share, deficit = parts[to].share - parts[to].load;
+            unsigned slots = (unsigned)(surplus < deficit ? surplus : deficit);
+            add_transfer(op, &shards[from], shards[to].id, &left, slots);
+            parts[from].load -= slots;
+            parts[to].load += slots;
         }
     }
     kw_free(parts);
 }
 
-/* ---- by what the slots cost */
+/* ---- balancing by cost */
 
 struct costs {
-    const struct kw_move_shard *shards;
+    const struct kw_rebalance_shard *shards;
     unsigned count;
-    struct part *parts; /* own */
-    bool *gives;        /* own; which shards give slots: they get none */
-    uint64_t slack;     /* so near to its share a shard is left alone */
+    struct part *parts; /* owned */
+    bool *is_source;    /* owned; source shards, which receive no slots */
+    uint64_t slack;     /* tolerated deviation from a shard's share */
 };
 
-static bool is_far(const struct costs *costs, unsigned index, unsigned percent) {
+static bool is_unbalanced(const struct costs *costs, unsigned index, unsigned percent) {
     const struct part *part = &costs->parts[index];
-    uint64_t away = part->has > part->share ? part->has - part->share : part->share - part->has;
-    return costs->shards[index].leaves ? costs->shards[index].count > 0
-                                       : away * 100 > part->share * percent && away > costs->slack;
+    uint64_t away = part->load > part->share ? part->load - part->share : part->share - part->load;
+    return costs->shards[index].draining ? costs->shards[index].count > 0
+                                         : away * 100 > part->share * percent && away > costs->slack;
 }
 
-/* The first shard with room for a slot; of one that leaves, else the one that lacks most. -1: none. */
-static int taker_of(const struct costs *costs, uint64_t cost, bool must) {
-    int most = -1;
-    uint64_t room_most = 0;
+/* Returns the first shard with capacity for the slot. Otherwise returns the emptiest one if `required`, or -1. */
+static int choose_target(const struct costs *costs, uint64_t cost, bool required) {
+    int best = -1;
+    uint64_t max_deficit = 0;
     for (unsigned i = 0; i < costs->count; i++) {
         const struct part *part = &costs->parts[i];
-        uint64_t room = part->share > part->has ? part->share - part->has : 0;
-        if (costs->gives[i]) continue;
-        if (room > costs->slack && room + costs->slack >= cost) return (int)i;
-        if (must && (most < 0 || room > room_most)) {
-            most = (int)i;
-            room_most = room;
+        uint64_t deficit = part->share > part->load ? part->share - part->load : 0;
+        if (costs->is_source[i]) continue;
+        if (deficit > costs->slack && deficit + costs->slack >= cost) return (int)i;
+        if (required && (best < 0 || deficit > max_deficit)) {
+            best = (int)i;
+            max_deficit = deficit;
         }
     }
-    return most;
+    return best;
 }
 
-static void give_slot(struct kw_move_op *op, const char *from, const char *to, unsigned slot) {
+static void transfer_slot(struct kw_migration_op *op, const char *from, const char *to, unsigned slot) {
     unsigned i = 0;
-    while (i < op->leg_count && (strcmp(op->legs[i].from, from) != 0 || strcmp(op->legs[i].to, to) != 0)) i++;
-    struct kw_move_leg *leg = i < op->leg_count ? &op->legs[i] : kw_move_op_add(op, from, to);
-    kw_slot_set_add(&leg->slots, slot);
+    while (i < op->transfer_count && (strcmp(op->transfers[i].from, from) != 0 || strcmp(op->transfers[i].to, to) != 0))
+        i++;
+    struct kw_migration_transfer *transfer =
+        i < op->transfer_count ? &op->transfers[i] : kw_migration_op_add(op, from, to);
+    kw_slot_set_add(&transfer->slots, slot);
     op->total++;
 }
 
-/* Its highest slots, as long as it has too much; those with whole databases last. */
-static void give_costs(struct kw_move_op *op, const struct costs *costs, unsigned from, const uint64_t *each) {
-    const struct kw_move_shard *shard = &costs->shards[from];
+/* Transfers the shard's highest slots until it is within its share. Slots of numbered databases go last. */
+static void shed_cost(struct kw_migration_op *op, const struct costs *costs, unsigned from,
+                      const uint64_t *slot_costs) {
+    const struct kw_rebalance_shard *shard = &costs->shards[from];
     struct part *part = &costs->parts[from];
     for (int round = 0; round < 2; round++) {
         for (unsigned slot = KW_SLOT_COUNT; slot-- > 0;) {
             if (!kw_slot_set_has(&shard->slots, slot) || has_database(slot) != (round == 1)) continue;
-            uint64_t spare = part->has > part->share ? part->has - part->share : 0;
-            if (!shard->leaves && (each[slot] == 0 || spare <= costs->slack || each[slot] > spare + costs->slack))
+            uint64_t surplus = part->load > part->share ? part->load - part->share : 0;
+            if (!shard->draining &&
+                (slot_costs[slot] == 0 || surplus <= costs->slack || slot_costs[slot] > surplus + costs->slack))
                 continue;
-            int to = taker_of(costs, each[slot], shard->leaves);
+            int to = choose_target(costs, slot_costs[slot], shard->draining);
             if (to < 0) continue;
-            give_slot(op, shard->id, costs->shards[to].id, slot);
-            part->has -= each[slot];
-            costs->parts[to].has += each[slot];
+            transfer_slot(op, shard->id, costs->shards[to].id, slot);
+            part->load -= slot_costs[slot];
+            costs->parts[to].load += slot_costs[slot];
         }
     }
 }
 
-void kw_rebalance_costs(struct kw_move_op *op, const struct kw_move_shard *shards, unsigned count,
-                        const uint64_t each[KW_SLOT_COUNT], unsigned percent) {
+void kw_rebalance_costs(struct kw_migration_op *op, const struct kw_rebalance_shard *shards, unsigned count,
+                        const uint64_t slot_costs[KW_SLOT_COUNT], unsigned percent) {
     struct costs costs = {.shards = shards,
                           .count = count,
                           .parts = kw_calloc(count + 1, sizeof(*costs.parts)),
-                          .gives = kw_calloc(count + 1, sizeof(*costs.gives))};
+                          .is_source = kw_calloc(count + 1, sizeof(*costs.is_source))};
     uint64_t all = 0;
-    bool far = false;
+    bool unbalanced = false;
     for (unsigned i = 0; i < count; i++) {
         unsigned slot = kw_slot_set_next(&shards[i].slots, 0);
         for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&shards[i].slots, slot + 1))
-            costs.parts[i].has += each[slot];
-        all += costs.parts[i].has;
+            costs.parts[i].load += slot_costs[slot];
+        all += costs.parts[i].load;
     }
-    bool stays = share_out(costs.parts, shards, count);
+    bool has_targets = compute_shares(costs.parts, shards, count);
     costs.slack = all / (count + 1) / 400;
-    for (unsigned i = 0; stays && i < count; i++) {
-        costs.gives[i] = shards[i].leaves || costs.parts[i].has > costs.parts[i].share;
-        far = far || is_far(&costs, i, percent);
+    for (unsigned i = 0; has_targets && i < count; i++) {
+        costs.is_source[i] = shards[i].draining || costs.parts[i].load > costs.parts[i].share;
+        unbalanced = unbalanced || is_unbalanced(&costs, i, percent);
     }
-    for (unsigned i = 0; far && i < count; i++) {
-        if (costs.gives[i]) give_costs(op, &costs, i, each);
+    for (unsigned i = 0; unbalanced && i < count; i++) {
+        if (costs.is_source[i]) shed_cost(op, &costs, i, slot_costs);
     }
-    kw_free(costs.gives);
+    kw_free(costs.is_source);
     kw_free(costs.parts);
 }

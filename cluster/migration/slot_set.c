@@ -1,4 +1,4 @@
-/* See slot_set.h. */
+/* Bitmap operations on slot sets, and conversion to and from range lists. */
 #include "cluster/migration/slot_set.h"
 
 #include "base/arg.h"
@@ -23,8 +23,8 @@ unsigned kw_slot_set_last(const struct kw_slot_set *set) {
     return slot > 0 ? slot - 1 : KW_SLOT_COUNT;
 }
 
-void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *less) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(set->bits); i++) set->bits[i] &= ~less->bits[i];
+void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *other) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(set->bits); i++) set->bits[i] &= ~other->bits[i];
 }
 
 void kw_slot_set_print(struct kw_str *out, const struct kw_slot_set *set) {
@@ -38,7 +38,7 @@ void kw_slot_set_print(struct kw_str *out, const struct kw_slot_set *set) {
     }
 }
 
-static const char *take_number(const char *at, const char *end, size_t *number) {
+static const char *parse_slot(const char *at, const char *end, size_t *number) {
     *number = kw_digits(at, end);
     while (at < end && *at >= '0' && *at <= '9') at++;
     return *number < KW_SLOT_COUNT ? at : NULL;
@@ -48,10 +48,10 @@ const char *kw_slot_set_parse(struct kw_slot_set *set, const char *at, const cha
     *set = (struct kw_slot_set){0};
     while (at < end && *at != ' ') {
         size_t first, last;
-        at = take_number(at, end, &first);
+        at = parse_slot(at, end, &first);
         if (!at) return NULL;
         last = first;
-        if (at < end && *at == '-') at = take_number(at + 1, end, &last);
+        if (at < end && *at == '-') at = parse_slot(at + 1, end, &last);
         if (!at || last < first) return NULL;
         for (; first <= last; first++) kw_slot_set_add(set, (unsigned)first);
         if (at < end && *at == ',') {

@@ -1,4 +1,4 @@
-/* A set of hash slots, and its text: "0-99,120,300-341". Pure. */
+/* A set of hash slots, with the text form "0-99,120,300-341". No I/O. */
 #ifndef KW_CLUSTER_MIGRATION_SLOT_SET_H
 #define KW_CLUSTER_MIGRATION_SLOT_SET_H
 
@@ -26,15 +26,15 @@ static inline void kw_slot_set_remove(struct kw_slot_set *set, unsigned slot) {
 }
 
 unsigned kw_slot_set_count(const struct kw_slot_set *set);
-/* The lowest slot from `slot` on; KW_SLOT_COUNT: there is none. */
+/* Returns the lowest member at or above `slot`, or KW_SLOT_COUNT if there is none. */
 unsigned kw_slot_set_next(const struct kw_slot_set *set, unsigned slot);
-/* KW_SLOT_COUNT: it is empty. */
+/* Returns the highest member, or KW_SLOT_COUNT if the set is empty. */
 unsigned kw_slot_set_last(const struct kw_slot_set *set);
-/* Takes those of `less` out. */
-void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *less);
+/* Removes the members of `other` from `set`. */
+void kw_slot_set_subtract(struct kw_slot_set *set, const struct kw_slot_set *other);
 
 void kw_slot_set_print(struct kw_str *out, const struct kw_slot_set *set);
-/* Reads up to `end` or a blank. The first byte that was not read; NULL: it is no such text. */
+/* Parses up to `end` or a space. Returns the first unparsed byte, or NULL on a syntax error. */
 const char *kw_slot_set_parse(struct kw_slot_set *set, const char *at, const char *end);
 
 #endif

@@ -1,5 +1,5 @@
 /*
- * See access.h. A check is a short sequence of commands:
+ * Checks the metadata service's access to a node with this sequence of commands:
  *
  *   AUTH - (rejected: AUTH as the default user) - the script - CONFIG GET (script failed: INFO, CLUSTER NODES)
  *
@@ -83,7 +83,7 @@ static void send_next(struct check *check, kw_control_link_reply_fn *fn, int arg
     if (kw_control_link_command(check->link, fn, check, argc, argv, NULL) != 0) finish(check, false);
 }
 
-/* Marks the row as denied if the reply says so, and returns whether it did. */
+/* Marks the row as denied and returns true if the reply is a denial. */
 static bool record_denial(struct check *check, const redisReply *reply, unsigned row) {
     bool denied = kw_redis_is_error(reply, "NOPERM") || kw_redis_is_error(reply, "ERR unknown");
     if (denied) check->access.denied |= UINT64_C(1) << row;

@@ -14,7 +14,7 @@
 #include "base/str.h"
 #include "cluster/topology/control_link.h"
 
-/* What the service needs a command for. Combine with |. */
+/* Capabilities, each of which requires a set of commands. Combine with |. */
 enum kw_capability {
     KW_CAN_MONITOR = 1 << 0,   /* read the role, offset and topology */
     KW_CAN_CONFIGURE = 1 << 1, /* disable Redis's elections, and make a node report long scripts */

@@ -1,12 +1,11 @@
 /*
- * The states of a control link:
+ * The control link state machine:
  *
- *     WAITING --timer--> DIALLING --connected--> GREETING (AUTH, PING) --reply--> UP
+ *     WAITING --timer--> DIALING --connected--> HANDSHAKE (AUTH, PING) --reply--> UP
  *
- * When an attempt fails or the link is lost, any state goes back to WAITING, for a time that doubles from 50 ms to 1 s.
- * One timer serves all states: it is that pause, the deadline of the attempt, or the deadline of the oldest command.
- * All failures end in link_fail(): name resolution, connect, credentials, a timeout, the end of the stream, a malformed
- * or too large reply.
+ * On failure, any state returns to WAITING, with a backoff that doubles from 50 ms to 1 s. A single timer serves as
+ * that backoff, the connect deadline, or the deadline of the oldest command. All failures go through link_fail(): name
+ * resolution, connect, authentication, timeouts, EOF, and malformed or oversized replies.
  *
  * A struct conn frees itself when its stream has closed. The link abandons it by clearing its `link`.
  */
@@ -37,8 +36,8 @@ enum {
     CONNECT_TIMEOUT_MS = 500,
     COMMAND_TIMEOUT_MS = 1000,
     KEEPALIVE_S = 15,
-    /* A deadline counts only after this time: if our own process was stopped, replies may be there unread. */
-    SECOND_LOOK_MS = 10,
+    /* Grace period after a deadline. If this process was stalled, replies may be waiting unread. */
+    GRACE_MS = 10,
     PENDING_MAX = 1024,
     READ_SIZE = 16 * 1024,
     REPLY_MAX = 8 * 1024 * 1024,
@@ -46,21 +45,21 @@ enum {
     WHY_SIZE = 160,
 };
 
-enum state { WAITING, DIALLING, GREETING, UP, CLOSED };
+enum state { WAITING, DIALING, HANDSHAKE, UP, CLOSED };
 
-/* A command whose reply has not come. */
+/* A command that is awaiting its reply. */
 struct pending {
     STAILQ_ENTRY(pending) entry;
     kw_control_link_reply_fn *fn;
     void *ctx;
     uint64_t deadline_ms;
-    bool overdue; /* the deadline has passed once; the next time is final */
+    bool overdue; /* the deadline has passed, and the grace period is running */
 };
 
 struct conn {
     struct kw_stream stream;
     struct kw_control_link *link; /* NULL when the link has abandoned it */
-    redisReader *reader;          /* own */
+    redisReader *reader;          /* owned */
     redisReplyObjectFunctions functions;
     size_t unparsed; /* bytes read since the end of the last reply */
     char buffer[READ_SIZE];
@@ -72,16 +71,16 @@ struct kw_control_link {
     char *host;
     enum state state;
     uv_timer_t timer;
-    struct kw_dial *dial;           /* only while DIALLING */
-    struct conn *conn;              /* only while GREETING and UP */
-    STAILQ_HEAD(, pending) pending; /* own; oldest first */
+    struct kw_dial *dial;           /* only in DIALING */
+    struct conn *conn;              /* only in HANDSHAKE and UP */
+    STAILQ_HEAD(, pending) pending; /* owned; oldest first */
     unsigned pending_count;
-    struct kw_str gathered; /* own; commands that were not written yet */
-    bool gathers;
-    struct kw_dial_memory memory;
+    struct kw_str cork_buffer; /* owned; commands buffered while corked */
+    bool corked;
+    struct kw_dial_history memory;
     struct kw_backoff backoff;
-    char refusal[WHY_SIZE]; /* the node's error reply to AUTH */
-    bool peer_replied;      /* during the current attempt, with RESP or with a TLS error */
+    char auth_error[WHY_SIZE]; /* the node's error reply to AUTH */
+    bool peer_replied;         /* during the current attempt, with RESP or with a TLS error */
     enum kw_control_link_failure failure;
     unsigned auth_generation; /* of the credentials that were sent last */
     void (*closed)(void *ctx);
@@ -99,7 +98,7 @@ static void on_conn_closed(struct kw_stream *stream) {
     kw_free(conn);
 }
 
-/* Drops the connection, or the attempt to make one. */
+/* Closes the connection, or cancels the connection attempt. */
 static void disconnect(struct kw_control_link *link) {
     struct conn *conn = link->conn;
     if (link->dial) kw_dial_cancel(link->dial);
@@ -107,11 +106,11 @@ static void disconnect(struct kw_control_link *link) {
     if (!conn) return;
     link->conn = NULL;
     conn->link = NULL;
-    kw_str_clear(&link->gathered);
+    kw_str_clear(&link->cork_buffer);
     kw_stream_close(&conn->stream);
 }
 
-/* hiredis allocates as many elements as an array's header says, so limit what a peer may ask for. */
+/* hiredis allocates as many elements as an array header declares, so the count must be bounded. */
 #if HIREDIS_MAJOR >= 1
 typedef size_t array_count;
 #else
@@ -140,9 +139,9 @@ static struct conn *conn_new(struct kw_control_link *link) {
     return conn;
 }
 
-/* ---- commands without a reply yet ---- */
+/* ---- pending commands ---- */
 
-/* Passes on the reply, which is NULL if the link was lost, and frees the command. */
+/* Delivers the reply, which is NULL if the link was lost, and frees the command. */
 static void complete(struct pending *command, const redisReply *reply) {
     if (command->fn) command->fn(command->ctx, reply);
     kw_free(command);
@@ -176,7 +175,7 @@ static void arm_deadline(struct kw_control_link *link) {
     }
     uint64_t now = kw_clock_ms();
     uint64_t wait = oldest->deadline_ms > now ? oldest->deadline_ms - now : 0;
-    if (oldest->overdue) wait = SECOND_LOOK_MS;
+    if (oldest->overdue) wait = GRACE_MS;
     uv_timer_start(&link->timer, on_timer, wait, 0);
 }
 
@@ -199,8 +198,8 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
     int len = (int)redisFormatCommandArgv(&bytes, argc, argv, argv_len);
     if (len < 0) return KW_ENOMEM;
     int err = 0;
-    if (link->gathers) {
-        kw_str_append(&link->gathered, bytes, (size_t)len);
+    if (link->corked) {
+        kw_str_append(&link->cork_buffer, bytes, (size_t)len);
     } else {
         err = kw_stream_write(&link->conn->stream, bytes, (size_t)len);
     }
@@ -215,7 +214,7 @@ static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *
 
 /* ---- reading ---- */
 
-/* Passes on the complete replies. Stops when a callback has closed the connection. */
+/* Delivers all complete replies. Stops if a callback closes the connection. */
 static void read_replies(struct conn *conn) {
     while (conn->link) {
         void *reply = NULL;
@@ -245,13 +244,13 @@ static void on_end(struct kw_stream *stream, int err) {
     struct kw_control_link *link = KW_CONTAINER_OF(stream, struct conn, stream)->link;
     if (kw_stream_tls_rejected(stream)) link->peer_replied = true;
     if (err == UV_EOF) {
-        link_fail(link, KW_ELINKLOST, "closed by the node%s%s", link->refusal[0] ? ": " : "", link->refusal);
+        link_fail(link, KW_ELINKLOST, "closed by the node%s%s", link->auth_error[0] ? ": " : "", link->auth_error);
     } else {
         link_fail(link, KW_ELINKLOST, "%s", kw_stream_strerror(stream, err));
     }
 }
 
-static char *room(struct kw_stream *stream, size_t *size) {
+static char *get_read_buffer(struct kw_stream *stream, size_t *size) {
     struct conn *conn = KW_CONTAINER_OF(stream, struct conn, stream);
     *size = sizeof(conn->buffer);
     return conn->buffer;
@@ -268,20 +267,20 @@ static void on_read(struct kw_stream *stream, size_t len) {
     read_replies(conn);
 }
 
-static const struct kw_stream_user stream_user = {
-    .room = room, .on_read = on_read, .on_end = on_end, .on_closed = on_conn_closed};
+static const struct kw_stream_ops stream_user = {
+    .alloc = get_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = on_conn_closed};
 
-/* ---- greeting ---- */
+/* ---- handshake ---- */
 
 static void on_auth(void *ctx, const redisReply *reply) {
     struct kw_control_link *link = ctx;
     if (!reply || reply->type != REDIS_REPLY_ERROR) return;
-    snprintf(link->refusal, sizeof(link->refusal), "%.*s", (int)kw_secret_error_len(reply->str, reply->len),
+    snprintf(link->auth_error, sizeof(link->auth_error), "%.*s", (int)kw_secret_error_len(reply->str, reply->len),
              reply->str);
 }
 
-/* Whether this reply means that the node will not serve the connection. */
-static bool keeps_out(const redisReply *reply) {
+/* Returns true if the reply means that the node will not serve the connection. */
+static bool is_rejection(const redisReply *reply) {
     return kw_redis_is_error(reply, "NOAUTH") || kw_redis_is_error(reply, "DENIED") ||
            kw_redis_is_error(reply, "ERR max number of clients");
 }
@@ -291,17 +290,17 @@ static void on_ping(void *ctx, const redisReply *reply) {
     static struct kw_log_limit limit;
     struct kw_control_link *link = ctx;
     if (!reply) return;
-    if (!link->opts.any_reply && keeps_out(reply)) {
-        link_fail(link, KW_EUNREACHABLE, "%s", link->refusal[0] ? link->refusal : reply->str);
+    if (!link->opts.any_reply && is_rejection(reply)) {
+        link_fail(link, KW_EUNREACHABLE, "%s", link->auth_error[0] ? link->auth_error : reply->str);
         return;
     }
-    if (link->refusal[0] && !link->opts.any_reply) {
+    if (link->auth_error[0] && !link->opts.any_reply) {
         kw_log_limited(&limit, KW_LOG_WARNING,
                        "Node %s:%u rejected Keyway's credentials but allows access without a password (%s). Set the "
                        "password on the node, or unset 'cluster-password'.",
-                       link->host, link->opts.port, link->refusal);
+                       link->host, link->opts.port, link->auth_error);
     }
-    link->memory.served = kw_stream_peer(&link->conn->stream);
+    link->memory.last_good = kw_stream_peer(&link->conn->stream);
     link->state = UP;
     kw_backoff_reset(&link->backoff);
     uv_timer_stop(&link->timer);
@@ -310,7 +309,7 @@ static void on_ping(void *ctx, const redisReply *reply) {
 
 static int authenticate(struct kw_control_link *link) {
     const struct kw_control_link_auth *auth = link->opts.auth;
-    link->refusal[0] = '\0';
+    link->auth_error[0] = '\0';
     if (auth) link->auth_generation = auth->generation;
     if (!auth || !auth->password || !auth->password[0]) return 0;
     bool has_user = auth->user && auth->user[0];
@@ -318,7 +317,7 @@ static int authenticate(struct kw_control_link *link) {
     return send_command(link, on_auth, link, has_user ? 3 : 2, argv, NULL);
 }
 
-static int greet(struct kw_control_link *link) {
+static int start_handshake(struct kw_control_link *link) {
     const char *ping[] = {"PING"};
     int rc = authenticate(link);
     return rc != 0 ? rc : send_command(link, on_ping, link, 1, ping, NULL);
@@ -336,7 +335,7 @@ static int open_conn(struct kw_control_link *link, int fd) {
     return kw_stream_open_to(&conn->stream, fd, link->opts.peer, link->host);
 }
 
-static void on_dialled(void *ctx, int fd, int err) {
+static void on_dialed(void *ctx, int fd, int err) {
     struct kw_control_link *link = ctx;
     link->dial = NULL;
     if (fd >= 0) err = open_conn(link, fd);
@@ -345,18 +344,18 @@ static void on_dialled(void *ctx, int fd, int err) {
                   uv_strerror(err));
         return;
     }
-    link->state = GREETING;
-    int rc = greet(link);
+    link->state = HANDSHAKE;
+    int rc = start_handshake(link);
     if (rc != 0) link_fail(link, rc, "%s", kw_error_text(rc));
 }
 
 static void begin_attempt(struct kw_control_link *link) {
     struct kw_dial_options options = {
-        .host = link->host, .port = link->opts.port, .keepalive_s = KEEPALIVE_S, .memory = &link->memory};
+        .host = link->host, .port = link->opts.port, .keepalive_s = KEEPALIVE_S, .history = &link->memory};
     uv_timer_start(&link->timer, on_timer, link->opts.connect_timeout_ms, 0);
-    link->state = DIALLING;
+    link->state = DIALING;
     link->peer_replied = false;
-    link->dial = kw_dial_start(link->loop, &options, on_dialled, link);
+    link->dial = kw_dial_start(link->loop, &options, on_dialed, link);
 }
 
 static void link_fail(struct kw_control_link *link, int err, const char *fmt, ...) {
@@ -368,8 +367,8 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
 
     bool was_up = link->state == UP;
     link->failure = KW_LINK_LOST;
-    if (link->state == GREETING) {
-        link->memory.turn++;
+    if (link->state == HANDSHAKE) {
+        link->memory.next_index++;
         link->failure = link->peer_replied && err != KW_ETIMEOUT ? KW_LINK_REJECTED : KW_LINK_NO_REPLY;
     }
     link->state = WAITING;
@@ -383,8 +382,8 @@ static void on_timer(uv_timer_t *timer) {
     struct kw_control_link *link = timer->data;
     switch (link->state) {
     case WAITING: begin_attempt(link); break;
-    case DIALLING: link_fail(link, KW_ETIMEOUT, "no connection within %ums", link->opts.connect_timeout_ms); break;
-    case GREETING:
+    case DIALING: link_fail(link, KW_ETIMEOUT, "no connection within %ums", link->opts.connect_timeout_ms); break;
+    case HANDSHAKE:
         link_fail(link, KW_ETIMEOUT, "connected, but no response to %s",
                   kw_stream_in_handshake(&link->conn->stream) ? "the TLS handshake" : "PING");
         break;
@@ -406,7 +405,7 @@ struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_con
     if (link->opts.command_timeout_ms == 0) link->opts.command_timeout_ms = COMMAND_TIMEOUT_MS;
     if (link->opts.reply_max == 0) link->opts.reply_max = REPLY_MAX;
     STAILQ_INIT(&link->pending);
-    link->backoff = (struct kw_backoff){.first_ms = BACKOFF_MIN_MS, .last_ms = BACKOFF_MAX_MS};
+    link->backoff = (struct kw_backoff){.min_ms = BACKOFF_MIN_MS, .max_ms = BACKOFF_MAX_MS};
     link->state = WAITING;
     int rc = uv_timer_init(loop, &link->timer);
     KW_ASSERT(rc == 0);
@@ -423,17 +422,17 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
     return rc != 0 ? rc : send_command(link, fn, ctx, argc, argv, argv_len);
 }
 
-void kw_control_link_gather(struct kw_control_link *link, bool on) {
-    link->gathers = on;
-    if (on || !link->gathered.len || !link->conn) return;
-    /* A broken connection shows when it is read. */
-    (void)kw_stream_write(&link->conn->stream, link->gathered.data, link->gathered.len);
-    kw_str_clear(&link->gathered);
+void kw_control_link_cork(struct kw_control_link *link, bool on) {
+    link->corked = on;
+    if (on || !link->cork_buffer.len || !link->conn) return;
+    /* A write error surfaces on the next read. */
+    (void)kw_stream_write(&link->conn->stream, link->cork_buffer.data, link->cork_buffer.len);
+    kw_str_clear(&link->cork_buffer);
 }
 
 const char *kw_control_link_address(const struct kw_control_link *link) {
     static _Thread_local char text[INET6_ADDRSTRLEN];
-    const struct sockaddr_storage *served = &link->memory.served;
+    const struct sockaddr_storage *served = &link->memory.last_good;
     text[0] = '\0';
     if (served->ss_family) uv_ip_name((const struct sockaddr *)served, text, sizeof(text));
     return text;
@@ -451,7 +450,7 @@ static void on_timer_closed(uv_handle_t *handle) {
     struct kw_control_link *link = handle->data;
     void (*closed)(void *ctx) = link->closed;
     void *ctx = link->closed_ctx;
-    kw_str_deinit(&link->gathered);
+    kw_str_deinit(&link->cork_buffer);
     kw_free(link->host);
     kw_free(link);
     if (closed) closed(ctx);

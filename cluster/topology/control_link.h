@@ -1,14 +1,11 @@
 /*
- * Control link: one connection to one node for the few commands by which the
- * cluster is watched and steered (never for clients' traffic). It connects by
- * itself, authenticates, checks with PING that the node really answers, and
- * after a loss connects again with capped backoff until it is closed. A name
- * that is not resolved any more is no loss: the address that it had serves on.
+ * A control link is a connection to one node for monitoring and administration, never for client traffic. It connects,
+ * authenticates, verifies the node with PING, and reconnects with capped exponential backoff until it is closed. If a
+ * host name stops resolving, the last known address is used.
  *
- * hiredis formats and parses; base/net connects. (hiredis 0.14's async layer has
- * no TLS, resolves names in the calling thread, has no connect deadline, and its
- * libuv adapter ignores poll errors, so that a refused connection may never be
- * reported.) Everything runs on the thread of the loop.
+ * hiredis formats and parses, and base/net connects. The async layer of hiredis 0.14 is unsuitable: it has no TLS or
+ * connect timeout, resolves names synchronously, and its libuv adapter ignores poll errors, so a refused connection may
+ * never be reported. Everything runs on the event loop's thread.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_CONTROL_LINK_H
 #define KW_CLUSTER_TOPOLOGY_CONTROL_LINK_H
@@ -22,7 +19,7 @@
 struct kw_control_link;
 struct redisReply;
 
-/* Credentials; read anew at each connect. NULL or "" password: no AUTH. NULL or "" user: the default user. */
+/* Credentials, reread on each connect. An empty or NULL password skips AUTH; such a user means the default user. */
 struct kw_control_link_auth {
     const char *user;
     const char *password;
@@ -31,33 +28,30 @@ struct kw_control_link_auth {
 
 /* Why a link last went down. */
 enum kw_control_link_failure {
-    KW_LINK_LOST,     /* no connection could be made, or an established one ended */
+    KW_LINK_LOST,     /* the connection could not be opened, or was lost */
     KW_LINK_NO_REPLY, /* the peer accepted the connection, but closed it or timed out without a reply */
     KW_LINK_REJECTED, /* the peer is alive: it replied with an error, or the TLS handshake failed */
 };
 
-/*
- * A reply, borrowed for the length of the call; NULL when the link was lost
- * or closed first (then the command may have run).
- */
+/* Receives a reply, borrowed for the call. It is NULL if the link was lost or closed; the command may have run. */
 typedef void kw_control_link_reply_fn(void *ctx, const struct redisReply *reply);
 
 struct kw_control_link_options {
     const char *host; /* name or address; copied */
     unsigned port;
-    enum kw_tls_peer peer;                   /* what is there, which decides about TLS; 0: a Redis node */
-    const struct kw_control_link_auth *auth; /* borrowed as long as the link lives; may be NULL */
-    unsigned connect_timeout_ms;             /* resolve, connect, AUTH and PING together; 0: 500 */
-    unsigned command_timeout_ms;             /* per command; 0: 1000. A command without reply in time ends the link */
-    bool any_reply;           /* a node that wants a password, and is given none or a wrong one, is up too */
-    size_t reply_max;         /* bytes of one reply; 0: 8 MiB. A larger one ends the link */
-    void (*on_up)(void *ctx); /* may be NULL, as may on_down */
-    /* Lost (`was_up`) or an attempt failed. `why` is for people. The next attempt is already planned. */
+    enum kw_tls_peer peer;                   /* peer type, which selects the TLS settings; 0 is a Redis node */
+    const struct kw_control_link_auth *auth; /* borrowed for the life of the link; may be NULL */
+    unsigned connect_timeout_ms;             /* covers resolve, connect, AUTH and PING; default 500 */
+    unsigned command_timeout_ms;             /* default 1000; a timeout drops the connection */
+    bool any_reply;                          /* treat the node as up even if it rejects the credentials */
+    size_t reply_max;                        /* bytes per reply (default 8 MiB); a larger reply drops the connection */
+    void (*on_up)(void *ctx);                /* may be NULL, as may on_down */
+    /* The connection was lost (`was_up`) or an attempt failed. `why` is for logs. A retry is already scheduled. */
     void (*on_down)(void *ctx, int err, const char *why, bool was_up);
     void *ctx;
 };
 
-/* Makes a link; the first attempt starts with the next turn of the loop. Callbacks never run inline. */
+/* Creates a link, which starts connecting on the next loop iteration. Callbacks never run inline. */
 struct kw_control_link *kw_control_link_new(uv_loop_t *loop, const struct kw_control_link_options *opts);
 
 /*
@@ -68,15 +62,12 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
                             const char **argv, const size_t *argv_len);
 
 /*
- * Between `true` and `false` commands are gathered, and leave in one write. So the node does them one after the other:
- * what belongs together and fits into one packet (1,400 bytes) is not interrupted by another client.
+ * Corks or uncorks the link. Commands sent while it is corked go out in one write. If they fit in one packet (1,400
+ * bytes), the node runs them without interleaving other clients' commands.
  */
-void kw_control_link_gather(struct kw_control_link *link, bool on);
+void kw_control_link_cork(struct kw_control_link *link, bool on);
 
-/*
- * The address that the link is connected to, in numbers and without the port; while it is not up, the one that it had
- * last; "" before the first. Valid until the next call.
- */
+/* Returns the current or last numeric peer address, without the port, or "" if none. Valid until the next call. */
 const char *kw_control_link_address(const struct kw_control_link *link);
 
 /* Classifies the failure that on_down reported last. */
@@ -86,9 +77,8 @@ enum kw_control_link_failure kw_control_link_failure(const struct kw_control_lin
 bool kw_control_link_is_up(const struct kw_control_link *link);
 
 /*
- * Closes for good. Commands under way get NULL before this returns; on_down
- * is not called. `closed` (may be NULL) runs from the loop when the link's
- * memory is gone.
+ * Closes the link permanently. Pending commands receive NULL before this returns, and on_down is not called. `closed`
+ * (may be NULL) runs from the loop after the link is freed.
  */
 void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ctx), void *ctx);
 

@@ -1,15 +1,14 @@
 /*
- * Keeps the topology up to date. Each seed becomes a peer, a node with a control link. A peer that comes up is asked
- * for its view of the cluster. The first merge of views names the other nodes, and they become peers too. When all have
- * answered, or after a short while, the topology is published.
+ * Keeps the topology up to date. Each seed becomes a peer: an address with a control link. A peer is queried for its
+ * view of the cluster when it connects. The first merge reveals the other nodes, which also become peers. The topology
+ * is published when all have replied, or after a short timeout.
  *
- * From then on a timer starts a round, in which all peers are asked. When a view or a link has changed, the views are
- * merged again: 2 ms after the last answer, or 20 ms after the first change while a node has not answered. A hint
- * (discovery_hint.c) is merged at once, even before any node has answered.
+ * After that, a timer starts rounds that poll all peers. When a view or link changes, the views are merged again: 2 ms
+ * after the last reply, or 20 ms after the first change if a reply is outstanding. A hint (discovery_hint.c) is merged
+ * immediately, even before any node has replied.
  *
- * Nodes can fail in any way; for this file discovery_peer.c turns each failure into "this peer has no view". Discovery
- * owns the peers, the seeds and one reference to the published topology. kw_discovery_close() releases them, and the
- * memory is freed when the last libuv handle has closed.
+ * discovery_peer.c reduces every node failure to "this peer has no view". Discovery owns the peers, the seeds and one
+ * reference to the published topology. After kw_discovery_close(), they are freed when the last libuv handle closes.
  */
 #include "cluster/topology/discovery.h"
 
@@ -27,15 +26,15 @@
 
 enum {
     REFRESH_MS = 1000,
-    TROUBLED_MS = 100,       /* the period while slots have no working owner */
-    FENCE_MAX_MS = 30000,    /* a fence holds for so long when the metadata service is lost */
-    SOON_MS = 50,            /* shortest time between the starts of two rounds */
-    SETTLE_MS = 2,           /* from the last answer to the merge */
-    GRACE_MS = 20,           /* from the first change to the merge while some node has not answered */
-    FIRST_MAP_MS = 150,      /* how long the first topology waits for nodes that are still connecting */
-    LEFT_OUT_MS = 10 * 1000, /* how long a peer is kept that is not in the topology */
-    SAMPLE_ABOVE = 64,       /* with more peers than this, replicas are asked in turns ... */
-    SAMPLE_REPLICAS = 16,    /* ... about so many in each round */
+    DEGRADED_MS = 100,       /* round interval while a slot has no working owner */
+    FENCE_MAX_MS = 30000,    /* lifetime of a fence after the metadata service is lost */
+    SOON_MS = 50,            /* minimum interval between rounds */
+    SETTLE_MS = 2,           /* from the last reply to the merge */
+    GRACE_MS = 20,           /* from the first change to the merge, while a reply is outstanding */
+    FIRST_TOPOLOGY_MS = 150, /* how long the first topology waits for nodes that are still connecting */
+    UNLISTED_MS = 10 * 1000, /* how long to keep a peer that is not in the topology */
+    SAMPLE_ABOVE = 64,       /* above this many peers, replicas are polled in rotation */
+    SAMPLE_REPLICAS = 16,    /* approximate number of replicas polled per round */
     PEERS_MAX = KW_TOPO_NODES_MAX + KW_SEEDS_MAX,
 };
 
@@ -58,7 +57,7 @@ static struct kw_disc_peer *find_peer(const struct kw_discovery *d, const char *
     return NULL;
 }
 
-/* Does nothing if there already is a peer with this address. */
+/* Adds a peer, unless one with this address exists. */
 static void add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
     if (d->peer_count >= PEERS_MAX || find_peer(d, host, port)) return;
     if (d->peer_count == d->peer_cap) {
@@ -82,12 +81,12 @@ static unsigned count_views(const struct kw_discovery *d) {
     return views;
 }
 
-/* Adds the seeds as peers. While no node answers, they are tried as well as the nodes of the topology. */
+/* Adds the seeds as peers. While no node responds, they are tried in addition to the known nodes. */
 static void ensure_seeds(struct kw_discovery *d) {
     for (int i = 0; i < d->seed_count; i++) add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
 }
 
-/* Does the same for the nodes of a hint, which may not be in the topology. */
+/* Adds the hint's nodes as peers. They may not be in the topology. */
 static void ensure_hinted(struct kw_discovery *d) {
     const char *host;
     unsigned port;
@@ -96,13 +95,13 @@ static void ensure_hinted(struct kw_discovery *d) {
     }
 }
 
-/* Whether this peer is a second link to a node: one by the seed's name, the other by the node's own address. */
-static bool is_double(const struct kw_discovery *d, const struct kw_disc_peer *peer) {
+/* Returns true if the peer is a seed name for a node that is also connected by its own address. */
+static bool is_duplicate(const struct kw_discovery *d, const struct kw_disc_peer *peer) {
     if (!peer->view) return false;
     int index = kw_topology_find_id(d->current, kw_topo_view_self_id(peer->view));
     if (index < 0) return false;
-    const struct kw_disc_peer *proper = find_peer(d, d->current->nodes[index].host, d->current->nodes[index].port);
-    return proper && proper != peer && proper->view;
+    const struct kw_disc_peer *canonical = find_peer(d, d->current->nodes[index].host, d->current->nodes[index].port);
+    return canonical && canonical != peer && canonical->view;
 }
 
 /* Adds a peer for every node of the topology, and removes peers that have not been in it for a while. */
@@ -117,12 +116,12 @@ static void sync_peers(struct kw_discovery *d, bool connect) {
         struct kw_disc_peer *peer = d->peers[i];
         bool named = kw_topology_find_addr(topo, peer->host, peer->port) >= 0;
         if (named) {
-            peer->left_out_since_ms = 0;
-        } else if (peer->left_out_since_ms == 0) {
-            peer->left_out_since_ms = now;
+            peer->unlisted_since_ms = 0;
+        } else if (peer->unlisted_since_ms == 0) {
+            peer->unlisted_since_ms = now;
         }
-        bool stale = !named && now - peer->left_out_since_ms > LEFT_OUT_MS && !(peer->seed && views == 0);
-        if (stale || (!named && is_double(d, peer))) {
+        bool stale = !named && now - peer->unlisted_since_ms > UNLISTED_MS && !(peer->seed && views == 0);
+        if (stale || (!named && is_duplicate(d, peer))) {
             remove_peer(d, i);
         } else {
             i++;
@@ -132,28 +131,25 @@ static void sync_peers(struct kw_discovery *d, bool connect) {
 
 /* ---- rounds ---- */
 
-/* Without the metadata service only the nodes themselves say that a primary was replaced. */
-static bool in_trouble(const struct kw_discovery *d) {
-    return !d->current || d->majority || kw_topology_troubled(d->current);
+/* Without the metadata service, only the nodes can report that a primary was replaced, so poll faster then too. */
+static bool is_degraded(const struct kw_discovery *d) {
+    return !d->current || d->majority || kw_topology_is_degraded(d->current);
 }
 
 static void schedule_round(struct kw_discovery *d) {
     unsigned period = d->opts.refresh_ms;
-    if (in_trouble(d) && period > TROUBLED_MS) period = TROUBLED_MS;
+    if (is_degraded(d) && period > DEGRADED_MS) period = DEGRADED_MS;
     if (d->soon && period > SOON_MS) period = SOON_MS;
     uint64_t due = d->round_began_ms + period, now = kw_clock_ms();
     start_timer(&d->round_timer, on_round, due > now ? due - now : 0);
 }
 
-/*
- * Whether the peer is asked in this round. In a large cluster the replicas take turns. Primaries, and nodes that have
- * not answered yet, are asked in every round.
- */
-static bool has_turn(const struct kw_discovery *d, unsigned index) {
+/* Returns true if the peer is polled in this round. Large clusters sample only replicas that already have a view. */
+static bool should_poll(const struct kw_discovery *d, unsigned index) {
     const struct kw_disc_peer *peer = d->peers[index];
     if (d->peer_count <= SAMPLE_ABOVE || !peer->view || kw_topo_view_self_primary(peer->view)) return true;
-    unsigned turns = d->peer_count / SAMPLE_REPLICAS;
-    return (index + d->round) % turns == 0;
+    unsigned period = d->peer_count / SAMPLE_REPLICAS;
+    return (index + d->round) % period == 0;
 }
 
 static void on_round(uv_timer_t *timer) {
@@ -161,9 +157,9 @@ static void on_round(uv_timer_t *timer) {
 
     d->round++;
     d->round_began_ms = kw_clock_ms();
-    /* Who ordered the fence seems to be gone for good. */
-    bool forgotten = d->fenced[0] && d->majority && d->round_began_ms - d->majority_ms >= FENCE_MAX_MS;
-    if (forgotten) kw_discovery_fence(d, NULL, false, NULL, NULL);
+    /* The leader that requested the fence appears to be gone permanently. */
+    bool expired = d->fenced[0] && d->majority && d->round_began_ms - d->majority_ms >= FENCE_MAX_MS;
+    if (expired) kw_discovery_fence(d, NULL, false, NULL, NULL);
     if (d->unconfirmed) schedule_merge(d);
     d->soon = false;
     d->waiting = 0;
@@ -171,7 +167,7 @@ static void on_round(uv_timer_t *timer) {
     if (d->hint && (!d->current || kw_disc_hint_is_foreign(d->hint, d->current))) ensure_hinted(d);
     if (d->current) sync_peers(d, false);
     for (unsigned i = 0; i < d->peer_count; i++) {
-        if (has_turn(d, i)) kw_disc_peer_ask(d->peers[i]);
+        if (should_poll(d, i)) kw_disc_peer_poll(d->peers[i]);
     }
     schedule_round(d);
 }
@@ -184,13 +180,13 @@ static void schedule_merge(struct kw_discovery *d) {
     start_timer(&d->merge_timer, on_merge, delay);
 }
 
-/* Stores the lowest server version among the nodes of the topology: all of them understand it. */
+/* Stores the lowest server version among the nodes, whose features all of them support. */
 static void describe_server(const struct kw_discovery *d, struct kw_topology *topo) {
     const struct kw_disc_peer *lowest = NULL;
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
-        bool speaks = peer->view ? kw_topology_find_id(topo, kw_topo_view_self_id(peer->view)) >= 0 : topo->standalone;
-        if (!speaks || !peer->server_version[0]) continue;
+        bool member = peer->view ? kw_topology_find_id(topo, kw_topo_view_self_id(peer->view)) >= 0 : topo->standalone;
+        if (!member || !peer->server_version[0]) continue;
         if (!lowest || strverscmp(peer->server_version, lowest->server_version) < 0) lowest = peer;
     }
     const char *name = lowest ? lowest->server_name : d->current ? d->current->server_name : "";
@@ -204,8 +200,8 @@ static void describe_server(const struct kw_discovery *d, struct kw_topology *to
     }
 }
 
-/* A copy of the present topology, in which `reachable` is up to date. */
-static struct kw_topology *keep_current(const struct kw_discovery *d) {
+/* Returns a copy of the current topology with `reachable` updated. */
+static struct kw_topology *copy_current(const struct kw_discovery *d) {
     if (!d->current) return NULL;
     struct kw_topology *topo = kw_topology_clone(d->current);
     for (unsigned i = 0; i < topo->node_count; i++) topo->nodes[i].reachable = false;
@@ -217,8 +213,8 @@ static struct kw_topology *keep_current(const struct kw_discovery *d) {
     return topo;
 }
 
-/* The topology of a single seed without cluster mode; NULL when this is not the case. */
-static struct kw_topology *standalone_map(const struct kw_discovery *d) {
+/* Returns the topology of a single seed that is not in cluster mode, or NULL. */
+static struct kw_topology *build_standalone(const struct kw_discovery *d) {
     if (d->seed_count != 1) return NULL;
     const struct kw_disc_peer *peer = find_peer(d, d->seeds[0].host, d->seeds[0].port);
     if (!peer || !peer->standalone) return NULL;
@@ -227,24 +223,24 @@ static struct kw_topology *standalone_map(const struct kw_discovery *d) {
     return topo;
 }
 
-static bool has_answered_since(const struct kw_discovery *d, const struct kw_topo_node *node, uint64_t since_ms) {
+static bool has_replied_since(const struct kw_discovery *d, const struct kw_topo_node *node, uint64_t since_ms) {
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
-        if (peer->view && peer->answered_ms >= since_ms && strcmp(kw_topo_view_self_id(peer->view), node->id) == 0)
+        if (peer->view && peer->replied_ms >= since_ms && strcmp(kw_topo_view_self_id(peer->view), node->id) == 0)
             return true;
     }
     return false;
 }
 
-/* That a link is dead shows only after its timeout, which is too late for the lease. So the nodes must answer anew. */
-static bool is_cut_off(struct kw_discovery *d, const struct kw_topology *topo) {
+/* Returns true if a required majority is missing. A link timeout is too slow for the lease, so fresh replies count. */
+static bool is_partitioned(struct kw_discovery *d, const struct kw_topology *topo) {
     unsigned reachable = 0, confirmed = 0;
     d->unconfirmed = false;
     if (!d->majority) return false;
     for (unsigned i = 0; i < topo->node_count; i++) {
         if (topo->nodes[i].slot_count == 0 || !topo->nodes[i].reachable) continue;
         reachable++;
-        confirmed += topo->standalone || has_answered_since(d, &topo->nodes[i], d->majority_ms);
+        confirmed += topo->standalone || has_replied_since(d, &topo->nodes[i], d->majority_ms);
     }
     if (2 * reachable <= topo->primary_count) return true;
     d->unconfirmed = 2 * confirmed <= topo->primary_count;
@@ -252,31 +248,31 @@ static bool is_cut_off(struct kw_discovery *d, const struct kw_topology *topo) {
 }
 
 static void mark_fenced(struct kw_discovery *d, struct kw_topology *topo) {
-    bool cut_off = is_cut_off(d, topo);
+    bool partitioned = is_partitioned(d, topo);
     for (unsigned i = 0; i < topo->node_count; i++) {
         bool named = strcmp(topo->nodes[i].id, d->fenced) == 0;
-        topo->nodes[i].fenced = cut_off || (named && !d->leaving);
+        topo->nodes[i].fenced = partitioned || (named && !d->leaving);
         topo->nodes[i].leaving = named && d->leaving;
     }
-    if (!cut_off) return;
+    if (!partitioned) return;
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING,
                    "Cannot reach the metadata service or a majority of the primaries. Requests wait until one of them "
                    "responds. Check this proxy's network connectivity.");
 }
 
-/* Makes a new topology from what is known now; NULL when nothing is. The caller gets the reference. */
-static struct kw_topology *make_map(struct kw_discovery *d) {
+/* Builds a topology from the current views, or returns NULL if there are none. The caller owns the reference. */
+static struct kw_topology *build_topology(struct kw_discovery *d) {
     unsigned count = 0;
     const struct kw_topology *current = d->current;
-    /* The views of the hint go in front of those of the nodes. */
+    /* The hint's views come before the nodes' views. */
     const struct kw_topo_view **all = kw_calloc(d->peer_count + KW_DISC_HINT_VIEWS, sizeof(struct kw_topo_view *));
     const struct kw_topo_view **views = all + KW_DISC_HINT_VIEWS;
     for (unsigned i = 0; i < d->peer_count; i++) {
         if (d->peers[i]->view) views[count++] = d->peers[i]->view;
     }
     if (d->hint) {
-        /* Another cluster has been attached, and its nodes answer. The present topology is that of the old cluster. */
+        /* A different cluster was attached and its nodes respond, so the current topology is obsolete. */
         bool replaced =
             current && kw_disc_hint_is_foreign(d->hint, current) && kw_disc_hint_is_confirmed(d->hint, views, count);
         if (replaced) current = NULL;
@@ -288,12 +284,12 @@ static struct kw_topology *make_map(struct kw_discovery *d) {
     kw_free((void *)all);
 
     if (topo && topo->owned_slots == 0 && d->current && d->current->owned_slots > 0) {
-        /* The only nodes that answer have lost their configuration. Keep the present topology. */
+        /* The only nodes that respond have lost their configuration. Keep the current topology. */
         kw_topology_unref(topo);
-        topo = keep_current(d);
+        topo = copy_current(d);
     }
-    if (!topo) topo = standalone_map(d);
-    if (!topo) topo = keep_current(d);
+    if (!topo) topo = build_standalone(d);
+    if (!topo) topo = copy_current(d);
     if (!topo) return NULL;
     describe_server(d, topo);
     mark_fenced(d, topo);
@@ -310,26 +306,26 @@ static void publish(struct kw_discovery *d, struct kw_topology *topo) {
 }
 
 /*
- * Whether the first topology can be published. It waits a moment for nodes that are still connecting, so that they are
- * not reported as unreachable. Its other nodes are connected to meanwhile.
+ * Returns true if the first topology can be published. Connects to its nodes and waits briefly for them, so that they
+ * are not reported as unreachable.
  */
-static bool first_map_ready(struct kw_discovery *d, const struct kw_topology *topo) {
+static bool first_topology_ready(struct kw_discovery *d, const struct kw_topology *topo) {
     uint64_t now = kw_clock_ms();
-    if (d->first_news_ms == 0) d->first_news_ms = now;
+    if (d->first_view_ms == 0) d->first_view_ms = now;
     for (unsigned i = 0; i < topo->node_count; i++) add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
     bool decided = true;
     for (unsigned i = 0; i < d->peer_count; i++) decided = decided && d->peers[i]->decided;
-    if (decided || now - d->first_news_ms >= FIRST_MAP_MS) return true;
-    start_timer(&d->merge_timer, on_merge, d->first_news_ms + FIRST_MAP_MS - now);
+    if (decided || now - d->first_view_ms >= FIRST_TOPOLOGY_MS) return true;
+    start_timer(&d->merge_timer, on_merge, d->first_view_ms + FIRST_TOPOLOGY_MS - now);
     return false;
 }
 
 static void merge_now(struct kw_discovery *d) {
-    struct kw_topology *topo = make_map(d);
+    struct kw_topology *topo = build_topology(d);
 
-    d->news = false;
+    d->dirty = false;
     if (!topo) return;
-    if (!d->current && !d->hint && !first_map_ready(d, topo)) {
+    if (!d->current && !d->hint && !first_topology_ready(d, topo)) {
         kw_topology_unref(topo);
         return;
     }
@@ -351,23 +347,23 @@ static void on_merge(uv_timer_t *timer) {
     if (done && !d->closing) done(d->fence_ctx);
 }
 
-/* ---- events of the peers ---- */
+/* ---- peer events ---- */
 
 void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed) {
     struct kw_discovery *d = peer->d;
     if (d->closing) return;
-    d->news = d->news || changed || (!d->current && d->first_news_ms != 0);
-    if (d->news) schedule_merge(d);
+    d->dirty = d->dirty || changed || (!d->current && d->first_view_ms != 0);
+    if (d->dirty) schedule_merge(d);
 }
 
-void kw_disc_peer_refused(struct kw_disc_peer *peer) {
+void kw_disc_peer_ignored(struct kw_disc_peer *peer) {
     struct kw_discovery *d = peer->d;
-    if (!d->opts.on_stranded || d->current || d->hint) return;
+    if (!d->opts.on_no_valid_seed || d->current || d->hint) return;
     for (int i = 0; i < d->seed_count; i++) {
         const struct kw_disc_peer *seed = find_peer(d, d->seeds[i].host, d->seeds[i].port);
-        if (!seed || !seed->stranger) return;
+        if (!seed || !seed->ignored) return;
     }
-    d->opts.on_stranded(d->opts.ctx);
+    d->opts.on_no_valid_seed(d->opts.ctx);
 }
 
 void kw_disc_release(struct kw_discovery *d) {
@@ -437,7 +433,7 @@ void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view) {
     KW_ASSERT(!d->closing);
     kw_disc_hint_free(d->hint);
     d->hint = view ? kw_disc_hint_new(view) : NULL;
-    d->news = true;
+    d->dirty = true;
     start_timer(&d->merge_timer, on_merge, 0);
     kw_discovery_refresh_soon(d);
 }
@@ -451,11 +447,11 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, vo
     start_timer(&d->merge_timer, on_merge, 0);
 }
 
-void kw_discovery_need_majority(struct kw_discovery *d, bool on) {
+void kw_discovery_require_majority(struct kw_discovery *d, bool on) {
     if (d->closing || d->majority == on) return;
     d->majority = on;
     d->majority_ms = kw_clock_ms();
-    d->news = true;
+    d->dirty = true;
     start_timer(&d->merge_timer, on_merge, 0);
 }
 
@@ -474,7 +470,7 @@ int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, k
     const char *argv[] = {"INFO"};
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
-        /* A seed may go by another name than the cluster has for it. */
+        /* A seed's name may differ from its address in the cluster. */
         bool same = peer->view ? strcmp(kw_topo_view_self_id(peer->view), node->id) == 0
                                : peer->port == node->port && strcmp(peer->host, node->host) == 0;
         if (same) return kw_control_link_command(peer->link, fn, ctx, 1, argv, NULL);

@@ -1,12 +1,12 @@
 /*
- * A hint is a view of the cluster from outside: that of the metadata service. The merge only knows views of nodes, so
- * the hint is made the view of a node that does not exist ("voice"). This node owns no slot, so it has no vote on
- * failed nodes. It has no address, so it never gets into a topology. It names the real nodes, so it counts as one of
- * their cluster, and what it says of their slots has the weight of any other node's view. A second such node ("echo")
- * names the first one. Otherwise the merge would ignore the first as forgotten by its peers.
+ * Feeds the metadata service's view of the cluster (the hint) into the merge. The merge accepts only node views, so the
+ * hint is presented as the view of a synthetic node, the "source". That node owns no slots, so it has no vote on
+ * failures, and has no address, so it never appears in a topology. It lists the real nodes, so it counts as a cluster
+ * member, and its slot assignments weigh as much as any other view's. A second synthetic node, the "echo", lists the
+ * first. Otherwise, the merge would discard the first as forgotten by its peers.
  *
- * A hint may be older than the views of the nodes. A node that only the hint names, and that owns no slot there, has
- * left the cluster. It is left out while nodes of the cluster answer.
+ * A hint may be older than the nodes' views. A node without slots that appears only in the hint has left the cluster,
+ * and is omitted while the cluster's nodes respond.
  */
 #include <string.h>
 
@@ -15,19 +15,19 @@
 #include "cluster/topology/topology_internal.h"
 
 struct kw_disc_hint {
-    struct kw_topo_view *voice;      /* own: the view that was given, and the node "voice" itself */
-    struct kw_topo_view *echo;       /* own: the view of "echo", which names itself and "voice" */
-    struct kw_topo_view_node *nodes; /* own: a copy of the nodes as they were given */
-    unsigned node_count;             /* of `nodes` */
+    struct kw_topo_view *source;     /* owned; the given view, plus the synthetic source node */
+    struct kw_topo_view *echo;       /* owned; lists only the echo and source nodes */
+    struct kw_topo_view_node *nodes; /* owned; copy of the original nodes */
+    unsigned node_count;
 };
 
-/* No real node has such an id: those are hexadecimal. */
-static const char voice_id[] = "(hint)..................................";
+/* These cannot collide with real node IDs, which are hexadecimal. */
+static const char source_id[] = "(hint)..................................";
 static const char echo_id[] = "(echo)..................................";
-_Static_assert(sizeof(voice_id) == KW_TOPO_ID_LEN + 1, "as long as any id");
+_Static_assert(sizeof(source_id) == KW_TOPO_ID_LEN + 1, "as long as any id");
 _Static_assert(sizeof(echo_id) == KW_TOPO_ID_LEN + 1, "as long as any id");
 
-static struct kw_topo_view_node made_up(const char *id) {
+static struct kw_topo_view_node synthetic_node(const char *id) {
     struct kw_topo_view_node node = {.primary = false};
     memcpy(node.id, id, sizeof(node.id));
     return node;
@@ -36,10 +36,10 @@ static struct kw_topo_view_node made_up(const char *id) {
 struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view) {
     struct kw_disc_hint *hint = kw_calloc(1, sizeof(*hint));
     unsigned count = view->node_count;
-    hint->voice = view;
+    hint->source = view;
     hint->node_count = count;
     view->nodes = kw_realloc(view->nodes, (count + 1) * sizeof(*view->nodes));
-    view->nodes[count] = made_up(voice_id);
+    view->nodes[count] = synthetic_node(source_id);
     view->node_count = count + 1;
     view->self = count;
     memset(view->open_slots, 0, sizeof(view->open_slots));
@@ -48,8 +48,8 @@ struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view) {
 
     hint->echo = kw_calloc(1, sizeof(*hint->echo));
     hint->echo->nodes = kw_calloc(2, sizeof(*hint->echo->nodes));
-    hint->echo->nodes[0] = made_up(echo_id);
-    hint->echo->nodes[1] = made_up(voice_id);
+    hint->echo->nodes[0] = synthetic_node(echo_id);
+    hint->echo->nodes[1] = synthetic_node(source_id);
     hint->echo->node_count = 2;
     memset(hint->echo->owner, 0xff, sizeof(hint->echo->owner));
     return hint;
@@ -57,46 +57,47 @@ struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view) {
 
 void kw_disc_hint_free(struct kw_disc_hint *hint) {
     if (!hint) return;
-    kw_topo_view_free(hint->voice);
+    kw_topo_view_free(hint->source);
     kw_topo_view_free(hint->echo);
     kw_free(hint->nodes);
     kw_free(hint);
 }
 
-static const struct kw_topo_view_node *find(const struct kw_topo_view_node *nodes, unsigned count, const char *id) {
+static const struct kw_topo_view_node *find_node(const struct kw_topo_view_node *nodes, unsigned count,
+                                                 const char *id) {
     for (unsigned i = 0; i < count; i++) {
         if (strcmp(nodes[i].id, id) == 0) return &nodes[i];
     }
     return NULL;
 }
 
-/* Whether the view comes from a node that the hint names, and shows a cluster: other nodes or slots. */
-static bool is_of(const struct kw_disc_hint *hint, const struct kw_topo_view *view) {
+/* Returns true if the view comes from a node in the hint, and includes other nodes or slots. */
+static bool confirms_hint(const struct kw_disc_hint *hint, const struct kw_topo_view *view) {
     return (view->node_count > 1 || view->owned_slots > 0) &&
-           find(hint->nodes, hint->node_count, view->nodes[view->self].id);
+           find_node(hint->nodes, hint->node_count, view->nodes[view->self].id);
 }
 
-static bool named_by_any(const struct kw_topo_view *const *views, size_t n, const char *id) {
+static bool listed_by_any(const struct kw_topo_view *const *views, size_t n, const char *id) {
     for (size_t i = 0; i < n; i++) {
-        if (find(views[i]->nodes, views[i]->node_count, id)) return true;
+        if (find_node(views[i]->nodes, views[i]->node_count, id)) return true;
     }
     return false;
 }
 
 void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
                         const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]) {
-    bool heard = kw_disc_hint_is_confirmed(hint, views, n);
+    bool confirmed = kw_disc_hint_is_confirmed(hint, views, n);
     for (unsigned i = 0; i < hint->node_count; i++) {
-        const struct kw_topo_view_node *said = &hint->nodes[i];
-        bool gone = heard && said->slot_count == 0 && !named_by_any(views, n, said->id);
-        struct kw_topo_view_node *shown = &hint->voice->nodes[i];
-        *shown = *said;
+        const struct kw_topo_view_node *original = &hint->nodes[i];
+        bool gone = confirmed && original->slot_count == 0 && !listed_by_any(views, n, original->id);
+        struct kw_topo_view_node *shown = &hint->source->nodes[i];
+        *shown = *original;
         if (gone) {
             shown->host[0] = '\0';
             shown->port = 0;
         }
     }
-    out[0] = hint->voice;
+    out[0] = hint->source;
     out[1] = hint->echo;
 }
 
@@ -109,7 +110,7 @@ bool kw_disc_hint_is_foreign(const struct kw_disc_hint *hint, const struct kw_to
 
 bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n) {
     for (size_t i = 0; i < n; i++) {
-        if (is_of(hint, views[i])) return true;
+        if (confirms_hint(hint, views[i])) return true;
     }
     return false;
 }

@@ -1,9 +1,8 @@
 /*
- * One node: its control link, and what it has replied. When the link comes up, INFO metadata shows whether the node is
- * a proxy. If not, it is asked about its server (HELLO, CLIENT INFO, INFO server), for its view (CLUSTER NODES), and
- * for its commands (COMMAND). From then on CLUSTER NODES is sent once a round. The peer has a view as long as the link
- * is up and the node's replies are valid. Any failure leaves it without one and is logged once; the link tries again by
- * itself.
+ * Polls one node for discovery. On connect, INFO metadata shows whether the peer is a proxy. If it is not, the peer is
+ * queried for its server profile (HELLO, CLIENT INFO, INFO server), its view (CLUSTER NODES) and its commands
+ * (COMMAND). After that, CLUSTER NODES is sent once per round. The peer has a view while the link is up and its replies
+ * are valid. Any failure clears the view and is logged; the link reconnects automatically.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -17,55 +16,54 @@
 #include "base/warning.h"
 #include "cluster/topology/discovery_internal.h"
 
-/* What helps against a problem, by a word of its description. The first row that matches counts. */
+/* Suggested fixes, by a substring of the error. The first match wins. */
 static const struct {
     const char *word, *help;
-} helps[] = {
-    {KW_TROUBLE("WRONGPASS"), "Correct 'cluster-username' and 'cluster-password'."},
-    {KW_TROUBLE("invalid password"), "Correct 'cluster-username' and 'cluster-password'."},
-    {KW_TROUBLE("NOAUTH"), "The node requires a password. Set 'cluster-password'."},
-    {KW_TROUBLE("NOPERM"), "Grant 'cluster-username' the missing permissions. ACL LOG on the node lists them."},
-    {KW_TROUBLE("DENIED"), "The node is in protected mode. Set a password on the node and in 'cluster-password'."},
-    {KW_TROUBLE("max number of clients"),
+} remedies[] = {
+    {KW_WARNING_TEXT("WRONGPASS"), "Correct 'cluster-username' and 'cluster-password'."},
+    {KW_WARNING_TEXT("invalid password"), "Correct 'cluster-username' and 'cluster-password'."},
+    {KW_WARNING_TEXT("NOAUTH"), "The node requires a password. Set 'cluster-password'."},
+    {KW_WARNING_TEXT("NOPERM"), "Grant 'cluster-username' the missing permissions. ACL LOG on the node lists them."},
+    {KW_WARNING_TEXT("DENIED"), "The node is in protected mode. Set a password on the node and in 'cluster-password'."},
+    {KW_WARNING_TEXT("max number of clients"),
      "Raise 'maxclients' on the node, or run CLIENT LIST there to see what uses its connections."},
-    {KW_TROUBLE("name not resolved"), "Check DNS and /etc/hosts on this host, or use the node's IP address."},
-    {KW_TROUBLE("connection refused"), "Start the node, or remove it from 'cluster-nodes' if it no longer exists."},
-    {KW_TROUBLE("no connection within"), "Check that its host is running and that no firewall blocks the connection."},
-    {KW_TROUBLE("unreachable"), "Check that its host is running and that no firewall blocks the connection."},
-    {KW_TROUBLE("no reply within"), "Check the node's SLOWLOG, and the CPU, memory and disk of its host."},
-    {KW_TROUBLE("no response to PING"), "Check the node's SLOWLOG, and the CPU, memory and disk of its host."},
-    {KW_TROUBLE("too many open files"),
+    {KW_WARNING_TEXT("name not resolved"), "Check DNS and /etc/hosts on this host, or use the node's IP address."},
+    {KW_WARNING_TEXT("connection refused"),
+     "Start the node, or remove it from 'cluster-nodes' if it no longer exists."},
+    {KW_WARNING_TEXT("no connection within"),
+     "Check that its host is running and that no firewall blocks the connection."},
+    {KW_WARNING_TEXT("unreachable"), "Check that its host is running and that no firewall blocks the connection."},
+    {KW_WARNING_TEXT("no reply within"), "Check the node's SLOWLOG, and the CPU, memory and disk of its host."},
+    {KW_WARNING_TEXT("no response to PING"), "Check the node's SLOWLOG, and the CPU, memory and disk of its host."},
+    {KW_WARNING_TEXT("too many open files"),
      "This process is out of file descriptors. Raise its limit (`ulimit -n`, or LimitNOFILE= with systemd)."},
     {"", "Check the node's log."},
 };
 
-/* Logs a problem when it begins, again when the reason changes, and now and then while it lasts. */
-static void complain(struct kw_disc_peer *peer, const char *what, const char *why) {
+/* Logs a problem when it starts, when its cause changes, and periodically while it lasts. */
+static void warn_failure(struct kw_disc_peer *peer, const char *what, const char *why) {
     char subject[KW_TOPO_HOST_MAX + 32];
     size_t row = 0;
-    while (!strcasestr(why, helps[row].word)) row++;
+    while (!strcasestr(why, remedies[row].word)) row++;
     snprintf(subject, sizeof(subject), "node %s:%u", peer->host, peer->port);
     size_t len = strlen(why);
     if (len > 0 && why[len - 1] == '.') len--; /* Redis ends some errors with a period. */
-    const char *impact = strstr(helps[row].help, "'cluster-password'") ? peer->d->opts.auth_impact : NULL;
-    kw_trouble_lasts(subject, 0, "%s: %.*s. %s%s%s", what, (int)len, why, impact ? impact : "", impact ? " " : "",
-                     helps[row].help);
-    peer->complained = true;
+    const char *impact = strstr(remedies[row].help, "'cluster-password'") ? peer->d->opts.auth_impact : NULL;
+    kw_warning_ongoing(subject, 0, "%s: %.*s. %s%s%s", what, (int)len, why, impact ? impact : "", impact ? " " : "",
+                       remedies[row].help);
+    peer->warned = true;
 }
 
 static void recovered(struct kw_disc_peer *peer) {
     char subject[KW_TOPO_HOST_MAX + 32];
-    if (!peer->complained) return;
-    peer->complained = false;
+    if (!peer->warned) return;
+    peer->warned = false;
     snprintf(subject, sizeof(subject), "node %s:%u", peer->host, peer->port);
-    uint64_t lasted_ms = kw_trouble_end(subject);
+    uint64_t lasted_ms = kw_warning_clear(subject);
     kw_log(KW_LOG_NOTICE, "%s: Responding again after %.1fs.", subject, (double)lasted_ms / 1000);
 }
 
-/*
- * Replaces the peer's view. Takes ownership of `view`; NULL: there is none any more. Returns true when it differs from
- * the old one.
- */
+/* Replaces the peer's view and takes ownership of `view`, which may be NULL. Returns true if it changed. */
 static bool set_view(struct kw_disc_peer *peer, struct kw_topo_view *view) {
     bool same = peer->view && view ? kw_topo_view_equal(peer->view, view) : peer->view == view;
     kw_topo_view_free(peer->view);
@@ -85,17 +83,17 @@ static bool set_standalone(struct kw_disc_peer *peer, bool standalone) {
     return changed;
 }
 
-/* Makes a view from the reply to CLUSTER NODES. Returns true when the topology may have to change. */
-static bool take_nodes(struct kw_disc_peer *peer, const redisReply *reply) {
+/* Parses the reply to CLUSTER NODES into a view. Returns true if the topology may be affected. */
+static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *reply) {
     if (reply->type == REDIS_REPLY_ERROR) {
         if (strstr(reply->str, "cluster support disabled")) {
             recovered(peer);
             bool changed = set_standalone(peer, true);
             return set_view(peer, NULL) || changed;
         }
-        /* A long script runs there: the node is alive, and says more when that is over. */
+        /* The node is alive but running a long script, so keep its view. */
         if (strncmp(reply->str, "BUSY ", 5) == 0) return false;
-        complain(peer, "CLUSTER NODES failed", reply->str);
+        warn_failure(peer, "CLUSTER NODES failed", reply->str);
         return set_view(peer, NULL);
     }
     struct kw_topo_view *view = NULL;
@@ -104,7 +102,7 @@ static bool take_nodes(struct kw_disc_peer *peer, const redisReply *reply) {
         rc = kw_topo_view_parse(&view, reply->str, (size_t)reply->len, kw_control_link_address(peer->link));
     }
     if (rc != 0) {
-        complain(peer, "Cannot parse the reply to CLUSTER NODES", kw_error_text(rc));
+        warn_failure(peer, "Cannot parse the reply to CLUSTER NODES", kw_error_text(rc));
         return set_view(peer, NULL);
     }
     if (kw_topo_view_unusable_address(view, 0) && !(peer->view && kw_topo_view_unusable_address(peer->view, 0))) {
@@ -122,27 +120,27 @@ static bool take_nodes(struct kw_disc_peer *peer, const redisReply *reply) {
 
 static void on_nodes(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
-    peer->asked = false;
-    if (peer->asked_round == peer->d->round) peer->d->waiting--;
+    peer->polling = false;
+    if (peer->polled_round == peer->d->round) peer->d->waiting--;
     if (!reply) return; /* the link is down: on_down reports it, or we are closing */
     peer->decided = true;
-    peer->answered_ms = kw_clock_ms();
-    if (peer->stranger) return;
-    bool changed = take_nodes(peer, reply);
+    peer->replied_ms = kw_clock_ms();
+    if (peer->ignored) return;
+    bool changed = handle_nodes_reply(peer, reply);
     kw_disc_peer_done(peer, changed);
 }
 
-void kw_disc_peer_ask(struct kw_disc_peer *peer) {
+void kw_disc_peer_poll(struct kw_disc_peer *peer) {
     static const char *argv[] = {"CLUSTER", "NODES"};
-    if (peer->asked || !peer->identified || peer->stranger ||
+    if (peer->polling || !peer->identified || peer->ignored ||
         kw_control_link_command(peer->link, on_nodes, peer, 2, argv, NULL) != 0)
         return;
-    peer->asked = true;
-    peer->asked_round = peer->d->round;
+    peer->polling = true;
+    peer->polled_round = peer->d->round;
     peer->d->waiting++;
 }
 
-/* Copies the value of a line of INFO, cut to `size`. */
+/* Copies the value of an INFO field, truncated to `size`. */
 static bool info_field(const redisReply *info, const char *name, char *value, size_t size) {
     const char *at = strstr(info->str, name);
     if (!at) return false;
@@ -155,23 +153,23 @@ static bool info_field(const redisReply *info, const char *name, char *value, si
 }
 
 /* Ignores a peer that is not a Redis node, and logs what it is. */
-static void leave_out(struct kw_disc_peer *peer, const char *what) {
+static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
     kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis node.%s", peer->seed ? "seed node " : "node ",
            peer->host, peer->port, what, peer->seed ? " List only Redis Cluster nodes in 'cluster-nodes'." : "");
-    peer->stranger = peer->decided = true;
+    peer->ignored = peer->decided = true;
     kw_disc_peer_done(peer, true);
-    kw_disc_peer_refused(peer);
+    kw_disc_peer_ignored(peer);
 }
 
 static void on_info(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
     if (!reply || reply->type != REDIS_REPLY_STRING) return;
     if (strstr(reply->str, "\nredis_mode:sentinel")) {
-        leave_out(peer, "a Sentinel");
+        ignore_peer(peer, "a Sentinel");
         return;
     }
     if (strstr(reply->str, "\nkeyway_role:meta")) {
-        leave_out(peer, "a metadata node (use 'meta-nodes' for those)");
+        ignore_peer(peer, "a metadata node (use 'meta-nodes' for those)");
         return;
     }
     if (info_field(reply, "\nvalkey_version:", peer->server_version, sizeof(peer->server_version))) {
@@ -184,20 +182,20 @@ static void on_info(void *ctx, const redisReply *reply) {
     kw_disc_peer_done(peer, true);
 }
 
-/* When a node refuses HELLO or CLIENT INFO, the profile stays as it is. */
+/* If the node rejects HELLO or CLIENT INFO, the profile is left unchanged. */
 static void on_hello(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
-    if (reply) (void)kw_server_profile_take_hello(&peer->profile, reply);
+    if (reply) (void)kw_server_profile_parse_hello(&peer->profile, reply);
 }
 
 static void on_client_info(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
-    if (reply) (void)kw_server_profile_take_client(&peer->profile, reply);
+    if (reply) (void)kw_server_profile_parse_client(&peer->profile, reply);
 }
 
 static void on_commands(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
-    if (!reply || peer->stranger) return;
+    if (!reply || peer->ignored) return;
     if (reply->type == REDIS_REPLY_ERROR) {
         kw_log(KW_LOG_WARNING,
                "COMMAND failed on node %s:%u (%s). The proxy cannot discover that node's module commands. Allow "
@@ -214,22 +212,22 @@ static void on_commands(void *ctx, const redisReply *reply) {
     }
 }
 
-/* Asks about everything. Only CLUSTER NODES is essential, and on_down reports a lost link, so errors are ignored. */
-static void ask_all(struct kw_disc_peer *peer) {
+/* Sends the initial queries. Send errors are ignored, because on_down reports a lost link. */
+static void query_node(struct kw_disc_peer *peer) {
     static const char *hello[] = {"HELLO"};
     static const char *client_info[] = {"CLIENT", "INFO"};
     static const char *info[] = {"INFO", "server"};
     static const char *commands[] = {"COMMAND"};
 
-    /* The server's version comes before the topology, so that the first client is told the right one. */
+    /* Get the version before the topology, so that the first client sees the correct one. */
     (void)kw_control_link_command(peer->link, on_hello, peer, 1, hello, NULL);
     (void)kw_control_link_command(peer->link, on_client_info, peer, 2, client_info, NULL);
     (void)kw_control_link_command(peer->link, on_info, peer, 2, info, NULL);
-    kw_disc_peer_ask(peer);
+    kw_disc_peer_poll(peer);
     if (peer->d->opts.learn) (void)kw_control_link_command(peer->link, on_commands, peer, 1, commands, NULL);
 }
 
-/* Only a proxy has this section of INFO. */
+/* Only a proxy has this INFO section. */
 static void on_metadata(void *ctx, const redisReply *reply) {
     static const char field[] = "\nproxy_id:";
     struct kw_disc_peer *peer = ctx;
@@ -238,10 +236,10 @@ static void on_metadata(void *ctx, const redisReply *reply) {
     peer->identified = true;
     if (id) {
         size_t len = strlen(peer->d->own_id);
-        bool own = len > 0 && strncmp(id + strlen(field), peer->d->own_id, len) == 0;
-        leave_out(peer, own ? "this keyway-proxy itself" : "another keyway-proxy");
+        bool is_self = len > 0 && strncmp(id + strlen(field), peer->d->own_id, len) == 0;
+        ignore_peer(peer, is_self ? "this keyway-proxy itself" : "another keyway-proxy");
     } else {
-        ask_all(peer);
+        query_node(peer);
     }
 }
 
@@ -250,14 +248,14 @@ static void on_up(void *ctx) {
     struct kw_disc_peer *peer = ctx;
 
     kw_log(KW_LOG_VERBOSE, "Opened a control connection to %s:%u.", peer->host, peer->port);
-    peer->identified = peer->stranger = false;
+    peer->identified = peer->ignored = false;
     /* This fails only when the link is about to be lost. */
     (void)kw_control_link_command(peer->link, on_metadata, peer, 2, metadata, NULL);
 }
 
 static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {
     struct kw_disc_peer *peer = ctx;
-    complain(peer, was_up ? "Connection lost" : "Cannot connect", why);
+    warn_failure(peer, was_up ? "Connection lost" : "Cannot connect", why);
     peer->decided = true;
     bool changed = set_view(peer, NULL);
     kw_disc_peer_done(peer, changed || was_up);

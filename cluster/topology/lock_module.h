@@ -1,6 +1,6 @@
 /*
- * What the metadata service, the proxies and keyway-cli share about the server module that enforces key locks
- * (keyway.so). See docs/deploy/module.md. Pure.
+ * Definitions for the server module that enforces key locks (keyway.so), shared by the metadata service, the proxies
+ * and keyway-cli. See docs/deploy/module.md. No I/O.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_LOCK_MODULE_H
 #define KW_CLUSTER_TOPOLOGY_LOCK_MODULE_H

@@ -157,7 +157,7 @@ void kw_node_config_plan_restore(struct kw_node_config_plan *plan, const char *i
     read_saved_values(plan, config);
     for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
         const char *value = current_value(config, managed[i].name);
-        /* A value that an operator has changed in the meantime stays. */
+        /* Keep a value that an operator has changed since. */
         bool unchanged = value && strcmp(value, managed[i].value) == 0;
         if (unchanged && strcmp(value, plan->saved[i]) != 0) plan_add(plan, managed[i].name, plan->saved[i]);
     }

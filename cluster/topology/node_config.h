@@ -2,14 +2,14 @@
  * The Redis settings that Keyway changes or stores.
  *
  * Managed settings are those that failover by the metadata service needs. Their previous values are saved on the node
- * itself, so that they can be restored without the service. Stored settings are those that clients change with
- * CONFIG SET through a proxy. See docs/decisions/0010-failover.md.
+ * itself, so that they can be restored without the service. Stored settings are those that clients change with CONFIG
+ * SET through a proxy. See docs/decisions/0010-failover.md.
  *
  * The resync hold keeps replicas from copying a primary that may have lost data. A held node fails every new
  * replication handshake as a replica, and starts no diskless transfer as a primary. Established replication links are
  * not affected.
  *
- * Pure; any thread.
+ * No I/O; thread-safe.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_NODE_CONFIG_H
 #define KW_CLUSTER_TOPOLOGY_NODE_CONFIG_H
@@ -33,12 +33,12 @@ enum {
 
 /* A CONFIG SET command. `argv` points into the struct, so do not copy it. Free it with kw_node_config_plan_deinit. */
 struct kw_node_config_plan {
-    int argc; /* 0: nothing needs to change */
+    int argc; /* 0 if nothing needs to change */
     const char *argv[2 + 2 * (KW_MANAGED_SETTINGS + KW_HOLD_SETTINGS + 1)];
     bool file_affected; /* the node's configuration file may contain the managed values */
     char saved[KW_MANAGED_SETTINGS][KW_NODE_CONFIG_VALUE_SIZE];
     char sync_delay[KW_NODE_CONFIG_VALUE_SIZE];
-    struct kw_str marker, user; /* own */
+    struct kw_str marker, user; /* owned */
 };
 
 /* Fills `argv` with the CONFIG GET command whose reply the planners need. The strings are static. */

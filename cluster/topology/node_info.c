@@ -1,4 +1,4 @@
-/* See node_info.h. The fields of interest are a table; INFO has hundreds of others. */
+/* Parses the INFO fields listed in a table, and compares the RDB formats of server versions. */
 #include "cluster/topology/node_info.h"
 
 #include <stdlib.h>
@@ -13,7 +13,7 @@ enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both 
 struct field {
     const char *name;
     size_t at;
-    size_t size; /* of a text; 0: a number */
+    size_t size; /* buffer size for text; 0 for a number */
 };
 
 #define TEXT(name, member)                                                                                             \
@@ -21,7 +21,7 @@ struct field {
 #define NUMBER(name, member)                                                                                           \
     { name, offsetof(struct kw_node_info, member), 0 }
 
-/* A replica reports two offsets; its own, slave_repl_offset, stands first and counts. */
+/* A replica reports two offsets. slave_repl_offset comes first and takes precedence. */
 static const struct field fields[] = {
     TEXT("run_id", run_id),
     TEXT("master_replid", replid),
@@ -42,17 +42,17 @@ static const struct field fields[] = {
     NUMBER("aof_rewrite_in_progress", aof_rewriting),
     NUMBER("maxmemory", maxmemory),
     NUMBER("used_memory", used_memory),
-    NUMBER("aof_enabled", appending),
+    NUMBER("aof_enabled", aof_enabled),
     NUMBER("aof_current_size", aof_size),
     NUMBER("aof_base_size", aof_base_size),
     NUMBER("aof_buffer_length", aof_buffer),
     NUMBER("server_time_usec", time_us),
 };
 
-static void take(struct kw_node_info *out, const struct field *field, const char *value, size_t len) {
+static void set_field(struct kw_node_info *out, const struct field *field, const char *value, size_t len) {
     char *to = (char *)out + field->at;
     if (field->size) {
-        if (len < field->size) memcpy(to, value, len); /* the rest is zeros */
+        if (len < field->size) memcpy(to, value, len); /* already zero-terminated */
         return;
     }
     char digits[24] = "";
@@ -69,7 +69,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
-            if (!second && kw_arg_equals(name, fields[i].name)) take(out, &fields[i], value.data, value.len);
+            if (!second && kw_arg_equals(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
         }
     }
     return out->role[0] != '\0';

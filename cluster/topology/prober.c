@@ -1,6 +1,6 @@
 /*
- * See prober.h. `heard_ms` is when a node answered last; one timer for all nodes sends the PINGs and judges the
- * silence. When this process itself was stopped for a while, that time is nobody's silence and is taken off.
+ * The failure detector. One timer sends the PINGs for all nodes and compares each node's last reply time with the
+ * timeout. Time during which this process was stalled is not counted against the nodes.
  */
 #include "cluster/topology/prober.h"
 
@@ -22,40 +22,39 @@ enum {
     INFO_MS = 1000,
     SAVE_POINTS_MS = 5000,
     ACCESS_MS = 2000,
-    REJECTED_MS = 5000, /* how long a rejection proves that a node is alive; longer than the reconnect backoff */
-    LATE_MS = 150,      /* an answer that takes longer has new connections tried */
-    KNOCK_MS = 50,      /* what a new connection may take */
-    KNOCK_PAUSE_MS =
-        1000, /* between tries at a node that is known to be down. A frozen one keeps each in its backlog */
-    OVERSLEPT_MS = 3 * TICK_MS,
-    /* For so long a new process in place of a dead one counts as the dead one. It serves after two seconds. */
+    REJECTED_MS = 5000,   /* how long a rejection proves that a node is alive; longer than the reconnect backoff */
+    LATE_MS = 150,        /* a reply slower than this triggers a connect probe */
+    DIAL_MS = 50,         /* timeout of a connect probe */
+    DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
+    STALL_MS = 3 * TICK_MS,
+    /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
     RESTARTED_MS = 1500,
     REPLY_MAX = 256 * 1024,
-    BEGIN_MOST = 64, /* so many new nodes are connected to at once; the others follow tick by tick */
+    CONNECT_BATCH = 64, /* new nodes to connect to per tick */
 };
 
-struct place {
-    struct kw_table_node node; /* by its id */
+struct monitor {
+    struct kw_table_node node; /* keyed by node ID */
     struct kw_probe probe;
     struct kw_prober *owner;
-    struct kw_control_link *link; /* own; NULL: it has not begun to connect */
-    struct kw_dial *knock;        /* a new connection that is being tried; NULL: none */
-    struct kw_dial_memory memory;
-    uint64_t born_ms, heard_ms; /* heard_ms 0: never */
-    uint64_t asked_ms;          /* of the PING or INFO under way; 0: none */
-    uint64_t pinged_ms, informed_ms, saves_asked_ms;
-    uint64_t knocked_ms;
+    struct kw_control_link *link; /* owned; NULL until it starts connecting */
+    struct kw_dial *dial;         /* connect probe in progress, or NULL */
+    struct kw_dial_history memory;
+    uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
+    uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
+    uint64_t pinged_ms, info_sent_ms, saves_queried_ms;
+    uint64_t dialed_ms;
     uint64_t restarted_ms;
     uint64_t access_checked_ms;
     bool checking_access;
-    bool rejected; /* the node turned down the last connection attempt, so it is alive */
+    bool rejected; /* the node rejected the last connection attempt, so it is alive */
     bool refused;
     bool wanted;
 };
 
-/* An INFO under way. */
-struct inquiry {
-    struct place *place;
+/* An INFO request in flight. */
+struct info_request {
+    struct monitor *monitor;
     uint64_t sent_ms;
     bool wanted;
 };
@@ -64,339 +63,346 @@ struct kw_prober {
     uv_loop_t *loop;
     struct kw_prober_options options;
     uv_timer_t timer;
-    struct kw_table places;
+    struct kw_table monitors;
     uint64_t ticked_ms;
-    unsigned unbegun; /* places without a link */
-    unsigned open;    /* links and the timer */
+    unsigned unconnected; /* monitors without a link */
+    unsigned open;        /* open handles: links and the timer */
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
 
-static struct place *next_place(const struct kw_prober *prober, const struct place *place) {
-    struct kw_table_node *node = kw_table_next(&prober->places, place ? &place->node : NULL);
-    return node ? KW_CONTAINER_OF(node, struct place, node) : NULL;
+static struct monitor *next_monitor(const struct kw_prober *prober, const struct monitor *monitor) {
+    struct kw_table_node *node = kw_table_next(&prober->monitors, monitor ? &monitor->node : NULL);
+    return node ? KW_CONTAINER_OF(node, struct monitor, node) : NULL;
 }
 
-static void closed_one(struct kw_prober *prober) {
+static void release_handle(struct kw_prober *prober) {
     if (--prober->open > 0) return;
-    kw_table_deinit(&prober->places);
+    kw_table_deinit(&prober->monitors);
     void (*closed)(void *) = prober->closed;
     void *ctx = prober->closed_ctx;
     kw_free(prober);
     if (closed) closed(ctx);
 }
 
-/* ---- judging */
+/* ---- health */
 
-static enum kw_health health_of(const struct place *place, uint64_t now) {
-    uint64_t down_after = (uint64_t)*place->owner->options.down_after_ms;
-    if (place->refused) return KW_HEALTH_GONE;
-    if (place->restarted_ms && now - place->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
-    if (place->rejected && now - place->heard_ms < REJECTED_MS) return KW_HEALTH_UP;
-    if (!place->heard_ms) return now - place->born_ms >= down_after ? KW_HEALTH_SILENT : KW_HEALTH_UNKNOWN;
-    return now - place->heard_ms >= down_after ? KW_HEALTH_SILENT : KW_HEALTH_UP;
+static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
+    uint64_t down_after = (uint64_t)*monitor->owner->options.down_after_ms;
+    if (monitor->refused) return KW_HEALTH_GONE;
+    if (monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
+    if (monitor->rejected && now - monitor->last_reply_ms < REJECTED_MS) return KW_HEALTH_UP;
+    if (!monitor->last_reply_ms)
+        return now - monitor->started_ms >= down_after ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UNKNOWN;
+    return now - monitor->last_reply_ms >= down_after ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UP;
 }
 
-static void judge(struct place *place) {
-    enum kw_health health = health_of(place, kw_clock_ms());
-    if (health == place->probe.health) return;
-    place->probe.health = health;
-    place->owner->options.on_news(place->owner->options.ctx, &place->probe);
+static void update_health(struct monitor *monitor) {
+    enum kw_health health = health_of(monitor, kw_clock_ms());
+    if (health == monitor->probe.health) return;
+    monitor->probe.health = health;
+    monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
 }
 
-static void heard(struct place *place) {
-    place->heard_ms = kw_clock_ms();
-    place->asked_ms = 0;
-    place->refused = false;
-    place->probe.never_replied = false;
+static void record_reply(struct monitor *monitor) {
+    monitor->last_reply_ms = kw_clock_ms();
+    monitor->pending_ms = 0;
+    monitor->refused = false;
+    monitor->probe.never_replied = false;
 }
 
-/* ---- new connections */
+/* ---- connect probes */
 
-static void on_knocked(void *ctx, int fd, int err) {
-    struct place *place = ctx;
-    place->knock = NULL;
+static void on_dialed(void *ctx, int fd, int err) {
+    struct monitor *monitor = ctx;
+    monitor->dial = NULL;
     if (fd >= 0) close(fd);
-    place->refused = err == UV_ECONNREFUSED;
-    if (place->refused) place->probe.info_ms = 0;
-    judge(place);
+    monitor->refused = err == UV_ECONNREFUSED;
+    if (monitor->refused) monitor->probe.info_ms = 0;
+    update_health(monitor);
 }
 
-static void knock(struct place *place) {
-    if (place->knock) return;
-    struct kw_dial_options options = {
-        .host = place->probe.host, .port = place->probe.port, .address_timeout_ms = KNOCK_MS, .memory = &place->memory};
-    place->knocked_ms = kw_clock_ms();
-    place->knock = kw_dial_start(place->owner->loop, &options, on_knocked, place);
+static void dial_node(struct monitor *monitor) {
+    if (monitor->dial) return;
+    struct kw_dial_options options = {.host = monitor->probe.host,
+                                      .port = monitor->probe.port,
+                                      .address_timeout_ms = DIAL_MS,
+                                      .history = &monitor->memory};
+    monitor->dialed_ms = kw_clock_ms();
+    monitor->dial = kw_dial_start(monitor->owner->loop, &options, on_dialed, monitor);
 }
 
-/* ---- asking */
+/* ---- queries */
 
 static void on_pong(void *ctx, const redisReply *reply) {
-    struct place *place = ctx;
+    struct monitor *monitor = ctx;
     if (!reply) return;
-    heard(place);
-    judge(place);
+    record_reply(monitor);
+    update_health(monitor);
 }
 
-/* Another process at the same address has lost what the old one had not saved. */
-static void compare_run(struct place *place, const struct kw_node_info *info) {
-    const char *before = place->probe.info.run_id;
-    if (before[0] && strcmp(before, info->run_id) != 0) place->restarted_ms = kw_clock_ms();
-    if (kw_node_info_is_replica(info)) place->restarted_ms = 0;
+/* Detects a restart, which loses the data that the old process had not saved. */
+static void detect_restart(struct monitor *monitor, const struct kw_node_info *info) {
+    const char *before = monitor->probe.info.run_id;
+    if (before[0] && strcmp(before, info->run_id) != 0) monitor->restarted_ms = kw_clock_ms();
+    if (kw_node_info_is_replica(info)) monitor->restarted_ms = 0;
 }
 
-static void take_info(struct place *place, const struct kw_node_info *info, uint64_t sent_ms) {
-    struct kw_probe *probe = &place->probe;
+static void store_info(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+    struct kw_probe *probe = &monitor->probe;
     bool unlinked = kw_node_info_is_replica(info) && strcmp(info->link, "up") != 0;
-    compare_run(place, info);
+    detect_restart(monitor, info);
     if (!unlinked) {
         probe->unlinked_ms = 0;
     } else if (!probe->unlinked_ms) {
         probe->unlinked_ms = sent_ms;
     }
-    probe->offset_before = probe->info.offset;
+    probe->previous_offset = probe->info.offset;
     probe->info = *info;
     probe->info_ms = sent_ms;
-    probe->told_ms = kw_clock_ms();
+    probe->replied_ms = kw_clock_ms();
 }
 
 static void on_info(void *ctx, const redisReply *reply) {
-    struct inquiry *inquiry = ctx;
-    struct place *place = inquiry->place;
+    struct info_request *info_request = ctx;
+    struct monitor *monitor = info_request->monitor;
     struct kw_node_info info;
-    if (inquiry->wanted) place->probe.asked_ms = 0;
-    if (reply) heard(place);
-    bool good = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len);
-    if (good) take_info(place, &info, inquiry->sent_ms);
-    if (reply) judge(place);
-    if (good && inquiry->wanted) place->owner->options.on_news(place->owner->options.ctx, &place->probe);
-    kw_free(inquiry);
+    if (info_request->wanted) monitor->probe.queried_ms = 0;
+    if (reply) record_reply(monitor);
+    bool valid = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len);
+    if (valid) store_info(monitor, &info, info_request->sent_ms);
+    if (reply) update_health(monitor);
+    if (valid && info_request->wanted) monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
+    kw_free(info_request);
 }
 
-static void ask_info(struct place *place, bool wanted) {
+static void send_info(struct monitor *monitor, bool wanted) {
     const char *argv[] = {"INFO"};
-    struct inquiry *inquiry = kw_calloc(1, sizeof(*inquiry));
-    *inquiry = (struct inquiry){place, kw_clock_ms(), wanted};
-    if (kw_control_link_command(place->link, on_info, inquiry, 1, argv, NULL)) {
-        kw_free(inquiry);
+    struct info_request *info_request = kw_calloc(1, sizeof(*info_request));
+    *info_request = (struct info_request){monitor, kw_clock_ms(), wanted};
+    if (kw_control_link_command(monitor->link, on_info, info_request, 1, argv, NULL)) {
+        kw_free(info_request);
         return;
     }
-    place->informed_ms = inquiry->sent_ms;
-    if (wanted) place->probe.asked_ms = inquiry->sent_ms;
-    if (!place->asked_ms) place->asked_ms = inquiry->sent_ms;
+    monitor->info_sent_ms = info_request->sent_ms;
+    if (wanted) monitor->probe.queried_ms = info_request->sent_ms;
+    if (!monitor->pending_ms) monitor->pending_ms = info_request->sent_ms;
 }
 
-/* INFO does not tell whether there are any. */
+/* INFO does not report whether save points are configured. */
 static void on_save_points(void *ctx, const redisReply *reply) {
-    struct place *place = ctx;
+    struct monitor *monitor = ctx;
     if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements != 2) return;
-    if (reply->element[1]->type == REDIS_REPLY_STRING) place->probe.save_points = reply->element[1]->len ? 1 : -1;
+    if (reply->element[1]->type == REDIS_REPLY_STRING) monitor->probe.save_points = reply->element[1]->len ? 1 : -1;
 }
 
-static void ask_save_points(struct place *place, uint64_t now) {
+static void query_save_points(struct monitor *monitor, uint64_t now) {
     const char *argv[] = {"CONFIG", "GET", "save"};
-    place->saves_asked_ms = now;
-    (void)kw_control_link_command(place->link, on_save_points, place, 3, argv, NULL);
+    monitor->saves_queried_ms = now;
+    (void)kw_control_link_command(monitor->link, on_save_points, monitor, 3, argv, NULL);
 }
 
-static void ask_ping(struct place *place) {
+static void send_ping(struct monitor *monitor) {
     const char *argv[] = {"PING"};
-    if (kw_control_link_command(place->link, on_pong, place, 1, argv, NULL)) return;
-    place->pinged_ms = kw_clock_ms();
-    place->asked_ms = place->pinged_ms;
+    if (kw_control_link_command(monitor->link, on_pong, monitor, 1, argv, NULL)) return;
+    monitor->pinged_ms = kw_clock_ms();
+    monitor->pending_ms = monitor->pinged_ms;
 }
 
 static void on_access_checked(void *ctx, const struct kw_access *access) {
-    struct place *place = ctx;
-    struct kw_probe *probe = &place->probe;
-    place->checking_access = false;
+    struct monitor *monitor = ctx;
+    struct kw_probe *probe = &monitor->probe;
+    monitor->checking_access = false;
     if (!access) return;
     bool changed = probe->access_pending || access->denied != probe->access.denied ||
                    strcmp(access->login_error, probe->access.login_error) != 0;
     probe->access = *access;
     probe->access_pending = false;
     if (kw_access_denies(access, KW_CAN_MONITOR)) probe->info_ms = 0;
-    if (changed) place->owner->options.on_news(place->owner->options.ctx, probe);
+    if (changed) monitor->owner->options.on_update(monitor->owner->options.ctx, probe);
 }
 
-static void check_access(struct place *place, uint64_t now) {
-    if (place->checking_access) return;
-    place->access_checked_ms = now;
-    place->checking_access = kw_access_check(place->link, place->owner->options.auth, on_access_checked, place) == 0;
+static void check_access(struct monitor *monitor, uint64_t now) {
+    if (monitor->checking_access) return;
+    monitor->access_checked_ms = now;
+    monitor->checking_access =
+        kw_access_check(monitor->link, monitor->owner->options.auth, on_access_checked, monitor) == 0;
 }
 
 static void on_up(void *ctx) {
-    struct place *place = ctx;
-    place->rejected = false;
-    place->probe.access.login_error[0] = '\0';
-    place->probe.access_pending = true;
-    heard(place);
-    check_access(place, kw_clock_ms());
-    ask_info(place, false);
-    judge(place);
+    struct monitor *monitor = ctx;
+    monitor->rejected = false;
+    monitor->probe.access.login_error[0] = '\0';
+    monitor->probe.access_pending = true;
+    record_reply(monitor);
+    check_access(monitor, kw_clock_ms());
+    send_info(monitor, false);
+    update_health(monitor);
 }
 
-/* The first sign of a death: the next is that a new connection is refused. */
+/* A lost connection is the first sign of a crash. A refused connect probe confirms it. */
 static void on_down(void *ctx, int err, const char *why, bool was_up KW_UNUSED) {
-    struct place *place = ctx;
-    struct kw_probe *probe = &place->probe;
-    enum kw_control_link_failure failure = kw_control_link_failure(place->link);
+    struct monitor *monitor = ctx;
+    struct kw_probe *probe = &monitor->probe;
+    enum kw_control_link_failure failure = kw_control_link_failure(monitor->link);
     if (failure == KW_LINK_REJECTED) {
-        heard(place);
-        place->rejected = true;
+        record_reply(monitor);
+        monitor->rejected = true;
         probe->info_ms = 0;
         snprintf(probe->access.login_error, sizeof(probe->access.login_error), "%s", why);
     } else if (failure == KW_LINK_LOST || err == KW_ETIMEOUT) {
         /* Any other failure is a connection reset, which may have discarded the node's error reply. */
-        place->rejected = false;
+        monitor->rejected = false;
     }
-    probe->never_replied = failure == KW_LINK_NO_REPLY && !place->heard_ms;
-    place->asked_ms = 0;
-    knock(place);
+    probe->never_replied = failure == KW_LINK_NO_REPLY && !monitor->last_reply_ms;
+    monitor->pending_ms = 0;
+    dial_node(monitor);
 }
 
-/* ---- the first connection */
+/* ---- initial connection */
 
-static void begin(struct place *place) {
-    struct kw_prober *prober = place->owner;
+static void connect_node(struct monitor *monitor) {
+    struct kw_prober *prober = monitor->owner;
     struct kw_control_link_options options = {
-        .host = place->probe.host,
-        .port = place->probe.port,
+        .host = monitor->probe.host,
+        .port = monitor->probe.port,
         .auth = prober->options.auth,
         .command_timeout_ms = 2 * (unsigned)*prober->options.down_after_ms,
         .reply_max = REPLY_MAX,
         .on_up = on_up,
         .on_down = on_down,
-        .ctx = place,
+        .ctx = monitor,
     };
-    place->born_ms = kw_clock_ms();
-    place->link = kw_control_link_new(prober->loop, &options);
+    monitor->started_ms = kw_clock_ms();
+    monitor->link = kw_control_link_new(prober->loop, &options);
     prober->open++;
 }
 
-static void begin_some(struct kw_prober *prober) {
-    unsigned left = prober->unbegun < BEGIN_MOST ? prober->unbegun : BEGIN_MOST;
-    prober->unbegun -= left;
-    for (struct place *place = next_place(prober, NULL); place && left > 0; place = next_place(prober, place)) {
-        if (place->link) continue;
-        begin(place);
+static void connect_batch(struct kw_prober *prober) {
+    unsigned left = prober->unconnected < CONNECT_BATCH ? prober->unconnected : CONNECT_BATCH;
+    prober->unconnected -= left;
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor && left > 0;
+         monitor = next_monitor(prober, monitor)) {
+        if (monitor->link) continue;
+        connect_node(monitor);
         left--;
     }
 }
 
 /* ---- the timer */
 
-static void tick_place(struct place *place, uint64_t now) {
-    bool up = kw_control_link_is_up(place->link);
-    if (up && !place->asked_ms) {
-        if (now - place->informed_ms >= INFO_MS) {
-            ask_info(place, false);
-            if (now - place->saves_asked_ms >= SAVE_POINTS_MS) ask_save_points(place, now);
-        } else if (now - place->pinged_ms >= PING_MS) {
-            ask_ping(place);
+static void tick_monitor(struct monitor *monitor, uint64_t now) {
+    bool up = kw_control_link_is_up(monitor->link);
+    if (up && !monitor->pending_ms) {
+        if (now - monitor->info_sent_ms >= INFO_MS) {
+            send_info(monitor, false);
+            if (now - monitor->saves_queried_ms >= SAVE_POINTS_MS) query_save_points(monitor, now);
+        } else if (now - monitor->pinged_ms >= PING_MS) {
+            send_ping(monitor);
         }
     }
-    uint64_t access_ms = place->probe.access_pending ? INFO_MS : ACCESS_MS;
-    if (up && now - place->access_checked_ms >= access_ms) check_access(place, now);
-    bool late = !up || (place->asked_ms && now - place->asked_ms >= LATE_MS);
-    bool known = place->rejected || place->probe.health == KW_HEALTH_SILENT || place->probe.health == KW_HEALTH_GONE;
-    if (late && now - place->knocked_ms >= (known ? KNOCK_PAUSE_MS : KNOCK_MS)) knock(place);
-    judge(place);
+    uint64_t access_ms = monitor->probe.access_pending ? INFO_MS : ACCESS_MS;
+    if (up && now - monitor->access_checked_ms >= access_ms) check_access(monitor, now);
+    bool late = !up || (monitor->pending_ms && now - monitor->pending_ms >= LATE_MS);
+    bool known =
+        monitor->rejected || monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
+    if (late && now - monitor->dialed_ms >= (known ? DIAL_PAUSE_MS : DIAL_MS)) dial_node(monitor);
+    update_health(monitor);
 }
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_prober *prober = timer->data;
-    uint64_t now = kw_clock_ms(), slept = now - prober->ticked_ms;
-    begin_some(prober);
-    for (struct place *place = next_place(prober, NULL); place; place = next_place(prober, place)) {
-        if (slept >= OVERSLEPT_MS) {
-            if (place->heard_ms) place->heard_ms += slept;
-            if (place->asked_ms) place->asked_ms += slept;
-            place->born_ms += slept;
-            if (place->heard_ms > now) place->heard_ms = now;
-            if (place->asked_ms > now) place->asked_ms = now;
-            if (place->born_ms > now) place->born_ms = now;
+    uint64_t now = kw_clock_ms(), elapsed_ms = now - prober->ticked_ms;
+    connect_batch(prober);
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
+        if (elapsed_ms >= STALL_MS) {
+            if (monitor->last_reply_ms) monitor->last_reply_ms += elapsed_ms;
+            if (monitor->pending_ms) monitor->pending_ms += elapsed_ms;
+            monitor->started_ms += elapsed_ms;
+            if (monitor->last_reply_ms > now) monitor->last_reply_ms = now;
+            if (monitor->pending_ms > now) monitor->pending_ms = now;
+            if (monitor->started_ms > now) monitor->started_ms = now;
         }
-        if (place->link) tick_place(place, now);
+        if (monitor->link) tick_monitor(monitor, now);
     }
     prober->ticked_ms = now;
 }
 
-/* ---- who is watched */
+/* ---- monitored nodes */
 
-static struct place *find(const struct kw_prober *prober, const char *id) {
-    struct kw_table_node *node = kw_table_find(&prober->places, id, strlen(id));
-    return node ? KW_CONTAINER_OF(node, struct place, node) : NULL;
+static struct monitor *find_monitor(const struct kw_prober *prober, const char *id) {
+    struct kw_table_node *node = kw_table_find(&prober->monitors, id, strlen(id));
+    return node ? KW_CONTAINER_OF(node, struct monitor, node) : NULL;
 }
 
-static void add(struct kw_prober *prober, const struct kw_probe_target *target) {
-    struct place *place = kw_calloc(1, sizeof(*place));
-    place->owner = prober;
-    place->wanted = true;
-    place->probe.port = target->port;
-    memcpy(place->probe.id, target->id, strnlen(target->id, KW_TOPO_ID_LEN));
-    memcpy(place->probe.host, target->host, strnlen(target->host, KW_TOPO_HOST_MAX));
-    kw_table_add(&prober->places, &place->node, place->probe.id, strlen(place->probe.id));
-    prober->unbegun++;
+static void add_monitor(struct kw_prober *prober, const struct kw_probe_target *target) {
+    struct monitor *monitor = kw_calloc(1, sizeof(*monitor));
+    monitor->owner = prober;
+    monitor->wanted = true;
+    monitor->probe.port = target->port;
+    memcpy(monitor->probe.id, target->id, strnlen(target->id, KW_TOPO_ID_LEN));
+    memcpy(monitor->probe.host, target->host, strnlen(target->host, KW_TOPO_HOST_MAX));
+    kw_table_add(&prober->monitors, &monitor->node, monitor->probe.id, strlen(monitor->probe.id));
+    prober->unconnected++;
 }
 
 static void on_link_closed(void *ctx) {
-    struct place *place = ctx;
-    struct kw_prober *prober = place->owner;
-    kw_free(place);
-    closed_one(prober);
+    struct monitor *monitor = ctx;
+    struct kw_prober *prober = monitor->owner;
+    kw_free(monitor);
+    release_handle(prober);
 }
 
-static void drop(struct place *place) {
-    kw_table_remove(&place->owner->places, &place->node);
-    if (place->knock) kw_dial_cancel(place->knock);
-    if (place->link) {
-        kw_control_link_close(place->link, on_link_closed, place);
+static void remove_monitor(struct monitor *monitor) {
+    kw_table_remove(&monitor->owner->monitors, &monitor->node);
+    if (monitor->dial) kw_dial_cancel(monitor->dial);
+    if (monitor->link) {
+        kw_control_link_close(monitor->link, on_link_closed, monitor);
     } else {
-        place->owner->unbegun--;
-        kw_free(place);
+        monitor->owner->unconnected--;
+        kw_free(monitor);
     }
 }
 
-void kw_prober_follow(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count) {
-    for (struct place *place = next_place(prober, NULL); place; place = next_place(prober, place)) {
-        place->wanted = false;
+void kw_prober_set_targets(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count) {
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
+        monitor->wanted = false;
     }
     for (unsigned i = 0; i < count; i++) {
-        struct place *known = find(prober, targets[i].id);
+        struct monitor *known = find_monitor(prober, targets[i].id);
         bool same = known && known->probe.port == targets[i].port && strcmp(known->probe.host, targets[i].host) == 0;
         if (same) {
             known->wanted = true;
         } else if (targets[i].port && targets[i].host[0]) {
-            if (known) drop(known); /* it has moved to another address */
-            add(prober, &targets[i]);
+            if (known) remove_monitor(known); /* its address changed */
+            add_monitor(prober, &targets[i]);
         }
     }
-    struct place *next;
-    for (struct place *place = next_place(prober, NULL); place; place = next) {
-        next = next_place(prober, place);
-        if (!place->wanted) drop(place);
+    struct monitor *next;
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next) {
+        next = next_monitor(prober, monitor);
+        if (!monitor->wanted) remove_monitor(monitor);
     }
-    begin_some(prober);
+    connect_batch(prober);
 }
 
 /* ---- public */
 
 const struct kw_probe *kw_prober_find(const struct kw_prober *prober, const char *id) {
-    const struct place *place = find(prober, id);
-    return place ? &place->probe : NULL;
+    const struct monitor *monitor = find_monitor(prober, id);
+    return monitor ? &monitor->probe : NULL;
 }
 
-void kw_prober_ask(struct kw_prober *prober, const char *id) {
-    struct place *place = find(prober, id);
-    if (place && place->link) ask_info(place, true);
+void kw_prober_query(struct kw_prober *prober, const char *id) {
+    struct monitor *monitor = find_monitor(prober, id);
+    if (monitor && monitor->link) send_info(monitor, true);
 }
 
 int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_reply_fn *fn, void *ctx, int argc,
                       const char **argv, const size_t *argv_len) {
-    struct place *place = find(prober, id);
-    return place && place->link ? kw_control_link_command(place->link, fn, ctx, argc, argv, argv_len) : KW_EUNREACHABLE;
+    struct monitor *monitor = find_monitor(prober, id);
+    return monitor && monitor->link ? kw_control_link_command(monitor->link, fn, ctx, argc, argv, argv_len)
+                                    : KW_EUNREACHABLE;
 }
 
 struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {
@@ -412,12 +418,12 @@ struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options 
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
-    closed_one(handle->data);
+    release_handle(handle->data);
 }
 
 void kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx) {
     prober->closed = closed;
     prober->closed_ctx = ctx;
-    kw_prober_follow(prober, NULL, 0);
+    kw_prober_set_targets(prober, NULL, 0);
     uv_close((uv_handle_t *)&prober->timer, on_timer_closed);
 }

@@ -1,7 +1,4 @@
-/*
- * Parses and searches the list of proxies. The list doubles as it grows. After a word that is not an address nothing is
- * kept.
- */
+/* Parses and searches the list of announced proxies, and derives their IDs and slot ranges. */
 #include "cluster/topology/proxies.h"
 
 #include <arpa/inet.h>
@@ -21,7 +18,7 @@ static bool is_address(const char *host) {
     return inet_pton(AF_INET, host, &any) == 1 || inet_pton(AF_INET6, host, &any) == 1;
 }
 
-static void name_proxy(struct kw_proxy *proxy) {
+static void derive_ids(struct kw_proxy *proxy) {
     char text[sizeof("shard ") + KW_SEED_HOST_MAX + 8];
     int len = snprintf(text, sizeof(text), "shard %s:%u", proxy->host, proxy->port);
     size_t skip = strlen("shard ");
@@ -33,17 +30,17 @@ static void name_proxy(struct kw_proxy *proxy) {
 static void add(struct kw_proxies *proxies, const char *host, unsigned port) {
     if (kw_proxies_find(proxies, host, port) >= 0) return;
     unsigned count = proxies->count;
-    /* The capacity is a power of two, so the list is full when the count is one. */
+    /* The capacity doubles, so the list is full whenever the count is a power of two. */
     if ((count & (count - 1)) == 0) {
         proxies->list = kw_realloc(proxies->list, (count ? 2 * (size_t)count : 1) * sizeof(*proxies->list));
     }
     struct kw_proxy *proxy = &proxies->list[proxies->count++];
     *proxy = (struct kw_proxy){.port = port};
     snprintf(proxy->host, sizeof(proxy->host), "%s", host);
-    name_proxy(proxy);
+    derive_ids(proxy);
 }
 
-static void share_slots(struct kw_proxies *proxies) {
+static void assign_slots(struct kw_proxies *proxies) {
     unsigned n = proxies->count;
     for (unsigned i = 0; i < n; i++) {
         proxies->list[i].first_slot = KW_SLOT_COUNT * i / n;
@@ -54,33 +51,33 @@ static void share_slots(struct kw_proxies *proxies) {
 int kw_proxies_parse(struct kw_proxies *out, const char *text) {
     *out = (struct kw_proxies){0};
     size_t len;
-    const char *word;
-    while ((word = kw_config_list_next(&text, &len)) != NULL) {
+    const char *entry;
+    while ((entry = kw_config_list_next(&text, &len)) != NULL) {
         struct kw_seed seed;
-        if (!kw_seed_parse(word, len, &seed)) {
+        if (!kw_seed_parse(entry, len, &seed)) {
             kw_proxies_deinit(out);
             return KW_EINVALID;
         }
         add(out, seed.host, seed.port);
     }
-    share_slots(out);
+    assign_slots(out);
     return 0;
 }
 
 void kw_proxies_one(struct kw_proxies *out, const char *host, unsigned port) {
     *out = (struct kw_proxies){0};
     add(out, host, port);
-    share_slots(out);
+    assign_slots(out);
 }
 
 void kw_proxies_without(struct kw_proxies *out, const struct kw_proxies *from,
-                        const uint64_t left_out[KW_PROXIES_WORDS]) {
+                        const uint64_t excluded[KW_PROXIES_WORDS]) {
     *out = (struct kw_proxies){0};
     for (unsigned i = 0; i < from->count; i++) {
-        if (i / 64 < KW_PROXIES_WORDS && left_out[i / 64] >> (i % 64) & 1) continue;
+        if (i / 64 < KW_PROXIES_WORDS && excluded[i / 64] >> (i % 64) & 1) continue;
         add(out, from->list[i].host, from->list[i].port);
     }
-    share_slots(out);
+    assign_slots(out);
 }
 
 void kw_proxies_deinit(struct kw_proxies *proxies) {

@@ -1,7 +1,6 @@
 /*
- * A control link to each announced proxy. While a link is up, a timer sends PING; any reply will do, even that a
- * password is missing. The link reports failures and connects again by itself. The timer measures how long it has been
- * down. A peer that is being closed is freed with its link.
+ * Keeps a control link to each announced proxy. A timer sends PING while the link is up, and measures the downtime
+ * otherwise. Any reply counts, even an authentication error. A closed peer is freed with its link.
  */
 #include "cluster/topology/proxy_watch.h"
 
@@ -14,15 +13,15 @@
 #include "base/log.h"
 #include "cluster/topology/control_link.h"
 
-enum { ASK_MS = 1000, ABSENT_MS = 3000 };
+enum { PING_MS = 1000, ABSENT_MS = 3000 };
 
 struct peer {
-    struct kw_control_link *link; /* own */
+    struct kw_control_link *link; /* owned */
     struct kw_control_link_auth auth;
-    char *password; /* own */
+    char *password; /* owned */
     char host[KW_SEED_HOST_MAX + 1];
     unsigned port;
-    uint64_t seen_ms; /* when it last answered, or when the watch began */
+    uint64_t seen_ms; /* time of the last reply, or when the watch started */
     bool absent;
     char why[160];
 };
@@ -30,9 +29,9 @@ struct peer {
 struct kw_proxy_watch {
     uv_loop_t *loop;
     uv_timer_t timer;
-    struct peer **peers; /* own */
+    struct peer **peers; /* owned */
     unsigned count;
-    bool blind; /* none of the proxies answers, so nothing can be said about any */
+    bool all_down; /* no proxy responds, so their state is unknown */
     void (*on_change)(void *ctx);
     void *ctx;
 };
@@ -89,8 +88,8 @@ static void close_peers(struct kw_proxy_watch *watch) {
 
 /* ---- all proxies ---- */
 
-static void say(const struct kw_proxy_watch *watch, const struct peer *peer) {
-    if (watch->blind) return;
+static void log_state(const struct kw_proxy_watch *watch, const struct peer *peer) {
+    if (watch->all_down) return;
     if (peer->absent) {
         kw_log(KW_LOG_WARNING,
                "Announced proxy %s:%u is unreachable (%s). Cluster clients are not directed to it. Start it, or remove "
@@ -105,10 +104,10 @@ static void on_timer(uv_timer_t *timer) {
     static const char *ping[] = {"PING"};
     struct kw_proxy_watch *watch = timer->data;
     uint64_t now = kw_clock_ms();
-    bool blind = true;
-    for (unsigned i = 0; i < watch->count; i++) blind = blind && !kw_control_link_is_up(watch->peers[i]->link);
-    bool changed = blind != watch->blind, sees_again = watch->blind && !blind;
-    watch->blind = blind;
+    bool all_down = true;
+    for (unsigned i = 0; i < watch->count; i++) all_down = all_down && !kw_control_link_is_up(watch->peers[i]->link);
+    bool changed = all_down != watch->all_down, recovered = watch->all_down && !all_down;
+    watch->all_down = all_down;
     for (unsigned i = 0; i < watch->count; i++) {
         struct peer *peer = watch->peers[i];
         bool up = kw_control_link_is_up(peer->link);
@@ -117,10 +116,10 @@ static void on_timer(uv_timer_t *timer) {
             peer->seen_ms = now;
             (void)kw_control_link_command(peer->link, NULL, NULL, 1, ping, NULL);
         }
-        if (absent == peer->absent && !(absent && sees_again)) continue;
+        if (absent == peer->absent && !(absent && recovered)) continue;
         peer->absent = absent;
         changed = true;
-        say(watch, peer);
+        log_state(watch, peer);
     }
     if (changed) watch->on_change(watch->ctx);
 }
@@ -159,12 +158,12 @@ void kw_proxy_watch_set(struct kw_proxy_watch *watch, const struct kw_proxies *p
     for (; watch->count < proxies->count; watch->count++) {
         watch->peers[watch->count] = peer_new(watch, &proxies->list[watch->count], password);
     }
-    watch->blind = true;
-    uv_timer_start(&watch->timer, on_timer, ASK_MS, ASK_MS);
+    watch->all_down = true;
+    uv_timer_start(&watch->timer, on_timer, PING_MS, PING_MS);
 }
 
 bool kw_proxy_watch_absent(const struct kw_proxy_watch *watch, const struct kw_proxy *proxy) {
-    for (unsigned i = 0; i < watch->count && !watch->blind; i++) {
+    for (unsigned i = 0; i < watch->count && !watch->all_down; i++) {
         const struct peer *peer = watch->peers[i];
         if (peer->port == proxy->port && strcmp(peer->host, proxy->host) == 0) return peer->absent;
     }

@@ -1,8 +1,8 @@
 /*
- * Watches which of the announced proxies answer. Each gets a PING once a second, on a connection that stays open. A
- * proxy that has not answered for three seconds is absent until it answers again. When none answers, not even this
- * process itself, the addresses can only be reached from elsewhere, perhaps through a load balancer. Nothing is known
- * then, and none is absent. Thread of the loop.
+ * Health checks for the announced proxies. Each gets one PING per second on a persistent connection, and is absent
+ * after three seconds without a reply. If none replies, not even this process, the addresses are probably reachable
+ * only from elsewhere, such as through a load balancer. No proxy is considered absent in that case. Runs on the event
+ * loop's thread.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_PROXY_WATCH_H
 #define KW_CLUSTER_TOPOLOGY_PROXY_WATCH_H
@@ -17,15 +17,12 @@ struct kw_proxy_watch;
 /* `on_change` runs from the loop when the result of kw_proxy_watch_absent() may have changed. */
 struct kw_proxy_watch *kw_proxy_watch_new(uv_loop_t *loop, void (*on_change)(void *ctx), void *ctx);
 
-/*
- * Sets the proxies to watch, and the password that they want from clients ("" for none). Copied. A list of one is not
- * watched.
- */
+/* Sets the proxies to watch and their client password ("" for none). Both are copied. A single proxy is not watched. */
 void kw_proxy_watch_set(struct kw_proxy_watch *watch, const struct kw_proxies *proxies, const char *password);
 
 bool kw_proxy_watch_absent(const struct kw_proxy_watch *watch, const struct kw_proxy *proxy);
 
-/* Frees everything, from the loop. No callback runs any more. */
+/* Closes the watch and frees it from the loop. No more callbacks run. */
 void kw_proxy_watch_close(struct kw_proxy_watch *watch);
 
 #endif

@@ -1,4 +1,4 @@
-/* Parses a list of seeds. After an error nothing is returned but the reason. */
+/* Parses and validates seed addresses. One invalid entry fails the entire list. */
 #include "cluster/topology/seeds.h"
 
 #include <stdbool.h>
@@ -13,9 +13,9 @@ static bool host_valid(const char *host, size_t len, bool bracketed) {
     if (len == 0 || len > KW_SEED_HOST_MAX) return false;
     for (size_t i = 0; i < len; i++) {
         char c = host[i];
-        bool word = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' ||
-                    c == '-' || c == '_' || c == '%';
-        if (!word && !(c == ':' && bracketed)) return false;
+        bool allowed = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' ||
+                       c == '-' || c == '_' || c == '%';
+        if (!allowed && !(c == ':' && bracketed)) return false;
     }
     return true;
 }
@@ -48,11 +48,11 @@ static bool listed(const struct kw_seed *list, int count, const struct kw_seed *
 static int parse_list(struct kw_seed list[KW_SEEDS_MAX], const char *text, char *why, size_t why_len) {
     int count = 0;
     size_t len;
-    for (const char *word; (word = kw_config_list_next(&text, &len));) {
+    for (const char *entry; (entry = kw_config_list_next(&text, &len));) {
         struct kw_seed seed;
-        if (!kw_seed_parse(word, len, &seed))
+        if (!kw_seed_parse(entry, len, &seed))
             return kw_error_explain(KW_EINVALID, why, why_len, "'%.*s' is not host:port (for IPv6, use [address]:port)",
-                                    len > 80 ? 80 : (int)len, word);
+                                    len > 80 ? 80 : (int)len, entry);
         if (listed(list, count, &seed)) continue;
         if (count == KW_SEEDS_MAX)
             return kw_error_explain(KW_EINVALID, why, why_len, "more than %d addresses", (int)KW_SEEDS_MAX);

@@ -1,6 +1,4 @@
-/*
- * Seeds: the addresses from which discovery starts, written as "10.0.0.1:7000, redis-2:7000, [::1]:7000". Any thread.
- */
+/* Seeds are the addresses that discovery starts from: "10.0.0.1:7000, redis-2:7000, [::1]:7000". Thread-safe. */
 #ifndef KW_CLUSTER_TOPOLOGY_SEEDS_H
 #define KW_CLUSTER_TOPOLOGY_SEEDS_H
 
@@ -18,9 +16,9 @@ struct kw_seed {
 bool kw_seed_parse(const char *at, size_t len, struct kw_seed *seed);
 
 /*
- * Parses a list of seeds, separated by commas or white space. Returns how many there are, at least 1, and a list in
- * `*out`, which the caller frees with kw_free. Or returns KW_EINVALID with the reason in `why`. `out` may be NULL when
- * the list is only to be checked. Duplicates are ignored.
+ * Parses seeds separated by commas or whitespace, ignoring duplicates. Returns the count (at least 1) and a list in
+ * `*out`, which the caller frees with kw_free(). Returns KW_EINVALID with the reason in `why` on error. Pass NULL for
+ * `out` to only validate the list.
  */
 int kw_seeds_parse(struct kw_seed **out, const char *text, char *why, size_t why_len);
 

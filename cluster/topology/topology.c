@@ -1,6 +1,6 @@
 /*
- * The topology: its memory, look-ups and comparison. Whoever makes one gets the first reference, and releasing the last
- * one frees it. KW_TOPO_NODES_MAX limits its size, so the allocations may be those that end the process on failure.
+ * Allocation, lookup and comparison of reference-counted topologies. KW_TOPO_NODES_MAX bounds their size, so an
+ * allocation failure is treated as fatal.
  */
 #include "cluster/topology/topology.h"
 
@@ -64,25 +64,25 @@ static bool has_primary(const struct kw_topology *topo, const struct kw_topo_nod
     return !node->primary && node->primary_index >= 0 && topo->nodes[node->primary_index].primary;
 }
 
-/* FNV-1a over where one share ends and which begins. Shares are numbered in the order of their lowest slots. */
-static uint32_t name_sharing(const struct kw_topology *topo) {
+/* Computes FNV-1a over each range's first slot and shard number. Shards are numbered by their lowest slots. */
+static uint32_t hash_layout(const struct kw_topology *topo) {
     unsigned *numbers = kw_calloc((size_t)topo->node_count + 1, sizeof(*numbers)), count = 0;
-    uint32_t name = KW_FNV1A_INIT;
+    uint32_t hash = KW_FNV1A_INIT;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = topo->owner[slot];
         if (slot > 0 && owner == topo->owner[slot - 1]) continue;
         if (owner >= 0 && !numbers[owner]) numbers[owner] = ++count;
         unsigned share = owner >= 0 ? numbers[owner] : 0;
-        name = kw_fnv1a_step(kw_fnv1a_step(name, slot), share);
+        hash = kw_fnv1a_step(kw_fnv1a_step(hash, slot), share);
     }
     kw_free(numbers);
-    return name ^ name >> 16;
+    return hash ^ hash >> 16;
 }
 
-/* A shard is named by the lowest id of its nodes, which is the same after a failover. */
-static uint32_t name_order(const struct kw_topology *topo) {
+/* Hashes the shard order. A shard is identified by its lowest node ID, which a failover does not change. */
+static uint32_t hash_order(const struct kw_topology *topo) {
     bool *seen = kw_calloc((size_t)topo->node_count + 1, sizeof(*seen));
-    uint32_t name = KW_FNV1A_INIT;
+    uint32_t hash = KW_FNV1A_INIT;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = topo->owner[slot];
         if (owner < 0 || seen[owner]) continue;
@@ -93,14 +93,14 @@ static uint32_t name_order(const struct kw_topology *topo) {
             int replica = topo->replicas[node->replica_first + i];
             if (replica < lowest) lowest = replica;
         }
-        name = kw_fnv1a_text(name, topo->nodes[lowest].id);
+        hash = kw_fnv1a_text(hash, topo->nodes[lowest].id);
     }
     kw_free(seen);
-    return name;
+    return hash;
 }
 
 void kw_topology_index(struct kw_topology *topo) {
-    topo->sharing = name_sharing(topo);
+    topo->layout_hash = hash_layout(topo);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (topo->owner[slot] < 0) continue;
         topo->nodes[topo->owner[slot]].slot_count++;
@@ -116,14 +116,14 @@ void kw_topology_index(struct kw_topology *topo) {
         if (node->slot_count > 0) topo->primary_count++;
         node->replica_first = used;
         used += node->replica_count;
-        node->replica_count = 0; /* counted again while the list is filled */
+        node->replica_count = 0; /* recounted while the list is filled */
     }
     for (unsigned i = 0; i < topo->node_count; i++) {
         if (!has_primary(topo, &topo->nodes[i])) continue;
         struct kw_topo_node *primary = &topo->nodes[topo->nodes[i].primary_index];
         topo->replicas[primary->replica_first + primary->replica_count++] = (uint16_t)i;
     }
-    topo->order = name_order(topo);
+    topo->order_hash = hash_order(topo);
 }
 
 int kw_topology_replica(const struct kw_topology *topo, unsigned primary_index, unsigned nth) {
@@ -180,7 +180,7 @@ enum kw_generation kw_topology_generation(const struct kw_topology *topo) {
     return version < 8.05 ? KW_VALKEY_8_0 : version < 8.95 ? KW_VALKEY_8_1 : KW_VALKEY_9_0;
 }
 
-bool kw_topology_troubled(const struct kw_topology *topo) {
+bool kw_topology_is_degraded(const struct kw_topology *topo) {
     if (topo->owned_slots < KW_SLOT_COUNT) return true;
     for (unsigned i = 0; i < topo->node_count; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];

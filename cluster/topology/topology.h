@@ -1,10 +1,8 @@
 /*
- * The topology: the nodes of the cluster, their roles, and which one owns each slot. It is merged from what the nodes
- * report.
+ * The cluster topology: the nodes, their roles and the owner of each slot.
  *
- * `CLUSTER NODES` replies, whose bytes are not trusted, are parsed into views. Views are merged into a new topology,
- * which discovery completes and publishes. After that it never changes, and any thread may read it while it holds a
- * reference.
+ * Untrusted CLUSTER NODES replies are parsed into views, and the views are merged into a topology, which discovery
+ * completes and publishes. A published topology is immutable, and any thread that holds a reference may read it.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_TOPOLOGY_H
 #define KW_CLUSTER_TOPOLOGY_TOPOLOGY_H
@@ -17,10 +15,10 @@
 #include "cluster/topology/server_profile.h"
 
 enum {
-    KW_TOPO_ID_LEN = 40,      /* characters of a node id */
-    KW_TOPO_HOST_MAX = 255,   /* bytes of a host name or address */
-    KW_TOPO_NODES_MAX = 2048, /* a view with more nodes is refused */
-    KW_TOPO_ADDR_SIZE = 264,  /* "host:port" with its NUL */
+    KW_TOPO_ID_LEN = 40,      /* characters in a node ID */
+    KW_TOPO_HOST_MAX = 255,   /* bytes in a host name or address */
+    KW_TOPO_NODES_MAX = 2048, /* larger views are rejected */
+    KW_TOPO_ADDR_SIZE = 264,  /* "host:port" including the NUL */
 };
 
 struct kw_topo_node {
@@ -28,46 +26,46 @@ struct kw_topo_node {
     char host[KW_TOPO_HOST_MAX + 1];
     unsigned port;
     char addr[KW_TOPO_ADDR_SIZE]; /* "host:port"; an IPv6 host has no brackets */
-    /* Announced host name, which redirects may use instead of the host; "" when there is none. */
+    /* Announced host name, which redirects may use instead of `host`, or "". */
     char name[KW_TOPO_HOST_MAX + 1];
-    bool primary; /* by its role; it may own no slot */
+    bool primary; /* its role; it may own no slots */
     /*
-     * The cluster agrees that it is down: the flag FAIL, not a mere suspicion (PFAIL). A node may be failed and
-     * reachable: it has just come back, or it is cut off from the other nodes but not from us.
+     * The cluster flags it FAIL, not just PFAIL. A failed node can be reachable: it may have just returned, or be
+     * partitioned from the other nodes but not from this process.
      */
     bool failed;
-    bool fenced;            /* the metadata service is giving its slots to another node: nothing may be sent to it */
-    bool leaving;           /* the same, but as planned: only writes that replicas must confirm wait for the other */
-    bool reachable;         /* our control link is up, and the node has sent a view */
-    int primary_index;      /* node index of a replica's primary; its own for a primary; -1 when unknown */
-    unsigned slot_count;    /* slots it owns */
-    unsigned replica_first; /* its replicas begin at replicas[replica_first] of the topology */
+    bool fenced;            /* a failover is reassigning its slots; send it nothing */
+    bool leaving;           /* planned failover; only durable writes wait for the new primary */
+    bool reachable;         /* the control link is up, and the node has sent a view */
+    int primary_index;      /* index of a replica's primary; its own for a primary; -1 if unknown */
+    unsigned slot_count;    /* number of slots owned */
+    unsigned replica_first; /* index of its first replica in kw_topology.replicas */
     unsigned replica_count;
     uint64_t config_epoch;
-    uint64_t repl_offset; /* 0 when unknown */
+    uint64_t repl_offset; /* 0 if unknown */
 };
 
 struct kw_topology {
-    uint64_t version;       /* grows by one with each topology that discovery publishes */
+    uint64_t version;       /* incremented for each published topology */
     uint64_t cluster_epoch; /* highest configuration epoch seen */
     unsigned node_count;
-    unsigned primary_count;                  /* primaries that own at least one slot; this is the number of shards */
+    unsigned primary_count;                  /* number of shards: primaries that own at least one slot */
     unsigned owned_slots;                    /* slots that have an owner */
-    bool standalone;                         /* one Redis without cluster mode, shown as one shard */
-    bool failover_disabled;                  /* a primary has cluster-replica-no-failover, as while attached */
-    char server_name[16];                    /* "redis" or "valkey"; "" when unknown */
-    char server_version[32];                 /* the lowest version among the nodes; "" when unknown */
-    struct kw_server_profile profile;        /* of a node with that version */
-    struct kw_topo_node *nodes;              /* own; sorted by id */
-    uint16_t *replicas;                      /* own; node indexes, grouped by primary */
+    bool standalone;                         /* a single Redis without cluster mode, treated as one shard */
+    bool failover_disabled;                  /* a primary has cluster-replica-no-failover, as when attached */
+    char server_name[16];                    /* "redis" or "valkey"; "" if unknown */
+    char server_version[32];                 /* lowest version among the nodes; "" if unknown */
+    struct kw_server_profile profile;        /* from a node with that version */
+    struct kw_topo_node *nodes;              /* owned; sorted by ID */
+    uint16_t *replicas;                      /* owned; node indexes, grouped by primary */
     int16_t owner[KW_SLOT_COUNT];            /* node index of the primary, or -1 */
-    uint32_t sharing;                        /* names how the slots are shared out: the same after a failover */
-    uint32_t order;                          /* names the order of the shards by their lowest slots, likewise */
-    uint64_t open_slots[KW_SLOT_COUNT / 64]; /* bit set: the slot is migrating or importing somewhere */
+    uint32_t layout_hash;                    /* hash of the slot ranges; unchanged by a failover */
+    uint32_t order_hash;                     /* hash of the shard order by lowest slot; likewise */
+    uint64_t open_slots[KW_SLOT_COUNT / 64]; /* bitmap of slots that are migrating or importing */
     _Atomic unsigned refs;                   /* used only by ref and unref; must be the last member */
 };
 
-/* Generations of servers, where Keyway's replies depend on them. Each has the features of those before it. */
+/* Server generations that affect Keyway's replies. Each includes the features of the earlier ones. */
 enum kw_generation {
     KW_REDIS_7_0, /* and 7.2 */
     KW_REDIS_7_4, /* and 8 */
@@ -76,23 +74,23 @@ enum kw_generation {
     KW_VALKEY_9_0,
 };
 
-/* `topo` may be NULL when there is none yet. */
+/* `topo` may be NULL. */
 enum kw_generation kw_topology_generation(const struct kw_topology *topo);
 
-/* Adds a reference and returns `topo`. Any thread that holds one. */
+/* Adds a reference and returns `topo`. Thread-safe. */
 struct kw_topology *kw_topology_ref(struct kw_topology *topo);
 
-/* Releases a reference. The last one frees the topology. NULL is allowed. Any thread. */
+/* Drops a reference, and frees the topology with the last one. Accepts NULL. Thread-safe. */
 void kw_topology_unref(struct kw_topology *topo);
 
-/* Node index of the `nth` replica of a primary; -1 when it has fewer. Failed replicas are included. */
+/* Returns the node index of a primary's `nth` replica, including failed ones, or -1. */
 int kw_topology_replica(const struct kw_topology *topo, unsigned primary_index, unsigned nth);
 
-/* Node index by node id, or by host and port; -1 when there is none. */
+/* Return the node index for an ID or an address, or -1. */
 int kw_topology_find_id(const struct kw_topology *topo, const char *id);
 int kw_topology_find_addr(const struct kw_topology *topo, const char *host, unsigned port);
 
-/* Whether `slot` (below KW_SLOT_COUNT) is migrating or importing at some node. */
+/* Returns true if `slot` is migrating or importing on any node. */
 static inline bool kw_topology_slot_open(const struct kw_topology *topo, unsigned slot) {
     return (topo->open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
@@ -101,51 +99,48 @@ static inline bool kw_topo_node_is_up(const struct kw_topo_node *node) {
     return node->reachable && !node->failed;
 }
 
-/* How many slots have an owner that is up. `topo` may be NULL. */
+/* Returns the number of slots whose owner is up. `topo` may be NULL. */
 unsigned kw_topology_served_slots(const struct kw_topology *topo);
 
 /*
- * The number of each node's shard, by node index; the caller frees the array. Shards count from 1 in the order of their
- * lowest slots, so a failover changes no number. 0: the node has no part in any slot.
+ * Returns each node's shard number, by node index; the caller frees the array. Shards are numbered from 1 in order of
+ * their lowest slots, so a failover changes no number. A node outside any shard gets 0.
  */
 unsigned *kw_topology_number_shards(const struct kw_topology *topo);
 
-/* Whether both have the same content. The version is not compared. */
+/* Returns true if both have the same content, ignoring the version. */
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b);
 
-/* Whether a slot has no owner, or its owner has failed or is unreachable. Discovery asks more often then. */
-bool kw_topology_troubled(const struct kw_topology *topo);
+/* Returns true if any slot is unassigned, or its owner is failed, fenced or unreachable. */
+bool kw_topology_is_degraded(const struct kw_topology *topo);
 
-/*
- * Makes the topology of one Redis without cluster mode: a primary that owns every slot. The caller gets the only
- * reference.
- */
+/* Creates the topology of a standalone Redis: one primary that owns every slot. The caller owns the reference. */
 struct kw_topology *kw_topology_standalone(const char *host, unsigned port);
 
-/* Logs what differs between two published topologies. `old` may be NULL. */
+/* Logs the differences between two published topologies. `old` may be NULL. */
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh);
 
 /* One node's view of the cluster: a parsed `CLUSTER NODES` reply. */
 struct kw_topo_view;
 
 /*
- * Parses a `CLUSTER NODES` reply of Redis 4 to 7 or Valkey 7 to 9. `from_host` is the address by which we connected to
- * the node. It is used when the node does not know its own address yet, or only as loopback while we are on another
- * machine. Returns 0 and a view in `*out`, which the caller frees; KW_EPROTOCOL when the text is malformed or does not
- * have exactly one "myself" line; KW_ELIMIT for too many nodes; KW_ENOMEM.
+ * Parses a CLUSTER NODES reply from Redis 4 to 7 or Valkey 7 to 9. `from_host` is the address used to reach the node.
+ * It replaces the node's own address if that is unknown, or is loopback although the node is remote. Returns 0 and a
+ * view in `*out`, which the caller frees; KW_EPROTOCOL if the text is malformed or lacks exactly one "myself" line;
+ * KW_ELIMIT for too many nodes; or KW_ENOMEM.
  */
 int kw_topo_view_parse(struct kw_topo_view **out, const char *text, size_t len, const char *from_host);
-void kw_topo_view_free(struct kw_topo_view *view); /* NULL is allowed */
+void kw_topo_view_free(struct kw_topo_view *view); /* accepts NULL */
 
-/* The id of the node that the view comes from. Borrowed from the view. */
+/* Returns the ID of the node that sent the view. Borrowed from the view. */
 const char *kw_topo_view_self_id(const struct kw_topo_view *view);
-/* Whether that node reports itself as a primary. */
+/* Returns true if that node reports itself as a primary. */
 bool kw_topo_view_self_primary(const struct kw_topo_view *view);
-/* How many slots that node claims, and its configuration epoch. */
+/* Gets the number of slots that node claims, and its configuration epoch. */
 void kw_topo_view_self_claims(const struct kw_topo_view *view, unsigned *slots, uint64_t *epoch);
-/* The highest configuration epoch of any node that it knows of. */
+/* Returns the highest configuration epoch in the view. */
 uint64_t kw_topo_view_highest_epoch(const struct kw_topo_view *view);
-/* The id of the node that owns the slot, as that node has heard; NULL: it knows of none. Borrowed from the view. */
+/* Returns the ID of the slot's owner in this view, or NULL. Borrowed from the view. */
 const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot);
 /* Returns true if the node that sent the view owns the slot, or is importing it key by key. */
 bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot);
@@ -155,13 +150,12 @@ bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot);
  * The ID is borrowed from the view.
  */
 const char *kw_topo_view_unusable_address(const struct kw_topo_view *view, unsigned nth);
-/* Whether both say the same of the cluster. Ping and pong times are not part of a view. */
+/* Returns true if two views are equal. Ping and pong times are not part of a view. */
 bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b);
 
 /*
- * Merges views into a new topology; topology_merge.c has the rules. The caller gets the only reference; NULL when `n`
- * is 0. The views are borrowed. `current` is the present topology and may be NULL. Views without a node in common with
- * it are ignored, unless there are no others.
+ * Merges borrowed views into a new topology by the rules in topology_merge.c. The caller owns the reference. Returns
+ * NULL if `n` is 0. Views that share no node with `current` (may be NULL) are ignored, unless there are no others.
  */
 struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, size_t n,
                                       const struct kw_topology *current);

@@ -1,4 +1,4 @@
-/* The content of a view, for the parser and the merge. No other file includes it. */
+/* The internals of views and topologies, private to cluster/topology/. */
 #ifndef KW_CLUSTER_TOPOLOGY_TOPOLOGY_INTERNAL_H
 #define KW_CLUSTER_TOPOLOGY_TOPOLOGY_INTERNAL_H
 
@@ -7,10 +7,10 @@
 struct kw_topo_view_node {
     char id[KW_TOPO_ID_LEN + 1];
     char primary_id[KW_TOPO_ID_LEN + 1]; /* "" for a primary */
-    char host[KW_TOPO_HOST_MAX + 1];     /* "" when the view has no address for it */
-    /* The host name that the node announces (cluster-announce-hostname); "" when there is none. */
+    char host[KW_TOPO_HOST_MAX + 1];     /* "" if the view has no address for it */
+    /* cluster-announce-hostname of the node, or "". */
     char name[KW_TOPO_HOST_MAX + 1];
-    unsigned port; /* 0 when unknown */
+    unsigned port; /* 0 if unknown */
     bool primary;
     bool fail;
     bool nofailover;
@@ -21,20 +21,20 @@ struct kw_topo_view_node {
 
 struct kw_topo_view {
     unsigned node_count;
-    unsigned self;                           /* index of the node with the flag "myself" */
+    unsigned self;                           /* index of the "myself" node */
     unsigned owned_slots;                    /* slots that have an owner in this view */
-    struct kw_topo_view_node *nodes;         /* own; nodes in handshake are left out */
-    int16_t owner[KW_SLOT_COUNT];            /* index into nodes; -1 when there is none */
+    struct kw_topo_view_node *nodes;         /* owned; excludes nodes in handshake */
+    int16_t owner[KW_SLOT_COUNT];            /* index into nodes, or -1 */
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* from the "myself" line */
 };
 
-/* Makes an empty topology with room for `nodes` and one reference. No slot has an owner. */
+/* Creates a topology with `nodes` zeroed nodes, no slot owners and one reference. */
 struct kw_topology *kw_topology_new(unsigned nodes);
 
 /* Copies a topology. The copy is unpublished and has one reference. */
 struct kw_topology *kw_topology_clone(const struct kw_topology *topo);
 
-/* Calculates what follows from roles and owners: slot counts, the number of shards, lists of replicas. */
+/* Computes the derived fields: slot counts, shard count, replica lists and hashes. */
 void kw_topology_index(struct kw_topology *topo);
 
 /* Sets host, port and addr. */

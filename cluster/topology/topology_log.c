@@ -1,6 +1,6 @@
 /*
- * Logs in a few lines what has changed between two published topologies: totals, slots that have a new owner, and nodes
- * that joined, left, failed or recovered. At most MAX_LINES lines of each kind.
+ * Logs a summary of the changes between two published topologies: totals, slots with a new owner, and nodes that
+ * joined, left, failed or recovered. Each kind is limited to MAX_LINES lines.
  */
 #include <string.h>
 
@@ -21,7 +21,9 @@ static bool same_node(const struct kw_topology *old, int from, const struct kw_t
     return strcmp(old->nodes[from].id, fresh->nodes[to].id) == 0;
 }
 
-/* Collects the moves. Returns how many there are; at most `max` are stored. */
+/*
+ * Groups changed slots by old and new owner, storing up to `max` groups. Returns their count, or max + 1 on overflow.
+ */
 static unsigned collect_moves(const struct kw_topology *old, const struct kw_topology *fresh, struct move *moves,
                               unsigned max) {
     unsigned count = 0;
@@ -99,14 +101,14 @@ static void log_nodes(const struct kw_topology *old, const struct kw_topology *f
     }
 }
 
-static bool sums_equal(const struct kw_topology *a, const struct kw_topology *b) {
+static bool totals_equal(const struct kw_topology *a, const struct kw_topology *b) {
     return a->primary_count == b->primary_count && a->node_count == b->node_count && a->owned_slots == b->owned_slots &&
            memcmp(a->owner, b->owner, sizeof(a->owner)) == 0;
 }
 
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh) {
-    bool told = old && sums_equal(old, fresh);
-    kw_log(told ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s%s.",
+    bool unchanged = old && totals_equal(old, fresh);
+    kw_log(unchanged ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s%s.",
            (unsigned long long)fresh->version, fresh->primary_count, plural(fresh->primary_count), fresh->node_count,
            plural(fresh->node_count), fresh->owned_slots, plural(fresh->owned_slots),
            fresh->standalone ? " (standalone Redis, cluster mode disabled)" : "");

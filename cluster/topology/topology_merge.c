@@ -1,25 +1,22 @@
 /*
- * Merges the views of many nodes into one topology. A node may have old information, be cut off, be removed from its
- * cluster, or belong to another one, so no single view is trusted.
+ * Merges the nodes' views into one topology. A node may be stale, partitioned, removed from its cluster, or part of
+ * another cluster, so no single view is trusted.
  *
- *   1. Which views count. A node that knows only itself and no slot has lost its configuration: it is ignored when
- *      there are others. Views that share node ids belong to one cluster. Only the cluster of the present topology
- *      counts, or without one the cluster with most slots. A node that no other node names has been removed: it is
- *      ignored.
- *   2. Slots. The claim with the highest configuration epoch wins, as in Redis Cluster itself. So a minority with
- *      old information cannot undo a newer change. At equal epochs the owner's own view wins, then most views, then
- *      the smaller id. A node's own view overrides others: nobody can claim for a node what it denies at the same or
- *      a later epoch. While views come from no more than half of the shards of the present topology, claims older
- *      than that topology change nothing: perhaps only nodes with old information can be reached.
- *   3. Roles. An owner of slots is a primary. For any other node the view with the highest epoch for it decides, and
- *      its own view before others. One that calls itself a replica is believed: it shows the epoch of its primary,
- *      which may be lower than what it had before.
- *   4. Failed nodes. More than half of the primaries that have a view of the node flag it FAIL. Exactly half suffice
- *      when the node does not answer us either. By Redis's rules a minority cannot set FAIL. PFAIL, a suspicion,
- *      does not count.
+ *   1. Filtering. A node that knows only itself and no slots has lost its configuration, and is ignored if there are
+ *      others. Views that share node IDs form a cluster. Only the current topology's cluster is used or, initially,
+ *      the one with the most slots. A node that no other node lists has been removed, and is ignored.
+ *   2. Slots. The claim with the highest configuration epoch wins, as in Redis Cluster, so a stale minority cannot
+ *      undo a change. Ties go to the owner's own view, then to the most views, then to the smaller ID. A claim is
+ *      void if the node itself denies it at the same or a later epoch. Without views from a majority of the current
+ *      shards, claims older than the current topology are ignored, because only stale nodes may be reachable.
+ *   3. Roles. A slot owner is a primary. For other nodes, the view with the highest epoch decides, preferring the
+ *      node's own. A node that calls itself a replica is always believed, because it reports its primary's epoch,
+ *      which may be lower than its earlier one.
+ *   4. Failures. A node has failed if more than half of the primaries that list it flag it FAIL, or exactly half if
+ *      it is also unreachable from here. In Redis, a minority cannot set FAIL. PFAIL is ignored.
  *   5. Open slots. Each primary reports its own.
  *
- * All scratch memory is freed before the merge returns. At most KW_TOPO_NODES_MAX ids are used.
+ * Scratch memory is freed before the merge returns. At most KW_TOPO_NODES_MAX IDs are used.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -34,27 +31,27 @@ enum { TABLE_SIZE = 8192, NONE = 0xffff };
 _Static_assert(TABLE_SIZE >= 4 * KW_TOPO_NODES_MAX, "the id table stays sparse");
 _Static_assert((int)NONE > (int)KW_TOPO_NODES_MAX, "NONE is no index");
 
-/* A view, and the index in the merge for each of its nodes. */
+/* A view, with its nodes mapped to merge indexes. */
 struct entry {
     const struct kw_topo_view *view; /* borrowed */
-    uint16_t *global;                /* own; for each node of the view its index into nodes, or NONE */
-    /* Own; for each node of the view its epoch, contiguous for the loop over all slots. */
+    uint16_t *global;                /* owned; maps view indexes to merge.nodes indexes, or NONE */
+    /* Owned; epoch of each node in the view, contiguous to speed up the loop over all slots. */
     uint64_t *epoch;
     uint16_t self;
     bool used;
     bool voter; /* it owns slots */
 };
 
-/* What is known about one node id. */
+/* The merged state of one node ID. */
 struct merge_node {
     const char *id;                            /* borrowed from a view */
-    const struct entry *own;                   /* the node's own view, or NULL */
-    const struct kw_topo_view_node *role_from; /* the line of a view that decides its role */
-    const struct kw_topo_view_node *addr_from; /* a line of a view with the address to use, or NULL */
+    const struct entry *self_view;             /* the node's own view, or NULL */
+    const struct kw_topo_view_node *role_from; /* the view line that determines its role */
+    const struct kw_topo_view_node *addr_from; /* the view line with its address, or NULL */
     unsigned addr_votes;
-    unsigned named_by; /* how many of the views that count name it */
-    uint16_t group;    /* the parent in a union-find forest */
-    int out;           /* index in the topology, or -1 */
+    unsigned listed_by; /* number of other views in use that list it */
+    uint16_t group;     /* the parent in a union-find forest */
+    int out;            /* index in the topology, or -1 */
     bool owns;
     uint64_t claim_epoch; /* the highest epoch at which it owns a slot */
 };
@@ -66,10 +63,10 @@ struct merge {
     unsigned node_count;
     uint16_t owner[KW_SLOT_COUNT];
     uint64_t owner_epoch[KW_SLOT_COUNT];
-    uint16_t table[TABLE_SIZE]; /* open addressing, from id to index into nodes */
+    uint16_t table[TABLE_SIZE]; /* open-addressing map from ID to node index */
 };
 
-/* The index of an id; NONE when it is unknown. `add` adds an unknown one while there is room. */
+/* Returns the index of an ID, or NONE. With `add`, inserts an unknown ID unless the table is full. */
 static uint16_t lookup(struct merge *m, const char *id, bool add) {
     unsigned at = kw_hash(id, strlen(id)) & (TABLE_SIZE - 1);
     while (m->table[at] != NONE) {
@@ -112,31 +109,31 @@ static void merge_deinit(struct merge *m) {
     kw_free(m->nodes);
 }
 
-/* ---- 1. which views count ---- */
+/* ---- 1. filtering ---- */
 
-static bool alone(const struct entry *e) {
+static bool is_isolated(const struct entry *e) {
     return e->view->node_count == 1 && e->view->owned_slots == 0;
 }
 
-static void drop_alone(struct merge *m) {
-    bool company = false;
-    for (size_t i = 0; i < m->entry_count; i++) company |= m->entries[i].used && !alone(&m->entries[i]);
-    for (size_t i = 0; company && i < m->entry_count; i++) {
-        if (alone(&m->entries[i])) m->entries[i].used = false;
+static void drop_isolated(struct merge *m) {
+    bool has_others = false;
+    for (size_t i = 0; i < m->entry_count; i++) has_others |= m->entries[i].used && !is_isolated(&m->entries[i]);
+    for (size_t i = 0; has_others && i < m->entry_count; i++) {
+        if (is_isolated(&m->entries[i])) m->entries[i].used = false;
     }
 }
 
-/* Two links to one node, by name and by address, count as one view: that with the later epoch. */
-static void drop_doubles(struct merge *m) {
+/* If a node is connected both by name and by address, keeps only the view with the later epoch. */
+static void drop_duplicates(struct merge *m) {
     for (size_t i = 0; i < m->entry_count; i++) {
         struct entry *e = &m->entries[i];
         if (!e->used) continue;
-        struct entry *other = (struct entry *)m->nodes[e->self].own;
+        struct entry *other = (struct entry *)m->nodes[e->self].self_view;
         if (!other) {
-            m->nodes[e->self].own = e;
+            m->nodes[e->self].self_view = e;
         } else if (e->epoch[e->view->self] > other->epoch[other->view->self]) {
             other->used = false;
-            m->nodes[e->self].own = e;
+            m->nodes[e->self].self_view = e;
         } else {
             e->used = false;
         }
@@ -160,7 +157,7 @@ static void join_groups(struct merge *m) {
     }
 }
 
-/* The cluster that has most nodes in common with the present topology; NONE when none has any. */
+/* Returns the cluster that shares the most nodes with the current topology, or NONE. */
 static uint16_t group_of_current(struct merge *m, const struct kw_topology *current) {
     unsigned *shared = kw_calloc(m->node_count, sizeof(*shared));
     uint16_t best = NONE;
@@ -196,60 +193,60 @@ static void drop_forgotten(struct merge *m) {
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
         for (unsigned j = 0; e->used && j < e->view->node_count; j++) {
-            if (e->global[j] != NONE && e->global[j] != e->self) m->nodes[e->global[j]].named_by++;
+            if (e->global[j] != NONE && e->global[j] != e->self) m->nodes[e->global[j]].listed_by++;
         }
     }
     for (size_t i = 0; i < m->entry_count; i++) {
         used += m->entries[i].used;
-        known += m->entries[i].used && m->nodes[m->entries[i].self].named_by > 0;
+        known += m->entries[i].used && m->nodes[m->entries[i].self].listed_by > 0;
     }
     for (size_t i = 0; used > 1 && known > 0 && i < m->entry_count; i++) {
         struct entry *e = &m->entries[i];
-        if (!e->used || m->nodes[e->self].named_by > 0) continue;
+        if (!e->used || m->nodes[e->self].listed_by > 0) continue;
         e->used = false;
-        m->nodes[e->self].own = NULL;
+        m->nodes[e->self].self_view = NULL;
     }
 }
 
 /* ---- 2. slots ---- */
 
-/* Whether the node itself says, at that epoch or later, that it does not own the slot. */
+/* Returns true if the node's own view, at that epoch or later, denies owning the slot. */
 static bool denied(const struct merge_node *node, unsigned slot, uint64_t epoch) {
-    const struct entry *own = node->own;
+    const struct entry *own = node->self_view;
     if (!own || !own->used || own->epoch[own->view->self] < epoch) return false;
-    int16_t said = own->view->owner[slot];
-    return said < 0 || own->global[said] != own->self;
+    int16_t claimant = own->view->owner[slot];
+    return claimant < 0 || own->global[claimant] != own->self;
 }
 
 static unsigned claim_votes(const struct merge *m, unsigned slot, uint16_t node, uint64_t epoch) {
     unsigned votes = 0;
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
-        int16_t said = e->view->owner[slot];
-        votes += e->used && said >= 0 && e->global[said] == node && e->epoch[said] == epoch;
+        int16_t claimant = e->view->owner[slot];
+        votes += e->used && claimant >= 0 && e->global[claimant] == node && e->epoch[claimant] == epoch;
     }
     return votes;
 }
 
-/* Whether `a` wins over `b` when both are said to own the slot at the same epoch. */
+/* Returns true if `a` beats `b` when both claim the slot at the same epoch. */
 static bool wins_tie(const struct merge *m, unsigned slot, uint16_t a, uint16_t b, uint64_t epoch) {
     /* The owner's own view confirms a claim that it has not denied, unless that view is older. */
-    const struct entry *own_a = m->nodes[a].own, *own_b = m->nodes[b].own;
-    bool sure_a = own_a && own_a->used && own_a->epoch[own_a->view->self] >= epoch;
-    bool sure_b = own_b && own_b->used && own_b->epoch[own_b->view->self] >= epoch;
-    if (sure_a != sure_b) return sure_a;
+    const struct entry *own_a = m->nodes[a].self_view, *own_b = m->nodes[b].self_view;
+    bool confirmed_a = own_a && own_a->used && own_a->epoch[own_a->view->self] >= epoch;
+    bool confirmed_b = own_b && own_b->used && own_b->epoch[own_b->view->self] >= epoch;
+    if (confirmed_a != confirmed_b) return confirmed_a;
     unsigned votes_a = claim_votes(m, slot, a, epoch), votes_b = claim_votes(m, slot, b, epoch);
     if (votes_a != votes_b) return votes_a > votes_b;
     return strcmp(m->nodes[a].id, m->nodes[b].id) < 0;
 }
 
-/* Compares the claims of one view with the best ones so far. */
+/* Compares one view's claims with the best so far. */
 static void weigh_claims(struct merge *m, const struct entry *e) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int16_t said = e->view->owner[slot];
-        if (said < 0) continue;
-        uint16_t node = e->global[said], best = m->owner[slot];
-        uint64_t epoch = e->epoch[said], best_epoch = m->owner_epoch[slot];
+        int16_t claimant = e->view->owner[slot];
+        if (claimant < 0) continue;
+        uint16_t node = e->global[claimant], best = m->owner[slot];
+        uint64_t epoch = e->epoch[claimant], best_epoch = m->owner_epoch[slot];
         if (node == NONE || (node == best && epoch <= best_epoch) || (best != NONE && epoch < best_epoch)) continue;
         if (denied(&m->nodes[node], slot, epoch)) continue;
         if (best == NONE || epoch > best_epoch || wins_tie(m, slot, node, best, epoch)) {
@@ -267,18 +264,18 @@ static void assign_slots(struct merge *m) {
     }
 }
 
-/* Whether there are views from more than half of the shards of the present topology. */
-static bool hear_majority(struct merge *m, const struct kw_topology *current) {
-    unsigned heard = 0;
+/* Returns true if a majority of the current topology's shards provided a view. */
+static bool has_majority(struct merge *m, const struct kw_topology *current) {
+    unsigned reporting = 0;
     for (size_t i = 0; i < m->entry_count; i++) {
         if (!m->entries[i].used) continue;
         int index = kw_topology_find_id(current, m->nodes[m->entries[i].self].id);
-        heard += index >= 0 && current->nodes[index].slot_count > 0;
+        reporting += index >= 0 && current->nodes[index].slot_count > 0;
     }
-    return 2 * heard > current->primary_count;
+    return 2 * reporting > current->primary_count;
 }
 
-/* A slot keeps its present owner when that owner's claim is newer than all claims in the views. */
+/* Keeps a slot's current owner if its claim is newer than every claim in the views. */
 static void keep_newer_owners(struct merge *m, const struct kw_topology *current) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (current->owner[slot] < 0) continue;
@@ -292,7 +289,7 @@ static void keep_newer_owners(struct merge *m, const struct kw_topology *current
     }
 }
 
-static void note_owners(struct merge *m) {
+static void mark_owners(struct merge *m) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (m->owner[slot] == NONE) continue;
         struct merge_node *node = &m->nodes[m->owner[slot]];
@@ -303,7 +300,7 @@ static void note_owners(struct merge *m) {
 
 /* ---- 3. roles and addresses ---- */
 
-/* Finds the address that most views have for a node (Boyer-Moore majority vote). The node's own view has priority. */
+/* Finds a node's most reported address (Boyer-Moore majority vote). The node's own view takes priority. */
 static void vote_address(struct merge_node *node, const struct kw_topo_view_node *line, bool own) {
     if (line->host[0] == '\0') return;
     if (own) {
@@ -341,9 +338,9 @@ static void describe_nodes(struct merge *m) {
     }
 }
 
-/* ---- 4. failed ---- */
+/* ---- 4. failures ---- */
 
-static void judge_failed(struct merge *m, struct kw_topology *topo) {
+static void mark_failed(struct merge *m, struct kw_topology *topo) {
     unsigned *votes = kw_calloc(2 * (size_t)m->node_count, sizeof(*votes));
     unsigned *fails = votes + m->node_count;
     bool have_voters = false;
@@ -362,26 +359,26 @@ static void judge_failed(struct merge *m, struct kw_topology *topo) {
     }
     for (unsigned i = 0; i < m->node_count; i++) {
         if (m->nodes[i].out < 0 || fails[i] == 0) continue;
-        bool silent = !m->nodes[i].own || !m->nodes[i].own->used;
-        topo->nodes[m->nodes[i].out].failed = 2 * fails[i] > votes[i] || (2 * fails[i] == votes[i] && silent);
+        bool unreachable = !m->nodes[i].self_view || !m->nodes[i].self_view->used;
+        topo->nodes[m->nodes[i].out].failed = 2 * fails[i] > votes[i] || (2 * fails[i] == votes[i] && unreachable);
     }
     kw_free(votes);
 }
 
 /* ---- the topology ---- */
 
-static int by_id(const void *a, const void *b) {
+static int compare_ids(const void *a, const void *b) {
     return strcmp((*(struct merge_node *const *)a)->id, (*(struct merge_node *const *)b)->id);
 }
 
-/* Puts the nodes that have a role and an address into the topology, sorted by id. */
+/* Adds the nodes that have a role and an address to the topology, sorted by ID. */
 static struct kw_topology *build_nodes(struct merge *m) {
     struct merge_node **sorted = kw_calloc(m->node_count, sizeof(struct merge_node *));
     unsigned count = 0;
     for (unsigned i = 0; i < m->node_count; i++) {
         if (m->nodes[i].role_from && m->nodes[i].addr_from) sorted[count++] = &m->nodes[i];
     }
-    if (count > 0) qsort((void *)sorted, count, sizeof(struct merge_node *), by_id);
+    if (count > 0) qsort((void *)sorted, count, sizeof(struct merge_node *), compare_ids);
 
     struct kw_topology *topo = kw_topology_new(count);
     for (unsigned i = 0; i < count; i++) {
@@ -392,7 +389,7 @@ static struct kw_topology *build_nodes(struct merge *m) {
         memcpy(node->name, from->addr_from->name, sizeof(node->name));
         node->primary = from->owns || from->role_from->primary;
         node->config_epoch = from->role_from->epoch > from->claim_epoch ? from->role_from->epoch : from->claim_epoch;
-        node->reachable = from->own && from->own->used;
+        node->reachable = from->self_view && from->self_view->used;
         from->out = (int)i;
         if (node->config_epoch > topo->cluster_epoch) topo->cluster_epoch = node->config_epoch;
     }
@@ -401,9 +398,7 @@ static struct kw_topology *build_nodes(struct merge *m) {
 }
 
 static int primary_of(struct merge *m, const struct kw_topology *topo, const struct merge_node *node) {
-    /*
-     * While news of a failover spreads, the primary of a replica may have become a replica itself. Follow a few steps.
-     */
+    /* While a failover propagates, a replica's primary may itself have become a replica, so follow the chain. */
     for (int hops = 0; hops < 4; hops++) {
         if (node->out >= 0 && topo->nodes[node->out].primary) return node->out;
         uint16_t next = lookup(m, node->role_from->primary_id, false);
@@ -447,17 +442,17 @@ struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, s
     struct merge *m = kw_malloc(sizeof(*m));
 
     merge_init(m, views, n);
-    drop_alone(m);
-    drop_doubles(m);
+    drop_isolated(m);
+    drop_duplicates(m);
     drop_foreign(m, current);
     drop_forgotten(m);
     assign_slots(m);
-    if (current && !current->standalone && !hear_majority(m, current)) keep_newer_owners(m, current);
-    note_owners(m);
+    if (current && !current->standalone && !has_majority(m, current)) keep_newer_owners(m, current);
+    mark_owners(m);
     describe_nodes(m);
     struct kw_topology *topo = build_nodes(m);
     build_links(m, topo);
-    judge_failed(m, topo);
+    mark_failed(m, topo);
     topo->failover_disabled = is_failover_disabled(m);
     kw_topology_index(topo);
     merge_deinit(m);

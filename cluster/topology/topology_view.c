@@ -1,11 +1,11 @@
 /*
- * Parses `CLUSTER NODES`, which has one line for each node:
+ * Parses CLUSTER NODES, which has one line per node:
  *
  *     <id> <ip:port@cport[,hostname][,name=value...]> <flags> <primary id or ->
  *     <ping> <pong> <epoch> <link state> [<slot> | <first-last> | [slot->-id] | [slot-<-id] ...]
  *
- * The bytes come from a peer, so the length of every field is limited. One malformed line makes the whole view invalid,
- * because half a view is worse than an old one. Fields that newer servers may add at the end are ignored.
+ * The input is untrusted, so every field's length is bounded. One malformed line invalidates the entire view, because a
+ * partial view is worse than a stale one. Trailing fields from newer servers are ignored.
  */
 #include <ctype.h>
 #include <stdio.h>
@@ -17,7 +17,7 @@
 #include "base/net/address.h"
 #include "cluster/topology/topology_internal.h"
 
-/* The last `mark` in the bytes, or NULL. */
+/* Returns the last occurrence of `mark`, or NULL. */
 static const char *find_last(struct kw_arg s, char mark) {
     return s.len > 0 ? memrchr(s.data, mark, s.len) : NULL;
 }
@@ -115,9 +115,9 @@ static bool parse_slots(struct kw_topo_view *view, struct kw_arg rest, unsigned 
         if (!kw_arg_uint(kw_arg_cut(&token, '-'), KW_SLOT_COUNT - 1, &first)) return false;
         last = first;
         if (range && (!kw_arg_uint(token, KW_SLOT_COUNT - 1, &last) || last < first)) return false;
-        if (!view->nodes[index].primary) continue; /* it owns none, whatever it says: it would count as a shard */
+        if (!view->nodes[index].primary) continue; /* a replica with slots would count as a shard */
         for (uint64_t slot = first; slot <= last; slot++) {
-            if (view->owner[slot] >= 0) return false; /* a view cannot have two owners for a slot */
+            if (view->owner[slot] >= 0) return false; /* duplicate owner */
             view->owner[slot] = (int16_t)index;
             view->owned_slots++;
             view->nodes[index].slot_count++;
@@ -161,7 +161,7 @@ static int parse_line(struct kw_topo_view *view, struct kw_arg line, bool *seen_
     return 0;
 }
 
-/* Sets the node's own address when it has none, or only loopback: no other node has connected to it by address yet. */
+/* Fixes an empty or loopback self address, which a node reports until another node has connected to it. */
 static void repair_self_host(struct kw_topo_view *view, const char *from_host) {
     struct kw_topo_view_node *self = &view->nodes[view->self];
     bool from_remote = !kw_host_is_loopback(from_host) && strcmp(from_host, "localhost") != 0;

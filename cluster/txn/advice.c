@@ -1,3 +1,4 @@
+/* Aggregates cross-slot samples in a small mutex-protected table, and formats the KEYWAY ADVICE reply. */
 #include "cluster/txn/advice.h"
 
 #include <ctype.h>
@@ -7,13 +8,13 @@
 
 #include "base/alloc.h"
 
-enum { ROWS = 32, WORD_MAX = 48, EXAMPLE_MAX = 100 };
+enum { ROWS = 32, SEGMENT_MAX = 48, EXAMPLE_MAX = 100 };
 
 struct row {
-    char word[WORD_MAX + 1]; /* the common first segment, or empty */
-    bool wide;               /* keys with different second segments were used together */
-    uint64_t commands;       /* 0 if the row is unused */
-    uint64_t refused, runs, us;
+    char segment[SEGMENT_MAX + 1]; /* the common first segment, or empty */
+    bool wide;                     /* keys with different second segments were used together */
+    uint64_t commands;             /* 0 if the row is unused */
+    uint64_t rejected, runs, us;
     struct example {
         char name[EXAMPLE_MAX];
         size_t len;
@@ -58,8 +59,8 @@ void kw_advice_sample_add(struct kw_advice_sample *sample, const struct kw_arg *
 }
 
 /* Returns the length of the keys' common first segment, or 0 if there is none or it would need quoting. */
-static size_t word_length(const struct kw_advice_sample *sample) {
-    for (size_t len = 0; len < sample->common && len <= WORD_MAX; len++) {
+static size_t segment_length(const struct kw_advice_sample *sample) {
+    for (size_t len = 0; len < sample->common && len <= SEGMENT_MAX; len++) {
         char c = sample->first.data[len];
         if (c == ':') return len;
         if (!isalnum((unsigned char)c) && c != '-' && c != '_') break;
@@ -67,15 +68,15 @@ static size_t word_length(const struct kw_advice_sample *sample) {
     return 0;
 }
 
-static struct row *row_for(struct kw_advice *advice, const char *word, size_t len) {
-    struct row *least = advice->rows;
+static struct row *row_for(struct kw_advice *advice, const char *segment, size_t len) {
+    struct row *victim = advice->rows;
     for (struct row *row = advice->rows; row < advice->rows + ROWS; row++) {
-        if (row->commands && row->word[len] == '\0' && memcmp(row->word, word, len) == 0) return row;
-        if (row->commands < least->commands) least = row;
+        if (row->commands && row->segment[len] == '\0' && memcmp(row->segment, segment, len) == 0) return row;
+        if (row->commands < victim->commands) victim = row;
     }
-    memset(least, 0, sizeof(*least));
-    memcpy(least->word, word, len);
-    return least;
+    memset(victim, 0, sizeof(*victim));
+    memcpy(victim->segment, segment, len);
+    return victim;
 }
 
 static void keep_example(struct example *example, const struct kw_arg *name) {
@@ -83,14 +84,14 @@ static void keep_example(struct example *example, const struct kw_arg *name) {
     memcpy(example->name, name->data, example->len);
 }
 
-void kw_advice_note(struct kw_advice *advice, const struct kw_advice_sample *sample) {
+void kw_advice_record(struct kw_advice *advice, const struct kw_advice_sample *sample) {
     if (!sample->other.data) return;
-    size_t len = word_length(sample);
+    size_t len = segment_length(sample);
     bool wide = !len || !memchr(sample->first.data + len + 1, ':', sample->common - len - 1);
     pthread_mutex_lock(&advice->lock);
     struct row *row = row_for(advice, sample->first.data, len);
     row->commands++;
-    row->refused += sample->runs == 0;
+    row->rejected += sample->runs == 0;
     row->runs += sample->runs;
     row->us += sample->us;
     if (wide || !row->wide) {
@@ -106,15 +107,15 @@ void kw_advice_note(struct kw_advice *advice, const struct kw_advice_sample *sam
 static void print_row(const struct row *row, int resp, struct kw_str *out) {
     struct kw_str keys = {0}, command = {0};
     const char *effect;
-    kw_str_printf(&keys, "%s%s*", row->word, row->word[0] ? ":" : "");
-    if (!row->word[0]) {
+    kw_str_printf(&keys, "%s%s*", row->segment, row->segment[0] ? ":" : "");
+    if (!row->segment[0]) {
         kw_str_append_text(&command, "SELECT 1");
         effect = "databases 1 to 15 each keep all their keys on one shard; add /1 to the application's connection URL";
     } else if (row->wide) {
-        kw_str_printf(&command, "KEYWAY FAMILY SET %s {%s}:*", row->word, row->word);
+        kw_str_printf(&command, "KEYWAY FAMILY SET %s {%s}:*", row->segment, row->segment);
         effect = "stores all of these keys on one shard; define the family before writing its first key";
     } else {
-        kw_str_printf(&command, "KEYWAY FAMILY SET %s %s:{*}:*", row->word, row->word);
+        kw_str_printf(&command, "KEYWAY FAMILY SET %s %s:{*}:*", row->segment, row->segment);
         effect =
             "stores keys with the same second segment on one shard; define the family before writing its first key";
     }
@@ -124,7 +125,7 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_resp_array(out, 2);
     for (size_t i = 0; i < 2; i++) kw_str_resp_bulk(out, row->examples[i].name, row->examples[i].len);
     kw_str_resp_named_int(out, "commands", (long long)row->commands);
-    kw_str_resp_named_int(out, "refused", (long long)row->refused);
+    kw_str_resp_named_int(out, "refused", (long long)row->rejected);
     kw_str_resp_named_int(out, "runs", (long long)row->runs);
     kw_str_resp_named_int(out, "total_us", (long long)row->us);
     kw_str_resp_named_text(out, "advice", command.data);

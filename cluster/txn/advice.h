@@ -31,7 +31,7 @@ void kw_advice_free(struct kw_advice *advice);
 void kw_advice_reset(struct kw_advice *advice);
 
 /* Records a sample. Ignores one with fewer than two keys. */
-void kw_advice_note(struct kw_advice *advice, const struct kw_advice_sample *sample);
+void kw_advice_record(struct kw_advice *advice, const struct kw_advice_sample *sample);
 
 /* Appends the reply to KEYWAY ADVICE: one map per row, most used first. */
 void kw_advice_print(struct kw_advice *advice, int resp, struct kw_str *out);

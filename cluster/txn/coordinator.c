@@ -1,8 +1,7 @@
 /*
- * See coordinator.h. The coordinator moves through the phases that `transitions` allows. steps.c creates a phase's
- * steps from the state, step_replies.c updates the state with each reply, and the phase's end_*() function picks the
- * next phase when all replies are in. A phase that has to be repeated is simply planned again, with the current slot
- * map.
+ * The coordinator's state machine, whose phases follow `transitions`. steps.c creates a phase's steps from the state,
+ * step_replies.c updates the state with each reply, and the phase's end_*() function picks the next phase when all
+ * replies are in. To repeat a phase, it is planned again with the current slot map.
  */
 #include "cluster/txn/coordinator.h"
 
@@ -19,7 +18,7 @@ enum {
     MAX_WATCHED_KEYS = 1000, /* likewise, because WATCH takes quadratic time on Redis */
     MAX_ARGS_WITHOUT_MODULE = 7000,
     CONFLICTS_BEFORE_RESERVING = 2,
-    MAX_RELEASE_RETRIES = 8, /* the sweeper releases what is left */
+    MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,
     WATCHED_DEADLINE_MS = 4000,
     MAX_DEADLINE_MS = 16000,
@@ -27,10 +26,10 @@ enum {
     MAX_RETRY_DELAY_US = 20000,
     DEADLOCK_CHECK_US = 50 * 1000,
     RENEW_US = 100 * 1000,
-    SILENCE_US = 400 * 1000,         /* without a heartbeat, before a recovery takes over */
-    TOKEN_WAIT_US = 200 * 1000,      /* for an unavailable token, before the script runs without it */
-    ABANDON_US = 5 * 1000 * 1000,    /* after the timeout, before the rest is left to a recovery */
-    TOMBSTONE_US = 20 * 1000 * 1000, /* less than TOMBSTONE_MS in records.lua */
+    HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
+    TOKEN_WAIT_US = 200 * 1000,        /* for an unavailable token, before the script runs without it */
+    ABANDON_US = 5 * 1000 * 1000,      /* after the timeout, before the rest is left to a recovery */
+    TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in records.lua */
 };
 
 /* xorshift64, for backoff and nonces. */
@@ -86,7 +85,7 @@ static void check_invariants(const struct kw_txn *txn) {
     if (phase & PHASE(PURGING)) KW_ASSERT(txn->recovering && !attempt->committed);
 }
 
-/* Makes every transition. The phase's steps are created no earlier than `plan_us`. */
+/* Performs every phase transition. The phase's steps are created no earlier than `plan_us`. */
 static void enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us) {
     KW_ASSERT(phase == KW_PHASE_FINISHED || transitions[txn->phase] & (1U << phase));
     /* Each renewal publishes `wait.holder`. A stale value could close a cycle that is not a deadlock. */
@@ -218,13 +217,13 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
              txn->home_slot, txn->attempt.has_token ? 'T' : 'N', txn->options.name, txn->summary.attempts);
 }
 
-/* Gives up an attempt that has changed nothing, and starts another one after releasing its locks. */
+/* Rolls back an attempt that has changed nothing, and starts another after releasing its locks. */
 static void retry(struct kw_txn *txn) {
     txn->attempt.retry_after_release = true;
     release(txn, true);
 }
 
-static void note_conflict(struct kw_txn *txn, const struct kw_txn_time *time) {
+static void record_conflict(struct kw_txn *txn, const struct kw_txn_time *time) {
     kw_str_clear(&txn->last_error);
     if (++txn->conflicts < CONFLICTS_BEFORE_RESERVING) return;
     txn->reserve_ms = (unsigned)(2 * (time->now_us - txn->attempt.started_us) + 2ULL * MAX_BACKOFF_US) / 1000;
@@ -234,7 +233,7 @@ static void note_conflict(struct kw_txn *txn, const struct kw_txn_time *time) {
 static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
-    case KW_STATUS_RESERVED: note_conflict(txn, time); break;
+    case KW_STATUS_RESERVED: record_conflict(txn, time); break;
     case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < MAX_DEADLINE_MS ? 2 : 1; break;
     case KW_STATUS_NOMODULE:
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
@@ -252,9 +251,9 @@ static void schedule_attempt(struct kw_txn *txn, const struct kw_txn_time *time)
     enter(txn, KW_PHASE_STARTING, time->now_us + next_random(txn) % limit_us);
 }
 
-/* ---- Ends of phases */
+/* ---- Phase completion */
 
-/* The transaction cannot continue after its commit point. Holding its locks forever would be worse than ending it. */
+/* Aborts a transaction that cannot continue after its commit point. Holding its locks forever would be worse. */
 static void end_with_error(struct kw_txn *txn, const struct kw_txn_time *time) {
     kw_txn_reply_node_error(txn, time);
     if (txn->hops.has_written || !txn->program.needs_hops) txn->summary.fault = txn->detail.data + 1;
@@ -309,7 +308,7 @@ static void end_reading(struct kw_txn *txn, const struct kw_txn_time *time) {
 static void end_checking_reads(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->status != KW_STATUS_OK) {
         txn->failed_reads++;
-        note_conflict(txn, time);
+        record_conflict(txn, time);
         retry(txn);
     } else if (txn->options.client_watches) {
         advance(txn, KW_PHASE_CHECKING_CLIENT);
@@ -326,11 +325,11 @@ static bool holds_locks(const struct kw_txn *txn) {
 
 static void end_locking(struct kw_txn *txn, const struct kw_txn_time *time) {
     bool contended = txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED;
-    bool refused = txn->status >= KW_STATUS_NOMODULE;
+    bool rejected = txn->status >= KW_STATUS_NOMODULE;
     if (txn->status == KW_STATUS_OK && !txn->replied) {
         txn->attempt.distributed = holds_locks(txn);
         advance(txn, txn->options.client_watches ? KW_PHASE_CHECKING_CLIENT : KW_PHASE_BEGINNING);
-    } else if (txn->attempt.has_token && !contended && (refused || time->now_us - txn->progress_us > TOKEN_WAIT_US)) {
+    } else if (txn->attempt.has_token && !contended && (rejected || time->now_us - txn->progress_us > TOKEN_WAIT_US)) {
         txn->token_failed = true; /* the problem may be only with the token's shard */
         retry(txn);
     } else {
@@ -422,7 +421,7 @@ static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
 }
 
-static void end_recovery_resolving(struct kw_txn *txn, const struct kw_txn_time *time, bool first_look) {
+static void end_recovery_resolving(struct kw_txn *txn, const struct kw_txn_time *time, bool first_check) {
     if (txn->status == KW_STATUS_ABORTED || txn->status == KW_STATUS_GONE) {
         advance(txn, KW_PHASE_PURGING);
     } else if (txn->status != KW_STATUS_COMMITTED) {
@@ -432,9 +431,9 @@ static void end_recovery_resolving(struct kw_txn *txn, const struct kw_txn_time 
         txn->summary.recovered = true;
         continue_from_record(txn, time);
     } else {
-        txn->takes_over = !first_look;
+        txn->takes_over = !first_check;
         txn->retries++;
-        enter(txn, KW_PHASE_RESOLVING, first_look ? time->now_us + SILENCE_US : 0);
+        enter(txn, KW_PHASE_RESOLVING, first_check ? time->now_us + HEARTBEAT_TIMEOUT_US : 0);
     }
 }
 
@@ -456,8 +455,7 @@ static void end_resolving(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
 }
 
-/* A tentative lock is not replicated, so a failover can lose it. Its confirmation tells that from a finished
- * transaction. */
+/* A failover can lose a tentative, unreplicated lock. Confirming it distinguishes that from a finished transaction. */
 static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
     bool is_lost = txn->status == KW_STATUS_LOST && txn->hops.takes_lock;
     if (is_lost || (txn->status == KW_STATUS_GONE && txn->hops.locked_on_demand && !txn->hops.at_home)) {
@@ -638,7 +636,7 @@ struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const stru
     long long deadline_ms;
     struct kw_txn *txn = create_for_id(id, &(struct kw_txn_program){.resp = 2}, options, time, &deadline_ms);
     if (!txn) return NULL;
-    /* A deadline far in the future comes from a clock that is wrong. An early recovery is safe. */
+    /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
     if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + MAX_DEADLINE_MS) {
         kw_txn_free(txn);
         return NULL;
@@ -707,8 +705,8 @@ static void finish_step(struct kw_txn *txn, struct kw_txn_step *step, enum kw_tx
     if (--txn->outstanding == 0 && !txn->unsent) end_phase(txn, time, true);
 }
 
-void kw_txn_take(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome, const struct kw_arg *reply,
-                 const struct kw_txn_time *time) {
+void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome,
+                       const struct kw_arg *reply, const struct kw_txn_time *time) {
     struct kw_txn_step *step = KW_CONTAINER_OF(call, struct kw_txn_step, call);
     if (step == txn->renewal) {
         txn->renewal = NULL;
@@ -718,8 +716,8 @@ void kw_txn_take(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outco
     finish_step(txn, step, kw_txn_record_outcome(txn, step, outcome, reply, time), time);
 }
 
-void kw_txn_take_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
-                            const struct kw_txn_time *time) {
+void kw_txn_on_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
+                          const struct kw_txn_time *time) {
     finish_step(txn, KW_CONTAINER_OF(call, struct kw_txn_step, call), unchanged ? KW_STATUS_OK : KW_STATUS_CHANGED,
                 time);
 }

@@ -1,15 +1,15 @@
 /*
- * The coordinator of one cross-slot transaction: a state machine that says which step to run on which shard, and takes
- * the replies. It does no I/O and has no clock. docs/decisions/0015-cross-slot.md describes the protocol.
+ * The coordinator of one cross-slot transaction: a state machine that decides which step to run on which shard, and
+ * consumes the replies. It has no I/O or clock. docs/decisions/0015-cross-slot.md describes the protocol.
  *
  *   LOCK the other shards -> BEGIN on the home shard (the commit point) -> APPLY or HOP ... -> RELEASE
  *
- * Before the commit point, any obstacle releases the locks and starts a new attempt with a new ID. After it, the
- * transaction only moves forward, and every step can be repeated, even by several coordinators at once. A transaction
- * that stays on one shard consists of BEGIN alone. So does one that only reads on its home shard, if that is
- * expected. One that reads on several shards runs under WATCH instead of locks.
+ * Before the commit point, any failure releases the locks and starts a new attempt with a new ID. After it, the
+ * transaction only rolls forward, and every step is idempotent, even with several concurrent coordinators. A
+ * single-shard transaction consists of BEGIN alone, as does one that is expected to only read on its home shard. One
+ * that reads from several shards runs optimistically, under WATCH instead of locks.
  *
- * One thread.
+ * Not thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_H
 #define KW_CLUSTER_TXN_COORDINATOR_H
@@ -38,9 +38,9 @@ enum kw_txn_locking { KW_TXN_LOCKING_UNKNOWN, KW_TXN_LOCKING_AVAILABLE, KW_TXN_L
 
 /* The coordinator's view of the cluster, which can change at any time. */
 struct kw_txn_cluster {
-    /* Returns a number that is the same for all slots of one shard. */
+    /* Returns an identifier of the shard that owns the slot. */
     unsigned (*shard_of)(void *ctx, unsigned slot);
-    /* If locks are unavailable, sets `*reason` to a static text for the client that says how to fix that. */
+    /* If locks are unavailable, sets `*reason` to a static message that tells the client how to fix that. */
     enum kw_txn_locking (*locking)(void *ctx, const char **reason);
     void *ctx;
 };
@@ -49,9 +49,9 @@ struct kw_txn_options {
     char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
     struct kw_txn_cluster cluster;
     uint64_t timeout_us;
-    long long max_bytes;   /* of a value that a command copies to another slot */
-    size_t max_hops;       /* of one script, after which it fails; 0: no limit */
-    uint16_t default_slot; /* the home of a program without keys */
+    long long max_bytes;   /* size limit for a value that a command copies to another slot */
+    size_t max_hops;       /* hop limit per script; 0 means unlimited */
+    uint16_t default_slot; /* home slot of a program without keys */
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
@@ -62,7 +62,7 @@ struct kw_txn_options {
 enum kw_txn_call_kind {
     KW_TXN_CALL_SCRIPT,
     KW_TXN_CALL_GUARDED_SCRIPT, /* in a MULTI on the connection that has the client's watches; EXEC's null is a reply */
-    KW_TXN_CALL_VALIDATE_READS, /* checks the keys that this attempt has watched; see kw_txn_take_validation() */
+    KW_TXN_CALL_VALIDATE_READS, /* checks this attempt's watches; see kw_txn_on_validation() */
     KW_TXN_CALL_VALIDATE_CLIENT, /* checks the client's watches likewise */
 };
 
@@ -74,8 +74,8 @@ struct kw_txn_call {
     struct kw_str args;                 /* in RESP */
     size_t argc;
     bool read_only;
-    bool runs_commands;        /* of the client, so it can take long and can read tracked keys */
-    bool replicate;            /* its outcome is known only when a replica has its writes, if the shard has one */
+    bool runs_commands;        /* runs client commands, so it can be slow and can read tracked keys */
+    bool replicate;            /* the outcome is final only once a replica, if any, has its writes */
     bool needs_barrier;        /* it may depend on writes of another connection, which must then be replicated too */
     struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
     size_t watch_count;
@@ -83,21 +83,21 @@ struct kw_txn_call {
 
 enum kw_txn_outcome {
     KW_TXN_REPLIED,
-    KW_TXN_NOT_SENT, /* there is no usable node now */
+    KW_TXN_NOT_SENT, /* no node is available */
     KW_TXN_LOST,     /* it may have run, and its writes may not survive a failover */
 };
 
-/* What has happened so far, for statistics and for learning about scripts. */
+/* Progress so far, for statistics and script profiling. */
 struct kw_txn_summary {
     unsigned attempts;
     bool distributed;    /* it involved several shards */
     bool used_remote;    /* it needed an undeclared key on another shard */
     bool read_at_home;   /* it finished in its first hop, without writing */
-    size_t better_home;  /* the index of a key that it needed before any on the home shard; SIZE_MAX: none */
+    size_t better_home;  /* index of a key that it needed before any on the home shard, or SIZE_MAX */
     bool ran;            /* all commands ran, and all scripts compiled */
     bool recovered;      /* it finished another coordinator's transaction */
-    bool stale_topology; /* a node did not have a slot that was sent to it */
-    const char *fault;   /* why it ended after its commit point without finishing; NULL otherwise */
+    bool stale_topology; /* a node did not own a slot that was sent to it */
+    const char *fault;   /* why it stopped unfinished after its commit point, or NULL */
 };
 
 struct kw_txn;
@@ -120,19 +120,18 @@ struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *pro
 struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
                               const struct kw_txn_time *time);
 
-/* No call may be outstanding. */
+/* Frees the transaction. No call may be outstanding. */
 void kw_txn_free(struct kw_txn *txn);
 
 /* Returns the next call to make now, or NULL. Also handles timeouts, so call it at kw_txn_wake_us() at the latest. */
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time);
 
 /* Reports a call's outcome, exactly once. `reply` is the node's reply, or an optional error with KW_TXN_NOT_SENT. */
-void kw_txn_take(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome, const struct kw_arg *reply,
-                 const struct kw_txn_time *time);
+void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome,
+                       const struct kw_arg *reply, const struct kw_txn_time *time);
 
-/* Reports a validation's outcome instead. `unchanged` is false if a key was touched, or if that is not known. */
-void kw_txn_take_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
-                            const struct kw_txn_time *time);
+/* Reports a validation's outcome instead. `unchanged` is false if a key was or may have been modified. */
+void kw_txn_on_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged, const struct kw_txn_time *time);
 
 /* Whether a transaction is in the middle of a script that has continued on another shard. */
 enum kw_txn_script_state { KW_TXN_NO_SCRIPT, KW_TXN_SCRIPT_KILLABLE, KW_TXN_SCRIPT_HAS_WRITTEN };
@@ -141,7 +140,7 @@ enum kw_txn_script_state kw_txn_script_state(const struct kw_txn *txn);
 /* Makes the transaction fail after its current hop, unless it has written or finished by then. */
 void kw_txn_kill(struct kw_txn *txn);
 
-/* Makes no more calls, and leaves any locks to a recovery. It is finished once the outstanding calls are reported. */
+/* Stops issuing calls and leaves any locks to a recovery. It finishes once the outstanding calls are reported. */
 void kw_txn_abandon(struct kw_txn *txn);
 
 /* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
@@ -170,7 +169,7 @@ void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);
 /* Fills `call`, which must be all zeros, with a step that lists lock holders in `slots`. Free call->args afterward. */
 void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count);
 
-/* Returns true for the error of a node that has run nothing, and may be able to later. */
+/* Returns true for an error that means that the node ran nothing and a retry may succeed. */
 bool kw_txn_is_transient_error(const char *reply, size_t len);
 
 #endif

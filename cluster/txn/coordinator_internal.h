@@ -1,6 +1,6 @@
 /*
- * The coordinator's state, shared by coordinator.c, which decides, steps.c, which writes the requests, step_replies.c,
- * which parses the nodes' replies, and reply.c, which writes the client's reply.
+ * The coordinator's state, shared by coordinator.c (decisions), steps.c (requests), step_replies.c (node replies) and
+ * reply.c (the client's reply).
  */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 #define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
@@ -16,24 +16,24 @@
 
 enum kw_txn_phase {
     KW_PHASE_STARTING,
-    KW_PHASE_READING,        /* without locks */
-    KW_PHASE_CHECKING_READS, /* whether the keys that were read have changed */
+    KW_PHASE_READING,        /* reads optimistically, without locks */
+    KW_PHASE_CHECKING_READS, /* validates the keys that were read */
     KW_PHASE_LOCKING,
-    KW_PHASE_CHECKING_CLIENT, /* whether the keys that the client watches have changed */
+    KW_PHASE_CHECKING_CLIENT, /* validates the keys that the client watches */
     KW_PHASE_BEGINNING,
-    KW_PHASE_RESOLVING,  /* whether BEGIN has run */
-    KW_PHASE_APPLYING,   /* the other shards' parts of a batch */
-    KW_PHASE_HOPPING,    /* one hop */
-    KW_PHASE_ACQUIRING,  /* a lock on an undeclared key */
-    KW_PHASE_CONFIRMING, /* that the transaction has not finished since */
-    KW_PHASE_INSPECTING, /* what the holder of that key is waiting for */
+    KW_PHASE_RESOLVING,  /* determines whether BEGIN ran */
+    KW_PHASE_APPLYING,   /* applies the other shards' parts of a batch */
+    KW_PHASE_HOPPING,    /* runs one hop */
+    KW_PHASE_ACQUIRING,  /* locks an undeclared key */
+    KW_PHASE_CONFIRMING, /* confirms that the transaction is still running */
+    KW_PHASE_INSPECTING, /* finds what that key's holder is waiting for */
     KW_PHASE_RELEASING_HOME,
     KW_PHASE_RELEASING,
-    KW_PHASE_PURGING, /* the locks on one node of a transaction that has no record */
+    KW_PHASE_PURGING, /* releases one node's locks of a transaction that has no record */
     KW_PHASE_FINISHED,
 };
 
-/* How a step ended. If the steps of a phase differ, the later constant counts. */
+/* The result of a step. If a phase's steps differ, the highest value wins. */
 enum kw_txn_status {
     KW_STATUS_OK,
     KW_STATUS_COMMITTED,
@@ -55,10 +55,10 @@ enum kw_txn_status {
 
 struct kw_txn_step {
     struct kw_txn_call call;
-    struct kw_txn_step *next; /* in the list of those not sent yet */
+    struct kw_txn_step *next; /* in the unsent list */
     unsigned shard;
-    struct kw_str slots;    /* own; an array of uint16_t: those that it locks or releases */
-    struct kw_str commands; /* own; an array of size_t: the commands of a batch that it runs */
+    struct kw_str slots;    /* owned uint16_t array: the slots that it locks or releases */
+    struct kw_str commands; /* owned size_t array: the batch commands that it runs */
 };
 
 struct kw_txn_reply {
@@ -69,7 +69,7 @@ struct kw_txn_reply {
 /* The locks and the commit state of one attempt. Each attempt starts with all zeros. */
 struct kw_txn_attempt {
     uint64_t started_us;
-    struct kw_slot_set locked; /* slots that may have its locks */
+    struct kw_slot_set locked; /* slots where it may hold locks */
     bool can_lock, has_token;
     bool distributed; /* it took locks before BEGIN */
     bool locks_home;  /* also on the home shard */
@@ -79,11 +79,11 @@ struct kw_txn_attempt {
 
 /* Progress through a program that runs in hops. */
 struct kw_txn_hops {
-    size_t cursor, window_end; /* the first unfinished command, and the end of those that the hop gets */
-    unsigned count;            /* of finished hops */
-    struct kw_str segments;    /* own; the journal of the command at `cursor`, as RESP strings */
+    size_t cursor, window_end; /* the first unfinished command, and the end of the hop's commands */
+    unsigned count;            /* finished hops */
+    struct kw_str segments;    /* owned; journal of the command at `cursor`, as RESP strings */
     size_t segment_count;
-    struct kw_str entry_key; /* own; where the next hop starts, unless `at_home` */
+    struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
     char nonce[KW_TXN_ID_SIZE];
     bool at_home, has_written, acquired, deadlocked;
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
@@ -95,7 +95,7 @@ struct kw_txn_hops {
 /* Deadlock detection, while the transaction waits for an undeclared key. */
 struct kw_txn_wait {
     uint64_t blocked_us;
-    char holder[KW_TXN_ID_SIZE];    /* the transaction that has the key; empty: not waiting */
+    char holder[KW_TXN_ID_SIZE];    /* the transaction that holds the key; empty if not waiting */
     char inspected[KW_TXN_ID_SIZE]; /* the current position in the chain of waiting transactions */
     unsigned chain_length;
     bool is_victim;
@@ -116,32 +116,32 @@ struct kw_txn {
     struct kw_txn_step *unsent;
     unsigned outstanding, retries;
     enum kw_txn_status status;
-    struct kw_str detail; /* own; the lock holder, key or error that came with `status` */
+    struct kw_str detail; /* owned; the lock holder, key or error that came with `status` */
 
-    /* What earlier attempts have learned. */
+    /* State that carries over between attempts. */
     uint16_t home_slot;
     unsigned conflicts, failed_reads, deadline_ms, reserve_ms;
     long long skew_ms;        /* the home node's clock minus ours */
-    const char *lock_failure; /* why a node has refused to take locks; static */
-    struct kw_str last_error; /* own; of an unavailable node */
+    const char *lock_failure; /* static; why a node rejected the locks */
+    struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
     bool tries_reads, wants_token, token_failed, has_moved, watches_consumed;
 
     struct kw_txn_attempt attempt;
     struct kw_txn_hops hops;
     struct kw_txn_wait wait;
-    struct kw_txn_reply *replies; /* own; one for each command, from the current attempt */
-    struct kw_str reply_bytes;    /* own */
+    struct kw_txn_reply *replies; /* owned; one per command, from the current attempt */
+    struct kw_str reply_bytes;    /* owned */
 
     /* Recovery. */
     bool recovering, takes_over;
     uint16_t seen_slot;
-    long long heartbeat; /* as last seen; -1: never */
+    long long heartbeat; /* last value seen, or -1 */
 
     /* Liveness and the client. */
     struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
     uint64_t renew_us, progress_us, reply_us;
-    struct kw_str reply; /* own; empty until it is known */
+    struct kw_str reply; /* owned; empty until it is known */
     bool replied;
     bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
 };
@@ -158,12 +158,12 @@ struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn);
 
 void kw_txn_step_free(struct kw_txn_step *step);
 
-/* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_take(). */
+/* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_on_outcome(). */
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
                                          enum kw_txn_outcome outcome, const struct kw_arg *reply,
                                          const struct kw_txn_time *time);
 
-/* Returns a static text for the client that explains why a node with this status refuses to take locks. */
+/* Returns a static message for the client that explains why a node with this status rejects locks. */
 const char *kw_txn_lock_failure(enum kw_txn_status status);
 
 struct kw_txn_id_fields {
@@ -189,8 +189,7 @@ void kw_txn_reply_node_error(struct kw_txn *txn, const struct kw_txn_time *time)
 /* Replies with EXEC's null. */
 void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *time);
 
-/* Replies with INDOUBT for a transaction that may have run. One that only reads gets no reply, so it can be repeated.
- */
+/* Replies with INDOUBT for a transaction that may have run. A read-only one gets no reply, so it can be retried. */
 void kw_txn_reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time *time);
 
 /* Likewise for a committed transaction whose results are lost. The caller must release the locks next. */

@@ -1,4 +1,4 @@
-/* See program.h. */
+/* Builds transaction programs, classifies their commands, and reloads them from transaction records for recovery. */
 #include "cluster/txn/program.h"
 
 #include <stdio.h>
@@ -10,7 +10,7 @@
 #include "cluster/slot.h"
 #include "cluster/txn/streams.h"
 
-/* Makes room for one more element in an array whose capacity is its count, rounded up to a power of two. */
+/* Reserves one more element in an array whose capacity is its count, rounded up to a power of two. */
 static void *grow(void *array, size_t count, size_t size) {
     return count & (count - 1) ? array : kw_realloc(array, (count ? 2 * count : 1) * size);
 }
@@ -91,7 +91,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     program->needs_memory |= (cmd->flags & KW_CMD_DENYOOM) != 0;
     program->has_undeclared |= has_patterns;
     if (argc > program->max_argc && (!emulated || !cmd->keys_simple)) program->max_argc = argc;
-    /* A move ends at its destination. Starting there too saves a hop. */
+    /* LMOVE and similar commands finish at their destination. Starting there too saves a hop. */
     if (program->command_count == 1 && program->key_count == 2 && is_move(cmd)) program->home_key = 1;
     kw_str_resp_array(&program->frames, argc);
     end_command(program, command, argv, argc);

@@ -1,6 +1,6 @@
 /*
- * The commands of a cross-slot transaction, and the keys that they declare. A program is what the transaction record
- * stores, so that any proxy can finish the transaction. One thread.
+ * A program holds the commands of a cross-slot transaction and their declared keys. The transaction record stores it,
+ * so that any proxy can finish the transaction. Not thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_PROGRAM_H
 #define KW_CLUSTER_TXN_PROGRAM_H
@@ -27,7 +27,7 @@ enum kw_txn_kind {
 
 struct kw_txn_command {
     size_t offset, len; /* of its frame in `frames` */
-    int slot;           /* of its first key; -1: it has none */
+    int slot;           /* of its first key, or -1 */
     enum kw_txn_kind kind;
 };
 
@@ -42,18 +42,18 @@ struct kw_txn_key {
 
 struct kw_txn_source {
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_str text; /* own */
+    struct kw_str text; /* owned */
 };
 
 /* An empty program is all zeros. */
 struct kw_txn_program {
-    struct kw_str frames;            /* own; each command as a RESP array, or its predetermined reply */
-    struct kw_txn_command *commands; /* own */
+    struct kw_str frames;            /* owned; each command as a RESP array, or its predetermined reply */
+    struct kw_txn_command *commands; /* owned */
     size_t command_count;
-    struct kw_txn_key **keys; /* own; distinct, in the order of first use */
+    struct kw_txn_key **keys; /* owned; distinct, in order of first use */
     size_t key_count;
     struct kw_table key_index;
-    struct kw_txn_source *sources; /* own; of the scripts that the commands call */
+    struct kw_txn_source *sources; /* owned; the scripts that the commands call */
     size_t source_count;
     struct kw_txn_script *runtime; /* a reference to the runtime with sources[0] embedded, or NULL */
     size_t home_key;               /* index of the key whose shard should run the first hop */

@@ -1,4 +1,4 @@
-/* See scripts.h. */
+/* Builds the transaction scripts once, by inserting the slot tags and database prefixes into the embedded Lua. */
 #include "cluster/txn/scripts.h"
 
 #include <pthread.h>
@@ -44,7 +44,7 @@ static void append_script(struct kw_str *out, const char *body) {
     }
     rest = kw_lua_append_until(out, rest, "PROXY_DATABASE_PREFIXES");
     for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
-        kw_str_append(out, kw_space_of(database)->tag, kw_space_of(database)->tag_len);
+        kw_str_append(out, kw_namespace_get(database)->tag, kw_namespace_get(database)->tag_len);
     }
     kw_str_append_text(out, rest);
 }

@@ -1,6 +1,6 @@
 /*
- * The Lua scripts that run the steps of a transaction on the nodes, assembled from lua/scripts/. They are built on
- * first use, after the databases have been configured, and are constant from then on. Any thread.
+ * The Lua scripts that run transaction steps on the nodes, assembled from lua/scripts/. They are built on first use,
+ * after the databases are configured, and are then constant. Thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_SCRIPTS_H
 #define KW_CLUSTER_TXN_SCRIPTS_H

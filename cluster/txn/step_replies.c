@@ -1,6 +1,6 @@
 /*
- * Parses the nodes' replies to the steps, and records what they say in the coordinator's state. It never changes the
- * phase. Replies are not trusted: a malformed one becomes KW_STATUS_ERROR.
+ * Parses the nodes' replies to steps and records them in the coordinator's state, without changing the phase. Replies
+ * are not trusted: a malformed one becomes KW_STATUS_ERROR.
  */
 #include <stdio.h>
 #include <string.h>
@@ -31,7 +31,7 @@ static void set_text(struct kw_str *str, const struct kw_arg *text) {
     kw_str_append(str, text->data, text->len);
 }
 
-static enum kw_txn_status parse_status(const struct kw_arg *word) {
+static enum kw_txn_status parse_status(const struct kw_arg *token) {
     static const char *const names[] = {
         [KW_STATUS_OK] = "OK",
         [KW_STATUS_COMMITTED] = "COMMITTED",
@@ -48,7 +48,7 @@ static enum kw_txn_status parse_status(const struct kw_arg *word) {
         [KW_STATUS_EVICTING] = "EVICTING",
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-        if (names[i] && kw_arg_is(word, names[i])) return (enum kw_txn_status)i;
+        if (names[i] && kw_arg_is(token, names[i])) return (enum kw_txn_status)i;
     }
     return KW_STATUS_ERROR;
 }
@@ -93,8 +93,8 @@ static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bo
     }
 }
 
-/* The first hop has made no call. Starting at the key that it wants would have saved it. */
-static void note_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
+/* Records the key that the first hop needed before making any call. Starting there would have saved that hop. */
+static void record_better_home(struct kw_txn *txn, const struct kw_arg *wanted) {
     const struct kw_txn_key *key = kw_txn_program_find_key(&txn->program, wanted);
     for (size_t i = 0; key && key->declared && i < txn->program.key_count; i++) {
         if (txn->program.keys[i] == key) txn->summary.better_home = i;
@@ -126,7 +126,7 @@ static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->hops.entry_key, &key);
-        if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) note_better_home(txn, &key);
+        if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) record_better_home(txn, &key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
     }
     txn->hops.count++;
@@ -208,13 +208,13 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     if (kw_resp_peek(&reader) == '-') return take_error(txn, reply);
     if (kw_resp_peek(&reader) == '_' || kw_starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
     (void)kw_resp_take_array(&reader);
-    struct kw_arg word = kw_resp_take_string(&reader);
-    enum kw_txn_status status = parse_status(&word);
+    struct kw_arg token = kw_resp_take_string(&reader);
+    enum kw_txn_status status = parse_status(&token);
     if (status == KW_STATUS_OK) {
         take_success(txn, step, &reader);
     } else if (status == KW_STATUS_CONFLICT) {
-        word = kw_resp_take_string(&reader);
-        take_id(txn->wait.holder, &word);
+        token = kw_resp_take_string(&reader);
+        take_id(txn->wait.holder, &token);
     } else if (status == KW_STATUS_LATE) {
         txn->skew_ms = kw_resp_take_integer(&reader) - time->wall_ms;
     } else if (status == KW_STATUS_RESTART && !txn->tries_home) {

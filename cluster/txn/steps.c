@@ -15,7 +15,7 @@ enum {
     UNCONTESTED_US = KW_TXN_DEADLINE_MS * 1000 / 2,
 };
 
-/* The arguments that all steps have. */
+/* The arguments common to all steps. */
 struct header {
     const char *step, *id;
     struct kw_str flags, keys, key_slots;
@@ -228,8 +228,7 @@ static bool is_single_slot(const struct kw_txn_command *command) {
     return command->kind == KW_TXN_READ || command->kind == KW_TXN_WRITE;
 }
 
-/* Limits what each hop of a long MULTI has to parse. A run of single-slot commands shares a journal, so it is not cut.
- */
+/* Limits what each hop of a long MULTI must parse. Adjacent single-slot commands share a journal and stay together. */
 static size_t window_end(const struct kw_txn *txn) {
     const struct kw_txn_command *commands = txn->program.commands;
     size_t end = txn->hops.cursor + 1, bytes = 0;

@@ -1,3 +1,4 @@
+/* Splits a blocking multi-stream read into one non-blocking query per stream, and merges the replies. */
 #include "cluster/txn/streams.h"
 
 #include <string.h>
@@ -7,12 +8,12 @@
 #include "cluster/txn/coordinator.h"
 
 /* Reading after this ID returns nothing, but still checks that the group exists. */
-static const char far_id[] = "18446744073709551615-0";
+static const char max_id[] = "18446744073709551615-0";
 static const char one_pair[] = "%1\r\n";
 
 struct stream {
     struct kw_str key, id;
-    struct kw_str answer; /* an error, or entries */
+    struct kw_str reply_data; /* an error, or entries */
     bool checked;
 };
 
@@ -29,7 +30,7 @@ static size_t next_option(const struct kw_arg *argv, size_t at) {
 }
 
 bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (cmd->serving->how != KW_SERVE_BLOCKING || cmd->serving->timeout != KW_TIMEOUT_BEHIND_BLOCK)
+    if (cmd->serving->how != KW_SERVE_BLOCKING || cmd->serving->timeout != KW_TIMEOUT_AFTER_BLOCK)
         return cmd->serving->how == KW_SERVE_BLOCKING && cmd->key_spec_count > 0;
     for (size_t at = 1; at + 1 < argc && !kw_arg_is(&argv[at], "streams"); at = next_option(argv, at)) {
         if (kw_arg_is(&argv[at], "block")) return true;
@@ -68,7 +69,7 @@ void kw_streams_free(struct kw_streams *streams) {
     for (size_t i = 0; i < streams->count; i++) {
         kw_str_deinit(&streams->each[i].key);
         kw_str_deinit(&streams->each[i].id);
-        kw_str_deinit(&streams->each[i].answer);
+        kw_str_deinit(&streams->each[i].reply_data);
     }
     kw_str_deinit(&streams->head);
     kw_free(streams);
@@ -92,26 +93,26 @@ void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_st
     if (streams->checked) {
         kw_str_append(out, stream->id.data, stream->id.len);
     } else {
-        kw_str_resp_text(out, far_id);
+        kw_str_resp_text(out, max_id);
     }
 }
 
 /* Replaces `$` with the ID in the reply of XREVRANGE, or with 0 if the stream is empty. */
-static void resolve_last_id(struct stream *stream, const char *answer, size_t len) {
-    const char *end = answer + len, *header = memchr(answer, '$', len);
+static void resolve_last_id(struct stream *stream, const char *reply_data, size_t len) {
+    const char *end = reply_data + len, *header = memchr(reply_data, '$', len);
     const char *id = header ? memchr(header, '\n', (size_t)(end - header)) : NULL;
     const char *id_end = id ? memchr(id, '\r', (size_t)(end - id)) : NULL;
     kw_str_clear(&stream->id);
     kw_str_resp_bulk(&stream->id, id_end ? id + 1 : "0", id_end ? (size_t)(id_end - id - 1) : 1);
 }
 
-bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *answer, size_t len) {
+bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *reply_data, size_t len) {
     struct stream *stream = &streams->each[nth];
-    if (!answer || kw_txn_is_transient_error(answer, len)) return false;
-    if (answer[0] == '-' || (streams->checked && strncmp(answer, one_pair, strlen(one_pair)) == 0)) {
-        kw_str_append(&stream->answer, answer, len);
+    if (!reply_data || kw_txn_is_transient_error(reply_data, len)) return false;
+    if (reply_data[0] == '-' || (streams->checked && strncmp(reply_data, one_pair, strlen(one_pair)) == 0)) {
+        kw_str_append(&stream->reply_data, reply_data, len);
     } else if (wants_last(streams, stream)) {
-        resolve_last_id(stream, answer, len);
+        resolve_last_id(stream, reply_data, len);
     }
     stream->checked = true;
     return true;
@@ -121,10 +122,10 @@ enum kw_streams_end kw_streams_end(struct kw_streams *streams, int resp, struct 
     const struct kw_str *error = NULL;
     size_t full = 0, checked = 0;
     for (size_t i = streams->count; i-- > 0;) {
-        const struct kw_str *answer = &streams->each[i].answer;
+        const struct kw_str *reply_data = &streams->each[i].reply_data;
         checked += streams->each[i].checked;
-        full += answer->len && answer->data[0] == '%';
-        if (answer->len && answer->data[0] == '-') error = answer;
+        full += reply_data->len && reply_data->data[0] == '%';
+        if (reply_data->len && reply_data->data[0] == '-') error = reply_data;
     }
     /* Entries that a group has delivered must reach the consumer. The next call reports the error. */
     if (error && !(full && streams->group)) {
@@ -138,10 +139,10 @@ enum kw_streams_end kw_streams_end(struct kw_streams *streams, int resp, struct 
     if (!full) return KW_STREAMS_EMPTY;
     kw_str_printf(reply, "%c%zu\r\n", resp == 3 ? '%' : '*', full);
     for (size_t i = 0; i < streams->count; i++) {
-        const struct kw_str *answer = &streams->each[i].answer;
-        if (!answer->len || answer->data[0] != '%') continue;
+        const struct kw_str *reply_data = &streams->each[i].reply_data;
+        if (!reply_data->len || reply_data->data[0] != '%') continue;
         if (resp == 2) kw_str_resp_array(reply, 2);
-        kw_str_append(reply, answer->data + strlen(one_pair), answer->len - strlen(one_pair));
+        kw_str_append(reply, reply_data->data + strlen(one_pair), reply_data->len - strlen(one_pair));
     }
     return KW_STREAMS_REPLY;
 }

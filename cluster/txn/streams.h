@@ -30,7 +30,7 @@ bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *ar
 void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out);
 
 /* Records the RESP3 reply, which is NULL if the connection was lost. Returns false if the query must be retried. */
-bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *answer, size_t len);
+bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *reply_data, size_t len);
 
 enum kw_streams_end {
     KW_STREAMS_AGAIN, /* start the next round now */

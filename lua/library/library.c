@@ -1,4 +1,4 @@
-/* See library.h. The names are read out of the text, where each stands in a define('kw_...'. */
+/* Indexes the bundled library's function names at startup by scanning its source for define('...') calls. */
 #include "lua/library/library.h"
 
 #include <string.h>
@@ -9,11 +9,11 @@
 
 enum { FUNCTIONS_MAX = 128 };
 
-/* Borrowed from the text; constant after start. */
+/* These point into the library source, and are constant after startup. */
 static struct kw_arg names[FUNCTIONS_MAX];
 static size_t name_count;
 
-__attribute__((constructor)) static void fill(void) {
+__attribute__((constructor)) static void index_names(void) {
     static const char define[] = "\ndefine('";
     for (const char *at = kw_lua_library; (at = strstr(at, define));) {
         at += sizeof(define) - 1;

@@ -1,6 +1,6 @@
 /*
- * The bundled library of Redis functions (lua/library/): leaderboards, limiters, jobs, stock, guards.
- * docs/develop/functions.md has them. Its text is kw_lua_library.
+ * The bundled Redis function library (lua/library/): leaderboards, rate limiters, job queues, stock and guards. Its
+ * source is kw_lua_library. See docs/develop/functions.md.
  */
 #ifndef KW_LUA_LIBRARY_LIBRARY_H
 #define KW_LUA_LIBRARY_LIBRARY_H
@@ -15,7 +15,7 @@
 #define KW_USERS_LIBRARY "keyway_users"
 #define KW_NAMES_LIBRARY "keyway_names"
 
-/* Whether the library has a function of this name, in any case, as nodes find it. Any thread. */
+/* Returns true if the library defines this function, ignoring case as Redis does. Thread-safe. */
 bool kw_library_has(const struct kw_arg *name);
 
 #endif

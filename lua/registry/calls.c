@@ -1,4 +1,4 @@
-/* Finds calls of scripts. See calls.h. */
+/* Scans RESP commands for script calls, to register their scripts or replace EVALSHA with EVAL. */
 #include "lua/registry/calls.h"
 
 #include "base/base.h"
@@ -6,12 +6,12 @@
 #include "lua/registry/scripts.h"
 #include "lua/registry/sent_scripts.h"
 
-/* Iterates over commands. Has the name of each and the two words behind it, which are empty when they are missing. */
+/* A command iterator that exposes the name and the first two arguments. Missing ones are empty. */
 struct walk {
     struct kw_request_parse parse;
     const char *at;
     size_t left;
-    struct kw_arg name, word, third;
+    struct kw_arg name, arg1, arg2;
     size_t argc;
 };
 
@@ -21,10 +21,10 @@ static bool walk_next(struct walk *walk) {
         kw_request_parse(&walk->parse, &kw_request_unlimited, walk->at, walk->left) != KW_REQUEST_COMPLETE) {
         return false;
     }
-    struct kw_arg *const words[] = {&walk->name, &walk->word, &walk->third};
-    for (size_t i = 0; i < KW_ARRAY_LEN(words); i++) {
+    struct kw_arg *const args[] = {&walk->name, &walk->arg1, &walk->arg2};
+    for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) {
         const struct kw_request_arg *arg = i < walk->parse.argc ? &walk->parse.args[i] : NULL;
-        *words[i] = arg ? (struct kw_arg){walk->at + arg->off, arg->len} : (struct kw_arg){"", 0};
+        *args[i] = arg ? (struct kw_arg){walk->at + arg->off, arg->len} : (struct kw_arg){"", 0};
     }
     walk->argc = walk->parse.argc;
     walk->at += walk->parse.frame_len;
@@ -32,7 +32,7 @@ static bool walk_next(struct walk *walk) {
     return true;
 }
 
-bool kw_script_takes_text(const struct kw_arg *number_of_keys, size_t argc) {
+bool kw_script_numkeys_is_valid(const struct kw_arg *number_of_keys, size_t argc) {
     long long keys;
     return kw_arg_int(number_of_keys, &keys) && keys >= 0 && keys <= (long long)argc - 3;
 }
@@ -42,24 +42,24 @@ bool kw_script_is_flush(const struct kw_command *cmd, const struct kw_arg *argv,
     return argc == 2 || (argc == 3 && (kw_arg_is(&argv[2], "async") || kw_arg_is(&argv[2], "sync")));
 }
 
-void kw_scripts_remember_all(struct kw_scripts *scripts, const char *bytes, size_t len) {
+void kw_scripts_register_all(struct kw_scripts *scripts, const char *bytes, size_t len) {
     struct walk walk = {.at = bytes, .left = len};
     kw_request_parse_init(&walk.parse);
     while (walk_next(&walk)) {
         bool by_text = kw_arg_is(&walk.name, "eval") || kw_arg_is(&walk.name, "eval_ro");
-        if (by_text && kw_script_takes_text(&walk.third, walk.argc)) {
-            kw_scripts_remember(scripts, walk.word.data, walk.word.len);
+        if (by_text && kw_script_numkeys_is_valid(&walk.arg2, walk.argc)) {
+            kw_scripts_register(scripts, walk.arg1.data, walk.arg1.len);
         }
     }
     kw_request_parse_deinit(&walk.parse);
 }
 
-void kw_scripts_forget_call(struct kw_scripts *scripts, const char *bytes, size_t len) {
+void kw_scripts_unregister_call(struct kw_scripts *scripts, const char *bytes, size_t len) {
     struct walk walk = {.at = bytes, .left = len};
     kw_request_parse_init(&walk.parse);
     if (walk_next(&walk)) {
-        const struct kw_arg *text = kw_arg_is(&walk.name, "script") ? &walk.third : &walk.word;
-        kw_scripts_forget(scripts, text->data, text->len);
+        const struct kw_arg *text = kw_arg_is(&walk.name, "script") ? &walk.arg2 : &walk.arg1;
+        kw_scripts_unregister(scripts, text->data, text->len);
     }
     kw_request_parse_deinit(&walk.parse);
 }
@@ -70,7 +70,7 @@ void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *con
     kw_request_parse_init(&walk.parse);
     while (walk_next(&walk)) {
         bool by_digest = kw_arg_is(&walk.name, "evalsha") || kw_arg_is(&walk.name, "evalsha_ro");
-        if (by_digest && walk.argc > 1) each(context, &walk.word);
+        if (by_digest && walk.argc > 1) each(context, &walk.arg1);
     }
     kw_request_parse_deinit(&walk.parse);
 }
@@ -78,9 +78,9 @@ void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *con
 /* Appends the current command as EVAL. Returns false if its script is unknown. */
 static bool append_as_eval(struct kw_scripts *scripts, const struct walk *walk, struct kw_str *out) {
     struct kw_str text = {0};
-    bool known = kw_scripts_find(scripts, walk->word.data, walk->word.len, kw_scripts_moment(scripts), &text);
+    bool known = kw_scripts_find(scripts, walk->arg1.data, walk->arg1.len, kw_scripts_sequence(scripts), &text);
     if (known) {
-        const char *rest = walk->word.data + walk->word.len + 2;
+        const char *rest = walk->arg1.data + walk->arg1.len + 2;
         kw_str_resp_array(out, walk->argc);
         kw_str_resp_text(out, kw_arg_is(&walk->name, "evalsha") ? "EVAL" : "EVAL_RO");
         kw_str_resp_bulk(out, text.data ? text.data : "", text.len);
@@ -99,11 +99,11 @@ void kw_scripts_inline(struct kw_scripts *scripts, struct kw_str *frames) {
     for (uint64_t position = 0; walk_next(&walk); position++) {
         bool by_digest = kw_arg_is(&walk.name, "evalsha") || kw_arg_is(&walk.name, "evalsha_ro");
         /* A call with an invalid number of keys would not leave its script on the node. */
-        bool valid = by_digest && walk.word.len == KW_SHA1_HEX && kw_script_takes_text(&walk.third, walk.argc);
-        struct kw_script_entry *entry = valid ? kw_script_set_find(&sent, walk.word.data) : NULL;
+        bool valid = by_digest && walk.arg1.len == KW_SHA1_HEX && kw_script_numkeys_is_valid(&walk.arg2, walk.argc);
+        struct kw_script_entry *entry = valid ? kw_script_set_find(&sent, walk.arg1.data) : NULL;
         bool cached = entry && position - entry->used <= MAX_DISTANCE;
         if (valid && !cached && append_as_eval(scripts, &walk, &out)) {
-            (entry ? entry : kw_script_set_add(&sent, walk.word.data))->used = position;
+            (entry ? entry : kw_script_set_add(&sent, walk.arg1.data))->used = position;
         } else {
             kw_str_append(&out, walk.at - walk.parse.frame_len, walk.parse.frame_len);
         }

@@ -1,7 +1,4 @@
-/*
- * Finds calls of scripts among commands in RESP that are sent to a node: which bring the text of a script, and which
- * call one by its SHA-1. Any thread.
- */
+/* Finds script calls in RESP commands bound for a node, both by source (EVAL) and by SHA-1 (EVALSHA). Thread-safe. */
 #ifndef KW_LUA_REGISTRY_CALLS_H
 #define KW_LUA_REGISTRY_CALLS_H
 
@@ -14,23 +11,17 @@
 
 struct kw_scripts;
 
-/*
- * Whether a node would look at the script of an EVAL with `argc` arguments. It refuses a wrong number of keys before
- * that.
- */
-bool kw_script_takes_text(const struct kw_arg *number_of_keys, size_t argc);
+/* Returns true if the key count of an EVAL with `argc` arguments is valid. Otherwise a node never loads its script. */
+bool kw_script_numkeys_is_valid(const struct kw_arg *number_of_keys, size_t argc);
 
-/* Whether the command is a SCRIPT FLUSH that a node would carry out. */
+/* Returns true for a valid SCRIPT FLUSH. */
 bool kw_script_is_flush(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* Stores the script of each EVAL and EVAL_RO among the commands. Call it before they run. */
-void kw_scripts_remember_all(struct kw_scripts *scripts, const char *bytes, size_t len);
+void kw_scripts_register_all(struct kw_scripts *scripts, const char *bytes, size_t len);
 
-/*
- * Removes the script that came with the command, an EVAL or SCRIPT LOAD, because a node could not compile it. SCRIPT
- * EXISTS must not report it.
- */
-void kw_scripts_forget_call(struct kw_scripts *scripts, const char *bytes, size_t len);
+/* Unregisters the script of an EVAL or SCRIPT LOAD that failed to compile, so that SCRIPT EXISTS does not report it. */
+void kw_scripts_unregister_call(struct kw_scripts *scripts, const char *bytes, size_t len);
 
 /* Calls `each` with the SHA-1 of every EVALSHA and EVALSHA_RO among the commands. */
 void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *context, const struct kw_arg *sha1),

@@ -1,4 +1,4 @@
-/* See functions.h. The script keeps the lines of the library, so that errors name the right one. */
+/* Converts functions to scripts. The library's line numbers are preserved, so that errors point to the right line. */
 #include "lua/registry/functions.h"
 
 #include <hiredis/hiredis.h>
@@ -14,18 +14,18 @@
 
 struct function {
     const redisReply *name, *flags, *code; /* borrowed from the list */
-    uint64_t known;                        /* kw_scripts_changes() when its script was made; 0: never */
+    uint64_t registered_at;                /* kw_scripts_changes() when its script was registered; 0 if never */
     char sha1[KW_SHA1_HEX + 1];
-    unsigned reach; /* 0: not needed so far */
+    unsigned analysis; /* 0 until first needed */
 };
 
 struct kw_functions {
-    redisReply *list;      /* own */
-    struct function *rows; /* own */
+    redisReply *list;      /* owned */
+    struct function *rows; /* owned */
     size_t count;
 };
 
-/* Of a list of names and values. NULL: there is none of this type. */
+/* Looks up `name` in a flat map. Returns NULL if it is missing or has another type. */
 static const redisReply *field(const redisReply *pairs, const char *name, int type) {
     const redisReply *value = kw_redis_map_get(pairs, name);
     return kw_redis_is(value, type) ? value : NULL;
@@ -72,13 +72,13 @@ static struct function *find(const struct kw_functions *functions, const struct 
     return NULL;
 }
 
-unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg *name) {
+unsigned kw_functions_analyze(struct kw_functions *functions, const struct kw_arg *name) {
     struct function *row = find(functions, name);
-    if (row && !row->reach) {
-        row->reach =
-            kw_library_reach(row->code->str, row->code->len) | kw_script_side_effects(row->code->str, row->code->len);
+    if (row && !row->analysis) {
+        row->analysis = kw_script_analyze_library(row->code->str, row->code->len) |
+                        kw_script_side_effects(row->code->str, row->code->len);
     }
-    return row ? row->reach : 0;
+    return row ? row->analysis : 0;
 }
 
 /* Fills in lua/scripts/wrappers/function.lua. */
@@ -99,10 +99,10 @@ static void write_script(const struct function *row, struct kw_str *out) {
 const char *kw_functions_script(struct kw_functions *functions, const struct kw_arg *name, struct kw_scripts *scripts) {
     struct function *row = find(functions, name);
     if (!row) return NULL;
-    if (row->known != kw_scripts_changes(scripts)) {
+    if (row->registered_at != kw_scripts_changes(scripts)) {
         struct kw_str text = {0};
         write_script(row, &text);
-        row->known = kw_scripts_changes(scripts);
+        row->registered_at = kw_scripts_changes(scripts);
         (void)kw_scripts_add(scripts, text.data, text.len, row->sha1);
         kw_str_deinit(&text);
     }

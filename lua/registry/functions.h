@@ -1,7 +1,7 @@
 /*
- * Functions as scripts. A node keeps one text of a library for all its clients, and no script can call a function. So
- * where a function has to see other names of keys, or keys of other shards, it runs as a script: the code of its
- * library, and then a call of what that has registered under the name. One thread.
+ * Runs Redis functions as scripts. A node has one copy of each library for all clients, and scripts cannot call
+ * functions. A function that needs key name translation or cross-slot keys therefore runs as a script: the library's
+ * code, followed by a call to the registered callback. Not thread-safe.
  */
 #ifndef KW_LUA_REGISTRY_FUNCTIONS_H
 #define KW_LUA_REGISTRY_FUNCTIONS_H
@@ -14,16 +14,16 @@
 struct kw_functions;
 struct kw_scripts;
 
-/* Reads a reply to FUNCTION LIST WITHCODE, in RESP2. Own; NULL: it is none. */
+/* Parses a RESP2 reply to FUNCTION LIST WITHCODE. The caller owns the result. Returns NULL if the reply is invalid. */
 struct kw_functions *kw_functions_new(const char *reply, size_t len);
 void kw_functions_free(struct kw_functions *functions);
 
-/* Which keys it may touch (analysis.h); 0: there is no such function. `functions` may be NULL, here and below. */
-unsigned kw_functions_reach(struct kw_functions *functions, const struct kw_arg *name);
+/* Returns a function's analysis flags (analysis.h), or 0 if it is unknown. `functions` may be NULL, here and below. */
+unsigned kw_functions_analyze(struct kw_functions *functions, const struct kw_arg *name);
 
 /*
- * The SHA-1 of the script that does what the function does; `scripts` knows its text. Borrowed from `functions`; NULL:
- * there is no such function.
+ * Registers the function's equivalent script in `scripts` and returns its SHA-1, which is borrowed from `functions`.
+ * Returns NULL if the function is unknown.
  */
 const char *kw_functions_script(struct kw_functions *functions, const struct kw_arg *name, struct kw_scripts *scripts);
 

@@ -1,6 +1,6 @@
 /*
- * Scripts of clients in numbered databases, or with keys of families, as the nodes get them. Most scripts come again
- * and again, so the mapper remembers what it has made of them. One thread.
+ * Rewrites client scripts for numbered databases and key families by adding the keyspace preamble. Most scripts are
+ * called repeatedly, so the results are cached. Not thread-safe.
  */
 #ifndef KW_LUA_REGISTRY_MAPPER_H
 #define KW_LUA_REGISTRY_MAPPER_H
@@ -11,21 +11,20 @@
 struct kw_scripts;
 struct kw_script_mapper;
 
-/* The mapper serves all databases of the same kind as `space`, which it borrows. */
-struct kw_script_mapper *kw_script_mapper_new(struct kw_scripts *scripts, const struct kw_space *space);
+/* Creates a mapper for all databases of the same kind as `ns`, which is borrowed. */
+struct kw_script_mapper *kw_script_mapper_new(struct kw_scripts *scripts, const struct kw_namespace *ns);
 void kw_script_mapper_free(struct kw_script_mapper *mapper);
 
-/* The text that a node gets: *text itself, or one that is valid until the next call. Both are remembered by `scripts`.
- */
-enum kw_script_fit kw_script_map_text(struct kw_script_mapper *mapper, struct kw_arg *text);
+/* Replaces *text with the source to send, which is valid until the next call. Registers both versions in `scripts`. */
+enum kw_script_mapping kw_script_map_text(struct kw_script_mapper *mapper, struct kw_arg *text);
 
 /*
- * The same for the SHA-1 of a script that a client has sent or loaded before, by whichever connection. False when it is
- * not known: a node must not be asked then, for it may know the script, but would run it with the wrong names.
+ * Maps the SHA-1 of a registered script. Returns false if it is unknown. Do not forward the call in that case: the node
+ * may have the script, but would run it with untranslated key names.
  */
-bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, enum kw_script_fit *fit);
+bool kw_script_map_digest(struct kw_script_mapper *mapper, struct kw_arg *sha1, enum kw_script_mapping *mapping);
 
-/* The SHA-1 by which the client knows a script that its node knows by this one. False: it is the same, or forgotten. */
-bool kw_script_own_digest(const struct kw_script_mapper *mapper, const struct kw_arg *sha1, struct kw_arg *own);
+/* Maps a rewritten script's SHA-1 back to the client's. Returns false if it is unchanged or has been evicted. */
+bool kw_script_unmap_digest(const struct kw_script_mapper *mapper, const struct kw_arg *sha1, struct kw_arg *original);
 
 #endif

@@ -1,4 +1,4 @@
-/* See profile.h. */
+/* A per-worker cache of script profiles, and the builder that embeds a script in the cross-slot runtime. */
 #include "lua/registry/profile.h"
 
 #include <ctype.h>
@@ -16,8 +16,7 @@
 
 enum { MAX_BYTES = 32 * 1024 * 1024, PROBATION_RUNS = 8 };
 
-/* A wrong guess costs one step, and a right one saves at least two. So guessing pays if a third of the guesses are
- * right. */
+/* A wrong guess costs one step and a right one saves at least two, so guessing pays off at a hit rate of one third. */
 enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
 
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
@@ -61,7 +60,7 @@ static struct kw_script_profile *add_profile(struct kw_script_profiles *profiles
     struct kw_script_profile *profile = kw_calloc(1, sizeof(*profile));
     memcpy(profile->sha1, sha1, KW_SHA1_HEX);
     kw_str_append(&profile->source, text->data, text->len);
-    profile->reach = kw_script_reach(text->data, text->len) | kw_script_side_effects(text->data, text->len);
+    profile->analysis = kw_script_analyze(text->data, text->len) | kw_script_side_effects(text->data, text->len);
     for (const struct kw_command *cmd; (cmd = next_command(&scan, &token));)
         profile->mentions_writes |= has_effects(cmd);
     kw_table_add(&profiles->table, &profile->node, profile->sha1, KW_SHA1_HEX);
@@ -79,7 +78,7 @@ struct kw_script_profile *kw_script_profile_of_digest(struct kw_script_profiles 
     if (profile && profile->source_known == changes) return profile;
     struct kw_str text = {0};
     kw_str_append(&text, "", 0);
-    bool known = kw_scripts_find(scripts, digest, KW_SHA1_HEX, kw_scripts_moment(scripts), &text);
+    bool known = kw_scripts_find(scripts, digest, KW_SHA1_HEX, kw_scripts_sequence(scripts), &text);
     if (known && !profile) profile = add_profile(profiles, digest, &(struct kw_arg){text.data, text.len});
     if (known) profile->source_known = changes;
     kw_str_deinit(&text);
@@ -93,12 +92,12 @@ struct kw_script_profile *kw_script_profile_of_text(struct kw_script_profiles *p
     kw_sha1_hex(text->data, text->len, digest);
     struct kw_script_profile *profile = kw_script_profile_find(profiles, digest);
     if (!profile) profile = add_profile(profiles, digest, text);
-    if (profile->source_known != changes) kw_scripts_remember(scripts, text->data, text->len);
+    if (profile->source_known != changes) kw_scripts_register(scripts, text->data, text->len);
     profile->source_known = changes;
     return profile;
 }
 
-/* Appends a table field in the format of scripts/txn/keyspecs.lua, unless the node has to be asked. */
+/* Appends a table field in the format of scripts/txn/keyspecs.lua, unless the node must be queried for it. */
 static void append_key_spec(struct kw_str *out, const struct kw_command *cmd, const struct kw_lua_token *name) {
     char field[80];
     int len = snprintf(field, sizeof(field), "['%.*s']='", (int)name->len, name->data);
@@ -128,8 +127,8 @@ static bool needs_guards(const struct kw_str *source) {
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
         size_t len = strlen(names[i]);
         for (const char *at = text; (at = memmem(at, (size_t)(end - at), names[i], len)); at += len) {
-            bool is_whole_name = (at == text || !is_name_byte(at[-1])) && !is_name_byte(at[len]);
-            if (is_whole_name && !is_harmless_use(text, at, names[i])) return true;
+            bool is_full_name = (at == text || !is_name_byte(at[-1])) && !is_name_byte(at[len]);
+            if (is_full_name && !is_harmless_use(text, at, names[i])) return true;
         }
     }
     return false;
@@ -143,7 +142,7 @@ static void build_runtime(struct kw_script_profile *profile) {
     struct kw_lua_scan scan = {source->data, source->data + source->len};
     struct kw_lua_token token;
     struct kw_arg runtime = kw_txn_runtime();
-    size_t body = kw_script_behind_shebang(source->data, source->len);
+    size_t body = kw_script_skip_shebang(source->data, source->len);
     kw_str_append_text(&specs, "{");
     for (const struct kw_command *cmd; (cmd = next_command(&scan, &token));) append_key_spec(&specs, cmd, &token);
     const char *rest = kw_lua_append_until(text, kw_lua_txn_embedded, "PROXY_CODE()");
@@ -166,7 +165,7 @@ static void build_runtime(struct kw_script_profile *profile) {
 struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles, struct kw_script_profile *profile,
                                                 struct kw_scripts *scripts) {
     uint64_t changes = kw_scripts_changes(scripts);
-    if (profile->runs < 2) return NULL; /* and a script that is called only once is not worth it */
+    if (profile->runs < 2) return NULL; /* not worth it for a script that is called only once */
     if (!profile->runtime) {
         build_runtime(profile);
         profiles->bytes += profile->runtime->text.len;
@@ -181,7 +180,8 @@ bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint
     return profile->runs < PROBATION_RUNS || (profile->remote_us && now_us - profile->remote_us < REMOTE_MEMORY_US);
 }
 
-void kw_script_profile_note_run(struct kw_script_profile *profile, bool completed, bool used_remote, uint64_t now_us) {
+void kw_script_profile_record_run(struct kw_script_profile *profile, bool completed, bool used_remote,
+                                  uint64_t now_us) {
     if (completed && profile->runs < PROBATION_RUNS) profile->runs++;
     if (used_remote) profile->remote_us = now_us;
 }
@@ -190,7 +190,7 @@ bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {
     return profile->home_score >= HOME_THRESHOLD;
 }
 
-void kw_script_profile_note_home(struct kw_script_profile *profile, bool read_at_home) {
+void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home) {
     if (read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
     if (!read_at_home && profile->home_score > 0) profile->home_score--;
 }

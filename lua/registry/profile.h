@@ -9,7 +9,7 @@
  * If a script declares keys on several shards, the profile also learns which key it uses first, and whether it often
  * finishes after reading on that key's shard.
  *
- * One thread.
+ * Not thread-safe.
  */
 #ifndef KW_LUA_REGISTRY_PROFILE_H
 #define KW_LUA_REGISTRY_PROFILE_H
@@ -27,15 +27,15 @@ struct kw_scripts;
 struct kw_script_profile {
     struct kw_table_node node;
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_str source;          /* own */
+    struct kw_str source;          /* owned */
     struct kw_txn_script *runtime; /* a reference; NULL until it is first needed */
     uint64_t source_known;         /* kw_scripts_changes() when the registry last had the source */
     uint64_t runtime_known;        /* likewise for the runtime */
     uint64_t remote_us;            /* when it last needed an undeclared key on another shard; 0: never */
-    unsigned runs;                 /* completed ones, up to a small limit */
+    unsigned runs;                 /* completed runs, saturating at a small limit */
     unsigned home_key;             /* the index of the declared key that it is expected to use first */
     unsigned home_score;           /* rises with calls that only read on the home shard, and falls with others */
-    unsigned reach;                /* see analysis.h */
+    unsigned analysis;             /* flags from analysis.h */
     bool mentions_writes;          /* it contains the name of a write command */
 };
 
@@ -48,8 +48,8 @@ struct kw_script_profiles {
 void kw_script_profiles_deinit(struct kw_script_profiles *profiles);
 
 /*
- * Return a script's profile, which is valid until the next call of either function. The first returns NULL if `scripts`
- * does not have the script. The second adds it there.
+ * These return a script's profile, valid until the next call to either. The first returns NULL if `scripts` does not
+ * have the script. The second registers it there.
  */
 struct kw_script_profile *kw_script_profile_of_digest(struct kw_script_profiles *profiles, struct kw_scripts *scripts,
                                                       const struct kw_arg *sha1);
@@ -69,13 +69,13 @@ struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profi
 /* Returns true if the script is on probation, or has recently needed an undeclared key on another shard. */
 bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint64_t now_us);
 
-/* Records a call. `completed` is true if the script compiled and ran to its end or to an error of its own. */
-void kw_script_profile_note_run(struct kw_script_profile *profile, bool completed, bool used_remote, uint64_t now_us);
+/* Records a call. `completed` is true if the script compiled and either finished or raised its own error. */
+void kw_script_profile_record_run(struct kw_script_profile *profile, bool completed, bool used_remote, uint64_t now_us);
 
 /* Returns true if a call with keys on several shards is likely enough to only read on its home shard. */
 bool kw_script_profile_expects_home(const struct kw_script_profile *profile);
 
 /* Records whether a completed call with keys on several shards only read on its home shard. */
-void kw_script_profile_note_home(struct kw_script_profile *profile, bool read_at_home);
+void kw_script_profile_record_home(struct kw_script_profile *profile, bool read_at_home);
 
 #endif

@@ -18,8 +18,8 @@
 enum {
     RECENT = 1024,
     LATER_MAX = 1 << 24,
-    BYTES_MAX = 64 * 1024 * 1024,   /* of all scripts together */
-    BYTES_KEPT = BYTES_MAX / 8 * 7, /* when there is no room any more; many leave at once, so that it happens seldom */
+    BYTES_MAX = 64 * 1024 * 1024,   /* total for all scripts */
+    BYTES_KEPT = BYTES_MAX / 8 * 7, /* eviction target; batching makes evictions infrequent */
 };
 
 struct script {
@@ -28,19 +28,19 @@ struct script {
     char sha1[KW_SHA1_HEX + 1];
     bool shared; /* the metadata service has it */
     size_t len;
-    uint32_t moment; /* the value of the counter `moment` when it was added */
+    uint32_t sequence; /* kw_scripts.sequence when it was added */
     char text[];
 };
 
 struct kw_scripts {
     uv_mutex_t lock;
-    struct kw_table table;       /* by SHA-1 */
-    TAILQ_HEAD(, script) by_use; /* own; the least recently used first */
-    uint64_t recent[RECENT];     /* hashes of scripts that are in the table */
+    struct kw_table table;    /* by SHA-1 */
+    TAILQ_HEAD(, script) lru; /* owned; least recently used first */
+    uint64_t recent[RECENT];  /* hashes of scripts that are in the table */
     size_t bytes;
     _Atomic uint64_t changes;
     _Atomic uint64_t generation;
-    _Atomic uint32_t moment;
+    _Atomic uint32_t sequence;
 };
 
 uint64_t kw_scripts_generation(const struct kw_scripts *scripts) {
@@ -51,8 +51,8 @@ uint64_t kw_scripts_changes(const struct kw_scripts *scripts) {
     return atomic_load_explicit(&scripts->changes, memory_order_relaxed);
 }
 
-uint32_t kw_scripts_moment(const struct kw_scripts *scripts) {
-    return atomic_load_explicit(&scripts->moment, memory_order_relaxed);
+uint32_t kw_scripts_sequence(const struct kw_scripts *scripts) {
+    return atomic_load_explicit(&scripts->sequence, memory_order_relaxed);
 }
 
 /* Never returns 0, which marks an empty entry. */
@@ -63,17 +63,17 @@ static uint64_t hash(const char *text, size_t len) {
 struct kw_scripts *kw_scripts_new(void) {
     struct kw_scripts *scripts = kw_calloc(1, sizeof(*scripts));
     uv_mutex_init(&scripts->lock);
-    TAILQ_INIT(&scripts->by_use);
+    TAILQ_INIT(&scripts->lru);
     atomic_init(&scripts->changes, 1);
     return scripts;
 }
 
 static void clear(struct kw_scripts *scripts) {
-    for (struct script *script = TAILQ_FIRST(&scripts->by_use), *next; script; script = next) {
+    for (struct script *script = TAILQ_FIRST(&scripts->lru), *next; script; script = next) {
         next = TAILQ_NEXT(script, link);
         kw_free(script);
     }
-    TAILQ_INIT(&scripts->by_use);
+    TAILQ_INIT(&scripts->lru);
     kw_table_deinit(&scripts->table);
     memset(scripts->recent, 0, sizeof(scripts->recent));
     scripts->bytes = 0;
@@ -101,7 +101,7 @@ static struct script *find(struct kw_scripts *scripts, const char *sha1) {
 
 static void drop(struct kw_scripts *scripts, struct script *script) {
     kw_table_remove(&scripts->table, &script->node);
-    TAILQ_REMOVE(&scripts->by_use, script, link);
+    TAILQ_REMOVE(&scripts->lru, script, link);
     uint64_t h = hash(script->text, script->len);
     if (scripts->recent[h / 2 % RECENT] == h) scripts->recent[h / 2 % RECENT] = 0;
     scripts->bytes -= sizeof(*script) + script->len;
@@ -109,14 +109,14 @@ static void drop(struct kw_scripts *scripts, struct script *script) {
     atomic_fetch_add_explicit(&scripts->changes, 1, memory_order_relaxed);
 }
 
-/* The script, which may be there already. NULL: there is no room for it. */
+/* Returns the existing or newly added script, or NULL if it does not fit. */
 static struct script *add(struct kw_scripts *scripts, const char *sha1, const char *text, size_t len) {
     struct script *script = find(scripts, sha1);
     if (script) return script;
     size_t bytes = sizeof(*script) + len;
     if (bytes > BYTES_MAX) return NULL;
     if (scripts->bytes + bytes > BYTES_MAX) {
-        while (scripts->bytes && scripts->bytes + bytes > BYTES_KEPT) drop(scripts, TAILQ_FIRST(&scripts->by_use));
+        while (scripts->bytes && scripts->bytes + bytes > BYTES_KEPT) drop(scripts, TAILQ_FIRST(&scripts->lru));
     }
     script = kw_malloc_try(bytes);
     if (!script) return NULL; /* the client will get NOSCRIPT, as from a node */
@@ -124,16 +124,16 @@ static struct script *add(struct kw_scripts *scripts, const char *sha1, const ch
     memcpy(script->text, text, len);
     script->len = len;
     script->shared = false;
-    script->moment = atomic_fetch_add_explicit(&scripts->moment, 1, memory_order_relaxed) + 1;
+    script->sequence = atomic_fetch_add_explicit(&scripts->sequence, 1, memory_order_relaxed) + 1;
     kw_table_add(&scripts->table, &script->node, script->sha1, KW_SHA1_HEX);
     scripts->bytes += bytes;
-    TAILQ_INSERT_TAIL(&scripts->by_use, script, link);
+    TAILQ_INSERT_TAIL(&scripts->lru, script, link);
     return script;
 }
 
 bool kw_scripts_add(struct kw_scripts *scripts, const char *text, size_t len, char sha1[KW_SHA1_HEX + 1]) {
     uint64_t h = hash(text, len);
-    kw_sha1_hex(text, len, sha1); /* slow, so not under the lock */
+    kw_sha1_hex(text, len, sha1); /* slow, so outside the lock */
     uv_mutex_lock(&scripts->lock);
     const struct script *script = add(scripts, sha1, text, len);
     bool unshared = script && !script->shared;
@@ -142,7 +142,7 @@ bool kw_scripts_add(struct kw_scripts *scripts, const char *text, size_t len, ch
     return unshared;
 }
 
-void kw_scripts_remember(struct kw_scripts *scripts, const char *text, size_t len) {
+void kw_scripts_register(struct kw_scripts *scripts, const char *text, size_t len) {
     char sha1[KW_SHA1_HEX + 1];
     uint64_t h = hash(text, len);
     uv_mutex_lock(&scripts->lock);
@@ -151,7 +151,7 @@ void kw_scripts_remember(struct kw_scripts *scripts, const char *text, size_t le
     if (!known) kw_scripts_add(scripts, text, len, sha1);
 }
 
-void kw_scripts_forget(struct kw_scripts *scripts, const char *text, size_t len) {
+void kw_scripts_unregister(struct kw_scripts *scripts, const char *text, size_t len) {
     char sha1[KW_SHA1_HEX + 1];
     kw_sha1_hex(text, len, sha1);
     uv_mutex_lock(&scripts->lock);
@@ -171,24 +171,21 @@ bool kw_scripts_touch(struct kw_scripts *scripts, const char *sha1) {
     uv_mutex_lock(&scripts->lock);
     struct script *script = find(scripts, sha1);
     if (script) {
-        TAILQ_REMOVE(&scripts->by_use, script, link);
-        TAILQ_INSERT_TAIL(&scripts->by_use, script, link);
+        TAILQ_REMOVE(&scripts->lru, script, link);
+        TAILQ_INSERT_TAIL(&scripts->lru, script, link);
     }
     uv_mutex_unlock(&scripts->lock);
     return script != NULL;
 }
 
-bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, uint32_t moment, struct kw_str *out) {
+bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, uint32_t sequence, struct kw_str *out) {
     if (len != KW_SHA1_HEX) return false;
     char lower[KW_SHA1_HEX];
     kw_sha1_to_lower(sha1, lower);
     uv_mutex_lock(&scripts->lock);
     struct script *script = find(scripts, lower);
-    /*
-     * The script was added after `moment`. LATER_MAX is more than can be added while a request waits. The counter may
-     * overflow.
-     */
-    if (script && script->moment - moment - 1U < LATER_MAX) script = NULL;
+    /* Hide scripts added after `sequence`, which may wrap. No request outlives LATER_MAX additions. */
+    if (script && script->sequence - sequence - 1U < LATER_MAX) script = NULL;
     if (script) kw_str_append(out, script->text, script->len);
     uv_mutex_unlock(&scripts->lock);
     return script != NULL;

@@ -1,7 +1,7 @@
 /*
- * The scripts that clients have sent, by SHA-1. When a node does not know a script, because it was loaded at another
- * shard or the node has just been promoted, Keyway loads it there, and the client does not get NOSCRIPT. There is one
- * registry for the process. It is bounded: texts that nobody has used for longest leave it.
+ * The process-wide registry of client scripts, by SHA-1. If a node lacks a script, because it was loaded on another
+ * shard or the node was just promoted, Keyway loads it there instead of returning NOSCRIPT. Memory is bounded by LRU
+ * eviction. All functions except _new and _free are thread-safe.
  */
 #ifndef KW_LUA_REGISTRY_SCRIPTS_H
 #define KW_LUA_REGISTRY_SCRIPTS_H
@@ -33,37 +33,37 @@ static inline uint64_t kw_sha1_hash(const char *sha1) {
 struct kw_scripts *kw_scripts_new(void);
 void kw_scripts_free(struct kw_scripts *scripts);
 
-/* Stores a copy, unless the script is known. Any thread. */
-void kw_scripts_remember(struct kw_scripts *scripts, const char *text, size_t len);
+/* Stores a copy of the script, unless it is already registered. */
+void kw_scripts_register(struct kw_scripts *scripts, const char *text, size_t len);
 
-/* The same, and `sha1` becomes its digest. True: kw_scripts_set_shared() has not been called for it. Any thread. */
+/* Likewise, and writes its digest to `sha1`. Returns true if it is stored but not yet marked as shared. */
 bool kw_scripts_add(struct kw_scripts *scripts, const char *text, size_t len, char sha1[KW_SHA1_HEX + 1]);
 
-/* The metadata service has the text, too. `sha1` in lower case, here and below. Any thread. */
+/* Records whether the metadata service also has the script. `sha1` is lowercase, here and in kw_scripts_touch. */
 void kw_scripts_set_shared(struct kw_scripts *scripts, const char *sha1, bool shared);
 
-/* Whether the text is known. It also counts as used now. Any thread. */
+/* Marks the script as recently used. Returns false if it is not registered. */
 bool kw_scripts_touch(struct kw_scripts *scripts, const char *sha1);
 
-/* A counter, never 0, that grows whenever a text leaves the registry. Any thread. */
+/* Returns a nonzero counter that increases whenever a script is removed. */
 uint64_t kw_scripts_changes(const struct kw_scripts *scripts);
 
-/* Removes a text that a node could not compile. Any thread. */
-void kw_scripts_forget(struct kw_scripts *scripts, const char *text, size_t len);
+/* Removes a script that a node could not compile. */
+void kw_scripts_unregister(struct kw_scripts *scripts, const char *text, size_t len);
 
-/* A counter that grows with each new script. Any thread. */
-uint32_t kw_scripts_moment(const struct kw_scripts *scripts);
+/* Returns a sequence number that increases with each new script. */
+uint32_t kw_scripts_sequence(const struct kw_scripts *scripts);
 
 /*
- * Appends the script with this SHA-1 (40 hexadecimal digits, any case) to `out`. False when it was not known at
- * `moment`: a request cannot call a script that comes behind it in a pipeline. Any thread.
+ * Appends the script with this SHA-1 (40 hex digits, any case) to `out`. Returns false if it was not registered as of
+ * `sequence`, because a request must not see a script that comes later in its pipeline.
  */
-bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, uint32_t moment, struct kw_str *out);
+bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, uint32_t sequence, struct kw_str *out);
 
-/* A counter that grows with each kw_scripts_clear(). Any thread. */
+/* Returns a counter that increases with each kw_scripts_clear(). */
 uint64_t kw_scripts_generation(const struct kw_scripts *scripts);
 
-/* Removes all scripts, after SCRIPT FLUSH. Any thread. */
+/* Removes all scripts, after SCRIPT FLUSH. */
 void kw_scripts_clear(struct kw_scripts *scripts);
 
 #endif

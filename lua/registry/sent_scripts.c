@@ -1,20 +1,17 @@
-/*
- * A set of digests. See sent_scripts.h. When it is full it is emptied, which costs one more SCRIPT LOAD for each
- * script.
- */
+/* An open-addressing hash set of digests. It is cleared when full, which costs one extra SCRIPT LOAD per script. */
 #include "lua/registry/sent_scripts.h"
 
 #include "base/alloc.h"
 #include "lua/registry/scripts.h"
 
-enum { SET_FIRST = 16, SET_MAX = 8192 };
+enum { SET_INITIAL = 16, SET_MAX = 8192 };
 
 void kw_script_set_deinit(struct kw_script_set *set) {
     kw_free(set->entries);
     *set = (struct kw_script_set){0};
 }
 
-/* Made of 16 digits of the digest, in any case; never 0. */
+/* Derives a nonzero key from the first 16 digits of the digest, ignoring case. */
 static uint64_t key_of(const char *sha1) {
     uint64_t key = kw_sha1_hash(sha1);
     return (key ^ key >> 32) | 1;
@@ -34,9 +31,9 @@ struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, cons
 
 struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1) {
     if (set->count * 2 >= set->cap) {
-        uint32_t cap = set->cap ? set->cap * 2 : SET_FIRST;
+        uint32_t cap = set->cap ? set->cap * 2 : SET_INITIAL;
         bool keep = cap <= SET_MAX;
-        if (!keep) cap = SET_FIRST;
+        if (!keep) cap = SET_INITIAL;
         struct kw_script_entry *entries = kw_calloc(cap, sizeof(*entries));
         for (uint32_t i = 0; keep && i < set->cap; i++) {
             if (set->entries[i].key) *probe(entries, cap, set->entries[i].key) = set->entries[i];

@@ -1,7 +1,4 @@
-/*
- * The scripts that were loaded over one connection to a node, by SHA-1. The connection owns the set. All zeros is an
- * empty set. One thread.
- */
+/* The set of scripts loaded over one backend connection, which owns it. Zero-initialize it. Not thread-safe. */
 #ifndef KW_LUA_REGISTRY_SENT_SCRIPTS_H
 #define KW_LUA_REGISTRY_SENT_SCRIPTS_H
 
@@ -14,10 +11,10 @@ struct kw_script_entry {
 };
 
 struct kw_script_set {
-    struct kw_script_entry *entries; /* own */
+    struct kw_script_entry *entries; /* owned */
     uint32_t cap;                    /* a power of two */
     uint32_t count;
-    /* kw_scripts_generation() when the set was filled; if that has changed, the set is out of date. */
+    /* kw_scripts_generation() when the set was filled; a change makes the set stale. */
     uint64_t generation;
 };
 

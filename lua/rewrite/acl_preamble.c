@@ -1,4 +1,4 @@
-/* See acl_preamble.h. This writes the arguments of acl_preamble.lua, which explains their form. */
+/* Generates the arguments of acl_preamble.lua, which documents their format, and decodes its errors. */
 #include "lua/rewrite/acl_preamble.h"
 
 #include <ctype.h>
@@ -13,9 +13,9 @@
 #include "lua/rewrite/tokens.h"
 #include "lua/scripts/embedded.h"
 
-enum { ZERO = 'M', NUMBER_MAX = 12 }; /* a number of an entry is a letter */
+enum { ZERO = 'M', NUMBER_MAX = 12 }; /* each number in an entry is encoded as one letter */
 
-/* What a script may have of the node's `redis`. Whatever a later server adds may run commands, and stays hidden. */
+/* The fields of `redis` that scripts may use. Fields that newer servers add stay hidden, as they might run commands. */
 static const char *const harmless[] = {
     "sha1hex",     "error_reply",    "status_reply",       "setresp",       "set_repl",          "replicate_commands",
     "log",         "debug",          "breakpoint",         "LOG_DEBUG",     "LOG_VERBOSE",       "LOG_NOTICE",
@@ -25,8 +25,8 @@ static const char *const harmless[] = {
 
 /* ---- patterns */
 
-/* The bytes of the part of a glob that begins here and matches one character: x, \x, ? or [...]. */
-static size_t one_character(const char *glob, size_t len) {
+/* Returns the length of the leading glob element that matches one character: x, \x, ? or [...]. */
+static size_t glob_element_len(const char *glob, size_t len) {
     if (glob[0] != '[') return glob[0] == '\\' && len > 1 ? 2 : 1;
     size_t at = len > 1 && glob[1] == '^' ? 2 : 1;
     while (at < len && glob[at] != ']') {
@@ -35,7 +35,7 @@ static size_t one_character(const char *glob, size_t len) {
     return at < len ? at + 1 : len;
 }
 
-/* Which bytes it matches is asked of kw_glob_match, so that the two agree on every oddity. */
+/* Appends a Lua character class. It probes kw_glob_match with every byte, so that both agree on edge cases. */
 static void put_class(struct kw_str *out, const char *glob, size_t len) {
     size_t begin = out->len;
     kw_str_append(out, "[", 1);
@@ -52,7 +52,7 @@ static void put_lua_pattern(struct kw_str *out, const char *glob, size_t len) {
     struct kw_str pattern = {0};
     kw_str_append_text(&pattern, "^");
     for (size_t at = 0, step; at < len; at += step) {
-        step = one_character(glob + at, len - at);
+        step = glob_element_len(glob + at, len - at);
         if (glob[at] == '*' || glob[at] == '?') {
             kw_str_append_text(&pattern, glob[at] == '*' ? ".*" : ".");
         } else {
@@ -83,69 +83,69 @@ static void put_patterns(struct kw_str *out, const struct kw_acl_list *patterns,
 static void put_databases(struct kw_str *out) {
     kw_str_append_text(out, "databases='");
     for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
-        const struct kw_space *space = kw_space_of(database);
-        kw_str_printf(out, "%.*s ", (int)space->tag_len - 2, space->tag + 1);
+        const struct kw_namespace *ns = kw_namespace_get(database);
+        kw_str_printf(out, "%.*s ", (int)ns->tag_len - 2, ns->tag + 1);
     }
     kw_str_append_text(out, "'");
 }
 
 static void put_selector(struct kw_str *out, const struct kw_selector *selector, unsigned database) {
-    int to_all = kw_selector_allows_stored_names(selector, database) ? KW_ACCESS_BOTH : 0;
-    while (to_all && !kw_selector_allows_key(selector, NULL, (unsigned)to_all)) to_all--;
+    int all_keys_access = kw_selector_allows_stored_names(selector, database) ? KW_ACCESS_BOTH : 0;
+    while (all_keys_access && !kw_selector_allows_key(selector, NULL, (unsigned)all_keys_access)) all_keys_access--;
     kw_str_append_text(out, "{{");
     put_patterns(out, &selector->keys, selector->all_keys);
     put_databases(out);
     kw_str_append_text(out, "},{");
     put_patterns(out, &selector->channels, selector->all_channels);
-    kw_str_printf(out, "},%d},", to_all);
+    kw_str_printf(out, "},%d},", all_keys_access);
 }
 
 /* ---- commands */
 
-static void put_unknown_place(struct kw_str *out) {
+static void put_unknown_position(struct kw_str *out) {
     kw_str_append_text(out, "*3MMM");
 }
 
-static void put_place(struct kw_str *out, char kind, unsigned access, int first, int last, int step) {
+static void put_position(struct kw_str *out, char kind, unsigned access, int first, int last, int step) {
     if (abs(first) > NUMBER_MAX || abs(last) > NUMBER_MAX || step < 1 || step > NUMBER_MAX) {
-        put_unknown_place(out);
+        put_unknown_position(out);
     } else {
         kw_str_printf(out, "%c%u%c%c%c", kind, access, ZERO + first, ZERO + last, ZERO + step);
     }
 }
 
 static void put_spec(struct kw_str *out, const struct kw_key_spec *spec) {
-    unsigned access = kw_access_of(spec->flags);
+    unsigned access = kw_access_from_key_flags(spec->flags);
     bool fixed = spec->begin == KW_BEGIN_INDEX && !(spec->flags & KW_KEY_INCOMPLETE);
     if (spec->flags & KW_KEY_NOT_KEY) return;
     if (fixed && spec->find == KW_FIND_RANGE && spec->range.limit <= 1) {
-        put_place(out, 'r', access, spec->begin_at, spec->range.last, spec->range.step);
+        put_position(out, 'r', access, spec->begin_at, spec->range.last, spec->range.step);
     } else if (fixed && spec->find == KW_FIND_KEYNUM && spec->keynum.count_at == 0) {
-        put_place(out, 'n', access, spec->begin_at, spec->keynum.first, spec->keynum.step);
+        put_position(out, 'n', access, spec->begin_at, spec->keynum.first, spec->keynum.step);
     } else {
-        put_unknown_place(out);
+        put_unknown_position(out);
     }
 }
 
-static void put_places(struct kw_str *out, const struct kw_command *cmd) {
+static void put_positions(struct kw_str *out, const struct kw_command *cmd) {
     switch (cmd->extractor) {
-    case KW_EXTRACT_SET: put_place(out, 's', KW_ACCESS_WRITE, 1, 0, 1); break;
-    case KW_EXTRACT_BITFIELD: put_place(out, 'b', KW_ACCESS_READ, 1, 0, 1); break;
-    case KW_EXTRACT_XREAD: put_place(out, 'x', KW_ACCESS_READ, 1, 0, 1); break;
+    case KW_EXTRACT_SET: put_position(out, 's', KW_ACCESS_WRITE, 1, 0, 1); break;
+    case KW_EXTRACT_BITFIELD: put_position(out, 'b', KW_ACCESS_READ, 1, 0, 1); break;
+    case KW_EXTRACT_XREAD: put_position(out, 'x', KW_ACCESS_READ, 1, 0, 1); break;
     case KW_EXTRACT_GEORADIUS:
     case KW_EXTRACT_SORT:
     case KW_EXTRACT_SORT_RO:
         put_spec(out, &cmd->key_specs[0]);
-        put_place(out, cmd->extractor == KW_EXTRACT_GEORADIUS ? 'g' : 'o', KW_ACCESS_WRITE, 2, 0, 1);
+        put_position(out, cmd->extractor == KW_EXTRACT_GEORADIUS ? 'g' : 'o', KW_ACCESS_WRITE, 2, 0, 1);
         break;
     default:
         for (unsigned i = 0; i < cmd->key_spec_count; i++) put_spec(out, &cmd->key_specs[i]);
-        if (cmd->key_spec_count == 0 && kw_command_has_keys(cmd)) put_unknown_place(out);
-        if (cmd->serving->how == KW_SERVE_PUBLISH) put_place(out, 'c', 0, 1, 0, 1);
+        if (cmd->key_spec_count == 0 && kw_command_has_keys(cmd)) put_unknown_position(out);
+        if (cmd->serving->how == KW_SERVE_PUBLISH) put_position(out, 'c', 0, 1, 0, 1);
     }
 }
 
-/* Entries on their way into the table, or into the lines. */
+/* The destination for command entries: a Lua table, or a string with one entry per line. */
 struct entries {
     const struct kw_user *user;
     unsigned database;
@@ -170,8 +170,8 @@ static void put_entry(const struct entries *to, const char *name, const struct k
                            kw_selector_allows_script_database(selector, to->database, cmd);
             kw_str_append_text(to->out, allowed ? "+" : "-");
         }
-        put_places(to->out, cmd);
-        if (to->user->limits_databases && strcmp(cmd->name, "copy") == 0) put_place(to->out, 'd', 0, 3, 0, 1);
+        put_positions(to->out, cmd);
+        if (to->user->limits_databases && strcmp(cmd->name, "copy") == 0) put_position(to->out, 'd', 0, 3, 0, 1);
     }
     kw_str_append_text(to->out, to->in_table ? "'," : "\n");
 }
@@ -194,7 +194,7 @@ static const struct kw_command *command_in(const struct kw_lua_token *token) {
     return token->kind == KW_LUA_STRING ? kw_command_lookup(token->data, token->len) : NULL;
 }
 
-/* Whether what follows `redis` calls no command, or one whose whole name stands there. */
+/* Returns true if this use of `redis` calls no command, or one whose full name is a literal. */
 static bool is_plain_use(struct kw_lua_scan scan) {
     struct kw_lua_token next[5];
     for (size_t i = 0; i < KW_ARRAY_LEN(next); i++) next[i] = kw_lua_next(&scan);
@@ -204,7 +204,7 @@ static bool is_plain_use(struct kw_lua_scan scan) {
     return cmd && !cmd->container && (kw_lua_is(&next[4], ",") || kw_lua_is(&next[4], ")"));
 }
 
-/* The commands that the text names; and all of them, if it may call others. */
+/* Appends entries for the commands in the script's literals, and for all others if it may call them dynamically. */
 static void put_commands(struct kw_str *out, const struct kw_user *user, unsigned database, const struct kw_arg *body) {
     struct kw_lua_scan scan = {body->data, body->data + body->len};
     struct kw_str lines = {0};
@@ -227,11 +227,11 @@ static void put_commands(struct kw_str *out, const struct kw_user *user, unsigne
     kw_free(named);
 }
 
-/* ---- the line */
+/* ---- the preamble */
 
-void kw_rights_add_line(const struct kw_user *user, unsigned database, const struct kw_arg *script,
-                        struct kw_str *out) {
-    size_t from = kw_script_behind_shebang(script->data, script->len);
+void kw_acl_preamble_add(const struct kw_user *user, unsigned database, const struct kw_arg *script,
+                         struct kw_str *out) {
+    size_t from = kw_script_skip_shebang(script->data, script->len);
     struct kw_arg body = {script->data + from, script->len - from};
     kw_str_append(out, script->data, from);
     if (body.len == 0) return;
@@ -251,13 +251,13 @@ void kw_rights_add_line(const struct kw_user *user, unsigned database, const str
 static const char node_guard_end[] = " --[[end of node guard]];";
 
 void kw_node_guard_add(const struct kw_arg *script, struct kw_str *out) {
-    size_t body = kw_script_behind_shebang(script->data, script->len);
+    size_t body = kw_script_skip_shebang(script->data, script->len);
     kw_str_append(out, script->data, body);
     if (body < script->len) kw_str_printf(out, "%s%s", kw_lua_node_guard, node_guard_end);
     kw_str_append(out, script->data + body, script->len - body);
 }
 
-struct kw_arg kw_rights_behind_line(const struct kw_arg *text) {
+struct kw_arg kw_acl_preamble_skip(const struct kw_arg *text) {
     static const char *const ends[] = {kw_lua_acl_shadows, node_guard_end};
     size_t from = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(ends) && from == 0; i++) {
@@ -267,22 +267,23 @@ struct kw_arg kw_rights_behind_line(const struct kw_arg *text) {
     return (struct kw_arg){text->data + from, text->len - from};
 }
 
-/* ---- its errors */
+/* ---- denial errors */
 
-static const char head[] = "-ERR The user executing the script can't ", mark[] = " (denied: ";
+static const char error_prefix[] = "-ERR The user executing the script can't ", denial_marker[] = " (denied: ";
 
-bool kw_rights_is_error(const char *error, size_t len) {
-    return len >= sizeof(head) && memcmp(error, head, sizeof(head) - 1) == 0 &&
-           memmem(error, len, mark, sizeof(mark) - 1);
+bool kw_acl_preamble_is_error(const char *error, size_t len) {
+    return len >= sizeof(error_prefix) && memcmp(error, error_prefix, sizeof(error_prefix) - 1) == 0 &&
+           memmem(error, len, denial_marker, sizeof(denial_marker) - 1);
 }
 
-enum kw_denial kw_rights_take_note(char *error, size_t *len, struct kw_str *object) {
-    char *end = error + *len,
-         *from = kw_rights_is_error(error, *len) ? memmem(error, *len, mark, sizeof(mark) - 1) : NULL;
+enum kw_denial kw_acl_preamble_take_denial(char *error, size_t *len, struct kw_str *object) {
+    char *end = error + *len, *from = kw_acl_preamble_is_error(error, *len)
+                                          ? memmem(error, *len, denial_marker, sizeof(denial_marker) - 1)
+                                          : NULL;
     char *to = from ? memchr(from, ')', (size_t)(end - from)) : NULL;
     if (!to) return KW_DENIED_NOTHING;
-    char verb = error[sizeof(head) - 1]; /* run, access, publish */
-    for (const char *at = from + sizeof(mark) - 1; at + 1 < to; at += 2) {
+    char verb = error[sizeof(error_prefix) - 1]; /* run, access, publish */
+    for (const char *at = from + sizeof(denial_marker) - 1; at + 1 < to; at += 2) {
         char byte = (char)strtoul((char[]){at[0], at[1], '\0'}, NULL, 16);
         kw_str_append(object, &byte, 1);
     }

@@ -1,29 +1,30 @@
 /*
- * Which keys a script may touch, as far as its text tells. A node checks the keys that a script has declared before it
- * runs it. Of any other it finds out halfway that it is elsewhere, and what was written until then stays. Any thread.
+ * Conservative static analysis of the keys that a script may access. A node checks declared keys before it runs a
+ * script. An undeclared key on another node fails the script midway, and earlier writes remain. Thread-safe.
  */
 #ifndef KW_LUA_REWRITE_ANALYSIS_H
 #define KW_LUA_REWRITE_ANALYSIS_H
 
 #include <stddef.h>
 
-enum kw_reach {
-    KW_REACH_READ = 1 << 0,    /* always set: so 0 may stand for a text that nobody has looked at */
-    KW_REACH_ROAMS = 1 << 1,   /* it may touch keys that are not among its KEYS */
-    KW_REACH_RETURNS = 1 << 2, /* it may touch a key after it has deleted it, or taken its last element */
-    KW_REACH_UNKNOWN = KW_REACH_READ | KW_REACH_ROAMS | KW_REACH_RETURNS,
+enum kw_script_analysis {
+    KW_ANALYSIS_DONE = 1 << 0,             /* always set, so that 0 can mean "not analyzed" */
+    KW_ANALYSIS_UNDECLARED_KEYS = 1 << 1,  /* may access keys that are not in KEYS */
+    KW_ANALYSIS_USE_AFTER_DELETE = 1 << 2, /* may access a key after deleting or emptying it */
+    KW_ANALYSIS_UNKNOWN = KW_ANALYSIS_DONE | KW_ANALYSIS_UNDECLARED_KEYS | KW_ANALYSIS_USE_AFTER_DELETE,
     /* Only kw_script_side_effects() sets these. */
-    KW_REACH_NODE = 1 << 3,  /* it may call a command that acts on all keys of its node, or one that is unknown */
-    KW_REACH_SEEDS = 1 << 4, /* it may call math.randomseed */
+    KW_ANALYSIS_NODE_WIDE = 1 << 3,  /* may call a node-wide or unknown command */
+    KW_ANALYSIS_RANDOMSEED = 1 << 4, /* may call math.randomseed */
 };
 
-/* The flags for this text. In doubt one is set. */
-unsigned kw_script_reach(const char *text, size_t len);
+/* Returns the flags for a script. When in doubt, a flag is set. */
+unsigned kw_script_analyze(const char *text, size_t len);
 
-/* The same for all functions of a library together. Their first parameter is taken to be called keys, or KEYS. */
-unsigned kw_library_reach(const char *text, size_t len);
+/* Returns the combined flags for a library's functions, assuming that their first parameter is named keys or KEYS. */
+unsigned kw_script_analyze_library(const char *text, size_t len);
 
-/* Returns KW_REACH_NODE and KW_REACH_SEEDS as they apply to a script or a library. Takes linear time. */
+/* Returns KW_ANALYSIS_NODE_WIDE and KW_ANALYSIS_RANDOMSEED as they apply to a script or a library. Takes linear time.
+ */
 unsigned kw_script_side_effects(const char *text, size_t len);
 
 #endif

@@ -1,4 +1,4 @@
-/* See database_scripts.h. The scripts for numbered databases are in lua/scripts/database/ and lua/scripts/shard/. */
+/* Selects and builds calls to the database scripts in lua/scripts/database/ and lua/scripts/shard/. */
 #include "lua/rewrite/database_scripts.h"
 
 #include <string.h>
@@ -8,7 +8,7 @@
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
 
-/* The first line of the scripts that serve a client's command. */
+/* The first line of every script that implements a client's command. */
 #define MARK "--keyway\n"
 
 static const struct {
@@ -18,19 +18,19 @@ static const struct {
     {"randomkey", kw_lua_database_randomkey}, {"scan", kw_lua_database_scan},
 };
 
-const char *kw_served_script(const struct kw_command *cmd) {
+const char *kw_db_script_find(const struct kw_command *cmd) {
     for (size_t i = 0; i < KW_ARRAY_LEN(scripts); i++) {
         if (strcmp(scripts[i].command, cmd->name) == 0) return scripts[i].script;
     }
     return NULL;
 }
 
-void kw_served_put_sort(const struct kw_space *space, struct kw_str *out) {
+void kw_db_script_put_sort(const struct kw_namespace *ns, struct kw_str *out) {
     kw_str_append_text(out, MARK);
-    kw_script_put_sort(space, out);
+    kw_keyspace_preamble_put_sort(ns, out);
 }
 
-size_t kw_served_words(const struct kw_arg *argv, size_t argc) {
+size_t kw_db_script_args_start(const struct kw_arg *argv, size_t argc) {
     long long number_of_keys;
     if (argc < 4 || !kw_starts_with(argv[1].data, argv[1].len, MARK)) return 0;
     if (!kw_arg_int(&argv[2], &number_of_keys) || number_of_keys < 0) return 0;
@@ -38,21 +38,21 @@ size_t kw_served_words(const struct kw_arg *argv, size_t argc) {
     return at < argc ? at : 0;
 }
 
-void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
-                     size_t count) {
-    bool is_spread = own && own->spread;
+void kw_db_script_put_shard_call(struct kw_str *frame, const char *script, const struct kw_namespace *current,
+                                 const struct kw_arg *extra, size_t count) {
+    bool is_spread = current && current->spread;
     kw_str_resp_array(frame, 3 + KW_DATABASES_MAX + count);
     kw_str_resp_text(frame, "EVAL");
     kw_str_resp_text(frame, script);
     kw_str_resp_text(frame, "0");
     for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
-        const struct kw_space *space = kw_space_of(database);
-        kw_str_resp_bulk(frame, space->tag, space->tag_len);
+        const struct kw_namespace *ns = kw_namespace_get(database);
+        kw_str_resp_bulk(frame, ns->tag, ns->tag_len);
     }
-    kw_str_resp_text(frame, is_spread ? own->tag : "");
-    for (size_t i = 0; i < count; i++) kw_str_resp_bulk(frame, more[i].data, more[i].len);
+    kw_str_resp_text(frame, is_spread ? current->tag : "");
+    for (size_t i = 0; i < count; i++) kw_str_resp_bulk(frame, extra[i].data, extra[i].len);
 }
 
-bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc) {
+bool kw_db_script_flush_is_valid(const struct kw_arg *argv, size_t argc) {
     return argc == 1 || (argc == 2 && (kw_arg_is(&argv[1], "async") || kw_arg_is(&argv[1], "sync")));
 }

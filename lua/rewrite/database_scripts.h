@@ -1,7 +1,7 @@
 /*
- * Commands of Redis that Keyway serves by a script of its own, because they concern a whole numbered database, which is
- * one slot among others at its node; or because a node in cluster mode refuses them (SORT BY). The script's arguments
- * are the client's own words, so that whoever looks at the request can tell what the client has sent.
+ * Redis commands that Keyway implements with its own scripts, either because they cover a numbered database, which is
+ * just one slot on its node, or because cluster mode rejects them (SORT BY). The script's arguments are the client's
+ * original command, so that it can be recovered from the request. Thread-safe.
  *
  *   EVAL_RO <script> 1 {db3q} KEYS user:*
  */
@@ -14,28 +14,25 @@
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 
-/* The script for the command; NULL: there is none. The last key that it expects is the name of the empty key. Any
- * thread. */
-const char *kw_served_script(const struct kw_command *cmd);
+/* Returns the script for a command, or NULL. The script expects the stored name of the empty key as its last key. */
+const char *kw_db_script_find(const struct kw_command *cmd);
 
-/*
- * Where the client's own words begin in the command that is sent to the node; 0: it is no such command. Any thread.
- */
-size_t kw_served_words(const struct kw_arg *argv, size_t argc);
+/* Returns the index at which the client's command starts in a database script call, or 0 for any other command. */
+size_t kw_db_script_args_start(const struct kw_arg *argv, size_t argc);
 
-struct kw_space;
+struct kw_namespace;
 
 /* Appends the script for SORT with patterns. Only a database in one slot needs its empty key as the last key. */
-void kw_served_put_sort(const struct kw_space *space, struct kw_str *out);
+void kw_db_script_put_sort(const struct kw_namespace *ns, struct kw_str *out);
 
 /* Returns true if the options of this FLUSHDB command are valid. */
-bool kw_served_flush_is_valid(const struct kw_arg *argv, size_t argc);
+bool kw_db_script_flush_is_valid(const struct kw_arg *argv, size_t argc);
 
 /*
- * Appends a call of a script that includes lua/scripts/shard/databases.lua, for database `own` or NULL for 0, followed
- * by `count` more arguments.
+ * Appends a call to a script that includes lua/scripts/shard/databases.lua, for database `current` (NULL for database
+ * 0), followed by `count` extra arguments.
  */
-void kw_served_put_0(struct kw_str *frame, const char *script, const struct kw_space *own, const struct kw_arg *more,
-                     size_t count);
+void kw_db_script_put_shard_call(struct kw_str *frame, const char *script, const struct kw_namespace *current,
+                                 const struct kw_arg *extra, size_t count);
 
 #endif

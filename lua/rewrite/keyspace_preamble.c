@@ -1,6 +1,6 @@
 /*
- * See keyspace_preamble.h. The script's text decides whether it needs the line, and which sections of it. Each decision
- * must hold for every script, so the rules list what is known to be safe, and anything else gets the complete line.
+ * Generates the keyspace preamble. Static analysis decides whether a script needs it, and which sections. The analysis
+ * must be sound for every script, so it allows only known-safe patterns and otherwise emits the full preamble.
  */
 #include "lua/rewrite/keyspace_preamble.h"
 
@@ -18,7 +18,7 @@
 
 enum { MAX_NAMED_COMMANDS = 64 };
 
-static const char line_start[] = "--[[keyway]]", line_end[] = ";--[[/keyway]]";
+static const char preamble_start[] = "--[[keyway]]", preamble_end[] = ";--[[/keyway]]";
 
 /* The "#if" sections of scripts/keyspace/. */
 #define SECTION_MAP(X)                                                                                                 \
@@ -27,7 +27,7 @@ static const char line_start[] = "--[[keyway]]", line_end[] = ";--[[/keyway]]";
     X(PREFIX, "prefix")     /* either of these */                                                                      \
     X(FAMILIES, "families") /* database 0 */                                                                           \
     X(LIMITS, "limits")     /* a family has stream-maxlen */                                                           \
-    X(SERVED, "served")     /* the script stands for a client's command */                                             \
+    X(SERVED, "served")     /* the script implements a client's command */                                             \
     X(API, "api")           /* the script uses more of `redis` than call() */                                          \
     X(SERVER, "server")                                                                                                \
     X(GLOBALS, "globals")                                                                                              \
@@ -51,8 +51,8 @@ enum {
         SECTION_COMMANDS | SECTION_OPTIONS | SECTION_DATABASE | SECTION_PUBLISH | SECTION_SORT | SECTION_LOOKUP
 };
 
-struct line {
-    const struct kw_space *space;
+struct preamble {
+    const struct kw_namespace *ns;
     struct kw_lua_scan body; /* the script after its shebang */
     size_t first_line;       /* the number of the body's first line */
     unsigned sections;
@@ -67,8 +67,8 @@ static bool is_named(const struct kw_command *cmd, const char *name) {
 }
 
 /* Returns the Lua handler for what key specs cannot describe, or NULL. Adds the section that has it to `sections`. */
-static const char *handler_of(const struct line *line, const struct kw_command *cmd, unsigned *sections) {
-    bool has_prefix = line->sections & SECTION_PREFIX;
+static const char *handler_of(const struct preamble *preamble, const struct kw_command *cmd, unsigned *sections) {
+    bool has_prefix = preamble->sections & SECTION_PREFIX;
     enum kw_name_rule rule = kw_name_rule(cmd);
     if (rule == KW_NAMES_DATABASE || (has_prefix && is_named(cmd, "flushdb"))) {
         *sections |= SECTION_DATABASE;
@@ -84,8 +84,8 @@ static const char *handler_of(const struct line *line, const struct kw_command *
     default: break;
     }
     if (cmd->extractor == KW_EXTRACT_GEORADIUS) return "radius";
-    if (line->sections & SECTION_LIMITS && is_named(cmd, "xadd")) return "append";
-    if (line->sections & SECTION_PUBLISH && is_named(cmd, "publish")) return "publish";
+    if (preamble->sections & SECTION_LIMITS && is_named(cmd, "xadd")) return "append";
+    if (preamble->sections & SECTION_PUBLISH && is_named(cmd, "publish")) return "publish";
     bool leaves_database = is_named(cmd, "flushall") || is_named(cmd, "move") || is_named(cmd, "swapdb");
     return has_prefix && leaves_database ? "rejected" : NULL;
 }
@@ -100,8 +100,8 @@ static bool has_range(const struct kw_command *cmd, int last_key) {
     return cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == last_key && cmd->key_step == 1;
 }
 
-/* Appends the places of the keys (see scripts/keyspace/commands.lua). Returns false if they are not all of them. */
-static bool put_places(const struct kw_command *cmd, struct kw_str *out) {
+/* Appends the key positions (see scripts/keyspace/commands.lua). Returns false if they are incomplete. */
+static bool put_positions(const struct kw_command *cmd, struct kw_str *out) {
     if (cmd->keys_simple) {
         kw_str_printf(out, " r%d,%d,%d", cmd->first_key + 1, cmd->last_key + (cmd->last_key >= 0), cmd->key_step);
         return true;
@@ -122,32 +122,32 @@ static bool put_places(const struct kw_command *cmd, struct kw_str *out) {
 }
 
 /* Appends the command's spec as a Lua value. Returns the sections that it needs: 0 for one key or none. */
-static unsigned put_spec(const struct line *line, const struct kw_command *cmd, struct kw_str *out) {
+static unsigned put_spec(const struct preamble *preamble, const struct kw_command *cmd, struct kw_str *out) {
     unsigned sections = SECTION_COMMANDS;
-    const char *handler = handler_of(line, cmd, &sections);
+    const char *handler = handler_of(preamble, cmd, &sections);
     if (!handler && (!has_keys(cmd) || has_range(cmd, 1))) {
         kw_str_append_text(out, has_keys(cmd) ? "true" : "false");
         return 0;
     }
-    struct kw_str places = {0};
-    kw_str_append(&places, "", 0);
-    bool complete = put_places(cmd, &places);
+    struct kw_str positions = {0};
+    kw_str_append(&positions, "", 0);
+    bool complete = put_positions(cmd, &positions);
     if (handler) {
-        kw_str_printf(out, "'%s%s'", handler, has_keys(cmd) ? places.data : "");
+        kw_str_printf(out, "'%s%s'", handler, has_keys(cmd) ? positions.data : "");
         sections |= SECTION_OPTIONS;
     } else if (complete && !cmd->container) {
-        kw_str_printf(out, "'%s'", has_range(cmd, -1) ? "all" : places.data);
+        kw_str_printf(out, "'%s'", has_range(cmd, -1) ? "all" : positions.data);
     } else {
         kw_str_append_text(out, "'ask'");
         sections |= SECTION_LOOKUP;
     }
-    kw_str_deinit(&places);
+    kw_str_deinit(&positions);
     return sections;
 }
 
-static unsigned sections_of(const struct line *line, const struct kw_command *cmd) {
+static unsigned sections_of(const struct preamble *preamble, const struct kw_command *cmd) {
     struct kw_str spec = {0};
-    unsigned sections = put_spec(line, cmd, &spec);
+    unsigned sections = put_spec(preamble, cmd, &spec);
     kw_str_deinit(&spec);
     return sections;
 }
@@ -171,9 +171,9 @@ static bool take(struct kw_lua_scan *scan, const char *word) {
     return false;
 }
 
-static bool is_one_of(const struct kw_lua_token *token, const char *const *words) {
-    while (*words && !kw_lua_is(token, *words)) words++;
-    return *words != NULL;
+static bool is_one_of(const struct kw_lua_token *token, const char *const *candidates) {
+    while (*candidates && !kw_lua_is(token, *candidates)) candidates++;
+    return *candidates != NULL;
 }
 
 #define IS_ONE_OF(token, ...) is_one_of(token, (const char *const[]){__VA_ARGS__, NULL})
@@ -182,24 +182,25 @@ static bool ends_argument(struct kw_lua_scan scan) {
     return take(&scan, ",") || take(&scan, ")");
 }
 
-/* Returns true if the name after this token is a field. The tokenizer returns ".." as two signs. */
-static bool selects_field(const struct line *line, const struct kw_lua_token *token) {
-    return kw_lua_is(token, ":") || (kw_lua_is(token, ".") && (token->data == line->body.at || token->data[-1] != '.'));
+/* Returns true if the name after this token is a field. The tokenizer returns ".." as two symbols. */
+static bool selects_field(const struct preamble *preamble, const struct kw_lua_token *token) {
+    return kw_lua_is(token, ":") ||
+           (kw_lua_is(token, ".") && (token->data == preamble->body.at || token->data[-1] != '.'));
 }
 
-/* Takes `('NAME'` if that is the entire first argument of a call. Returns the command, or NULL. */
+/* Consumes `('NAME'` if that is the entire first argument of a call. Returns the command, or NULL. */
 static const struct kw_command *take_command(struct kw_lua_scan *scan) {
     if (!take(scan, "(")) return NULL;
     struct kw_lua_token name = kw_lua_next(scan);
     return ends_argument(*scan) ? command_named(&name) : NULL;
 }
 
-/* Takes `, KEYS[1]` if that is an entire argument. A literal may be appended to a name that only has a prefix. */
-static bool take_declared_key(const struct line *line, struct kw_lua_scan *scan) {
+/* Consumes `, KEYS[1]` if that is an entire argument. A literal may be appended to a name that only has a prefix. */
+static bool take_declared_key(const struct preamble *preamble, struct kw_lua_scan *scan) {
     struct kw_lua_scan ahead = *scan;
     if (!take(&ahead, ",") || !take(&ahead, "KEYS") || !take(&ahead, "[")) return false;
     if (kw_lua_next(&ahead).kind != KW_LUA_NUMBER || !take(&ahead, "]")) return false;
-    if (line->sections & SECTION_PREFIX && take(&ahead, ".")) {
+    if (preamble->sections & SECTION_PREFIX && take(&ahead, ".")) {
         if (!take(&ahead, ".") || kw_lua_next(&ahead).kind != KW_LUA_STRING) return false;
     }
     if (!ends_argument(ahead)) return false;
@@ -209,7 +210,7 @@ static bool take_declared_key(const struct line *line, struct kw_lua_scan *scan)
 
 /* Returns true if a call after this token is probably a statement, whose result is unused. */
 static bool ends_statement(const struct kw_lua_token *token) {
-    if (token->kind == KW_LUA_SIGN) return IS_ONE_OF(token, ";", ")", "]", "}");
+    if (token->kind == KW_LUA_SYMBOL) return IS_ONE_OF(token, ";", ")", "]", "}");
     return !IS_ONE_OF(token, "return", "if", "elseif", "while", "until", "and", "or", "not");
 }
 
@@ -217,17 +218,17 @@ static bool ends_statement(const struct kw_lua_token *token) {
  * Selects the sections for a call whose arguments follow, and whose function name comes after `before`. Returns the
  * command if it has one key or none, and otherwise NULL.
  */
-static const struct kw_command *analyze_call(struct line *line, const struct kw_lua_token *before,
+static const struct kw_command *analyze_call(struct preamble *preamble, const struct kw_lua_token *before,
                                              struct kw_lua_scan *scan) {
     const struct kw_command *cmd = take_command(scan);
-    if (cmd && is_named(cmd, "publish") && !ends_statement(before)) line->sections |= SECTION_PUBLISH;
-    unsigned sections = cmd ? sections_of(line, cmd) : ANY_COMMAND;
-    line->sections |= sections;
+    if (cmd && is_named(cmd, "publish") && !ends_statement(before)) preamble->sections |= SECTION_PUBLISH;
+    unsigned sections = cmd ? sections_of(preamble, cmd) : ANY_COMMAND;
+    preamble->sections |= sections;
     return sections ? NULL : cmd;
 }
 
-/* Takes `NAME = redis.call` after `local` if that is the entire statement, and analyzes the later uses of NAME. */
-static bool take_alias(struct line *line, struct kw_lua_scan *scan) {
+/* Consumes `NAME = redis.call` after `local` if that is the entire statement, and analyzes later uses of NAME. */
+static bool take_alias(struct preamble *preamble, struct kw_lua_scan *scan) {
     struct kw_lua_scan ahead = *scan;
     struct kw_lua_token alias = kw_lua_next(&ahead);
     if (!take(&ahead, "=") || !take(&ahead, "redis") || !take(&ahead, ".") || !take(&ahead, "call")) return false;
@@ -237,78 +238,78 @@ static bool take_alias(struct line *line, struct kw_lua_scan *scan) {
     for (struct kw_lua_token before = alias; token.kind != KW_LUA_END; before = token, token = kw_lua_next(&rest)) {
         struct kw_lua_scan arguments = rest;
         if (token.kind == KW_LUA_NAME && token.len == alias.len && memcmp(token.data, alias.data, alias.len) == 0)
-            (void)analyze_call(line, &before, &arguments);
+            (void)analyze_call(preamble, &before, &arguments);
     }
     *scan = ahead;
     return true;
 }
 
-/* Analyzes what follows `redis`. Returns true if it is safe without the line. Sets `*uses_key` if it passes a key. */
-static bool analyze_use(struct line *line, const struct kw_lua_token *before, struct kw_lua_scan *scan,
+/* Analyzes a use of `redis`. Returns true if it is safe without the preamble. Sets `*uses_key` if it passes a key. */
+static bool analyze_use(struct preamble *preamble, const struct kw_lua_token *before, struct kw_lua_scan *scan,
                         bool *uses_key) {
     struct kw_lua_scan ahead = *scan;
     bool has_field = take(&ahead, ".");
     struct kw_lua_token field = kw_lua_next(&ahead);
-    if (!has_field || !kw_lua_is(&field, "call")) line->sections |= SECTION_API;
+    if (!has_field || !kw_lua_is(&field, "call")) preamble->sections |= SECTION_API;
     if (has_field && field.kind == KW_LUA_NAME && !IS_ONE_OF(&field, "call", "pcall")) return true;
-    if (!has_field) line->sections |= ANY_COMMAND;
-    const struct kw_command *cmd = has_field ? analyze_call(line, before, &ahead) : NULL;
+    if (!has_field) preamble->sections |= ANY_COMMAND;
+    const struct kw_command *cmd = has_field ? analyze_call(preamble, before, &ahead) : NULL;
     if (!cmd || !has_keys(cmd)) return cmd != NULL;
-    if (!take_declared_key(line, &ahead)) return false;
+    if (!take_declared_key(preamble, &ahead)) return false;
     *scan = ahead;
     *uses_key = true;
     return !kw_lua_is(&field, "pcall");
 }
 
 /*
- * Selects the sections of the line. Returns true if the script needs no line, which is the case if:
+ * Selects the preamble's sections. Returns true if the script needs no preamble, which is the case if:
  *
  * - It uses KEYS only as the key argument of a named single-key command, so it cannot read, change or shadow KEYS.
  * - It uses `redis` only for such calls, for commands without keys, and for fields that run no commands.
  * - It cannot reach either of them through the table of globals or through code that it compiles.
  * - It cannot catch an error of such a call, because errors can contain the stored name.
  */
-static bool analyze(struct line *line) {
+static bool analyze(struct preamble *preamble) {
     static const char *const escapes[] = {"_G", "loadstring", "load", "getfenv", "setfenv"};
     bool shadowed[KW_ARRAY_LEN(escapes)] = {false}, plain = true, uses_key = false, catches = false;
     bool has_alias = false; /* only one is followed, to keep the work linear */
-    struct kw_lua_scan scan = line->body;
+    struct kw_lua_scan scan = preamble->body;
     struct kw_lua_token before = {KW_LUA_END, scan.at, 0}, token;
     for (int depth = 0; (token = kw_lua_next(&scan)).kind != KW_LUA_END; before = token) {
-        bool is_field = selects_field(line, &before);
+        bool is_field = selects_field(preamble, &before);
         if (kw_lua_is_ambiguous(&token)) {
-            line->sections |= SECTION_GLOBALS | SECTION_SERVER;
-            line->uses_environments = true;
+            preamble->sections |= SECTION_GLOBALS | SECTION_SERVER;
+            preamble->uses_environments = true;
             break;
         }
         if (token.kind != KW_LUA_NAME || is_field) continue;
         depth += IS_ONE_OF(&token, "function", "do", "if", "repeat") - IS_ONE_OF(&token, "end", "until");
         catches |= IS_ONE_OF(&token, "pcall", "xpcall", "coroutine");
         if (kw_lua_is(&token, "KEYS")) plain = false;
-        if (!has_alias && kw_lua_is(&token, "local") && take_alias(line, &scan)) {
+        if (!has_alias && kw_lua_is(&token, "local") && take_alias(preamble, &scan)) {
             has_alias = true;
             token.len = 0; /* the next name does not follow `local` */
         }
-        if (kw_lua_is(&token, "server")) line->sections |= SECTION_SERVER;
-        if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(line, &before, &scan, &uses_key);
+        if (kw_lua_is(&token, "server")) preamble->sections |= SECTION_SERVER;
+        if (IS_ONE_OF(&token, "redis", "server")) plain &= analyze_use(preamble, &before, &scan, &uses_key);
         for (size_t i = 0; i < KW_ARRAY_LEN(escapes); i++) {
             if (shadowed[i] || !kw_lua_is(&token, escapes[i])) continue;
             /* A declaration without a value in the outermost block always shadows the global, as in acl_shadows.lua. */
             struct kw_lua_scan ahead = scan;
             shadowed[i] = depth == 0 && kw_lua_is(&before, "local") && !take(&ahead, "=") && !take(&ahead, ",");
-            if (!shadowed[i]) line->sections |= SECTION_GLOBALS;
-            line->uses_environments |= !shadowed[i] && IS_ONE_OF(&token, "getfenv", "setfenv");
+            if (!shadowed[i]) preamble->sections |= SECTION_GLOBALS;
+            preamble->uses_environments |= !shadowed[i] && IS_ONE_OF(&token, "getfenv", "setfenv");
         }
     }
-    if (line->sections & SECTION_GLOBALS) line->sections |= ANY_COMMAND | SECTION_API;
-    return plain && !has_alias && !(uses_key && catches) && !(line->sections & SECTION_GLOBALS);
+    if (preamble->sections & SECTION_GLOBALS) preamble->sections |= ANY_COMMAND | SECTION_API;
+    return plain && !has_alias && !(uses_key && catches) && !(preamble->sections & SECTION_GLOBALS);
 }
 
-/* ---- The line */
+/* ---- Code generation */
 
 /* Appends a table with the specs of the commands that the text names. Those that do not fit are looked up. */
-static void put_named_specs(struct line *line, struct kw_str *out) {
-    struct kw_lua_scan scan = line->body;
+static void put_named_specs(struct preamble *preamble, struct kw_str *out) {
+    struct kw_lua_scan scan = preamble->body;
     struct kw_lua_token token, seen[MAX_NAMED_COMMANDS];
     size_t count = 0;
     kw_str_append_text(out, "{");
@@ -318,32 +319,32 @@ static void put_named_specs(struct line *line, struct kw_str *out) {
         while (i < count && (seen[i].len != token.len || memcmp(seen[i].data, token.data, token.len) != 0)) i++;
         if (!cmd || i < count) continue;
         if (count == MAX_NAMED_COMMANDS) {
-            line->sections |= ANY_COMMAND | SECTION_GLOB;
+            preamble->sections |= ANY_COMMAND | SECTION_GLOB;
             break;
         }
         seen[count++] = token;
-        line->names_publish |= is_named(cmd, "publish");
+        preamble->names_publish |= is_named(cmd, "publish");
         kw_str_printf(out, "['%.*s']=", (int)token.len, token.data);
-        (void)put_spec(line, cmd, out);
+        (void)put_spec(preamble, cmd, out);
         kw_str_append_text(out, ",");
     }
     kw_str_append_text(out, "}");
 }
 
 /* Appends a string with ";name=spec" for each command that the node's own description does not suffice for. */
-static void put_special_specs(const struct line *line, struct kw_str *out) {
+static void put_special_specs(const struct preamble *preamble, struct kw_str *out) {
     kw_str_append_text(out, "'");
     for (unsigned id = 0; id < kw_command_count(); id++) {
         const struct kw_command *cmd = kw_command_by_id(id);
         unsigned sections = 0;
         /* The table has the flags of Redis 7.0. Newer servers let scripts call BLPOP and similar commands. */
         bool is_callable = !(cmd->flags & KW_CMD_NOSCRIPT) || cmd->flags & KW_CMD_BLOCKING;
-        if (cmd->parent || !is_callable || !kw_client_user_may(cmd)) continue;
+        if (cmd->parent || !is_callable || !kw_client_user_allows(cmd)) continue;
         if (command_named(&(struct kw_lua_token){KW_LUA_STRING, cmd->name, cmd->name_len}) != cmd) continue;
-        const char *handler = handler_of(line, cmd, &sections);
+        const char *handler = handler_of(preamble, cmd, &sections);
         if (!handler && (has_keys(cmd) || cmd->first_key == 0)) continue;
         kw_str_printf(out, ";%s=%s", cmd->name, handler ? handler : "");
-        if (has_keys(cmd)) (void)put_places(cmd, out);
+        if (has_keys(cmd)) (void)put_positions(cmd, out);
     }
     kw_str_append_text(out, "'");
 }
@@ -360,11 +361,11 @@ static void put_common_commands(struct kw_str *out) {
 }
 
 /* Appends a table with the line of the first `return redis.call(...)` for each command, and at index 1 for any. */
-static void put_return_lines(const struct line *line, struct kw_str *out) {
-    struct kw_lua_scan scan = line->body;
+static void put_return_lines(const struct preamble *preamble, struct kw_str *out) {
+    struct kw_lua_scan scan = preamble->body;
     struct kw_lua_token token;
     struct kw_str fields = {0};
-    size_t number = line->first_line, first = 0;
+    size_t number = preamble->first_line, first = 0;
     const char *counted = scan.at;
     kw_str_append(&fields, "", 0);
     for (size_t count = 0; count < MAX_NAMED_COMMANDS && (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
@@ -376,19 +377,19 @@ static void put_return_lines(const struct line *line, struct kw_str *out) {
         for (; counted < token.data; counted++) number += *counted == '\n';
         if (!first && is_call) first = number;
         if (!command_named(&name)) continue;
-        /* The last of two equal fields counts, so each one is put in front. */
+        /* The last duplicate field wins, so prepend each one. */
         struct kw_str longer = {0};
         kw_str_printf(&longer, "['%.*s']='%zu',%s", (int)name.len, name.data, number, fields.data);
         kw_str_deinit(&fields);
         fields = longer;
         count++;
     }
-    kw_str_printf(out, "{%s'%zu'}", fields.data, first ? first : line->first_line);
+    kw_str_printf(out, "{%s'%zu'}", fields.data, first ? first : preamble->first_line);
     kw_str_deinit(&fields);
 }
 
-/* `condition` is "NAME" or "not NAME". */
-static bool holds(const struct line *line, struct kw_arg condition) {
+/* Evaluates an "#if" condition, which is "NAME" or "not NAME". */
+static bool condition_holds(const struct preamble *preamble, struct kw_arg condition) {
 #define X(name, text) text,
     static const char *const names[] = {SECTION_MAP(X)};
 #undef X
@@ -397,83 +398,84 @@ static bool holds(const struct line *line, struct kw_arg condition) {
     size_t bit = 0;
     while (bit < KW_ARRAY_LEN(names) && !kw_arg_equals(condition, names[bit])) bit++;
     KW_ASSERT(bit < KW_ARRAY_LEN(names));
-    return (line->sections >> bit & 1) != negated;
+    return (preamble->sections >> bit & 1) != negated;
 }
 
-static void put_value(struct line *line, const struct kw_arg *name, struct kw_str *out) {
+static void put_value(struct preamble *preamble, const struct kw_arg *name, struct kw_str *out) {
     if (kw_arg_equals(*name, "#SPECS")) {
-        put_named_specs(line, out);
+        put_named_specs(preamble, out);
     } else if (kw_arg_equals(*name, "#SPECIAL_SPECS")) {
-        put_special_specs(line, out);
+        put_special_specs(preamble, out);
     } else if (kw_arg_equals(*name, "#COMMON_COMMANDS")) {
         put_common_commands(out);
     } else if (kw_arg_equals(*name, "#RETURN_LINES")) {
-        put_return_lines(line, out);
+        put_return_lines(preamble, out);
     } else if (kw_arg_equals(*name, "#FAMILIES")) {
-        kw_str_append_text(out, kw_families_lua(line->space->families));
+        kw_str_append_text(out, kw_families_lua(preamble->ns->families));
     } else {
         KW_ASSERT(kw_arg_equals(*name, "#USES_ENVIRONMENTS"));
-        kw_str_append_text(out, line->uses_environments ? "true" : "false");
+        kw_str_append_text(out, preamble->uses_environments ? "true" : "false");
     }
 }
 
-/* Appends the line and the script's body. See minify() in cmake/lua.cmake for the format of the template. */
-static void put_script(struct line *line, struct kw_str *out) {
+/* Appends the preamble and the script's body. See minify() in cmake/lua.cmake for the template format. */
+static void put_script(struct preamble *preamble, struct kw_str *out) {
     unsigned skipped_depth = 0;
-    if (line->sections & SECTION_PUBLISH || (line->sections & SECTION_DATABASE && line->space->families))
-        line->sections |= SECTION_GLOB;
-    kw_str_append_text(out, line_start);
+    if (preamble->sections & SECTION_PUBLISH || (preamble->sections & SECTION_DATABASE && preamble->ns->families))
+        preamble->sections |= SECTION_GLOB;
+    kw_str_append_text(out, preamble_start);
     for (const char *at = kw_lua_keyspace_preamble; *at; at += strspn(at, "\n")) {
         struct kw_arg piece = {at, strcspn(at, "\n")};
         if (strncmp(at, "#if ", 4) == 0) {
-            if (skipped_depth || !holds(line, (struct kw_arg){at + 4, piece.len - 4})) skipped_depth++;
+            if (skipped_depth || !condition_holds(preamble, (struct kw_arg){at + 4, piece.len - 4})) skipped_depth++;
         } else if (kw_arg_equals(piece, "#end")) {
             if (skipped_depth) skipped_depth--;
         } else if (!skipped_depth) {
             kw_str_append_text(out, " ");
             if (*at == '#') {
-                put_value(line, &piece, out);
+                put_value(preamble, &piece, out);
             } else {
                 kw_str_append(out, at, piece.len);
             }
         }
         at += piece.len;
     }
-    kw_str_append_text(out, line_end);
-    kw_str_append(out, line->body.at, (size_t)(line->body.end - line->body.at));
+    kw_str_append_text(out, preamble_end);
+    kw_str_append(out, preamble->body.at, (size_t)(preamble->body.end - preamble->body.at));
 }
 
-static struct line line_for(const struct kw_space *space, const char *body, size_t len) {
-    unsigned sections = SECTION_PREFIX | (space->spread ? SECTION_SPREAD : SECTION_WHOLE);
-    if (space->families) {
-        sections = SECTION_FAMILIES | (kw_families_strictest(space->families)->stream_maxlen ? SECTION_LIMITS : 0);
+static struct preamble preamble_for(const struct kw_namespace *ns, const char *body, size_t len) {
+    unsigned sections = SECTION_PREFIX | (ns->spread ? SECTION_SPREAD : SECTION_WHOLE);
+    if (ns->families) {
+        sections = SECTION_FAMILIES | (kw_families_strictest(ns->families)->stream_maxlen ? SECTION_LIMITS : 0);
     }
-    return (struct line){.space = space, .body = {body, body + len}, .first_line = 1, .sections = sections};
+    return (struct preamble){.ns = ns, .body = {body, body + len}, .first_line = 1, .sections = sections};
 }
 
-enum kw_script_fit kw_script_add_line(const char *text, size_t len, const struct kw_space *space, struct kw_str *out) {
-    size_t from = kw_script_behind_shebang(text, len);
-    struct line line = line_for(space, text + from, len - from);
-    if (analyze(&line)) return KW_SCRIPT_PLAIN;
-    line.first_line += from > 0;
+enum kw_script_mapping kw_keyspace_preamble_add(const char *text, size_t len, const struct kw_namespace *ns,
+                                                struct kw_str *out) {
+    size_t from = kw_script_skip_shebang(text, len);
+    struct preamble preamble = preamble_for(ns, text + from, len - from);
+    if (analyze(&preamble)) return KW_SCRIPT_PLAIN;
+    preamble.first_line += from > 0;
     kw_str_append(out, text, from);
-    put_script(&line, out);
-    if (!(line.sections & SECTION_PUBLISH)) return KW_SCRIPT_LINED;
-    return line.names_publish ? KW_SCRIPT_PUBLISHES : KW_SCRIPT_COMPUTED;
+    put_script(&preamble, out);
+    if (!(preamble.sections & SECTION_PUBLISH)) return KW_SCRIPT_PREAMBLE;
+    return preamble.names_publish ? KW_SCRIPT_PUBLISHES : KW_SCRIPT_COMPUTED;
 }
 
-void kw_script_put_sort(const struct kw_space *space, struct kw_str *out) {
-    struct line line = line_for(space, kw_lua_keyspace_sort_command, strlen(kw_lua_keyspace_sort_command));
-    line.sections |= SECTION_SERVED | SECTION_API | SECTION_COMMANDS | SECTION_OPTIONS | SECTION_SORT;
-    put_script(&line, out);
+void kw_keyspace_preamble_put_sort(const struct kw_namespace *ns, struct kw_str *out) {
+    struct preamble preamble = preamble_for(ns, kw_lua_keyspace_sort_command, strlen(kw_lua_keyspace_sort_command));
+    preamble.sections |= SECTION_SERVED | SECTION_API | SECTION_COMMANDS | SECTION_OPTIONS | SECTION_SORT;
+    put_script(&preamble, out);
 }
 
-bool kw_script_find_line(const char *text, size_t len, size_t *at, size_t *line) {
-    *at = kw_script_behind_shebang(text, len);
+bool kw_keyspace_preamble_find(const char *text, size_t len, size_t *at, size_t *preamble_len) {
+    *at = kw_script_skip_shebang(text, len);
     text += *at;
     len -= *at;
-    if (!kw_starts_with(text, len, line_start)) return false;
-    const char *end = memmem(text, len, line_end, sizeof(line_end) - 1);
-    if (end) *line = (size_t)(end - text) + sizeof(line_end) - 1;
+    if (!kw_starts_with(text, len, preamble_start)) return false;
+    const char *end = memmem(text, len, preamble_end, sizeof(preamble_end) - 1);
+    if (end) *preamble_len = (size_t)(end - text) + sizeof(preamble_end) - 1;
     return end != NULL;
 }

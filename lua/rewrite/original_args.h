@@ -1,7 +1,4 @@
-/*
- * What a client has sent whose keys have other names at the nodes, for people who look at its commands (MONITOR,
- * SLOWLOG), from what its node got. Any thread.
- */
+/* Recovers a client's original command from the rewritten one sent to a node, for MONITOR and SLOWLOG. Thread-safe. */
 #ifndef KW_LUA_REWRITE_ORIGINAL_ARGS_H
 #define KW_LUA_REWRITE_ORIGINAL_ARGS_H
 
@@ -10,17 +7,17 @@
 #include "base/arg.h"
 #include "base/str.h"
 
-struct kw_own_words {
-    struct kw_arg *argv; /* own; its bytes are borrowed from the command, or in the fields below */
+struct kw_original_args {
+    struct kw_arg *argv; /* owned; the bytes point into the command or the fields below */
     size_t argc;
     struct kw_str script;
-    char *names; /* own; room for names that families have changed */
+    char *names; /* owned; buffer for restored key family names */
     char key_count[24];
 };
 
-/* `argv` has the command that the node got, `space` the number of its names: see kw_space_of(). */
-void kw_own_words_init(struct kw_own_words *own, unsigned space, const struct kw_arg *argv, size_t argc);
-void kw_own_words_deinit(struct kw_own_words *own);
+/* `argv` is the command sent to the node, and `ns_id` the number of its namespace. */
+void kw_original_args_init(struct kw_original_args *args, unsigned ns_id, const struct kw_arg *argv, size_t argc);
+void kw_original_args_deinit(struct kw_original_args *args);
 
 /*
  * If `argv` is an EVAL that wraps a FENCED command (lua/scripts/fence/), returns the index at which that command

@@ -1,4 +1,4 @@
-/* See probe.h. */
+/* Builds the scripting probe and classifies its errors. */
 #include "lua/rewrite/probe.h"
 
 #include <stdio.h>

@@ -1,4 +1,4 @@
-/* A harmless script that shows whether a primary can run scripts with keys. Pure; any thread. */
+/* A harmless script that tests whether a primary can run scripts with keys. No I/O; thread-safe. */
 #ifndef KW_LUA_REWRITE_PROBE_H
 #define KW_LUA_REWRITE_PROBE_H
 
@@ -15,7 +15,7 @@ struct kw_script_probe {
 /* Builds the command for the primary that owns `slot`. The script writes nothing. */
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot);
 
-/* Returns true if the error reply says nothing about scripts, as with a redirect or a node that is busy. */
+/* Returns true if the error is unrelated to scripting, such as a redirect or a busy node. */
 bool kw_script_probe_is_inconclusive(const char *error);
 
 #endif

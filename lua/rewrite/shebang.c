@@ -14,7 +14,7 @@ static bool is_known_flag(const struct kw_arg *flag) {
 
 /* Returns true if the first line has the flag `wanted`, which may be NULL. Writes the first error, if there is one. */
 static bool parse(const char *text, size_t len, const char *wanted, struct kw_str *error) {
-    if (!kw_script_behind_shebang(text, len)) return false;
+    if (!kw_script_skip_shebang(text, len)) return false;
     struct kw_arg rest = {text, len}, line = kw_arg_cut(&rest, '\n'), engine = kw_arg_cut(&line, ' ');
     bool found = false;
     if (!memchr(text, '\n', len)) {
@@ -49,34 +49,34 @@ bool kw_script_has_flag(const char *text, size_t len, const char *flag) {
     return found;
 }
 
-size_t kw_script_behind_shebang(const char *text, size_t len) {
+size_t kw_script_skip_shebang(const char *text, size_t len) {
     if (len < 2 || memcmp(text, "#!", 2) != 0) return 0;
     const char *line_end = memchr(text, '\n', len);
     return line_end ? (size_t)(line_end - text) + 1 : len;
 }
 
-static const char *behind_blanks(const char *at, const char *end, const char *blanks) {
-    while (at < end && *at && strchr(blanks, *at)) at++;
+static const char *skip_chars(const char *at, const char *end, const char *chars) {
+    while (at < end && *at && strchr(chars, *at)) at++;
     return at;
 }
 
-static bool begins(const char *at, const char *end, const char *with) {
-    size_t len = strlen(with);
-    return (size_t)(end - at) >= len && strncasecmp(at, with, len) == 0;
+static bool has_prefix(const char *at, const char *end, const char *prefix) {
+    size_t len = strlen(prefix);
+    return (size_t)(end - at) >= len && strncasecmp(at, prefix, len) == 0;
 }
 
-void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE]) {
-    const char *at = text + kw_script_behind_shebang(text, len), *end = text + len;
+void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE_SIZE]) {
+    const char *at = text + kw_script_skip_shebang(text, len), *end = text + len;
     size_t n = 0;
     out[0] = '\0';
-    at = behind_blanks(at, end, " \t\r\n");
-    if (!begins(at, end, "--")) return;
+    at = skip_chars(at, end, " \t\r\n");
+    if (!has_prefix(at, end, "--")) return;
     at += 2;
-    bool is_block = begins(at, end, "[[");
-    at = behind_blanks(at, end, is_block ? "[ \t\r\n-*" : "- \t");
-    if (begins(at, end, "name:")) at = behind_blanks(at + 5, end, " \t");
-    for (; at < end && *at != '\n' && *at != '\r' && n < KW_SCRIPT_TITLE - 1; at++) {
-        if (is_block && begins(at, end, "]]")) break;
+    bool is_block = has_prefix(at, end, "[[");
+    at = skip_chars(at, end, is_block ? "[ \t\r\n-*" : "- \t");
+    if (has_prefix(at, end, "name:")) at = skip_chars(at + 5, end, " \t");
+    for (; at < end && *at != '\n' && *at != '\r' && n < KW_SCRIPT_TITLE_SIZE - 1; at++) {
+        if (is_block && has_prefix(at, end, "]]")) break;
         out[n++] = (char)((unsigned char)*at < ' ' ? ' ' : *at);
     }
     while (n > 0 && out[n - 1] == ' ') n--;

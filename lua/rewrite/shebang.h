@@ -1,4 +1,4 @@
-/* What a script declares at its start: flags ("#!lua flags=no-writes") and a title ("-- name: reserve"). Any thread. */
+/* Parses a script's header: flags ("#!lua flags=no-writes") and a title ("-- name: reserve"). Thread-safe. */
 #ifndef KW_LUA_REWRITE_SHEBANG_H
 #define KW_LUA_REWRITE_SHEBANG_H
 
@@ -17,12 +17,12 @@ static inline bool kw_script_declares_no_writes(const char *text, size_t len) {
     return kw_script_has_flag(text, len, "no-writes");
 }
 
-/* Where the script begins behind "#!lua". */
-size_t kw_script_behind_shebang(const char *text, size_t len);
+/* Returns the offset after the shebang line, or 0 if there is none. */
+size_t kw_script_skip_shebang(const char *text, size_t len);
 
-enum { KW_SCRIPT_TITLE = 64 };
+enum { KW_SCRIPT_TITLE_SIZE = 64 };
 
 /* Writes the start of the script's leading comment, without a "name:" prefix. Writes "" if there is no such comment. */
-void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE]);
+void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE_SIZE]);
 
 #endif

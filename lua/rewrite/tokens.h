@@ -1,7 +1,7 @@
 /*
- * Cuts a Lua 5.1 text into words, without comments. It judges no syntax: any bytes will do. Any thread.
+ * A Lua 5.1 tokenizer that skips comments. It does not check syntax and accepts any bytes. Thread-safe.
  *
- * The metadata service prices scripts by their tokens (raft/state/emulation/meter.c), so a change to the result needs a
+ * The metadata service meters scripts by their tokens (raft/state/emulation/meter.c), so changing the output requires a
  * new format level.
  */
 #ifndef KW_LUA_REWRITE_TOKENS_H
@@ -10,22 +10,22 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-enum kw_lua_kind { KW_LUA_END, KW_LUA_NAME, KW_LUA_NUMBER, KW_LUA_STRING, KW_LUA_SIGN };
+enum kw_lua_kind { KW_LUA_END, KW_LUA_NAME, KW_LUA_NUMBER, KW_LUA_STRING, KW_LUA_SYMBOL };
 
 struct kw_lua_token {
     enum kw_lua_kind kind;
-    const char *data; /* borrowed from the text; a string without its quotes; a sign is one byte */
+    const char *data; /* borrowed; strings exclude their quotes; a symbol is one byte */
     size_t len;
 };
 
-/* Where the scan stands. At the start: the whole text. */
+/* The unread part of the source. Initialize it to the entire text. */
 struct kw_lua_scan {
     const char *at, *end;
 };
 
 struct kw_lua_token kw_lua_next(struct kw_lua_scan *scan);
 
-/* Whether the token is this name or sign. */
+/* Returns true if the token is this name or symbol. */
 bool kw_lua_is(const struct kw_lua_token *token, const char *word);
 
 /*
@@ -34,7 +34,7 @@ bool kw_lua_is(const struct kw_lua_token *token, const char *word);
  * conclusions from the tokens must then assume that the script can do anything.
  */
 static inline bool kw_lua_is_ambiguous(const struct kw_lua_token *token) {
-    return token->kind == KW_LUA_SIGN && token->data[0] == '\0';
+    return token->kind == KW_LUA_SYMBOL && token->data[0] == '\0';
 }
 
 #endif

@@ -1,6 +1,6 @@
 /*
  * The Lua scripts that run on the nodes, as string constants. kw_lua_a_b is built from lua/scripts/a/b.lua, which
- * describes the script's arguments and reply. table.cmake lists the same scripts. Any thread.
+ * describes the script's arguments and reply. table.cmake lists the same scripts. Thread-safe.
  */
 #ifndef KW_LUA_SCRIPTS_EMBEDDED_H
 #define KW_LUA_SCRIPTS_EMBEDDED_H

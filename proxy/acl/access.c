@@ -1,4 +1,4 @@
-/* See access.h. The errors are those of Redis 7.0, but for LIMIT, which is Keyway's own. */
+/* Checks permissions, quotas and logins. The errors match Redis, except LIMIT, which is specific to Keyway. */
 #include "proxy/acl/access.h"
 
 #include <string.h>
@@ -16,10 +16,10 @@
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 
-/* ---- rights */
+/* ---- permissions */
 
-static void refuse(struct kw_session *session, const struct kw_verdict *verdict, bool queued, struct kw_str *error) {
-    static const char *const since_queued[] = {
+static void reject(struct kw_session *session, const struct kw_verdict *verdict, bool queued, struct kw_str *error) {
+    static const char *const queued_reasons[] = {
         [KW_DENIED_DATABASE] = "access the database",
         [KW_DENIED_COMMAND] = "execute the command or subcommand",
         [KW_DENIED_KEY] = "touch the specified keys",
@@ -36,7 +36,7 @@ static void refuse(struct kw_session *session, const struct kw_verdict *verdict,
         kw_str_resp_error(error,
                           "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC "
                           "call. This command is no longer allowed for the following reason: no permission to %s",
-                          since_queued[verdict->denial]);
+                          queued_reasons[verdict->denial]);
     } else if (verdict->denial == KW_DENIED_DATABASE) {
         kw_str_resp_error(error, "NOPERM No permissions to access database");
     } else if (reworded && verdict->denial == KW_DENIED_COMMAND) {
@@ -53,32 +53,32 @@ static void refuse(struct kw_session *session, const struct kw_verdict *verdict,
 }
 
 /*
- * Gives the keys the names that the client sent. A transaction can span databases, so each stored name determines its
- * own. The caller frees the result, which holds the names.
+ * Restores the client's key names in `argv`. A transaction can span databases, so each stored name determines its own
+ * namespace. Returns the buffer that holds the names, which the caller frees.
  */
 static char *restore_names(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
     struct kw_key_positions keys;
     size_t bytes = 0;
     kw_key_positions_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys); /* where they are not found, they were not renamed */
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* keys that cannot be located were not renamed */
     for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
-    char *room = kw_malloc(bytes + 1), *next = room;
+    char *buf = kw_malloc(bytes + 1), *next = buf;
     for (unsigned i = 0; i < keys.count; i++) {
         struct kw_arg *key = &argv[keys.pos[i]];
-        const struct kw_space *space = kw_space_of_stored(key->data, key->len);
+        const struct kw_namespace *ns = kw_namespace_of_stored(key->data, key->len);
         size_t len = key->len;
-        *key = kw_space_client_name(space, *key, next);
+        *key = kw_namespace_client_name(ns, *key, next);
         next += len;
     }
     kw_key_positions_deinit(&keys);
-    return room;
+    return buf;
 }
 
 bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    char *names = session->pipeline.space ? restore_names(cmd, argv, argc) : NULL;
+    char *names = session->pipeline.ns ? restore_names(cmd, argv, argc) : NULL;
     struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
-    /* A script has the rights in its text with which it was queued. */
+    /* A queued script has the old permissions in its ACL preamble, so it stays denied. */
     if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {
         verdict = kw_user_check(session->user, session->pipeline.database, cmd, argv, argc);
     }
@@ -86,29 +86,29 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
     if (session->user->limits_databases && kw_transaction_spans_databases(session)) {
         verdict = (struct kw_verdict){KW_DENIED_DATABASE, {cmd->name, cmd->name_len}, 0};
     }
-    if (verdict.denial) refuse(session, &verdict, true, error);
+    if (verdict.denial) reject(session, &verdict, true, error);
     kw_free(names);
     return !verdict.denial;
 }
 
 /*
- * Whether the first line of a library's code may name one of Keyway's own libraries. Quotes can disguise a name, and
- * FUNCTION LIST, with which proxies look for their libraries, ignores case.
+ * Returns true if the first line of a library may name an internal library. Quotes can disguise a name, and FUNCTION
+ * LIST, which proxies use to find their libraries, ignores case.
  */
 static bool may_name_internal_library(const struct kw_arg *code) {
-    static const char *const signs[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, "\"", "'"};
+    static const char *const patterns[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, "\"", "'"};
     const char *newline = memchr(code->data, '\n', code->len);
     size_t len = newline ? (size_t)(newline - code->data) : code->len;
-    for (size_t i = 0; i < KW_ARRAY_LEN(signs); i++) {
-        size_t sign_len = strlen(signs[i]);
-        for (size_t at = 0; at + sign_len <= len; at++) {
-            if (strncasecmp(code->data + at, signs[i], sign_len) == 0) return true;
+    for (size_t i = 0; i < KW_ARRAY_LEN(patterns); i++) {
+        size_t pattern_len = strlen(patterns[i]);
+        for (size_t at = 0; at + pattern_len <= len; at++) {
+            if (strncasecmp(code->data + at, patterns[i], pattern_len) == 0) return true;
         }
     }
     return false;
 }
 
-/* Whether the command may remove or replace a library in which proxies keep their state on the shards. */
+/* Returns true if the command may remove or replace a library in which proxies keep their state on the shards. */
 static bool affects_internal_library(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     static const char container[] = "function|";
     if (cmd->serving->how != KW_SERVE_SHARDS || strncmp(cmd->name, container, sizeof(container) - 1) != 0) return false;
@@ -127,8 +127,8 @@ static bool manages_users(const struct kw_user *user) {
 /* ---- limits */
 
 /*
- * These are counted but never refused. What follows them in a pipeline may be let through a moment later, and would
- * then run outside of its transaction, or in another database.
+ * Returns true for commands that change connection state. They are counted but never throttled: later pipelined
+ * commands could pass the limit and then run outside their transaction, or in the wrong database.
  */
 static bool sets_state(const struct kw_command *cmd) {
     enum kw_handler handler = cmd->serving->handler;
@@ -141,7 +141,7 @@ static uint64_t wait_ms(struct kw_session *session, enum kw_quota_kind kind) {
     return user->limits[kind] ? kw_quota_wait_ms(user->quota, kind, kw_worker_now_us(session->worker)) : 0;
 }
 
-static bool is_within(struct kw_session *session, enum kw_quota_kind kind, struct kw_str *error) {
+static bool check_quota(struct kw_session *session, enum kw_quota_kind kind, struct kw_str *error) {
     unsigned long long ms = wait_ms(session, kind), limit = session->user->limits[kind];
     if (!ms) return true;
     session->worker->stats.limits_denied++;
@@ -149,24 +149,24 @@ static bool is_within(struct kw_session *session, enum kw_quota_kind kind, struc
                       "LIMIT User '%s' exceeded %s=%llu per second. The command did not run. Try again in %llums.",
                       session->user->name, kw_quota_names[kind], limit, ms);
     if (!session->pipeline.reply_off && !session->pipeline.reply_skip)
-        kw_session_rare(session)->free_bytes += error->len;
+        kw_session_cold(session)->free_bytes += error->len;
     return false;
 }
 
-/* Whether the command has an effect though the workers know of no shard. */
+/* Returns true if the command has an effect even while the workers have no topology. */
 static bool acts_without_shards(const struct kw_session *session, const struct kw_command *cmd,
                                 const struct kw_arg *argv, size_t argc) {
     if (cmd->serving->handler == KW_HANDLER_keyway) return !kw_arg_is(&argv[1], "status");
     return cmd->origin == KW_COMMAND_OWN || kw_category_has(KW_CATEGORY_KEYWAY, cmd) ||
            cmd->traits & KW_TRAIT_SCRIPT_FLUSH ||
-           (session->worker->serves_locks && kw_recipe_claims(session, cmd, argv, argc));
+           (session->worker->serves_locks && kw_emulation_applies(session, cmd, argv, argc));
 }
 
 bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                       struct kw_str *error) {
     struct kw_verdict verdict = kw_user_check(session->user, session->pipeline.database, cmd, argv, argc);
     if (verdict.denial) {
-        refuse(session, &verdict, false, error);
+        reject(session, &verdict, false, error);
         return false;
     }
     if (KW_UNLIKELY(affects_internal_library(cmd, argv, argc)) && !manages_users(session->user)) {
@@ -182,34 +182,34 @@ bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, 
         return false;
     }
     return sets_state(cmd) ||
-           (is_within(session, KW_QUOTA_REQUESTS, error) && is_within(session, KW_QUOTA_BYTES, error));
+           (check_quota(session, KW_QUOTA_REQUESTS, error) && check_quota(session, KW_QUOTA_BYTES, error));
 }
 
-/* With max-bytes the size of the whole must be known. */
+/* With max-bytes, the size of the complete command must be known. */
 bool kw_access_allows_stream(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                             size_t argc, size_t have) {
+                             size_t argc, size_t received) {
     return !session->user->limits[KW_QUOTA_BYTES] && !wait_ms(session, KW_QUOTA_REQUESTS) &&
-           kw_user_allows_early(session->user, cmd, argv, argc, have);
+           kw_user_allows_early(session->user, cmd, argv, argc, received);
 }
 
 /* ---- logins */
 
-static void say_full(struct kw_session *session, const struct kw_user *user, struct kw_str *error) {
+static void write_connection_limit_error(struct kw_session *session, const struct kw_user *user, struct kw_str *error) {
     session->worker->stats.limits_denied++;
     kw_str_resp_error(error, "LIMIT User '%s' has reached max-connections=%llu. Close a connection or raise the limit.",
                       user->name, (unsigned long long)user->limits[KW_QUOTA_CONNECTIONS]);
 }
 
-/* Whether only the metadata service could say if the user may log in. */
+/* Returns true if the login cannot be decided until the users are loaded from the metadata service. */
 static bool is_unknown(const struct kw_session *session, const struct kw_user *user) {
     return session->worker->users->state != KW_USERS_FINAL && (!user || !user->enabled);
 }
 
-bool kw_access_is_open(struct kw_session *session, struct kw_str *error) {
+bool kw_access_login_default(struct kw_session *session, struct kw_str *error) {
     enum kw_login_result result = kw_session_login_default(session);
     if (result == KW_LOGIN_FULL) {
         const struct kw_user *certified = kw_session_certified_user(session);
-        say_full(session, certified ? certified : session->user, error);
+        write_connection_limit_error(session, certified ? certified : session->user, error);
     } else if (result == KW_LOGIN_WRONG) {
         kw_str_resp_error(error, is_unknown(session, session->user) ? "LOADING" KW_USERS_UNKNOWN
                                                                     : "NOAUTH Authentication required.");
@@ -223,7 +223,7 @@ bool kw_access_login(struct kw_session *session, const struct kw_arg *command, c
     enum kw_login_result result = kw_session_login(session, name, password);
     if (result == KW_LOGIN_DONE) return true;
     if (result == KW_LOGIN_FULL) {
-        say_full(session, user, error);
+        write_connection_limit_error(session, user, error);
     } else if (is_unknown(session, user)) {
         kw_str_resp_error(error, "LOADING" KW_USERS_UNKNOWN);
     } else {

@@ -1,6 +1,6 @@
 /*
- * Holds a client to the rights and limits of its user. Only sessions that are marked `checked` come here, with the
- * words as they were sent: before keys get other names, and before anything is planned. Worker's thread.
+ * Enforces a user's ACL permissions and quotas, and handles logins. Only sessions marked `checked` need these checks.
+ * They see the arguments as the client sent them, before key mapping and planning. Call on the worker's thread.
  */
 #ifndef KW_PROXY_ACL_ACCESS_H
 #define KW_PROXY_ACL_ACCESS_H
@@ -12,36 +12,38 @@
 
 struct kw_session;
 
-/* Why a client is refused while the users are not final; behind the code of the error. */
+/* Error text, without its code, for clients that are rejected while the users are not final. */
 #define KW_USERS_UNKNOWN                                                                                               \
     " Keyway has not loaded the users from the metadata service yet. The command did not run. Try again."
 
-/* Whether the command may run now. If not, `error` is the reply, and ACL LOG knows. */
+/* Returns true if the command may run now. Otherwise, writes `error` and records any denial in ACL LOG. */
 bool kw_access_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                       struct kw_str *error);
 
-/* Whether a command may flow to its node while it arrives. If not, it is judged when it is whole. */
+/* Returns true if a partly received command may be streamed to its node. Otherwise, it is checked once complete. */
 bool kw_access_allows_stream(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                             size_t argc, size_t have);
+                             size_t argc, size_t received);
 
 /*
- * Whether a command that was queued under other rights may still run. `argv` is as it would go to the node, and is
- * changed. If not, `error` is its reply.
+ * Rechecks a queued command after the user's permissions changed. `argv` has stored key names and is overwritten.
+ * Returns false and writes `error` if the command is now denied.
  */
 bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error);
 
-/* For a client that has not logged in: whether the default user needs no password by now. Else `error` is the reply. */
-bool kw_access_is_open(struct kw_session *session, struct kw_str *error);
+/*
+ * Logs in an unauthenticated client if the default user needs no password. Otherwise, returns false and writes `error`.
+ */
+bool kw_access_login_default(struct kw_session *session, struct kw_str *error);
 
-/* AUTH, and HELLO with AUTH. `command` is its first word. False: `error` is the reply. */
+/* Implements AUTH and HELLO AUTH. `command` is the command name. Returns false and writes `error` on failure. */
 bool kw_access_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name,
                      const struct kw_arg *password, struct kw_str *error);
 
 /* ---- log.c */
 
-/* Counts a refusal, and keeps it for ACL LOG. */
+/* Counts a denial and records it in ACL LOG. */
 void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bool in_script);
-/* The same for a wrong user or password. The client's next command is delayed. */
+/* Records a failed login and delays the client's next command. */
 void kw_acl_log_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name);
 
 #endif

@@ -1,4 +1,4 @@
-/* See file.h. */
+/* Reads users from an aclfile or `user` directives, and writes the aclfile. One invalid rule fails the entire load. */
 #include "proxy/acl/file.h"
 
 #include <errno.h>
@@ -26,7 +26,7 @@ struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context 
         kw_str_printf(errors, "Error loading ACLs, opening file '%s': %s", aclfile, strerror(errno));
         return NULL;
     }
-    int rc = kw_config_slurp(fd, aclfile, &text, &len, &err);
+    int rc = kw_config_read_fd(fd, aclfile, &text, &len, &err);
     close(fd);
     if (rc) {
         kw_str_printf(errors, "Error loading ACLs: %s", err.text);
@@ -52,25 +52,26 @@ bool kw_users_save(const char *aclfile, const struct kw_users *users) {
     return rc == 0;
 }
 
-struct lines {
+struct parse_state {
     struct kw_users *users;
     const struct kw_acl_context *context;
     struct kw_str *errors;
 };
 
-static int take_line(void *ctx, const struct kw_arg *words, size_t count) {
-    struct lines *lines = ctx;
-    struct kw_acl_fault fault;
-    if (kw_acl_has_blank(words[0].data, words[0].len)) {
-        kw_str_append_text(lines->errors, "Spaces not allowed in ACL usernames");
+static int parse_user_line(void *ctx, const struct kw_arg *argv, size_t argc) {
+    struct parse_state *parse_state = ctx;
+    struct kw_acl_error fault;
+    if (kw_acl_has_whitespace(argv[0].data, argv[0].len)) {
+        kw_str_append_text(parse_state->errors, "Spaces not allowed in ACL usernames");
         return KW_EINVALID;
     }
-    struct kw_user *user = kw_users_add(lines->users, &words[0], lines->context);
-    if (kw_user_is_default(user)) kw_users_change_default(lines->users, "reset", lines->context);
-    if (kw_user_apply(user, words + 1, count - 1, lines->context, &fault)) return 0;
-    bool shown = fault.rule.data[0] == '+' || fault.rule.data[0] == '-'; /* anything else may be a password */
-    kw_str_printf(lines->errors, "Error in user declaration '%s%s%s': %s", user->name, shown ? " " : "",
-                  shown ? fault.rule.data : "", fault.why ? fault.why : "Unmatched parenthesis in selector definition");
+    struct kw_user *user = kw_users_add(parse_state->users, &argv[0], parse_state->context);
+    if (kw_user_is_default(user)) kw_users_change_default(parse_state->users, "reset", parse_state->context);
+    if (kw_user_apply(user, argv + 1, argc - 1, parse_state->context, &fault)) return 0;
+    bool safe_to_show = fault.rule.data[0] == '+' || fault.rule.data[0] == '-'; /* anything else may be a password */
+    kw_str_printf(parse_state->errors, "Error in user declaration '%s%s%s': %s", user->name, safe_to_show ? " " : "",
+                  safe_to_show ? fault.rule.data : "",
+                  fault.message ? fault.message : "Unmatched parenthesis in selector definition");
     kw_str_deinit(&fault.rule);
     return KW_EINVALID;
 }
@@ -82,10 +83,10 @@ struct kw_users *kw_users_configured(const struct kw_settings *settings, const s
         return NULL;
     }
     if (settings->aclfile[0]) return kw_users_load(settings->aclfile, context, errors);
-    struct lines lines = {kw_users_parse(&(struct kw_arg){"", 0}, "", context, errors), context, errors};
-    int err = kw_config_table_each(settings->users, take_line, &lines);
-    if (!err) return with_requirepass(lines.users, context);
+    struct parse_state parse_state = {kw_users_parse(&(struct kw_arg){"", 0}, "", context, errors), context, errors};
+    int err = kw_config_table_each(settings->users, parse_user_line, &parse_state);
+    if (!err) return with_requirepass(parse_state.users, context);
     if (!errors->len) kw_str_append_text(errors, kw_error_text(err));
-    kw_users_unref(lines.users);
+    kw_users_unref(parse_state.users);
     return NULL;
 }

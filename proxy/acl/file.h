@@ -1,7 +1,7 @@
 /*
- * Users in files: `user` lines of the configuration, or an aclfile. Unlike in Redis, `nopass` for the default user does
- * not undo requirepass there: ACL SAVE may have written it long before anybody set a password. Main thread; blocks on
- * the disk.
+ * Loads and saves users in the configuration's `user` lines or an aclfile. Unlike in Redis, `nopass` on the default
+ * user does not override requirepass, because ACL SAVE may have written it before a password was set. Call on the main
+ * thread. These functions block on disk I/O.
  */
 #ifndef KW_PROXY_ACL_FILE_H
 #define KW_PROXY_ACL_FILE_H
@@ -10,12 +10,12 @@
 
 struct kw_settings;
 
-/* Both return an own reference; NULL: `errors` says why, without any password. */
+/* Both return a new reference, or NULL with the reason in `errors`, which never contains a password. */
 struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context *context, struct kw_str *errors);
 struct kw_users *kw_users_configured(const struct kw_settings *settings, const struct kw_acl_context *context,
                                      struct kw_str *errors);
 
-/* Replaces the file in one step. False: the log says why not. */
+/* Replaces the file atomically. Returns false and logs the reason on failure. */
 bool kw_users_save(const char *aclfile, const struct kw_users *users);
 
 #endif

@@ -1,4 +1,4 @@
-/* See mark.h. A round sends one command to every primary, by links that are closed when all have answered or failed. */
+/* Reads and writes the ACL marker. Each round sends one command to every primary over temporary connections. */
 #include "proxy/acl/mark.h"
 
 #include <inttypes.h>
@@ -18,14 +18,14 @@
 
 #define LIBRARY KW_USERS_LIBRARY
 
-enum { RENAMED_AGAIN_MS = 200 };
+enum { RENAME_RETRY_MS = 200 };
 
 enum task { NOTHING, READ, WRITE, REMOVE };
 
 static const struct {
     int argc;
     const char *argv[4];
-    unsigned again_ms;
+    unsigned retry_ms;
 } tasks[] = {
     [READ] = {4, {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY}, 200},
     [WRITE] = {4, {"FUNCTION", "LOAD", "REPLACE"}, 10000}, /* followed by `code` */
@@ -34,25 +34,25 @@ static const struct {
 
 struct shard {
     struct kw_users_mark *mark;
-    struct kw_control_link *link; /* own */
-    bool asked;
+    struct kw_control_link *link; /* owned */
+    bool sent;
 };
 
 struct kw_users_mark {
-    uv_timer_t timer;                   /* begins a round */
+    uv_timer_t timer;                   /* starts a round */
     const struct kw_settings *settings; /* borrowed */
-    struct kw_topology *topology;       /* own reference; NULL: no shard is known */
+    struct kw_topology *topology;       /* owned reference; NULL until a shard is known */
     enum task task;
-    struct kw_str code; /* own; the library that WRITE loads */
+    struct kw_str code; /* owned; the library that WRITE loads */
     void (*fn)(void *ctx, bool marked);
     void *ctx;
-    /* The round. */
-    struct shard *shards; /* own */
+    /* State of the current round. */
+    struct shard *shards; /* owned */
     unsigned count, waiting;
-    unsigned missed; /* shards that could not tell */
+    unsigned missed; /* shards without a conclusive reply */
     bool found;
-    bool name_taken;       /* another library has a function with the name of ours */
-    char *user, *password; /* own */
+    bool name_taken;       /* another library already uses our function name */
+    char *user, *password; /* owned */
     struct kw_control_link_auth auth;
 };
 
@@ -63,7 +63,7 @@ static void end_round(struct kw_users_mark *mark) {
     while (mark->count) kw_control_link_close(mark->shards[--mark->count].link, NULL, NULL);
 }
 
-/* A library needs a function, and all libraries share one namespace for them. Nobody can take a random name first. */
+/* A library needs a function, and function names are global. A random name cannot be claimed in advance. */
 static void rename_function(struct kw_users_mark *mark) {
     char name[64];
     snprintf(name, sizeof(name), LIBRARY "_%016" PRIx64, kw_random_u64());
@@ -75,37 +75,37 @@ static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_users_mark *mark = ctx;
     if (mark->waiting == 0) return;
     mark->name_taken |= reply && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "already exists");
-    /* A node that is busy or loading will know later. Where functions are forbidden, there is no mark. */
-    bool heard = reply && (reply->type != REDIS_REPLY_ERROR ||
-                           (reply->str && (!strncmp(reply->str, "NOPERM", 6) || !strncmp(reply->str, "ERR", 3))));
-    mark->missed += !heard;
+    /* A busy or loading node is inconclusive. If functions are forbidden, there is no marker. */
+    bool conclusive = reply && (reply->type != REDIS_REPLY_ERROR ||
+                                (reply->str && (!strncmp(reply->str, "NOPERM", 6) || !strncmp(reply->str, "ERR", 3))));
+    mark->missed += !conclusive;
     mark->found |= reply && reply->elements > 0;
     if (--mark->waiting > 0) return;
-    bool any_heard = mark->missed < mark->count;
+    bool any_conclusive = mark->missed < mark->count;
     end_round(mark);
-    if (mark->task == READ && any_heard) {
+    if (mark->task == READ && any_conclusive) {
         mark->task = NOTHING;
         mark->fn(mark->ctx, mark->found);
     } else if (mark->task == WRITE && mark->name_taken) {
         rename_function(mark);
-        uv_timer_start(&mark->timer, on_timer, RENAMED_AGAIN_MS, 0);
+        uv_timer_start(&mark->timer, on_timer, RENAME_RETRY_MS, 0);
     } else if (mark->task == WRITE || mark->missed) {
-        uv_timer_start(&mark->timer, on_timer, tasks[mark->task].again_ms, 0);
+        uv_timer_start(&mark->timer, on_timer, tasks[mark->task].retry_ms, 0);
     }
 }
 
 static void on_up(void *ctx) {
     struct shard *shard = ctx;
     struct kw_users_mark *mark = shard->mark;
-    if (shard->asked) return;
-    shard->asked = true;
+    if (shard->sent) return;
+    shard->sent = true;
     const char *const *fixed = tasks[mark->task].argv;
     const char *argv[] = {fixed[0], fixed[1], fixed[2], mark->task == WRITE ? mark->code.data : fixed[3]};
     if (kw_control_link_command(shard->link, on_reply, mark, tasks[mark->task].argc, argv, NULL)) on_reply(mark, NULL);
 }
 
-static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
-    on_up(ctx); /* the command fails at once */
+static void on_down(void *ctx, int err KW_UNUSED, const char *reason KW_UNUSED, bool was_up KW_UNUSED) {
+    on_up(ctx); /* the command fails immediately */
 }
 
 static void free_round(struct kw_users_mark *mark) {
@@ -137,29 +137,29 @@ static void on_timer(uv_timer_t *timer) {
     mark->waiting = mark->count;
 }
 
-static void begin(struct kw_users_mark *mark, enum task task) {
+static void start_task(struct kw_users_mark *mark, enum task task) {
     end_round(mark);
     mark->task = task;
     if (task != NOTHING && mark->topology) uv_timer_start(&mark->timer, on_timer, 0, 0);
 }
 
-void kw_users_mark_topology(struct kw_users_mark *mark, struct kw_topology *topology) {
+void kw_users_mark_set_topology(struct kw_users_mark *mark, struct kw_topology *topology) {
     bool first = !mark->topology;
     if (topology->primary_count == 0) return;
     kw_topology_unref(mark->topology);
     mark->topology = kw_topology_ref(topology);
-    if (first) begin(mark, mark->task);
+    if (first) start_task(mark, mark->task);
 }
 
 void kw_users_mark_set(struct kw_users_mark *mark, bool marked) {
     enum task task = marked ? WRITE : REMOVE;
-    if (mark->task != task) begin(mark, task);
+    if (mark->task != task) start_task(mark, task);
 }
 
 void kw_users_mark_read(struct kw_users_mark *mark, void (*fn)(void *ctx, bool marked), void *ctx) {
     mark->fn = fn;
     mark->ctx = ctx;
-    if (mark->task != READ) begin(mark, READ);
+    if (mark->task != READ) start_task(mark, READ);
 }
 
 struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings) {

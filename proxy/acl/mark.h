@@ -1,10 +1,10 @@
 /*
- * A mark at the shards, which says that the default user has rules in the metadata service. A proxy that starts while
- * the service is away cannot know these. With the mark it serves nobody; without it, it serves the default user as its
- * own configuration says, so that those who have no users do not depend on the service.
+ * A marker on the shards that shows that the default user has rules in the metadata service. A proxy that starts while
+ * the service is down cannot read those rules. If the marker exists, it rejects all clients. Otherwise, it serves the
+ * default user from its own configuration, so that deployments without ACL users do not depend on the service.
  *
- * The mark is a library of functions, keyway_users, for the reasons in proxy/keyspace/fingerprint.h. FUNCTION FLUSH
- * removes it, so it is written again every few seconds. Main thread.
+ * The marker is a function library, keyway_users, for the reasons in proxy/keyspace/fingerprint.h. FUNCTION FLUSH
+ * removes it, so it is rewritten every few seconds. Call on the main thread.
  */
 #ifndef KW_PROXY_ACL_MARK_H
 #define KW_PROXY_ACL_MARK_H
@@ -18,16 +18,16 @@ struct kw_users_mark;
 
 /* `settings` is borrowed. */
 struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_settings *settings);
-/* No callback runs after this. The memory is freed from the loop. */
+/* Cancels all callbacks. The event loop frees the memory later. */
 void kw_users_mark_free(struct kw_users_mark *mark);
 
-/* Says where the shards are. What is asked for below waits until that is known. */
-void kw_users_mark_topology(struct kw_users_mark *mark, struct kw_topology *topology);
+/* Updates the topology. Reads and writes of the marker are deferred until the first call. */
+void kw_users_mark_set_topology(struct kw_users_mark *mark, struct kw_topology *topology);
 
-/* Writes or removes the mark, as well as it can. A read that is under way ends without its callback. */
+/* Writes or removes the marker, best effort. Cancels a read in progress without calling its callback. */
 void kw_users_mark_set(struct kw_users_mark *mark, bool marked);
 
-/* Asks the shards until one at least has answered; then `fn` runs. While that goes on, more calls do nothing. */
+/* Polls the shards until at least one replies, then calls `fn`. Further calls do not restart a read in progress. */
 void kw_users_mark_read(struct kw_users_mark *mark, void (*fn)(void *ctx, bool marked), void *ctx);
 
 #endif

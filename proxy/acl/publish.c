@@ -1,5 +1,4 @@
-/* Each worker applies new users to all its sessions at once, so no command has to check whether its user has changed.
- */
+/* Publishes a new set of users. Each worker applies it to all sessions at once, so commands never check for changes. */
 #include "proxy/acl/user_store.h"
 
 #include <string.h>
@@ -11,8 +10,8 @@
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 
-/* Whoever deletes its own user hears that it was done. */
-static void dismiss(struct kw_session *session) {
+/* Disconnects the client. A client that deleted its own user gets the reply first. */
+static void disconnect(struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
     enum kw_handler waits_for = req && req->cmd ? req->cmd->serving->handler : KW_HANDLER_NONE;
     kw_session_logout(session);
@@ -23,42 +22,43 @@ static void dismiss(struct kw_session *session) {
     }
 }
 
-static void follow(struct kw_session *session, const struct kw_users *users) {
+static void update_session(struct kw_session *session, const struct kw_users *users) {
     const struct kw_user *user = kw_users_find_same(users, session->user);
-    bool other_rights = user && strcmp(user->rights, session->user->rights) != 0;
-    if (!user || (other_rights && !kw_pubsub_is_allowed(session, user))) {
-        dismiss(session);
+    bool permissions_changed = user && strcmp(user->permissions_sha1, session->user->permissions_sha1) != 0;
+    if (!user || (permissions_changed && !kw_pubsub_is_allowed(session, user))) {
+        disconnect(session);
         return;
     }
-    session->rights_changed |= other_rights;
+    session->permissions_changed |= permissions_changed;
     kw_session_set_user(session, user);
 }
 
-static void take(struct kw_worker *worker, void *ctx) {
-    struct kw_users *users = ctx, *older = worker->users;
-    /* Clients that came early were let in on the assumption that the default user has no rules. */
-    bool has_rules = users->state == KW_USERS_FINAL ? !kw_users_default_is_plain(users) : !users->default_user->enabled;
-    bool mistaken = older->state != KW_USERS_FINAL && has_rules;
+static void apply_users(struct kw_worker *worker, void *ctx) {
+    struct kw_users *users = ctx, *previous = worker->users;
+    /* Clients that connected before the users were final were admitted as if the default user had no rules. */
+    bool has_rules =
+        users->state == KW_USERS_FINAL ? !kw_users_default_is_initial(users) : !users->default_user->enabled;
+    bool wrongly_admitted = previous->state != KW_USERS_FINAL && has_rules;
     worker->users = users;
     for (struct kw_session *session = worker->sessions, *next; session; session = next) {
         next = session->next;
-        if (mistaken && session->authenticated) {
-            dismiss(session);
+        if (wrongly_admitted && session->authenticated) {
+            disconnect(session);
         } else {
-            follow(session, worker->users);
+            update_session(session, worker->users);
         }
     }
-    kw_users_unref(older);
+    kw_users_unref(previous);
 }
 
 void kw_users_publish(struct kw_server *server, struct kw_users *users) {
-    struct kw_users *older = server->users;
-    kw_users_inherit(users, older);
+    struct kw_users *previous = server->users;
+    kw_users_inherit_quotas(users, previous);
     uv_mutex_lock(&server->users_lock);
     server->users = users;
     uv_mutex_unlock(&server->users_lock);
-    kw_users_unref(older);
+    kw_users_unref(previous);
     for (unsigned i = 0; i < server->worker_count; i++) {
-        if (!kw_mailbox_call(&server->workers[i].mailbox, take, kw_users_ref(users))) kw_users_unref(users);
+        if (!kw_mailbox_call(&server->workers[i].mailbox, apply_users, kw_users_ref(users))) kw_users_unref(users);
     }
 }

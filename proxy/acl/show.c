@@ -1,4 +1,4 @@
-/* The subcommands of ACL that change nothing. They are answered from the worker's own set of users. */
+/* Read-only ACL subcommands, served from the worker's snapshot of the users. */
 
 #include "base/base.h"
 #include "base/dialect.h"
@@ -12,7 +12,7 @@
 
 enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 128 };
 
-static int shown(size_t len) {
+static int truncated_len(size_t len) {
     return len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)len;
 }
 
@@ -55,7 +55,7 @@ void kw_cmd_acl_getuser(struct kw_command_call *call) {
     }
 }
 
-static void say_verdict(const struct kw_user *user, struct kw_verdict verdict, struct kw_str *out) {
+static void write_verdict(const struct kw_user *user, struct kw_verdict verdict, struct kw_str *out) {
     struct kw_str text = {0};
     if (!verdict.denial || verdict.denial == KW_DENIED_PATTERN) {
         kw_str_resp_simple(out, "OK");
@@ -76,10 +76,10 @@ static void say_verdict(const struct kw_user *user, struct kw_verdict verdict, s
 }
 
 void kw_cmd_acl_dryrun(struct kw_command_call *call) {
-    const struct kw_arg *who = &call->argv[2], *name = &call->argv[3];
-    const struct kw_user *user = kw_users_find(call->session->worker->users, who);
+    const struct kw_arg *username = &call->argv[2], *name = &call->argv[3];
+    const struct kw_user *user = kw_users_find(call->session->worker->users, username);
     if (!user) {
-        kw_str_resp_error(call->out, "ERR User '%.*s' not found", shown(who->len), who->data);
+        kw_str_resp_error(call->out, "ERR User '%.*s' not found", truncated_len(username->len), username->data);
         return;
     }
     const struct kw_command *cmd = kw_command_lookup(name->data, name->len);
@@ -87,11 +87,12 @@ void kw_cmd_acl_dryrun(struct kw_command_call *call) {
         cmd = kw_command_lookup_sub(cmd, call->argv[4].data, call->argv[4].len);
     }
     if (!cmd || !kw_command_is_accepted(cmd)) {
-        kw_str_resp_error(call->out, "ERR Command '%.*s' not found", shown(name->len), name->data);
+        kw_str_resp_error(call->out, "ERR Command '%.*s' not found", truncated_len(name->len), name->data);
     } else if (!kw_command_arity_ok(cmd, call->argc - 3)) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", cmd->name);
     } else {
-        say_verdict(user, kw_user_check(user, call->session->pipeline.database, cmd, name, call->argc - 3), call->out);
+        write_verdict(user, kw_user_check(user, call->session->pipeline.database, cmd, name, call->argc - 3),
+                      call->out);
     }
 }
 
@@ -104,7 +105,7 @@ static void list_categories(struct kw_command_call *call) {
     for (unsigned bit = 0; bit < count; bit++) kw_str_resp_text(call->out, kw_command_acl_category(bit));
 }
 
-static void list_own_category(struct kw_command_call *call, int category) {
+static void list_keyway_category(struct kw_command_call *call, int category) {
     size_t count = 0;
     for (unsigned id = 0; id < kw_command_table_count(); id++) count += kw_category_has(category, kw_command_by_id(id));
     kw_str_resp_array(call->out, count);
@@ -122,9 +123,9 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
     } else if (call->argc == 2) {
         list_categories(call);
     } else if (number >= KW_CATEGORY_KEYWAY) {
-        list_own_category(call, number);
+        list_keyway_category(call, number);
     } else if (number < 0) {
-        kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", shown(category->len), category->data);
+        kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", truncated_len(category->len), category->data);
     } else {
         const struct kw_arg filter[] = {{"filterby", 8}, {"aclcat", 6}, *category};
         kw_command_reply_list(call->out, call->resp, filter, KW_ARRAY_LEN(filter));

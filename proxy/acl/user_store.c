@@ -1,6 +1,6 @@
 /*
- * See user_store.h. With a metadata service each change is a read, the edit, and a write that expects the version read.
- * One question is under way at a time, so sets are published in the order of their versions.
+ * Keeps the ACL users in sync with the metadata service. Each change is a read, an edit and a compare-and-swap, retried
+ * on conflict. Only one request is in flight at a time, so sets are published in version order.
  */
 #include "proxy/acl/user_store.h"
 
@@ -18,72 +18,72 @@
 #include "proxy/meta/follow.h"
 #include "proxy/meta/users.h"
 
-enum { AGAIN_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
+enum { RETRY_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
 
-struct kw_keeper {
-    struct kw_server *server;           /* borrowed; server->users is in force */
+struct kw_user_store {
+    struct kw_server *server;           /* borrowed; server->users is the current set */
     const struct kw_settings *settings; /* borrowed */
-    struct kw_users *configured;        /* own reference; NULL once the service has answered */
-    struct kw_users *written;           /* own reference; on its way to the service */
-    struct kw_users_change *changes;    /* the first is being carried out */
+    struct kw_users *configured;        /* owned reference; NULL once the service has replied */
+    struct kw_users *written;           /* owned reference; the write in flight */
+    struct kw_users_change *changes;    /* queue; the head is in progress */
     struct kw_users_record record;
-    struct kw_users_mark *mark; /* own */
-    uv_timer_t again;
-    bool busy;      /* a question is under way */
-    bool stale;     /* the service may have something newer than was asked for last */
+    struct kw_users_mark *mark; /* owned */
+    uv_timer_t retry_timer;
+    bool busy;      /* a request is in flight */
+    bool stale;     /* the service may have changed since the last read */
     bool seeding;   /* `written` holds this proxy's users, not the result of a change */
     bool no_record; /* the last read found no users in the service */
-    bool unmarked;  /* the shards have confirmed that none are missing */
-    bool loss_logged, names_judged, closed;
-    void (*settled)(void *ctx); /* NULL: it is */
+    bool unmarked;  /* the shards have no marker, so no users were lost */
+    bool loss_logged, names_validated, closed;
+    void (*on_ready)(void *ctx); /* NULL once the store is ready */
     void *ctx;
 };
 
-static bool is_shared(const struct kw_keeper *keeper) {
-    return keeper->settings->meta_nodes[0] != '\0';
+static bool is_shared(const struct kw_user_store *store) {
+    return store->settings->meta_nodes[0] != '\0';
 }
 
-static struct kw_acl_context context_of(const struct kw_keeper *keeper) {
-    return (struct kw_acl_context){.requirepass = keeper->settings->requirepass,
-                                   .all_channels = keeper->settings->acl_all_channels};
+static struct kw_acl_context context_of(const struct kw_user_store *store) {
+    return (struct kw_acl_context){.requirepass = store->settings->requirepass,
+                                   .all_channels = store->settings->acl_all_channels};
 }
 
-static struct kw_users *copy_of(const struct kw_keeper *keeper, const struct kw_users *users) {
-    struct kw_acl_context context = context_of(keeper);
+static struct kw_users *copy_of(const struct kw_user_store *store, const struct kw_users *users) {
+    struct kw_acl_context context = context_of(store);
     return kw_users_copy(users, &context);
 }
 
-static void settle(struct kw_keeper *keeper) {
-    void (*settled)(void *ctx) = keeper->settled;
-    keeper->settled = NULL;
-    if (settled) settled(keeper->ctx);
+static void mark_ready(struct kw_user_store *store) {
+    void (*on_ready)(void *ctx) = store->on_ready;
+    store->on_ready = NULL;
+    if (on_ready) on_ready(store->ctx);
 }
 
-bool kw_keeper_is_settled(const struct kw_keeper *keeper) {
-    return !keeper->settled;
+bool kw_user_store_is_ready(const struct kw_user_store *store) {
+    return !store->on_ready;
 }
 
 /* ---- changes */
 
-/* The set that the change asks for, own; NULL: it is refused. */
-static struct kw_users *edited(struct kw_keeper *keeper, struct kw_users_change *change) {
-    struct kw_acl_context context = context_of(keeper);
-    struct kw_users *users = copy_of(keeper, keeper->server->users);
+/* Returns a new reference to the edited users, or NULL if the change is rejected. */
+static struct kw_users *apply_edit(struct kw_user_store *store, struct kw_users_change *change) {
+    struct kw_acl_context context = context_of(store);
+    struct kw_users *users = copy_of(store, store->server->users);
     kw_str_clear(&change->reply);
     change->edit(change, &users, &context);
     if (change->reply.len && change->reply.data[0] == '-') {
         kw_users_unref(users);
         return NULL;
     }
-    /* Said where there is no requirepass, nopass must not open the proxies that have one. */
+    /* A nopass set on a proxy without requirepass must not open the proxies that have one. */
     if (!context.requirepass[0]) users->default_user->by_requirepass |= users->default_user->nopass;
     return users;
 }
 
-/* Ends the first change. `error` replaces its reply; NULL: it stands. */
-static void finish(struct kw_keeper *keeper, const char *error) {
-    struct kw_users_change *change = keeper->changes;
-    keeper->changes = change->next;
+/* Completes the first change. If `error` is not NULL, it replaces the reply. */
+static void finish(struct kw_user_store *store, const char *error) {
+    struct kw_users_change *change = store->changes;
+    store->changes = change->next;
     if (error) {
         kw_str_clear(&change->reply);
         kw_str_resp_error(&change->reply, "%s", error);
@@ -91,127 +91,127 @@ static void finish(struct kw_keeper *keeper, const char *error) {
     change->done(change);
 }
 
-static void on_again(uv_timer_t *timer) {
-    kw_keeper_refresh(timer->data);
+static void on_retry_timer(uv_timer_t *timer) {
+    kw_user_store_refresh(timer->data);
 }
 
-static bool denies_all(const struct kw_keeper *keeper) {
-    const struct kw_users *current = keeper->server->users;
+static bool denies_all(const struct kw_user_store *store) {
+    const struct kw_users *current = store->server->users;
     return current->state == KW_USERS_PROVISIONAL && !current->default_user->enabled;
 }
 
 /* Rejects all clients with LOADING until users are adopted. Returns false if that was already the case. */
-static bool deny_all(struct kw_keeper *keeper) {
-    if (denies_all(keeper)) return false;
-    struct kw_acl_context context = context_of(keeper);
-    struct kw_users *users = copy_of(keeper, keeper->server->users);
+static bool deny_all(struct kw_user_store *store) {
+    if (denies_all(store)) return false;
+    struct kw_acl_context context = context_of(store);
+    struct kw_users *users = copy_of(store, store->server->users);
     users->state = KW_USERS_PROVISIONAL;
     kw_users_change_default(users, "off", &context);
-    kw_users_publish(keeper->server, users);
-    settle(keeper);
+    kw_users_publish(store->server, users);
+    mark_ready(store);
     return true;
 }
 
-static void go_on(struct kw_keeper *keeper) {
-    if (keeper->busy || keeper->closed || !(keeper->stale || keeper->changes)) return;
+static void start_next_read(struct kw_user_store *store) {
+    if (store->busy || store->closed || !(store->stale || store->changes)) return;
     /* Adopting the users admits the clients, so it comes last. Without the families, keys would get the wrong names. */
-    if (denies_all(keeper) && !keeper->changes && !kw_follow_is_loaded(keeper->server->follow)) {
-        bool soon = kw_follow_has_leader(keeper->server->follow);
-        uv_timer_start(&keeper->again, on_again, soon ? LOAD_POLL_MS : AGAIN_MS, 0);
+    if (denies_all(store) && !store->changes && !kw_follow_is_loaded(store->server->follow)) {
+        bool soon = kw_follow_has_leader(store->server->follow);
+        uv_timer_start(&store->retry_timer, on_retry_timer, soon ? LOAD_POLL_MS : RETRY_MS, 0);
         return;
     }
-    keeper->busy = true;
-    keeper->stale = false;
-    kw_users_record_read(&keeper->record, keeper->server->follow);
+    store->busy = true;
+    store->stale = false;
+    kw_users_record_read(&store->record, store->server->follow);
 }
 
-void kw_keeper_refresh(struct kw_keeper *keeper) {
+void kw_user_store_refresh(struct kw_user_store *store) {
     /* A proxy that never read the lost metadata knows neither the users nor the key families. */
-    if (keeper->configured && !keeper->closed && kw_follow_rejects_service(keeper->server->follow)) deny_all(keeper);
-    keeper->stale = true;
-    go_on(keeper);
+    if (store->configured && !store->closed && kw_follow_rejects_service(store->server->follow)) deny_all(store);
+    store->stale = true;
+    start_next_read(store);
 }
 
-void kw_keeper_change(struct kw_keeper *keeper, struct kw_users_change *change) {
-    if (is_shared(keeper)) {
-        struct kw_users_change **last = &keeper->changes;
+void kw_user_store_change(struct kw_user_store *store, struct kw_users_change *change) {
+    if (is_shared(store)) {
+        struct kw_users_change **last = &store->changes;
         while (*last) last = &(*last)->next;
         change->next = NULL;
         *last = change;
-        go_on(keeper);
+        start_next_read(store);
         return;
     }
-    struct kw_users *users = edited(keeper, change);
-    if (users) kw_users_publish(keeper->server, users);
+    struct kw_users *users = apply_edit(store, change);
+    if (users) kw_users_publish(store->server, users);
     change->done(change);
 }
 
 /* ---- the metadata service */
 
-static void fail(struct kw_keeper *keeper, const char *error) {
-    while (keeper->changes) finish(keeper, error);
-    keeper->busy = false;
-    keeper->no_record = false;
-    if (keeper->closed) return;
-    uv_timer_start(&keeper->again, on_again, AGAIN_MS, 0);
-    kw_keeper_stop_waiting(keeper);
+static void fail(struct kw_user_store *store, const char *error) {
+    while (store->changes) finish(store, error);
+    store->busy = false;
+    store->no_record = false;
+    if (store->closed) return;
+    uv_timer_start(&store->retry_timer, on_retry_timer, RETRY_MS, 0);
+    kw_user_store_stop_waiting(store);
 }
 
-/* These are the service's. Takes the reference. */
-static void adopt(struct kw_keeper *keeper, struct kw_users *users) {
-    kw_users_unref(keeper->configured);
-    keeper->configured = NULL;
-    kw_users_publish(keeper->server, users);
-    if (keeper->record.version) kw_users_mark_set(keeper->mark, !kw_users_default_is_plain(users));
-    settle(keeper);
+/* Publishes users that match the metadata service. Takes over the reference. */
+static void adopt(struct kw_user_store *store, struct kw_users *users) {
+    kw_users_unref(store->configured);
+    store->configured = NULL;
+    kw_users_publish(store->server, users);
+    if (store->record.version) kw_users_mark_set(store->mark, !kw_users_default_is_initial(users));
+    mark_ready(store);
 }
 
-/* Takes the reference. */
-static void write_users(struct kw_keeper *keeper, struct kw_users *users) {
+/* Starts a write to the metadata service. Takes over the reference. */
+static void write_users(struct kw_user_store *store, struct kw_users *users) {
     struct kw_str text = {0};
-    keeper->written = users;
+    store->written = users;
     kw_users_describe(users, KW_FORM_SHARED, &text);
-    kw_users_record_write(&keeper->record, keeper->server->follow, &text);
+    kw_users_record_write(&store->record, store->server->follow, &text);
     kw_str_deinit(&text);
 }
 
 static void on_written(struct kw_users_record *record, int err, const char *error) {
-    struct kw_keeper *keeper = KW_CONTAINER_OF(record, struct kw_keeper, record);
-    struct kw_users *users = keeper->written;
-    bool seeded = keeper->seeding;
-    keeper->written = NULL;
-    if (!err) adopt(keeper, copy_of(keeper, users)); /* requirepass may have changed meanwhile */
+    struct kw_user_store *store = KW_CONTAINER_OF(record, struct kw_user_store, record);
+    struct kw_users *users = store->written;
+    bool seeded = store->seeding;
+    store->written = NULL;
+    if (!err) adopt(store, copy_of(store, users)); /* requirepass may have changed during the write */
     kw_users_unref(users);
-    if (err != KW_ECONFLICT && !seeded) finish(keeper, error);
-    if (err && err != KW_ECONFLICT && (seeded || keeper->closed)) {
-        fail(keeper, error);
+    if (err != KW_ECONFLICT && !seeded) finish(store, error);
+    if (err && err != KW_ECONFLICT && (seeded || store->closed)) {
+        fail(store, error);
         return;
     }
-    keeper->busy = false;
-    keeper->stale |= err != 0;
-    go_on(keeper);
+    store->busy = false;
+    store->stale |= err != 0;
+    start_next_read(store);
 }
 
-static bool says_anything(const struct kw_users *users) {
-    return users && (users->count > 1 || !kw_users_default_is_plain(users));
+static bool is_customized(const struct kw_users *users) {
+    return users && (users->count > 1 || !kw_users_default_is_initial(users));
 }
 
-/* False: a newer version has written rules that this one does not know. */
-static bool take_text(struct kw_keeper *keeper, const struct kw_arg *text) {
-    struct kw_acl_context context = {.requirepass = keeper->settings->requirepass, .any_name = true, .shared = true};
+/* Parses and adopts the stored users. Returns false if a newer version wrote rules that this one cannot parse. */
+static bool adopt_text(struct kw_user_store *store, const struct kw_arg *text) {
+    struct kw_acl_context context = {.requirepass = store->settings->requirepass, .any_name = true, .shared = true};
     struct kw_str errors = {0};
     struct kw_users *users = kw_users_parse(text, "users", &context, &errors);
-    if (users && says_anything(keeper->configured)) {
+    if (users && is_customized(store->configured)) {
         kw_log(KW_LOG_NOTICE, "Using the ACL users from the metadata service instead of those in the configuration.");
     }
     if (users) {
-        adopt(keeper, users);
+        adopt(store, users);
     } else {
-        kw_trouble(
+        kw_warning(
             "users", 1,
             "Cannot parse the ACL users from the metadata service. This proxy keeps its current users. Details: %.200s",
             errors.data);
-        keeper->record.version = 0;
+        store->record.version = 0;
     }
     kw_str_deinit(&errors);
     return users != NULL;
@@ -219,86 +219,86 @@ static bool take_text(struct kw_keeper *keeper, const struct kw_arg *text) {
 
 static void on_mark(void *ctx, bool marked);
 
-/* Returns a reference to the users that a service without any should get from this proxy, or NULL. */
-static struct kw_users *seed_users(struct kw_keeper *keeper) {
-    if (!keeper->configured) return says_anything(keeper->server->users) ? kw_users_ref(keeper->server->users) : NULL;
-    if (!says_anything(keeper->configured)) {
-        adopt(keeper, copy_of(keeper, keeper->configured));
+/* Returns a reference to the users with which to seed an empty service, or NULL. */
+static struct kw_users *seed_users(struct kw_user_store *store) {
+    if (!store->configured) return is_customized(store->server->users) ? kw_users_ref(store->server->users) : NULL;
+    if (!is_customized(store->configured)) {
+        adopt(store, copy_of(store, store->configured));
         return NULL;
     }
-    return keeper->names_judged ? kw_users_ref(keeper->configured) : NULL; /* a mistake must not be shared */
+    return store->names_validated ? kw_users_ref(store->configured) : NULL; /* never share unvalidated rules */
 }
 
 /*
  * A service without users may have lost them. A running proxy then writes its own back. A starting proxy uses its
  * configuration only after the shards have confirmed that the default user had no rules.
  */
-static void on_read(struct kw_users_record *record, const struct kw_arg *news, const char *error) {
-    struct kw_keeper *keeper = KW_CONTAINER_OF(record, struct kw_keeper, record);
+static void on_read(struct kw_users_record *record, const struct kw_arg *text, const char *error) {
+    struct kw_user_store *store = KW_CONTAINER_OF(record, struct kw_user_store, record);
     struct kw_users *users = NULL;
-    if (error || (news && !take_text(keeper, news))) {
-        fail(keeper,
+    if (error || (text && !adopt_text(store, text))) {
+        fail(store,
              error ? error : "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
         return;
     }
-    keeper->no_record = record->version == 0;
-    if (keeper->configured && !keeper->unmarked) {
-        kw_users_mark_read(keeper->mark, on_mark, keeper);
-    } else if (keeper->no_record) {
-        users = seed_users(keeper);
+    store->no_record = record->version == 0;
+    if (store->configured && !store->unmarked) {
+        kw_users_mark_read(store->mark, on_mark, store);
+    } else if (store->no_record) {
+        users = seed_users(store);
     }
-    keeper->seeding = users != NULL;
-    while (!users && keeper->changes) {
-        users = edited(keeper, keeper->changes);
-        if (!users) finish(keeper, NULL);
+    store->seeding = users != NULL;
+    while (!users && store->changes) {
+        users = apply_edit(store, store->changes);
+        if (!users) finish(store, NULL);
     }
     if (users) {
-        write_users(keeper, users);
+        write_users(store, users);
     } else {
-        keeper->busy = false;
-        go_on(keeper);
+        store->busy = false;
+        start_next_read(store);
     }
 }
 
-/* ---- a start without it */
+/* ---- starting without the metadata service */
 
-static void on_mark_without_record(struct kw_keeper *keeper, bool marked) {
-    keeper->unmarked = !marked;
-    uv_timer_start(&keeper->again, on_again, marked ? MARK_POLL_MS : 0, 0);
+static void on_mark_without_record(struct kw_user_store *store, bool marked) {
+    store->unmarked = !marked;
+    uv_timer_start(&store->retry_timer, on_retry_timer, marked ? MARK_POLL_MS : 0, 0);
     if (!marked) return;
-    deny_all(keeper);
-    if (keeper->loss_logged) return;
-    keeper->loss_logged = true;
+    deny_all(store);
+    if (store->loss_logged) return;
+    store->loss_logged = true;
     kw_log(KW_LOG_WARNING, "The metadata service has lost the ACL users that the shards expect. No clients are served. "
                            "See docs/operate/backup.md to restore the users or start over.");
 }
 
 static void on_mark(void *ctx, bool marked) {
-    struct kw_keeper *keeper = ctx;
-    if (!keeper->configured) return; /* the service was faster */
-    if (keeper->no_record) {
-        on_mark_without_record(keeper, marked);
+    struct kw_user_store *store = ctx;
+    if (!store->configured) return; /* the service replied first */
+    if (store->no_record) {
+        on_mark_without_record(store, marked);
     } else if (!marked) {
-        struct kw_users *users = copy_of(keeper, keeper->server->users);
+        struct kw_users *users = copy_of(store, store->server->users);
         users->state = KW_USERS_PROVISIONAL;
-        kw_users_publish(keeper->server, users);
-        settle(keeper);
-    } else if (deny_all(keeper)) {
+        kw_users_publish(store->server, users);
+        mark_ready(store);
+    } else if (deny_all(store)) {
         kw_log(KW_LOG_WARNING, "Waiting for the ACL users from the metadata service. No clients are served until they "
                                "are loaded. Start the metadata nodes, or correct 'meta-nodes'.");
     }
 }
 
-void kw_keeper_stop_waiting(struct kw_keeper *keeper) {
-    if (keeper->settled) kw_users_mark_read(keeper->mark, on_mark, keeper);
+void kw_user_store_stop_waiting(struct kw_user_store *store) {
+    if (store->on_ready) kw_users_mark_read(store->mark, on_mark, store);
 }
 
-void kw_keeper_topology(struct kw_keeper *keeper, struct kw_topology *topology) {
-    kw_users_mark_topology(keeper->mark, topology);
+void kw_user_store_set_topology(struct kw_user_store *store, struct kw_topology *topology) {
+    kw_users_mark_set_topology(store->mark, topology);
 }
 
-static struct kw_users *default_alone(const struct kw_keeper *keeper) {
-    struct kw_users *users = copy_of(keeper, keeper->configured);
+static struct kw_users *default_user_only(const struct kw_user_store *store) {
+    struct kw_users *users = copy_of(store, store->configured);
     for (size_t i = users->count; i-- > 0;) {
         const char *name = users->list[i]->name;
         if (!kw_user_is_default(users->list[i])) kw_users_remove(users, &(struct kw_arg){name, strlen(name)});
@@ -307,9 +307,9 @@ static struct kw_users *default_alone(const struct kw_keeper *keeper) {
     return users;
 }
 
-/* ---- the configuration */
+/* ---- configuration */
 
-/* The digest becomes the user's own, as its passwords were: other proxies may have no requirepass to fall back on. */
+/* Stores the digest as the user's own password, because other proxies may have no requirepass to fall back on. */
 static void set_password(struct kw_users_change *change, struct kw_users **users,
                          const struct kw_acl_context *context) {
     bool by_requirepass = (*users)->default_user->by_requirepass;
@@ -329,86 +329,86 @@ static void on_password_shared(struct kw_users_change *change) {
     kw_free(change);
 }
 
-void kw_keeper_requirepass(struct kw_keeper *keeper) {
-    struct kw_acl_context context = context_of(keeper);
-    struct kw_users *users = copy_of(keeper, keeper->server->users);
-    bool shares = is_shared(keeper) && !keeper->configured && !users->default_user->by_requirepass;
+void kw_user_store_apply_requirepass(struct kw_user_store *store) {
+    struct kw_acl_context context = context_of(store);
+    struct kw_users *users = copy_of(store, store->server->users);
+    bool shares = is_shared(store) && !store->configured && !users->default_user->by_requirepass;
     kw_users_change_default(users, "requirepass", &context);
     users->default_user->by_requirepass = !shares;
-    kw_users_publish(keeper->server, users);
+    kw_users_publish(store->server, users);
     if (!shares) return;
     struct kw_users_change *change = kw_malloc(sizeof(*change));
     *change = (struct kw_users_change){.edit = set_password, .done = on_password_shared};
-    kw_keeper_change(keeper, change);
+    kw_user_store_change(store, change);
 }
 
-void kw_keeper_update_config(struct kw_keeper *keeper) {
+void kw_user_store_update_config(struct kw_user_store *store) {
     struct kw_str lines = {0};
-    if (keeper->settings->aclfile[0] || keeper->server->users->state != KW_USERS_FINAL) return;
-    kw_users_describe(keeper->server->users, KW_FORM_CONFIG, &lines);
-    kw_config_table_replace(keeper->server->cfg, "user", lines.len ? lines.data : "");
+    if (store->settings->aclfile[0] || store->server->users->state != KW_USERS_FINAL) return;
+    kw_users_describe(store->server->users, KW_FORM_CONFIG, &lines);
+    kw_config_table_replace(store->server->cfg, "user", lines.len ? lines.data : "");
     kw_str_deinit(&lines);
 }
 
-/* Own reference. NULL: what is wrong was printed. */
-static struct kw_users *read_configured(const struct kw_keeper *keeper, bool any_name) {
-    struct kw_acl_context context = context_of(keeper);
+/* Returns a new reference, or prints the error and returns NULL. */
+static struct kw_users *read_configured(const struct kw_user_store *store, bool any_name) {
+    struct kw_acl_context context = context_of(store);
     struct kw_str errors = {0};
     context.any_name = any_name;
-    struct kw_users *users = kw_users_configured(keeper->settings, &context, &errors);
+    struct kw_users *users = kw_users_configured(store->settings, &context, &errors);
     if (!users) fprintf(stderr, "keyway-proxy: %s\n", errors.data);
     kw_str_deinit(&errors);
     return users;
 }
 
-/* A misspelt -flushal must not pass for a command of a module. */
-void kw_keeper_commands_learned(struct kw_keeper *keeper) {
-    if (keeper->names_judged) return;
-    struct kw_users *users = read_configured(keeper, false);
+/* A misspelled rule such as -flushal must not be mistaken for a module command. */
+void kw_user_store_validate_commands(struct kw_user_store *store) {
+    if (store->names_validated) return;
+    struct kw_users *users = read_configured(store, false);
     if (!users) _exit(1);
     kw_users_unref(users);
-    keeper->names_judged = true;
-    if (keeper->configured) kw_keeper_refresh(keeper);
+    store->names_validated = true;
+    if (store->configured) kw_user_store_refresh(store);
 }
 
-struct kw_keeper *kw_keeper_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                                void (*settled)(void *ctx), void *ctx) {
-    struct kw_keeper *keeper = kw_malloc(sizeof(*keeper));
-    *keeper = (struct kw_keeper){
+struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
+                                        void (*on_ready)(void *ctx), void *ctx) {
+    struct kw_user_store *store = kw_malloc(sizeof(*store));
+    *store = (struct kw_user_store){
         .server = server, .settings = settings, .record = {.read = on_read, .written = on_written}, .ctx = ctx};
-    struct kw_acl_context context = context_of(keeper);
+    struct kw_acl_context context = context_of(store);
     struct kw_str errors = {0};
     struct kw_users *users = kw_users_configured(settings, &context, &errors);
     kw_str_deinit(&errors);
-    keeper->names_judged = users != NULL;
-    if (!users) users = read_configured(keeper, true);
+    store->names_validated = users != NULL;
+    if (!users) users = read_configured(store, true);
     if (!users) {
-        kw_free(keeper);
+        kw_free(store);
         return NULL;
     }
-    keeper->mark = kw_users_mark_new(loop, settings);
-    uv_timer_init(loop, &keeper->again);
-    keeper->again.data = keeper;
+    store->mark = kw_users_mark_new(loop, settings);
+    uv_timer_init(loop, &store->retry_timer);
+    store->retry_timer.data = store;
     uv_mutex_init(&server->users_lock);
-    if (is_shared(keeper)) {
-        keeper->configured = users;
-        keeper->settled = settled;
-        users = default_alone(keeper);
-        uv_timer_start(&keeper->again, on_again, 0, 0);
+    if (is_shared(store)) {
+        store->configured = users;
+        store->on_ready = on_ready;
+        users = default_user_only(store);
+        uv_timer_start(&store->retry_timer, on_retry_timer, 0, 0);
     }
     server->users = users;
-    return keeper;
+    return store;
 }
 
-void kw_keeper_close(struct kw_keeper *keeper) {
-    keeper->closed = true;
-    kw_users_mark_free(keeper->mark);
-    uv_close((uv_handle_t *)&keeper->again, NULL);
+void kw_user_store_close(struct kw_user_store *store) {
+    store->closed = true;
+    kw_users_mark_free(store->mark);
+    uv_close((uv_handle_t *)&store->retry_timer, NULL);
 }
 
-void kw_keeper_free(struct kw_keeper *keeper) {
-    kw_users_unref(keeper->configured);
-    kw_users_unref(keeper->server->users);
-    uv_mutex_destroy(&keeper->server->users_lock);
-    kw_free(keeper);
+void kw_user_store_free(struct kw_user_store *store) {
+    kw_users_unref(store->configured);
+    kw_users_unref(store->server->users);
+    uv_mutex_destroy(&store->server->users_lock);
+    kw_free(store);
 }

@@ -1,12 +1,12 @@
 /*
- * The keeper of the users. It reads them from the configuration, the aclfile or the metadata service, carries out
- * changes one after the other, and gives each new set to the workers (publish.c).
+ * The user store. It loads ACL users from the configuration, the aclfile or the metadata service, applies changes one
+ * at a time, and publishes each new set to the workers (publish.c).
  *
- * With a metadata service, users in the configuration are only what an empty service begins with. Until its leader has
- * answered, no named user can log in, nor can the default user where the shards say that it has rules there (mark.h).
- * If the service has lost its users, a running proxy writes its own back, and a starting proxy serves nobody.
+ * With a metadata service, configured users only seed an empty service. Until the leader replies, named users cannot
+ * log in, and neither can the default user if the shards show that it has stored rules (mark.h). If the service has
+ * lost its users, a running proxy writes its own back, and a starting proxy rejects all clients.
  *
- * Main thread.
+ * Call on the main thread.
  */
 #ifndef KW_PROXY_ACL_USER_STORE_H
 #define KW_PROXY_ACL_USER_STORE_H
@@ -17,56 +17,55 @@
 #include "base/config/config.h"
 #include "cluster/acl/users.h"
 
-struct kw_keeper;
+struct kw_user_store;
 struct kw_server;
 struct kw_settings;
 struct kw_topology;
 
 /*
- * Makes the first set, before there are workers. `settled` runs once, later, if kw_keeper_is_settled() becomes true.
- * The arguments are borrowed. NULL: the configuration is wrong, and that was printed.
+ * Loads the initial users before the workers start. Calls `on_ready` once, later, if kw_user_store_is_ready() becomes
+ * true. The arguments are borrowed. Prints an error and returns NULL if the configuration is invalid.
  */
-struct kw_keeper *kw_keeper_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                                void (*settled)(void *ctx), void *ctx);
-/* Close it when the workers have ended, and free it when the loop has. */
-void kw_keeper_close(struct kw_keeper *keeper);
-void kw_keeper_free(struct kw_keeper *keeper);
+struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
+                                        void (*on_ready)(void *ctx), void *ctx);
+/* Close the store after the workers have stopped, and free it after the loop has exited. */
+void kw_user_store_close(struct kw_user_store *store);
+void kw_user_store_free(struct kw_user_store *store);
 
-/* Whether it is known who may be served. Until then no request may reach a node. */
-bool kw_keeper_is_settled(const struct kw_keeper *keeper);
+/* Returns true once it is known which clients may be served. Until then, no request may reach a node. */
+bool kw_user_store_is_ready(const struct kw_user_store *store);
 
-/* The users in the metadata service may have changed. */
-void kw_keeper_refresh(struct kw_keeper *keeper);
-/* The service is waited for no longer. */
-void kw_keeper_stop_waiting(struct kw_keeper *keeper);
-/* There is a new topology. */
-void kw_keeper_topology(struct kw_keeper *keeper, struct kw_topology *topology);
-/* The commands of a node are known now. The process ends if the configuration has rules for others. */
-void kw_keeper_commands_learned(struct kw_keeper *keeper);
-/* requirepass has changed. As in Redis it replaces all passwords of the default user. */
-void kw_keeper_requirepass(struct kw_keeper *keeper);
+/* Rereads the users from the metadata service. */
+void kw_user_store_refresh(struct kw_user_store *store);
+/* Stops waiting for the metadata service and falls back to the marker on the shards. */
+void kw_user_store_stop_waiting(struct kw_user_store *store);
+void kw_user_store_set_topology(struct kw_user_store *store, struct kw_topology *topology);
+/* Validates the configured rules against the nodes' command table. Exits if a rule names an unknown command. */
+void kw_user_store_validate_commands(struct kw_user_store *store);
+/* Applies a new requirepass. As in Redis, it replaces all passwords of the default user. */
+void kw_user_store_apply_requirepass(struct kw_user_store *store);
 
 struct kw_users_change {
     struct kw_users_change *next;
     /*
-     * Changes or replaces `*users`, a copy of those in force, and writes `reply`. After an error reply nothing is
-     * changed. It is called again when another proxy was faster.
+     * Modifies or replaces `*users`, a copy of the current set, and writes `reply`. An error reply discards the change.
+     * Called again after a write conflict with another proxy.
      */
     void (*edit)(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context);
-    /* `reply` is final, and the new set is in the workers' mailboxes. Called once, perhaps inline. */
+    /* Called once, possibly inline, when `reply` is final and the new set is in the workers' mailboxes. */
     void (*done)(struct kw_users_change *change);
-    struct kw_str reply; /* own */
+    struct kw_str reply; /* owned */
 };
 
-/* `change` is borrowed until it is done. */
-void kw_keeper_change(struct kw_keeper *keeper, struct kw_users_change *change);
+/* Queues a change. `change` is borrowed until its `done` callback runs. */
+void kw_user_store_change(struct kw_user_store *store, struct kw_users_change *change);
 
-/* Has the directive `user` say what is in force, before CONFIG REWRITE. */
-void kw_keeper_update_config(struct kw_keeper *keeper);
+/* Updates the `user` directive to match the current users, before CONFIG REWRITE. */
+void kw_user_store_update_config(struct kw_user_store *store);
 
 /*
- * publish.c: sends the users to all workers, and takes the reference. As in Redis, a client is closed if its user is
- * gone or has lost a channel that the client is subscribed to.
+ * publish.c: sends the users to all workers and takes over the reference. As in Redis, a client is disconnected if its
+ * user was deleted or has lost access to a subscribed channel.
  */
 void kw_users_publish(struct kw_server *server, struct kw_users *users);
 

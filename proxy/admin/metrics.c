@@ -1,6 +1,6 @@
 /*
- * The Prometheus metrics of a proxy. No label has a key, a client or a user. Commands, nodes and workers are bounded by
- * the installation, and error codes, which scripts can make up, by KW_STATS_ERRORS_MAX.
+ * Writes the proxy's Prometheus metrics. Label cardinality is bounded: no label holds a key, client or user. Commands,
+ * nodes and workers depend on the deployment, and KW_STATS_ERRORS_MAX caps the error codes that scripts can invent.
  */
 #include "proxy/admin/report.h"
 
@@ -87,7 +87,9 @@ static bool has_error(const struct kw_stats *stats, const char *code) {
 }
 
 static void write_errors(struct kw_exposition *e, const struct kw_stats *stats) {
-    /* Alerts watch these. Prometheus sees no increase in a series that begins with its first error. */
+    /*
+     * Alerts watch these codes. Export them from zero, because Prometheus sees no increase in a series' first sample.
+     */
     static const char *const from_zero[] = {"CLUSTERDOWN", "INDOUBT", "NOREPLICAS", "OOM", "TIMEOUT"};
     kw_expose_family(e, "keyway_errors_total", KW_COUNTER, "Error replies by error code.");
     for (unsigned i = 0; i < stats->error_count; i++) {
@@ -120,7 +122,7 @@ static void write_workers(struct kw_exposition *e, const struct kw_snapshot *sna
     }
 }
 
-/* ---- nodes; a negative figure is not known, and has no sample ---- */
+/* ---- Nodes. A negative value means unknown and produces no sample. ---- */
 
 static long long node_up(const struct kw_snapshot *snapshot, unsigned node) {
     return kw_topo_node_is_up(&snapshot->topology->nodes[node]);
@@ -135,19 +137,19 @@ static long long node_slots(const struct kw_snapshot *snapshot, unsigned node) {
 }
 
 static long long node_memory(const struct kw_snapshot *snapshot, unsigned node) {
-    return snapshot->nodes[node].answered ? snapshot->nodes[node].info.used_memory : -1;
+    return snapshot->nodes[node].replied ? snapshot->nodes[node].info.used_memory : -1;
 }
 
 static long long node_max_memory(const struct kw_snapshot *snapshot, unsigned node) {
-    return snapshot->nodes[node].answered ? snapshot->nodes[node].info.maxmemory : -1;
+    return snapshot->nodes[node].replied ? snapshot->nodes[node].info.maxmemory : -1;
 }
 
-/* False for a node that has no series: one that was replaced at its address would repeat the labels of the other. */
+/* Writes the node's labels. Returns false for a node that was replaced at its address, to avoid a duplicate series. */
 static bool label_node(struct kw_exposition *e, const struct kw_snapshot *snapshot, unsigned node) {
-    const struct kw_topo_node *at = &snapshot->topology->nodes[node];
-    int first = kw_topology_find_addr(snapshot->topology, at->host, at->port);
+    const struct kw_topo_node *topo_node = &snapshot->topology->nodes[node];
+    int first = kw_topology_find_addr(snapshot->topology, topo_node->host, topo_node->port);
     if (first >= 0 && first != (int)node && snapshot->shards[first] == snapshot->shards[node]) return false;
-    kw_expose_label(e, "node", at->addr);
+    kw_expose_label(e, "node", topo_node->addr);
     kw_expose_label_number(e, "shard", snapshot->shards[node]);
     return true;
 }
@@ -155,7 +157,7 @@ static bool label_node(struct kw_exposition *e, const struct kw_snapshot *snapsh
 static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
     static const struct {
         const char *name;
-        long long (*figure)(const struct kw_snapshot *snapshot, unsigned node);
+        long long (*value)(const struct kw_snapshot *snapshot, unsigned node);
         const char *help;
     } gauges[] = {
         {"keyway_node_up", node_up, "1 if this proxy can reach the Redis node and it has not failed, otherwise 0."},
@@ -163,15 +165,15 @@ static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snaps
         {"keyway_node_slots", node_slots, "Slots owned by the Redis node."},
         {"keyway_node_memory_bytes", node_memory, "The Redis node's used_memory."},
         {"keyway_node_max_memory_bytes", node_max_memory, "The Redis node's maxmemory. 0 means unlimited."},
-        {"keyway_node_replication_up", kw_snapshot_linked, "1 if the replica's replication link is up, otherwise 0."},
+        {"keyway_node_replication_up", kw_snapshot_link_up, "1 if the replica's replication link is up, otherwise 0."},
         {"keyway_node_replication_lag_bytes", kw_snapshot_lag,
          "Replication offset of the primary minus that of the replica."},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(gauges); i++) {
         kw_expose_family(e, gauges[i].name, KW_GAUGE, gauges[i].help);
         for (unsigned node = 0; node < snapshot->node_count; node++) {
-            long long figure = gauges[i].figure(snapshot, node);
-            if (figure >= 0 && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)figure);
+            long long value = gauges[i].value(snapshot, node);
+            if (value >= 0 && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)value);
         }
     }
     kw_expose_family(e, "keyway_node_request_duration_seconds", KW_HISTOGRAM,

@@ -1,4 +1,4 @@
-/* See report.h. */
+/* Serializes a snapshot as RESP3 maps for the status page and for reports to the metadata service. No I/O. */
 #include "proxy/admin/report.h"
 
 #include "base/clock.h"
@@ -9,7 +9,7 @@ enum { RESP = 3 };
 void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
     kw_str_resp_map(out, RESP, 9);
-    kw_str_resp_named_text(out, "id", server->facts.run_id);
+    kw_str_resp_named_text(out, "id", server->info.run_id);
     kw_str_resp_named_text(out, "address", server->address);
     kw_str_resp_named_text(out, "version", KW_VERSION);
     kw_str_resp_named_int(out, "workers", server->worker_count);
@@ -46,7 +46,7 @@ static void put_shard(struct kw_str *out, const struct kw_topology *topology, in
 
 static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, unsigned index) {
     const struct kw_topo_node *nodes = snapshot->topology->nodes, *node = &nodes[index];
-    const struct kw_snapshot_node *seen = &snapshot->nodes[index];
+    const struct kw_snapshot_node *sampled = &snapshot->nodes[index];
     kw_str_resp_map(out, RESP, 10);
     kw_str_resp_named_text(out, "id", node->id);
     kw_str_resp_named_text(out, "address", node->addr);
@@ -56,9 +56,9 @@ static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, uns
     kw_str_resp_named_int(out, "slots", node->slot_count);
     kw_str_resp_named_int(out, "failed", node->failed);
     kw_str_resp_named_int(out, "reachable", node->reachable);
-    kw_str_resp_named_int(out, "linked", kw_snapshot_linked(snapshot, index));
+    kw_str_resp_named_int(out, "linked", kw_snapshot_link_up(snapshot, index));
     kw_str_resp_named_int(out, "lag", kw_snapshot_lag(snapshot, index));
-    kw_str_resp_named_int(out, "memory", seen->answered ? seen->info.used_memory : -1);
+    kw_str_resp_named_int(out, "memory", sampled->replied ? sampled->info.used_memory : -1);
 }
 
 void kw_status_put_cluster(struct kw_str *out, const struct kw_snapshot *snapshot) {

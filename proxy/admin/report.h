@@ -8,10 +8,10 @@
 /* Writes the metrics that docs/reference/metrics.md lists (metrics.c). */
 void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot);
 
-/* Its traffic, slow commands and hot keys. The page of the metadata service shows these of all proxies. */
+/* Appends the proxy's traffic, slow commands and hot keys. The metadata service's page shows them for all proxies. */
 void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot);
 
-/* Shards and nodes as it sees them, with the names that KEYWAY SHARDS and KEYWAY NODES have. */
+/* Appends the proxy's view of the shards and nodes, with the field names of KEYWAY SHARDS and KEYWAY NODES. */
 void kw_status_put_cluster(struct kw_str *out, const struct kw_snapshot *snapshot);
 
 #endif

@@ -1,7 +1,7 @@
 /*
- * See snapshot.h. One message goes from worker to worker and back to the main thread, which meanwhile asks the nodes
- * and the service. The two write different fields. Replies that come too late still find their memory: it is freed
- * after the last of them.
+ * Collects a snapshot. One message travels through all workers and back to the main thread, which concurrently queries
+ * the nodes and the metadata service. The two sides write disjoint fields. Replies can arrive after the timeout, so the
+ * collection is freed only after the last one.
  */
 #include "proxy/admin/snapshot.h"
 
@@ -15,20 +15,20 @@
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
-enum { PATIENCE_MS = 500 };
+enum { TIMEOUT_MS = 500 };
 
-struct round {
+struct collection {
     struct kw_snapshot snapshot;
-    struct kw_snapshot_order order;
-    unsigned visited; /* workers; read it only when `back` is set */
-    unsigned awaited; /* replies */
-    uv_timer_t patience;
-    bool back, late, delivered;
+    struct kw_snapshot_options options;
+    unsigned visited; /* workers visited; read only once `workers_done` is set */
+    unsigned pending; /* outstanding replies */
+    uv_timer_t timeout;
+    bool workers_done, timed_out, delivered;
 };
 
 static void on_closed(uv_handle_t *timer) {
-    struct round *round = timer->data;
-    struct kw_snapshot *snapshot = &round->snapshot;
+    struct collection *collection = timer->data;
+    struct kw_snapshot *snapshot = &collection->snapshot;
     kw_topology_unref(snapshot->topology);
     kw_free(snapshot->nodes);
     kw_free(snapshot->shards);
@@ -37,38 +37,38 @@ static void on_closed(uv_handle_t *timer) {
     kw_hot_ranking_deinit(&snapshot->hot);
     kw_slow_list_deinit(&snapshot->slow);
     kw_str_deinit(&snapshot->service);
-    kw_free(round);
+    kw_free(collection);
 }
 
-static void settle(struct round *round) {
-    if (!round->back || (round->awaited > 0 && !round->late)) return;
-    if (!round->delivered) {
-        bool whole = round->visited == round->order.server->worker_count;
-        round->delivered = true;
-        round->order.done(round->order.ctx, whole ? &round->snapshot : NULL);
+static void maybe_finish(struct collection *collection) {
+    if (!collection->workers_done || (collection->pending > 0 && !collection->timed_out)) return;
+    if (!collection->delivered) {
+        bool complete = collection->visited == collection->options.server->worker_count;
+        collection->delivered = true;
+        collection->options.done(collection->options.ctx, complete ? &collection->snapshot : NULL);
     }
-    if (round->awaited == 0) uv_close((uv_handle_t *)&round->patience, on_closed);
+    if (collection->pending == 0) uv_close((uv_handle_t *)&collection->timeout, on_closed);
 }
 
-static void on_late(uv_timer_t *timer) {
-    struct round *round = timer->data;
-    round->late = true;
-    settle(round);
+static void on_timeout(uv_timer_t *timer) {
+    struct collection *collection = timer->data;
+    collection->timed_out = true;
+    maybe_finish(collection);
 }
 
 /* ---- workers ---- */
 
-static void on_back(struct kw_worker *worker KW_UNUSED, void *ctx) {
-    struct round *round = ctx;
-    round->back = true;
-    settle(round);
+static void on_workers_done(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct collection *collection = ctx;
+    collection->workers_done = true;
+    maybe_finish(collection);
 }
 
-static void visit(struct kw_worker *worker, void *ctx) {
-    struct round *round = ctx;
-    struct kw_snapshot *snapshot = &round->snapshot;
+static void collect_worker(struct kw_worker *worker, void *ctx) {
+    struct collection *collection = ctx;
+    struct kw_snapshot *snapshot = &collection->snapshot;
     kw_census_add(&snapshot->stats, worker);
-    snapshot->workers[round->visited++] = (struct kw_snapshot_worker){
+    snapshot->workers[collection->visited++] = (struct kw_snapshot_worker){
         .clients = worker->clients.count,
         .cpu_us = kw_clock_thread_us(),
         .times = kw_stats_all_times(&worker->stats),
@@ -77,7 +77,7 @@ static void visit(struct kw_worker *worker, void *ctx) {
         int index = kw_topology_find_addr(snapshot->topology, node->host, node->port);
         if (index >= 0) kw_histogram_add(&snapshot->nodes[index].times, &node->times);
     }
-    if (round->order.parts & KW_SNAPSHOT_KEYS) {
+    if (collection->options.parts & KW_SNAPSHOT_KEYS) {
         kw_hot_ranking_add(&snapshot->hot, &worker->hot_keys);
         kw_slow_list_add(&snapshot->slow, worker->slowlog, KW_SNAPSHOT_ROWS);
     }
@@ -87,65 +87,67 @@ static void visit(struct kw_worker *worker, void *ctx) {
 
 static void on_info(void *ctx, const struct redisReply *reply) {
     struct kw_snapshot_node *node = ctx;
-    struct round *round = KW_CONTAINER_OF(node->snapshot, struct round, snapshot);
-    node->answered =
+    struct collection *collection = KW_CONTAINER_OF(node->snapshot, struct collection, snapshot);
+    node->replied =
         reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&node->info, reply->str, reply->len);
-    round->awaited--;
-    settle(round);
+    collection->pending--;
+    maybe_finish(collection);
 }
 
-static void ask_nodes(struct round *round) {
-    struct kw_snapshot *snapshot = &round->snapshot;
+static void query_nodes(struct collection *collection) {
+    struct kw_snapshot *snapshot = &collection->snapshot;
     for (unsigned i = 0; i < snapshot->node_count; i++) {
         struct kw_snapshot_node *node = &snapshot->nodes[i];
         node->snapshot = snapshot;
-        round->awaited += kw_discovery_info(round->order.discovery, &snapshot->topology->nodes[i], on_info, node) == 0;
+        collection->pending +=
+            kw_discovery_info(collection->options.discovery, &snapshot->topology->nodes[i], on_info, node) == 0;
     }
 }
 
 static void on_overview(void *ctx, int err, const char *reply, size_t len) {
-    struct round *round = ctx;
-    if (!err) kw_str_append(&round->snapshot.service, reply, len);
-    round->awaited--;
-    settle(round);
+    struct collection *collection = ctx;
+    if (!err) kw_str_append(&collection->snapshot.service, reply, len);
+    collection->pending--;
+    maybe_finish(collection);
 }
 
-static void ask_service(struct round *round) {
-    struct kw_follow *follow = round->order.server->follow;
-    struct kw_meta_client_ask ask = {.resp = 3, .fn = on_overview, .ctx = round};
+static void query_service(struct collection *collection) {
+    struct kw_follow *follow = collection->options.server->follow;
+    struct kw_meta_client_request query = {.resp = 3, .fn = on_overview, .ctx = collection};
     if (!follow) return;
-    kw_resp_command(&ask.command, "KEYWAY OVERVIEW");
-    round->awaited += kw_meta_client_ask(kw_follow_client(follow), &ask) == 0;
+    kw_resp_command(&query.command, "KEYWAY OVERVIEW");
+    collection->pending += kw_meta_client_send(kw_follow_client(follow), &query) == 0;
 }
 
-void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_order *order) {
-    struct round *round = kw_calloc(1, sizeof(*round));
-    struct kw_snapshot *snapshot = &round->snapshot;
-    round->order = *order;
-    snapshot->server = order->server;
-    snapshot->workers = kw_calloc(order->server->worker_count, sizeof(*snapshot->workers));
-    if (order->topology) {
-        snapshot->topology = kw_topology_ref(order->topology);
-        snapshot->node_count = order->topology->node_count;
+void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options) {
+    struct collection *collection = kw_calloc(1, sizeof(*collection));
+    struct kw_snapshot *snapshot = &collection->snapshot;
+    collection->options = *options;
+    snapshot->server = options->server;
+    snapshot->workers = kw_calloc(options->server->worker_count, sizeof(*snapshot->workers));
+    if (options->topology) {
+        snapshot->topology = kw_topology_ref(options->topology);
+        snapshot->node_count = options->topology->node_count;
         snapshot->nodes = kw_calloc(snapshot->node_count + 1, sizeof(*snapshot->nodes));
-        snapshot->shards = kw_topology_number_shards(order->topology);
+        snapshot->shards = kw_topology_number_shards(options->topology);
     }
-    uv_timer_init(loop, &round->patience);
-    round->patience.data = round;
-    uv_timer_start(&round->patience, on_late, PATIENCE_MS, 0);
-    if (order->parts & KW_SNAPSHOT_NODES) ask_nodes(round);
-    if (order->parts & KW_SNAPSHOT_SERVICE) ask_service(round);
-    kw_server_walk(order->server, &order->server->mailbox, visit, on_back, round);
+    uv_timer_init(loop, &collection->timeout);
+    collection->timeout.data = collection;
+    uv_timer_start(&collection->timeout, on_timeout, TIMEOUT_MS, 0);
+    if (options->parts & KW_SNAPSHOT_NODES) query_nodes(collection);
+    if (options->parts & KW_SNAPSHOT_SERVICE) query_service(collection);
+    kw_server_walk(options->server, &options->server->mailbox, collect_worker, on_workers_done, collection);
 }
 
-long long kw_snapshot_linked(const struct kw_snapshot *snapshot, unsigned node) {
-    const struct kw_snapshot_node *at = &snapshot->nodes[node];
-    return at->answered && kw_node_info_is_replica(&at->info) ? strcmp(at->info.link, "up") == 0 : -1;
+long long kw_snapshot_link_up(const struct kw_snapshot *snapshot, unsigned node) {
+    const struct kw_snapshot_node *sampled = &snapshot->nodes[node];
+    return sampled->replied && kw_node_info_is_replica(&sampled->info) ? strcmp(sampled->info.link, "up") == 0 : -1;
 }
 
 long long kw_snapshot_lag(const struct kw_snapshot *snapshot, unsigned node) {
     int primary = snapshot->topology->nodes[node].primary_index;
-    if (kw_snapshot_linked(snapshot, node) < 0 || primary < 0 || !snapshot->nodes[primary].answered) return -1;
-    long long ahead = snapshot->nodes[primary].info.offset, own = snapshot->nodes[node].info.offset;
-    return ahead > own ? ahead - own : 0; /* the replica may have been asked later */
+    if (kw_snapshot_link_up(snapshot, node) < 0 || primary < 0 || !snapshot->nodes[primary].replied) return -1;
+    long long primary_offset = snapshot->nodes[primary].info.offset, replica_offset = snapshot->nodes[node].info.offset;
+    /* The replica may have been sampled later than its primary. */
+    return primary_offset > replica_offset ? primary_offset - replica_offset : 0;
 }

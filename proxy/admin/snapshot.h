@@ -1,6 +1,6 @@
 /*
- * What a proxy knows at one moment, for metrics and the status page. It is gathered only when somebody asks: from every
- * worker in turn, from the Redis nodes and from the metadata service. Main thread.
+ * A point-in-time view of the proxy for metrics and the status page. It is collected on demand from each worker in
+ * turn, from the Redis nodes and from the metadata service. Main thread only.
  */
 #ifndef KW_PROXY_ADMIN_SNAPSHOT_H
 #define KW_PROXY_ADMIN_SNAPSHOT_H
@@ -17,14 +17,14 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 
-/* What is gathered beside the workers' counters. */
+/* Optional parts to collect in addition to the workers' counters. */
 enum {
     KW_SNAPSHOT_NODES = 1,   /* INFO of the Redis nodes */
     KW_SNAPSHOT_KEYS = 2,    /* hot keys and slow commands */
     KW_SNAPSHOT_SERVICE = 4, /* the overview of the metadata service */
 };
 
-enum { KW_SNAPSHOT_ROWS = 10 }; /* of each list that the page shows */
+enum { KW_SNAPSHOT_ROWS = 10 }; /* rows per list on the status page */
 
 struct kw_snapshot_worker {
     uint64_t clients, cpu_us;
@@ -32,41 +32,41 @@ struct kw_snapshot_worker {
 };
 
 struct kw_snapshot_node {
-    struct kw_snapshot *snapshot; /* that it is part of */
+    struct kw_snapshot *snapshot; /* parent */
     struct kw_histogram times;
-    bool answered; /* `info` is filled */
+    bool replied; /* `info` is valid */
     struct kw_node_info info;
 };
 
 struct kw_snapshot {
     struct kw_server *server;     /* borrowed */
-    struct kw_topology *topology; /* own reference; NULL: there is none yet */
+    struct kw_topology *topology; /* owned reference; NULL until discovered */
     unsigned node_count;
-    struct kw_snapshot_node *nodes;     /* own; in the order of the topology */
-    unsigned *shards;                   /* own; see kw_topology_number_shards */
-    struct kw_snapshot_worker *workers; /* own */
+    struct kw_snapshot_node *nodes;     /* owned; in topology order */
+    unsigned *shards;                   /* owned; see kw_topology_number_shards */
+    struct kw_snapshot_worker *workers; /* owned */
     struct kw_stats stats;
     struct kw_hot_ranking hot;
     struct kw_slow_list slow;
-    struct kw_str service; /* own; the reply to KEYWAY OVERVIEW, in RESP3; empty: none came */
+    struct kw_str service; /* owned; the RESP3 reply to KEYWAY OVERVIEW, or empty if none arrived */
 };
 
-struct kw_snapshot_order {
+struct kw_snapshot_options {
     struct kw_server *server;
     struct kw_discovery *discovery;
     struct kw_topology *topology; /* may be NULL */
     unsigned parts;               /* KW_SNAPSHOT_ flags */
-    /* The snapshot is borrowed for the call. NULL: a worker has ended, so the sums would be wrong. */
+    /* The snapshot is borrowed for the call. It is NULL if a worker has stopped, since the totals would be wrong. */
     void (*done)(void *ctx, const struct kw_snapshot *snapshot);
     void *ctx;
 };
 
-/* `done` runs exactly once, later. Nodes and a metadata service that take over half a second are left out. */
-void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_order *order);
+/* Calls `done` exactly once, asynchronously. Omits any node or metadata service that takes over 500 ms to reply. */
+void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options);
 
-/* By how many bytes the replica with this index is behind its primary; -1: not known, or it is no replica. */
+/* Returns the replica's replication lag in bytes, or -1 if it is unknown or the node is not a replica. */
 long long kw_snapshot_lag(const struct kw_snapshot *snapshot, unsigned node);
-/* Whether that replica has a link to its primary, 1 or 0; -1 likewise. */
-long long kw_snapshot_linked(const struct kw_snapshot *snapshot, unsigned node);
+/* Returns 1 if the replica's replication link is up, 0 if it is down, or -1 as above. */
+long long kw_snapshot_link_up(const struct kw_snapshot *snapshot, unsigned node);
 
 #endif

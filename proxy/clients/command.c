@@ -1,4 +1,4 @@
-/* The CLIENT subcommands that concern only this connection. Those for tracking are in proxy/tracking/. */
+/* CLIENT subcommands that affect only the calling connection. The tracking subcommands are in proxy/tracking/. */
 #include "proxy/clients/handlers.h"
 
 void kw_cmd_client_id(struct kw_command_call *call) {
@@ -6,9 +6,9 @@ void kw_cmd_client_id(struct kw_command_call *call) {
 }
 
 void kw_cmd_client_getname(struct kw_command_call *call) {
-    const struct kw_session_rare *who = call->session->rare;
-    if (who && who->name) {
-        kw_str_resp_text(call->out, who->name);
+    const struct kw_session_cold *cold = call->session->cold;
+    if (cold && cold->name) {
+        kw_str_resp_text(call->out, cold->name);
     } else {
         kw_str_resp_null(call->out, call->resp);
     }

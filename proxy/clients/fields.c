@@ -1,6 +1,6 @@
 /*
- * The fields of CLIENT LIST, by name. A field is 0 when the proxy does not count as Redis does: its query buffers are
- * shared, and arguments are not kept.
+ * Maps CLIENT LIST field names to session state. Fields that the proxy does not track are reported as 0: unlike Redis,
+ * it shares query buffers and does not retain arguments.
  */
 #include "proxy/clients/fields.h"
 
@@ -18,7 +18,7 @@
 #include "proxy/txn/multi.h"
 
 void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_MAX]) {
-    const struct kw_tracking_options *now = kw_tracking_options(session);
+    const struct kw_tracking_options *tracking = kw_tracking_options(session);
     const struct {
         bool set;
         char letter;
@@ -29,8 +29,8 @@ void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_
         {session->pipeline.hold || session->pipeline.blocked || session->wait_unpause, 'b'},
         {session->pipeline.tracking, 't'},
         {kw_tracking_is_broken(session), 'R'},
-        {now && now->bcast, 'B'},
-        {session->pipeline.close_after_reply || session->pipeline.ended, 'c'},
+        {tracking && tracking->bcast, 'B'},
+        {session->pipeline.close_after_reply || session->pipeline.input_closed, 'c'},
         {session->no_evict, 'e'},
         {session->pipeline.no_touch, 'T'},
     };
@@ -42,7 +42,7 @@ void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_
     *at = '\0';
 }
 
-/* ---- Fields. Those before ADDR are numbers. */
+/* ---- Fields. Those before ADDR are numeric. */
 
 /* clang-format off */
 enum field {
@@ -81,7 +81,7 @@ static const char *const names[FIELD_COUNT] = {[ID] = "id",
                                                [LIB_VER] = "lib-ver",
                                                [CAPA] = "capa"};
 
-static long long number_of(const struct kw_session *session, enum field field) {
+static long long field_number(const struct kw_session *session, enum field field) {
     const struct kw_pipeline *pipeline = &session->pipeline;
     uint32_t now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
     switch (field) {
@@ -94,10 +94,10 @@ static long long number_of(const struct kw_session *session, enum field field) {
     case PSUB: return (long long)kw_pubsub_count(session, KW_TOPIC_PATTERN);
     case SSUB: return (long long)kw_pubsub_count(session, KW_TOPIC_SHARD);
     case MULTI: return kw_transaction_length(session);
-    case WATCH: return kw_watch_holds(pipeline); /* only the node knows how many keys are watched */
+    case WATCH: return kw_watch_is_active(pipeline); /* only the node knows how many keys are watched */
     case QBUF: return (long long)kw_intake_bytes_held(session);
     case OMEM: return (long long)(kw_session_output_bytes(session) + pipeline->held_bytes);
-    case TOT_MEM: return (long long)sizeof(*session) + number_of(session, OMEM) + number_of(session, QBUF);
+    case TOT_MEM: return (long long)sizeof(*session) + field_number(session, OMEM) + field_number(session, QBUF);
     case REDIR: return kw_tracking_options(session) ? (long long)kw_tracking_options(session)->redirect : -1;
     case RESP: return kw_session_resp(session);
     case WORKER: return session->worker->index;
@@ -109,16 +109,16 @@ static long long number_of(const struct kw_session *session, enum field field) {
 }
 
 /* Returns NULL for an empty value. The result may be in `buffer`. */
-static const char *text_of(const struct kw_session *session, enum field field, char buffer[KW_CLIENT_ADDR_MAX]) {
-    const struct kw_session_rare *rare = session->rare;
+static const char *field_text(const struct kw_session *session, enum field field, char buffer[KW_CLIENT_ADDR_MAX]) {
+    const struct kw_session_cold *cold = session->cold;
     const struct kw_command *last = session->last_command ? kw_command_by_id(session->last_command - 1U) : NULL;
     switch (field) {
     case ADDR: kw_session_peer(session, buffer, KW_CLIENT_ADDR_MAX); return buffer;
     case LADDR: kw_session_local(session, buffer, KW_CLIENT_ADDR_MAX); return buffer;
     case FLAGS: kw_client_flags(session, buffer); return buffer;
-    case NAME: return rare ? rare->name : NULL;
-    case LIB_NAME: return rare ? rare->lib_name : NULL;
-    case LIB_VER: return rare ? rare->lib_version : NULL;
+    case NAME: return cold ? cold->name : NULL;
+    case LIB_NAME: return cold ? cold->lib_name : NULL;
+    case LIB_VER: return cold ? cold->lib_version : NULL;
     case EVENTS: return session->stream.writing ? "rw" : "r";
     case CMD: return last ? last->name : "NULL";
     case USER: return session->user->name;
@@ -127,19 +127,17 @@ static const char *text_of(const struct kw_session *session, enum field field, c
     }
 }
 
-/* ---- A line. */
+/* ---- Line formats */
 
-static const char redis_7_0[] =
+static const char redis_7_0_format[] =
     "id=0 addr= laddr= fd=0 name= age=0 idle=0 flags= db=0 sub=0 psub=0 ssub=0 multi=0 qbuf=0 qbuf-free=0 argv-mem=0 "
     "multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events= cmd= user= redir=0 resp=0";
 
-/*
- * `inflight`: commands without a reply; `waiting`: those that wait for a shard; `held-mem`: replies that came too
- * early.
- */
-static const char own[] = "id=0 addr= name= worker=0 age=0 idle=0 cmd= inflight=0 waiting=0 held-mem=0 omem=0";
+/* inflight: commands awaiting a reply. waiting: commands waiting for a shard. held-mem: out-of-order replies. */
+static const char keyway_format[] =
+    "id=0 addr= name= worker=0 age=0 idle=0 cmd= inflight=0 waiting=0 held-mem=0 omem=0";
 
-static void take_fields(struct kw_client_fields *fields, const char *text) {
+static void parse_format(struct kw_client_fields *fields, const char *text) {
     fields->count = 0;
     while (*text && fields->count < KW_ARRAY_LEN(fields->list)) {
         struct kw_client_field *field = &fields->list[fields->count++];
@@ -156,11 +154,11 @@ static void take_fields(struct kw_client_fields *fields, const char *text) {
 }
 
 void kw_client_fields_init(struct kw_client_fields *fields, const struct kw_server_profile *profile) {
-    take_fields(fields, profile && profile->client_fields[0] ? profile->client_fields : redis_7_0);
+    parse_format(fields, profile && profile->client_fields[0] ? profile->client_fields : redis_7_0_format);
 }
 
-void kw_client_fields_init_own(struct kw_client_fields *fields) {
-    take_fields(fields, own);
+void kw_client_fields_init_keyway(struct kw_client_fields *fields) {
+    parse_format(fields, keyway_format);
 }
 
 void kw_client_fields_print(const struct kw_client_fields *fields, const struct kw_session *session,
@@ -170,9 +168,9 @@ void kw_client_fields_print(const struct kw_client_fields *fields, const struct 
         const struct kw_client_field *field = &fields->list[i];
         if (i) kw_str_append(out, " ", 1);
         kw_str_append(out, field->text, field->len);
-        const char *text = text_of(session, field->id, buffer);
+        const char *text = field_text(session, field->id, buffer);
         if (text) kw_str_append_text(out, text);
-        if (field->id != UNKNOWN && field->id < ADDR) kw_str_printf(out, "%lld", number_of(session, field->id));
+        if (field->id != UNKNOWN && field->id < ADDR) kw_str_printf(out, "%lld", field_number(session, field->id));
     }
     kw_str_append(out, "\n", 1);
 }

@@ -1,6 +1,6 @@
 /*
- * A table of the conditions: the word, the first servers that have it, and how its value is parsed. When a condition is
- * repeated the last one counts, as in the servers. Only ids add up, where several are allowed.
+ * Parses and matches client filters. A table lists each keyword, the first server version that supports it, and its
+ * value type. As in Redis, the last of a repeated condition wins, except that IDs accumulate where a list is allowed.
  */
 #include "proxy/clients/filter.h"
 
@@ -17,16 +17,16 @@
 #include "proxy/session/session.h"
 
 enum { QUOTED_MAX = 128, TEXT_MAX = 4096 };
-enum client_type { NORMAL, PUBSUB, NOBODY };
+enum client_type { NORMAL, PUBSUB, REPLICATION };
 
 enum value { IDS, TYPE, USER, SECONDS, DATABASE, FLAGS, CAPABILITIES, TEXT };
 
-static const struct row {
-    const char *word; /* from Valkey 9 on also with NOT- in front */
-    enum kw_client_subject subject;
+static const struct keyword {
+    const char *name; /* Valkey 9 and later also accept a NOT- prefix */
+    enum kw_client_attr attr;
     enum kw_generation since;
     enum value value;
-} rows[] = {
+} keywords[] = {
     {"id", KW_BY_ID, KW_REDIS_7_0, IDS},
     {"type", KW_BY_TYPE, KW_REDIS_7_0, TYPE},
     {"user", KW_BY_USER, KW_REDIS_7_0, USER},
@@ -51,7 +51,7 @@ static void condition_clear(struct kw_client_condition *condition) {
 }
 
 void kw_client_filter_deinit(struct kw_client_filter *filter) {
-    for (size_t i = 0; i < KW_CLIENT_SUBJECTS; i++) {
+    for (size_t i = 0; i < KW_CLIENT_ATTR_COUNT; i++) {
         condition_clear(&filter->is[i]);
         condition_clear(&filter->is_not[i]);
     }
@@ -59,35 +59,34 @@ void kw_client_filter_deinit(struct kw_client_filter *filter) {
 
 /* ---- Parsing. */
 
-/* The state of the parser. */
-struct reader {
+struct parser {
     struct kw_client_filter *filter;
-    enum kw_generation servers;
-    const struct kw_arg *words;
-    size_t count, at; /* `at` is the index of the next word */
+    enum kw_generation generation;
+    const struct kw_arg *argv;
+    size_t argc, pos; /* `pos` indexes the next argument */
     struct kw_str *error;
 };
 
-static bool fail(struct reader *reader, const char *text) {
-    kw_str_resp_error(reader->error, "ERR %s", text);
+static bool fail(struct parser *parser, const char *text) {
+    kw_str_resp_error(parser->error, "ERR %s", text);
     return false;
 }
 
-static bool quote(struct reader *reader, const char *before, const struct kw_arg *word) {
-    int len = (int)(word->len < QUOTED_MAX ? word->len : QUOTED_MAX);
-    kw_str_resp_error(reader->error, "ERR %s'%.*s'", before, len, word->data);
+static bool fail_quoting(struct parser *parser, const char *before, const struct kw_arg *arg) {
+    int len = (int)(arg->len < QUOTED_MAX ? arg->len : QUOTED_MAX);
+    kw_str_resp_error(parser->error, "ERR %s'%.*s'", before, len, arg->data);
     return false;
 }
 
-static int ascending(const void *a, const void *b) {
+static int compare_ids(const void *a, const void *b) {
     uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
     return (x > y) - (x < y);
 }
 
-/* Makes room for as many ids as there are words left. */
-static void add_ids_room(struct kw_client_condition *condition, const struct reader *reader) {
-    size_t most = condition->id_count + reader->count - reader->at + 1;
-    condition->ids = kw_realloc(condition->ids, most * sizeof(*condition->ids));
+/* Grows the ID array to fit all remaining arguments. */
+static void reserve_ids(struct kw_client_condition *condition, const struct parser *parser) {
+    size_t capacity = condition->id_count + parser->argc - parser->pos + 1;
+    condition->ids = kw_realloc(condition->ids, capacity * sizeof(*condition->ids));
 }
 
 static void sort_ids(struct kw_client_condition *condition) {
@@ -95,161 +94,163 @@ static void sort_ids(struct kw_client_condition *condition) {
     condition->sorted = kw_realloc(condition->sorted, size ? size : 1);
     if (!size) return;
     memcpy(condition->sorted, condition->ids, size);
-    qsort(condition->sorted, condition->id_count, sizeof(*condition->ids), ascending);
+    qsort(condition->sorted, condition->id_count, sizeof(*condition->ids), compare_ids);
 }
 
-/* Parses one id, or from Valkey 8.1 on all ids up to a word that is not a number. */
-static bool take_ids(struct reader *reader, struct kw_client_condition *condition) {
-    bool several = reader->servers >= KW_VALKEY_8_1;
-    if (!several) condition_clear(condition);
+/* Parses one ID or, for Valkey 8.1 and later, all IDs up to the first non-numeric argument. */
+static bool parse_ids(struct parser *parser, struct kw_client_condition *condition) {
+    bool allow_list = parser->generation >= KW_VALKEY_8_1;
+    if (!allow_list) condition_clear(condition);
     condition->set = true;
-    add_ids_room(condition, reader);
-    while (reader->at < reader->count) {
+    reserve_ids(condition, parser);
+    while (parser->pos < parser->argc) {
         long long id;
-        bool number = kw_arg_int(&reader->words[reader->at], &id);
-        if (several && !number) break;
-        if (!number || id < 1) return fail(reader, "client-id should be greater than 0");
+        bool number = kw_arg_int(&parser->argv[parser->pos], &id);
+        if (allow_list && !number) break;
+        if (!number || id < 1) return fail(parser, "client-id should be greater than 0");
         condition->ids[condition->id_count++] = (uint64_t)id;
-        reader->at++;
-        if (!several) break;
+        parser->pos++;
+        if (!allow_list) break;
     }
     sort_ids(condition);
     return true;
 }
 
-static bool take_type(struct reader *reader, struct kw_client_condition *condition, const struct kw_arg *word) {
+static bool parse_type(struct parser *parser, struct kw_client_condition *condition, const struct kw_arg *arg) {
     static const struct {
         const char *name;
         enum client_type type;
         enum kw_generation since;
     } types[] = {
-        {"normal", NORMAL, KW_REDIS_7_0}, {"pubsub", PUBSUB, KW_REDIS_7_0},  {"master", NOBODY, KW_REDIS_7_0},
-        {"slave", NOBODY, KW_REDIS_7_0},  {"replica", NOBODY, KW_REDIS_7_0}, {"primary", NOBODY, KW_VALKEY_8_0},
+        {"normal", NORMAL, KW_REDIS_7_0},       {"pubsub", PUBSUB, KW_REDIS_7_0},
+        {"master", REPLICATION, KW_REDIS_7_0},  {"slave", REPLICATION, KW_REDIS_7_0},
+        {"replica", REPLICATION, KW_REDIS_7_0}, {"primary", REPLICATION, KW_VALKEY_8_0},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
-        if (types[i].since > reader->servers || !kw_arg_is(word, types[i].name)) continue;
+        if (types[i].since > parser->generation || !kw_arg_is(arg, types[i].name)) continue;
         condition->number = types[i].type;
         return true;
     }
-    return quote(reader, "Unknown client type ", word);
+    return fail_quoting(parser, "Unknown client type ", arg);
 }
 
-static bool take_seconds(struct reader *reader, struct kw_client_condition *condition, const struct row *row,
-                         const struct kw_arg *word) {
+static bool parse_seconds(struct parser *parser, struct kw_client_condition *condition, const struct keyword *keyword,
+                          const struct kw_arg *arg) {
     char text[64];
-    bool number = kw_arg_int(word, &condition->number);
+    bool number = kw_arg_int(arg, &condition->number);
     if (number && condition->number > 0) return true;
-    snprintf(text, sizeof(text), "%s %s", row->word,
+    snprintf(text, sizeof(text), "%s %s", keyword->name,
              number ? "should be greater than 0" : "is not an integer or out of range");
-    return fail(reader, text);
+    return fail(parser, text);
 }
 
-/* A text that is longer than any address or name here is cut. It matches no client either way. */
-static void take_text(struct kw_client_condition *condition, const struct kw_arg *word) {
-    condition->text = kw_strndup(word->data, word->len < TEXT_MAX ? word->len : TEXT_MAX);
+/* Truncates a value that is longer than any address or name. It matches no client either way. */
+static void copy_text(struct kw_client_condition *condition, const struct kw_arg *arg) {
+    condition->text = kw_strndup(arg->data, arg->len < TEXT_MAX ? arg->len : TEXT_MAX);
 }
 
-static bool take_letters(struct reader *reader, struct kw_client_condition *condition, const struct kw_arg *word,
-                         const char *letters, const char *what) {
+static bool parse_letters(struct parser *parser, struct kw_client_condition *condition, const struct kw_arg *arg,
+                          const char *letters, const char *kind) {
     char text[64 + QUOTED_MAX];
-    take_text(condition, word);
+    copy_text(condition, arg);
     if (condition->text[strspn(condition->text, letters)] == '\0') return true;
-    snprintf(text, sizeof(text), "Unknown %s found in the provided filter: %.*s", what, QUOTED_MAX, condition->text);
-    return fail(reader, text);
+    snprintf(text, sizeof(text), "Unknown %s found in the provided filter: %.*s", kind, QUOTED_MAX, condition->text);
+    return fail(parser, text);
 }
 
-static bool take_value(struct reader *reader, struct kw_client_condition *condition, const struct row *row) {
-    if (row->value == IDS) return take_ids(reader, condition);
-    const struct kw_arg *word = &reader->words[reader->at++];
+static bool parse_value(struct parser *parser, struct kw_client_condition *condition, const struct keyword *keyword) {
+    if (keyword->value == IDS) return parse_ids(parser, condition);
+    const struct kw_arg *arg = &parser->argv[parser->pos++];
     condition_clear(condition);
     condition->set = true;
-    switch (row->value) {
-    case TYPE: return take_type(reader, condition, word);
-    case SECONDS: return take_seconds(reader, condition, row, word);
-    case FLAGS: return take_letters(reader, condition, word, "AbBcdeIiMNOPrRStTuUx", "flags");
-    case CAPABILITIES: return take_letters(reader, condition, word, "r", "capa");
+    switch (keyword->value) {
+    case TYPE: return parse_type(parser, condition, arg);
+    case SECONDS: return parse_seconds(parser, condition, keyword, arg);
+    case FLAGS: return parse_letters(parser, condition, arg, "AbBcdeIiMNOPrRStTuUx", "flags");
+    case CAPABILITIES: return parse_letters(parser, condition, arg, "r", "capa");
     case DATABASE:
-        if (kw_arg_int(word, &condition->number)) return true;
-        return fail(reader, "DB is not an integer or out of range");
+        if (kw_arg_int(arg, &condition->number)) return true;
+        return fail(parser, "DB is not an integer or out of range");
     case USER:
-        take_text(condition, word);
-        return kw_users_find(reader->filter->users, word) || quote(reader, "No such user ", word);
-    default: take_text(condition, word); return true;
+        copy_text(condition, arg);
+        return kw_users_find(parser->filter->users, arg) || fail_quoting(parser, "No such user ", arg);
+    default: copy_text(condition, arg); return true;
     }
 }
 
-static bool take_skip_me(struct reader *reader) {
-    const struct kw_arg *word = &reader->words[reader->at++];
-    reader->filter->skip_me = kw_arg_is(word, "yes");
-    return reader->filter->skip_me || kw_arg_is(word, "no") || fail(reader, "syntax error");
+static bool parse_skip_me(struct parser *parser) {
+    const struct kw_arg *arg = &parser->argv[parser->pos++];
+    parser->filter->skip_me = kw_arg_is(arg, "yes");
+    return parser->filter->skip_me || kw_arg_is(arg, "no") || fail(parser, "syntax error");
 }
 
 /* Parses the next condition and its value. */
-static bool take_next(struct reader *reader) {
-    struct kw_arg word = reader->words[reader->at++];
-    bool more = reader->at < reader->count;
-    if (more && kw_arg_is(&word, "skipme")) return take_skip_me(reader);
+static bool parse_condition(struct parser *parser) {
+    struct kw_arg arg = parser->argv[parser->pos++];
+    bool more = parser->pos < parser->argc;
+    if (more && kw_arg_is(&arg, "skipme")) return parse_skip_me(parser);
     bool inverted =
-        reader->servers >= KW_VALKEY_9_0 && word.len > 4 && kw_arg_is(&(struct kw_arg){word.data, 4}, "not-");
-    if (inverted) word = (struct kw_arg){word.data + 4, word.len - 4};
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        const struct row *row = &rows[i];
-        if (row->since > reader->servers || !kw_arg_is(&word, row->word)) continue;
-        if (inverted && row->value == SECONDS) break;
-        if (!more && (row->value != IDS || reader->servers < KW_VALKEY_8_1)) break;
-        struct kw_client_condition *side = inverted ? reader->filter->is_not : reader->filter->is;
-        return take_value(reader, &side[row->subject], row);
+        parser->generation >= KW_VALKEY_9_0 && arg.len > 4 && kw_arg_is(&(struct kw_arg){arg.data, 4}, "not-");
+    if (inverted) arg = (struct kw_arg){arg.data + 4, arg.len - 4};
+    for (size_t i = 0; i < KW_ARRAY_LEN(keywords); i++) {
+        const struct keyword *keyword = &keywords[i];
+        if (keyword->since > parser->generation || !kw_arg_is(&arg, keyword->name)) continue;
+        if (inverted && keyword->value == SECONDS) break;
+        if (!more && (keyword->value != IDS || parser->generation < KW_VALKEY_8_1)) break;
+        struct kw_client_condition *side = inverted ? parser->filter->is_not : parser->filter->is;
+        return parse_value(parser, &side[keyword->attr], keyword);
     }
-    return fail(reader, "syntax error");
+    return fail(parser, "syntax error");
 }
 
-bool kw_client_filter_kill(struct kw_client_filter *filter, enum kw_generation servers, const struct kw_arg *words,
-                           size_t count, struct kw_str *error) {
-    struct reader reader = {filter, servers, words, count, 0, error};
-    while (reader.at < count) {
-        if (!take_next(&reader)) return false;
+bool kw_client_filter_parse_kill(struct kw_client_filter *filter, enum kw_generation generation,
+                                 const struct kw_arg *argv, size_t argc, struct kw_str *error) {
+    struct parser parser = {filter, generation, argv, argc, 0, error};
+    while (parser.pos < argc) {
+        if (!parse_condition(&parser)) return false;
     }
     return true;
 }
 
-/* Parses ID and the numbers behind it, as servers before Valkey 8.1 do. */
-static bool take_listed_ids(struct reader *reader) {
-    struct kw_client_condition *condition = &reader->filter->is[KW_BY_ID];
+/* Parses the list after ID, in the syntax of servers before Valkey 8.1. */
+static bool parse_legacy_ids(struct parser *parser) {
+    struct kw_client_condition *condition = &parser->filter->is[KW_BY_ID];
     condition->set = true;
-    add_ids_room(condition, reader);
-    for (; reader->at < reader->count; reader->at++) {
+    reserve_ids(condition, parser);
+    for (; parser->pos < parser->argc; parser->pos++) {
         long long id;
-        if (!kw_arg_int(&reader->words[reader->at], &id)) return fail(reader, "Invalid client ID");
+        if (!kw_arg_int(&parser->argv[parser->pos], &id)) return fail(parser, "Invalid client ID");
         condition->ids[condition->id_count++] = (uint64_t)id;
     }
     sort_ids(condition);
     return true;
 }
 
-bool kw_client_filter_list(struct kw_client_filter *filter, enum kw_generation servers, const struct kw_arg *words,
-                           size_t count, struct kw_str *error) {
-    struct reader reader = {filter, servers, words, count, 1, error};
-    if (count == 0) return true;
-    if (count > 1 && servers >= KW_VALKEY_8_1) return kw_client_filter_kill(filter, servers, words, count, error);
-    if (count > 1 && kw_arg_is(&words[0], "id")) return take_listed_ids(&reader);
-    if (count != 2 || !kw_arg_is(&words[0], "type")) return fail(&reader, "syntax error");
+bool kw_client_filter_parse_list(struct kw_client_filter *filter, enum kw_generation generation,
+                                 const struct kw_arg *argv, size_t argc, struct kw_str *error) {
+    struct parser parser = {filter, generation, argv, argc, 1, error};
+    if (argc == 0) return true;
+    if (argc > 1 && generation >= KW_VALKEY_8_1)
+        return kw_client_filter_parse_kill(filter, generation, argv, argc, error);
+    if (argc > 1 && kw_arg_is(&argv[0], "id")) return parse_legacy_ids(&parser);
+    if (argc != 2 || !kw_arg_is(&argv[0], "type")) return fail(&parser, "syntax error");
     filter->is[KW_BY_TYPE].set = true;
-    return take_type(&reader, &filter->is[KW_BY_TYPE], &words[1]);
+    return parse_type(&parser, &filter->is[KW_BY_TYPE], &argv[1]);
 }
 
 void kw_client_filter_addr(struct kw_client_filter *filter, const struct kw_arg *address) {
     filter->is[KW_BY_ADDR].set = true;
-    take_text(&filter->is[KW_BY_ADDR], address);
+    copy_text(&filter->is[KW_BY_ADDR], address);
 }
 
 /* ---- Matching. */
 
-static bool same(const char *text, const char *want) {
+static bool text_equals(const char *text, const char *want) {
     return text && strcmp(text, want) == 0;
 }
 
 /* Compares the client's address without its port, and without brackets for IPv6. */
-static bool is_from(const struct kw_session *session, const char *ip) {
+static bool has_ip(const struct kw_session *session, const char *ip) {
     char address[KW_CLIENT_ADDR_MAX];
     kw_session_peer(session, address, sizeof(address));
     char *colon = strrchr(address, ':');
@@ -269,41 +270,42 @@ static bool has_flags(const struct kw_session *session, const char *letters) {
     return true;
 }
 
-static bool is_at(const struct kw_session *session, const char *want, bool local) {
+static bool has_address(const struct kw_session *session, const char *want, bool local) {
     char address[KW_CLIENT_ADDR_MAX];
     (local ? kw_session_local : kw_session_peer)(session, address, sizeof(address));
     return strcmp(address, want) == 0;
 }
 
-static bool holds(enum kw_client_subject subject, const struct kw_client_condition *want,
-                  const struct kw_session *session) {
-    const struct kw_session_rare *rare = session->rare;
+static bool condition_matches(enum kw_client_attr attr, const struct kw_client_condition *want,
+                              const struct kw_session *session) {
+    const struct kw_session_cold *cold = session->cold;
     uint32_t now_s = (uint32_t)(kw_worker_now_us(session->worker) / 1000000);
-    switch (subject) {
+    switch (attr) {
     case KW_BY_ID:
         return want->id_count &&
-               bsearch(&session->pipeline.id, want->sorted, want->id_count, sizeof(session->pipeline.id), ascending);
+               bsearch(&session->pipeline.id, want->sorted, want->id_count, sizeof(session->pipeline.id), compare_ids);
     case KW_BY_TYPE: return want->number == (session->subscribed ? PUBSUB : NORMAL);
-    case KW_BY_ADDR: return is_at(session, want->text, false);
-    case KW_BY_LADDR: return is_at(session, want->text, true);
+    case KW_BY_ADDR: return has_address(session, want->text, false);
+    case KW_BY_LADDR: return has_address(session, want->text, true);
     case KW_BY_MAXAGE: return now_s - session->created_s >= want->number;
     case KW_BY_IDLE: return now_s - session->last_s >= want->number;
-    case KW_BY_NAME: return rare && same(rare->name, want->text);
-    case KW_BY_LIB_NAME: return rare && same(rare->lib_name, want->text);
-    case KW_BY_LIB_VER: return rare && same(rare->lib_version, want->text);
+    case KW_BY_NAME: return cold && text_equals(cold->name, want->text);
+    case KW_BY_LIB_NAME: return cold && text_equals(cold->lib_name, want->text);
+    case KW_BY_LIB_VER: return cold && text_equals(cold->lib_version, want->text);
     case KW_BY_FLAGS: return has_flags(session, want->text);
     case KW_BY_DB: return want->number == session->pipeline.database;
     case KW_BY_CAPA: return want->text[0] == '\0' || session->capa_redirect;
-    case KW_BY_IP: return is_from(session, want->text);
-    default: return same(session->user->name, want->text);
+    case KW_BY_IP: return has_ip(session, want->text);
+    default: return text_equals(session->user->name, want->text);
     }
 }
 
-bool kw_client_filter_match(const struct kw_client_filter *filter, const struct kw_session *session, uint64_t me) {
-    if (filter->skip_me && session->pipeline.id == me) return false;
-    for (enum kw_client_subject by = 0; by < KW_CLIENT_SUBJECTS; by++) {
-        if (filter->is[by].set && !holds(by, &filter->is[by], session)) return false;
-        if (filter->is_not[by].set && holds(by, &filter->is_not[by], session)) return false;
+bool kw_client_filter_match(const struct kw_client_filter *filter, const struct kw_session *session,
+                            uint64_t caller_id) {
+    if (filter->skip_me && session->pipeline.id == caller_id) return false;
+    for (enum kw_client_attr attr = 0; attr < KW_CLIENT_ATTR_COUNT; attr++) {
+        if (filter->is[attr].set && !condition_matches(attr, &filter->is[attr], session)) return false;
+        if (filter->is_not[attr].set && condition_matches(attr, &filter->is_not[attr], session)) return false;
     }
     return true;
 }

@@ -1,6 +1,6 @@
 /*
- * CLIENT LIST, INFO and KILL, and KEYWAY CLIENTS. A selection visits every worker. fields.c formats the lines,
- * filter.c decides which clients are selected.
+ * CLIENT LIST, CLIENT INFO, CLIENT KILL and KEYWAY CLIENTS. A selection visits every worker, picks clients with
+ * filter.c and formats them with fields.c.
  */
 #include <stdlib.h>
 
@@ -12,22 +12,22 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 
-/* One line of the list. */
-struct listed {
+/* One line of output. */
+struct client_line {
     uint64_t id;
-    size_t at, len; /* range in the selection's text */
+    size_t offset, len; /* range in the selection's text */
 };
 
 struct selection {
-    struct kw_client_filter filter; /* own */
-    struct kw_client_fields line;
-    struct kw_topology *topology; /* own reference, because the fields borrow from its profile; may be NULL */
-    uint64_t me;
+    struct kw_client_filter filter; /* owned */
+    struct kw_client_fields fields;
+    struct kw_topology *topology; /* owned reference, because the fields borrow from its profile; may be NULL */
+    uint64_t caller_id;
     bool kill;
-    bool plain; /* the old form CLIENT KILL addr */
+    bool legacy_form; /* the legacy form CLIENT KILL addr */
     uint64_t killed;
     struct kw_str text;
-    struct listed *lines; /* own */
+    struct client_line *lines; /* owned */
     size_t line_count, line_cap;
 };
 
@@ -46,30 +46,30 @@ void kw_cmd_client_info(struct kw_command_call *call) {
 
 /* ---- On each worker. */
 
-static void add_line(struct selection *want, const struct kw_session *session) {
-    if (want->line_count == want->line_cap) {
-        want->line_cap = want->line_cap ? want->line_cap * 2 : 16;
-        want->lines = kw_realloc(want->lines, want->line_cap * sizeof(*want->lines));
+static void add_line(struct selection *sel, const struct kw_session *session) {
+    if (sel->line_count == sel->line_cap) {
+        sel->line_cap = sel->line_cap ? sel->line_cap * 2 : 16;
+        sel->lines = kw_realloc(sel->lines, sel->line_cap * sizeof(*sel->lines));
     }
-    struct listed *line = &want->lines[want->line_count++];
-    *line = (struct listed){.id = session->pipeline.id, .at = want->text.len};
-    kw_client_fields_print(&want->line, session, &want->text);
-    line->len = want->text.len - line->at;
+    struct client_line *line = &sel->lines[sel->line_count++];
+    *line = (struct client_line){.id = session->pipeline.id, .offset = sel->text.len};
+    kw_client_fields_print(&sel->fields, session, &sel->text);
+    line->len = sel->text.len - line->offset;
 }
 
-static void visit(struct kw_worker *worker, void *context) {
-    struct selection *want = context;
+static void select_clients(struct kw_worker *worker, void *context) {
+    struct selection *sel = context;
     struct kw_session *next;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
-        if (!kw_client_filter_match(&want->filter, session, want->me)) continue;
-        if (!want->kill) {
-            add_line(want, session);
+        if (!kw_client_filter_match(&sel->filter, session, sel->caller_id)) continue;
+        if (!sel->kill) {
+            add_line(sel, session);
             continue;
         }
-        want->killed++;
+        sel->killed++;
         /* A client that kills itself gets the reply before its connection is closed. */
-        if (session->pipeline.id == want->me) {
+        if (session->pipeline.id == sel->caller_id) {
             kw_session_close_after_reply(session);
         } else {
             kw_session_close(session);
@@ -77,28 +77,28 @@ static void visit(struct kw_worker *worker, void *context) {
     }
 }
 
-/* ---- On the worker of the client that asked. */
+/* ---- On the calling client's worker. */
 
-static int by_id(const void *a, const void *b) {
-    const struct listed *one = a, *two = b;
-    return (one->id > two->id) - (one->id < two->id);
+static int compare_by_id(const void *a, const void *b) {
+    const struct client_line *x = a, *y = b;
+    return (x->id > y->id) - (x->id < y->id);
 }
 
-static void append_line(const struct selection *want, const struct listed *line, struct kw_str *out) {
-    if (line) kw_str_append(out, want->text.data + line->at, line->len);
+static void append_line(const struct selection *sel, const struct client_line *line, struct kw_str *out) {
+    if (line) kw_str_append(out, sel->text.data + line->offset, line->len);
 }
 
-/* Clients are listed from the oldest to the newest, or in the order of the ids that were given. */
+/* Lists clients from oldest to newest, or in argument order if IDs were given. */
 static void finish_list(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     (void)worker;
-    struct selection *want = context;
-    const struct kw_client_condition *ids = &want->filter.is[KW_BY_ID];
+    struct selection *sel = context;
+    const struct kw_client_condition *ids = &sel->filter.is[KW_BY_ID];
     struct kw_str text = {0};
-    if (want->line_count) qsort(want->lines, want->line_count, sizeof(*want->lines), by_id);
-    for (size_t i = 0; !ids->set && i < want->line_count; i++) append_line(want, &want->lines[i], &text);
-    for (size_t i = 0; want->line_count && i < ids->id_count; i++) {
-        struct listed key = {.id = ids->ids[i]};
-        append_line(want, bsearch(&key, want->lines, want->line_count, sizeof(key), by_id), &text);
+    if (sel->line_count) qsort(sel->lines, sel->line_count, sizeof(*sel->lines), compare_by_id);
+    for (size_t i = 0; !ids->set && i < sel->line_count; i++) append_line(sel, &sel->lines[i], &text);
+    for (size_t i = 0; sel->line_count && i < ids->id_count; i++) {
+        struct client_line key = {.id = ids->ids[i]};
+        append_line(sel, bsearch(&key, sel->lines, sel->line_count, sizeof(key), compare_by_id), &text);
     }
     kw_str_resp_verbatim(out, resp, text.data ? text.data : "", text.len);
     kw_str_deinit(&text);
@@ -107,75 +107,75 @@ static void finish_list(struct kw_worker *worker, void *context, int resp, struc
 static void finish_kill(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     (void)worker;
     (void)resp;
-    struct selection *want = context;
-    if (!want->plain) {
-        kw_str_resp_int(out, (long long)want->killed);
-    } else if (want->killed) {
+    struct selection *sel = context;
+    if (!sel->legacy_form) {
+        kw_str_resp_int(out, (long long)sel->killed);
+    } else if (sel->killed) {
         kw_str_resp_simple(out, "OK");
     } else {
         kw_str_resp_error(out, "ERR No such client");
     }
 }
 
-/* ---- The commands. */
+/* ---- Command handlers. */
 
 static void selection_free(void *context) {
-    struct selection *want = context;
-    kw_client_filter_deinit(&want->filter);
-    kw_topology_unref(want->topology);
-    kw_str_deinit(&want->text);
-    kw_free(want->lines);
-    kw_free(want);
+    struct selection *sel = context;
+    kw_client_filter_deinit(&sel->filter);
+    kw_topology_unref(sel->topology);
+    kw_str_deinit(&sel->text);
+    kw_free(sel->lines);
+    kw_free(sel);
 }
 
 static struct selection *selection_new(struct kw_command_call *call) {
     struct kw_topology *topology = call->session->worker->topology;
-    struct selection *want = kw_calloc(1, sizeof(*want));
-    want->me = call->session->pipeline.id;
-    want->filter.users = call->session->worker->users;
-    want->topology = topology ? kw_topology_ref(topology) : NULL;
-    return want;
+    struct selection *sel = kw_calloc(1, sizeof(*sel));
+    sel->caller_id = call->session->pipeline.id;
+    sel->filter.users = call->session->worker->users;
+    sel->topology = topology ? kw_topology_ref(topology) : NULL;
+    return sel;
 }
 
-/* Starts the visit, unless an error has been written. */
-static void run_selection(struct kw_command_call *call, struct selection *want) {
+/* Starts visiting the workers, unless parsing has already written an error. */
+static void run_selection(struct kw_command_call *call, struct selection *sel) {
     if (call->out->len) {
-        selection_free(want);
+        selection_free(sel);
         return;
     }
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    struct kw_visit round = {visit, want->kill ? finish_kill : finish_list, selection_free, want};
-    /* A client that kills itself must not run the commands behind this one. */
-    if (want->kill && !want->filter.skip_me) call->session->pipeline.wait_idle = true;
-    kw_visit_start(call->session->worker, req, &round);
+    struct kw_visit visit = {select_clients, sel->kill ? finish_kill : finish_list, selection_free, sel};
+    /* A client that kills itself must not run the commands pipelined after this one. */
+    if (sel->kill && !sel->filter.skip_me) call->session->pipeline.wait_idle = true;
+    kw_visit_start(call->session->worker, req, &visit);
 }
 
 void kw_cmd_client_list(struct kw_command_call *call) {
-    struct selection *want = selection_new(call);
-    kw_client_fields_init(&want->line, profile_of(want->topology));
-    kw_client_filter_list(&want->filter, kw_topology_generation(want->topology), call->argv + 2, call->argc - 2,
-                          call->out);
-    run_selection(call, want);
+    struct selection *sel = selection_new(call);
+    kw_client_fields_init(&sel->fields, profile_of(sel->topology));
+    kw_client_filter_parse_list(&sel->filter, kw_topology_generation(sel->topology), call->argv + 2, call->argc - 2,
+                                call->out);
+    run_selection(call, sel);
 }
 
 /* Accepts every filter, whatever the servers support. */
 void kw_cmd_keyway_clients(struct kw_command_call *call) {
-    struct selection *want = selection_new(call);
-    kw_client_fields_init_own(&want->line);
-    kw_client_filter_list(&want->filter, KW_VALKEY_9_0, call->argv + 2, call->argc - 2, call->out);
-    run_selection(call, want);
+    struct selection *sel = selection_new(call);
+    kw_client_fields_init_keyway(&sel->fields);
+    kw_client_filter_parse_list(&sel->filter, KW_VALKEY_9_0, call->argv + 2, call->argc - 2, call->out);
+    run_selection(call, sel);
 }
 
 void kw_cmd_client_kill(struct kw_command_call *call) {
-    struct selection *want = selection_new(call);
-    want->kill = true;
-    want->plain = call->argc == 3;
-    if (want->plain) {
-        kw_client_filter_addr(&want->filter, &call->argv[2]);
+    struct selection *sel = selection_new(call);
+    sel->kill = true;
+    sel->legacy_form = call->argc == 3;
+    if (sel->legacy_form) {
+        kw_client_filter_addr(&sel->filter, &call->argv[2]);
     } else {
-        want->filter.skip_me = true;
-        kw_client_filter_kill(&want->filter, kw_topology_generation(want->topology), call->argv + 2, call->argc - 2,
-                              call->out);
+        sel->filter.skip_me = true;
+        kw_client_filter_parse_kill(&sel->filter, kw_topology_generation(sel->topology), call->argv + 2, call->argc - 2,
+                                    call->out);
     }
-    run_selection(call, want);
+    run_selection(call, sel);
 }

@@ -1,7 +1,7 @@
 /*
- * CLIENT PAUSE. See pause.h. The state belongs to the process (struct kw_alert). A worker with waiting commands starts
- * its own timer for the end of the pause, and checks again when it fires, because the pause may have been prolonged.
- * The first worker that notices the end clears the state.
+ * CLIENT PAUSE and CLIENT UNPAUSE. The state is process-wide (struct kw_alert). A worker with paused commands arms its
+ * own expiry timer and rechecks when it fires, because the pause may have been extended. The first worker to notice the
+ * expiry clears the state.
  */
 #include "proxy/clients/pause.h"
 
@@ -20,30 +20,30 @@
 #include "proxy/session/intake.h"
 #include "proxy/txn/multi.h"
 
-static uint64_t left_us(const struct kw_alert *alert) {
+static uint64_t remaining_us(const struct kw_alert *alert) {
     uint64_t end_us = atomic_load(&alert->pause_end_us);
     uint64_t now_us = kw_clock_us();
     return end_us > now_us ? end_us - now_us : 0;
 }
 
 /* The caller holds the lock. */
-static void forget(struct kw_alert *alert) {
-    atomic_fetch_and(&alert->word, ~(uint32_t)KW_ALERT_PAUSE);
+static void clear_pause(struct kw_alert *alert) {
+    atomic_fetch_and(&alert->flags, ~(uint32_t)KW_ALERT_PAUSE);
     atomic_store(&alert->pause_end_us, 0);
 }
 
-/* If another pause is still active, the later end and the stricter kind apply. */
-static void begin(struct kw_alert *alert, uint64_t timeout_ms, bool all) {
+/* Starts a pause. If one is already active, the later deadline and the stricter mode apply. */
+static void start_pause(struct kw_alert *alert, uint64_t timeout_ms, bool all) {
     uv_mutex_lock(&alert->lock);
-    if (left_us(alert) == 0) forget(alert);
+    if (remaining_us(alert) == 0) clear_pause(alert);
     uint64_t end_us = kw_clock_us() + timeout_ms * 1000;
     if (end_us > atomic_load(&alert->pause_end_us)) atomic_store(&alert->pause_end_us, end_us);
-    atomic_fetch_or(&alert->word, all ? KW_ALERT_PAUSE_ALL : KW_ALERT_PAUSE_WRITE);
+    atomic_fetch_or(&alert->flags, all ? KW_ALERT_PAUSE_ALL : KW_ALERT_PAUSE_WRITE);
     uv_mutex_unlock(&alert->lock);
 }
 
-/* Continues with the session. An upload that has not begun is sent now. Any other command is processed again. */
-static void wake(struct kw_session *session) {
+/* Resumes the session. Dispatches an upload that has not started yet, and reprocesses any other command. */
+static void resume_session(struct kw_session *session) {
     struct kw_request *stream = session->intake ? session->intake->upload.request : NULL;
     session->wait_unpause = false;
     if (stream && stream->state == KW_REQ_NEW) {
@@ -54,85 +54,82 @@ static void wake(struct kw_session *session) {
     }
 }
 
-static void wake_all(struct kw_worker *worker) {
+static void resume_sessions(struct kw_worker *worker) {
     bool any = false;
     struct kw_session *next;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
         if (!session->wait_unpause) continue;
-        wake(session);
+        resume_session(session);
         any = true;
     }
-    /* This may run from a timer, so make sure that the loop sends the requests without waiting for another event. */
+    /* This may run from a timer, so wake the loop to send the requests without waiting for another event. */
     if (any) kw_worker_wake(worker);
 }
 
 static void on_timer(uv_timer_t *timer);
 
-static void arm(struct kw_worker *worker, uint64_t us) {
+static void arm_timer(struct kw_worker *worker, uint64_t us) {
     uv_update_time(&worker->loop);
     uv_timer_start(&worker->unpause, on_timer, (us + 999) / 1000, 0);
 }
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_worker *worker = timer->data;
-    uint64_t us = left_us(worker->alert);
-    if (us > 0 && kw_alert_word(worker->alert) & KW_ALERT_PAUSE) {
-        arm(worker, us);
+    uint64_t us = remaining_us(worker->alert);
+    if (us > 0 && kw_alert_flags(worker->alert) & KW_ALERT_PAUSE) {
+        arm_timer(worker, us);
     } else {
-        wake_all(worker);
+        resume_sessions(worker);
     }
 }
 
-static void take_end(struct kw_worker *worker, void *ctx KW_UNUSED) {
+static void on_recheck(struct kw_worker *worker, void *ctx KW_UNUSED) {
     if (worker->stopping) return;
     uv_timer_stop(&worker->unpause);
-    wake_all(worker);
+    resume_sessions(worker);
 }
 
 void kw_pause_recheck(struct kw_server *server) {
-    kw_server_broadcast(server, take_end, NULL);
+    kw_server_broadcast(server, on_recheck, NULL);
 }
 
-/*
- * Whether EVAL or EVALSHA runs a script that declares that it only reads. What a function declares is known only to the
- * nodes.
- */
-static bool script_only_reads(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *script) {
+/* Returns true if EVAL or EVALSHA runs a script declared read-only. Only the nodes know the flags of functions. */
+static bool script_is_read_only(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *script) {
     if (!script->data) return false;
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_declares_no_writes(script->data, script->len);
     if (!(cmd->traits & KW_TRAIT_SCRIPT_DIGEST) || script->len != KW_SHA1_HEX) return false;
     struct kw_scripts *scripts = worker->server->scripts;
     struct kw_str text = {0};
-    bool reads = kw_scripts_find(scripts, script->data, script->len, kw_scripts_moment(scripts), &text) &&
-                 kw_script_declares_no_writes(text.data, text.len);
+    bool read_only = kw_scripts_find(scripts, script->data, script->len, kw_scripts_sequence(scripts), &text) &&
+                     kw_script_declares_no_writes(text.data, text.len);
     kw_str_deinit(&text);
-    return reads;
+    return read_only;
 }
 
 bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                         size_t argc) {
     if (cmd->traits & KW_TRAIT_EXEC) return kw_transaction_length(session) > 0 && session->queued_write;
     if (!(cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) return false;
-    return !(cmd->flags & KW_CMD_NOSCRIPT && argc > 1 && script_only_reads(session->worker, cmd, &argv[1]));
+    return !(cmd->flags & KW_CMD_NOSCRIPT && argc > 1 && script_is_read_only(session->worker, cmd, &argv[1]));
 }
 
-bool kw_pause_holds(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_alert *alert = worker->alert;
-    uint32_t kind = kw_alert_word(alert) & KW_ALERT_PAUSE;
+    uint32_t kind = kw_alert_flags(alert) & KW_ALERT_PAUSE;
     /* A monitor is not paused, as in Redis. */
     if (!kind || session->monitor) return false;
     if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_pause_may_write(session, cmd, argv, argc)) return false;
-    uint64_t us = left_us(alert);
+    uint64_t us = remaining_us(alert);
     if (us == 0) {
         uv_mutex_lock(&alert->lock);
-        if (left_us(alert) == 0) forget(alert);
+        if (remaining_us(alert) == 0) clear_pause(alert);
         uv_mutex_unlock(&alert->lock);
         return false;
     }
     session->wait_unpause = true;
-    if (!uv_is_active((uv_handle_t *)&worker->unpause)) arm(worker, us);
+    if (!uv_is_active((uv_handle_t *)&worker->unpause)) arm_timer(worker, us);
     return true;
 }
 
@@ -145,7 +142,7 @@ void kw_pause_worker_close(struct kw_worker *worker) {
     uv_close((uv_handle_t *)&worker->unpause, NULL);
 }
 
-/* ---- CLIENT PAUSE and UNPAUSE as commands ---- */
+/* ---- Command handlers ---- */
 
 void kw_cmd_client_pause(struct kw_command_call *call) {
     struct kw_server *server = call->session->worker->server;
@@ -167,9 +164,9 @@ void kw_cmd_client_pause(struct kw_command_call *call) {
     } else if (timeout_ms < 0) {
         kw_str_resp_error(call->out, "ERR timeout is negative");
     } else {
-        /* For Redis too, a timeout that is too large for the clock is in the past. */
-        bool possible = timeout_ms <= (LLONG_MAX - (long long)(kw_clock_wall_us() / 1000)) / 1000;
-        if (possible) begin(&server->alert, (uint64_t)timeout_ms, all);
+        /* As in Redis, a timeout that overflows the clock expires immediately. */
+        bool in_range = timeout_ms <= (LLONG_MAX - (long long)(kw_clock_wall_us() / 1000)) / 1000;
+        if (in_range) start_pause(&server->alert, (uint64_t)timeout_ms, all);
         kw_str_resp_simple(call->out, "OK");
     }
 }
@@ -177,7 +174,7 @@ void kw_cmd_client_pause(struct kw_command_call *call) {
 void kw_cmd_client_unpause(struct kw_command_call *call) {
     struct kw_server *server = call->session->worker->server;
     uv_mutex_lock(&server->alert.lock);
-    forget(&server->alert);
+    clear_pause(&server->alert);
     uv_mutex_unlock(&server->alert.lock);
     kw_pause_recheck(server);
     kw_str_resp_simple(call->out, "OK");

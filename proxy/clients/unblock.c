@@ -1,9 +1,8 @@
 /*
- * CLIENT UNBLOCK. The blocked client is looked for on every worker. If its command is blocked at a node, that node must
- * unblock it, so that the reply has the form of the command. CLIENT UNBLOCK is sent to the node, with the client id
- * that the private link has there, and the node's reply goes to the client that asked. A command that waits in the
- * proxy for its node, or for a lock, gets its reply here. A new link has no client id yet; the search then waits on
- * that worker.
+ * CLIENT UNBLOCK. Searches each worker for the blocked client. A command that is blocked on a node must be unblocked
+ * there, so that its reply has the right format: the proxy sends CLIENT UNBLOCK with the dedicated connection's client
+ * ID and relays the node's reply. A command that waits in the proxy, for its node or for a lock, is completed locally.
+ * If a new connection has no client ID yet, the search retries on that worker.
  */
 #include <string.h>
 
@@ -21,19 +20,19 @@
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/upstream/link.h"
 
-enum { AGAIN_MS = 2 };
+enum { RETRY_MS = 2 };
 
 struct search {
-    uv_timer_t again;
-    struct kw_worker *home;
-    struct kw_request *req; /* borrowed; asynchronous until the search has returned to `home` */
-    unsigned next;
+    uv_timer_t retry_timer;
+    struct kw_worker *origin;
+    struct kw_request *req; /* borrowed; asynchronous until the search returns to `origin` */
+    unsigned next_worker;
     uint64_t id;
     bool error; /* ERROR was given, not TIMEOUT */
     bool done;  /* the proxy has unblocked the client */
-    char *host; /* own; the node where the client is blocked */
+    char *host; /* owned; the node on which the client is blocked */
     unsigned port;
-    uint64_t node_client_id; /* 0 when it is not blocked at a node */
+    uint64_t node_client_id; /* 0 if it is not blocked on a node */
 };
 
 static void search_free(struct search *search) {
@@ -41,7 +40,7 @@ static void search_free(struct search *search) {
     kw_free(search);
 }
 
-/* The client's blocking command, when it is the first in the queue. */
+/* Returns the client's blocking command if it is at the head of the queue, otherwise NULL. */
 static struct kw_request *blocked_request(struct kw_worker *worker, uint64_t id) {
     const uint32_t blocking = KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
     struct kw_session *session = kw_session_find(worker, id);
@@ -49,8 +48,8 @@ static struct kw_request *blocked_request(struct kw_worker *worker, uint64_t id)
     return req && (req->flags & blocking) == blocking ? req : NULL;
 }
 
-/* Replies to a command that waits for its node to come back. */
-static void answer_here(struct kw_worker *worker, struct kw_request *req, bool error) {
+/* Completes a command that is waiting for its node to become available. */
+static void unblock_parked(struct kw_worker *worker, struct kw_request *req, bool error) {
     struct kw_str reply = {0};
     if (error) {
         kw_str_resp_error(&reply, "UNBLOCKED client unblocked via CLIENT UNBLOCK");
@@ -59,18 +58,18 @@ static void answer_here(struct kw_worker *worker, struct kw_request *req, bool e
     }
     kw_request_reply_text(worker, req, reply.data, reply.len);
     kw_str_deinit(&reply);
-    kw_request_end(worker, req);
+    kw_request_complete_active(worker, req);
 }
 
-/* False when the link has no client id yet, or the command has not been sent completely. */
-static bool look_at(struct search *search, struct kw_request *req) {
+/* Unblocks the request or records its node. Returns false if the client ID is unknown or the send is incomplete. */
+static bool try_unblock(struct search *search, struct kw_request *req) {
     struct kw_link *link = req->link;
     if (kw_lock_unblock(kw_session_of(req->pipeline), search->error)) {
         search->done = true;
         return true;
     }
     if (req->state == KW_REQ_PARKED) {
-        answer_here(req->pipeline->worker, req, search->error);
+        unblock_parked(req->pipeline->worker, req, search->error);
         search->done = true;
         return true;
     }
@@ -83,43 +82,43 @@ static bool look_at(struct search *search, struct kw_request *req) {
     return true;
 }
 
-static kw_thread_fn search_step, search_home;
+static kw_thread_fn search_step, search_finish;
 
-static void search_on(struct search *search) {
-    struct kw_server *server = search->home->server;
+static void search_continue(struct search *search) {
+    struct kw_server *server = search->origin->server;
     bool found = search->done || search->node_client_id;
-    while (!found && search->next < server->worker_count) {
-        if (kw_mailbox_call(&server->workers[search->next].mailbox, search_step, search)) return;
-        search->next++;
+    while (!found && search->next_worker < server->worker_count) {
+        if (kw_mailbox_call(&server->workers[search->next_worker].mailbox, search_step, search)) return;
+        search->next_worker++;
     }
-    bool posted = kw_mailbox_call(&search->home->mailbox, search_home, search);
-    KW_ASSERT(posted); /* a worker does not end while it has an asynchronous request */
+    bool posted = kw_mailbox_call(&search->origin->mailbox, search_finish, search);
+    KW_ASSERT(posted); /* a worker does not exit while it has an asynchronous request */
 }
 
-static void on_again_closed(uv_handle_t *handle) {
-    search_on(handle->data);
+static void on_retry_closed(uv_handle_t *handle) {
+    search_continue(handle->data);
 }
 
-static void on_again(uv_timer_t *timer) {
-    uv_close((uv_handle_t *)timer, on_again_closed);
+static void on_retry(uv_timer_t *timer) {
+    uv_close((uv_handle_t *)timer, on_retry_closed);
 }
 
 static void search_step(struct kw_worker *worker, void *ctx) {
     struct search *search = ctx;
     struct kw_request *req = blocked_request(worker, search->id);
-    if (req && !worker->stopping && !look_at(search, req)) {
-        uv_timer_init(&worker->loop, &search->again);
-        search->again.data = search;
-        uv_timer_start(&search->again, on_again, AGAIN_MS, 0);
+    if (req && !worker->stopping && !try_unblock(search, req)) {
+        uv_timer_init(&worker->loop, &search->retry_timer);
+        search->retry_timer.data = search;
+        uv_timer_start(&search->retry_timer, on_retry, RETRY_MS, 0);
         return;
     }
     if (!req) search->done = kw_txn_unblock(worker, search->id, search->error);
-    search->next++;
-    search_on(search);
+    search->next_worker++;
+    search_continue(search);
 }
 
-/* Turns the request into an ordinary one to that node. */
-static void ask_node(struct kw_worker *worker, struct search *search) {
+/* Converts the request into a regular CLIENT UNBLOCK for the node. */
+static void forward_to_node(struct kw_worker *worker, struct search *search) {
     struct kw_request *req = search->req;
     struct kw_str text = {0};
     kw_resp_command(&text, "CLIENT UNBLOCK %llu %s", (unsigned long long)search->node_client_id,
@@ -134,10 +133,10 @@ static void ask_node(struct kw_worker *worker, struct search *search) {
     kw_str_deinit(&text);
 }
 
-static void search_home(struct kw_worker *worker, void *ctx) {
+static void search_finish(struct kw_worker *worker, void *ctx) {
     struct search *search = ctx;
     if (search->node_client_id && search->req->pipeline) {
-        ask_node(worker, search);
+        forward_to_node(worker, search);
     } else {
         struct kw_str reply = {0};
         kw_str_resp_int(&reply, search->done);
@@ -166,9 +165,9 @@ void kw_cmd_client_unblock(struct kw_command_call *call) {
         return;
     }
     struct search *search = kw_calloc(1, sizeof(*search));
-    search->home = call->session->worker;
+    search->origin = call->session->worker;
     search->req = kw_request_new_async(&call->session->pipeline, call->cmd);
     search->id = (uint64_t)id;
     search->error = error;
-    search_on(search);
+    search_continue(search);
 }

@@ -1,12 +1,11 @@
 /*
- * CLUSTER, READONLY, READWRITE and ASKING. A client at the cluster port sees a cluster whose nodes are the proxies
- * (cluster/topology/proxies.h). Each of them serves every slot, so the client is never redirected.
+ * CLUSTER, READONLY, READWRITE and ASKING. A client on the cluster port sees a cluster whose nodes are the proxies
+ * (cluster/topology/proxies.h). Every proxy serves every slot, so the client is never redirected.
  *
- * At the ordinary port these commands fail as in a Redis without cluster mode. Many ordinary clients send them when
- * they connect. If they saw a cluster, they would refuse commands with keys in several slots by themselves.
+ * On the standalone port, these commands fail as they do when cluster mode is disabled. Many clients probe with them on
+ * connect, and would reject cross-slot commands themselves if they detected a cluster.
  *
- * The configured list of proxies belongs to the process. When none is configured, a list is made for the call and freed
- * at its end.
+ * The configured proxy list is process-wide. If there is none, each call builds a temporary list.
  */
 #include <stdio.h>
 #include <string.h>
@@ -26,11 +25,11 @@ enum { ID_SHOWN_BYTES = 256 };
 struct view {
     const struct kw_proxies *proxies;
     unsigned self; /* index of this proxy */
-    /* Own; used instead of the configured list when that is empty, or when some proxies do not answer. */
-    struct kw_proxies own;
+    /* Owned. Replaces the configured list if that is empty or some proxies are unreachable. */
+    struct kw_proxies local_list;
 };
 
-void kw_local_address_of(struct kw_session *session, struct kw_local_address *address) {
+void kw_local_address_get(struct kw_session *session, struct kw_local_address *address) {
     const struct sockaddr_storage name = kw_stream_local(&session->stream);
     *address = (struct kw_local_address){"127.0.0.1", 0};
     if (!name.ss_family) return;
@@ -46,8 +45,8 @@ void kw_local_address_of(struct kw_session *session, struct kw_local_address *ad
 }
 
 /*
- * Finds this proxy in the list: by the address that the client connected to, by the address in `bind`, or by its port
- * when no other proxy has it. -1 when none of these works.
+ * Returns this proxy's index in the list, or -1. Matches by the address that the client connected to, then by the
+ * `bind` address, then by port if the port is unique.
  */
 static int find_self(struct kw_session *session, const struct kw_proxies *proxies, const char *host, unsigned port) {
     const char *bound = session->worker->server->address;
@@ -58,8 +57,8 @@ static int find_self(struct kw_session *session, const struct kw_proxies *proxie
     return index < 0 ? kw_proxies_find_port(proxies, port) : index;
 }
 
-/* Makes a list without the proxies that do not answer, but always with this one. Makes none when all answer. */
-static void leave_out(struct kw_proxies *out, const struct kw_limits *limits, int self) {
+/* Copies the list without unreachable proxies, always keeping this one. Does nothing if all are reachable. */
+static void exclude_unreachable(struct kw_proxies *out, const struct kw_limits *limits, int self) {
     uint64_t absent[KW_PROXIES_WORDS], any = 0;
     for (int i = 0; i < KW_PROXIES_WORDS; i++) {
         absent[i] = atomic_load_explicit(&limits->absent_proxies[i], memory_order_relaxed);
@@ -72,27 +71,27 @@ static void leave_out(struct kw_proxies *out, const struct kw_limits *limits, in
 static void view_init(struct view *view, struct kw_session *session) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     struct kw_local_address local;
-    kw_local_address_of(session, &local);
+    kw_local_address_get(session, &local);
     *view = (struct view){.proxies = &limits->proxies};
-    /* The list names either TLS ports or plain ones. A client of the other kind could not use it. */
-    if (limits->proxies.count == 0 || (session->stream.tls != NULL) != kw_tls_dials(KW_TLS_PROXIES)) {
-        kw_proxies_one(&view->own, local.host, local.port);
+    /* The list has either TLS or plaintext ports, so it is useless to a client of the other kind. */
+    if (limits->proxies.count == 0 || (session->stream.tls != NULL) != kw_tls_enabled_for(KW_TLS_PROXIES)) {
+        kw_proxies_one(&view->local_list, local.host, local.port);
     } else {
-        leave_out(&view->own, limits, find_self(session, &limits->proxies, local.host, local.port));
+        exclude_unreachable(&view->local_list, limits, find_self(session, &limits->proxies, local.host, local.port));
     }
-    if (view->own.count > 0) view->proxies = &view->own;
+    if (view->local_list.count > 0) view->proxies = &view->local_list;
     int self = find_self(session, view->proxies, local.host, local.port);
     view->self = self < 0 ? 0 : (unsigned)self;
 }
 
-/* False when the error has been written, because this client must not see a cluster. */
-static bool begin(struct kw_command_call *call) {
-    return !kw_cluster_refuses(call->session, call->cmd, call->out);
+/* Returns false after writing an error if this is not a cluster client. */
+static bool check_cluster_client(struct kw_command_call *call) {
+    return !kw_cluster_rejects(call->session, call->cmd, call->out);
 }
 
-/* READONLY, READWRITE and ASKING change nothing: the directive read-from decides for all clients where reads go. */
+/* READONLY, READWRITE and ASKING are no-ops, because the read-from setting routes reads for all clients. */
 void kw_cmd_readonly(struct kw_command_call *call) {
-    if (begin(call)) kw_str_resp_simple(call->out, "OK");
+    if (check_cluster_client(call)) kw_str_resp_simple(call->out, "OK");
 }
 
 static void print_slots(struct kw_command_call *call, const struct view *view) {
@@ -139,8 +138,8 @@ static void print_shards(struct kw_command_call *call, const struct view *view) 
 }
 
 /*
- * "id host:port@bus[,hostname] flags primary ping pong epoch link slots". There is no cluster bus, so its port is 0.
- * The epoch is the position in the list.
+ * Line format: "id host:port@bus[,hostname] flags primary ping pong epoch link slots". There is no cluster bus, so its
+ * port is 0. The epoch is the position in the list.
  */
 static void print_nodes(struct kw_command_call *call, const struct view *view) {
     struct kw_str text = {0};
@@ -177,7 +176,7 @@ static void count_slots(const struct kw_topology *topology, struct slot_counts *
     }
 }
 
-/* Nodes and epochs are those of CLUSTER NODES. The state and the slots are those of the Redis nodes. */
+/* The node count and epochs match CLUSTER NODES. The state and slot counts come from the Redis nodes. */
 static void print_info(struct kw_command_call *call, const struct view *view) {
     struct slot_counts slots;
     struct kw_str text = {0};
@@ -194,8 +193,8 @@ static void print_info(struct kw_command_call *call, const struct view *view) {
     kw_str_deinit(&text);
 }
 
-/* Whether argument 2 is the id of a known node. If not, the error has been written. */
-static bool known_node(struct kw_command_call *call, const struct view *view) {
+/* Returns true if argv[2] is a known node ID. Otherwise, writes an error. */
+static bool check_node_id(struct kw_command_call *call, const struct view *view) {
     const struct kw_arg *id = &call->argv[2];
     if (kw_proxies_find_id(view->proxies, id->data, id->len) >= 0) return true;
     kw_str_resp_error(call->out, "ERR Unknown node %.*s", (int)(id->len > ID_SHOWN_BYTES ? ID_SHOWN_BYTES : id->len),
@@ -205,7 +204,7 @@ static bool known_node(struct kw_command_call *call, const struct view *view) {
 
 void kw_cmd_cluster_view(struct kw_command_call *call) {
     struct view view;
-    if (!begin(call)) return;
+    if (!check_cluster_client(call)) return;
     view_init(&view, call->session);
     switch (call->cmd->serving->handler) {
     case KW_HANDLER_cluster_slots: print_slots(call, &view); break;
@@ -215,21 +214,21 @@ void kw_cmd_cluster_view(struct kw_command_call *call) {
     case KW_HANDLER_cluster_myid: kw_str_resp_text(call->out, view.proxies->list[view.self].id); break;
     case KW_HANDLER_cluster_myshardid: kw_str_resp_text(call->out, view.proxies->list[view.self].shard); break;
     case KW_HANDLER_cluster_count_failure_reports:
-        if (known_node(call, &view)) kw_str_resp_int(call->out, 0);
+        if (check_node_id(call, &view)) kw_str_resp_int(call->out, 0);
         break;
     default: /* REPLICAS and SLAVES */
-        if (known_node(call, &view)) kw_str_resp_array(call->out, 0);
+        if (check_node_id(call, &view)) kw_str_resp_array(call->out, 0);
     }
-    kw_proxies_deinit(&view.own);
+    kw_proxies_deinit(&view.local_list);
 }
 
-/* The proxies have no links to each other. */
+/* Proxies do not connect to each other. */
 void kw_cmd_cluster_links(struct kw_command_call *call) {
-    if (begin(call)) kw_str_resp_array(call->out, 0);
+    if (check_cluster_client(call)) kw_str_resp_array(call->out, 0);
 }
 
 void kw_cmd_cluster_keyslot(struct kw_command_call *call) {
-    if (begin(call)) kw_str_resp_int(call->out, kw_slot_of_key(call->argv[2].data, call->argv[2].len));
+    if (check_cluster_client(call)) kw_str_resp_int(call->out, kw_slot_of_key(call->argv[2].data, call->argv[2].len));
 }
 
 void kw_cmd_cluster_help(struct kw_command_call *call) {
@@ -261,7 +260,7 @@ void kw_cmd_cluster_help(struct kw_command_call *call) {
         "HELP",
         "    Print this help.",
     };
-    if (!begin(call)) return;
+    if (!check_cluster_client(call)) return;
     kw_str_resp_array(call->out, KW_ARRAY_LEN(lines));
     for (size_t i = 0; i < KW_ARRAY_LEN(lines); i++) kw_str_resp_simple(call->out, lines[i]);
 }

@@ -1,7 +1,7 @@
 /*
- * COMMAND and its subcommands. Keyway's own table is used while it has everything that the servers have: they are Redis
- * 7.0 without modules. Otherwise one of the nodes replies, as it does to MODULE LIST. Keyway's own module and its
- * commands are removed from these replies.
+ * COMMAND and MODULE LIST. Keyway replies from its built-in command table if the nodes run Redis 7.0 without modules.
+ * Otherwise, and always for MODULE LIST, it forwards the command to one node and filters Keyway's own module and its
+ * commands out of the reply.
  */
 #include <string.h>
 
@@ -10,8 +10,8 @@
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 
-/* Whether the call names one of Keyway's own commands, which no node knows. */
-static bool names_ours(const struct kw_command_call *call) {
+/* Returns true if an argument is a Keyway command, which the nodes do not know. */
+static bool has_keyway_command(const struct kw_command_call *call) {
     for (size_t i = 2; i < call->argc; i++) {
         const struct kw_command *cmd = kw_command_by_full_name(call->argv[i].data, call->argv[i].len);
         if (cmd && cmd->origin == KW_COMMAND_OWN) return true;
@@ -19,9 +19,9 @@ static bool names_ours(const struct kw_command_call *call) {
     return false;
 }
 
-enum { NAME_MAX_READ = 128 };
+enum { PEEK_BYTES = 128 };
 
-/* Returns true if the entry that begins with the text `head` is to be listed. */
+/* Returns true to keep the entry that starts with `head`. */
 typedef bool (*entry_filter)(const char *head);
 
 /* Returns the first string of an entry, followed by the rest of `head`. */
@@ -50,15 +50,15 @@ static bool is_visible_module(const char *head) {
     return strncmp(first_string(head), keyway, strlen(keyway)) != 0;
 }
 
-/* Makes the node's array or map the reply, without some entries. Returns how many are left, or -1 after an error. */
-static long long filter_reply(struct kw_worker *worker, struct kw_request *parent, entry_filter keeps, bool pairs) {
+/* Replies with the node's array or map, filtered by `filter`. Returns the number of entries kept, or -1 on error. */
+static long long filter_reply(struct kw_worker *worker, struct kw_request *parent, entry_filter filter, bool pairs) {
     struct kw_request *part = parent->group->parts[0];
     struct kw_outq kept = {0};
-    char head[NAME_MAX_READ], type = part->reply_type;
+    char head[PEEK_BYTES], type = part->reply_type;
     long long count = kw_take_header(worker, &part->reply, type) < 0 ? -1 : 0;
     while (count >= 0 && part->reply.bytes) {
         head[kw_outq_peek(&part->reply, head, sizeof(head) - 1)] = '\0';
-        bool keep = keeps(head);
+        bool keep = filter(head);
         count += keep;
         for (int i = 0; i <= pairs && count >= 0; i++) {
             size_t len = kw_element_bytes(&part->reply);
@@ -95,8 +95,8 @@ static bool merge_modules(struct kw_worker *worker, struct kw_request *parent) {
 }
 
 void kw_cmd_command(struct kw_command_call *call) {
-    bool ours = !kw_command_accepts_newer() && kw_command_count() == kw_command_table_count();
-    if (ours || names_ours(call)) {
+    bool use_builtin = !kw_command_accepts_newer() && kw_command_count() == kw_command_table_count();
+    if (use_builtin || has_keyway_command(call)) {
         kw_command_reply(call->out, call->resp, call->argv, call->argc);
         return;
     }
@@ -105,8 +105,8 @@ void kw_cmd_command(struct kw_command_call *call) {
                              "COMMAND LIST");
         return;
     }
-    bool finds_keys = strncmp(call->cmd->name, "command|getkeys", strlen("command|getkeys")) == 0;
-    size_t names_end = finds_keys ? 3 : strcmp(call->cmd->name, "command|list") == 0 ? 2 : call->argc;
+    bool is_getkeys = strncmp(call->cmd->name, "command|getkeys", strlen("command|getkeys")) == 0;
+    size_t names_end = is_getkeys ? 3 : strcmp(call->cmd->name, "command|list") == 0 ? 2 : call->argc;
     struct kw_str frame = {0};
     kw_str_resp_array(&frame, call->argc);
     for (size_t i = 0; i < call->argc; i++) {
@@ -114,7 +114,7 @@ void kw_cmd_command(struct kw_command_call *call) {
         bool hidden = i < names_end && kw_command_is_hidden(call->argv[i].data, call->argv[i].len);
         kw_str_resp_bulk(&frame, call->argv[i].data, hidden ? 0 : call->argv[i].len);
     }
-    struct kw_broadcast_options options = {.merge = finds_keys ? kw_merge_for(call->cmd, KW_SERVE_ANY) : merge_commands,
+    struct kw_broadcast_options options = {.merge = is_getkeys ? kw_merge_for(call->cmd, KW_SERVE_ANY) : merge_commands,
                                            .to = KW_TO_ANY_SHARD};
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);

@@ -1,8 +1,8 @@
 /*
- * CONFIG. Keyway's own directives are read and changed on the main thread, which owns the configuration. All other
- * names belong to the nodes. They are read from one node, and set at every node of the topology, replicas too, so that
- * a failover changes nothing. A CONFIG SET with both kinds is first validated here, then sent to the nodes. Keyway's
- * own directives are changed when every node has accepted its part, and the metadata service has stored it.
+ * CONFIG. Keyway's settings are read and changed on the main thread, which owns the configuration. All other names are
+ * Redis settings: they are read from one node and set on every node, including replicas, so that they survive a
+ * failover. A mixed CONFIG SET is validated locally and then sent to the nodes. Keyway's settings change only after
+ * every node has accepted its part and the metadata service has stored it.
  */
 #include <stdio.h>
 #include <string.h>
@@ -19,7 +19,6 @@
 #include "cluster/topology/node_config.h"
 #include "lua/registry/stats.h"
 #include "proxy/acl/user_store.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/call.h"
@@ -30,23 +29,23 @@
 
 enum { RESET_WAIT_US = 1000 * 1000 };
 
-/* Values that are fixed for this client, whatever a node replies. */
+/* The proxy decides this value per client and ignores the node's. */
 static const char cluster_enabled[] = "cluster-enabled";
 
 static bool is_fixed(const struct kw_arg *name) {
     return kw_arg_is(name, cluster_enabled);
 }
 
-static bool is_ours(const struct kw_arg *name) {
+static bool is_proxy_setting(const struct kw_arg *name) {
     for (size_t i = 0; i < kw_settings_row_count; i++) {
         if (kw_arg_is(name, kw_settings_rows[i].name)) return true;
     }
     return false;
 }
 
-/* The nodes have replied. The main thread continues with the request and completes it. */
-static bool go_on(struct kw_worker *worker, struct kw_request *parent, const struct kw_arg *argv, size_t argc,
-                  kw_job_fn *run) {
+/* Hands the request to the main thread, which completes it. Called after the nodes have replied. */
+static bool continue_on_main(struct kw_worker *worker, struct kw_request *parent, const struct kw_arg *argv,
+                             size_t argc, kw_job_fn *run) {
     kw_job_start(worker, parent, argv, argc, run);
     return false;
 }
@@ -72,7 +71,7 @@ struct pairs {
 static void add_pair(void *ctx, const char *name, const char *value) {
     struct pairs *pairs = ctx;
     kw_str_resp_text(&pairs->text, name);
-    /* The value of a table has one entry a line. Redis shows them on one line. */
+    /* A table setting has one entry per line, but Redis shows them on a single line. */
     char *flat = kw_strdup(value);
     for (char *c = flat; *c; c++) {
         if (*c == '\n') *c = ' ';
@@ -90,10 +89,10 @@ static bool matches_any(const struct kw_arg *patterns, size_t count, const char 
 }
 
 /*
- * `argv` has "yes" or "no" for cluster-enabled, the patterns, an empty argument, and then names and values from a node.
- * Keyway's own directives come first and have priority.
+ * Writes the CONFIG GET reply. `argv` holds "yes" or "no" for cluster-enabled, the patterns, an empty separator, and
+ * the names and values from a node. Keyway's settings come first and take precedence.
  */
-static void get(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
+static void run_get(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
     struct pairs pairs = {0};
     size_t patterns = 0;
     const char *in_cluster = kw_arg_is(argv, "yes") ? "yes" : "no";
@@ -107,10 +106,10 @@ static void get(struct kw_server *server, const struct kw_arg *argv, size_t argc
     }
     if (matches_any(argv, patterns, cluster_enabled)) add_pair(&pairs, cluster_enabled, in_cluster);
     for (size_t i = patterns + 1; i + 1 < argc; i += 2) {
-        if (is_ours(&argv[i]) || is_fixed(&argv[i])) continue;
+        if (is_proxy_setting(&argv[i]) || is_fixed(&argv[i])) continue;
         kw_str_resp_bulk(&pairs.text, argv[i].data, argv[i].len);
         if (argv[i + 1].len && kw_secret_name(argv[i].data, argv[i].len)) {
-            kw_str_resp_text(&pairs.text, KW_SECRET_SHOWN);
+            kw_str_resp_text(&pairs.text, KW_SECRET_REDACTED);
         } else {
             kw_str_resp_bulk(&pairs.text, argv[i + 1].data, argv[i + 1].len);
         }
@@ -121,7 +120,7 @@ static void get(struct kw_server *server, const struct kw_arg *argv, size_t argc
     kw_str_deinit(&pairs.text);
 }
 
-static bool node_answered_get(struct kw_worker *worker, struct kw_request *parent) {
+static bool on_get_reply(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_args *args = parent->group->context;
     redisReply *reply = kw_reply_parse(&parent->group->parts[0]->reply);
     kw_args_add_text(args, "");
@@ -130,27 +129,28 @@ static bool node_answered_get(struct kw_worker *worker, struct kw_request *paren
         kw_args_add(args, &(struct kw_arg){text ? text->str : "", text ? text->len : 0}, 1);
     }
     if (reply) freeReplyObject(reply);
-    return go_on(worker, parent, args->argv, args->argc, get);
+    return continue_on_main(worker, parent, args->argv, args->argc, run_get);
 }
 
 void kw_cmd_config_get(struct kw_command_call *call) {
     const struct kw_arg *patterns = call->argv + 2;
     struct kw_args *args = kw_calloc(1, sizeof(*args));
     kw_args_add_text(args, kw_cluster_is_shown(call->session) ? "yes" : "no");
-    bool ask = false;
+    bool query_node = false;
     for (size_t i = 0; i < call->argc - 2; i++) {
-        ask = ask || (!is_ours(&patterns[i]) && !is_fixed(&patterns[i]));
-        /* An empty pattern matches nothing, and would be taken for the end of the patterns. */
+        query_node = query_node || (!is_proxy_setting(&patterns[i]) && !is_fixed(&patterns[i]));
+        /* An empty pattern matches nothing and would be mistaken for the separator. */
         if (patterns[i].len) kw_args_add(args, &patterns[i], 1);
     }
     struct kw_worker *worker = call->session->worker;
-    if (!ask || !worker->topology) {
-        kw_job_start(worker, kw_request_new_async(&call->session->pipeline, call->cmd), args->argv, args->argc, get);
+    if (!query_node || !worker->topology) {
+        kw_job_start(worker, kw_request_new_async(&call->session->pipeline, call->cmd), args->argv, args->argc,
+                     run_get);
         args_free(args);
         return;
     }
     struct kw_broadcast_options options = {
-        .merge = node_answered_get,
+        .merge = on_get_reply,
         .to = KW_TO_ANY_SHARD,
         .plain = true,
         .context = args,
@@ -161,7 +161,7 @@ void kw_cmd_config_get(struct kw_command_call *call) {
 
 /* ---- SET */
 
-static void set(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
+static void run_set(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
     struct kw_config_error err;
     (void)resp;
     if (kw_config_set_many(server->cfg, argv, argc, &err)) {
@@ -179,35 +179,35 @@ static void error_text(const struct kw_request *part, char *out, size_t size) {
     memmove(out, out + 1, strlen(out));
 }
 
-/* What remains of a CONFIG SET after the nodes have accepted it. */
+/* The work that remains after the nodes have accepted a CONFIG SET. */
 struct set_context {
-    struct kw_args ours;  /* Keyway's directives and their values */
-    struct kw_args store; /* the KEYWAY command that stores the nodes' settings; empty if there are none to store */
+    struct kw_args proxy_args; /* Keyway's settings and their values */
+    struct kw_args store;      /* the KEYWAY command that stores the Redis settings; may be empty */
 };
 
 static void set_context_free(void *ctx) {
     struct set_context *context = ctx;
-    kw_args_deinit(&context->ours);
+    kw_args_deinit(&context->proxy_args);
     kw_args_deinit(&context->store);
     kw_free(context);
 }
 
-static struct set_context *set_context_new(const struct kw_server *server, const struct kw_args *theirs,
-                                           const struct kw_args *ours) {
+static struct set_context *set_context_new(const struct kw_server *server, const struct kw_args *node_args,
+                                           const struct kw_args *proxy_args) {
     static const struct kw_arg command[] = {{"KEYWAY", 6}, {"NODECONFIG", 10}, {"SET", 3}};
     struct set_context *context = kw_calloc(1, sizeof(*context));
     struct kw_args *store = &context->store;
-    kw_args_add(&context->ours, ours->argv, ours->argc);
-    for (size_t i = 0; server->follow && !server->detached && i < theirs->argc; i += 2) {
-        if (!kw_node_config_is_storable(&theirs->argv[i])) continue;
+    kw_args_add(&context->proxy_args, proxy_args->argv, proxy_args->argc);
+    for (size_t i = 0; server->follow && !server->detached && i < node_args->argc; i += 2) {
+        if (!kw_node_config_is_storable(&node_args->argv[i])) continue;
         if (store->argc == 0) kw_args_add(store, command, KW_ARRAY_LEN(command));
-        kw_args_add(store, &theirs->argv[i], 2);
+        kw_args_add(store, &node_args->argv[i], 2);
     }
     return context;
 }
 
 static void on_stored(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply, void *ctx) {
-    struct kw_args *ours = ctx;
+    struct kw_args *proxy_args = ctx;
     struct kw_str out = {0};
     if (reply->data[0] == '-') {
         kw_str_resp_error(
@@ -215,57 +215,57 @@ static void on_stored(struct kw_worker *worker, struct kw_request *req, const st
             "ERR CONFIG SET changed the Redis nodes, but the metadata service did not confirm that it "
             "stored the change (%.*s). A node that restarts may get the old value. Run the command again.%s",
             (int)strcspn(reply->data + 1, "\r"), reply->data + 1,
-            ours->argc ? " Keyway's own settings were not changed." : "");
-    } else if (ours->argc == 0) {
+            proxy_args->argc ? " Keyway's own settings were not changed." : "");
+    } else if (proxy_args->argc == 0) {
         kw_str_resp_simple(&out, "OK");
     }
     if (out.len) {
         kw_request_finish_async(worker, req, &out);
     } else {
-        kw_job_start(worker, req, ours->argv, ours->argc, set);
+        kw_job_start(worker, req, proxy_args->argv, proxy_args->argc, run_set);
     }
     kw_str_deinit(&out);
-    args_free(ours);
+    args_free(proxy_args);
 }
 
-static bool nodes_answered_set(struct kw_worker *worker, struct kw_request *parent) {
+static bool on_set_replies(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     const struct set_context *context = group->context;
-    const struct kw_args *ours = &context->ours;
+    const struct kw_args *proxy_args = &context->proxy_args;
     const struct kw_request *failed = NULL;
-    uint32_t done = 0;
+    uint32_t accepted = 0;
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (group->parts[i]->reply_type != '-') {
-            done++;
+            accepted++;
         } else if (!failed) {
             failed = group->parts[i];
         }
     }
     if (!failed && context->store.argc) {
         kw_keyway_write(worker, parent, context->store.argv, context->store.argc, on_stored,
-                        args_copy(ours->argv, ours->argc));
+                        args_copy(proxy_args->argv, proxy_args->argc));
         return false;
     }
     if (!failed) {
-        if (ours->argc) return go_on(worker, parent, ours->argv, ours->argc, set);
+        if (proxy_args->argc) return continue_on_main(worker, parent, proxy_args->argv, proxy_args->argc, run_set);
         kw_request_reply_text(worker, parent, "+OK\r\n", 5);
         return true;
     }
     char text[512];
     error_text(failed, text, sizeof(text));
-    if (done == 0) {
+    if (accepted == 0) {
         kw_request_reply_error(worker, parent, "%s", text);
     } else {
         kw_request_reply_error(worker, parent,
                                "ERR CONFIG SET failed on node %s (%.300s). %u of %u nodes have the new %s.",
-                               kw_group_part_name(worker, failed), text, done, group->part_count,
-                               ours->argc ? "values. Keyway's own settings were not changed" : "values");
+                               kw_group_part_name(worker, failed), text, accepted, group->part_count,
+                               proxy_args->argc ? "values. Keyway's own settings were not changed" : "values");
     }
     return true;
 }
 
-/* A node that is down. It would come back with the old value, so CONFIG SET changes nothing then. */
-static const char *failed_node(const struct kw_worker *worker) {
+/* Returns the address of a failed node, or NULL. It would rejoin with the old value, so CONFIG SET is rejected. */
+static const char *find_failed_node(const struct kw_worker *worker) {
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
         if (node->in_topology && node->failed) return node->addr;
     }
@@ -273,27 +273,27 @@ static const char *failed_node(const struct kw_worker *worker) {
 }
 
 /*
- * The name of a secret that would be set to what CONFIG GET shows in its place; probably somebody has copied that.
- * base/config/config.h checks Keyway's own directives.
+ * Returns the name of a secret that is being set to the CONFIG GET placeholder, probably by copy and paste, or NULL.
+ * base/config/config.h does the same check for Keyway's settings.
  */
-static const struct kw_arg *shown_secret(const struct kw_args *theirs) {
-    for (size_t i = 0; i < theirs->argc; i += 2) {
-        const struct kw_arg *name = &theirs->argv[i], *value = &theirs->argv[i + 1];
-        if (kw_arg_is(value, KW_SECRET_SHOWN) && kw_secret_name(name->data, name->len)) return name;
+static const struct kw_arg *find_placeholder_secret(const struct kw_args *node_args) {
+    for (size_t i = 0; i < node_args->argc; i += 2) {
+        const struct kw_arg *name = &node_args->argv[i], *value = &node_args->argv[i + 1];
+        if (kw_arg_is(value, KW_SECRET_REDACTED) && kw_secret_name(name->data, name->len)) return name;
     }
     return NULL;
 }
 
-static void set_nodes(struct kw_command_call *call, const struct kw_args *theirs, const struct kw_args *ours) {
+static void set_nodes(struct kw_command_call *call, const struct kw_args *node_args, const struct kw_args *proxy_args) {
     struct kw_str frame = {0};
-    kw_resp_command_start(&frame, theirs->argc, "CONFIG SET");
-    kw_resp_args(&frame, theirs->argv, theirs->argc);
+    kw_resp_command_start(&frame, node_args->argc, "CONFIG SET");
+    kw_resp_args(&frame, node_args->argv, node_args->argc);
     struct kw_broadcast_options options = {
-        .merge = nodes_answered_set,
+        .merge = on_set_replies,
         .to = KW_TO_NODES,
         .tolerant = true,
         .plain = true,
-        .context = set_context_new(call->session->worker->server, theirs, ours),
+        .context = set_context_new(call->session->worker->server, node_args, proxy_args),
         .free_context = set_context_free,
     };
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
@@ -321,42 +321,44 @@ void kw_cmd_config_set(struct kw_command_call *call) {
         return;
     }
     if (rejects_loglevel(call)) return;
-    struct kw_args ours = {0}, theirs = {0};
+    struct kw_args proxy_args = {0}, node_args = {0};
     struct kw_config_error err;
     for (size_t i = 2; i < call->argc; i += 2)
-        kw_args_add(is_ours(&call->argv[i]) ? &ours : &theirs, &call->argv[i], 2);
+        kw_args_add(is_proxy_setting(&call->argv[i]) ? &proxy_args : &node_args, &call->argv[i], 2);
     struct kw_worker *worker = call->session->worker;
-    const char *down = failed_node(worker);
-    const struct kw_arg *shown = shown_secret(&theirs);
-    if (theirs.argc == 0) {
-        kw_job_start(worker, kw_request_new_async(&call->session->pipeline, call->cmd), ours.argv, ours.argc, set);
-    } else if (ours.argc && kw_settings_judge(ours.argv, ours.argc, &err)) {
+    const char *down = find_failed_node(worker);
+    const struct kw_arg *placeholder = find_placeholder_secret(&node_args);
+    if (node_args.argc == 0) {
+        kw_job_start(worker, kw_request_new_async(&call->session->pipeline, call->cmd), proxy_args.argv,
+                     proxy_args.argc, run_set);
+    } else if (proxy_args.argc && kw_settings_validate(proxy_args.argv, proxy_args.argc, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
-    } else if (shown) {
+    } else if (placeholder) {
         kw_str_resp_error(call->out,
                           "ERR CONFIG SET failed (possibly related to argument '%.*s') - %s is the placeholder that "
                           "CONFIG GET shows for a secret. Pass the actual secret.",
-                          (int)(shown->len < 64 ? shown->len : 64), shown->data, KW_SECRET_SHOWN);
+                          (int)(placeholder->len < 64 ? placeholder->len : 64), placeholder->data, KW_SECRET_REDACTED);
     } else if (down) {
         kw_str_resp_error(call->out,
                           "ERR CONFIG SET made no changes because node %s is down and would keep the old value. "
                           "Restart or remove the node, then try again.",
                           down);
     } else {
-        set_nodes(call, &theirs, &ours);
+        set_nodes(call, &node_args, &proxy_args);
     }
-    kw_args_deinit(&ours);
-    kw_args_deinit(&theirs);
+    kw_args_deinit(&proxy_args);
+    kw_args_deinit(&node_args);
 }
 
 /* ---- REWRITE */
 
-static void rewrite(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
+static void run_rewrite(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp,
+                        struct kw_str *out) {
     (void)argv;
     (void)argc;
     (void)resp;
     struct kw_config_error err;
-    kw_keeper_update_config(server->keeper);
+    kw_user_store_update_config(server->user_store);
     if (!kw_config_path(server->cfg)) {
         kw_str_resp_error(out, "ERR The server is running without a config file");
     } else if (kw_config_rewrite(server->cfg, NULL, &err)) {
@@ -367,13 +369,14 @@ static void rewrite(struct kw_server *server, const struct kw_arg *argv, size_t 
 }
 
 void kw_cmd_config_rewrite(struct kw_command_call *call) {
-    kw_job_start(call->session->worker, kw_request_new_async(&call->session->pipeline, call->cmd), NULL, 0, rewrite);
+    kw_job_start(call->session->worker, kw_request_new_async(&call->session->pipeline, call->cmd), NULL, 0,
+                 run_rewrite);
 }
 
-/* ---- RESETSTAT: the counters of every node, then Keyway's own on every worker. */
+/* ---- RESETSTAT: resets the counters on every node, then on every worker. */
 
 struct reset {
-    char error[768]; /* about a node that has failed; empty if none has */
+    char error[768]; /* the first node failure, or empty */
 };
 
 static void reset_visit(struct kw_worker *worker, void *context) {
@@ -381,7 +384,7 @@ static void reset_visit(struct kw_worker *worker, void *context) {
     kw_stats_deinit(&worker->stats);
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_hot_keys_init(&worker->hot_keys, kw_worker_now_us(worker));
-    if (worker->scripts.uses) kw_script_uses_reset(worker->scripts.uses);
+    if (worker->scripts.uses) kw_script_stat_table_reset(worker->scripts.uses);
 }
 
 static void reset_finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
@@ -395,8 +398,8 @@ static void reset_finish(struct kw_worker *worker, void *context, int resp, stru
     }
 }
 
-/* Also takes a request without a group, if there are no nodes to ask. */
-static bool nodes_answered_reset(struct kw_worker *worker, struct kw_request *parent) {
+/* Also accepts a request without a group, for when there are no nodes to query. */
+static bool on_reset_replies(struct kw_worker *worker, struct kw_request *parent) {
     const struct kw_group *group = parent->group;
     struct reset *reset = kw_calloc(1, sizeof(*reset));
     for (uint32_t i = 0; group && i < group->part_count && !reset->error[0]; i++) {
@@ -415,11 +418,11 @@ static bool nodes_answered_reset(struct kw_worker *worker, struct kw_request *pa
 void kw_cmd_config_resetstat(struct kw_command_call *call) {
     struct kw_worker *worker = call->session->worker;
     if (!worker->topology) {
-        nodes_answered_reset(worker, kw_request_new_async(&call->session->pipeline, call->cmd));
+        on_reset_replies(worker, kw_request_new_async(&call->session->pipeline, call->cmd));
         return;
     }
     struct kw_broadcast_options options = {
-        .merge = nodes_answered_reset,
+        .merge = on_reset_replies,
         .to = KW_TO_LIVE_NODES,
         .tolerant = true,
         .plain = true,

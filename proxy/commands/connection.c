@@ -1,4 +1,4 @@
-/* Commands about the connection itself: PING, ECHO, AUTH, HELLO, SELECT, RESET, QUIT, TIME. */
+/* Connection commands: PING, ECHO, AUTH, HELLO, SELECT, RESET, QUIT, TIME, CLIENT SETNAME and CLIENT SETINFO. */
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -40,7 +40,7 @@ void kw_cmd_time(struct kw_command_call *call) {
     kw_str_resp_count(call->out, now_us % 1000000);
 }
 
-/* Outside of a transaction. */
+/* Handles SELECT outside a transaction. */
 void kw_cmd_select(struct kw_command_call *call) {
     unsigned database;
     if (!kw_database_number(call->session, &call->argv[1], &database, call->out)) return;
@@ -49,19 +49,19 @@ void kw_cmd_select(struct kw_command_call *call) {
 }
 
 void kw_cmd_auth(struct kw_command_call *call) {
-    static const struct kw_arg unnamed = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
+    static const struct kw_arg default_name = {KW_DEFAULT_USER, sizeof(KW_DEFAULT_USER) - 1};
     const struct kw_users *users = call->session->worker->users;
-    const struct kw_user *usual = users->default_user;
+    const struct kw_user *default_user = users->default_user;
     if (call->argc > 3) {
         kw_str_resp_error(call->out, "ERR syntax error");
         return;
     }
-    if (call->argc == 2 && usual->nopass && (usual->enabled || users->state == KW_USERS_FINAL)) {
+    if (call->argc == 2 && default_user->nopass && (default_user->enabled || users->state == KW_USERS_FINAL)) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
         return;
     }
-    const struct kw_arg *user = call->argc == 3 ? &call->argv[1] : &unnamed;
+    const struct kw_arg *user = call->argc == 3 ? &call->argv[1] : &default_name;
     if (kw_access_login(call->session, call->argv, user, &call->argv[call->argc - 1], call->out)) {
         kw_str_resp_simple(call->out, "OK");
     }
@@ -79,32 +79,32 @@ void kw_cmd_client_setname(struct kw_command_call *call) {
         kw_str_resp_error(call->out, "%s", bad_name);
         return;
     }
-    set_text(&kw_session_rare(call->session)->name, &call->argv[2]);
+    set_text(&kw_session_cold(call->session)->name, &call->argv[2]);
     kw_str_resp_simple(call->out, "OK");
 }
 
 void kw_cmd_client_setinfo(struct kw_command_call *call) {
-    const struct kw_arg *what = &call->argv[2];
-    struct kw_session_rare *who = kw_session_rare(call->session);
-    bool is_name = kw_arg_is(what, "lib-name");
-    if (!is_name && !kw_arg_is(what, "lib-ver")) {
-        kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", (int)(what->len > 64 ? 64 : what->len),
-                          what->data);
+    const struct kw_arg *attr = &call->argv[2];
+    struct kw_session_cold *cold = kw_session_cold(call->session);
+    bool is_name = kw_arg_is(attr, "lib-name");
+    if (!is_name && !kw_arg_is(attr, "lib-ver")) {
+        kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", (int)(attr->len > 64 ? 64 : attr->len),
+                          attr->data);
     } else if (!kw_arg_is_visible(&call->argv[3])) {
-        kw_str_resp_error(call->out, "ERR %.*s cannot contain spaces, newlines or special characters.", (int)what->len,
-                          what->data);
+        kw_str_resp_error(call->out, "ERR %.*s cannot contain spaces, newlines or special characters.", (int)attr->len,
+                          attr->data);
     } else {
-        set_text(is_name ? &who->lib_name : &who->lib_version, &call->argv[3]);
+        set_text(is_name ? &cold->lib_name : &cold->lib_version, &call->argv[3]);
         kw_str_resp_simple(call->out, "OK");
     }
 }
 
-/* Replies as the nodes' servers do. */
+/* Writes the HELLO reply with the server name and version of the Redis nodes. */
 static void hello_reply(struct kw_command_call *call) {
-    static const struct kw_server_profile unknown = {.name = "redis", .version = "7.0.15"};
+    static const struct kw_server_profile fallback = {.name = "redis", .version = "7.0.15"};
     const struct kw_topology *topology = call->session->worker->topology;
-    const struct kw_server_profile *server = topology ? &topology->profile : &unknown;
-    if (!server->name[0]) server = &unknown;
+    const struct kw_server_profile *server = topology ? &topology->profile : &fallback;
+    if (!server->name[0]) server = &fallback;
     int resp = kw_session_resp(call->session);
     kw_str_resp_map(call->out, resp, server->availability_zone[0] ? 8 : 7);
     kw_str_resp_named_text(call->out, "server", server->name);
@@ -125,22 +125,22 @@ static void hello_reply(struct kw_command_call *call) {
  * writing an error.
  */
 static bool hello_option(struct kw_command_call *call, size_t *i, const struct kw_arg **name) {
-    const struct kw_arg *word = &call->argv[*i];
-    size_t more = call->argc - 1 - *i;
-    if (kw_arg_is(word, "auth") && more >= 2) {
-        if (!kw_access_login(call->session, call->argv, word + 1, word + 2, call->out)) return false;
+    const struct kw_arg *option = &call->argv[*i];
+    size_t remaining = call->argc - 1 - *i;
+    if (kw_arg_is(option, "auth") && remaining >= 2) {
+        if (!kw_access_login(call->session, call->argv, option + 1, option + 2, call->out)) return false;
         *i += 2;
-    } else if (kw_arg_is(word, "setname") && more >= 1) {
-        if (!kw_arg_is_visible(word + 1)) {
+    } else if (kw_arg_is(option, "setname") && remaining >= 1) {
+        if (!kw_arg_is_visible(option + 1)) {
             kw_str_resp_error(call->out, "%s", bad_name);
             return false;
         }
-        *name = word + 1;
-        if (!kw_dialect_has(KW_DIALECT_HELLO_AUTH_FIRST)) set_text(&kw_session_rare(call->session)->name, *name);
+        *name = option + 1;
+        if (!kw_dialect_has(KW_DIALECT_HELLO_AUTH_FIRST)) set_text(&kw_session_cold(call->session)->name, *name);
         *i += 1;
     } else {
-        kw_str_resp_error(call->out, "ERR Syntax error in HELLO option '%.*s'", (int)(word->len > 64 ? 64 : word->len),
-                          word->data);
+        kw_str_resp_error(call->out, "ERR Syntax error in HELLO option '%.*s'",
+                          (int)(option->len > 64 ? 64 : option->len), option->data);
         return false;
     }
     return true;
@@ -171,10 +171,10 @@ void kw_cmd_hello(struct kw_command_call *call) {
                           kw_dialect_has(KW_DIALECT_HELLO_AUTH_FIRST) ? "<proto> " : "");
         return;
     }
-    if (name) set_text(&kw_session_rare(call->session)->name, name);
-    bool other = kw_session_resp(call->session) != version;
+    if (name) set_text(&kw_session_cold(call->session)->name, name);
+    bool changed = kw_session_resp(call->session) != version;
     call->session->pipeline.resp3 = version == 3;
-    if (other) kw_tracking_protocol(call->session);
+    if (changed) kw_tracking_switch_protocol(call->session);
     hello_reply(call);
 }
 
@@ -184,11 +184,11 @@ void kw_cmd_reset(struct kw_command_call *call) {
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
     kw_tracking_stop(session);
-    kw_monitor_end(session);
+    kw_monitor_stop(session);
     session->pipeline.reply_off = session->reply_skip_next = false;
-    if (session->rare) {
-        kw_free(session->rare->name);
-        session->rare->name = NULL;
+    if (session->cold) {
+        kw_free(session->cold->name);
+        session->cold->name = NULL;
     }
     session->pipeline.resp3 = session->pipeline.no_touch = false;
     if (kw_dialect_has(KW_DIALECT_RESET_NO_EVICT)) session->no_evict = false;
@@ -202,7 +202,7 @@ void kw_cmd_quit(struct kw_command_call *call) {
     struct kw_request *req = kw_request_new(session->worker);
     req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
     kw_request_enqueue(&session->pipeline, req);
-    session->pipeline.hold = true; /* requests that were pipelined behind QUIT are not read */
+    session->pipeline.hold = true; /* do not read requests pipelined after QUIT */
     kw_request_reply_text(session->worker, req, "+OK\r\n", 5);
     kw_request_complete(session->worker, req);
 }

@@ -35,7 +35,7 @@ struct kw_local_address {
     unsigned port;
 };
 
-/* cluster.c: returns the address that the client connected to. */
-void kw_local_address_of(struct kw_session *session, struct kw_local_address *address);
+/* Gets the address that the client connected to. Defined in cluster.c. */
+void kw_local_address_get(struct kw_session *session, struct kw_local_address *address);
 
 #endif

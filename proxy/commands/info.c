@@ -1,11 +1,10 @@
 /*
- * INFO as clients expect it from a single Redis. It is based on the text of the nodes' servers, so its fields are those
- * of their version. Values are added up over the shards where a sum makes sense. Fields about clients, network or the
- * process have the proxy's values. Keyway's own sections are shown when they are named, or with "everything", like
- * those of modules.
+ * INFO, presented as if from a single Redis server. The reply is based on the nodes' output, so it has the fields of
+ * their version. Values are summed across shards where that makes sense. Client, network and process fields come from
+ * the proxy. Like module sections, Keyway's sections appear only by name or with "everything".
  *
- * First every primary is asked; one that does not reply within a second is left out, and INFO shows how many replied.
- * Then every worker adds its counters.
+ * The proxy first queries every primary, omitting any that does not reply within one second and reporting how many did.
+ * Then each worker adds its counters.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -37,16 +36,16 @@ enum { SHARD_WAIT_US = 1000 * 1000 };
 
 struct info {
     struct kw_info_merge text;
-    unsigned answered;              /* shards that have replied */
-    bool servers, keyway, metadata; /* which sections are wanted: the servers', and Keyway's own two */
+    unsigned replied;             /* shards that have replied */
+    bool redis, keyway, metadata; /* requested sections: the Redis ones, and Keyway's two */
     struct kw_stats stats;
     struct timeval workers_sys, workers_user; /* CPU time of the worker threads */
     struct kw_server *server;
-    struct kw_topology *topology; /* own reference */
-    struct kw_args sections;      /* the servers' sections that the client named */
+    struct kw_topology *topology; /* owned reference */
+    struct kw_args sections;      /* the Redis sections that the client requested */
     bool shows_cluster;
     struct kw_local_address address;
-    bool counts; /* the shards tell the sizes of their databases */
+    bool with_sizes; /* the shards also report their database sizes */
     struct database_size {
         long long keys, expires;
         double total_ttl_ms;
@@ -62,7 +61,7 @@ static void info_free(void *context) {
     kw_free(info);
 }
 
-static void visit(struct kw_worker *worker, void *context) {
+static void collect_worker(struct kw_worker *worker, void *context) {
     struct info *info = context;
     kw_census_add(&info->stats, worker);
     struct rusage thread;
@@ -71,34 +70,34 @@ static void visit(struct kw_worker *worker, void *context) {
     timeradd(&info->workers_user, &thread.ru_utime, &info->workers_user);
 }
 
-/* ---- Fields that have the proxy's values, by section. */
+/* ---- Fields that the proxy overrides, by section. */
 
 static void set_server(struct info *info) {
     struct kw_info_merge *text = &info->text;
-    const struct kw_server_facts *facts = &info->server->facts;
+    const struct kw_server_info *process = &info->server->info;
     struct utsname os;
     uname(&os);
-    uint64_t up_s = (kw_clock_ms() - facts->started_ms) / 1000;
-    unsigned port = facts->port ? facts->port : facts->tls_port;
+    uint64_t up_s = (kw_clock_ms() - process->started_ms) / 1000;
+    unsigned port = process->port ? process->port : process->tls_port;
     const char *mode = info->shows_cluster ? "cluster" : "standalone";
     kw_info_merge_set(text, "redis_mode", "%s", mode);
     kw_info_merge_set(text, "server_mode", "%s", mode);
     kw_info_merge_set(text, "os", "%s %s %s", os.sysname, os.release, os.machine);
     kw_info_merge_set(text, "process_id", "%d", (int)getpid());
     kw_info_merge_set(text, "process_supervised", "no");
-    kw_info_merge_set(text, "run_id", "%s", facts->run_id);
+    kw_info_merge_set(text, "run_id", "%s", process->run_id);
     kw_info_merge_set(text, "tcp_port", "%u", port);
     kw_info_merge_set(text, "server_time_usec", "%llu", (unsigned long long)kw_clock_wall_us());
     kw_info_merge_set(text, "uptime_in_seconds", "%llu", (unsigned long long)up_s);
     kw_info_merge_set(text, "uptime_in_days", "%llu", (unsigned long long)(up_s / 86400));
-    kw_info_merge_set(text, "executable", "%s", facts->executable);
-    kw_info_merge_set(text, "config_file", "%s", facts->config_file);
+    kw_info_merge_set(text, "executable", "%s", process->executable);
+    kw_info_merge_set(text, "config_file", "%s", process->config_file);
     struct kw_str listener = {0};
-    for (const char *at = facts->bind + strspn(facts->bind, " "); *at; at += strspn(at, " ")) {
+    for (const char *at = process->bind + strspn(process->bind, " "); *at; at += strspn(at, " ")) {
         kw_str_printf(&listener, ",bind=%.*s", (int)strcspn(at, " "), at);
         at += strcspn(at, " ");
     }
-    kw_info_merge_set(text, "listener0", "name=%s%s,port=%u", facts->port ? "tcp" : "tls",
+    kw_info_merge_set(text, "listener0", "name=%s%s,port=%u", process->port ? "tcp" : "tls",
                       listener.data ? listener.data : "", port);
     kw_str_deinit(&listener);
 }
@@ -141,7 +140,7 @@ static void set_seconds(struct info *info, const char *field, struct timeval tim
     kw_info_merge_set(&info->text, field, "%ld.%06ld", (long)time.tv_sec, (long)time.tv_usec);
 }
 
-/* The worker threads stand for Redis's main thread. */
+/* The worker threads are reported as Redis's main thread. */
 static void set_cpu(struct info *info) {
     struct rusage self, children;
     getrusage(RUSAGE_SELF, &self);
@@ -166,7 +165,7 @@ static void set_statistics(struct info *info) {
 
 static void set_cluster(struct info *info) {
     struct kw_str line = {0};
-    /* Newer servers describe their cluster in this section. Clients do not see that cluster. */
+    /* Newer servers describe their cluster in this section, but that cluster is hidden from clients. */
     kw_str_printf(&line, "cluster_enabled:%d\r\n", info->shows_cluster);
     kw_info_merge_set_section(&info->text, "Cluster", &line);
     kw_str_clear(&line);
@@ -181,7 +180,7 @@ static long long keyspace_field(const char *line, const char *name) {
 }
 
 /* Appends the fields that newer servers have after avg_ttl, such as ",subexpiry=2", with their values or with zeros. */
-static void put_newer_fields(struct kw_str *line, const char *all, bool with_values) {
+static void append_newer_fields(struct kw_str *line, const char *all, bool with_values) {
     const char *last = strstr(all, "avg_ttl=");
     for (const char *field = last ? strchr(last, ',') : NULL; field; field = strchr(field + 1, ',')) {
         size_t len = 1 + strcspn(field + 1, with_values ? "," : ",=");
@@ -189,8 +188,7 @@ static void put_newer_fields(struct kw_str *line, const char *all, bool with_val
     }
 }
 
-/* Splits the nodes' totals, which they report as database 0. The largest database gets the fields that cannot be split.
- */
+/* Splits the totals that the nodes report as db0 by database. The largest one gets the fields that cannot be split. */
 static void set_keyspace(struct info *info) {
     const char *all = kw_info_merge_get(&info->text, "db0");
     struct database_size *sizes = info->sizes;
@@ -212,7 +210,7 @@ static void set_keyspace(struct info *info) {
         if (sizes[i].keys <= 0) continue;
         kw_str_printf(&lines, "db%u:keys=%lld,expires=%lld,avg_ttl=%.0f", i, sizes[i].keys, sizes[i].expires,
                       sizes[i].expires ? sizes[i].total_ttl_ms / (double)sizes[i].expires : 0.0);
-        put_newer_fields(&lines, all, i == largest);
+        append_newer_fields(&lines, all, i == largest);
         kw_str_append_text(&lines, "\r\n");
     }
     kw_info_merge_set_section(&info->text, "Keyspace", &lines);
@@ -238,31 +236,28 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         (unsigned long long)info->stats.parked, (unsigned long long)info->stats.links,
         (unsigned long long)info->stats.redirects, (unsigned long long)info->stats.output_limit_closed,
         (unsigned long long)info->stats.logins_denied, (unsigned long long)info->stats.limits_denied,
-        (unsigned long long)(topology ? topology->version : 0), topology ? topology->primary_count : 0, info->answered,
+        (unsigned long long)(topology ? topology->version : 0), topology ? topology->primary_count : 0, info->replied,
         topology ? topology->owned_slots : 0);
     kw_tls_info(out);
-    kw_str_printf(out, "metrics_port:%u\r\n", info->server->facts.metrics_port);
+    kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
     kw_str_append_text(out, "latency_histogram_usec:");
     kw_stats_print_times(&info->stats, out);
     kw_str_append_text(out, "\r\n");
-    unsigned nth = 0;
+    unsigned index = 0;
     for (unsigned i = 0; topology && i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
         if (!node->primary || node->slot_count == 0) continue;
-        kw_str_printf(out, "shard%u:primary=%s,slots=%u,replicas=%u,state=%s\r\n", nth++, node->addr, node->slot_count,
-                      node->replica_count,
+        kw_str_printf(out, "shard%u:primary=%s,slots=%u,replicas=%u,state=%s\r\n", index++, node->addr,
+                      node->slot_count, node->replica_count,
                       node->failed      ? "failed"
                       : node->reachable ? "ok"
                                         : "unreachable");
     }
 }
 
-/*
- * By the field proxy_id a proxy notices that it was given a proxy as a Redis node, another one or itself: see
- * cluster/topology/discovery_peer.c.
- */
+/* Discovery uses proxy_id to detect a proxy configured as a Redis node. See cluster/topology/discovery_peer.c. */
 static void print_metadata(struct info *info, struct kw_str *out) {
-    kw_str_printf(out, "%s# Metadata\r\nproxy_id:%s\r\n", out->len ? "\r\n" : "", info->server->facts.run_id);
+    kw_str_printf(out, "%s# Metadata\r\nproxy_id:%s\r\n", out->len ? "\r\n" : "", info->server->info.run_id);
     kw_follow_print(info->server->follow, out);
 }
 
@@ -286,12 +281,12 @@ static void finish(struct kw_worker *worker, void *context, int resp, struct kw_
 }
 
 static void start_visit(struct kw_worker *worker, struct kw_request *req, struct info *info) {
-    struct kw_visit round = {visit, finish, info_free, info};
-    kw_visit_start(worker, req, &round);
+    struct kw_visit visit = {collect_worker, finish, info_free, info};
+    kw_visit_start(worker, req, &visit);
 }
 
-/* Takes a list of fields without values when no shard has replied. The proxy's own values are filled in later. */
-static void take_skeleton(struct info *info, const struct kw_arg *words, size_t count) {
+/* Adds a template of empty fields for when no shard has replied. The proxy's values are filled in later. */
+static void add_template(struct info *info, const struct kw_arg *argv, size_t argc) {
     static const struct {
         const char *name, *text;
         bool by_default;
@@ -313,11 +308,11 @@ static void take_skeleton(struct info *info, const struct kw_arg *words, size_t 
         {"errorstats", "# Errorstats\r\n", true},
         {"cluster", "# Cluster\r\ncluster_enabled:\r\n", true},
     };
-    bool all = kw_info_names(words, count, "all") || kw_info_names(words, count, "everything");
-    bool usual = count == 0 || kw_info_names(words, count, "default");
+    bool all = kw_info_has_section(argv, argc, "all") || kw_info_has_section(argv, argc, "everything");
+    bool defaults = argc == 0 || kw_info_has_section(argv, argc, "default");
     struct kw_str text = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(sections); i++) {
-        if (all || (usual && sections[i].by_default) || kw_info_names(words, count, sections[i].name)) {
+        if (all || (defaults && sections[i].by_default) || kw_info_has_section(argv, argc, sections[i].name)) {
             kw_str_append_text(&text, sections[i].text);
         }
     }
@@ -327,16 +322,15 @@ static void take_skeleton(struct info *info, const struct kw_arg *words, size_t 
     kw_str_deinit(&text);
 }
 
-/* Adds the text of one shard. The reply is "$length", the text and CRLF; with info->counts there are sizes behind it.
- */
-static void take_part(struct kw_worker *worker, struct info *info, struct kw_request *part) {
+/* Merges one shard's reply: a bulk string, followed by the database sizes if `with_sizes` is set. */
+static void merge_shard_reply(struct kw_worker *worker, struct info *info, struct kw_request *part) {
     struct kw_outq *reply = &part->reply;
-    if (info->counts) kw_take_header(worker, reply, '*');
+    if (info->with_sizes) kw_take_header(worker, reply, '*');
     size_t bytes = kw_element_bytes(reply);
     char *text = kw_malloc(bytes + 1);
     size_t len = kw_outq_peek(reply, text, bytes);
     kw_outq_consume(reply, worker->pool, bytes);
-    for (unsigned i = 1; info->counts && i < KW_DATABASES_MAX; i++) {
+    for (unsigned i = 1; info->with_sizes && i < KW_DATABASES_MAX; i++) {
         long long size = kw_take_header(worker, reply, ':');
         long long expires = kw_take_header(worker, reply, ':'), ttl_ms = kw_take_header(worker, reply, ':');
         if (size <= 0 || expires < 0) continue;
@@ -350,64 +344,65 @@ static void take_part(struct kw_worker *worker, struct info *info, struct kw_req
     kw_free(text);
 }
 
-/* Every shard has replied or was given up. Adds their texts, then visits the workers. */
-static bool shards_answered(struct kw_worker *worker, struct kw_request *parent) {
+/* Runs once every shard has replied or timed out. Merges the replies, then visits the workers. */
+static bool on_shard_replies(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     struct info *info = group->context;
     group->context = NULL;
     group->free_context = NULL;
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (group->parts[i]->reply_type == '-') continue;
-        info->answered++;
-        if (info->servers) take_part(worker, info, group->parts[i]);
+        info->replied++;
+        if (info->redis) merge_shard_reply(worker, info, group->parts[i]);
     }
     kw_info_merge_derive(&info->text);
-    if (info->counts) set_keyspace(info);
-    if (info->servers && info->answered == 0) take_skeleton(info, info->sections.argv, info->sections.argc);
+    if (info->with_sizes) set_keyspace(info);
+    if (info->redis && info->replied == 0) add_template(info, info->sections.argv, info->sections.argc);
     start_visit(worker, parent, info);
     return false;
 }
 
-/* Determines which sections are wanted. "all" does not include Keyway's own, as with those of modules. */
-static void take_words(struct info *info, const struct kw_arg *words, size_t count) {
-    bool everything = kw_info_names(words, count, "everything");
-    info->keyway = everything || kw_info_names(words, count, "keyway");
-    info->metadata = everything || kw_info_names(words, count, "metadata");
-    for (size_t i = 0; i < count; i++) {
-        if (kw_info_names(&words[i], 1, "keyway") || kw_info_names(&words[i], 1, "metadata")) continue;
-        kw_args_add(&info->sections, &words[i], 1);
+/* Parses the requested sections. As with module sections, "all" does not include Keyway's. */
+static void parse_sections(struct info *info, const struct kw_arg *argv, size_t argc) {
+    bool everything = kw_info_has_section(argv, argc, "everything");
+    info->keyway = everything || kw_info_has_section(argv, argc, "keyway");
+    info->metadata = everything || kw_info_has_section(argv, argc, "metadata");
+    for (size_t i = 0; i < argc; i++) {
+        if (kw_info_has_section(&argv[i], 1, "keyway") || kw_info_has_section(&argv[i], 1, "metadata")) continue;
+        kw_args_add(&info->sections, &argv[i], 1);
     }
-    info->servers = count == 0 || info->sections.argc > 0;
+    info->redis = argc == 0 || info->sections.argc > 0;
 }
 
-/* Whether the keyspace section is wanted, and has to be divided among several databases. */
+/* Returns true if the Keyspace section is requested and must be split by database. */
 static bool needs_sizes(const struct info *info) {
     static const char *const with_keyspace[] = {"keyspace", "all", "default", "everything"};
-    if (!info->servers || kw_server_limits(info->server)->databases <= 1) return false;
+    if (!info->redis || kw_server_limits(info->server)->databases <= 1) return false;
     for (size_t i = 0; i < KW_ARRAY_LEN(with_keyspace); i++) {
-        if (kw_info_names(info->sections.argv, info->sections.argc, with_keyspace[i])) return true;
+        if (kw_info_has_section(info->sections.argv, info->sections.argc, with_keyspace[i])) return true;
     }
     return info->sections.argc == 0;
 }
 
-/* Whether the shards must be asked. The proxy has its own command and error statistics. */
+/* Returns true if the shards must be queried. The proxy keeps its own command and error statistics. */
 static bool needs_shards(const struct info *info) {
-    if (info->keyway || (info->servers && info->sections.argc == 0)) return true;
+    if (info->keyway || (info->redis && info->sections.argc == 0)) return true;
     for (size_t i = 0; i < info->sections.argc; i++) {
-        const struct kw_arg *word = &info->sections.argv[i];
-        if (!kw_info_names(word, 1, "commandstats") && !kw_info_names(word, 1, "errorstats")) return true;
+        const struct kw_arg *section = &info->sections.argv[i];
+        if (!kw_info_has_section(section, 1, "commandstats") && !kw_info_has_section(section, 1, "errorstats"))
+            return true;
     }
     return false;
 }
 
-static void put_question(const struct info *info, struct kw_str *ask) {
-    if (info->counts) {
-        kw_served_put_0(ask, kw_lua_shard_info, NULL, info->sections.argv, info->sections.argc);
+static void build_query(const struct info *info, struct kw_str *query) {
+    if (info->with_sizes) {
+        kw_db_script_put_shard_call(query, kw_lua_shard_info, NULL, info->sections.argv, info->sections.argc);
         return;
     }
-    /* Without any of their sections, the shards are asked only to see which ones reply. */
-    kw_resp_command_start(ask, info->sections.argc, info->servers ? "INFO" : "INFO server");
-    kw_resp_args(ask, info->sections.argv, info->sections.argc);
+    /* If no Redis section is requested, the query only checks which shards reply. */
+    kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO server");
+    kw_resp_args(query, info->sections.argv, info->sections.argc);
 }
 
 void kw_cmd_info(struct kw_command_call *call) {
@@ -415,26 +410,26 @@ void kw_cmd_info(struct kw_command_call *call) {
     struct kw_worker *worker = session->worker;
     struct info *info = kw_calloc(1, sizeof(*info));
     info->server = worker->server;
-    kw_local_address_of(session, &info->address);
+    kw_local_address_get(session, &info->address);
     info->shows_cluster = kw_cluster_is_shown(session);
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
-    take_words(info, call->argv + 1, call->argc - 1);
+    parse_sections(info, call->argv + 1, call->argc - 1);
     if (!needs_shards(info) || !worker->topology) {
-        if (info->servers) take_skeleton(info, info->sections.argv, info->sections.argc);
+        if (info->redis) add_template(info, info->sections.argv, info->sections.argc);
         start_visit(worker, kw_request_new_async(&session->pipeline, call->cmd), info);
         return;
     }
-    struct kw_str ask = {0};
-    info->counts = needs_sizes(info);
-    put_question(info, &ask);
+    struct kw_str query = {0};
+    info->with_sizes = needs_sizes(info);
+    build_query(info, &query);
     struct kw_broadcast_options options = {
-        .merge = shards_answered,
+        .merge = on_shard_replies,
         .tolerant = true,
         .plain = true,
         .context = info,
         .free_context = info_free,
         .wait_us = SHARD_WAIT_US,
     };
-    kw_broadcast(&session->pipeline, call->cmd, ask.data, ask.len, &options);
-    kw_str_deinit(&ask);
+    kw_broadcast(&session->pipeline, call->cmd, query.data, query.len, &options);
+    kw_str_deinit(&query);
 }

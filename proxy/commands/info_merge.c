@@ -1,6 +1,6 @@
 /*
- * Merges INFO texts. The name of a field selects the rule that combines two values. A list such as "a=1,b=2" is merged
- * entry by entry. Values that are not numbers come from the first text.
+ * Merges INFO output. A field's name selects the rule that combines two values. Lists such as "a=1,b=2" are merged
+ * entry by entry. Non-numeric values come from the first server.
  */
 #include "proxy/commands/info_merge.h"
 
@@ -17,7 +17,7 @@
 
 enum combine {
     NO_RULE, /* MAX for a number; in a list, the name of each entry selects its rule */
-    SUM,     /* ignores the marker -1 */
+    SUM,     /* ignores the sentinel -1 */
     LIMIT,   /* the sum, but 0 (unlimited) if any shard has 0 */
     MAX,
     MIN,
@@ -28,15 +28,14 @@ enum combine {
 
 struct kw_info_line {
     bool header; /* a line such as "# Memory"; `name` is "Memory" */
-    char *name;  /* own */
+    char *name;  /* owned */
     enum combine rule;
     struct kw_str value;
 };
 
 /*
- * The first rule that matches applies. A pattern can start or end with a wildcard. Fields without a rule show the
- * highest value: unlike a sum, that is a value which a shard really has, and it is right for flags, versions, settings,
- * ratios and timestamps.
+ * The first matching rule applies. A pattern can start or end with a wildcard. Fields without a rule take the maximum:
+ * unlike a sum, it is a value that some shard really has, which suits flags, versions, settings, ratios and timestamps.
  */
 static const struct {
     const char *pattern;
@@ -58,7 +57,7 @@ static const struct {
     {"engines_count", MAX},
     {"tracking_total_prefixes", MAX},
 
-    /* A guarantee holds only as far as it does on every shard. */
+    /* A guarantee is only as strong as on the weakest shard. */
     {"*_status", WORST},
     {"paused_reason", WORST},
     {"paused_actions", WORST},
@@ -150,11 +149,11 @@ static bool is_numbered(const char *name, const char *prefix) {
     return strncmp(name, prefix, strlen(prefix)) == 0 && isdigit((unsigned char)name[strlen(prefix)]);
 }
 
-/* Whether the servers may have different fields in this section. */
-static bool is_open(const char *section) {
-    static const char *const open[] = {"Keyspace", "Keysizes", "Latencystats"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(open); i++) {
-        if (strcasecmp(open[i], section) == 0) return true;
+/* Returns true if the set of fields in this section can differ between servers. */
+static bool has_dynamic_fields(const char *section) {
+    static const char *const dynamic[] = {"Keyspace", "Keysizes", "Latencystats"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(dynamic); i++) {
+        if (strcasecmp(dynamic[i], section) == 0) return true;
     }
     return false;
 }
@@ -167,13 +166,13 @@ static bool is_other_database(const char *name) {
 /* ---- Values. */
 
 struct number {
-    long long whole;
+    long long integer;
     double value;
-    int decimals; /* -1 when it is not a number */
+    int decimals; /* -1 if not a number */
 };
 
-/* Parses the whole of `text` as a number. A final % is allowed, and *tail points to it. */
-static struct number number_of(const char *text, size_t len, const char **tail) {
+/* Parses all of `text` as a number. Allows a trailing %, which is returned in *tail. */
+static struct number parse_number(const char *text, size_t len, const char **tail) {
     struct number number = {.decimals = -1};
     size_t at = len && text[0] == '-', digits = at, point = 0;
     for (; at < len && (isdigit((unsigned char)text[at]) || (text[at] == '.' && !point && at > digits)); at++) {
@@ -183,34 +182,34 @@ static struct number number_of(const char *text, size_t len, const char **tail) 
     if (at == digits || (at < len && !**tail)) return number;
     char copy[64];
     snprintf(copy, sizeof(copy), "%.*s", (int)at, text);
-    number.whole = strtoll(copy, NULL, 10);
+    number.integer = strtoll(copy, NULL, 10);
     number.value = strtod(copy, NULL);
     number.decimals = point ? (int)(at - point - 1) : 0;
     return number;
 }
 
-/* A server prints a counter that has fallen below zero as a huge unsigned number. The sum must not overflow. */
-static long long sum(long long a, long long b) {
+/* Adds with saturation, because a server prints an underflowed counter as a huge unsigned number. */
+static long long saturating_add(long long a, long long b) {
     long long out;
     return __builtin_add_overflow(a, b, &out) ? INT64_MAX : out;
 }
 
-/* Appends the result for two numbers. False when one of them is not a number. */
-static bool combine_numbers(struct kw_str *out, enum combine how, const char *a, size_t a_len, const char *b,
+/* Appends the combination of two numbers. Returns false if either is not a number. */
+static bool combine_numbers(struct kw_str *out, enum combine method, const char *a, size_t a_len, const char *b,
                             size_t b_len) {
     const char *tail, *other;
-    struct number x = number_of(a, a_len, &tail), y = number_of(b, b_len, &other);
+    struct number x = parse_number(a, a_len, &tail), y = parse_number(b, b_len, &other);
     if (x.decimals < 0 || y.decimals < 0) return false;
-    bool x_marker = x.whole == -1 && !x.decimals, y_marker = y.whole == -1 && !y.decimals;
-    bool adds = (how == SUM || (how == LIMIT && x.whole && y.whole)) && !x_marker && !y_marker;
-    bool lowest = how == MIN || how == LIMIT;
-    bool take_x = how == FIRST || (lowest ? x.value <= y.value : x.value >= y.value);
+    bool x_unset = x.integer == -1 && !x.decimals, y_unset = y.integer == -1 && !y.decimals;
+    bool adds = (method == SUM || (method == LIMIT && x.integer && y.integer)) && !x_unset && !y_unset;
+    bool lowest = method == MIN || method == LIMIT;
+    bool take_x = method == FIRST || (lowest ? x.value <= y.value : x.value >= y.value);
     if (!adds) {
         kw_str_append(out, take_x ? a : b, take_x ? a_len : b_len);
     } else if (x.decimals || y.decimals) {
         kw_str_printf(out, "%.*f%s", x.decimals > y.decimals ? x.decimals : y.decimals, x.value + y.value, tail);
     } else {
-        kw_str_printf(out, "%lld%s", sum(x.whole, y.whole), tail);
+        kw_str_printf(out, "%lld%s", saturating_add(x.integer, y.integer), tail);
     }
     return true;
 }
@@ -222,7 +221,7 @@ struct pair {
     size_t name_len, value_len;
 };
 
-/* Reads the next pair and moves *text behind it. False at the end. */
+/* Parses the next pair and advances *text past it. Returns false at the end. */
 static bool next_pair(const char **text, struct pair *pair) {
     if (!**text) return false;
     size_t len = strcspn(*text, ","), name = strcspn(*text, "=,");
@@ -232,40 +231,41 @@ static bool next_pair(const char **text, struct pair *pair) {
     return true;
 }
 
-static bool find_pair(const char *text, const struct pair *like, struct pair *found) {
+static bool find_pair(const char *text, const struct pair *key, struct pair *found) {
     while (next_pair(&text, found)) {
-        if (found->name_len == like->name_len && memcmp(found->name, like->name, like->name_len) == 0) return true;
+        if (found->name_len == key->name_len && memcmp(found->name, key->name, key->name_len) == 0) return true;
     }
     return false;
 }
 
 static double pair_number(const char *text, const char *name) {
-    struct pair found, like = {.name = name, .name_len = strlen(name)};
-    return find_pair(text, &like, &found) ? strtod(found.value, NULL) : 0;
+    struct pair found, key = {.name = name, .name_len = strlen(name)};
+    return find_pair(text, &key, &found) ? strtod(found.value, NULL) : 0;
 }
 
-/* The mean time to live, weighted by the number of keys that have one. */
+/* Returns the mean TTL, weighted by the number of keys with an expiry. */
 static double mean_ttl(const char *a, const char *b) {
     double x = pair_number(a, "expires"), y = pair_number(b, "expires");
     return x + y > 0 ? (x * pair_number(a, "avg_ttl") + y * pair_number(b, "avg_ttl")) / (x + y) : 0;
 }
 
-static void put_pair(struct kw_str *out, enum combine how, const struct pair *pair, const char *a, const char *b) {
+static void append_pair(struct kw_str *out, enum combine method, const struct pair *pair, const char *a,
+                        const char *b) {
     struct pair other;
-    if (how == NO_RULE) how = rule_of(pair->name, pair->name_len);
+    if (method == NO_RULE) method = rule_of(pair->name, pair->name_len);
     if (out->len) kw_str_append(out, ",", 1);
     kw_str_append(out, pair->name, pair->name_len);
     kw_str_append(out, "=", 1);
     if (pair->name_len == 7 && memcmp(pair->name, "avg_ttl", 7) == 0) {
         kw_str_printf(out, "%.0f", mean_ttl(a, b));
     } else if (!find_pair(b, pair, &other) ||
-               !combine_numbers(out, how, pair->value, pair->value_len, other.value, other.value_len)) {
+               !combine_numbers(out, method, pair->value, pair->value_len, other.value, other.value_len)) {
         kw_str_append(out, pair->value, pair->value_len);
     }
 }
 
-/* The size that a name in the section Keysizes stands for ("512", "2K"); -1 for any other name. */
-static double size_of(const struct pair *pair) {
+/* Returns the size of a Keysizes bucket name ("512", "2K"), or -1 for any other name. */
+static double bucket_size(const struct pair *pair) {
     static const char units[] = "KMGT";
     if (!isdigit((unsigned char)pair->name[0])) return -1;
     char *end;
@@ -275,36 +275,36 @@ static double size_of(const struct pair *pair) {
     return size;
 }
 
-/* Merges two lists of pairs. A pair that only `b` has is inserted by its size, or appended. */
-static void combine_pairs(struct kw_str *out, enum combine how, const char *a, const char *b) {
-    struct pair mine, theirs, found;
+/* Merges two lists of pairs. A pair that only `b` has is inserted in size order, or appended. */
+static void combine_pairs(struct kw_str *out, enum combine method, const char *a, const char *b) {
+    struct pair left, right, found;
     const char *rest = b;
-    bool more = next_pair(&rest, &theirs);
-    for (const char *at = a; next_pair(&at, &mine);) {
-        for (; more && size_of(&theirs) < size_of(&mine); more = next_pair(&rest, &theirs)) {
-            if (!find_pair(a, &theirs, &found)) put_pair(out, how, &theirs, a, "");
+    bool more = next_pair(&rest, &right);
+    for (const char *at = a; next_pair(&at, &left);) {
+        for (; more && bucket_size(&right) < bucket_size(&left); more = next_pair(&rest, &right)) {
+            if (!find_pair(a, &right, &found)) append_pair(out, method, &right, a, "");
         }
-        put_pair(out, how, &mine, a, b);
+        append_pair(out, method, &left, a, b);
     }
-    for (; more; more = next_pair(&rest, &theirs)) {
-        if (!find_pair(a, &theirs, &found)) put_pair(out, how, &theirs, a, "");
+    for (; more; more = next_pair(&rest, &right)) {
+        if (!find_pair(a, &right, &found)) append_pair(out, method, &right, a, "");
     }
 }
 
 static void combine(struct kw_info_line *line, const char *value) {
-    enum combine how = line->rule;
-    const char *have = line->value.data;
-    if (how == FIRST || (how == WORST && (strcmp(value, "ok") == 0 || strcmp(value, "none") == 0))) return;
+    enum combine method = line->rule;
+    const char *current = line->value.data;
+    if (method == FIRST || (method == WORST && (strcmp(value, "ok") == 0 || strcmp(value, "none") == 0))) return;
     struct kw_str out = {0};
     kw_str_append_text(&out, "");
-    if (how == WORST) {
+    if (method == WORST) {
         kw_str_append_text(&out, value);
-    } else if (how == SAME) {
-        if (strcmp(have, value) == 0) kw_str_append_text(&out, value);
-    } else if (strchr(have, '=') && strchr(value, '=')) {
-        combine_pairs(&out, how, have, value);
-    } else if (!combine_numbers(&out, how, have, strlen(have), value, strlen(value))) {
-        kw_str_append_text(&out, have);
+    } else if (method == SAME) {
+        if (strcmp(current, value) == 0) kw_str_append_text(&out, value);
+    } else if (strchr(current, '=') && strchr(value, '=')) {
+        combine_pairs(&out, method, current, value);
+    } else if (!combine_numbers(&out, method, current, strlen(current), value, strlen(value))) {
+        kw_str_append_text(&out, current);
     }
     kw_str_deinit(&line->value);
     line->value = out;
@@ -312,15 +312,15 @@ static void combine(struct kw_info_line *line, const char *value) {
 
 /* ---- Lines. */
 
-static void insert(struct kw_info_merge *all, size_t at, bool header, const char *name, size_t name_len,
+static void insert(struct kw_info_merge *merge, size_t at, bool header, const char *name, size_t name_len,
                    const char *value, size_t value_len) {
-    if (all->count == all->cap) {
-        all->cap = all->cap ? all->cap * 2 : 256;
-        all->lines = kw_realloc(all->lines, all->cap * sizeof(*all->lines));
+    if (merge->count == merge->cap) {
+        merge->cap = merge->cap ? merge->cap * 2 : 256;
+        merge->lines = kw_realloc(merge->lines, merge->cap * sizeof(*merge->lines));
     }
-    memmove(&all->lines[at + 1], &all->lines[at], (all->count - at) * sizeof(*all->lines));
-    all->count++;
-    struct kw_info_line *line = &all->lines[at];
+    memmove(&merge->lines[at + 1], &merge->lines[at], (merge->count - at) * sizeof(*merge->lines));
+    merge->count++;
+    struct kw_info_line *line = &merge->lines[at];
     *line =
         (struct kw_info_line){.header = header, .name = kw_strndup(name, name_len), .rule = rule_of(name, name_len)};
     kw_str_append(&line->value, value, value_len);
@@ -331,39 +331,39 @@ static void line_free(struct kw_info_line *line) {
     kw_str_deinit(&line->value);
 }
 
-/* The index of the section's header; all->count when there is none. */
-static size_t find_section(const struct kw_info_merge *all, const char *name, size_t len) {
-    for (size_t i = 0; i < all->count; i++) {
-        const struct kw_info_line *line = &all->lines[i];
+/* Returns the index of the section's header, or merge->count if it is missing. */
+static size_t find_section(const struct kw_info_merge *merge, const char *name, size_t len) {
+    for (size_t i = 0; i < merge->count; i++) {
+        const struct kw_info_line *line = &merge->lines[i];
         if (line->header && strncasecmp(line->name, name, len) == 0 && line->name[len] == '\0') return i;
     }
-    return all->count;
+    return merge->count;
 }
 
-/* The index behind the last field of the section that begins at `header`. */
-static size_t end_of(const struct kw_info_merge *all, size_t header) {
+/* Returns the index after the last field of the section that starts at `header`. */
+static size_t section_end(const struct kw_info_merge *merge, size_t header) {
     size_t at = header + 1;
-    while (at < all->count && !all->lines[at].header) at++;
+    while (at < merge->count && !merge->lines[at].header) at++;
     return at;
 }
 
-/* Merges a field of another server. `section` is the index of its header. */
-static void take_more(struct kw_info_merge *all, size_t section, const char *name, size_t name_len, const char *value,
-                      size_t value_len) {
-    size_t end = end_of(all, section);
+/* Merges a field from a later server. `section` is the index of its header. */
+static void merge_field(struct kw_info_merge *merge, size_t section, const char *name, size_t name_len,
+                        const char *value, size_t value_len) {
+    size_t end = section_end(merge, section);
     for (size_t at = section + 1; at < end; at++) {
-        struct kw_info_line *line = &all->lines[at];
+        struct kw_info_line *line = &merge->lines[at];
         if (strncmp(line->name, name, name_len) != 0 || line->name[name_len] != '\0') continue;
         char *text = kw_strndup(value, value_len);
         combine(line, text);
         kw_free(text);
         return;
     }
-    if (is_open(all->lines[section].name)) insert(all, end, false, name, name_len, value, value_len);
+    if (has_dynamic_fields(merge->lines[section].name)) insert(merge, end, false, name, name_len, value, value_len);
 }
 
-/* `replicas` counts the online replicas in the text so far. */
-static void take_field(struct kw_info_merge *all, size_t section, const char *line, size_t len, unsigned *replicas) {
+/* Parses one "name:value" line. `replicas` counts this server's online replicas so far. */
+static void parse_field(struct kw_info_merge *merge, size_t section, const char *line, size_t len, unsigned *replicas) {
     const char *colon = memchr(line, ':', len);
     char name[64];
     if (!colon || colon == line) return;
@@ -378,15 +378,15 @@ static void take_field(struct kw_info_merge *all, size_t section, const char *li
         name_len = (size_t)snprintf(name, sizeof(name), "slave%u", (*replicas)++);
         line = name;
     }
-    if (all->answered == 0) {
-        insert(all, all->count, false, line, name_len, value, value_len);
-    } else if (section < all->count) {
-        take_more(all, section, line, name_len, value, value_len);
+    if (merge->merged == 0) {
+        insert(merge, merge->count, false, line, name_len, value, value_len);
+    } else if (section < merge->count) {
+        merge_field(merge, section, line, name_len, value, value_len);
     }
 }
 
-/* Clients do not see Keyway's own module. */
-static bool is_about_keyway_module(const char *line, size_t len) {
+/* Keyway's module is hidden from clients. */
+static bool is_keyway_module_line(const char *line, size_t len) {
     static const char *const prefixes[] = {"module:name=keyway,", "latency_percentiles_usec_kw."};
     for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
         if (len >= strlen(prefixes[i]) && strncasecmp(line, prefixes[i], strlen(prefixes[i])) == 0) return true;
@@ -395,65 +395,65 @@ static bool is_about_keyway_module(const char *line, size_t len) {
 }
 
 /* Keeps at most `count` replicas, so that the result has as many as the shard with the fewest. */
-static void limit_replicas(struct kw_info_merge *all, unsigned count) {
+static void limit_replicas(struct kw_info_merge *merge, unsigned count) {
     size_t kept = 0;
     unsigned replicas = 0;
-    for (size_t i = 0; i < all->count; i++) {
-        bool is_replica = is_numbered(all->lines[i].name, "slave");
+    for (size_t i = 0; i < merge->count; i++) {
+        bool is_replica = is_numbered(merge->lines[i].name, "slave");
         if (is_replica && replicas == count) {
-            line_free(&all->lines[i]);
+            line_free(&merge->lines[i]);
         } else {
             replicas += is_replica;
-            all->lines[kept++] = all->lines[i];
+            merge->lines[kept++] = merge->lines[i];
         }
     }
-    all->count = kept;
-    kw_info_merge_set(all, "connected_slaves", "%u", replicas);
+    merge->count = kept;
+    kw_info_merge_set(merge, "connected_slaves", "%u", replicas);
 }
 
-void kw_info_merge_add(struct kw_info_merge *all, const char *text, size_t len) {
+void kw_info_merge_add(struct kw_info_merge *merge, const char *text, size_t len) {
     const char *end = text + len;
-    size_t section = all->count;
+    size_t section = merge->count;
     unsigned replicas = 0;
     while (text < end) {
         const char *stop = memchr(text, '\n', (size_t)(end - text));
         size_t line = (size_t)((stop ? stop : end) - text);
-        size_t shown = line && text[line - 1] == '\r' ? line - 1 : line;
-        if (shown > 2 && text[0] == '#') {
-            if (all->answered == 0) insert(all, all->count, true, text + 2, shown - 2, "", 0);
-            section = find_section(all, text + 2, shown - 2);
-        } else if (!is_about_keyway_module(text, shown)) {
-            take_field(all, section, text, shown, &replicas);
+        size_t trimmed = line && text[line - 1] == '\r' ? line - 1 : line;
+        if (trimmed > 2 && text[0] == '#') {
+            if (merge->merged == 0) insert(merge, merge->count, true, text + 2, trimmed - 2, "", 0);
+            section = find_section(merge, text + 2, trimmed - 2);
+        } else if (!is_keyway_module_line(text, trimmed)) {
+            parse_field(merge, section, text, trimmed, &replicas);
         }
         text += line + (stop != NULL);
     }
-    limit_replicas(all, replicas);
-    all->answered++;
+    limit_replicas(merge, replicas);
+    merge->merged++;
 }
 
-void kw_info_merge_deinit(struct kw_info_merge *all) {
-    for (size_t i = 0; i < all->count; i++) line_free(&all->lines[i]);
-    kw_free(all->lines);
-    *all = (struct kw_info_merge){0};
+void kw_info_merge_deinit(struct kw_info_merge *merge) {
+    for (size_t i = 0; i < merge->count; i++) line_free(&merge->lines[i]);
+    kw_free(merge->lines);
+    *merge = (struct kw_info_merge){0};
 }
 
 /* ---- Setting values. */
 
-static struct kw_info_line *find_field(const struct kw_info_merge *all, const char *name, size_t len) {
-    for (size_t i = 0; i < all->count; i++) {
-        struct kw_info_line *line = &all->lines[i];
+static struct kw_info_line *find_field(const struct kw_info_merge *merge, const char *name, size_t len) {
+    for (size_t i = 0; i < merge->count; i++) {
+        struct kw_info_line *line = &merge->lines[i];
         if (!line->header && strncmp(line->name, name, len) == 0 && line->name[len] == '\0') return line;
     }
     return NULL;
 }
 
-const char *kw_info_merge_get(const struct kw_info_merge *all, const char *field) {
-    const struct kw_info_line *line = find_field(all, field, strlen(field));
+const char *kw_info_merge_get(const struct kw_info_merge *merge, const char *field) {
+    const struct kw_info_line *line = find_field(merge, field, strlen(field));
     return line ? line->value.data : NULL;
 }
 
-void kw_info_merge_set(struct kw_info_merge *all, const char *field, const char *fmt, ...) {
-    struct kw_info_line *line = find_field(all, field, strlen(field));
+void kw_info_merge_set(struct kw_info_merge *merge, const char *field, const char *fmt, ...) {
+    struct kw_info_line *line = find_field(merge, field, strlen(field));
     if (!line) return;
     char text[1024];
     va_list args;
@@ -464,9 +464,9 @@ void kw_info_merge_set(struct kw_info_merge *all, const char *field, const char 
     kw_str_append_text(&line->value, text);
 }
 
-void kw_info_merge_set_replica_address(struct kw_info_merge *all, const char *host, unsigned port) {
-    for (size_t i = 0; i < all->count; i++) {
-        struct kw_info_line *line = &all->lines[i];
+void kw_info_merge_set_replica_address(struct kw_info_merge *merge, const char *host, unsigned port) {
+    for (size_t i = 0; i < merge->count; i++) {
+        struct kw_info_line *line = &merge->lines[i];
         if (!is_numbered(line->name, "slave")) continue;
         const char *rest = strstr(line->value.data, ",state=");
         struct kw_str value = {0};
@@ -476,24 +476,24 @@ void kw_info_merge_set_replica_address(struct kw_info_merge *all, const char *ho
     }
 }
 
-void kw_info_merge_set_section(struct kw_info_merge *all, const char *section, const struct kw_str *lines) {
-    size_t header = find_section(all, section, strlen(section));
-    if (header == all->count) return;
-    size_t end = end_of(all, header);
-    for (size_t i = header + 1; i < end; i++) line_free(&all->lines[i]);
-    memmove(&all->lines[header + 1], &all->lines[end], (all->count - end) * sizeof(*all->lines));
-    all->count -= end - header - 1;
+void kw_info_merge_set_section(struct kw_info_merge *merge, const char *section, const struct kw_str *lines) {
+    size_t header = find_section(merge, section, strlen(section));
+    if (header == merge->count) return;
+    size_t end = section_end(merge, header);
+    for (size_t i = header + 1; i < end; i++) line_free(&merge->lines[i]);
+    memmove(&merge->lines[header + 1], &merge->lines[end], (merge->count - end) * sizeof(*merge->lines));
+    merge->count -= end - header - 1;
     size_t at = header;
     for (const char *text = lines->data; text && *text; text += strcspn(text, "\n"), text += *text == '\n') {
         size_t len = strcspn(text, "\r\n"), name = strcspn(text, ":");
-        if (name < len) insert(all, ++at, false, text, name, text + name + 1, len - name - 1);
+        if (name < len) insert(merge, ++at, false, text, name, text + name + 1, len - name - 1);
     }
 }
 
-/* ---- Fields that are calculated from sums. */
+/* ---- Derived fields. */
 
-static double sum_of(const struct kw_info_merge *all, const char *name) {
-    const struct kw_info_line *line = find_field(all, name, strlen(name));
+static double field_value(const struct kw_info_merge *merge, const char *name) {
+    const struct kw_info_line *line = find_field(merge, name, strlen(name));
     return line ? strtod(line->value.data, NULL) : 0;
 }
 
@@ -509,9 +509,9 @@ static void print_human(struct kw_str *out, double bytes) {
     kw_str_printf(out, "%.*f%c", unit ? 2 : 0, value, units[unit]);
 }
 
-/* (above - less) / (below - less_below), or a percentage when the name ends with _perc. */
+/* Each field is numerator / (denominator - excluded), as a percentage if its name ends with _perc. */
 static const struct {
-    const char *name, *above, *below, *less_below;
+    const char *name, *numerator, *denominator, *excluded;
 } quotients[] = {
     {"used_memory_peak_perc", "used_memory", "used_memory_peak", ""},
     {"used_memory_dataset_perc", "used_memory_dataset", "used_memory", "used_memory_startup"},
@@ -522,29 +522,29 @@ static const struct {
     {"avg_pipeline_length", "avg_pipeline_length_sum", "avg_pipeline_length_cnt", ""},
 };
 
-void kw_info_merge_derive(struct kw_info_merge *all) {
-    if (all->answered < 2) return;
+void kw_info_merge_derive(struct kw_info_merge *merge) {
+    if (merge->merged < 2) return;
     for (size_t i = 0; i < KW_ARRAY_LEN(quotients); i++) {
-        double below = sum_of(all, quotients[i].below) - sum_of(all, quotients[i].less_below);
-        double value = below > 0 ? sum_of(all, quotients[i].above) / below : 0;
+        double denominator = field_value(merge, quotients[i].denominator) - field_value(merge, quotients[i].excluded);
+        double value = denominator > 0 ? field_value(merge, quotients[i].numerator) / denominator : 0;
         bool percent = strstr(quotients[i].name, "_perc") != NULL;
-        kw_info_merge_set(all, quotients[i].name, percent ? "%.2f%%" : "%.2f", percent ? value * 100 : value);
+        kw_info_merge_set(merge, quotients[i].name, percent ? "%.2f%%" : "%.2f", percent ? value * 100 : value);
     }
-    for (size_t i = 0; i < all->count; i++) {
-        struct kw_info_line *line = &all->lines[i];
+    for (size_t i = 0; i < merge->count; i++) {
+        struct kw_info_line *line = &merge->lines[i];
         const char *end = strstr(line->name, "_human");
-        const struct kw_info_line *bytes = end ? find_field(all, line->name, (size_t)(end - line->name)) : NULL;
+        const struct kw_info_line *bytes = end ? find_field(merge, line->name, (size_t)(end - line->name)) : NULL;
         if (line->header || !bytes) continue;
         kw_str_clear(&line->value);
         print_human(&line->value, strtod(bytes->value.data, NULL));
     }
 }
 
-/* ---- Writing the text. */
+/* ---- Output. */
 
-void kw_info_merge_print(const struct kw_info_merge *all, struct kw_str *out) {
-    for (size_t i = 0; i < all->count; i++) {
-        const struct kw_info_line *line = &all->lines[i];
+void kw_info_merge_print(const struct kw_info_merge *merge, struct kw_str *out) {
+    for (size_t i = 0; i < merge->count; i++) {
+        const struct kw_info_line *line = &merge->lines[i];
         if (line->header) {
             kw_str_printf(out, "%s# %s\r\n", out->len ? "\r\n" : "", line->name);
         } else {
@@ -553,9 +553,9 @@ void kw_info_merge_print(const struct kw_info_merge *all, struct kw_str *out) {
     }
 }
 
-bool kw_info_names(const struct kw_arg *words, size_t count, const char *section) {
-    for (size_t i = 0; i < count; i++) {
-        if (kw_arg_is(&words[i], section)) return true;
+bool kw_info_has_section(const struct kw_arg *argv, size_t argc, const char *section) {
+    for (size_t i = 0; i < argc; i++) {
+        if (kw_arg_is(&argv[i], section)) return true;
     }
     return false;
 }

@@ -1,6 +1,6 @@
 /*
- * KEYWAY. Some subcommands are answered by this proxy (SLOWLOG, CLIENTS). Others ask the metadata service or change its
- * cluster-wide settings.
+ * KEYWAY. The proxy handles some subcommands itself, such as SLOWLOG and CLIENTS. It forwards the others, which query
+ * or change cluster-wide state, to the metadata service.
  */
 
 #include "base/base.h"
@@ -18,14 +18,14 @@ enum { NAME_SHOWN_BYTES = 64 };
 
 static kw_command_handler print_help, print_advice;
 
-/* The subcommands, in the order of HELP. */
-static const struct row {
-    const char *word, *second;
-    kw_command_handler *run; /* NULL: the metadata service replies */
-    bool changes;            /* changes something in the metadata service */
-    size_t most;             /* how many arguments `run` accepts */
+/* The subcommands, in HELP order. */
+static const struct subcommand {
+    const char *name, *subname;
+    kw_command_handler *run; /* NULL: forwarded to the metadata service */
+    bool mutates;            /* modifies the metadata service's state */
+    size_t max_args;         /* arguments that `run` accepts */
     const char *args, *help;
-} rows[] = {
+} subcommands[] = {
     {"advice", NULL, print_advice, false, 1, "[RESET]",
      "Return frequent cross-slot operations, their cost, and a key family or database that avoids it."},
     {"clients", NULL, kw_cmd_keyway_clients, false, SIZE_MAX / 2, "[<filter> <value> ...]",
@@ -88,8 +88,8 @@ static void print_advice(struct kw_command_call *call) {
     }
 }
 
-static void put_upper(struct kw_str *out, const char *word) {
-    for (; *word; word++) kw_str_printf(out, "%c", *word >= 'a' && *word <= 'z' ? *word - 'a' + 'A' : *word);
+static void append_upper(struct kw_str *out, const char *name) {
+    for (; *name; name++) kw_str_printf(out, "%c", *name >= 'a' && *name <= 'z' ? *name - 'a' + 'A' : *name);
 }
 
 static void print_help(struct kw_command_call *call) {
@@ -99,31 +99,28 @@ static void print_help(struct kw_command_call *call) {
         "    Run a read-only metadata subcommand, such as STATUS or NODES, as a linearizable read.",
     };
     struct kw_str line = {0};
-    kw_str_resp_array(call->out, KW_ARRAY_LEN(first) + KW_ARRAY_LEN(rows) * 2);
+    kw_str_resp_array(call->out, KW_ARRAY_LEN(first) + KW_ARRAY_LEN(subcommands) * 2);
     for (size_t i = 0; i < KW_ARRAY_LEN(first); i++) kw_str_resp_simple(call->out, first[i]);
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(subcommands); i++) {
         kw_str_clear(&line);
-        put_upper(&line, rows[i].word);
-        if (rows[i].second) kw_str_append(&line, " ", 1);
-        if (rows[i].second) put_upper(&line, rows[i].second);
-        if (rows[i].args[0]) kw_str_printf(&line, " %s", rows[i].args);
+        append_upper(&line, subcommands[i].name);
+        if (subcommands[i].subname) kw_str_append(&line, " ", 1);
+        if (subcommands[i].subname) append_upper(&line, subcommands[i].subname);
+        if (subcommands[i].args[0]) kw_str_printf(&line, " %s", subcommands[i].args);
         kw_str_resp_simple(call->out, line.data);
         kw_str_clear(&line);
-        kw_str_printf(&line, "    %s", rows[i].help);
+        kw_str_printf(&line, "    %s", subcommands[i].help);
         kw_str_resp_simple(call->out, line.data);
     }
     kw_str_deinit(&line);
 }
 
-/*
- * The row for these words; NULL when there is none. Also finds a row whose second word is missing: whoever runs it
- * reports that.
- */
-static const struct row *find_row(const struct kw_arg *words, size_t count) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        if (!kw_arg_is(&words[0], rows[i].word)) continue;
-        if (rows[i].second && count > 1 && !kw_arg_is(&words[1], rows[i].second)) continue;
-        return &rows[i];
+/* Returns the matching subcommand, or NULL. It also matches if the second name is missing; the handler reports that. */
+static const struct subcommand *find_subcommand(const struct kw_arg *argv, size_t argc) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(subcommands); i++) {
+        if (!kw_arg_is(&argv[0], subcommands[i].name)) continue;
+        if (subcommands[i].subname && argc > 1 && !kw_arg_is(&argv[1], subcommands[i].subname)) continue;
+        return &subcommands[i];
     }
     return NULL;
 }
@@ -132,21 +129,19 @@ static int shown_len(const struct kw_arg *arg) {
     return arg->len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)arg->len;
 }
 
-/* Runs a subcommand that the proxy answers itself, after checking the number of its arguments. */
-static void run_row(struct kw_command_call *call, const struct row *row) {
-    size_t words = row->second ? 3 : 2;
-    if (call->argc >= words && call->argc <= words + row->most) {
-        row->run(call);
+/* Checks the argument count and runs a subcommand that the proxy handles itself. */
+static void run_subcommand(struct kw_command_call *call, const struct subcommand *subcommand) {
+    size_t min_argc = subcommand->subname ? 3 : 2;
+    if (call->argc >= min_argc && call->argc <= min_argc + subcommand->max_args) {
+        subcommand->run(call);
     } else {
-        kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|%s%s%s' command", row->word,
-                          row->second && call->argc >= words ? "|" : "",
-                          row->second && call->argc >= words ? row->second : "");
+        kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|%s%s%s' command", subcommand->name,
+                          subcommand->subname && call->argc >= min_argc ? "|" : "",
+                          subcommand->subname && call->argc >= min_argc ? subcommand->subname : "");
     }
 }
 
-/*
- * Checks CONFIG SET name value, because the service relies on the proxy for that. False when an error has been written.
- */
+/* Validates CONFIG SET name value, since the metadata service does not. Returns false after writing an error. */
 static bool check_setting(struct kw_command_call *call) {
     const struct kw_arg *name = &call->argv[3];
     struct kw_config_error err;
@@ -155,7 +150,7 @@ static bool check_setting(struct kw_command_call *call) {
             call->out,
             "ERR '%.*s' is a secret and cannot be stored in the metadata service. Use CONFIG SET on each proxy.",
             shown_len(name), name->data);
-    } else if (kw_settings_judge(name, 2, &err)) {
+    } else if (kw_settings_validate(name, 2, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
     } else {
         return true;
@@ -165,18 +160,18 @@ static bool check_setting(struct kw_command_call *call) {
 
 void kw_cmd_keyway(struct kw_command_call *call) {
     bool linear = kw_arg_is(&call->argv[1], "linear") && call->argc > 2;
-    const struct kw_arg *words = call->argv + (linear ? 2 : 1);
-    const struct row *row = find_row(words, (size_t)(call->argv + call->argc - words));
-    if (row && row->run && !linear) {
-        run_row(call, row);
+    const struct kw_arg *argv = call->argv + (linear ? 2 : 1);
+    const struct subcommand *subcommand = find_subcommand(argv, (size_t)(call->argv + call->argc - argv));
+    if (subcommand && subcommand->run && !linear) {
+        run_subcommand(call, subcommand);
     } else if (!call->session->worker->server->follow) {
         kw_str_resp_error(call->out, "ERR No metadata service is configured. Set 'meta-nodes'.");
-    } else if (!row || row->run || (linear && row->changes)) {
+    } else if (!subcommand || subcommand->run || (linear && subcommand->mutates)) {
         kw_str_resp_error(call->out,
                           "ERR KEYWAY %.*s is not available through the proxy. See KEYWAY HELP, or use keyway-cli.",
-                          shown_len(&words[0]), words[0].data);
+                          shown_len(&argv[0]), argv[0].data);
     } else {
-        bool sets = call->argc == 5 && kw_arg_is(&words[0], "config") && kw_arg_is(&words[1], "set");
-        if (!sets || check_setting(call)) kw_keyway_forward(call, row->changes, sets);
+        bool is_set = call->argc == 5 && kw_arg_is(&argv[0], "config") && kw_arg_is(&argv[1], "set");
+        if (!is_set || check_setting(call)) kw_keyway_forward(call, subcommand->mutates, is_set);
     }
 }

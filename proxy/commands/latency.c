@@ -1,6 +1,6 @@
 /*
- * LATENCY over all shards. For each event the newest sample and the largest maximum are shown. Samples are merged in
- * order of time, histograms are added. The output of GRAPH and DOCTOR is shown for each shard, under its name.
+ * LATENCY across all shards. LATEST reports each event's newest sample and overall maximum. HISTORY merges samples by
+ * time, and HISTOGRAM sums the buckets. GRAPH and DOCTOR print each shard's output under its name.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -8,7 +8,6 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 
 /* ---- LATEST */
@@ -17,44 +16,44 @@ enum { EXTRA_MAX = 4 };
 
 struct event {
     const redisReply *name;
-    long long at, latest, max;
-    long long sums[EXTRA_MAX]; /* further fields of newer servers: the sum of all samples and their number */
+    long long time_s, latest, max;
+    long long sums[EXTRA_MAX]; /* extra fields of newer servers: the sum and count of all samples */
     size_t extra;
 };
 
-/* Reads [name, time of the newest sample, its milliseconds, maximum]. */
-static bool read_event(const redisReply *from, struct event *event) {
-    const redisReply *at = kw_reply_at(from, 1, REDIS_REPLY_INTEGER);
-    const redisReply *latest = kw_reply_at(from, 2, REDIS_REPLY_INTEGER);
-    const redisReply *max = kw_reply_at(from, 3, REDIS_REPLY_INTEGER);
-    event->name = kw_reply_at(from, 0, REDIS_REPLY_STRING);
+/* Parses [name, time of the newest sample, its latency in ms, maximum]. */
+static bool read_event(const redisReply *source, struct event *event) {
+    const redisReply *at = kw_reply_at(source, 1, REDIS_REPLY_INTEGER);
+    const redisReply *latest = kw_reply_at(source, 2, REDIS_REPLY_INTEGER);
+    const redisReply *max = kw_reply_at(source, 3, REDIS_REPLY_INTEGER);
+    event->name = kw_reply_at(source, 0, REDIS_REPLY_STRING);
     if (!event->name || !at || !latest || !max) return false;
-    event->at = at->integer;
+    event->time_s = at->integer;
     event->latest = latest->integer;
     event->max = max->integer;
     event->extra = 0;
     for (const redisReply *sum; event->extra < EXTRA_MAX; event->extra++) {
-        sum = kw_reply_at(from, 4 + event->extra, REDIS_REPLY_INTEGER);
+        sum = kw_reply_at(source, 4 + event->extra, REDIS_REPLY_INTEGER);
         if (!sum) break;
         event->sums[event->extra] = sum->integer;
     }
     return true;
 }
 
-static size_t add_event(struct event *events, size_t count, const struct event *fresh) {
+static size_t add_event(struct event *events, size_t count, const struct event *added) {
     struct event *known = events;
-    while (known < events + count && !kw_reply_equals(known->name, fresh->name)) known++;
+    while (known < events + count && !kw_reply_equals(known->name, added->name)) known++;
     if (known == events + count) {
-        events[count] = *fresh;
+        events[count] = *added;
         return count + 1;
     }
-    if (fresh->at > known->at || (fresh->at == known->at && fresh->latest > known->latest)) {
-        known->at = fresh->at;
-        known->latest = fresh->latest;
+    if (added->time_s > known->time_s || (added->time_s == known->time_s && added->latest > known->latest)) {
+        known->time_s = added->time_s;
+        known->latest = added->latest;
     }
-    if (fresh->max > known->max) known->max = fresh->max;
-    if (fresh->extra < known->extra) known->extra = fresh->extra;
-    for (size_t i = 0; i < known->extra; i++) known->sums[i] += fresh->sums[i];
+    if (added->max > known->max) known->max = added->max;
+    if (added->extra < known->extra) known->extra = added->extra;
+    for (size_t i = 0; i < known->extra; i++) known->sums[i] += added->sums[i];
     return count;
 }
 
@@ -71,7 +70,7 @@ static void finish_latest(struct kw_gathered *all) {
     for (size_t i = 0; i < count; i++) {
         kw_str_resp_array(all->out, 4 + events[i].extra);
         kw_str_resp_bulk(all->out, events[i].name->str, events[i].name->len);
-        kw_str_resp_int(all->out, events[i].at);
+        kw_str_resp_int(all->out, events[i].time_s);
         kw_str_resp_int(all->out, events[i].latest);
         kw_str_resp_int(all->out, events[i].max);
         for (size_t n = 0; n < events[i].extra; n++) kw_str_resp_int(all->out, events[i].sums[n]);
@@ -86,14 +85,14 @@ void kw_cmd_latency_latest(struct kw_command_call *call) {
 /* ---- HISTORY */
 
 struct sample {
-    long long at, took;
-    size_t nth; /* keeps the order of samples from one shard */
+    long long time_s, latency_ms;
+    size_t order; /* tiebreaker that makes the sort stable */
 };
 
-static int by_time(const void *a, const void *b) {
+static int compare_by_time(const void *a, const void *b) {
     const struct sample *x = a, *y = b;
-    if (x->at != y->at) return x->at < y->at ? -1 : 1;
-    return x->nth < y->nth ? -1 : 1;
+    if (x->time_s != y->time_s) return x->time_s < y->time_s ? -1 : 1;
+    return x->order < y->order ? -1 : 1;
 }
 
 static void finish_history(struct kw_gathered *all) {
@@ -108,12 +107,12 @@ static void finish_history(struct kw_gathered *all) {
             count++;
         }
     }
-    qsort(samples, count, sizeof(*samples), by_time);
+    qsort(samples, count, sizeof(*samples), compare_by_time);
     kw_str_resp_array(all->out, count);
     for (size_t i = 0; i < count; i++) {
         kw_str_resp_array(all->out, 2);
-        kw_str_resp_int(all->out, samples[i].at);
-        kw_str_resp_int(all->out, samples[i].took);
+        kw_str_resp_int(all->out, samples[i].time_s);
+        kw_str_resp_int(all->out, samples[i].latency_ms);
     }
     kw_free(samples);
 }
@@ -124,32 +123,32 @@ void kw_cmd_latency_history(struct kw_command_call *call) {
 
 /* ---- GRAPH, DOCTOR */
 
-/* A shard without samples for the event is left out. It is an error only when no shard has any. */
+/* Skips shards that have no samples for the event, and fails only if none has any. */
 static void finish_graph(struct kw_gathered *all) {
     static const char no_samples[] = "ERR No samples available for event";
     uint32_t kept = 0;
-    const redisReply *error = NULL, *worse = NULL;
+    const redisReply *error = NULL, *real_error = NULL;
     for (uint32_t i = 0; i < all->count; i++) {
         redisReply *reply = all->replies[i];
         if (reply->type == REDIS_REPLY_ERROR) {
             error = reply;
-            if (strncmp(reply->str, no_samples, sizeof(no_samples) - 1) != 0) worse = reply;
+            if (strncmp(reply->str, no_samples, sizeof(no_samples) - 1) != 0) real_error = reply;
             continue;
         }
         const char *name = all->names[i];
-        /* The replies are swapped and not dropped, because the caller frees the whole array. */
+        /* Swap the replies instead of dropping them, because the caller frees the entire array. */
         all->replies[i] = all->replies[kept];
         all->names[i] = all->names[kept];
         all->replies[kept] = reply;
         all->names[kept++] = name;
     }
-    if (worse || kept == 0) {
-        if (error) kw_str_resp_error(all->out, "%s", (worse ? worse : error)->str);
+    if (real_error || kept == 0) {
+        if (error) kw_str_resp_error(all->out, "%s", (real_error ? real_error : error)->str);
         return;
     }
-    struct kw_gathered some = *all;
-    some.count = kept;
-    kw_gather_texts(&some);
+    struct kw_gathered with_samples = *all;
+    with_samples.count = kept;
+    kw_gather_texts(&with_samples);
 }
 
 void kw_cmd_latency_graph(struct kw_command_call *call) {
@@ -163,36 +162,37 @@ void kw_cmd_latency_doctor(struct kw_command_call *call) {
 
 /* ---- HISTOGRAM */
 
-/* The histogram of one command: how many calls took at most so long, for every bound that any shard has. */
+/* One command's cumulative histogram, over the union of all shards' bucket bounds. */
 struct histogram {
     const redisReply *name;
     long long calls;
-    const redisReply **of; /* own array; the buckets of each shard that has the command */
-    uint32_t of_count;
+    const redisReply **shard_buckets; /* owned array; the buckets of each shard that has the command */
+    uint32_t shard_count;
 };
 
-static struct histogram *histogram_of(struct histogram *all, size_t *count, const redisReply *name, uint32_t shards) {
+static struct histogram *find_or_add_histogram(struct histogram *all, size_t *count, const redisReply *name,
+                                               uint32_t shards) {
     for (size_t i = 0; i < *count; i++) {
         if (kw_reply_equals(all[i].name, name)) return &all[i];
     }
-    struct histogram *fresh = &all[(*count)++];
-    fresh->name = name;
-    fresh->of = kw_calloc(shards, sizeof(redisReply *));
-    return fresh;
+    struct histogram *added = &all[(*count)++];
+    added->name = name;
+    added->shard_buckets = kw_calloc(shards, sizeof(redisReply *));
+    return added;
 }
 
-/* Reads name, ["calls", n, "histogram_usec", [bound, calls up to it, ...]], ... */
-static size_t read_histograms(const redisReply *from, struct histogram *all, size_t count, uint32_t shards) {
-    for (size_t i = 0; i + 1 < kw_reply_len(from); i += 2) {
-        const redisReply *name = kw_reply_at(from, i, REDIS_REPLY_STRING);
-        const redisReply *body = kw_reply_at(from, i + 1, REDIS_REPLY_ARRAY);
+/* Parses name, ["calls", n, "histogram_usec", [bound, cumulative calls, ...]], ... */
+static size_t read_histograms(const redisReply *source, struct histogram *all, size_t count, uint32_t shards) {
+    for (size_t i = 0; i + 1 < kw_reply_len(source); i += 2) {
+        const redisReply *name = kw_reply_at(source, i, REDIS_REPLY_STRING);
+        const redisReply *body = kw_reply_at(source, i + 1, REDIS_REPLY_ARRAY);
         const redisReply *calls = body ? kw_reply_at(body, 1, REDIS_REPLY_INTEGER) : NULL;
         const redisReply *buckets = body ? kw_reply_at(body, 3, REDIS_REPLY_ARRAY) : NULL;
         if (!name || !calls || !buckets) continue;
-        struct histogram *one = histogram_of(all, &count, name, shards);
-        if (one->of_count == shards) continue;
-        one->calls += calls->integer;
-        one->of[one->of_count++] = buckets;
+        struct histogram *hist = find_or_add_histogram(all, &count, name, shards);
+        if (hist->shard_count == shards) continue;
+        hist->calls += calls->integer;
+        hist->shard_buckets[hist->shard_count++] = buckets;
     }
     return count;
 }
@@ -202,7 +202,7 @@ static long long bucket_number(const redisReply *buckets, size_t n) {
     return number ? number->integer : 0;
 }
 
-/* Counts are cumulative. For a bound that a shard does not have, its count at the next lower bound is used. */
+/* Returns the cumulative count at `bound`, or at the next lower bound that the shard has. */
 static long long calls_up_to(const redisReply *buckets, long long bound) {
     long long calls = 0;
     for (size_t n = 0; n + 1 < kw_reply_len(buckets) && bucket_number(buckets, n) <= bound; n += 2) {
@@ -212,28 +212,28 @@ static long long calls_up_to(const redisReply *buckets, long long bound) {
 }
 
 /* Advances `*bound` to the next higher one that any shard has. Returns false if there is none. */
-static bool next_bound(const struct histogram *one, long long *bound) {
+static bool next_bound(const struct histogram *hist, long long *bound) {
     long long previous = *bound;
-    for (uint32_t i = 0; i < one->of_count; i++) {
-        for (size_t n = 0; n + 1 < kw_reply_len(one->of[i]); n += 2) {
-            long long candidate = bucket_number(one->of[i], n);
+    for (uint32_t i = 0; i < hist->shard_count; i++) {
+        for (size_t n = 0; n + 1 < kw_reply_len(hist->shard_buckets[i]); n += 2) {
+            long long candidate = bucket_number(hist->shard_buckets[i], n);
             if (candidate > previous && (*bound == previous || candidate < *bound)) *bound = candidate;
         }
     }
     return *bound != previous;
 }
 
-static void print_histogram(struct kw_str *out, int resp, const struct histogram *one) {
+static void print_histogram(struct kw_str *out, int resp, const struct histogram *hist) {
     size_t count = 0;
-    for (long long bound = -1; next_bound(one, &bound);) count++;
-    kw_str_resp_bulk(out, one->name->str, one->name->len);
+    for (long long bound = -1; next_bound(hist, &bound);) count++;
+    kw_str_resp_bulk(out, hist->name->str, hist->name->len);
     kw_str_resp_map(out, resp, 2);
-    kw_str_resp_named_int(out, "calls", one->calls);
+    kw_str_resp_named_int(out, "calls", hist->calls);
     kw_str_resp_text(out, "histogram_usec");
     kw_str_resp_map(out, resp, count);
-    for (long long bound = -1; next_bound(one, &bound);) {
+    for (long long bound = -1; next_bound(hist, &bound);) {
         long long calls = 0;
-        for (uint32_t i = 0; i < one->of_count; i++) calls += calls_up_to(one->of[i], bound);
+        for (uint32_t i = 0; i < hist->shard_count; i++) calls += calls_up_to(hist->shard_buckets[i], bound);
         kw_str_resp_int(out, bound);
         kw_str_resp_int(out, calls);
     }
@@ -248,7 +248,7 @@ static void finish_histogram(struct kw_gathered *all) {
     kw_str_resp_map(all->out, all->resp, count);
     for (size_t i = 0; i < count; i++) {
         print_histogram(all->out, all->resp, &histograms[i]);
-        kw_free(histograms[i].of);
+        kw_free(histograms[i].shard_buckets);
     }
     kw_free(histograms);
 }

@@ -1,6 +1,6 @@
 /*
- * MEMORY over all shards. STATS adds up bytes, keys and clients, and calculates percentages and ratios from the sums.
- * The output of DOCTOR and MALLOC-STATS is shown for each shard, under its name.
+ * MEMORY across all shards. STATS sums bytes, keys and clients, and recomputes percentages and ratios from the sums.
+ * DOCTOR and MALLOC-STATS print each shard's output under its name.
  */
 #include <stdlib.h>
 
@@ -8,7 +8,6 @@
 
 #include "base/base.h"
 #include "cluster/redis_reply.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 
 static double sum_of(const struct kw_gathered *all, const char *name) {
@@ -20,7 +19,7 @@ static double sum_of(const struct kw_gathered *all, const char *name) {
     return sum;
 }
 
-/* A sum of fields over all shards, minus another one. Unused names are NULL. */
+/* The sum of the `plus` fields less the `minus` field, across all shards. Unused names are NULL. */
 struct term {
     const char *plus[2], *minus;
 };
@@ -29,15 +28,15 @@ static double term_value(const struct kw_gathered *all, const struct term *term)
     return sum_of(all, term->plus[0]) + sum_of(all, term->plus[1]) - sum_of(all, term->minus);
 }
 
-/* No field has the resident memory of the processes, so it is calculated from two others. */
+/* No field reports the resident set size, so it is derived from two others. */
 #define RSS "allocator.resident", "rss-overhead.bytes"
 
 /* Fields that are a quotient of two terms, multiplied by `scale`. */
 static const struct quotient {
     const char *name;
-    struct term above, below;
+    struct term numerator, denominator;
     double scale;
-    bool whole; /* the result is an integer */
+    bool is_integer; /* the result is an integer */
 } quotients[] = {
     {"keys.bytes-per-key", {{"total.allocated"}, "startup.allocated"}, {{"keys.count"}, NULL}, 1, true},
     {"dataset.percentage", {{"dataset.bytes"}, NULL}, {{"total.allocated"}, "startup.allocated"}, 100, false},
@@ -48,7 +47,7 @@ static const struct quotient {
     {"fragmentation", {{RSS}, NULL}, {{RSS}, "fragmentation.bytes"}, 1, false},
 };
 
-static const struct quotient *quotient_named(const redisReply *name) {
+static const struct quotient *find_quotient(const redisReply *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(quotients); i++) {
         if (kw_arg_equals((struct kw_arg){name->str, name->len}, quotients[i].name)) return &quotients[i];
     }
@@ -56,17 +55,17 @@ static const struct quotient *quotient_named(const redisReply *name) {
 }
 
 static void print_quotient(const struct kw_gathered *all, const struct quotient *field) {
-    double below = term_value(all, &field->below);
-    double value = below > 0 ? term_value(all, &field->above) * field->scale / below : 0;
-    if (field->whole) {
+    double divisor = term_value(all, &field->denominator);
+    double value = divisor > 0 ? term_value(all, &field->numerator) * field->scale / divisor : 0;
+    if (field->is_integer) {
         kw_str_resp_int(all->out, (long long)value);
     } else {
         kw_str_resp_double(all->out, all->resp, (double)(float)value); /* the servers use a float */
     }
 }
 
-/* Writes a nested list such as db.0, with its numbers added up. */
-static void print_inner(const struct kw_gathered *all, const redisReply *name, const redisReply *first) {
+/* Writes a nested map such as db.0, summing its values. */
+static void print_nested(const struct kw_gathered *all, const redisReply *name, const redisReply *first) {
     kw_str_resp_map(all->out, all->resp, kw_reply_len(first) / 2);
     for (size_t i = 0; i + 1 < kw_reply_len(first); i += 2) {
         const redisReply *inner = first->element[i];
@@ -83,21 +82,21 @@ static void print_inner(const struct kw_gathered *all, const redisReply *name, c
 
 static void print_field(const struct kw_gathered *all, const redisReply *name, const redisReply *value) {
     kw_str_resp_bulk(all->out, name->str, name->len);
-    const struct quotient *quotient = quotient_named(name);
+    const struct quotient *quotient = find_quotient(name);
     if (quotient) {
         print_quotient(all, quotient);
     } else if (value->type == REDIS_REPLY_ARRAY) {
-        print_inner(all, name, value);
+        print_nested(all, name, value);
     } else if (value->type == REDIS_REPLY_INTEGER) {
         kw_str_resp_int(all->out, (long long)sum_of(all, name->str));
     } else {
-        /* An unknown ratio: take that of the first shard. */
+        /* For an unknown ratio, use a single shard's value. */
         kw_str_resp_double(all->out, all->resp, value->str ? strtod(value->str, NULL) : 0);
     }
 }
 
-/* The reply with most fields. An empty shard has no db.0, for example. */
-static const redisReply *longest(const struct kw_gathered *all) {
+/* Returns the reply with the most fields. An empty shard has no db.0, for example. */
+static const redisReply *longest_reply(const struct kw_gathered *all) {
     const redisReply *found = all->replies[0];
     for (uint32_t i = 1; i < all->count; i++) {
         if (kw_reply_len(all->replies[i]) > kw_reply_len(found)) found = all->replies[i];
@@ -106,7 +105,7 @@ static const redisReply *longest(const struct kw_gathered *all) {
 }
 
 static void finish_stats(struct kw_gathered *all) {
-    const redisReply *fields = longest(all);
+    const redisReply *fields = longest_reply(all);
     for (size_t i = 0; i + 1 < kw_reply_len(fields); i += 2) {
         if (fields->element[i]->type != REDIS_REPLY_STRING) return;
     }

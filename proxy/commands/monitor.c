@@ -1,7 +1,7 @@
 /*
- * MONITOR. See monitor.h. A batch of lines does not change and is reference-counted. Each worker copies it once into a
- * chunk that all its monitors share. A monitor that does not read is closed at its output limit and delays no one.
- * Secrets in arguments are never written.
+ * MONITOR. A batch of lines is immutable and reference-counted. Each worker copies it once into a chunk that all its
+ * monitors share. A monitor that stops reading is closed at its output limit and never delays other clients. Secrets in
+ * arguments are redacted.
  */
 #include "proxy/commands/monitor.h"
 
@@ -24,34 +24,33 @@
 
 enum { BATCH_MAX = 64 * 1024 };
 
-/* Lines that are sent to the workers. */
 struct batch {
     _Atomic unsigned refs;
     struct kw_str lines;
 };
 
-static void begin(struct kw_session *session) {
+static void start_monitor(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     kw_monitor_flush(worker); /* commands before this one are not shown to the new monitor */
     session->monitor = true;
-    kw_session_rare(session)->monitor_next = worker->monitor->sessions;
+    kw_session_cold(session)->monitor_next = worker->monitor->sessions;
     worker->monitor->sessions = session;
     atomic_fetch_add(&worker->monitor->count, 1);
-    atomic_fetch_add(&worker->alert->word, KW_ALERT_MONITOR);
+    atomic_fetch_add(&worker->alert->flags, KW_ALERT_MONITOR);
 }
 
-void kw_monitor_end(struct kw_session *session) {
+void kw_monitor_stop(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (!session->monitor) return;
     session->monitor = false;
     struct kw_session **at = &worker->monitor->sessions;
-    while (*at != session) at = &(*at)->rare->monitor_next;
-    *at = session->rare->monitor_next;
+    while (*at != session) at = &(*at)->cold->monitor_next;
+    *at = session->cold->monitor_next;
     atomic_fetch_sub(&worker->monitor->count, 1);
-    atomic_fetch_sub(&worker->alert->word, KW_ALERT_MONITOR);
+    atomic_fetch_sub(&worker->alert->flags, KW_ALERT_MONITOR);
 }
 
-bool kw_monitor_refuses(const struct kw_session *session, const struct kw_command *cmd) {
+bool kw_monitor_rejects(const struct kw_session *session, const struct kw_command *cmd) {
     return session->monitor && cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE | KW_CMD_MAY_REPLICATE);
 }
 
@@ -91,13 +90,13 @@ static void print_arg(struct kw_str *line, const struct kw_arg *arg, const struc
 static void print_args(struct kw_str *line, const struct kw_command *cmd, const struct kw_arg *argv,
                        const struct kw_request_parse *parse, const struct kw_big *bigs) {
     size_t secret = 0;
-    size_t nth = 0;
+    size_t next_big = 0;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
-        const struct kw_big *big = bigs && parse->args[i].big ? &bigs[nth++] : NULL;
+        const struct kw_big *big = bigs && parse->args[i].big ? &bigs[next_big++] : NULL;
         if (secret > 0) {
             secret--;
-            kw_str_append_text(line, " \"" KW_SECRET_SHOWN "\"");
+            kw_str_append_text(line, " \"" KW_SECRET_REDACTED "\"");
         } else {
             print_arg(line, &argv[i], big);
         }
@@ -108,18 +107,18 @@ static void print_args(struct kw_str *line, const struct kw_command *cmd, const 
     kw_str_append(line, "\r\n", 2);
 }
 
-static void print_head(struct kw_str *line, unsigned database, const char *source) {
+static void print_prefix(struct kw_str *line, unsigned database, const char *source) {
     uint64_t now_us = kw_clock_wall_us();
     kw_str_printf(line, "+%llu.%06llu [%u %s]", (unsigned long long)(now_us / 1000000),
                   (unsigned long long)(now_us % 1000000), database, source);
 }
 
-void kw_monitor_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                     const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line) {
-    if (kw_alert_word(session->worker->alert) < KW_ALERT_MONITOR || cmd->flags & KW_CMD_ADMIN) return;
+void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                            const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line) {
+    if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR || cmd->flags & KW_CMD_ADMIN) return;
     char peer[80];
     kw_session_peer(session, peer, sizeof(peer));
-    print_head(line, session->pipeline.database, peer);
+    print_prefix(line, session->pipeline.database, peer);
     print_args(line, cmd, argv, parse, bigs);
 }
 
@@ -135,7 +134,7 @@ void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, co
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
     if (!cmd || cmd->flags & KW_CMD_ADMIN) return;
-    print_head(&worker->monitor->lines, database, "lua");
+    print_prefix(&worker->monitor->lines, database, "lua");
     print_args(&worker->monitor->lines, cmd, argv, &parse, NULL);
     if (worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
@@ -144,21 +143,21 @@ static void show_args(struct kw_session *session, const struct kw_arg *argv, siz
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
     struct kw_str line = {0};
-    if (cmd) kw_monitor_line(session, cmd, argv, &parse, NULL, &line);
+    if (cmd) kw_monitor_format_line(session, cmd, argv, &parse, NULL, &line);
     kw_monitor_show(session, &line);
     kw_str_deinit(&line);
 }
 
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames) {
-    if (kw_alert_word(session->worker->alert) < KW_ALERT_MONITOR) return;
+    if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR) return;
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
-    (void)kw_next_words(&rest, &argv); /* MULTI */
-    for (size_t argc; (argc = kw_next_words(&rest, &argv));) {
-        if (session->pipeline.space || session->checked) {
-            struct kw_own_words own;
-            kw_own_words_init(&own, session->pipeline.space, argv, argc);
-            show_args(session, own.argv, own.argc);
-            kw_own_words_deinit(&own);
+    (void)kw_request_next_argv(&rest, &argv); /* MULTI */
+    for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
+        if (session->pipeline.ns || session->checked) {
+            struct kw_original_args original;
+            kw_original_args_init(&original, session->pipeline.ns, argv, argc);
+            show_args(session, original.argv, original.argc);
+            kw_original_args_deinit(&original);
         } else {
             show_args(session, argv, argc);
         }
@@ -166,7 +165,7 @@ void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *fra
     kw_free(argv);
 }
 
-static void batch_put(struct batch *batch) {
+static void batch_unref(struct batch *batch) {
     if (atomic_fetch_sub(&batch->refs, 1) > 1) return;
     kw_str_deinit(&batch->lines);
     kw_free(batch);
@@ -179,7 +178,7 @@ static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
     struct kw_session *next;
     if (chunk) memcpy(chunk->data, lines->data, chunk->len = lines->len);
     for (struct kw_session *session = worker->monitor->sessions; session; session = next) {
-        next = session->rare->monitor_next;
+        next = session->cold->monitor_next;
         if (session->pipeline.reply_off || session->pipeline.close_after_reply) continue;
         struct kw_outq frame = {0};
         if (!chunk || kw_outq_ref_try(&frame, worker->pool, chunk, 0, chunk->len)) {
@@ -192,15 +191,15 @@ static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
     if (chunk) kw_chunk_unref(chunk);
 }
 
-static void take_lines(struct kw_worker *worker, void *ctx) {
+static void on_batch(struct kw_worker *worker, void *ctx) {
     struct batch *batch = ctx;
     deliver(worker, &batch->lines);
-    batch_put(batch);
+    batch_unref(batch);
 }
 
-static void post(struct kw_worker *to, struct batch *batch) {
+static void post_batch(struct kw_worker *to, struct batch *batch) {
     atomic_fetch_add(&batch->refs, 1);
-    if (!kw_mailbox_call(&to->mailbox, take_lines, batch)) batch_put(batch);
+    if (!kw_mailbox_call(&to->mailbox, on_batch, batch)) batch_unref(batch);
 }
 
 void kw_monitor_flush(struct kw_worker *worker) {
@@ -211,17 +210,17 @@ void kw_monitor_flush(struct kw_worker *worker) {
     worker->monitor->lines = (struct kw_str){0};
     for (unsigned i = 0; i < worker->server->worker_count; i++) {
         struct kw_worker *other = &worker->server->workers[i];
-        if (other != worker && atomic_load(&other->monitor->count) > 0) post(other, batch);
+        if (other != worker && atomic_load(&other->monitor->count) > 0) post_batch(other, batch);
     }
     deliver(worker, &batch->lines);
-    batch_put(batch);
+    batch_unref(batch);
 }
 
-/* ---- MONITOR as a command ---- */
+/* ---- Command handler ---- */
 
 /* Runs when nothing is in flight, so that OK comes before the first line. A second MONITOR gets no reply. */
 void kw_cmd_monitor(struct kw_command_call *call) {
     if (call->session->monitor) return;
     kw_str_resp_simple(call->out, "OK");
-    begin(call->session);
+    start_monitor(call->session);
 }

@@ -1,5 +1,5 @@
 /*
- * See monitor_scripts.h. A node prints a script's calls right after the line of the command that started it:
+ * Parses the feeds. A node prints a script's calls right after the line of the command that started it:
  *
  *   +1700000000.000001 [0 10.0.0.1:5000] "ECHO" "keyway-monitor:..."
  *   +1700000000.000002 [0 10.0.0.1:5000] "EVALSHA" ...
@@ -33,23 +33,23 @@ enum {
     MAX_WAIT_US = 1000 * 1000,
     REOPEN_US = 1000 * 1000,
     MAX_MARKERS = 32,           /* per feed; one more replaces the oldest */
-    MAX_CALL_BYTES = 4 << 20,   /* of a line that is forwarded; the rest is cut off */
+    MAX_CALL_BYTES = 4 << 20,   /* longer forwarded lines are truncated */
     MAX_OTHER_LINE_BYTES = 256, /* enough for a marker */
 };
 
-/* What a marker said about the next script or transaction of a backend connection. */
+/* Describes the next script or transaction on a backend connection. */
 struct marker {
-    char address[64]; /* of the connection, as the node sees it; empty: unused */
-    unsigned database, space, kind;
+    char address[64]; /* the connection's address as the node sees it; empty if unused */
+    unsigned database, ns, kind;
     bool in_multi;
 };
 
 struct feed {
     struct feed *next;
-    struct kw_link *link; /* borrowed; its loss frees the feed */
-    struct kw_str line;   /* own; what has arrived of the current line */
-    unsigned unanswered;  /* MONITOR and PINGs */
-    uint64_t asked_us;    /* since when a reply has been outstanding */
+    struct kw_link *link; /* borrowed; the feed is freed when it closes */
+    struct kw_str line;   /* owned; the partial current line */
+    unsigned pending;     /* outstanding MONITOR or PING replies */
+    uint64_t sent_us;     /* when the outstanding command was sent */
     bool listening;
     struct marker markers[MAX_MARKERS];
     unsigned next_marker;
@@ -57,16 +57,16 @@ struct feed {
 };
 
 struct kw_script_feeds {
-    struct feed *feeds;        /* own */
-    struct kw_str waiting;     /* own; the requests that hold up a pipeline until the current PINGs are answered */
-    struct kw_str next_round;  /* own; those that came after these PINGs were sent */
-    struct kw_str marker_text; /* own; how this worker's markers begin */
+    struct feed *feeds;          /* owned */
+    struct kw_str waiting;       /* owned; requests that block a pipeline until the current PINGs return */
+    struct kw_str next_round;    /* owned; requests that arrived after those PINGs were sent */
+    struct kw_str marker_prefix; /* owned; the prefix of this worker's markers */
     uint64_t reopen_us;
 };
 
 /* ---- Lines */
 
-/* Undoes the quoting of a line's arguments in place. Returns their number. The caller frees `*argv`. */
+/* Unquotes a line's arguments in place and returns their number. The caller frees `*argv`. */
 static size_t unquote(char *at, const char *end, struct kw_arg **argv) {
     size_t argc = 0, cap = 0;
     while (end - at >= 2 && at[0] == ' ' && at[1] == '"') {
@@ -87,22 +87,22 @@ static bool starts_with(const struct kw_arg *arg, const char *prefix) {
     return arg->len >= strlen(prefix) && strncasecmp(arg->data, prefix, strlen(prefix)) == 0;
 }
 
-/* Returns true for a call that Keyway's wrappers make for themselves. */
+/* Returns true for an internal call made by Keyway's script wrappers. */
 static bool is_internal(const struct marker *marker, const struct kw_arg *argv, size_t argc) {
     if (starts_with(argv, "kw.") || kw_arg_is(argv, "cluster") || kw_arg_is(argv, "command")) return true;
     for (size_t i = 1; i < argc && i <= 2; i++) {
-        if (kw_space_is_own(argv[i].data, argv[i].len)) return true;
+        if (kw_namespace_is_internal(argv[i].data, argv[i].len)) return true;
     }
     return marker->kind == KW_MARKER_STEP &&
            (kw_arg_is(argv, "time") || kw_arg_is(argv, "pttl") || kw_arg_is(argv, "pexpiretime"));
 }
 
-static void take_call(struct feed *feed, const struct kw_arg *argv, size_t argc) {
-    struct kw_own_words own;
+static void handle_script_call(struct feed *feed, const struct kw_arg *argv, size_t argc) {
+    struct kw_original_args original;
     if (!feed->running.address[0] || is_internal(&feed->running, argv, argc)) return;
-    kw_own_words_init(&own, feed->running.space, argv, argc);
-    kw_monitor_show_script_call(feed->link->worker, feed->running.database, own.argv, own.argc);
-    kw_own_words_deinit(&own);
+    kw_original_args_init(&original, feed->running.ns, argv, argc);
+    kw_monitor_show_script_call(feed->link->worker, feed->running.database, original.argv, original.argc);
+    kw_original_args_deinit(&original);
 }
 
 static struct marker *find_marker(struct feed *feed, const char *address) {
@@ -112,38 +112,37 @@ static struct marker *find_marker(struct feed *feed, const char *address) {
     return NULL;
 }
 
-static void take_marker(struct feed *feed, const char *address, const struct kw_arg *text) {
-    const struct kw_str *prefix = &feed->link->worker->monitor->script_feeds->marker_text;
+static void handle_marker(struct feed *feed, const char *address, const struct kw_arg *text) {
+    const struct kw_str *prefix = &feed->link->worker->monitor->script_feeds->marker_prefix;
     struct marker *marker = find_marker(feed, address), parsed = {0};
-    unsigned *const fields[] = {&parsed.database, &parsed.space, &parsed.kind};
+    unsigned *const fields[] = {&parsed.database, &parsed.ns, &parsed.kind};
     if (!starts_with(text, prefix->data) || strlen(address) >= sizeof(parsed.address)) return;
     char *at = (char *)text->data + prefix->len;
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) *fields[i] = (unsigned)strtoul(at, &at, 10);
     /* Anyone who can run MONITOR on the node can forge a marker. */
-    if (parsed.space > UINT8_MAX ||
-        (parsed.space && parsed.space != parsed.database && parsed.space != KW_SPACE_FAMILIES))
+    if (parsed.ns > UINT8_MAX || (parsed.ns && parsed.ns != parsed.database && parsed.ns != KW_NAMESPACE_FAMILIES))
         return;
     memcpy(parsed.address, address, strlen(address));
     *(marker ? marker : &feed->markers[feed->next_marker++ % MAX_MARKERS]) = parsed;
 }
 
 /* Handles a command that a connection sent to the node. */
-static void take_command(struct feed *feed, const char *address, const struct kw_arg *argv, size_t argc) {
+static void handle_command(struct feed *feed, const char *address, const struct kw_arg *argv, size_t argc) {
     bool is_script = starts_with(argv, "eval") || starts_with(argv, "fcall");
-    if (argc == 2 && kw_arg_is(argv, "echo")) take_marker(feed, address, &argv[1]);
+    if (argc == 2 && kw_arg_is(argv, "echo")) handle_marker(feed, address, &argv[1]);
     if (!is_script && !kw_arg_is(argv, "multi") && !kw_arg_is(argv, "exec")) return;
     struct marker *marker = find_marker(feed, address);
-    bool is_served = argc > 1 && starts_with(&argv[1], "--keyway\n"); /* see lua/rewrite/database_scripts.h */
-    feed->running = marker && is_script && !is_served ? *marker : (struct marker){0};
+    bool is_database_script = argc > 1 && starts_with(&argv[1], "--keyway\n"); /* see lua/rewrite/database_scripts.h */
+    feed->running = marker && is_script && !is_database_script ? *marker : (struct marker){0};
     if (!marker) return;
     marker->in_multi = is_script ? marker->in_multi : kw_arg_is(argv, "multi");
     if (!marker->in_multi) marker->address[0] = '\0';
 }
 
-static void take_line(struct feed *feed) {
+static void handle_line(struct feed *feed) {
     char *line = feed->line.data, *end = line + feed->line.len;
     if (line[0] != '+' || line[1] < '0' || line[1] > '9') { /* a reply */
-        feed->unanswered -= feed->unanswered > 0;
+        feed->pending -= feed->pending > 0;
         feed->listening = true;
         return;
     }
@@ -154,9 +153,9 @@ static void take_line(struct feed *feed) {
     *source_end = '\0';
     size_t argc = unquote(source_end + 1, end, &argv);
     if (argc > 0 && strcmp(source, "lua") == 0) {
-        take_call(feed, argv, argc);
+        handle_script_call(feed, argv, argc);
     } else if (argc > 0) {
-        take_command(feed, source, argv, argc);
+        handle_command(feed, source, argv, argc);
     }
     kw_free(argv);
 }
@@ -164,15 +163,15 @@ static void take_line(struct feed *feed) {
 /* ---- Synchronization */
 
 static bool is_awaited(const struct feed *feed) {
-    return feed->unanswered > 0 && kw_worker_now_us(feed->link->worker) - feed->asked_us < MAX_WAIT_US;
+    return feed->pending > 0 && kw_worker_now_us(feed->link->worker) - feed->sent_us < MAX_WAIT_US;
 }
 
-static void ask(struct feed *feed, const char *command) {
-    if (feed->unanswered > 0) return;
+static void send_command(struct feed *feed, const char *command) {
+    if (feed->pending > 0) return;
     struct kw_str frame = {0};
     kw_resp_command(&frame, "%s", command);
-    feed->unanswered = kw_link_send_unanswered(feed->link, frame.data, frame.len) == 0;
-    feed->asked_us = kw_worker_now_us(feed->link->worker);
+    feed->pending = kw_link_send_untracked(feed->link, frame.data, frame.len) == 0;
+    feed->sent_us = kw_worker_now_us(feed->link->worker);
     kw_str_deinit(&frame);
 }
 
@@ -188,21 +187,21 @@ static void complete_requests(struct kw_worker *worker, struct kw_str *list) {
     kw_str_deinit(&requests);
 }
 
-/* Ends the current round of PINGs if all are answered, and starts the next one if a client needs it. */
+/* Completes the current round of PINGs if all have returned, and starts the next one if a client needs it. */
 static void advance_round(struct kw_worker *worker) {
-    struct kw_script_feeds *all = worker->monitor->script_feeds;
-    for (const struct feed *feed = all->feeds; feed; feed = feed->next) {
+    struct kw_script_feeds *state = worker->monitor->script_feeds;
+    for (const struct feed *feed = state->feeds; feed; feed = feed->next) {
         if (is_awaited(feed)) return;
     }
-    complete_requests(worker, &all->waiting);
-    if (!all->next_round.len) return;
-    all->waiting = all->next_round;
-    all->next_round = (struct kw_str){0};
-    for (struct feed *feed = all->feeds; feed; feed = feed->next) ask(feed, "PING");
+    complete_requests(worker, &state->waiting);
+    if (!state->next_round.len) return;
+    state->waiting = state->next_round;
+    state->next_round = (struct kw_str){0};
+    for (struct feed *feed = state->feeds; feed; feed = feed->next) send_command(feed, "PING");
     advance_round(worker);
 }
 
-/* Adds a request without a reply to the pipeline, unless no feed can be waited for. */
+/* Adds a barrier request to the pipeline. It has no reply, and completes at once if there is no feed to wait for. */
 static void synchronize(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
     struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
@@ -219,10 +218,10 @@ static void on_received(struct kw_link *link, const char *bytes, size_t len) {
         const char *newline = memchr(bytes, '\n', (size_t)(end - bytes));
         size_t piece = (size_t)((newline ? newline : end) - bytes);
         size_t max = feed->running.address[0] ? MAX_CALL_BYTES : MAX_OTHER_LINE_BYTES;
-        size_t room = feed->line.len < max ? max - feed->line.len : 0;
-        kw_str_append(&feed->line, bytes, piece < room ? piece : room);
+        size_t available = feed->line.len < max ? max - feed->line.len : 0;
+        kw_str_append(&feed->line, bytes, piece < available ? piece : available);
         if (!newline) break;
-        if (feed->line.len > 1) take_line(feed);
+        if (feed->line.len > 1) handle_line(feed);
         kw_str_clear(&feed->line);
         bytes = newline + 1;
     }
@@ -240,30 +239,31 @@ static void on_lost(struct kw_link *link) {
 
 static const struct kw_link_owner feed_owner = {.received = on_received, .lost = on_lost};
 
-static void open_feed(struct kw_script_feeds *all, struct kw_node *node) {
-    struct feed *feed = all->feeds;
+static void open_feed(struct kw_script_feeds *state, struct kw_node *node) {
+    struct feed *feed = state->feeds;
     while (feed && feed->link->node != node) feed = feed->next;
     struct kw_link *link = feed ? NULL : kw_link_new_raw(node, &feed_owner, NULL);
     if (!link) return;
     link->owner_ref = feed = kw_calloc(1, sizeof(*feed));
     feed->link = link;
-    feed->next = all->feeds;
-    all->feeds = feed;
-    ask(feed, "MONITOR");
+    feed->next = state->feeds;
+    state->feeds = feed;
+    send_command(feed, "MONITOR");
 }
 
 /* Opens the feeds that are missing. Returns true if one is about to start listening. */
 static bool open_feeds(struct kw_worker *worker) {
     if (!worker->monitor->script_feeds) {
         worker->monitor->script_feeds = kw_calloc(1, sizeof(*worker->monitor->script_feeds));
-        kw_script_marker_prefix(worker, &worker->monitor->script_feeds->marker_text);
+        kw_script_marker_prefix(worker, &worker->monitor->script_feeds->marker_prefix);
     }
-    struct kw_script_feeds *all = worker->monitor->script_feeds;
+    struct kw_script_feeds *state = worker->monitor->script_feeds;
     bool uses_replicas = kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY, starting = false;
-    for (struct kw_node *node = worker->nodes; node && kw_worker_now_us(worker) >= all->reopen_us; node = node->next) {
-        if (node->in_topology && !node->failed && (node->serves_slots || uses_replicas)) open_feed(all, node);
+    for (struct kw_node *node = worker->nodes; node && kw_worker_now_us(worker) >= state->reopen_us;
+         node = node->next) {
+        if (node->in_topology && !node->failed && (node->serves_slots || uses_replicas)) open_feed(state, node);
     }
-    for (const struct feed *feed = all->feeds; feed; feed = feed->next)
+    for (const struct feed *feed = state->feeds; feed; feed = feed->next)
         starting |= !feed->listening && is_awaited(feed);
     return starting;
 }
@@ -273,12 +273,11 @@ static bool starts_script(const struct kw_session *session, const struct kw_comm
     return cmd->serving->handler == KW_HANDLER_fenced || kw_name_rule_runs_script(kw_name_rule(cmd));
 }
 
-bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command *cmd) {
+bool kw_monitor_scripts_defer(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
-    if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) return false;
-    /* An EXEC that runs in steps (see non_atomic.h) comes here again for each step, but starts its scripts only once.
-     */
-    if (session->rare && session->pipeline.rare->gathers) return false;
+    if (kw_alert_flags(worker->alert) < KW_ALERT_MONITOR) return false;
+    /* A non-atomic EXEC (see non_atomic.h) gets here for each step, but starts its scripts only once. */
+    if (session->cold && session->pipeline.cold->capture) return false;
     bool is_script = starts_script(session, cmd), starting = is_script && open_feeds(worker);
     /* A queued command has no line yet. */
     bool follows_script = session->ran_script && worker->monitor->script_feeds && (is_script || !session->transaction);
@@ -295,7 +294,7 @@ bool kw_monitor_scripts_hold(struct kw_session *session, const struct kw_command
 
 void kw_monitor_scripts_tick(struct kw_worker *worker) {
     if (!worker->monitor->script_feeds) return;
-    if (kw_alert_word(worker->alert) < KW_ALERT_MONITOR) {
+    if (kw_alert_flags(worker->alert) < KW_ALERT_MONITOR) {
         kw_monitor_scripts_stop(worker);
     } else {
         advance_round(worker);
@@ -303,14 +302,14 @@ void kw_monitor_scripts_tick(struct kw_worker *worker) {
 }
 
 void kw_monitor_scripts_stop(struct kw_worker *worker) {
-    struct kw_script_feeds *all = worker->monitor->script_feeds;
-    if (!all) return;
-    while (all->feeds) {
-        all->feeds->link->unwanted = true;
-        kw_link_close(all->feeds->link, "no longer needed");
+    struct kw_script_feeds *state = worker->monitor->script_feeds;
+    if (!state) return;
+    while (state->feeds) {
+        state->feeds->link->unwanted = true;
+        kw_link_close(state->feeds->link, "no longer needed");
     }
     advance_round(worker);
-    kw_str_deinit(&all->marker_text);
-    kw_free(all);
+    kw_str_deinit(&state->marker_prefix);
+    kw_free(state);
     worker->monitor->script_feeds = NULL;
 }

@@ -1,7 +1,7 @@
 /*
- * ROLE: the proxy appears as one primary, with the same replicas as in INFO. There are as many as the shard with the
- * fewest online replicas has. Offsets are sums over the shards. A replica has the proxy's own address, because a client
- * that discovers replicas must not connect to a node.
+ * ROLE and REPLICAOF. The proxy appears as one primary with the same replicas as in INFO: as many as the shard with the
+ * fewest online replicas has. Offsets are summed across shards. Each replica is reported at the proxy's address,
+ * because a client that discovers replicas must not connect to a node.
  */
 #include <stdlib.h>
 
@@ -16,36 +16,37 @@ static const redisReply *replicas_of(const redisReply *role) {
     return kw_reply_at(role, 2, REDIS_REPLY_ARRAY);
 }
 
-/* Every shard must have at least `nth` + 1 replicas. */
-static void put_replica(struct kw_gathered *all, size_t nth) {
+/* Appends one replica. Every shard must have more than `index` replicas. */
+static void append_replica(struct kw_gathered *all, size_t index) {
     const struct kw_local_address *address = all->context;
     long long offset = 0;
     for (uint32_t i = 0; i < all->count; i++) {
-        const redisReply *own = kw_reply_at(replicas_of(all->replies[i])->element[nth], 2, REDIS_REPLY_STRING);
-        if (own) offset += strtoll(own->str, NULL, 10);
+        const redisReply *shard_offset =
+            kw_reply_at(replicas_of(all->replies[i])->element[index], 2, REDIS_REPLY_STRING);
+        if (shard_offset) offset += strtoll(shard_offset->str, NULL, 10);
     }
     kw_resp_command(all->out, "%s %u %lld", address->host, address->port, offset); /* also an array of strings */
 }
 
 static void finish_role(struct kw_gathered *all) {
     long long offset = 0;
-    size_t fewest = 0;
+    size_t min_replicas = 0;
     for (uint32_t i = 0; i < all->count; i++) {
-        const redisReply *own = kw_reply_at(all->replies[i], 1, REDIS_REPLY_INTEGER);
+        const redisReply *shard_offset = kw_reply_at(all->replies[i], 1, REDIS_REPLY_INTEGER);
         const redisReply *replicas = replicas_of(all->replies[i]);
         size_t count = replicas ? replicas->elements : 0;
-        if (own) offset += own->integer;
-        if (i == 0 || count < fewest) fewest = count;
+        if (shard_offset) offset += shard_offset->integer;
+        if (i == 0 || count < min_replicas) min_replicas = count;
     }
     kw_str_resp_array(all->out, 3);
     kw_str_resp_named_int(all->out, "master", offset);
-    kw_str_resp_array(all->out, fewest);
-    for (size_t i = 0; i < fewest; i++) put_replica(all, i);
+    kw_str_resp_array(all->out, min_replicas);
+    for (size_t i = 0; i < min_replicas; i++) append_replica(all, i);
 }
 
 void kw_cmd_role(struct kw_command_call *call) {
     struct kw_local_address *address = kw_malloc(sizeof(*address));
-    kw_local_address_of(call->session, address);
+    kw_local_address_get(call->session, address);
     kw_gather(call, finish_role, &(struct kw_broadcast_options){.context = address, .free_context = kw_free});
 }
 

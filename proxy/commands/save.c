@@ -1,8 +1,8 @@
 /*
  * BGSAVE and SAVE on every primary. Each shard writes its own file, so the result is not a point-in-time snapshot.
  *
- * The nodes never get SAVE, because a primary that blocks for that long is taken for frozen and replaced. They get
- * BGSAVE instead, and the client waits until every shard has finished.
+ * SAVE is never forwarded, because a primary that blocks for that long would be considered unresponsive and failed
+ * over. The nodes run BGSAVE instead, and the client waits until every shard has finished.
  */
 #include <string.h>
 
@@ -25,7 +25,7 @@ enum { POLL_US = 20 * 1000 };
 
 struct save {
     struct kw_steps steps;
-    struct kw_str run_ids; /* own; of the processes that started to save */
+    struct kw_str run_ids; /* owned; run IDs of the nodes that started the save */
 };
 
 static void save_free(void *context) {
@@ -35,7 +35,7 @@ static void save_free(void *context) {
 }
 
 /* Reads one shard's status. Returns true while it is saving. Writes to `error` if the save has failed. */
-static bool take_status(struct save *save, bool first, const redisReply *reply, struct kw_str *error) {
+static bool parse_status(struct save *save, bool first, const redisReply *reply, struct kw_str *error) {
     const char *line = reply && reply->type == REDIS_REPLY_STRING ? strstr(reply->str, "\nrun_id:") : NULL;
     if (!line) {
         bool rejected = reply && reply->type == REDIS_REPLY_ERROR;
@@ -61,28 +61,28 @@ static bool merge_status(struct kw_worker *worker, struct kw_request *parent) {
     bool first = save->run_ids.len == 0, saving = false;
     for (uint32_t i = 0; i < group->part_count && !out.len; i++) {
         redisReply *reply = kw_reply_parse(&group->parts[i]->reply);
-        saving |= take_status(save, first, reply, &out);
+        saving |= parse_status(save, first, reply, &out);
         if (reply) freeReplyObject(reply);
     }
-    if (saving && !out.len) return kw_steps_go_on(worker, parent);
+    if (saving && !out.len) return kw_steps_continue(worker, parent);
     if (!out.len) kw_str_resp_simple(&out, "OK");
     kw_request_reply_text(worker, parent, out.data, out.len);
     kw_str_deinit(&out);
     return true;
 }
 
-/* Appends the query for take_status(). The reply to the command before it is skipped. */
+/* Appends the query for parse_status(). The reply to the preceding command is skipped. */
 static void append_status_query(struct kw_str *frame) {
     kw_resp_command(frame, "INFO server persistence");
 }
 
 static void poll_status(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
-    /* No shard has this many replicas, so WAIT is a pause of POLL_US. */
+    /* No shard has this many replicas, so WAIT simply sleeps for POLL_US. */
     struct kw_str frame = {0};
     kw_resp_command(&frame, "WAIT 9999 %d", POLL_US / 1000);
     append_status_query(&frame);
     struct kw_broadcast_options options = {
-        .plain = true, .own_links = true, .blocks = true, .block_us = POLL_US, .skip = 1};
+        .plain = true, .private_links = true, .blocks = true, .block_us = POLL_US, .skip = 1};
     kw_broadcast_again(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }

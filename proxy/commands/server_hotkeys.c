@@ -56,33 +56,33 @@ static const redisReply *field_of(const redisReply *reply, const char *name, int
     return kw_redis_is(value, type) ? value : NULL;
 }
 
-/* CPU time and bytes add up. For states, settings, timestamps and durations, the highest value counts. */
-static void put_number(struct kw_gathered *all, const char *name) {
-    bool adds = strstr(name, "commands") || strstr(name, "total") || strstr(name, "bytes");
+/* Sums CPU times and byte counts, and takes the maximum of states, settings, timestamps and durations. */
+static void append_number(struct kw_gathered *all, const char *name) {
+    bool is_sum = strstr(name, "commands") || strstr(name, "total") || strstr(name, "bytes");
     long long merged = 0;
     for (uint32_t i = 0; i < all->count; i++) {
         const redisReply *value = field_of(all->replies[i], name, REDIS_REPLY_INTEGER);
-        if (value && (adds || value->integer > merged)) merged = value->integer + (adds ? merged : 0);
+        if (value && (is_sum || value->integer > merged)) merged = value->integer + (is_sum ? merged : 0);
     }
     kw_str_resp_int(all->out, merged);
 }
 
 struct ranked_key {
-    struct kw_str name; /* own; the client's name */
+    struct kw_str name; /* owned; the client-visible name */
     long long weight;
 };
 
 struct ranking {
-    struct ranked_key *keys; /* own */
+    struct ranked_key *keys; /* owned */
     size_t count;
 };
 
 /* As on a standalone server, keys with the same name in different databases share an entry. */
 static void ranking_add(struct ranking *ranking, const redisReply *stored, long long weight) {
-    if (kw_space_is_own(stored->str, stored->len)) return;
-    const struct kw_space *space = kw_space_of_stored(stored->str, stored->len);
-    char *room = kw_malloc(stored->len + 1);
-    struct kw_arg name = kw_space_client_name(space, (struct kw_arg){stored->str, stored->len}, room);
+    if (kw_namespace_is_internal(stored->str, stored->len)) return;
+    const struct kw_namespace *ns = kw_namespace_of_stored(stored->str, stored->len);
+    char *buffer = kw_malloc(stored->len + 1);
+    struct kw_arg name = kw_namespace_client_name(ns, (struct kw_arg){stored->str, stored->len}, buffer);
     size_t at = 0;
     for (; at < ranking->count; at++) {
         const struct kw_str *known = &ranking->keys[at].name;
@@ -94,15 +94,15 @@ static void ranking_add(struct ranking *ranking, const redisReply *stored, long 
         kw_str_append(&ranking->keys[at].name, name.data, name.len);
     }
     ranking->keys[at].weight += weight;
-    kw_free(room);
+    kw_free(buffer);
 }
 
-static int by_weight(const void *a, const void *b) {
+static int compare_by_weight(const void *a, const void *b) {
     const struct ranked_key *x = a, *y = b;
     return (x->weight < y->weight) - (x->weight > y->weight);
 }
 
-static void put_ranking(struct kw_gathered *all, const char *name) {
+static void append_ranking(struct kw_gathered *all, const char *name) {
     struct ranking ranking = {0};
     size_t shown = atomic_load(&ranking_size);
     for (uint32_t i = 0; i < all->count; i++) {
@@ -115,7 +115,7 @@ static void put_ranking(struct kw_gathered *all, const char *name) {
             if (key && weight) ranking_add(&ranking, key, weight->integer);
         }
     }
-    if (ranking.count) qsort(ranking.keys, ranking.count, sizeof(*ranking.keys), by_weight);
+    if (ranking.count) qsort(ranking.keys, ranking.count, sizeof(*ranking.keys), compare_by_weight);
     if (shown > ranking.count) shown = ranking.count;
     kw_str_resp_array(all->out, 2 * shown);
     for (size_t i = 0; i < ranking.count; i++) {
@@ -128,14 +128,14 @@ static void put_ranking(struct kw_gathered *all, const char *name) {
     kw_free(ranking.keys);
 }
 
-static void put_field(struct kw_gathered *all, const char *name, const redisReply *value) {
+static void append_field(struct kw_gathered *all, const char *name, const redisReply *value) {
     kw_str_resp_text(all->out, name);
     if (value->type == REDIS_REPLY_INTEGER) {
-        put_number(all, name);
+        append_number(all, name);
     } else if (strcmp(name, "selected-slots") == 0) {
         kw_str_append_text(all->out, "*1\r\n*2\r\n:0\r\n:16383\r\n");
     } else if (value->type == REDIS_REPLY_ARRAY) {
-        put_ranking(all, name);
+        append_ranking(all, name);
     } else if (value->str) {
         kw_str_resp_bulk(all->out, value->str, value->len);
     } else {
@@ -154,7 +154,7 @@ static void finish_get(struct kw_gathered *all) {
     kw_str_resp_map(all->out, all->resp, report->elements / 2);
     for (size_t i = 0; i + 1 < report->elements; i += 2) {
         const redisReply *name = kw_reply_at(report, i, REDIS_REPLY_STRING);
-        put_field(all, name ? name->str : "", report->element[i + 1]);
+        append_field(all, name ? name->str : "", report->element[i + 1]);
     }
 }
 

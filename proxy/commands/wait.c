@@ -1,10 +1,10 @@
 /*
  * WAIT and WAITAOF. The client may have written to any shard, so every primary gets the command on a dedicated
- * connection, after the client's earlier commands have their replies. The reply has the lowest counts of any shard.
+ * connection once the client's earlier commands have completed. The reply has the lowest counts of any shard.
  *
  * A node waits for the replication offset of the connection that sends WAIT, but the client's writes used other
- * connections. A barrier therefore comes first, which moves the offset to the end of the replication stream. On Redis
- * 7.0 any command does that. Newer servers need a replicated one (see upstream/confirm.h).
+ * connections. A barrier is therefore sent first to advance the offset to the end of the replication stream. On Redis
+ * 7.0 any command does that, while newer servers need a replicated one (see upstream/confirm.h).
  */
 #include <stdint.h>
 
@@ -21,7 +21,7 @@
 enum { WAITAOF_COUNTS = 2 }; /* local fsyncs and replica fsyncs */
 
 /* Lowers `lowest` to the `count` numbers in a shard's reply. Returns false if the reply has another shape. */
-static bool take_counts(const redisReply *reply, long long *lowest, size_t count) {
+static bool merge_counts(const redisReply *reply, long long *lowest, size_t count) {
     for (size_t i = 0; i < count; i++) {
         const redisReply *number = count == 1 ? reply : kw_reply_at(reply, i, REDIS_REPLY_INTEGER);
         if (!number || number->type != REDIS_REPLY_INTEGER) return false;
@@ -37,7 +37,7 @@ static void finish_lowest(struct kw_gathered *all) {
         if (all->replies[i]->type == REDIS_REPLY_ERROR) {
             /* The node rejected the barrier, so its counts would not cover the client's writes. */
             kw_str_resp_error(all->out, "%s", all->replies[i]->str);
-        } else if (!take_counts(all->replies[i], lowest, count)) {
+        } else if (!merge_counts(all->replies[i], lowest, count)) {
             kw_str_resp_error(all->out, "ERR Unexpected reply from a node to '%s'", all->cmd->name);
         }
         if (all->out->len) return;
@@ -56,12 +56,12 @@ void kw_cmd_wait(struct kw_command_call *call) {
     kw_resp_command_argv(&frame, call->argv, call->argc);
     long long timeout_ms;
     /* A node rejects a timeout that is invalid or too large. */
-    bool ends =
+    bool has_timeout =
         kw_arg_int(&call->argv[call->argc - 1], &timeout_ms) && timeout_ms > 0 && timeout_ms < INT64_MAX / 1000000;
     struct kw_broadcast_options options = {
-        .own_links = true,
+        .private_links = true,
         .blocks = true,
-        .block_us = ends ? (uint64_t)timeout_ms * 1000 : 0,
+        .block_us = has_timeout ? (uint64_t)timeout_ms * 1000 : 0,
         .skip = 1,
     };
     options = kw_gather_options(finish_lowest, options);

@@ -1,4 +1,4 @@
-/* See blocked_order.h. The queue is a list sorted by age. It is empty unless a blocking command has just met a lock. */
+/* A mutex-protected list sorted by age. It is empty unless a blocking command has just hit a lock. */
 #include "proxy/core/blocked_order.h"
 
 #include <pthread.h>

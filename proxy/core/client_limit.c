@@ -1,58 +1,59 @@
-/* Arithmetic on top of base/net/descriptors.h. Only CONFIG SET can fail. */
+/* Splits the descriptor budget (base/net/descriptors.h) between clients and links. Only CONFIG SET can fail. */
 #include "proxy/core/client_limit.h"
 
 #include "base/net/descriptors.h"
 #include "proxy/settings.h"
 
 enum {
-    OWN = 64,        /* descriptors of the process: loop, listeners, files, metadata service, resolver */
-    OF_A_WORKER = 8, /* descriptors of a worker's loop */
-    NODES_FIRST = 8, /* the number of nodes assumed until the cluster is known */
+    PROCESS_FDS = 64,  /* event loop, listeners, files, metadata service, resolver */
+    WORKER_FDS = 8,    /* a worker's event loop */
+    INITIAL_NODES = 8, /* the number of nodes assumed until the cluster is known */
 };
 
 /*
- * How many descriptors clients must leave free. Each worker has shared links for either protocol, one link for
- * messages and a private one to each node. Half as many nodes again are reckoned with, as clusters grow.
+ * Returns the descriptors that clients must leave free. Per node, each worker has shared links for both protocols, a
+ * pub/sub link and a private link. The node count includes 50% headroom for growth.
  */
-static long long reserve(const struct kw_client_limit *limit, const struct kw_settings *settings) {
+static long long reserved_fds(const struct kw_client_limit *limit, const struct kw_settings *settings) {
     long long nodes = limit->nodes + limit->nodes / 2;
-    return OWN + nodes + limit->workers * (OF_A_WORKER + nodes * (2 * settings->node_links + 2));
+    return PROCESS_FDS + nodes + limit->workers * (WORKER_FDS + nodes * (2 * settings->node_links + 2));
 }
 
-static void take(struct kw_client_limit *limit, struct kw_descriptors got) {
-    atomic_store(&limit->clients, got.clients);
-    atomic_store(&limit->end, got.end);
-    atomic_store(&limit->links_end, got.links_end);
+static void store_budget(struct kw_client_limit *limit, struct kw_descriptors budget) {
+    atomic_store(&limit->clients, budget.clients);
+    atomic_store(&limit->client_fd_limit, budget.end);
+    atomic_store(&limit->link_fd_limit, budget.links_end);
 }
 
-void kw_client_limit_begin(struct kw_client_limit *limit, struct kw_settings *settings, unsigned workers) {
-    limit->wanted = settings->maxclients;
+void kw_client_limit_init(struct kw_client_limit *limit, struct kw_settings *settings, unsigned workers) {
+    limit->configured = settings->maxclients;
     limit->workers = workers;
-    limit->nodes = NODES_FIRST;
-    take(limit, kw_descriptors_fit(limit->wanted, reserve(limit, settings)));
+    limit->nodes = INITIAL_NODES;
+    store_budget(limit, kw_descriptors_fit(limit->configured, reserved_fds(limit, settings)));
     settings->maxclients = atomic_load(&limit->clients);
 }
 
-void kw_client_limit_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes) {
+void kw_client_limit_set_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes) {
     if (nodes > limit->nodes) limit->nodes = nodes;
-    struct kw_descriptors got = kw_descriptors_ask(limit->wanted, reserve(limit, settings));
-    if (got.clients < settings->maxclients) got = kw_descriptors_fit(limit->wanted, reserve(limit, settings));
-    take(limit, got);
-    settings->maxclients = got.clients;
+    struct kw_descriptors budget = kw_descriptors_request(limit->configured, reserved_fds(limit, settings));
+    if (budget.clients < settings->maxclients)
+        budget = kw_descriptors_fit(limit->configured, reserved_fds(limit, settings));
+    store_budget(limit, budget);
+    settings->maxclients = budget.clients;
 }
 
 int kw_client_limit_set(struct kw_client_limit *limit, const struct kw_settings *settings, char *why, size_t why_size) {
-    int err = kw_descriptors_judge(settings->maxclients, reserve(limit, settings), why, why_size);
+    int err = kw_descriptors_check(settings->maxclients, reserved_fds(limit, settings), why, why_size);
     if (err) return err;
-    limit->wanted = settings->maxclients;
-    take(limit, kw_descriptors_ask(limit->wanted, reserve(limit, settings)));
+    limit->configured = settings->maxclients;
+    store_budget(limit, kw_descriptors_request(limit->configured, reserved_fds(limit, settings)));
     return 0;
 }
 
 bool kw_client_limit_allows(const struct kw_client_limit *limit, size_t clients, int fd) {
-    return (long long)clients < atomic_load(&limit->clients) && fd < atomic_load(&limit->end);
+    return (long long)clients < atomic_load(&limit->clients) && fd < atomic_load(&limit->client_fd_limit);
 }
 
-bool kw_client_limit_allows_link(const struct kw_client_limit *limit, int any) {
-    return kw_descriptors_next(any) < atomic_load(&limit->links_end);
+bool kw_client_limit_allows_link(const struct kw_client_limit *limit, int open_fd) {
+    return kw_descriptors_next(open_fd) < atomic_load(&limit->link_fd_limit);
 }

@@ -1,7 +1,6 @@
 /*
- * How many clients may be connected: `maxclients`, or fewer where the limit of
- * file descriptors is too low. Each worker needs descriptors for its links to
- * each node too, so the number is computed again when the cluster grows.
+ * The effective client limit: `maxclients`, lowered if there are too few file descriptors. Backend connections need
+ * descriptors too, so the limit is recomputed when the cluster grows.
  */
 #ifndef KW_PROXY_CORE_CLIENT_LIMIT_H
 #define KW_PROXY_CORE_CLIENT_LIMIT_H
@@ -13,23 +12,23 @@
 struct kw_settings;
 
 struct kw_client_limit {
-    long long wanted; /* maxclients as configured */
+    long long configured; /* maxclients as configured */
     unsigned workers, nodes;
-    _Atomic long long clients; /* the limit in force; the setting shows the same */
-    _Atomic int end;           /* see base/net/descriptors.h */
-    _Atomic int links_end;
+    _Atomic long long clients;   /* the effective limit, which the setting also shows */
+    _Atomic int client_fd_limit; /* see base/net/descriptors.h */
+    _Atomic int link_fd_limit;
 };
 
-/* To be called at the start: lowers settings->maxclients to what is possible. Main thread, as the next two. */
-void kw_client_limit_begin(struct kw_client_limit *limit, struct kw_settings *settings, unsigned workers);
-/* Computes the limit again for a cluster of `nodes` nodes. */
-void kw_client_limit_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes);
-/* Applies CONFIG SET maxclients. 0, or KW_ELIMIT with the reason in `why`; then nothing has changed. */
+/* Lowers settings->maxclients to what the descriptor limit allows. Main thread, like the next two functions. */
+void kw_client_limit_init(struct kw_client_limit *limit, struct kw_settings *settings, unsigned workers);
+/* Recomputes the limit for a cluster of `nodes` nodes. */
+void kw_client_limit_set_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes);
+/* Applies CONFIG SET maxclients. Returns 0, or KW_ELIMIT with the reason in `why` and the limit unchanged. */
 int kw_client_limit_set(struct kw_client_limit *limit, const struct kw_settings *settings, char *why, size_t why_size);
 
-/* Whether a new client, accepted as descriptor `fd`, may stay beside `clients` others. Any thread. */
+/* Returns true if a new client on descriptor `fd` fits in addition to `clients` others. Thread-safe. */
 bool kw_client_limit_allows(const struct kw_client_limit *limit, size_t clients, int fd);
-/* Whether a descriptor is left for one more private link (BLPOP, WATCH). `any` is an open descriptor. Any thread. */
-bool kw_client_limit_allows_link(const struct kw_client_limit *limit, int any);
+/* Returns true if a descriptor is free for another private link. `open_fd` is any open descriptor. Thread-safe. */
+bool kw_client_limit_allows_link(const struct kw_client_limit *limit, int open_fd);
 
 #endif

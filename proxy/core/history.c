@@ -1,4 +1,4 @@
-/* See history.h. A ring of points. Only the open step has a histogram; whoever comes after its end closes it. */
+/* A ring buffer of samples. Only the current step has a histogram. The first call after the step ends closes it. */
 #include "proxy/core/history.h"
 
 #include <uv.h>
@@ -6,14 +6,14 @@
 #include "base/alloc.h"
 
 enum { STEP_S = 5, STEP_US = STEP_S * 1000 * 1000, POINTS = 3600 / STEP_S };
-enum { COMMANDS, ERRORS, P50_US, P99_US, FIGURES };
+enum { COMMANDS, ERRORS, P50_US, P99_US, COLUMNS };
 
 struct kw_history {
     uv_mutex_t lock;
     uint64_t open_since_us;
     struct kw_traffic open;
     uint64_t closed; /* steps since the start */
-    uint64_t points[POINTS][FIGURES];
+    uint64_t points[POINTS][COLUMNS];
 };
 
 struct kw_history *kw_history_new(uint64_t now_us) {
@@ -39,7 +39,7 @@ static void advance(struct kw_history *history, uint64_t now_us) {
     }
 }
 
-void kw_history_take(struct kw_history *history, struct kw_stats *stats, uint64_t now_us) {
+void kw_history_record(struct kw_history *history, struct kw_stats *stats, uint64_t now_us) {
     struct kw_traffic *before = &stats->in_history;
     if (stats->requests == before->commands && stats->error_replies == before->errors) return;
     struct kw_traffic now = {stats->requests, stats->error_replies, kw_stats_all_times(stats)};
@@ -62,8 +62,8 @@ void kw_history_print(struct kw_history *history, uint64_t now_us, struct kw_str
     uint64_t count = history->closed < POINTS ? history->closed : POINTS;
     kw_str_resp_array(out, count);
     for (uint64_t step = history->closed - count; step < history->closed; step++) {
-        kw_str_resp_array(out, FIGURES);
-        for (unsigned i = 0; i < FIGURES; i++) kw_str_resp_int(out, (long long)history->points[step % POINTS][i]);
+        kw_str_resp_array(out, COLUMNS);
+        for (unsigned i = 0; i < COLUMNS; i++) kw_str_resp_int(out, (long long)history->points[step % POINTS][i]);
     }
     uv_mutex_unlock(&history->lock);
 }

@@ -1,7 +1,6 @@
 /*
- * See hot_keys.h. The gaps between samples are random, or a client that repeats a pattern of commands would always be
- * sampled at the same one. A ranking adds up what each sketch guarantees, so that no key is called hot for the count
- * that it took over from another.
+ * Samples and ranks hot keys. Sampling gaps are random, to avoid aliasing with a client that repeats a pattern of
+ * commands. A ranking sums the sketches' lower bounds, so a key does not inherit the count of the one it evicted.
  */
 #include "proxy/core/hot_keys.h"
 
@@ -15,8 +14,8 @@
 
 enum {
     PERIOD_US = 30 * 1000 * 1000,
-    NAME_MAX_BYTES = 256, /* longer names count as one where they begin alike and share a slot */
-    SAMPLES_MIN = 2,      /* one sample says nothing about a key */
+    NAME_MAX_BYTES = 256, /* longer names with the same prefix and slot count as one */
+    SAMPLES_MIN = 2,      /* a single sample is noise */
 };
 
 struct kw_hot_period {
@@ -24,7 +23,7 @@ struct kw_hot_period {
     uint64_t samples;
 };
 
-/* What sketches count: as much of this as is filled. That of a slot has no name. */
+/* A sketch item. Only the used prefix is significant, and a slot's item has no name. */
 struct item {
     uint16_t slot;
     char name[NAME_MAX_BYTES];
@@ -32,7 +31,7 @@ struct item {
 
 /* ---- sampling ---- */
 
-/* From 1 to twice the interval, by Knuth's linear congruential generator for MMIX. */
+/* Returns a gap between 1 and twice the interval, from Knuth's MMIX linear congruential generator. */
 static int64_t next_gap(struct kw_hot_keys *hot) {
     hot->random = hot->random * 6364136223846793005ULL + 1442695040888963407ULL;
     return 1 + (int64_t)((hot->random >> 32) * (2 * KW_HOT_INTERVAL - 1) >> 32);
@@ -63,15 +62,15 @@ void kw_hot_keys_tick(struct kw_hot_keys *hot, uint64_t now_us) {
     hot->now_us = now_us;
 }
 
-/* Keys with one hash tag share their slot. As a rule they differ at their end. */
+/* Hashes the end of the name too, because keys with one hash tag share a slot and usually differ there. */
 static uint8_t hash_of(const struct item *item, size_t len) {
     uint64_t end = 0;
     if (len >= sizeof(end)) memcpy(&end, item->name + len - sizeof(end), sizeof(end));
     return (uint8_t)((end + item->slot) * 0x9e3779b97f4a7c15ULL >> 56);
 }
 
-/* `slot` is -1 where the command has several. */
-static void count(struct kw_hot_keys *hot, const struct kw_arg *key, int slot) {
+/* `slot` is -1 for a cross-slot command. */
+static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int slot) {
     struct item item;
     size_t len = key->len < NAME_MAX_BYTES ? key->len : NAME_MAX_BYTES;
     if (!key->data) return;
@@ -89,9 +88,9 @@ __attribute__((noinline)) void kw_hot_keys_sample(struct kw_hot_keys *hot, const
     bool one_slot = plan->kind == KW_PLAN_FORWARD || plan->kind == KW_PLAN_EXCLUSIVE;
     for (; hot->countdown < 0; hot->countdown += next_gap(hot)) {
         if (plan->key_count > 0) {
-            count(hot, &argv[plan->keys[plan->key_count + hot->countdown]], one_slot ? plan->slot : -1);
+            record_sample(hot, &argv[plan->keys[plan->key_count + hot->countdown]], one_slot ? plan->slot : -1);
         } else if (plan->slot >= 0 && plan->serve != KW_SERVE_SLOT && plan->serve != KW_SERVE_PUBLISH) {
-            count(hot, &argv[1], plan->slot);
+            record_sample(hot, &argv[1], plan->slot);
         }
     }
 }
@@ -108,7 +107,7 @@ static void add_sketch(struct kw_table *rows, const struct kw_sketch *sketch) {
     for (unsigned i = 0; i < KW_SKETCH_SIZE; i++) {
         const struct kw_sketch_counter *counter = &sketch->counters[i];
         uint32_t samples = counter->count - counter->error;
-        /* Most counters of a full sketch have just changed hands. */
+        /* Most counters of a full sketch were just reassigned. */
         if (samples < (counter->error ? SAMPLES_MIN : 1)) continue;
         struct kw_table_node *node = kw_table_find(rows, counter->item.data, counter->item.len);
         struct row *row = node ? KW_CONTAINER_OF(node, struct row, node) : kw_calloc(1, sizeof(*row));
@@ -136,19 +135,19 @@ static int hottest_first(const void *a, const void *b) {
 }
 
 static void print_names(const struct row *row, struct kw_str *out) {
-    char room[NAME_MAX_BYTES];
+    char buf[NAME_MAX_BYTES];
     struct kw_arg stored = {row->item.name, row->node.len - sizeof(row->item.slot)};
-    const struct kw_space *space = kw_space_of_stored(stored.data, stored.len);
-    struct kw_arg name = space ? kw_space_restore(space, stored.data, stored.len, room) : stored;
+    const struct kw_namespace *ns = kw_namespace_of_stored(stored.data, stored.len);
+    struct kw_arg name = ns ? kw_namespace_restore(ns, stored.data, stored.len, buf) : stored;
     if (!name.data) name = stored;
     kw_str_resp_text(out, "key");
     kw_str_resp_bulk(out, name.data, name.len);
-    kw_str_resp_named_int(out, "database", space ? space->database : 0);
+    kw_str_resp_named_int(out, "database", ns ? ns->database : 0);
     kw_str_resp_text(out, "stored");
     kw_str_resp_bulk(out, stored.data, stored.len);
 }
 
-void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind kind, size_t most, int resp,
+void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind kind, size_t limit, int resp,
                           struct kw_str *out) {
     const struct kw_table *table = &ranking->rows[kind];
     const struct row **rows = (const struct row **)kw_calloc(table->count + 1, sizeof(struct row *));
@@ -159,7 +158,7 @@ void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind
         if (row->samples >= SAMPLES_MIN) rows[shown++] = row;
     }
     qsort((void *)rows, shown, sizeof(struct row *), hottest_first);
-    if (shown > most) shown = most;
+    if (shown > limit) shown = limit;
     kw_str_resp_array(out, shown);
     for (size_t i = 0; i < shown; i++) {
         uint64_t uses = rows[i]->samples * KW_HOT_INTERVAL;

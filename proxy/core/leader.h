@@ -1,6 +1,6 @@
 /*
- * A worker's connection to the leader of the metadata service, for the commands of its clients: LOCK and SESSION. All
- * of them share it. Maps and settings reach the proxy by follow.h. Worker's thread.
+ * A worker's connection to the metadata leader, shared by its clients for LOCK and SESSION. Slot maps and settings
+ * arrive separately, through follow.h. Worker thread only.
  */
 #ifndef KW_PROXY_CORE_LEADER_H
 #define KW_PROXY_CORE_LEADER_H
@@ -9,13 +9,13 @@
 
 struct kw_worker;
 
-/* Made when it is first needed; the worker's. NULL: no metadata service is configured. Send by kw_leader_ask(). */
+/* Returns the worker's leader client, creating it on first use, or NULL if no metadata service is configured. */
 struct kw_leader_client *kw_worker_leader(struct kw_worker *worker);
 
-/* The worker ends. */
+/* Closes the connection when the worker stops. */
 void kw_worker_leader_close(struct kw_worker *worker);
 
-/* Sends KEYWAY `subcommand` with up to three numbers, if there is a service. It may get lost: for repeated news. */
-void kw_worker_leader_tell(struct kw_worker *worker, const char *subcommand, const unsigned *numbers, size_t count);
+/* Sends KEYWAY `subcommand` with up to three numbers. Delivery is best effort, so use it only for periodic reports. */
+void kw_worker_leader_notify(struct kw_worker *worker, const char *subcommand, const unsigned *numbers, size_t count);
 
 #endif

@@ -1,4 +1,4 @@
-/* See mailbox.h. */
+/* A mutex-protected stack of messages. The owner detaches and reverses it, then runs the messages without the lock. */
 #include "proxy/core/mailbox.h"
 
 #include "base/alloc.h"

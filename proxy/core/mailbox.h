@@ -20,7 +20,7 @@ struct kw_mailbox {
     bool closed;
 };
 
-/* Queues a call of `fn`. Returns false, and never calls it, if the mailbox is closed. Any thread. */
+/* Queues a call of `fn`. Returns false, and never calls it, if the mailbox is closed. Thread-safe. */
 bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx);
 
 /* Runs the queued messages, passing `worker` to each. Owner's thread. */

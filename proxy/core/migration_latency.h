@@ -1,6 +1,6 @@
 /*
- * While slots move, a worker reports how long its clients wait to the leader of the metadata service, which sets the
- * pace by it (cluster/migration/pace.h). At other times it only remembers what is usual. Thread of the worker.
+ * Reports client latency to the metadata leader during a slot migration, so that it can throttle the migration
+ * (cluster/migration/pace.h). At other times the worker only tracks its baseline. Worker thread only.
  */
 #ifndef KW_PROXY_CORE_MIGRATION_LATENCY_H
 #define KW_PROXY_CORE_MIGRATION_LATENCY_H
@@ -9,15 +9,15 @@
 
 struct kw_worker;
 
-/* All zeros at first. */
-struct kw_move_latency {
+/* Zero-initialize it. */
+struct kw_migration_latency {
     struct kw_histogram before; /* the worker's histogram when this sample began */
-    uint64_t began_us;
-    uint64_t moving_until_us; /* a slot was seen open a short time before */
-    unsigned quiet_us;        /* moving average of the p99 while no slot moved; 0: not known */
+    uint64_t sample_start_us;
+    uint64_t migrating_until_us; /* a migration is assumed to be active until then */
+    unsigned baseline_us;        /* moving average of the p99 outside migrations; 0: unknown */
 };
 
-/* To be called a few times a second. `active`: clients that have sent something in the last second or two. */
-void kw_move_latency_tick(struct kw_move_latency *latency, struct kw_worker *worker, size_t active);
+/* Call a few times per second. `active` counts the clients that sent something in the last second or two. */
+void kw_migration_latency_tick(struct kw_migration_latency *latency, struct kw_worker *worker, size_t active);
 
 #endif

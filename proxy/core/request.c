@@ -1,7 +1,4 @@
-/*
- * See request.h. Requests come from a free list of their worker. The small
- * frames and replies of many requests share one chunk.
- */
+/* Allocates requests from a per-worker free list, and stores their frames and replies. Small ones share one chunk. */
 #include "proxy/core/request.h"
 
 #include <stdarg.h>
@@ -21,7 +18,7 @@
 
 enum {
     FREE_REQUESTS_MAX = 16384,
-    FREE_REQUESTS_KEPT = 1024, /* how many a trim leaves */
+    FREE_REQUESTS_KEPT = 1024, /* minimum left by a trim */
     PARK_CHUNK = 16 * 1024,
     PARK_REPLY_MAX = 1024,
 };
@@ -67,7 +64,7 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 
 void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
     if (KW_UNLIKELY(req->fence) && req->fence_query && worker->leader)
-        kw_leader_leave(worker->leader, req->fence_query);
+        kw_leader_cancel(worker->leader, req->fence_query);
     if (KW_UNLIKELY(req->place != NULL)) kw_blocked_order_free(req);
     kw_frame_clear(worker, &req->frame);
     kw_outq_clear(&req->reply, worker->pool);
@@ -81,20 +78,20 @@ void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
     worker->requests.free_count++;
 }
 
-void kw_request_move(struct kw_request *req, enum kw_request_state state) {
+void kw_request_set_state(struct kw_request *req, enum kw_request_state state) {
 #define BIT(name) (1U << KW_REQ_##name)
-    static const unsigned may_follow[] = {
+    static const unsigned allowed_next[] = {
 #define X(name, next) next,
         KW_REQUEST_STATES(X)
 #undef X
     };
-    KW_ASSERT(may_follow[req->state] & (1U << state));
+    KW_ASSERT(allowed_next[req->state] & (1U << state));
     req->state = (uint8_t)state;
 }
 
-/* Copies `bytes` into a chunk that many requests share. The copy is borrowed from *chunk; NULL: no memory. */
+/* Copies `bytes` into a shared chunk. Returns the copy, which borrows from *chunk, or NULL if out of memory. */
 static char *park(struct kw_worker *worker, const void *bytes, size_t len, struct kw_chunk **chunk) {
-    /* This queue serves as an allocator only: nothing is ever read from it. */
+    /* The queue is only an allocator. Nothing reads from it. */
     char *copy = kw_outq_copy_try(&worker->requests.park, worker->pool, bytes, len, PARK_CHUNK);
     if (!copy) return NULL;
     *chunk = worker->requests.park.tail->chunk;
@@ -104,7 +101,7 @@ static char *park(struct kw_worker *worker, const void *bytes, size_t len, struc
     return copy;
 }
 
-int kw_request_keep_copy(struct kw_worker *worker, struct kw_request *req, const void *bytes, size_t len) {
+int kw_request_copy_frame(struct kw_worker *worker, struct kw_request *req, const void *bytes, size_t len) {
     struct kw_chunk *chunk;
     char *copy = park(worker, bytes, len, &chunk);
     if (!copy) return KW_ENOMEM;
@@ -114,9 +111,9 @@ int kw_request_keep_copy(struct kw_worker *worker, struct kw_request *req, const
     return 0;
 }
 
-int kw_request_keep_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk, size_t off,
-                          size_t len) {
-    /* A small reply that waits for earlier ones would otherwise take a chunk of its own. */
+int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                            size_t len) {
+    /* Otherwise each small buffered reply would need its own chunk. */
     if (len < PARK_REPLY_MAX && !req->reply.head) {
         const char *copy = park(worker, chunk->data + off, len, &chunk);
         if (!copy) return KW_ENOMEM;
@@ -128,7 +125,7 @@ int kw_request_keep_reply(struct kw_worker *worker, struct kw_request *req, stru
 size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv) {
     struct kw_arg frame = kw_frame_chunk(&req->frame);
     *argv = NULL;
-    return req->frame.rest.bytes ? 0 : kw_next_words(&frame, argv);
+    return req->frame.rest.bytes ? 0 : kw_request_next_argv(&frame, argv);
 }
 
 bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req) {
@@ -169,7 +166,7 @@ void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req) {
 void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
     kw_request_clear_reply(worker, req);
     char *copy = kw_outq_copy_try(&req->reply, worker->pool, bytes, len, len);
-    KW_ASSERT(copy || len > 65536); /* texts of the proxy are small; the heap has room for that or the process ends */
+    KW_ASSERT(copy || len > 65536); /* failing to allocate a small reply is fatal */
     req->reply_type = bytes[0];
     if (req->pipeline) req->pipeline->held_bytes += req->reply.bytes;
 }

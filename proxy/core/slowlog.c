@@ -1,9 +1,7 @@
 /*
- * A ring that grows to slowlog-max-len. The limits on arguments are those of
- * Redis (slowlog.h). A full ring costs no allocation and no system call: a new
- * entry takes over the buffer of the entry that it displaces, and the kernel is
- * asked only once for a client's address. `words` has the client's name and the
- * arguments, each as its full length and those of its bytes that are shown.
+ * A ring buffer that grows to slowlog-max-len, with the argument limits of Redis. A full ring needs no allocation or
+ * system call: a new entry reuses the evicted entry's buffer, and client addresses are cached. `packed` stores each
+ * string as its full length followed by its truncated bytes.
  */
 #include "proxy/core/slowlog.h"
 
@@ -37,13 +35,13 @@ struct known_address {
 };
 
 struct kw_slowlog {
-    struct kw_slow_entry *entries; /* own; the oldest is at `first` */
+    struct kw_slow_entry *entries; /* owned; the oldest is at `first` */
     size_t first;
     size_t count;
     size_t cap;                      /* 0 or a power of two */
-    struct known_address *addresses; /* own; by client id; NULL until the first entry */
-    uint64_t turn_us;                /* time of the loop turn that made the last entry, */
-    uint64_t turn_wall_s;            /* and the wall clock then */
+    struct known_address *addresses; /* owned cache, by client ID; allocated on first use */
+    uint64_t cached_at_us;           /* loop time of the last entry */
+    uint64_t cached_wall_s;          /* wall clock at that time */
 };
 
 static _Atomic uint64_t next_id;
@@ -57,7 +55,7 @@ static struct kw_slow_entry *nth(const struct kw_slowlog *log, size_t n) {
 }
 
 void kw_slow_entry_deinit(struct kw_slow_entry *entry) {
-    kw_str_deinit(&entry->words);
+    kw_str_deinit(&entry->packed);
 }
 
 void kw_slowlog_clear(struct kw_slowlog *log) {
@@ -87,39 +85,39 @@ static void grow(struct kw_slowlog *log) {
     log->cap = cap;
 }
 
-/* Returns a new entry without words. Removes the oldest ones beyond `max` and reuses the buffer of the last. */
-static struct kw_slow_entry *claim(struct kw_slowlog *log, size_t max) {
-    struct kw_str words = {0};
+/* Returns an empty entry. Evicts the oldest ones beyond `max` and reuses a buffer. */
+static struct kw_slow_entry *push_entry(struct kw_slowlog *log, size_t max) {
+    struct kw_str packed = {0};
     while (log->count >= max) {
-        kw_str_deinit(&words);
-        words = nth(log, 0)->words;
+        kw_str_deinit(&packed);
+        packed = nth(log, 0)->packed;
         log->first = (log->first + 1) & (log->cap - 1);
         log->count--;
     }
     if (log->count == log->cap) grow(log);
     struct kw_slow_entry *entry = nth(log, log->count++);
-    kw_str_clear(&words);
-    *entry = (struct kw_slow_entry){.words = words};
+    kw_str_clear(&packed);
+    *entry = (struct kw_slow_entry){.packed = packed};
     return entry;
 }
 
-static void keep(struct kw_str *words, const char *bytes, size_t len, size_t max) {
-    kw_str_append(words, &len, sizeof(len));
-    kw_str_append(words, bytes, len < max ? len : max);
+static void pack(struct kw_str *packed, const char *bytes, size_t len, size_t max) {
+    kw_str_append(packed, &len, sizeof(len));
+    kw_str_append(packed, bytes, len < max ? len : max);
 }
 
-/* Reads at `*at` what keep() wrote and moves `*at` behind it. `len` is the full length, even if less was kept. */
-static struct kw_arg kept(const char **at, size_t max) {
-    struct kw_arg word;
-    memcpy(&word.len, *at, sizeof(word.len));
-    word.data = *at + sizeof(word.len);
-    *at = word.data + (word.len < max ? word.len : max);
-    return word;
+/* Reads a string written by pack() and advances `*at`. `len` is the full length, even if it was truncated. */
+static struct kw_arg unpack(const char **at, size_t max) {
+    struct kw_arg value;
+    memcpy(&value.len, *at, sizeof(value.len));
+    value.data = *at + sizeof(value.len);
+    *at = value.data + (value.len < max ? value.len : max);
+    return value;
 }
 
 /*
- * Reads "<type><digits>" and the line's end, and moves `*at` behind them. The parser has accepted the frame, so the
- * two bytes of the line's end are not checked. False: there is no such line.
+ * Reads "<type><digits>\r\n" and advances `*at`. Returns false if there is no such line. The parser has already
+ * validated the frame, so the CRLF is not checked.
  */
 static bool read_count(const char **at, const char *end, char type, size_t *out) {
     const char *digit = *at;
@@ -138,21 +136,21 @@ static size_t first_arg(const struct kw_request *req) {
 }
 
 /* Adds the arguments that are shown, with secrets redacted unless `cmd` is NULL. */
-static void keep_argv(struct kw_str *words, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+static void pack_argv(struct kw_str *packed, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
     for (size_t i = 0; i < shown; i++) {
         if (cmd && secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
         if (secret > 0) {
             secret--;
-            keep(words, KW_SECRET_SHOWN, sizeof(KW_SECRET_SHOWN) - 1, ARG_BYTES_MAX);
+            pack(packed, KW_SECRET_REDACTED, sizeof(KW_SECRET_REDACTED) - 1, ARG_BYTES_MAX);
         } else {
-            keep(words, argv[i].data, argv[i].len, ARG_BYTES_MAX);
+            pack(packed, argv[i].data, argv[i].len, ARG_BYTES_MAX);
         }
     }
 }
 
 /* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
-static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
+static size_t pack_args(struct kw_str *packed, const struct kw_request *req) {
     const struct kw_command *cmd = req->cmd;
     const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
     size_t argc, len;
@@ -167,23 +165,23 @@ static size_t keep_args(struct kw_str *words, const struct kw_request *req) {
         if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
         argv[i] = (struct kw_arg){at, len};
     }
-    if (shown > 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) argv[1] = kw_rights_behind_line(&argv[1]);
-    /* Every command that takes a secret has one of these marks. For all others the search is skipped. */
+    if (shown > 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) argv[1] = kw_acl_preamble_skip(&argv[1]);
+    /* Every command that takes a secret has one of these flags, so the others skip the search. */
     bool may_have_secret = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
-    keep_argv(words, may_have_secret ? cmd : NULL, argv, argc);
+    pack_argv(packed, may_have_secret ? cmd : NULL, argv, argc);
     return argc;
 }
 
-/* Like keep_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
-static size_t keep_own_args(struct kw_str *words, const struct kw_request *req, struct kw_arg *frames) {
+/* Like pack_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
+static size_t pack_original_args(struct kw_str *packed, const struct kw_request *req, struct kw_arg *frames) {
     struct kw_arg *argv = NULL;
-    size_t argc = kw_next_words(frames, &argv);
+    size_t argc = kw_request_next_argv(frames, &argv);
     if (argc == 0) return 0;
-    struct kw_own_words own;
-    kw_own_words_init(&own, req->space, argv + first_arg(req), argc - first_arg(req));
-    argc = own.argc;
-    keep_argv(words, kw_command_resolve(own.argv, argc), own.argv, argc);
-    kw_own_words_deinit(&own);
+    struct kw_original_args original;
+    kw_original_args_init(&original, req->ns, argv + first_arg(req), argc - first_arg(req));
+    argc = original.argc;
+    pack_argv(packed, kw_command_resolve(original.argv, argc), original.argv, argc);
+    kw_original_args_deinit(&original);
     kw_free(argv);
     return argc;
 }
@@ -193,21 +191,21 @@ static struct kw_arg frames_of(const struct kw_request *req) {
 }
 
 static void describe_args(struct kw_slow_entry *entry, const struct kw_request *req) {
-    size_t before = entry->words.len;
-    /* A split command is shown as its first part, a streamed or very large one by its name alone. */
+    size_t before = entry->packed.len;
+    /* Show a split command as its first part, and a streamed or very large one by name only. */
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
         struct kw_arg frames = frames_of(req);
-        entry->argc =
-            req->space && !req->has_call ? keep_own_args(&entry->words, req, &frames) : keep_args(&entry->words, req);
+        entry->argc = req->ns && !req->has_call ? pack_original_args(&entry->packed, req, &frames)
+                                                : pack_args(&entry->packed, req);
     }
     if (entry->argc) return;
-    entry->words.len = before;
+    entry->packed.len = before;
     entry->argc = 1;
-    keep(&entry->words, req->cmd->name, req->cmd->name_len, ARG_BYTES_MAX);
+    pack(&entry->packed, req->cmd->name, req->cmd->name_len, ARG_BYTES_MAX);
 }
 
-/* Keeps the address for the client's next slow request: there is seldom only one. */
+/* Caches the address, because slow requests tend to come in bursts. */
 static const union kw_slow_address *address_of(struct kw_slowlog *log, const struct kw_pipeline *pipeline) {
     if (!log->addresses) log->addresses = kw_calloc(ADDRESSES, sizeof(*log->addresses));
     struct known_address *known = &log->addresses[pipeline->id & (ADDRESSES - 1)];
@@ -220,10 +218,10 @@ static const union kw_slow_address *address_of(struct kw_slowlog *log, const str
     return &known->address;
 }
 
-/* The client's name comes first in `words`; it is empty when the client has left. */
+/* The client's name comes first in `packed`. It is empty if the client has disconnected. */
 static void describe_client(struct kw_slowlog *log, struct kw_slow_entry *entry, const struct kw_pipeline *pipeline) {
     const char *name = pipeline ? kw_pipeline_client.name(pipeline) : "";
-    keep(&entry->words, name, pipeline ? strnlen(name, NAME_BYTES_MAX) : 0, NAME_BYTES_MAX);
+    pack(&entry->packed, name, pipeline ? strnlen(name, NAME_BYTES_MAX) : 0, NAME_BYTES_MAX);
     if (!pipeline) return;
     entry->client_id = pipeline->id;
     entry->address = *address_of(log, pipeline);
@@ -242,13 +240,13 @@ static uint64_t node_time(const struct kw_request *req, uint64_t now_us, uint64_
     return node_us < total_us ? node_us : total_us;
 }
 
-/* The wall clock, read once a loop turn. */
+/* Returns the wall clock, read once per loop iteration. */
 static uint64_t wall_seconds(struct kw_slowlog *log, uint64_t now_us) {
-    if (log->turn_us != now_us) {
-        log->turn_us = now_us;
-        log->turn_wall_s = kw_clock_wall_us() / 1000000;
+    if (log->cached_at_us != now_us) {
+        log->cached_at_us = now_us;
+        log->cached_wall_s = kw_clock_wall_us() / 1000000;
     }
-    return log->turn_wall_s;
+    return log->cached_wall_s;
 }
 
 static bool is_slow(const struct kw_worker *worker, uint64_t total_us) {
@@ -267,7 +265,7 @@ static struct kw_slow_entry *add_entry(struct kw_worker *worker, const struct kw
                                        uint64_t total_us) {
     struct kw_slowlog *log = worker->slowlog;
     size_t max = kw_server_limits(worker->server)->slowlog_max_len;
-    struct kw_slow_entry *entry = claim(log, max ? max : 1); /* the setting can change at any time */
+    struct kw_slow_entry *entry = push_entry(log, max ? max : 1); /* the setting can change at any time */
     entry->id = atomic_fetch_add_explicit(&next_id, 1, memory_order_relaxed);
     entry->wall_s = wall_seconds(log, kw_worker_now_us(worker));
     entry->total_us = total_us;
@@ -282,12 +280,12 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
     if (!is_slow(worker, total_us / count)) return false;
     struct kw_arg frames = frames_of(req);
     struct kw_str multi = {0};
-    (void)keep_own_args(&multi, req, &frames);
+    (void)pack_original_args(&multi, req, &frames);
     kw_str_deinit(&multi);
     for (uint32_t i = 0; i < count; i++) {
         struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us / count);
         entry->node_us = node_time(req, kw_worker_now_us(worker), total_us) / count;
-        entry->argc = keep_own_args(&entry->words, req, &frames);
+        entry->argc = pack_original_args(&entry->packed, req, &frames);
     }
     return true;
 }
@@ -301,16 +299,16 @@ __attribute__((noinline)) static void add_request(struct kw_worker *worker, cons
     describe_args(entry, req);
 }
 
-void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
     if (KW_UNLIKELY(is_slow(worker, total_us))) add_request(worker, req, total_us);
 }
 
-void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
-                              const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed) {
+void kw_slowlog_observe_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                             const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed) {
     if (!is_slow(pipeline->worker, total_us) || cmd->traits & KW_TRAIT_EXEC || may_leak_secret(cmd, failed)) return;
     struct kw_slow_entry *entry = add_entry(pipeline->worker, pipeline, total_us);
     entry->argc = argc;
-    keep_argv(&entry->words, cmd, argv, argc);
+    pack_argv(&entry->packed, cmd, argv, argc);
 }
 
 void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_request *previous, const struct kw_arg *argv,
@@ -323,7 +321,7 @@ void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_reques
     struct kw_str frame = {0};
     kw_str_resp_array(&frame, argc);
     for (size_t i = 0; i < argc && i < ARGS_MAX; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
-    req->has_call = kw_request_keep_copy(pipeline->worker, req, frame.data, frame.len) == 0;
+    req->has_call = kw_request_copy_frame(pipeline->worker, req, frame.data, frame.len) == 0;
     kw_str_deinit(&frame);
 }
 
@@ -332,8 +330,8 @@ size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, 
     for (size_t i = 0; i < count; i++) {
         const struct kw_slow_entry *entry = nth(log, log->count - 1 - i);
         out[i] = *entry;
-        out[i].words = (struct kw_str){0};
-        kw_str_append(&out[i].words, entry->words.data, entry->words.len);
+        out[i].packed = (struct kw_str){0};
+        kw_str_append(&out[i].packed, entry->packed.data, entry->packed.len);
     }
     return count;
 }
@@ -350,21 +348,21 @@ static void print_arg(struct kw_str *out, struct kw_arg arg) {
 }
 
 void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *entry) {
-    const char *at = entry->words.data;
-    bool cut = entry->argc > ARGS_MAX;
-    size_t whole = cut ? ARGS_MAX - 1 : entry->argc;
-    kept(&at, NAME_BYTES_MAX);
-    kw_str_resp_array(out, whole + cut);
-    for (size_t i = 0; i < whole; i++) print_arg(out, kept(&at, ARG_BYTES_MAX));
-    if (!cut) return;
+    const char *at = entry->packed.data;
+    bool truncated = entry->argc > ARGS_MAX;
+    size_t complete = truncated ? ARGS_MAX - 1 : entry->argc;
+    unpack(&at, NAME_BYTES_MAX);
+    kw_str_resp_array(out, complete + truncated);
+    for (size_t i = 0; i < complete; i++) print_arg(out, unpack(&at, ARG_BYTES_MAX));
+    if (!truncated) return;
     char text[64];
-    int n = snprintf(text, sizeof(text), "... (%zu more arguments)", entry->argc - whole);
+    int n = snprintf(text, sizeof(text), "... (%zu more arguments)", entry->argc - complete);
     kw_str_resp_bulk(out, text, (size_t)n);
 }
 
 void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry) {
-    const char *at = entry->words.data;
-    struct kw_arg name = kept(&at, NAME_BYTES_MAX);
+    const char *at = entry->packed.data;
+    struct kw_arg name = unpack(&at, NAME_BYTES_MAX);
     char address[INET6_ADDRSTRLEN + 16] = "";
     if (entry->client_id) kw_address_print(&entry->address.any, address, sizeof(address));
     kw_str_resp_text(out, address);
@@ -390,13 +388,13 @@ static int newest_first(const void *a, const void *b) {
     return x->id < y->id ? 1 : x->id > y->id ? -1 : 0;
 }
 
-void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t most) {
-    size_t taken = log->count < most ? log->count : most;
+void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t limit) {
+    size_t taken = log->count < limit ? log->count : limit;
     if (!taken) return;
     list->entries = kw_realloc(list->entries, (list->count + taken) * sizeof(*list->entries));
     list->count += kw_slowlog_copy(log, list->entries + list->count, taken);
     qsort(list->entries, list->count, sizeof(*list->entries), newest_first);
-    while (list->count > most) kw_slow_entry_deinit(&list->entries[--list->count]);
+    while (list->count > limit) kw_slow_entry_deinit(&list->entries[--list->count]);
 }
 
 void kw_slow_list_deinit(struct kw_slow_list *list) {

@@ -1,11 +1,9 @@
 /*
- * The slow log: requests that took longer than slowlog-log-slower-than. An
- * entry has the time at the node and the total. The rest was spent in the
- * proxy: waiting for redirects, a failover, other parts, earlier replies. One
- * ring a worker.
+ * The slow log: one ring buffer per worker of the requests that exceeded slowlog-log-slower-than. An entry has the
+ * total time and the node's share. The rest was spent waiting for redirects, a failover, other parts or earlier
+ * replies.
  *
- * When a node stalls, many requests are slow at once. So an entry is recorded
- * as bare facts, and only reading the log makes text of them.
+ * A stalled node makes many requests slow at once, so entries are stored raw and formatted only when they are read.
  */
 #ifndef KW_PROXY_CORE_SLOWLOG_H
 #define KW_PROXY_CORE_SLOWLOG_H
@@ -33,22 +31,22 @@ struct kw_slow_entry {
     uint64_t wall_s;
     uint64_t total_us;
     uint64_t node_us;
-    uint64_t client_id; /* 0: the client had left */
+    uint64_t client_id; /* 0: the client had disconnected */
     size_t argc;
-    struct kw_str words; /* own; the client's name and the arguments that are shown, in slowlog.c's own form */
+    struct kw_str packed; /* owned; the client's name and the arguments, packed by slowlog.c */
     union kw_slow_address address;
 };
 
 struct kw_slowlog *kw_slowlog_new(void);
 void kw_slowlog_free(struct kw_slowlog *log);
-/* To be called for each completed request: records it if it was slow. */
-void kw_slowlog_consider(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us);
-/* Likewise for a command that the proxy has answered without a request. */
-void kw_slowlog_consider_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
-                              const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed);
+/* Records a completed request if it was slow. */
+void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us);
+/* Does the same for a command that the proxy handled without a request. */
+void kw_slowlog_observe_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
+                             const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed);
 /*
- * Call after starting a command that the proxy answers later or sends to all shards. Copies the arguments to its
- * request, if it has added one after `previous`, the former tail of the pipeline.
+ * Copies the arguments to the request that a deferred or broadcast command has just added, if any. `previous` is the
+ * former tail of the pipeline.
  */
 void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_request *previous, const struct kw_arg *argv,
                             size_t argc);
@@ -58,22 +56,22 @@ size_t kw_slowlog_length(const struct kw_slowlog *log);
 /* Copies the newest `max` entries into `out`, newest first; returns how many. The caller deinits each. */
 size_t kw_slowlog_copy(const struct kw_slowlog *log, struct kw_slow_entry *out, size_t max);
 
-/* The arguments as an array, shortened as in Redis. */
+/* Writes the arguments as an array, truncated as in Redis. */
 void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *entry);
-/* Two strings: the client's address and its name, both empty when it had left. */
+/* Writes the client's address and name. Both are empty if it had disconnected. */
 void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry);
-/* The whole entry as a map, as KEYWAY SLOWLOG has it. */
+/* Writes the entry as a map, for KEYWAY SLOWLOG. */
 void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry);
 void kw_slow_entry_deinit(struct kw_slow_entry *entry);
 
 /* Entries of several workers, newest first. An empty list is all zeros. */
 struct kw_slow_list {
-    struct kw_slow_entry *entries; /* own */
+    struct kw_slow_entry *entries; /* owned */
     size_t count;
 };
 
-/* Adds copies of a log's entries, and keeps the newest `most` of all. On the thread that owns the log. */
-void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t most);
+/* Merges in copies of a log's entries and keeps the newest `limit`. Call it on the thread that owns the log. */
+void kw_slow_list_add(struct kw_slow_list *list, const struct kw_slowlog *log, size_t limit);
 void kw_slow_list_deinit(struct kw_slow_list *list);
 
 #endif

@@ -1,4 +1,4 @@
-/* Counting; see stats.h. */
+/* Updates and sums the counters, and formats them for INFO. The command table grows on demand. */
 #include "proxy/core/stats.h"
 
 #include <string.h>
@@ -55,7 +55,7 @@ static void count_error(struct kw_stats *stats, const char *name, size_t len, ui
             return;
         }
     }
-    if (stats->error_count == KW_STATS_ERRORS_MAX) return; /* scripts can make up names without end */
+    if (stats->error_count == KW_STATS_ERRORS_MAX) return; /* scripts can invent unlimited names */
     struct kw_error_stats *row = &stats->errors[stats->error_count++];
     memcpy(row->name, name, len);
     row->name[len] = '\0';
@@ -103,7 +103,7 @@ void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out) {
 }
 
 void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out) {
-    enum { LAST = 31 }; /* longer times count there, too */
+    enum { LAST = 31 }; /* also counts all longer times */
     struct kw_histogram times = kw_stats_all_times(stats);
     unsigned long long sum = 0, last = 0;
     for (unsigned i = LAST; i < KW_HISTOGRAM_BUCKETS; i++) last += times.counts[i];

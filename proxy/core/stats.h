@@ -1,7 +1,6 @@
 /*
- * The counters of one worker. Only the worker itself writes them, so the
- * request path needs no locks and no atomics. For a sum each worker is asked in
- * turn (request/visit.h).
+ * Per-worker counters. Only the worker writes them, so the request path needs no locks or atomics. Totals are computed
+ * by visiting each worker (request/visit.h).
  */
 #ifndef KW_PROXY_CORE_STATS_H
 #define KW_PROXY_CORE_STATS_H
@@ -16,7 +15,7 @@
 
 enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24 };
 
-/* Durations are counted by command family: the first of these ACL categories that a command has, by its bit. */
+/* Latency is tracked per command family, which is the lowest of these ACL category bits that the command has. */
 enum {
     KW_STATS_FAMILY_BITS = KW_ACL_KEYSPACE | KW_ACL_SET | KW_ACL_SORTEDSET | KW_ACL_LIST | KW_ACL_HASH | KW_ACL_STRING |
                            KW_ACL_BITMAP | KW_ACL_HYPERLOGLOG | KW_ACL_GEO | KW_ACL_STREAM | KW_ACL_PUBSUB |
@@ -33,9 +32,9 @@ struct kw_traffic {
 
 struct kw_command_stats {
     uint64_t calls;
-    uint64_t total_us; /* from parsed to replied, the node's time included */
-    uint64_t rejected; /* refused before they ran */
-    uint64_t failed;   /* answered with an error */
+    uint64_t total_us; /* from parse to reply, including the node's time */
+    uint64_t rejected; /* rejected before they ran */
+    uint64_t failed;   /* returned an error */
 };
 
 struct kw_error_stats {
@@ -44,21 +43,21 @@ struct kw_error_stats {
 };
 
 struct kw_stats {
-    struct kw_command_stats *commands; /* own; by command id */
+    struct kw_command_stats *commands; /* owned; indexed by command ID */
     size_t command_count;
     struct kw_error_stats errors[KW_STATS_ERRORS_MAX];
     unsigned error_count;
     struct kw_histogram times[KW_STATS_FAMILIES]; /* without commands that may block */
-    struct kw_traffic in_history;                 /* what kw_history_take has seen */
+    struct kw_traffic in_history;                 /* totals at the last kw_history_record() */
     /* Every field from here on must be a uint64_t: kw_stats_add() sums them in a loop. */
-    uint64_t error_replies; /* of all errors together */
+    uint64_t error_replies; /* total of all errors */
     uint64_t requests;
-    uint64_t in_database[KW_DATABASES_MAX]; /* those of clients in database 1, 2...; all others are of database 0 */
+    uint64_t in_database[KW_DATABASES_MAX]; /* requests by database; index 0 is the remainder */
     uint64_t connections;
     uint64_t redirects;
     uint64_t output_limit_closed;
     uint64_t logins_denied;
-    uint64_t commands_denied, keys_denied, channels_denied; /* by the rules of a user */
+    uint64_t commands_denied, keys_denied, channels_denied; /* by ACL rules */
     uint64_t limits_denied;                                 /* commands and logins of users over a limit */
     uint64_t bytes_in, bytes_out;
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
@@ -68,25 +67,25 @@ struct kw_stats {
 
 /* Frees the memory and zeroes the counters, which can then be used again. */
 void kw_stats_deinit(struct kw_stats *stats);
-/* Counts an answered command; `failed`: the answer was an error. */
+/* Counts a completed command. `failed` is true if it returned an error. */
 void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed);
-/* Counts how long it took, from parsed to replied. A command that may block waits because it was asked to. */
+/* Records the time from parse to reply. Blocking commands are skipped, because they wait by design. */
 static inline void kw_stats_time(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us) {
     unsigned family =
         (unsigned)__builtin_ctz(((unsigned)cmd->acl_categories & KW_STATS_FAMILY_BITS) | 1U << KW_STATS_FAMILY_OTHER);
     if (KW_LIKELY(!(cmd->flags & KW_CMD_BLOCKING))) kw_histogram_observe(&stats->times[family], total_us);
 }
-/* "string", "hash" ...; NULL for an index of `times` that is not used. */
+/* Returns a name such as "string" or "hash", or NULL for an unused index of `times`. */
 const char *kw_stats_family_name(unsigned family);
-/* The durations of all families together. */
+/* Returns the combined histogram of all families. */
 struct kw_histogram kw_stats_all_times(const struct kw_stats *stats);
 void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd);
-/* `reply` begins with "-NAME ". */
+/* Counts an error reply, which starts with "-NAME ". */
 void kw_stats_error(struct kw_stats *stats, const char *reply, size_t len);
 /* Adds `from` to `sum`. */
 void kw_stats_add(struct kw_stats *sum, const struct kw_stats *from);
 void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out);
-/* "2=7,64=12,...": how many commands took up to so many microseconds, as LATENCY HISTOGRAM has it. */
+/* Writes cumulative counts by microseconds, like LATENCY HISTOGRAM: "2=7,64=12,...". */
 void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out);
 void kw_stats_print_errors(const struct kw_stats *stats, struct kw_str *out);
 

@@ -1,4 +1,4 @@
-/* See worker.h. */
+/* Manages a worker's reusable read and argument buffers, and its list of pipelines to flush. */
 #include "proxy/core/worker.h"
 
 #include "base/alloc.h"

@@ -1,11 +1,8 @@
 /*
- * A worker: one thread, one libuv loop, its share of the clients and its own
- * links to the nodes. Workers share nothing on the request path; what comes
- * from elsewhere (a new client, a new topology, a question from another
- * worker) arrives as a message in the mailbox.
+ * A worker is one thread with its own libuv loop, clients and backend connections. Workers share nothing on the request
+ * path. New clients, topologies and queries from other workers arrive through the mailbox.
  *
- * A loop turn: read what the kernel has (sessions and links), decide, and at
- * the end of the turn write once to each socket that has something to send.
+ * Each loop iteration reads and processes all available input, then writes once to each socket that has output.
  */
 #ifndef KW_PROXY_CORE_WORKER_H
 #define KW_PROXY_CORE_WORKER_H
@@ -27,10 +24,10 @@
 #include "proxy/core/routing.h"
 #include "proxy/core/stats.h"
 
-/* How much memory the clients of a worker hold: see session/evict.h. */
+/* Memory used by a worker's clients; see session/evict.h. */
 struct kw_evict {
-    size_t sum;                 /* of all clients, counted during a tick, bytes */
-    size_t largest_bytes;       /* of the client that holds most */
+    size_t sum;                 /* bytes of all clients, accumulated during a tick */
+    size_t largest_bytes;       /* of the largest client */
     struct kw_session *largest; /* that client; borrowed until the tick ends */
     _Atomic size_t total;       /* `sum` after the last tick; read by every worker */
     _Atomic size_t top;
@@ -48,11 +45,11 @@ struct kw_worker_clients {
 
 /* The worker's backend connections, as a group. upstream/ maintains it. */
 struct kw_worker_links {
-    struct kw_link *dirty;     /* list of those with bytes to write */
-    size_t awaited;            /* requests in flight, of all clients */
-    bool recheck_paused;       /* a slow client has read, so paused links may be able to resume */
-    uint64_t no_room_until_us; /* file descriptors ran out: do not open a private link before this time */
-    uint64_t eval_calls;       /* at least the number of script bodies sent to nodes; see upstream/script_load.c */
+    struct kw_link *dirty;    /* list of those with bytes to write */
+    size_t awaited;           /* requests in flight, of all clients */
+    bool recheck_paused;      /* a slow client has read, so paused links may be able to resume */
+    uint64_t no_fds_until_us; /* out of descriptors: open no private link before this time */
+    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_load.c */
 };
 
 /* Recycled memory for requests. See request.h. */
@@ -66,28 +63,28 @@ struct kw_request_pool {
 /* The state of scripting that the reply path and other features share. Pointers are owned, and NULL until needed. */
 struct kw_worker_scripts {
     struct kw_script_registry *registry;     /* always set; see scripting/registry.h */
-    struct kw_script_uses *uses;             /* see lua/registry/stats.h */
+    struct kw_script_stat_table *uses;       /* see lua/registry/stats.h */
     uint32_t use;                            /* the row in `uses` of the current command; 0: none */
     struct kw_functions *functions;          /* see lua/registry/functions.h */
     struct kw_restricted_script *restricted; /* array; see acl/scripts.h */
-    unsigned writes;                         /* script bodies on their way to the metadata service */
+    unsigned writes;                         /* script bodies being written to the metadata service */
     _Atomic unsigned long_running;           /* a bit for each enum kw_txn_script_state of its long-running scripts */
     _Atomic bool kill_long_running;          /* any worker may set it */
 };
 
-/* The state of key renaming that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */
+/* Key renaming state that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */
 struct kw_worker_keyspace {
-    struct kw_script_mapper *script_mapper; /* for scripts in numbered databases */
-    struct kw_script_mapper *family_mapper; /* for scripts with keys of a family */
-    struct kw_script_mapper *spread_mapper; /* for scripts in spread databases */
-    struct kw_family_uses *family_uses;     /* reset when the families change */
-    uint64_t family_told, family_told_us;   /* their last reported total, and when; see keyspace/family_stats.c */
-    uint8_t names_durable;                  /* replicas that the families of the current command's keys require */
+    struct kw_script_mapper *script_mapper;       /* for scripts in numbered databases */
+    struct kw_script_mapper *family_mapper;       /* for scripts with keys of a family */
+    struct kw_script_mapper *spread_mapper;       /* for scripts in spread databases */
+    struct kw_family_stats *family_uses;          /* reset when the families change */
+    uint64_t family_reported, family_reported_us; /* their last reported total, and when; see keyspace/family_stats.c */
+    uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
 };
 
 /* Monotonic time, cached for one loop iteration. Read it with kw_worker_now_us(). */
 struct kw_worker_clock {
-    uint64_t came_us; /* when the bytes that are being handled arrived */
+    uint64_t received_us; /* when the current input arrived */
     uint64_t now_us;
     bool now_valid;
 };
@@ -101,10 +98,10 @@ struct kw_worker {
     struct kw_worker_thread *thread; /* owned by loop.c */
     struct kw_mailbox mailbox;
     struct kw_worker_clock clock;
-    bool draining, stopping;       /* see drain.c */
-    unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
-    uint32_t abandoned;            /* blocked requests whose clients have left; see request/abandoned.h */
-    struct kw_put_back *put_backs; /* owned list; see request/requeue.h */
+    bool draining, stopping;     /* see drain.c */
+    unsigned async_count;        /* requests that it must complete before it exits; see request/visit.h */
+    uint32_t abandoned;          /* blocked requests of disconnected clients; see request/abandoned.h */
+    struct kw_requeue *requeues; /* owned list; see request/requeue.h */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
@@ -116,7 +113,7 @@ struct kw_worker {
     struct kw_str scratch; /* for text that is being built */
     struct kw_request_pool requests;
 
-    /* Clients, nodes, and the way between them. */
+    /* Clients, nodes and routing. */
     struct kw_session *sessions; /* list */
     struct kw_worker_clients clients;
     struct kw_topology *topology; /* owned reference; NULL until the first topology arrives */
@@ -147,10 +144,10 @@ static inline void kw_worker_wake(struct kw_worker *worker) {
     uv_async_send(&worker->mailbox.wakeup);
 }
 
-/* The time of this loop turn, monotonic microseconds. Worker's thread. */
+/* Returns the monotonic time of this loop iteration. Worker thread only. */
 static inline uint64_t kw_worker_now_us(struct kw_worker *worker) {
     if (KW_UNLIKELY(!worker->clock.now_valid)) {
-        worker->clock.now_us = worker->clock.came_us = kw_clock_us();
+        worker->clock.now_us = worker->clock.received_us = kw_clock_us();
         worker->clock.now_valid = true;
     }
     return worker->clock.now_us;
@@ -160,31 +157,29 @@ static inline uint32_t kw_worker_now_s(struct kw_worker *worker) {
     return (uint32_t)(kw_worker_now_us(worker) / 1000000);
 }
 
-/* The same in milliseconds. It wraps after 49 days, so only differences count. */
+/* Returns the loop time in milliseconds. It wraps after 49 days, so use only differences. */
 static inline uint32_t kw_worker_now_ms(struct kw_worker *worker) {
     return (uint32_t)(kw_worker_now_us(worker) / 1000);
 }
 
-/*
- * The same for a field in which 0 stands for "never". It is not later than now: a difference would turn out as 49 days.
- */
+/* Like kw_worker_now_ms(), for fields where 0 means "never". Rounds 0 down, as a future time would look 49 days old. */
 static inline uint32_t kw_worker_mark_ms(struct kw_worker *worker) {
     uint32_t now_ms = kw_worker_now_ms(worker);
     return now_ms ? now_ms : UINT32_MAX;
 }
 
-/* The node that serves a slot, by the topology and later MOVED replies. Borrowed; NULL: none. */
+/* Returns the slot's owner according to the topology and later MOVED replies, or NULL. Borrowed. */
 static inline struct kw_node *kw_worker_owner(const struct kw_worker *worker, unsigned slot) {
     return worker->routes.node_table[worker->routes.owner[slot]];
 }
 
-/* The chunk to read a socket into; nothing else refers to it. NULL when memory is gone. */
+/* Returns an unshared chunk to read a socket into, or NULL if out of memory. */
 struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker);
 
-/* Room for `argc` arguments in worker->argv; false when memory is gone. */
+/* Grows worker->argv to hold `argc` arguments. Returns false if out of memory. */
 bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc);
 
-/* Makes sure that the retry timer runs while there are parked requests. */
+/* Ensures that the retry timer runs while requests are parked. */
 static inline void kw_worker_arm_retry(struct kw_worker *worker) {
     worker->dispatch.retry_wanted = true;
 }

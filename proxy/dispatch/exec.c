@@ -1,4 +1,7 @@
-/* See exec.h. */
+/*
+ * Builds a transaction's frames as its commands are queued. EXEC sends them to one node, starts a cross-slot
+ * transaction, or runs them in steps. A queue-time error aborts the transaction at EXEC.
+ */
 #include "proxy/dispatch/exec.h"
 
 #include <string.h>
@@ -25,9 +28,9 @@
 #include "proxy/locks/fenced.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/current_script.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/names.h"
-#include "proxy/request/script_reach.h"
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
@@ -51,20 +54,17 @@ static void queue_select(struct kw_session *session, const struct kw_arg *number
     kw_str_deinit(&error);
 }
 
-/*
- * The transaction gets keys in several slots. Whether it may; `error` has the reason, or nothing when the setting
- * cross-slot is off.
- */
-static bool spreads(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
+/* Marks the transaction as cross-slot. Returns false if it may not be, with `error` empty if cross-slot is off. */
+static bool try_cross_slot(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     struct kw_transaction *txn = session->transaction;
     if (!kw_cross_slot_accepts(session, cmd, error)) return false;
-    kw_str_append(error, txn->unfit.data ? txn->unfit.data : "", txn->unfit.len);
-    txn->spread = !txn->unfit.len;
-    return txn->spread;
+    kw_str_append(error, txn->cross_slot_error.data ? txn->cross_slot_error.data : "", txn->cross_slot_error.len);
+    txn->cross_slot = !txn->cross_slot_error.len;
+    return txn->cross_slot;
 }
 
 /*
- * Finds the slot that the command needs; -1 means any. False when an error has been written. Only commands with keys or
+ * Finds the command's slot, or -1 for any. Returns false after writing an error. Only commands with keys or
  * KW_TRAIT_MULTI_NODE are sent to a node, because other clients share the link.
  */
 static bool slot_of(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
@@ -77,7 +77,7 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
         return false;
     }
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
-    kw_hot_keys_see(&session->worker->hot_keys, &plan, argv);
+    kw_hot_keys_observe(&session->worker->hot_keys, &plan, argv);
     if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return false;
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
@@ -85,18 +85,19 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
         *slot = plan.slot;
         if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, &plan)) {
             session->transaction->may_leave_slot = true;
-            session->transaction->needs_guard |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_NODE;
+            session->transaction->needs_guard |=
+                kw_current_script_effects(session->worker, cmd, argv) & KW_ANALYSIS_NODE_WIDE;
         }
-        if (kw_client_user_may(cmd)) return true;
+        if (kw_client_user_allows(cmd)) return true;
         break;
     case KW_PLAN_ERROR:
-        if (plan.crosses && kw_names_reserved_anywhere(session, cmd, argv, argc, error)) return false;
-        /* Of MSET without its last value the reply to EXEC tells. */
-        if ((plan.crosses || plan.serve == KW_SERVE_SPLIT_SET) && spreads(session, cmd, error)) return true;
-        if (!error->len) kw_names_clean(session->pipeline.space, plan.error, error);
+        if (plan.cross_slot && kw_names_reserved_unplanned(session, cmd, argv, argc, error)) return false;
+        /* An MSET that lacks its last value is reported at EXEC. */
+        if ((plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET) && try_cross_slot(session, cmd, error)) return true;
+        if (!error->len) kw_names_clean(session->pipeline.ns, plan.error, error);
         return false;
     case KW_PLAN_SPLIT:
-        if (spreads(session, cmd, error)) return true;
+        if (try_cross_slot(session, cmd, error)) return true;
         if (error->len) return false;
         kw_str_resp_error(error,
                           "CROSSSLOT Keys in request don't hash to the same slot: '%s' cannot be split across slots "
@@ -110,16 +111,16 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
 }
 
 /*
- * Like slot_of(), for MOVE and COPY to another database. Writes the script call that replaces the command to `call`, or
- * the error that EXEC returns for it to `later`.
+ * Like slot_of(), for MOVE and COPY to another database. Writes the replacement script call to `call`, or the error
+ * that EXEC returns for it to `exec_error`.
  */
 static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, size_t argc, int *slot,
-                         struct kw_str *call, struct kw_str *later, struct kw_str *error) {
+                         struct kw_str *call, struct kw_str *exec_error, struct kw_str *error) {
     unsigned slots[2];
-    if (!kw_copy_as_script(session, argv, argc, call, slots, later)) return true;
+    if (!kw_copy_as_script(session, argv, argc, call, slots, exec_error)) return true;
     session->transaction->spans_databases = true;
     *slot = (int)slots[0];
-    if (slots[0] == slots[1] || spreads(session, kw_command_lookup("eval", 4), error)) return true;
+    if (slots[0] == slots[1] || try_cross_slot(session, kw_command_lookup("eval", 4), error)) return true;
     if (!error->len)
         kw_str_resp_error(error, "CROSSSLOT Inside MULTI, MOVE and COPY to another database require 'cross-slot yes'");
     return false;
@@ -155,10 +156,10 @@ static void append_error(struct kw_str *to, const struct kw_str *error) {
     kw_str_resp_bulk(to, error->data + 1, error->len - 3); /* without "-" and CRLF */
 }
 
-static void note_command(struct kw_transaction *txn, const struct kw_command *cmd, int slot) {
+static void record_command(struct kw_transaction *txn, const struct kw_command *cmd, int slot) {
     if (slot >= 0) txn->slot = slot;
     txn->calls_scripts |= (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) != 0;
-    txn->brings_scripts |= (cmd->traits & KW_TRAIT_SCRIPT_TEXT) != 0;
+    txn->has_script_source |= (cmd->traits & KW_TRAIT_SCRIPT_TEXT) != 0;
     txn->calls_functions |= kw_name_rule(cmd) == KW_NAMES_FUNCTION;
     txn->publishes |= cmd->serving->how == KW_SERVE_PUBLISH;
     if (txn->count == txn->commands_cap) {
@@ -168,18 +169,18 @@ static void note_command(struct kw_transaction *txn, const struct kw_command *cm
     txn->commands[txn->count++] = (uint16_t)cmd->id;
 }
 
-/* A fenced transaction cannot have asides, so the node answers a SELECT that changes nothing. */
-static void queue_idle_select(struct kw_transaction *txn) {
-    note_command(txn, kw_command_lookup("select", 6), -1);
+/* A fenced transaction cannot have non-atomic commands, so a no-op SELECT runs on the node. */
+static void queue_noop_select(struct kw_transaction *txn) {
+    record_command(txn, kw_command_lookup("select", 6), -1);
     kw_resp_command(&txn->frames, "SELECT 0");
 }
 
 /* Does the same for the SELECTs before the first FENCED, if nothing else has been queued. */
-static void requeue_idle_selects(struct kw_transaction *txn) {
-    if (txn->count > 0 || txn->idle_selects != txn->aside_count) return;
-    for (unsigned i = 0; i < txn->idle_selects; i++) queue_idle_select(txn);
-    kw_asides_free(txn->asides);
-    txn->asides = NULL;
+static void requeue_noop_selects(struct kw_transaction *txn) {
+    if (txn->count > 0 || txn->noop_selects != txn->non_atomic_count) return;
+    for (unsigned i = 0; i < txn->noop_selects; i++) queue_noop_select(txn);
+    kw_non_atomic_free(txn->non_atomic);
+    txn->non_atomic = NULL;
     txn->spans_databases = false;
 }
 
@@ -199,8 +200,8 @@ static void queue_implicit(struct kw_session *session, const struct kw_command *
     if (slot < 0) {
         kw_command_reject(session, cmd, &error);
     } else {
-        note_command(txn, cmd, slot);
-        txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
+        record_command(txn, cmd, slot);
+        txn->sets_seed |= kw_current_script_effects(session->worker, cmd, argv) & KW_ANALYSIS_RANDOMSEED;
         txn->replicas = session->worker->keyspace.names_durable;
         append_frame(&txn->frames, cmd, argv, argc, frame);
     }
@@ -219,24 +220,24 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     if (cmd->traits & KW_TRAIT_MULTI_NOW && !nested) return false;
     struct kw_str reply = {0};
     if (nested || cmd->serving->how == KW_SERVE_WATCH) {
-        kw_transaction_refuse(session, cmd, "WATCH inside MULTI is not allowed", &reply);
-        kw_command_answer(session, &reply);
+        kw_transaction_reject(session, cmd, "WATCH inside MULTI is not allowed", &reply);
+        kw_command_send_reply(session, &reply);
         kw_str_deinit(&reply);
         return true;
     }
     int slot = -1;
-    struct kw_str later = {0}, call = {0};
+    struct kw_str exec_error = {0}, call = {0};
     bool selects = cmd->serving->handler == KW_HANDLER_select;
-    bool aside = selects || (kw_cross_slot_is_on(session) && kw_aside_fits(cmd));
+    bool non_atomic = selects || (kw_cross_slot_is_on(session) && kw_non_atomic_supports(cmd));
     bool copies = kw_copy_leaves_database(session, cmd, argv, argc);
     const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
-    bool ok =
-        copies ? slot_of_copy(session, argv, argc, &slot, &call, &later, &reply)
-               : aside || kw_cluster_refuses(session, cmd, &later) || slot_of(session, cmd, argv, argc, &slot, &reply);
-    if (ok && !aside && txn->asides) ok = kw_asides_allow(txn->asides, cmd, &reply);
+    bool ok = copies ? slot_of_copy(session, argv, argc, &slot, &call, &exec_error, &reply)
+                     : non_atomic || kw_cluster_rejects(session, cmd, &exec_error) ||
+                           slot_of(session, cmd, argv, argc, &slot, &reply);
+    if (ok && !non_atomic && txn->non_atomic) ok = kw_non_atomic_check_order(txn->non_atomic, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
-    if (ok && !aside && (crosses || txn->spread || kw_watch_spans_slots(&session->pipeline)) &&
-        (spreads(session, sent, &reply) || reply.len)) {
+    if (ok && !non_atomic && (crosses || txn->cross_slot || kw_watch_spans_slots(&session->pipeline)) &&
+        (try_cross_slot(session, sent, &reply) || reply.len)) {
         ok = reply.len == 0;
     } else if (ok && crosses) {
         kw_str_resp_error(&reply,
@@ -245,38 +246,39 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
                           cmd->name, slot, txn->slot);
         ok = false;
     }
-    bool idle_select = selects && is_current_database(session, &argv[1]);
-    if (idle_select && kw_transaction_is_fenced(session)) {
-        queue_idle_select(txn);
+    bool noop_select = selects && is_current_database(session, &argv[1]);
+    if (noop_select && kw_transaction_is_fenced(session)) {
+        queue_noop_select(txn);
         kw_str_resp_simple(&reply, "QUEUED");
-    } else if (aside) {
-        kw_asides_add(&txn->asides, session, txn->count, argv, argc);
-        txn->aside_count++;
-        txn->idle_selects += idle_select;
+    } else if (non_atomic) {
+        kw_non_atomic_add(&txn->non_atomic, session, txn->count, argv, argc);
+        txn->non_atomic_count++;
+        txn->noop_selects += noop_select;
         if (selects) queue_select(session, &argv[1]);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
-        if (!txn->unfit.len) (void)kw_cross_slot_accepts(session, sent, &txn->unfit);
+        if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(session, sent, &txn->cross_slot_error);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
-        note_command(txn, cmd, slot);
-        txn->sets_seed |= kw_script_texts_effects(session->worker, cmd, argv) & KW_REACH_SEEDS;
+        record_command(txn, cmd, slot);
+        txn->sets_seed |= kw_current_script_effects(session->worker, cmd, argv) & KW_ANALYSIS_RANDOMSEED;
         if (txn->replicas < session->worker->keyspace.names_durable)
             txn->replicas = session->worker->keyspace.names_durable;
-        if (!txn->spoiled && later.len) append_error(&txn->frames, &later);
-        if (!txn->spoiled && call.len) kw_str_append(&txn->frames, call.data, call.len);
-        if (!txn->spoiled && !later.len && !call.len) append_frame(&txn->frames, cmd, argv, argc, frame);
+        if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);
+        if (!txn->dirty && call.len) kw_str_append(&txn->frames, call.data, call.len);
+        if (!txn->dirty && !exec_error.len && !call.len) append_frame(&txn->frames, cmd, argv, argc, frame);
         kw_str_resp_simple(&reply, "QUEUED");
     } else {
-        txn->spoiled = true;
+        txn->dirty = true;
         kw_stats_error(&session->worker->stats, reply.data, reply.len);
         kw_stats_rejected(&session->worker->stats, cmd);
     }
-    kw_command_answer(session, &reply);
+    kw_command_send_reply(session, &reply);
     kw_str_deinit(&reply);
-    kw_str_deinit(&later);
+    kw_str_deinit(&exec_error);
     kw_str_deinit(&call);
     /* Queued commands count towards the limit for incoming requests. */
-    if (txn->frames.len + kw_asides_bytes(txn->asides) > kw_server_limits(session->worker->server)->query_buffer_max)
+    if (txn->frames.len + kw_non_atomic_bytes(txn->non_atomic) >
+        kw_server_limits(session->worker->server)->query_buffer_max)
         kw_session_close(session);
     return true;
 }
@@ -287,10 +289,10 @@ static bool apply_fence(struct kw_session *session) {
     struct kw_str reason = {0}, error = {0};
     if (txn->slot < 0) {
         kw_str_append_text(&reason, "a fenced transaction must have a key");
-    } else if (!txn->implicit && kw_transaction_is_spread(session)) {
+    } else if (!txn->implicit && kw_transaction_is_cross_slot(session)) {
         kw_str_append_text(&reason,
                            "the keys of a fenced transaction must be in one slot. Give them a common hash tag.");
-    } else if (txn->asides) {
+    } else if (txn->non_atomic) {
         kw_str_append_text(&reason, "commands that run on the proxy or on all shards cannot be fenced");
     } else if (kw_fenced_rewrite(session, &txn->fence, (unsigned)txn->slot, &txn->frames, &reason)) {
         return true;
@@ -299,22 +301,22 @@ static bool apply_fence(struct kw_session *session) {
                       txn->implicit ? "ERR" : "EXECABORT Transaction discarded because of:", reason.data);
     kw_stats_error(&session->worker->stats, error.data, error.len);
     if (!txn->implicit) kw_watch_release(&session->pipeline);
-    kw_command_answer(session, &error);
+    kw_command_send_reply(session, &error);
     kw_str_deinit(&error);
     kw_str_deinit(&reason);
     return false;
 }
 
-static void send_all(struct kw_session *session, const struct kw_command *cmd) {
+static void send_transaction(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_worker *worker = session->worker;
-    if (txn->brings_scripts) {
-        kw_scripts_remember_all(worker->server->scripts, txn->frames.data, txn->frames.len);
+    if (txn->has_script_source) {
+        kw_scripts_register_all(worker->server->scripts, txn->frames.data, txn->frames.len);
     }
     bool fenced = kw_transaction_is_fenced(session);
     if (fenced && !apply_fence(session)) return;
     if (txn->calls_scripts && !fenced) kw_scripts_inline(worker->server->scripts, &txn->frames);
-    bool watches = kw_watch_holds(&session->pipeline) && !txn->implicit;
+    bool watches = kw_watch_is_active(&session->pipeline) && !txn->implicit;
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
     kw_str_append_text(&txn->frames, KW_RESP_EXEC);
     struct kw_request *req = kw_request_new(worker);
@@ -324,13 +326,13 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     req->flags |= KW_REQF_MULTIKEY;
     req->skip_total = txn->count + 1 + fenced;
     if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
-    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     if (kw_transaction_runs_scripts(session)) {
         req->flags |= KW_REQF_EVALSHA;
         req->sets_seed = txn->sets_seed;
     }
-    bool rewrites_reply = txn->asides || (session->rare && session->pipeline.rare->restricted_scripts &&
-                                          (txn->calls_scripts || txn->brings_scripts));
+    bool rewrites_reply = txn->non_atomic || (session->cold && session->pipeline.cold->restricted_scripts &&
+                                              (txn->calls_scripts || txn->has_script_source));
     if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) kw_publish_mark(worker, req);
@@ -343,21 +345,21 @@ static void send_all(struct kw_session *session, const struct kw_command *cmd) {
     kw_command_send(session, req, &txn->frames);
 }
 
-/* As in Redis, what the user may not do any more fails in its place, and the rest runs. */
-static void check_again(struct kw_session *session) {
+/* Rechecks permissions. As in Redis, a command that is now denied fails individually and the rest run. */
+static void recheck_permissions(struct kw_session *session) {
     struct kw_str queued = session->transaction->frames, *frames = &session->transaction->frames, error = {0};
-    struct kw_arg rest = {queued.data, queued.len}, *words = NULL;
+    struct kw_arg rest = {queued.data, queued.len}, *argv = NULL;
     size_t count;
     *frames = (struct kw_str){0};
-    for (const char *from = rest.data; (count = kw_next_words(&rest, &words)); from = rest.data) {
+    for (const char *from = rest.data; (count = kw_request_next_argv(&rest, &argv)); from = rest.data) {
         kw_str_clear(&error);
-        if (from == queued.data || kw_access_allows_queued(session, words, count, &error)) { /* the first is MULTI */
+        if (from == queued.data || kw_access_allows_queued(session, argv, count, &error)) { /* the first is MULTI */
             kw_str_append(frames, from, (size_t)(rest.data - from));
         } else {
             append_error(frames, &error);
         }
     }
-    kw_free(words);
+    kw_free(argv);
     kw_str_deinit(&error);
     kw_str_deinit(&queued);
 }
@@ -365,53 +367,53 @@ static void check_again(struct kw_session *session) {
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reply = {0};
-    if (txn->spoiled) {
+    if (txn->dirty) {
         kw_str_resp_error(&reply, "EXECABORT Transaction discarded because of previous errors.");
         kw_stats_error(&session->worker->stats, reply.data, reply.len);
         kw_watch_release(&session->pipeline);
     } else if (kw_watch_is_lost(&session->pipeline)) {
         kw_str_resp_null_array(&reply, kw_session_resp(session));
         kw_watch_release(&session->pipeline);
-    } else if (txn->count == 0 && !kw_transaction_is_fenced(session) && !kw_watch_holds(&session->pipeline) &&
+    } else if (txn->count == 0 && !kw_transaction_is_fenced(session) && !kw_watch_is_active(&session->pipeline) &&
                !kw_watch_spans_slots(&session->pipeline)) {
         kw_str_resp_array(&reply, 0);
     } else {
-        if (session->rights_changed) check_again(session);
+        if (session->permissions_changed) recheck_permissions(session);
         count_commands(session);
         kw_monitor_show_queued(session, &txn->frames);
-        if (kw_transaction_is_spread(session) && !kw_transaction_is_fenced(session)) {
-            if (txn->brings_scripts) {
-                kw_scripts_remember_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
+        if (kw_transaction_is_cross_slot(session) && !kw_transaction_is_fenced(session)) {
+            if (txn->has_script_source) {
+                kw_scripts_register_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
             kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
             kw_watch_release(&session->pipeline);
         } else {
-            send_all(session, cmd);
+            send_transaction(session, cmd);
         }
     }
-    kw_command_answer(session, &reply);
+    kw_command_send_reply(session, &reply);
     kw_str_deinit(&reply);
 }
 
-bool kw_transaction_has_asides(const struct kw_session *session) {
-    return session->transaction && session->transaction->asides && !session->transaction->spoiled &&
+bool kw_transaction_has_non_atomic(const struct kw_session *session) {
+    return session->transaction && session->transaction->non_atomic && !session->transaction->dirty &&
            !kw_transaction_is_fenced(session);
 }
 
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
-    if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in its turn */
+    if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in order */
     txn->executing = true;
-    enum kw_asides_turn turn;
-    while ((turn = kw_asides_go_on(txn->asides, kw_command_request)) == KW_ASIDES_KEYS) {
+    enum kw_non_atomic_status step;
+    while ((step = kw_non_atomic_resume(txn->non_atomic, kw_command_request)) == KW_NON_ATOMIC_RUN_ATOMIC) {
         /* The request needs a database with mapped names if any of its commands has one. */
         unsigned database = session->pipeline.database;
         kw_session_select(session, txn->mapped_database);
         run_queued(session, cmd);
         kw_session_select(session, database);
     }
-    if (turn == KW_ASIDES_WAIT) return false;
-    if (turn == KW_ASIDES_OVER) txn->exit_database = session->pipeline.database;
+    if (step == KW_NON_ATOMIC_WAIT) return false;
+    if (step == KW_NON_ATOMIC_DONE) txn->exit_database = session->pipeline.database;
     kw_transaction_discard(session);
     return true;
 }
@@ -439,7 +441,7 @@ static bool set_fence(struct kw_session *session, const struct kw_arg *lock, lon
         return false;
     }
     if (!fence->lock.len) {
-        requeue_idle_selects(session->transaction);
+        requeue_noop_selects(session->transaction);
         kw_str_append(&fence->lock, lock->data, lock->len);
         kw_str_printf(&fence->token, "%lld", token);
         return true;
@@ -453,14 +455,14 @@ static bool set_fence(struct kw_session *session, const struct kw_arg *lock, lon
 
 /* Ends the implicit transaction, if there is one. If its command was queued, it is sent and counted as `cmd`. */
 static void end_implicit(struct kw_session *session, const struct kw_command *cmd) {
-    if (session->transaction && session->transaction->count > 0) send_all(session, cmd);
+    if (session->transaction && session->transaction->count > 0) send_transaction(session, cmd);
     kw_transaction_discard(session);
 }
 
 bool kw_transaction_run_fenced(struct kw_session *session, const struct kw_command *cmd,
                                const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
-    struct kw_named_command unwrapped;
+    struct kw_mapped_command unwrapped;
     struct kw_str error = {0};
     long long token = 0;
     bool taken = true, implicit = !session->transaction;
@@ -468,7 +470,7 @@ bool kw_transaction_run_fenced(struct kw_session *session, const struct kw_comma
     if (inner && set_fence(session, &worker->argv[1], token, &error) &&
         kw_fenced_unwrap(worker, inner, frame, argc, &unwrapped, &error)) {
         taken = kw_command_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
-        kw_named_command_end(&unwrapped);
+        kw_mapped_command_deinit(&unwrapped);
     } else {
         kw_command_reject(session, cmd, &error);
     }

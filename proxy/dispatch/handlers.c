@@ -1,4 +1,4 @@
-/* Finds the function for a command. The table is made from the rows ANSWERED of serve_table.inc. */
+/* Runs the commands that the proxy handles itself. The handler table is generated from serve_table.inc. */
 #include "proxy/dispatch/run.h"
 
 #include "base/base.h"
@@ -18,7 +18,7 @@
 #include "proxy/txn/handlers.h"
 
 static kw_command_handler *const handlers[] = {
-#define ANSWERED(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,
+#define LOCAL(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,
 #include "cluster/catalog/serve_table.inc"
 };
 
@@ -28,7 +28,7 @@ void kw_command_run(struct kw_session *session, const struct kw_command *cmd, co
     worker->scratch = (struct kw_str){0};
     kw_str_clear(&out);
     const struct kw_serving *serving = cmd->serving;
-    KW_ASSERT(handlers[serving->handler]); /* a container has no function, and is never run */
+    KW_ASSERT(handlers[serving->handler]); /* a container command has no handler and never runs */
     struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out};
     const struct kw_request *previous = session->pipeline.queue_tail;
     /* These commands take microseconds, so reading the clock is worthwhile only for a low threshold. */
@@ -38,13 +38,13 @@ void kw_command_run(struct kw_session *session, const struct kw_command *cmd, co
     if (!out.len) {
         kw_slowlog_attach_call(&session->pipeline, previous, argv, argc);
     } else if (timed) {
-        kw_slowlog_consider_call(&session->pipeline, cmd, argv, argc, (uv_hrtime() - start_ns) / 1000,
-                                 out.data[0] == '-');
+        kw_slowlog_observe_call(&session->pipeline, cmd, argv, argc, (uv_hrtime() - start_ns) / 1000,
+                                out.data[0] == '-');
     }
     if (out.len) {
         kw_stats_command(&worker->stats, cmd, 0, out.data[0] == '-');
         if (out.data[0] == '-') kw_stats_error(&worker->stats, out.data, out.len);
-        kw_command_answer(session, &out);
+        kw_command_send_reply(session, &out);
     }
     if (serving->when == KW_WHEN_ALONE && session->pipeline.queue_head) session->pipeline.wait_idle = true;
     kw_str_deinit(&worker->scratch);

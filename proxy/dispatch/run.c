@@ -1,6 +1,6 @@
 /*
- * Runs a complete command: finds it, plans it, and sends requests or a reply. The checks are in the order of Redis:
- * unknown command, arity, authentication, the user's rights, then those of the command itself.
+ * Looks up, plans and dispatches a command. Checks run in the same order as in Redis: unknown command, arity,
+ * authentication, permissions, then the command's own. The run_*() functions return false if the command must wait.
  */
 #include "proxy/dispatch/run.h"
 
@@ -34,9 +34,9 @@
 #include "proxy/locks/emulation.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/current_script.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
-#include "proxy/request/script_reach.h"
 #include "proxy/request/script_wrap.h"
 #include "proxy/request/send.h"
 #include "proxy/request/watch.h"
@@ -48,7 +48,7 @@
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 
-/* An invalid EXEC ends its transaction. The reply says so. */
+/* An invalid EXEC aborts its transaction with EXECABORT. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
     struct kw_str line = {0};
     size_t from = strncmp(reply->data, "-ERR ", 5) == 0 ? 5 : 1;
@@ -56,7 +56,7 @@ static void reject_exec(struct kw_session *session, const struct kw_str *reply) 
                       reply->data + from);
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
-    kw_command_answer(session, &line);
+    kw_command_send_reply(session, &line);
     kw_str_deinit(&line);
 }
 
@@ -69,11 +69,11 @@ void kw_command_reject(struct kw_session *session, const struct kw_command *cmd,
         reject_exec(session, reply);
         return;
     }
-    kw_transaction_spoil(session);
-    kw_command_answer(session, reply);
+    kw_transaction_mark_dirty(session);
+    kw_command_send_reply(session, reply);
 }
 
-/* Fills worker->argv from the parsed request. False when memory is exhausted. */
+/* Fills worker->argv from the parsed request. Returns false if out of memory. */
 static bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *parse, const char *base,
                       uint32_t count) {
     if (!kw_worker_argv_reserve(worker, count)) return false;
@@ -85,19 +85,13 @@ static bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *p
     return true;
 }
 
-/*
- * Whether a browser may have been tricked into sending this. Like Redis, close the connection at these two words,
- * before the body can do harm.
- */
+/* Detects cross-protocol scripting. Like Redis, close the connection on these names, before the body can run. */
 static bool is_http(const struct kw_arg *name) {
     return kw_arg_is(name, "post") || kw_arg_is(name, "host:");
 }
 
-/*
- * In RESP2 a reply cannot be distinguished from a message, so a subscriber may send only a few commands. True when the
- * error has been sent, whose text is Redis's.
- */
-static bool refuses_subscriber(struct kw_session *session, const struct kw_command *cmd) {
+/* RESP2 cannot distinguish replies from messages, so subscribers get few commands. Returns true if it sent an error. */
+static bool rejects_subscriber(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str *text = &session->worker->scratch;
     if (session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED) return false;
     kw_str_resp_error(text,
@@ -108,18 +102,17 @@ static bool refuses_subscriber(struct kw_session *session, const struct kw_comma
     return true;
 }
 
-/* Sends the error in worker->scratch for an unknown command or a wrong argument count, or NOAUTH if that comes first.
- */
+/* Sends the unknown command or arity error in worker->scratch, or NOAUTH if that takes precedence. */
 __attribute__((noinline)) static void reject_invalid(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str noauth = {0};
     bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
-                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_is_open(session, &noauth);
+                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_login_default(session, &noauth);
     kw_command_reject(session, cmd, hidden ? &noauth : &session->worker->scratch);
     kw_str_deinit(&noauth);
 }
 
-/* Finds the command or subcommand. NULL when an error has been sent. */
-static const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t have) {
+/* Looks up the command or subcommand. Returns NULL after sending an error. */
+static const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t argc_seen) {
     struct kw_worker *worker = session->worker;
     const struct kw_arg *argv = worker->argv;
     struct kw_str *text = &worker->scratch;
@@ -131,15 +124,15 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
             kw_log_limited(&limit, KW_LOG_WARNING,
                            "Closed %s: it sent an HTTP request to the Redis port. Check the port that your health "
                            "checks and browsers use. This could also be a cross-protocol attack.",
-                           kw_session_who(session));
+                           kw_session_describe(session));
             kw_session_close(session);
             return NULL;
         }
-        kw_planner_unknown_error(text, argv, have);
+        kw_planner_unknown_error(text, argv, argc_seen);
         reject_invalid(session, NULL);
         return NULL;
     }
-    if (KW_UNLIKELY(cmd->container && have > 1)) {
+    if (KW_UNLIKELY(cmd->container && argc_seen > 1)) {
         const struct kw_command *sub = argv[1].data ? kw_command_lookup_sub(cmd, argv[1].data, argv[1].len) : NULL;
         if (!sub || !kw_command_is_accepted(sub)) {
             kw_planner_unknown_sub_error(text, cmd, argv);
@@ -153,16 +146,17 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
         reject_invalid(session, cmd);
         return NULL;
     }
-    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) && !kw_access_is_open(session, text)) {
+    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) &&
+        !kw_access_login_default(session, text)) {
         kw_command_reject(session, cmd, text);
         return NULL;
     }
-    if (KW_UNLIKELY(session->subscribed) && !session->checked && refuses_subscriber(session, cmd)) return NULL;
+    if (KW_UNLIKELY(session->subscribed) && !session->checked && rejects_subscriber(session, cmd)) return NULL;
     session->last_command = (uint16_t)(cmd->id + 1);
     return cmd;
 }
 
-/* Inline: every command that is forwarded needs it, and only large values come here from elsewhere. */
+/* Creates and enqueues a request. Inlined because every forwarded command needs it. */
 __attribute__((always_inline)) static inline struct kw_request *request_for(struct kw_session *session,
                                                                             const struct kw_command *cmd, int slot) {
     struct kw_request *req = kw_request_new(session->worker);
@@ -194,7 +188,7 @@ static int take_frame(struct kw_worker *worker, struct kw_request *req, const st
     return 0;
 }
 
-static void fail_memory(struct kw_session *session, struct kw_request *req) {
+static void fail_out_of_memory(struct kw_session *session, struct kw_request *req) {
     kw_request_reply_error(session->worker, req, "ERR out of memory");
     kw_request_complete(session->worker, req);
 }
@@ -202,26 +196,27 @@ static void fail_memory(struct kw_session *session, struct kw_request *req) {
 void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame) {
     if (frame->len < KW_REF_MIN) {
         kw_dispatch_new(&session->pipeline, req, frame->data, frame->len);
-    } else if (kw_request_keep_copy(session->worker, req, frame->data, frame->len)) {
-        fail_memory(session, req);
+    } else if (kw_request_copy_frame(session->worker, req, frame->data, frame->len)) {
+        fail_out_of_memory(session, req);
     } else {
         kw_dispatch_new(&session->pipeline, req, NULL, 0);
     }
 }
 
-/* An EVALSHA records which scripts are known now. See lua/registry/scripts.h. */
-static void note_call(struct kw_worker *worker, struct kw_request *req) {
+/* Prepares a script call. An EVALSHA records which scripts are known now; see lua/registry/scripts.h. */
+static void prepare_script_call(struct kw_worker *worker, struct kw_request *req) {
     req->script_use = worker->scripts.use;
-    bool unsteady = worker->routes.any_open || worker->server->move; /* slots may be migrating: see request/bundle.h */
-    unsigned reach = kw_script_texts_reach(worker);
-    req->sets_seed = reach & KW_REACH_SEEDS;
-    if (unsteady && req->slot >= 0 && reach & KW_REACH_RETURNS) {
+    bool migrating =
+        worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/bundle.h */
+    unsigned effects = kw_current_script_analyze(worker);
+    req->sets_seed = effects & KW_ANALYSIS_RANDOMSEED;
+    if (migrating && req->slot >= 0 && effects & KW_ANALYSIS_USE_AFTER_DELETE) {
         req->guard = KW_GUARD_WANTED;
         req->flags |= KW_REQF_MULTIKEY;
     }
     if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
     req->flags |= KW_REQF_EVALSHA;
-    req->moment = kw_scripts_moment(worker->server->scripts);
+    req->moment = kw_scripts_sequence(worker->server->scripts);
 }
 
 static void forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
@@ -231,21 +226,21 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     const char *bytes = frame->base;
     size_t len = frame->len;
     if (plan->key_count > 1) req->flags |= KW_REQF_MULTIKEY;
-    if (plan->slot < 0 && !kw_client_user_may(cmd)) req->flags |= KW_REQF_ADMIN;
-    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) note_call(worker, req);
-    if (KW_UNLIKELY(session->pipeline.space)) {
-        kw_names_mark(req, session->pipeline.space);
-        if (frame->as) req->cmd = frame->as;
+    if (plan->slot < 0 && !kw_client_user_allows(cmd)) req->flags |= KW_REQF_ADMIN;
+    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) prepare_script_call(worker, req);
+    if (KW_UNLIKELY(session->pipeline.ns)) {
+        kw_names_mark(req, session->pipeline.ns);
+        if (frame->original_cmd) req->cmd = frame->original_cmd;
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
-        /* All channels are published at one node, so that messages have the same order as in a single Redis. */
+        /* Publish all channels on one node, so that messages are ordered as in a single Redis. */
         if (plan->slot < 0) req->slot = (int16_t)worker->routes.home_slot;
         kw_publish_mark(worker, req);
     }
     if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
-        if (plan->serve == KW_SERVE_WATCH) kw_session_rare(session); /* the state of WATCH is kept there */
-        /* WATCH changes nothing, so it may be sent again. */
+        if (plan->serve == KW_SERVE_WATCH) kw_session_cold(session); /* the state of WATCH is kept there */
+        /* WATCH is idempotent, so it can be retried. */
         req->flags |= plan->serve == KW_SERVE_WATCH ? KW_REQF_EXCLUSIVE | KW_REQF_WATCH | KW_REQF_READONLY
                                                     : KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
         session->pipeline.hold = true;
@@ -261,15 +256,15 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
         bytes = worker->scratch.data;
         len = worker->scratch.len;
         if (len >= KW_REF_MIN) {
-            if (kw_request_keep_copy(worker, req, bytes, len)) {
-                fail_memory(session, req);
+            if (kw_request_copy_frame(worker, req, bytes, len)) {
+                fail_out_of_memory(session, req);
                 return;
             }
             bytes = NULL;
         }
     } else if (KW_UNLIKELY(len >= KW_REF_MIN || frame->big_count > 0)) {
         if (take_frame(worker, req, frame)) {
-            fail_memory(session, req);
+            fail_out_of_memory(session, req);
             return;
         }
         bytes = NULL;
@@ -291,13 +286,13 @@ static bool flatten(struct kw_worker *worker, const struct kw_frame_source *fram
     return err == 0;
 }
 
-/* Whether the argument must be contiguous, so that the command can be planned or run. */
-static bool must_see(const struct kw_command *cmd, uint32_t arg, size_t argc) {
+/* Returns true if planning or running the command needs the argument to be contiguous. */
+static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t argc) {
     enum kw_serve serve = cmd->serving->how;
-    if (serve == KW_SERVE_ANSWERED || serve == KW_SERVE_SHARDS) return true;
+    if (serve == KW_SERVE_LOCAL || serve == KW_SERVE_SHARDS) return true;
     if (serve == KW_SERVE_SPLIT_SET) return arg % 2 == 1;
     if (cmd->flags & KW_CMD_MOVABLEKEYS || !cmd->keys_simple) {
-        /* Scripts and the arguments behind the keys are not read. Any other argument may be a key. */
+        /* Script bodies are not read. Any other argument may be a key. */
         return !(cmd->flags & KW_CMD_NOSCRIPT) || arg != 1 || cmd->origin == KW_COMMAND_LEARNED;
     }
     int last = cmd->last_key < 0 ? (int)argc + cmd->last_key : cmd->last_key;
@@ -305,18 +300,18 @@ static bool must_see(const struct kw_command *cmd, uint32_t arg, size_t argc) {
            ((int)arg - cmd->first_key) % cmd->key_step == 0;
 }
 
-static bool see_large(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                      struct kw_outq *keep) {
+static bool flatten_large_args(struct kw_session *session, const struct kw_command *cmd,
+                               const struct kw_frame_source *frame, struct kw_outq *keep) {
     const struct kw_request_parse *parse = frame->parse;
-    /* A script may get a line in front. */
+    /* A script may need a preamble. */
     bool all = cmd->traits & KW_TRAIT_SCRIPT_TEXT;
-    all |= session->user->restricted; /* any argument may be a channel, or an option that needs more rights */
+    all |= session->user->restricted; /* any argument may be a channel or a privileged option */
     /* It may become a cross-slot transaction. */
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
     all |= limits->cross_slot && !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
-        if (!parse->args[i].big || (!all && !must_see(cmd, i, parse->argc_seen))) continue;
+        if (!parse->args[i].big || (!all && !needs_contiguous(cmd, i, parse->argc_seen))) continue;
         if (!flatten(session->worker, frame, i, keep)) return false;
     }
     return true;
@@ -340,9 +335,9 @@ static void split(struct kw_session *session, const struct kw_command *cmd, cons
     kw_free(by_arg);
 }
 
-static void shards(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+static void run_on_all_shards(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
-    if (kw_database_serves(session, cmd, worker->argv, argc) || kw_keys_serves(session, cmd, worker->argv, argc))
+    if (kw_database_try_run(session, cmd, worker->argv, argc) || kw_keys_try_run(session, cmd, worker->argv, argc))
         return;
     struct kw_str frame = {0};
     kw_resp_command_argv(&frame, worker->argv, argc);
@@ -353,58 +348,57 @@ static void shards(struct kw_session *session, const struct kw_command *cmd, siz
 }
 
 /* Updates the stored scripts after SCRIPT LOAD and SCRIPT FLUSH. registry.c handles EVAL. */
-static void note_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+static void update_script_cache(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_scripts *scripts = worker->server->scripts;
     const struct kw_arg *argv = worker->argv;
     if (session->transaction) return;
     if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3) {
-        kw_scripts_remember(scripts, argv[2].data, argv[2].len);
+        kw_scripts_register(scripts, argv[2].data, argv[2].len);
     } else if (kw_script_is_flush(cmd, argv, argc)) {
         kw_scripts_clear(scripts);
     }
 }
 
 /*
- * Whether the command must wait for earlier replies. This is so for commands of the proxy that say so in
- * serve_table.inc, and for administrative commands: these are sent on links of their own and could overtake earlier
- * ones.
+ * Returns true if the command must wait for earlier replies. This applies to local commands marked in serve_table.inc,
+ * and to administrative commands, which use separate links and could overtake earlier ones.
  */
 static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
     if (!session->pipeline.queue_head) return false;
-    bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_spread(session);
-    if (kind == KW_PLAN_SHARDS ? kw_client_user_may(cmd) : cmd->serving->when == KW_WHEN_AT_ONCE && !spread)
+    bool spread = cmd->traits & KW_TRAIT_EXEC && kw_transaction_is_cross_slot(session);
+    if (kind == KW_PLAN_SHARDS ? kw_client_user_allows(cmd) : cmd->serving->when == KW_WHEN_IMMEDIATE && !spread)
         return false;
     session->pipeline.wait_idle = true;
     return true;
 }
 
 /* Records whether the transaction writes, for CLIENT PAUSE. */
-static void note_queued(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+static void track_queued_write(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     bool first = kw_transaction_length(session) <= 1;
     bool before = !first && session->queued_write;
     session->queued_write = before || kw_pause_may_write(session, cmd, session->worker->argv, argc);
 }
 
-/* Checks what the planner does not. True when the command was refused and the error sent. */
-static bool refuses_forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_plan *plan) {
+/* Performs the checks that the planner omits. Returns true if it rejected the command. */
+static bool rejects_forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_plan *plan) {
     struct kw_str *error = &session->worker->scratch;
     kw_str_clear(error);
-    if (plan->serve == KW_SERVE_WATCH && kw_watch_holds(&session->pipeline) &&
+    if (plan->serve == KW_SERVE_WATCH && kw_watch_is_active(&session->pipeline) &&
         kw_watch_slot(&session->pipeline) != plan->slot) {
         kw_str_resp_error(error,
                           "CROSSSLOT Keys watched don't hash to the same slot: this key is in slot %d, but earlier "
                           "keys are in slot %d. Give the keys a common hash tag.",
                           plan->slot, kw_watch_slot(&session->pipeline));
-    } else if (plan->serve != KW_SERVE_SLOT || !kw_cluster_refuses(session, cmd, error)) {
+    } else if (plan->serve != KW_SERVE_SLOT || !kw_cluster_rejects(session, cmd, error)) {
         return false;
     }
     kw_command_reject(session, cmd, error);
     return true;
 }
 
-__attribute__((noinline)) static bool refuses_names(struct kw_session *session, const struct kw_command *cmd,
-                                                    const struct kw_plan *plan, size_t argc) {
+__attribute__((noinline)) static bool rejects_reserved_keys(struct kw_session *session, const struct kw_command *cmd,
+                                                            const struct kw_plan *plan, size_t argc) {
     struct kw_str error = {0};
     if (!kw_names_reserved(session, cmd, session->worker->argv, argc, plan, &error)) return false;
     kw_command_reject(session, cmd, &error);
@@ -414,12 +408,12 @@ __attribute__((noinline)) static bool refuses_names(struct kw_session *session, 
 
 typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
-/* Begins work over several slots when all before it is answered. False when it must wait. */
+/* Starts a cross-slot operation once all earlier commands have completed. */
 __attribute__((noinline)) static bool run_cross_slot(struct kw_session *session, const struct kw_command *cmd,
                                                      size_t argc, begin_fn *begin) {
     struct kw_worker *worker = session->worker;
     kw_str_clear(&worker->scratch);
-    if (kw_names_reserved_anywhere(session, cmd, worker->argv, argc, &worker->scratch)) {
+    if (kw_names_reserved_unplanned(session, cmd, worker->argv, argc, &worker->scratch)) {
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
@@ -428,9 +422,9 @@ __attribute__((noinline)) static bool run_cross_slot(struct kw_session *session,
     return true;
 }
 
-/* Runs a command that may use keys outside its slot. Returns false if it must wait. */
-__attribute__((noinline)) static bool run_roaming(struct kw_session *session, const struct kw_command *cmd, int slot,
-                                                  size_t argc) {
+/* Runs a command that may use keys outside its slot. */
+__attribute__((noinline)) static bool run_with_undeclared_keys(struct kw_session *session, const struct kw_command *cmd,
+                                                               int slot, size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_str *frame = &worker->scratch;
     kw_str_clear(frame);
@@ -438,40 +432,36 @@ __attribute__((noinline)) static bool run_roaming(struct kw_session *session, co
         return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
     struct kw_request *req = request_for(session, cmd, slot);
     req->wrapped_script = true;
-    req->sets_seed = kw_script_texts_reach(worker) & KW_REACH_SEEDS;
+    req->sets_seed = kw_current_script_analyze(worker) & KW_ANALYSIS_RANDOMSEED;
     req->flags |= KW_REQF_EVALSHA;
     req->script_use = worker->scripts.use;
-    req->moment = kw_scripts_moment(worker->server->scripts);
+    req->moment = kw_scripts_sequence(worker->server->scripts);
     req->replicas = worker->keyspace.names_durable;
-    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     kw_command_send(session, req, frame);
     return true;
 }
 
-/* The planner has refused the command: for keys in several slots, or another reason. Or it may not be split. False when
- * it must wait. */
-__attribute__((noinline)) static bool run_refused(struct kw_session *session, const struct kw_command *cmd,
-                                                  const struct kw_plan *plan, size_t argc) {
+/* Handles a command that the planner rejected or that must not be split: runs it cross-slot, or sends the error. */
+__attribute__((noinline)) static bool run_unplannable(struct kw_session *session, const struct kw_command *cmd,
+                                                      const struct kw_plan *plan, size_t argc) {
     struct kw_worker *worker = session->worker;
     if (kw_copy_leaves_database(session, cmd, worker->argv, argc)) return kw_copy_run(session, cmd, worker->argv, argc);
     kw_str_clear(&worker->scratch);
-    if (kw_cluster_refuses(session, cmd, &worker->scratch)) {
-        /* for this client */
-    } else if (plan->kind == KW_PLAN_SPLIT || (plan->crosses && kw_cross_slot_is_on(session))) {
+    if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
+        /* The error is already in worker->scratch. */
+    } else if (plan->kind == KW_PLAN_SPLIT || (plan->cross_slot && kw_cross_slot_is_on(session))) {
         if (kw_cross_slot_accepts(session, cmd, &worker->scratch))
             return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
     } else {
-        kw_names_clean(session->pipeline.space, plan->error, &worker->scratch);
+        kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
     }
-    if (plan->crosses) kw_cross_slot_note_rejected(session, worker->argv, plan);
+    if (plan->cross_slot) kw_cross_slot_record_rejected(session, worker->argv, plan);
     kw_command_reject(session, cmd, &worker->scratch);
     return true;
 }
 
-/*
- * Runs the command or queues it in a transaction. False when it must wait. `queued` is set when it was queued or
- * refused there.
- */
+/* Runs a command whose key names are final, or queues it. Sets `queued` if a transaction queued or rejected it. */
 static bool run_named(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                       size_t argc, bool *queued) {
     struct kw_worker *worker = session->worker;
@@ -481,63 +471,60 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
             *queued = session->transaction != NULL;
             return kw_transaction_run_fenced(session, cmd, frame, argc);
         }
-        note_script(session, cmd, argc);
+        update_script_cache(session, cmd, argc);
     }
     if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(session, cmd, worker->argv, argc, frame)) {
-        note_queued(session, cmd, argc);
+        track_queued_write(session, cmd, argc);
         *queued = true;
         return true;
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
-    kw_hot_keys_see(&worker->hot_keys, &plan, worker->argv);
-    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_cross_slot_note_watch(session, worker->argv, argc, &plan)) {
+    kw_hot_keys_observe(&worker->hot_keys, &plan, worker->argv);
+    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_cross_slot_record_watch(session, worker->argv, argc, &plan)) {
         return run_cross_slot(session, cmd, argc, kw_cross_slot_watch);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         if (KW_UNLIKELY(kw_names_may_be_reserved(cmd, worker->argv, &plan)) &&
-            refuses_names(session, cmd, &plan, argc)) {
+            rejects_reserved_keys(session, cmd, &plan, argc)) {
             break;
         }
         if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) &&
             kw_cross_slot_may_leave_slot(session, cmd, worker->argv, argc, &plan))
-            return run_roaming(session, cmd, plan.slot, argc);
+            return run_with_undeclared_keys(session, cmd, plan.slot, argc);
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
-        if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && refuses_forward(session, cmd, &plan)) break;
+        if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && rejects_forward(session, cmd, &plan)) break;
         forward(session, cmd, frame, &plan, argc);
         break;
     case KW_PLAN_SPLIT:
         if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
-            return run_refused(session, cmd, &plan, argc);
+            return run_unplannable(session, cmd, &plan, argc);
         }
-        if (!refuses_names(session, cmd, &plan, argc)) split(session, cmd, frame, &plan, argc);
+        if (!rejects_reserved_keys(session, cmd, &plan, argc)) split(session, cmd, frame, &plan, argc);
         break;
-    case KW_PLAN_ANSWERED:
+    case KW_PLAN_LOCAL:
         if (must_wait(session, cmd, plan.kind)) return false;
-        if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_asides(session))
+        if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_transaction_exec_in_steps(session, cmd);
         kw_command_run(session, cmd, worker->argv, argc);
         break;
     case KW_PLAN_SHARDS:
         if (must_wait(session, cmd, plan.kind)) return false;
         const struct kw_request *previous = session->pipeline.queue_tail;
-        shards(session, cmd, argc);
+        run_on_all_shards(session, cmd, argc);
         kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
         (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
         break;
-    case KW_PLAN_ERROR: return run_refused(session, cmd, &plan, argc);
+    case KW_PLAN_ERROR: return run_unplannable(session, cmd, &plan, argc);
     }
     return true;
 }
 
-/*
- * Does the same where keys may have other names at the nodes: in a numbered database, or with families. Apart, so that
- * the others do not pay for its variables.
- */
+/* Maps key names for a numbered database or key families, then runs the command. Kept out of the fast path. */
 __attribute__((noinline)) static bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
                                                   const struct kw_frame_source *frame, size_t argc, bool *queued) {
-    struct kw_named_command named;
+    struct kw_mapped_command named;
     unsigned database = session->pipeline.database;
     struct kw_str error = {0};
     /* These two keys belong to different databases. FENCED does not support that, which kw_map_copy() reports. */
@@ -546,34 +533,34 @@ __attribute__((noinline)) static bool run_renamed(struct kw_session *session, co
         return session->transaction ? run_named(session, cmd, frame, argc, queued)
                                     : kw_copy_run(session, cmd, session->worker->argv, argc);
     }
-    if (!kw_named_command_begin(session, cmd, frame, argc, &named, &error)) {
+    if (!kw_mapped_command_init(session, cmd, frame, argc, &named, &error)) {
         kw_command_reject(session, cmd, &error);
         kw_str_deinit(&error);
         return true;
     }
     bool taken = run_named(session, named.cmd, &named.frame, named.argc, queued);
-    kw_named_command_end(&named);
+    kw_mapped_command_deinit(&named);
     session->worker->keyspace.names_durable = 0;
     session->worker->stats.in_database[database] += taken;
     return taken;
 }
 
-/* Does the same for any client. */
+/* Selects lock emulation, name mapping or direct execution. */
 static inline bool run_plan(struct kw_session *session, const struct kw_command *cmd,
                             const struct kw_frame_source *frame, size_t argc, bool *queued) {
     const struct kw_arg *argv = session->worker->argv;
-    if (KW_LIKELY(!(session->pipeline.space | session->worker->serves_locks)))
+    if (KW_LIKELY(!(session->pipeline.ns | session->worker->serves_locks)))
         return run_named(session, cmd, frame, argc, queued);
-    if (session->worker->serves_locks && kw_recipe_claims(session, cmd, argv, argc))
-        return kw_recipe_serve(session, cmd, argv, argc);
-    if (!session->pipeline.space) return run_named(session, cmd, frame, argc, queued);
+    if (session->worker->serves_locks && kw_emulation_applies(session, cmd, argv, argc))
+        return kw_emulation_dispatch(session, cmd, argv, argc);
+    if (!session->pipeline.ns) return run_named(session, cmd, frame, argc, queued);
     return run_renamed(session, cmd, frame, argc, queued);
 }
 
-/* Does the same, but a script gets the rights of its caller. */
+/* Like run_plan(), but applies the caller's permissions to a script. */
 __attribute__((noinline)) static bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
                                                      const struct kw_frame_source *frame, size_t argc, bool *queued) {
-    struct kw_named_command call;
+    struct kw_mapped_command call;
     struct kw_str error = {0};
     if (!kw_script_is_restricted(session, cmd)) return run_plan(session, cmd, frame, argc, queued);
     if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
@@ -582,26 +569,27 @@ __attribute__((noinline)) static bool run_restricted(struct kw_session *session,
         return true;
     }
     bool taken = run_plan(session, call.cmd, &call.frame, call.argc, queued);
-    kw_named_command_end(&call);
+    kw_mapped_command_deinit(&call);
     return taken;
 }
 
-/* Does the same while there are monitors or a pause. */
+/* The slow path while MONITOR, CLIENT PAUSE or a key family change is active. */
 static bool run_alert(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                       size_t argc) {
     struct kw_worker *worker = session->worker;
-    if (kw_monitor_refuses(session, cmd)) {
+    if (kw_monitor_rejects(session, cmd)) {
         kw_str_clear(&worker->scratch);
         kw_str_resp_error(&worker->scratch, "ERR Replica can't interact with the keyspace");
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
-    if (kw_pause_holds(session, cmd, worker->argv, argc)) return false;
-    if (kw_names_change_holds(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session))) return false;
-    if (kw_monitor_scripts_hold(session, cmd)) return false;
+    if (kw_pause_defer(session, cmd, worker->argv, argc)) return false;
+    if (kw_family_barrier_blocks(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session)))
+        return false;
+    if (kw_monitor_scripts_defer(session, cmd)) return false;
     struct kw_str line = {0};
     bool queued = false;
-    kw_monitor_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
+    kw_monitor_format_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
     bool taken = run_restricted(session, cmd, frame, argc, &queued);
     if (taken && !queued) kw_monitor_show(session, &line);
     kw_str_deinit(&line);
@@ -609,16 +597,16 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
 }
 
 /* Monitors see only the size of an uploaded value. */
-static void show_stream(struct kw_session *session, const struct kw_command *cmd,
-                        const struct kw_request_parse *parse) {
+static void monitor_stream(struct kw_session *session, const struct kw_command *cmd,
+                           const struct kw_request_parse *parse) {
     struct kw_str line = {0};
-    const struct kw_space *space = kw_space_of(session->pipeline.space);
-    for (uint32_t i = 0; space && i < parse->argc_seen; i++) {
+    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
+    for (uint32_t i = 0; ns && i < parse->argc_seen; i++) {
         struct kw_arg *arg = &session->worker->argv[i];
-        struct kw_arg name = arg->data ? kw_space_restore(space, arg->data, arg->len, NULL) : *arg;
+        struct kw_arg name = arg->data ? kw_namespace_restore(ns, arg->data, arg->len, NULL) : *arg;
         if (name.data) *arg = name;
     }
-    kw_monitor_line(session, cmd, session->worker->argv, parse, NULL, &line);
+    kw_monitor_format_line(session, cmd, session->worker->argv, parse, NULL, &line);
     kw_monitor_show(session, &line);
     kw_str_deinit(&line);
 }
@@ -626,24 +614,24 @@ static void show_stream(struct kw_session *session, const struct kw_command *cmd
 static inline bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                        size_t argc) {
     bool queued = false;
-    return KW_UNLIKELY(kw_alert_word(session->worker->alert)) ? run_alert(session, cmd, frame, argc)
-                                                              : run_plan(session, cmd, frame, argc, &queued);
+    return KW_UNLIKELY(kw_alert_flags(session->worker->alert)) ? run_alert(session, cmd, frame, argc)
+                                                               : run_plan(session, cmd, frame, argc, &queued);
 }
 
-/* Runs a command of scripts, unless it has to wait for the text of one. False: it is to be given again. */
+/* Runs a scripting command, unless it must wait for a script body. */
 __attribute__((noinline)) static bool run_script(struct kw_session *session, const struct kw_command *cmd,
                                                  const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
     worker->scripts.use = 0;
-    enum kw_script_turn turn = kw_script_texts_turn(session, cmd, worker->argv, argc);
-    if (turn != KW_TURN_RUNS) return turn == KW_TURN_REFUSED;
+    enum kw_script_readiness status = kw_script_registry_prepare(session, cmd, worker->argv, argc);
+    if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
     /* Name mapping reads the cached result. */
-    if (KW_UNLIKELY(session->pipeline.space == KW_SPACE_FAMILIES)) (void)kw_script_texts_reach(worker);
+    if (KW_UNLIKELY(session->pipeline.ns == KW_NAMESPACE_FAMILIES)) (void)kw_current_script_analyze(worker);
     bool queued = false;
-    bool taken = KW_UNLIKELY(kw_alert_word(worker->alert)) ? run_alert(session, cmd, frame, argc)
-                                                           : run_restricted(session, cmd, frame, argc, &queued);
-    worker->scripts.use = 0; /* what Keyway serves by a script of its own has none */
-    if (taken) kw_script_texts_taken(session);
+    bool taken = KW_UNLIKELY(kw_alert_flags(worker->alert)) ? run_alert(session, cmd, frame, argc)
+                                                            : run_restricted(session, cmd, frame, argc, &queued);
+    worker->scripts.use = 0; /* Keyway's own scripts have no statistics row */
+    if (taken) kw_script_registry_reset(session);
     return taken;
 }
 
@@ -652,7 +640,7 @@ bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command 
     return (cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc);
 }
 
-/* Runs a command of a user who has not all rights, or has limits. False: it is to be given again. */
+/* Runs a command for a user with restricted permissions or quotas. */
 __attribute__((noinline)) static bool run_checked(struct kw_session *session, const struct kw_command *cmd,
                                                   const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
@@ -660,14 +648,14 @@ __attribute__((noinline)) static bool run_checked(struct kw_session *session, co
     for (unsigned i = 0; i < frame->big_count; i++) bytes += frame->bigs[i].data.bytes;
     kw_str_clear(&worker->scratch);
     if (!kw_access_allows(session, cmd, worker->argv, argc, &worker->scratch)) {
-        kw_script_texts_taken(session);
+        kw_script_registry_reset(session);
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
-    if (session->subscribed && refuses_subscriber(session, cmd)) return true;
+    if (session->subscribed && rejects_subscriber(session, cmd)) return true;
     if (!(cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc)) return false;
-    kw_session_spend(session, KW_QUOTA_REQUESTS, 1);
-    kw_session_spend(session, KW_QUOTA_BYTES, bytes);
+    kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
+    kw_session_charge(session, KW_QUOTA_BYTES, bytes);
     return true;
 }
 
@@ -685,16 +673,16 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
     if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
     struct kw_outq flattened = {0};
     bool taken = true;
-    if (KW_UNLIKELY(frame->big_count > 0) && !see_large(session, cmd, frame, &flattened)) {
+    if (KW_UNLIKELY(frame->big_count > 0) && !flatten_large_args(session, cmd, frame, &flattened)) {
         kw_session_close(session);
     } else {
         taken = KW_UNLIKELY(session->checked)               ? run_checked(session, cmd, frame, argc)
                 : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
                                                             : run(session, cmd, frame, argc);
         if (!taken) {
-            /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is given again. */
+            /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is retried. */
             session->reply_skip_next = session->pipeline.reply_skip;
-            if (session->pipeline.tracking) kw_tracking_caching(session, session->pipeline.caching);
+            if (session->pipeline.tracking) kw_tracking_set_caching(session, session->pipeline.caching);
         }
     }
     if (KW_UNLIKELY(flattened.head != NULL)) kw_outq_clear(&flattened, worker->pool);
@@ -704,53 +692,55 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     struct kw_worker *worker = session->worker;
     const struct kw_request_parse *parse = &intake->parse;
-    uint32_t have = parse->argc_seen;
-    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->carry->data, have)) return false;
+    uint32_t argc_seen = parse->argc_seen;
+    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->carry->data, argc_seen)) return false;
     const struct kw_command *cmd = kw_command_lookup(worker->argv[0].data, worker->argv[0].len);
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
     if (!cmd || session->transaction || cmd->container || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) ||
         !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
-        kw_alert_word(worker->alert) & KW_ALERT_FAMILIES)
+        kw_alert_flags(worker->alert) & KW_ALERT_FAMILIES)
         return false;
-    if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, have)) return false;
-    if (session->pipeline.space) {
-        if (!kw_named_stream(session, cmd, intake)) return false;
-        (void)fill_argv(worker, parse, intake->carry->data, have); /* there was room before */
+    if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
+    if (session->pipeline.ns) {
+        if (!kw_map_streamed_command(session, cmd, intake)) return false;
+        (void)fill_argv(worker, parse, intake->carry->data, argc_seen); /* argv is already large enough */
     }
-    if (!kw_planner_plan_early(worker->planner, cmd, worker->argv, parse->argc, have, &slot)) return false;
+    if (!kw_planner_plan_early(worker->planner, cmd, worker->argv, parse->argc, argc_seen, &slot)) return false;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
-    bool known = kw_command_keys_early(cmd, worker->argv, parse->argc, have, &keys) > 0;
+    bool known = kw_command_keys_early(cmd, worker->argv, parse->argc, argc_seen, &keys) > 0;
     const struct kw_arg *key = known ? &worker->argv[keys.pos[0]] : NULL;
     for (unsigned i = 0; key && !session->pipeline.database && i < keys.count; i++) {
         const struct kw_arg *name = &worker->argv[keys.pos[i]];
         /* A name that may be reserved takes the buffered path, which reports the error. */
-        if (!name->data || kw_space_owner(name->data, name->len) || kw_space_is_own(name->data, name->len)) key = NULL;
+        if (!name->data || kw_namespace_database_of(name->data, name->len) ||
+            kw_namespace_is_internal(name->data, name->len))
+            key = NULL;
     }
-    if (key && worker->serves_locks && kw_recipe_claims(session, cmd, worker->argv, have)) key = NULL;
+    if (key && worker->serves_locks && kw_emulation_applies(session, cmd, worker->argv, argc_seen)) key = NULL;
     struct kw_request *req = NULL;
     if (key && key->len < KW_REF_MIN) {
         session->pipeline.reply_skip = session->reply_skip_next;
         session->reply_skip_next = false;
         req = request_for(session, cmd, slot);
-        if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+        if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
         session->pipeline.hold = true;
         session->last_command = (uint16_t)(cmd->id + 1);
-        if (kw_request_keep_copy(worker, req, key->data, key->len)) {
-            fail_memory(session, req);
+        if (kw_request_copy_frame(worker, req, key->data, key->len)) {
+            fail_out_of_memory(session, req);
             session->pipeline.hold = false;
             req = NULL;
         }
     }
     kw_key_positions_deinit(&keys);
     if (!req) return false;
-    kw_session_spend(session, KW_QUOTA_REQUESTS, 1);
+    kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
     intake->upload.request = req;
-    if (KW_UNLIKELY(kw_alert_word(worker->alert))) {
-        show_stream(session, cmd, parse);
-        if (kw_pause_holds(session, cmd, worker->argv, have)) return true;
+    if (KW_UNLIKELY(kw_alert_flags(worker->alert))) {
+        monitor_stream(session, cmd, parse);
+        if (kw_pause_defer(session, cmd, worker->argv, argc_seen)) return true;
     }
     kw_dispatch_new(&session->pipeline, req, NULL, 0);
     return true;

@@ -1,4 +1,4 @@
-/* Runs the commands of clients: plans each, and sends it to nodes or replies. Worker's thread. */
+/* Plans each client command, then forwards it to the nodes or replies directly. Worker thread only. */
 #ifndef KW_PROXY_DISPATCH_RUN_H
 #define KW_PROXY_DISPATCH_RUN_H
 
@@ -7,13 +7,13 @@
 struct kw_frame_source;
 struct kw_intake;
 
-/* Runs a complete command. False when it must wait; the session has the reason. Call this again later then. */
+/* Runs a complete command. Returns false if it must wait; the session records why and calls again later. */
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame);
 
-/* Begins an upload, when a command with a large value is arriving. True when its bytes go to the node as they come. */
+/* Tries to stream a command whose large value is still arriving. Returns true if the upload has started. */
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake);
 
-/* handlers.c: runs a command that the proxy answers itself. Its reply keeps its place in the pipeline. */
+/* Runs a command that the proxy handles itself (handlers.c). The reply keeps its place in the pipeline. */
 void kw_command_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /*

@@ -1,7 +1,6 @@
 /*
- * Commands of clients in a numbered database, as the nodes are to get them: with the names that the keys have there
- * (see cluster/keyspace/namespace.h), and sometimes as another command. Replies are mapped by request/names.h. Worker's
- * thread.
+ * Maps a client's command to the form that the nodes receive: with stored key names (cluster/keyspace/namespace.h), and
+ * sometimes as a different command. proxy/request/names.h maps the replies. Call on the worker's thread.
  */
 #ifndef KW_PROXY_KEYSPACE_COMMAND_H
 #define KW_PROXY_KEYSPACE_COMMAND_H
@@ -18,29 +17,29 @@ struct kw_command;
 struct kw_intake;
 struct kw_session;
 
-struct kw_named_command {
+struct kw_mapped_command {
     const struct kw_command *cmd;
     size_t argc;
     struct kw_frame_source frame;
-    struct kw_request_parse parse; /* own; for a frame with other arguments than the client's */
-    struct kw_chunk *chunk;        /* own; the frame's bytes; NULL: they are the client's */
-    size_t *big_places;            /* own; where large arguments are in the client's frame */
+    struct kw_request_parse parse; /* owned; used if the command was rewritten */
+    struct kw_chunk *chunk;        /* owned; the frame's bytes, or NULL if unchanged */
+    size_t *big_offsets;           /* owned; original offsets of the large arguments */
 };
 
 /*
- * Maps the command in worker->argv and `frame`. worker->argv then has the mapped one, too. False: the client gets
- * `error`, and there is nothing to end.
+ * Maps the command in worker->argv and `frame`, and updates worker->argv to match. On failure, writes `error` and
+ * returns false, and `out` needs no cleanup.
  */
-bool kw_named_command_begin(struct kw_session *session, const struct kw_command *cmd,
-                            const struct kw_frame_source *frame, size_t argc, struct kw_named_command *out,
+bool kw_mapped_command_init(struct kw_session *session, const struct kw_command *cmd,
+                            const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
                             struct kw_str *error);
 /*
- * Maps the beginning of a command whose large value is about to be streamed, in intake->carry. False when that cannot
- * be done before the command is whole: nothing is changed then.
+ * Maps the start of a command in intake->carry before its large value is streamed. Returns false and changes nothing if
+ * mapping requires the complete command.
  */
-bool kw_named_stream(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake);
+bool kw_map_streamed_command(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake);
 
-/* To be called when the command has been taken, or is to come again. */
-void kw_named_command_end(struct kw_named_command *named);
+/* Releases the mapped command. Call after it has been dispatched or deferred. */
+void kw_mapped_command_deinit(struct kw_mapped_command *mapped);
 
 #endif

@@ -1,12 +1,12 @@
 /*
  * MOVE, and COPY to another database. The two databases may be on different shards, so these commands run as a script
- * in a cross-slot transaction. Where cross-slot writes are unavailable, the proxy transfers the value in three steps:
+ * in a cross-slot transaction. If cross-slot writes are unavailable, the proxy transfers the value in three steps:
  *
- *   read     DUMP, with the time when it expires
+ *   read     DUMP, with the expiration time
  *   write    RESTORE in the other database
- *   delete   MOVE: if the value is still the one that was read; if not, it is read again
+ *   delete   MOVE only: delete the source if it is unchanged; otherwise, start over
  *
- * A key that MOVE has not deleted yet is in both databases for a moment.
+ * In that case, a moved key briefly exists in both databases.
  */
 #include <string.h>
 
@@ -48,21 +48,21 @@ static void copy_free(void *context) {
     kw_free(copy);
 }
 
-static void put_read(struct copy *copy) {
+static void build_read(struct copy *copy) {
     copy->step = READ;
     kw_str_clear(&copy->frame);
     kw_resp_command(&copy->frame, "EVAL %s 1 %.*s", kw_lua_database_copy_read, KW_ARG(copy->from));
 }
 
-static void put_write(struct copy *copy, const redisReply *value, long long expires_ms) {
+static void build_write(struct copy *copy, const redisReply *value, long long expires_ms) {
     copy->step = WRITE;
     kw_str_clear(&copy->frame);
-    size_t more = 3U + copy->replace;
+    size_t extra_args = 3U + copy->replace;
     if (copy->moves) {
-        kw_resp_command_start(&copy->frame, more, "EVAL %s 1 %.*s move_to", kw_lua_database_copy_step,
+        kw_resp_command_start(&copy->frame, extra_args, "EVAL %s 1 %.*s move_to", kw_lua_database_copy_step,
                               KW_ARG(copy->to));
     } else {
-        kw_resp_command_start(&copy->frame, more, "EVAL %s 2 %.*s keyway:{%.*s}tmp:1 copy_to",
+        kw_resp_command_start(&copy->frame, extra_args, "EVAL %s 2 %.*s keyway:{%.*s}tmp:1 copy_to",
                               kw_lua_database_copy_step, KW_ARG(copy->to), (int)KW_SLOT_TAG_LEN,
                               kw_slot_tag(kw_slot_of_key(copy->to.data, copy->to.len)));
     }
@@ -72,7 +72,7 @@ static void put_write(struct copy *copy, const redisReply *value, long long expi
     if (copy->replace) kw_str_resp_text(&copy->frame, "REPLACE");
 }
 
-static void put_delete(struct copy *copy) {
+static void build_delete(struct copy *copy) {
     copy->step = DELETE;
     kw_str_clear(&copy->frame);
     kw_resp_command(&copy->frame, "EVAL %s 1 %.*s move_from %s", kw_lua_database_copy_step, KW_ARG(copy->from),
@@ -89,45 +89,45 @@ static struct kw_broadcast_options options_of(const struct copy *copy) {
     };
 }
 
-static void copy_on(struct kw_worker *worker, struct kw_request *parent) {
+static void send_step(struct kw_worker *worker, struct kw_request *parent) {
     struct copy *copy = parent->group->context;
     struct kw_broadcast_options options = options_of(copy);
     (void)worker;
     kw_broadcast_more(parent, copy->frame.data, copy->frame.len, &options);
 }
 
-static bool answer(struct kw_worker *worker, struct kw_request *parent, int done) {
+static bool reply_result(struct kw_worker *worker, struct kw_request *parent, int done) {
     kw_request_reply_text(worker, parent, done ? ":1\r\n" : ":0\r\n", 4);
     return true;
 }
 
-/* The reply is the value, when it expires, and its SHA-1. Nil: there is no such key (any more). */
-static bool was_read(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
+/* Handles the reply to READ: the value, its expiration time and its SHA-1, or null if the key does not exist. */
+static bool on_read(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
     struct copy *copy = parent->group->context;
     const redisReply *value = kw_reply_at(reply, 0, REDIS_REPLY_STRING);
     const redisReply *expires = kw_reply_at(reply, 1, REDIS_REPLY_INTEGER);
     const redisReply *sha1 = kw_reply_at(reply, 2, REDIS_REPLY_STRING);
-    if (!value || !expires || !sha1) return answer(worker, parent, copy->tries > 0);
+    if (!value || !expires || !sha1) return reply_result(worker, parent, copy->tries > 0);
     snprintf(copy->sha1, sizeof(copy->sha1), "%s", sha1->str);
-    put_write(copy, value, expires->integer);
-    return kw_steps_go_on(worker, parent);
+    build_write(copy, value, expires->integer);
+    return kw_steps_continue(worker, parent);
 }
 
-static bool was_deleted(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
+static bool on_deleted(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
     struct copy *copy = parent->group->context;
-    if (reply->type == REDIS_REPLY_INTEGER && reply->integer == 1) return answer(worker, parent, 1);
+    if (reply->type == REDIS_REPLY_INTEGER && reply->integer == 1) return reply_result(worker, parent, 1);
     if (++copy->tries == TRIES_MAX) {
         kw_request_reply_error(
             worker, parent,
             "INDOUBT MOVE could not finish because the key keeps changing. The key now exists in both databases.");
         return true;
     }
-    copy->replace = true; /* what is there is an older copy */
-    put_read(copy);
-    return kw_steps_go_on(worker, parent);
+    copy->replace = true; /* overwrite the stale copy */
+    build_read(copy);
+    return kw_steps_continue(worker, parent);
 }
 
-static bool answered(struct kw_worker *worker, struct kw_request *parent) {
+static bool on_step_reply(struct kw_worker *worker, struct kw_request *parent) {
     struct copy *copy = parent->group->context;
     struct kw_request *part = parent->group->parts[0];
     redisReply *reply = kw_reply_parse(&part->reply);
@@ -135,7 +135,7 @@ static bool answered(struct kw_worker *worker, struct kw_request *parent) {
     if (!reply) {
         kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node");
     } else if (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSYKEY", 7) == 0) {
-        complete = answer(worker, parent, 0);
+        complete = reply_result(worker, parent, 0);
     } else if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "payload version")) {
         kw_request_reply_error(worker, parent,
                                "ERR Cannot copy a value between shards whose DUMP formats differ. The command changed "
@@ -144,39 +144,39 @@ static bool answered(struct kw_worker *worker, struct kw_request *parent) {
         kw_outq_splice(&parent->reply, &part->reply);
         parent->reply_type = '-';
     } else if (copy->step == READ) {
-        complete = was_read(worker, parent, reply);
+        complete = on_read(worker, parent, reply);
     } else if (copy->step == DELETE) {
-        complete = was_deleted(worker, parent, reply);
+        complete = on_deleted(worker, parent, reply);
     } else if (copy->moves) {
-        put_delete(copy);
-        complete = kw_steps_go_on(worker, parent);
+        build_delete(copy);
+        complete = kw_steps_continue(worker, parent);
     } else {
-        complete = answer(worker, parent, 1);
+        complete = reply_result(worker, parent, 1);
     }
     if (reply) freeReplyObject(reply);
     return complete;
 }
 
-/* Whether that database can have no key of this name. If so, `error` is the reply. */
-static bool refuses(const struct kw_session *session, unsigned database, const struct kw_arg *name,
-                    struct kw_str *error) {
-    const struct kw_space *space = kw_space_of(kw_space_number(database));
+/* Returns true and writes `error` if the name is not allowed in that database. */
+static bool is_invalid_name(const struct kw_session *session, unsigned database, const struct kw_arg *name,
+                            struct kw_str *error) {
+    const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
     if (database == 0 && kw_name_reserved(session, name, error)) return true;
-    if (!space || !space->families) return false;
-    if (kw_families_judge(space->families, name->data, name->len) <= KW_FAMILY_TAGGED) return false;
-    kw_families_put_error(space->families, name, error);
+    if (!ns || !ns->families) return false;
+    if (kw_families_classify(ns->families, name->data, name->len) <= KW_FAMILY_TAGGED) return false;
+    kw_families_append_error(ns->families, name, error);
     return true;
 }
 
 static void start(struct kw_session *session, const struct kw_command *cmd, struct copy *copy) {
-    copy->steps.next = copy_on;
-    put_read(copy);
+    copy->steps.next = send_step;
+    build_read(copy);
     struct kw_broadcast_options options = options_of(copy);
-    options.merge = answered;
+    options.merge = on_step_reply;
     options.context = copy;
     options.free_context = copy_free;
     kw_broadcast(&session->pipeline, cmd, copy->frame.data, copy->frame.len, &options);
-    session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands find the copy */
+    session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see the copy */
 }
 
 /* Returns the last DB option of COPY source destination [DB number] [REPLACE], or NULL. */
@@ -218,9 +218,10 @@ static bool parse_command(const struct kw_session *session, const struct kw_arg 
         return false;
     }
     const struct kw_arg *new_name = &argv[copy->moves ? 1 : 2];
-    if (refuses(session, source, &argv[1], error) || refuses(session, destination, new_name, error)) return false;
-    kw_space_append_stored(kw_space_of(kw_space_number(source)), &argv[1], &copy->from);
-    kw_space_append_stored(kw_space_of(kw_space_number(destination)), new_name, &copy->to);
+    if (is_invalid_name(session, source, &argv[1], error) || is_invalid_name(session, destination, new_name, error))
+        return false;
+    kw_namespace_append_stored(kw_namespace_get(kw_namespace_number(source)), &argv[1], &copy->from);
+    kw_namespace_append_stored(kw_namespace_get(kw_namespace_number(destination)), new_name, &copy->to);
     return true;
 }
 
@@ -264,7 +265,7 @@ bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const
     if (kw_command_awaits_earlier(session)) return false;
     struct kw_str error = {0};
     run_copy(session, cmd, argv, argc, &error);
-    kw_command_answer(session, &error);
+    kw_command_send_reply(session, &error);
     kw_str_deinit(&error);
     return true;
 }

@@ -1,4 +1,4 @@
-/* Commands about a whole database, and those that move keys to another one. Worker's thread. */
+/* Commands that act on an entire database or move keys to another one. Call on the worker's thread. */
 #ifndef KW_PROXY_KEYSPACE_DATABASE_H
 #define KW_PROXY_KEYSPACE_DATABASE_H
 
@@ -13,20 +13,20 @@ struct kw_session;
 struct kw_worker;
 
 /*
- * scan.c: the shard with this number; NULL when there are fewer. Shards are numbered by the lowest slot that they
- * own. *more is set when others follow.
+ * scan.c: returns the primary of the shard with this index, or NULL. Shards are ordered by their lowest slot. Sets
+ * *more if other shards follow.
  */
-struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned wanted, bool *more);
+struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *more);
 
 /*
- * database.c: runs DBSIZE or FLUSHDB, for one database among others. False when there is only one, or for another
- * command: it goes to every shard as it is.
+ * database.c: runs DBSIZE or FLUSHDB for one of several databases. Returns false for other commands or if there is only
+ * one database. The caller then broadcasts the command unchanged.
  */
-bool kw_database_serves(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                        size_t argc);
+bool kw_database_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                         size_t argc);
 
-/* scan.c: runs KEYS where families are configured. False otherwise: it goes to every shard as it is. */
-bool kw_keys_serves(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+/* scan.c: runs KEYS if key names are mapped. Otherwise, returns false, and the caller broadcasts it unchanged. */
+bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* copy.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key names. */
 

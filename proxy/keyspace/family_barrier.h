@@ -1,6 +1,6 @@
 /*
- * A change of families (proxy/keyspace/family_switch.h), as the workers see it: what clients write is watched, or their
- * commands wait. KW_ALERT_FAMILIES is set meanwhile, so that otherwise no command pays for it.
+ * The workers' side of a key family change (proxy/keyspace/family_switch.h): client writes are first monitored, then
+ * paused. KW_ALERT_FAMILIES is set only during a change, so that commands pay nothing at other times.
  */
 #ifndef KW_PROXY_KEYSPACE_FAMILY_BARRIER_H
 #define KW_PROXY_KEYSPACE_FAMILY_BARRIER_H
@@ -17,24 +17,24 @@ struct kw_command;
 struct kw_families;
 struct kw_session;
 
-enum { KW_NAMES_ORDINARY, KW_NAMES_WATCHED, KW_NAMES_HELD };
+enum { KW_BARRIER_OPEN, KW_BARRIER_WATCHING, KW_BARRIER_PAUSED };
 
-struct kw_names_change {
+struct kw_family_barrier {
     _Atomic int phase;
-    _Atomic(const struct kw_families *) from, next; /* borrowed; in force before it, and after it */
-    _Atomic uint64_t since_us;                      /* writes that began before have to end; monotonic */
+    _Atomic(const struct kw_families *) from, next; /* borrowed; the families before and after */
+    _Atomic uint64_t since_us;                      /* monotonic; earlier writes must drain */
     uv_mutex_t lock;
-    char written[128]; /* under the lock; a key that a client has written, and would not find any more; "": none */
+    char written[128]; /* guarded by `lock`; a newly written key that would become inaccessible, or "" */
 };
 
 /*
  * Returns true if the command has to wait. The session then resumes when kw_pause_recheck() is called.
  * `spans_databases` is true inside a transaction that has selected another database.
  */
-bool kw_names_change_holds(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                           size_t argc, bool spans_databases);
+bool kw_family_barrier_blocks(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                              size_t argc, bool spans_databases);
 
-/* Whether commands, as nodes get them, name a key that would get another name. `frames` is contiguous RESP. */
-bool kw_names_change_concerns(const struct kw_names_change *change, const char *frames, size_t len);
+/* Returns true if a command in `frames` (contiguous RESP, stored names) uses a key whose stored name would change. */
+bool kw_family_barrier_affects(const struct kw_family_barrier *barrier, const char *frames, size_t len);
 
 #endif

@@ -1,4 +1,4 @@
-/* What else a family asks for, beside names: see struct kw_family_rules. */
+/* Applies a key family's options (struct kw_family_rules): durability, stream trimming and member length checks. */
 #include <string.h>
 
 #include "base/alloc.h"
@@ -10,42 +10,42 @@
 #include "proxy/keyspace/family.h"
 #include "proxy/keyspace/mapping.h"
 
-static struct kw_family_use *use_of(struct kw_worker *worker, const struct kw_families *families, int family) {
+static struct kw_family_counters *use_of(struct kw_worker *worker, const struct kw_families *families, int family) {
     size_t count = kw_families_count(families);
     if (worker->keyspace.family_uses && worker->keyspace.family_uses->count != count) {
         kw_free(worker->keyspace.family_uses);
         worker->keyspace.family_uses = NULL;
     }
-    if (!worker->keyspace.family_uses) worker->keyspace.family_uses = kw_family_uses_new(count);
+    if (!worker->keyspace.family_uses) worker->keyspace.family_uses = kw_family_stats_new(count);
     return &worker->keyspace.family_uses->rows[family];
 }
 
-/* ZADD key [option ...] score member [score member ...], and ZINCRBY key increment member. */
-static void judge_members(struct kw_family_use *use, const struct kw_mapping *mapping, long long most) {
+/* Counts oversized members in ZADD key [option ...] score member ... and ZINCRBY key increment member. */
+static void check_members(struct kw_family_counters *use, const struct kw_mapping *mapping, long long max_len) {
     static const char *const options[] = {"nx", "xx", "gt", "lt", "ch", "incr"};
     size_t at = 2;
     if (strcmp(mapping->cmd->name, "zadd") != 0 && strcmp(mapping->cmd->name, "zincrby") != 0) return;
     for (size_t i = 0; i < sizeof(options) / sizeof(options[0]) && at < mapping->argc; i++) {
         if (!kw_arg_is(&mapping->argv[at], options[i])) continue;
         at++;
-        i = (size_t)-1; /* they stand in any order */
+        i = (size_t)-1; /* options can appear in any order */
     }
     for (at++; at < mapping->argc; at += 2) {
         const struct kw_arg *member = &mapping->argv[at];
-        if (member->len > (size_t)most) kw_family_use_note(use, KW_FAMILY_LONG_MEMBERS, member);
+        if (member->len > (size_t)max_len) kw_family_counters_record(use, KW_FAMILY_LONG_MEMBERS, member);
     }
 }
 
-/* Whether the argument is "*", or starts like an explicit entry ID. */
+/* Returns true if the argument is "*" or starts like an explicit entry ID. */
 static bool is_entry_id(const struct kw_arg *arg) {
     return arg->data && arg->len && (arg->data[0] == '*' || (arg->data[0] >= '0' && arg->data[0] <= '9'));
 }
 
 /*
- * Whether XADD has a trimming option of its own. The options end at the entry ID. After an unknown option, whose value
- * could look like an ID, the search continues to the end, so that a second limit never makes a valid call fail.
+ * Returns true if XADD already has a trimming option. The options end at the entry ID. After an unknown option, whose
+ * value could look like an ID, the search continues to the end, so that a second limit never breaks a valid call.
  */
-static bool has_own_limit(const struct kw_arg *argv, size_t argc) {
+static bool has_trim_option(const struct kw_arg *argv, size_t argc) {
     static const struct {
         const char *name;
         size_t values;
@@ -71,7 +71,7 @@ static bool add_limit(struct kw_mapping *mapping, long long length) {
     struct kw_str text = {0};
     kw_str_resp_array(&text, mapping->argc + 3);
     kw_mapping_put_arg(mapping, 0, &text);
-    kw_space_put_stored(mapping->space, &mapping->argv[1], &text);
+    kw_namespace_append_bulk(mapping->ns, &mapping->argv[1], &text);
     kw_str_resp_text(&text, "MAXLEN");
     kw_str_resp_text(&text, "~");
     kw_str_resp_count(&text, (unsigned long long)length);
@@ -79,25 +79,25 @@ static bool add_limit(struct kw_mapping *mapping, long long length) {
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }
 
-/* The command's write waits for replicas: request/durable.c looks at these two. */
-static void make_durable(struct kw_worker *worker, long long replicas) {
+/* Requires replica acknowledgments for the current command. proxy/request/durable.c reads both fields. */
+static void require_replicas(struct kw_worker *worker, long long replicas) {
     worker->keyspace.names_durable = (uint8_t)replicas;
     if (worker->routes.durable) return;
     worker->routes.durable = (unsigned)replicas;
     worker->routes.seq++;
 }
 
-enum kw_family_way kw_family_rules_apply(struct kw_mapping *mapping, const struct kw_family_found *found,
-                                         enum kw_family_way way) {
-    const struct kw_families *families = mapping->space->families;
+enum kw_family_action kw_family_rules_apply(struct kw_mapping *mapping, const struct kw_family_match_result *found,
+                                            enum kw_family_action action) {
+    const struct kw_families *families = mapping->ns->families;
     const struct kw_family_rules *rules = kw_families_rules(families, (size_t)found->family);
-    struct kw_family_use *use = use_of(mapping->worker, families, found->family);
+    struct kw_family_counters *use = use_of(mapping->worker, families, found->family);
     use->counts[KW_FAMILY_CALLS]++;
-    if (found->plain) kw_family_use_note(use, KW_FAMILY_UNTAGGED, found->plain);
-    if (rules->member_max) judge_members(use, mapping, rules->member_max);
-    if (rules->durable) make_durable(mapping->worker, rules->durable);
-    if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return way;
-    if (has_own_limit(mapping->argv, mapping->argc)) return way;
+    if (found->untagged) kw_family_counters_record(use, KW_FAMILY_UNTAGGED, found->untagged);
+    if (rules->member_max) check_members(use, mapping, rules->member_max);
+    if (rules->durable) require_replicas(mapping->worker, rules->durable);
+    if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return action;
+    if (has_trim_option(mapping->argv, mapping->argc)) return action;
     use->counts[KW_FAMILY_TRIMS]++;
-    return add_limit(mapping, rules->stream_maxlen) ? KW_FAMILY_DONE : KW_FAMILY_REFUSE;
+    return add_limit(mapping, rules->stream_maxlen) ? KW_FAMILY_DONE : KW_FAMILY_REJECT;
 }

@@ -1,7 +1,7 @@
 /*
- * KEYWAY FAMILY STATS. Each worker tells the leader of the metadata service its own counts
- * (raft/commands/family_stats.c). Who asks for the sum gets those of this proxy from its workers, and then those of the
- * others from the leader. Without a leader they are missing.
+ * KEYWAY FAMILY STATS. Each worker reports its counters to the metadata leader (raft/commands/family_stats.c). The
+ * command sums this proxy's workers, then adds the other proxies' counters from the leader. Without a leader, it
+ * returns only the local ones.
  */
 #include "proxy/keyspace/family.h"
 
@@ -21,10 +21,10 @@
 #include "proxy/request/visit.h"
 
 enum {
-    WIDTH = 1 + 2 * KW_FAMILY_EVENTS, /* words of a family: its name, and of each event the count and the example */
-    TELL_US = 2 * 1000 * 1000,
-    ALIVE_US = 10 * 1000 * 1000, /* the same again, or the leader would forget it */
-    ASK_MS = 500,
+    FAMILY_FIELDS = 1 + 2 * KW_FAMILY_EVENTS, /* per family: the name, then a count and an example per event */
+    REPORT_US = 2 * 1000 * 1000,
+    REFRESH_US = 10 * 1000 * 1000, /* resend unchanged counters before they expire */
+    QUERY_TIMEOUT_MS = 500,
 };
 
 static const char *const events[KW_FAMILY_EVENTS] = {
@@ -35,65 +35,66 @@ static const char *const events[KW_FAMILY_EVENTS] = {
     [KW_FAMILY_SLOW_SCRIPTS] = "slow_scripts",
 };
 
-static struct kw_arg word_of(const char *text) {
+static struct kw_arg arg_of(const char *text) {
     return (struct kw_arg){text, strlen(text)};
 }
 
-/* ---- telling the service */
+/* ---- reporting */
 
-static bool on_told(void *ctx, const char *reply, size_t len) {
+static bool on_reported(void *ctx, const char *reply, size_t len) {
     (void)ctx, (void)reply, (void)len;
     return true;
 }
 
-static void tell(struct kw_worker *worker, struct kw_leader_client *leader) {
-    const struct kw_family_uses *uses = worker->keyspace.family_uses;
-    const struct kw_families *families = kw_space_families();
+static void send_report(struct kw_worker *worker, struct kw_leader_client *leader) {
+    const struct kw_family_stats *uses = worker->keyspace.family_uses;
+    const struct kw_families *families = kw_namespace_families();
     size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
-    struct kw_arg *argv = kw_calloc(5 + rows * WIDTH, sizeof(*argv));
+    struct kw_arg *argv = kw_calloc(5 + rows * FAMILY_FIELDS, sizeof(*argv));
     char(*numbers)[24] = kw_calloc(1 + rows * KW_FAMILY_EVENTS, sizeof(*numbers)), (*number)[24] = numbers;
     snprintf(*number, sizeof(*number), "%u", worker->index);
-    argv[argc++] = word_of("KEYWAY");
-    argv[argc++] = word_of("FAMILY");
-    argv[argc++] = word_of("COUNTS");
-    argv[argc++] = word_of(worker->server->facts.run_id);
-    argv[argc++] = word_of(*number++);
+    argv[argc++] = arg_of("KEYWAY");
+    argv[argc++] = arg_of("FAMILY");
+    argv[argc++] = arg_of("COUNTS");
+    argv[argc++] = arg_of(worker->server->info.run_id);
+    argv[argc++] = arg_of(*number++);
     for (size_t i = 0; i < rows; i++) {
-        argv[argc++] = word_of(kw_families_name(families, i));
+        argv[argc++] = arg_of(kw_families_name(families, i));
         for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
             snprintf(*number, sizeof(*number), "%llu", (unsigned long long)uses->rows[i].counts[event]);
-            argv[argc++] = word_of(*number++);
-            argv[argc++] = word_of(uses->rows[i].examples[event]);
+            argv[argc++] = arg_of(*number++);
+            argv[argc++] = arg_of(uses->rows[i].examples[event]);
         }
     }
-    struct kw_leader_ask question = {.argv = argv, .argc = argc, .resp = 2, .timeout_ms = ASK_MS, .fn = on_told};
-    kw_leader_ask(leader, &question);
+    struct kw_leader_request request = {
+        .argv = argv, .argc = argc, .resp = 2, .timeout_ms = QUERY_TIMEOUT_MS, .fn = on_reported};
+    kw_leader_send(leader, &request);
     kw_free(argv);
     kw_free(numbers);
 }
 
 void kw_family_stats_tick(struct kw_worker *worker) {
-    const struct kw_family_uses *uses = worker->keyspace.family_uses;
-    uint64_t total = 0, since_us = kw_worker_now_us(worker) - worker->keyspace.family_told_us;
-    if ((!uses && !worker->keyspace.family_told) || since_us < TELL_US) return;
+    const struct kw_family_stats *uses = worker->keyspace.family_uses;
+    uint64_t total = 0, since_us = kw_worker_now_us(worker) - worker->keyspace.family_reported_us;
+    if ((!uses && !worker->keyspace.family_reported) || since_us < REPORT_US) return;
     for (size_t i = 0; uses && i < uses->count; i++) {
         for (int event = 0; event < KW_FAMILY_EVENTS; event++) total += uses->rows[i].counts[event];
     }
-    if (total == worker->keyspace.family_told && since_us < ALIVE_US) return;
+    if (total == worker->keyspace.family_reported && since_us < REFRESH_US) return;
     struct kw_leader_client *leader = kw_worker_leader(worker);
-    worker->keyspace.family_told = total;
-    worker->keyspace.family_told_us = kw_worker_now_us(worker);
-    if (leader) tell(worker, leader);
+    worker->keyspace.family_reported = total;
+    worker->keyspace.family_reported_us = kw_worker_now_us(worker);
+    if (leader) send_report(worker, leader);
 }
 
 /* ---- STATS */
 
 struct stats {
-    struct kw_worker *home;
+    struct kw_worker *worker;
     struct kw_request *req;
     const struct kw_families *families; /* borrowed */
-    struct kw_family_uses *sum;         /* own */
-    int only;                           /* -1: all */
+    struct kw_family_stats *sum;        /* owned */
+    int only;                           /* index of the requested family, or -1 for all */
 };
 
 static void stats_free(struct stats *stats) {
@@ -101,7 +102,7 @@ static void stats_free(struct stats *stats) {
     kw_free(stats);
 }
 
-static void print_use(struct kw_str *out, int resp, const char *name, const struct kw_family_use *use) {
+static void print_use(struct kw_str *out, int resp, const char *name, const struct kw_family_counters *use) {
     size_t examples = 0;
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) examples += use->examples[event][0] != '\0';
     kw_str_resp_map(out, resp, 1 + KW_FAMILY_EVENTS + examples);
@@ -124,46 +125,46 @@ static void print(const struct stats *stats, int resp, struct kw_str *out) {
     }
 }
 
-static int number_of(const struct kw_families *families, const char *name, size_t len) {
+static int find_family(const struct kw_families *families, const char *name, size_t len) {
     for (size_t i = 0; i < kw_families_count(families); i++) {
         if (kw_arg_equals((struct kw_arg){name, len}, kw_families_name(families, i))) return (int)i;
     }
     return -1;
 }
 
-/* Adds the WIDTH words of a family at another proxy. */
+/* Adds the FAMILY_FIELDS fields of one family from another proxy. */
 static void add_family(struct stats *stats, struct kw_resp_reader *reader) {
-    struct kw_family_use use = {0};
+    struct kw_family_counters use = {0};
     struct kw_arg name = kw_resp_take_string(reader);
-    int family = number_of(stats->families, name.data, name.len);
+    int family = find_family(stats->families, name.data, name.len);
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
         struct kw_arg count = kw_resp_take_string(reader);
         struct kw_arg example = kw_resp_take_string(reader);
         use.counts[event] = (uint64_t)kw_signed_digits(count.data, count.data + count.len);
         snprintf(use.examples[event], sizeof(use.examples[event]), "%.*s", (int)example.len, example.data);
     }
-    if (family >= 0 && !reader->failed) kw_family_use_add(&stats->sum->rows[family], &use);
+    if (family >= 0 && !reader->failed) kw_family_counters_add(&stats->sum->rows[family], &use);
 }
 
-static bool on_others(void *ctx, const char *reply, size_t len) {
+static bool on_remote_stats(void *ctx, const char *reply, size_t len) {
     struct stats *stats = ctx;
     struct kw_str out = {0};
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
     size_t count = kw_resp_take_array(&reader);
-    for (size_t i = 0; count % WIDTH == 0 && i < count; i += WIDTH) add_family(stats, &reader);
+    for (size_t i = 0; count % FAMILY_FIELDS == 0 && i < count; i += FAMILY_FIELDS) add_family(stats, &reader);
     print(stats, kw_request_resp(stats->req), &out);
-    kw_request_finish_async(stats->home, stats->req, &out);
-    kw_worker_wake(stats->home); /* this may run from a timer: the reply must not wait for another event */
+    kw_request_finish_async(stats->worker, stats->req, &out);
+    kw_worker_wake(stats->worker); /* this may run from a timer, so do not wait for another event */
     kw_str_deinit(&out);
     stats_free(stats);
     return true;
 }
 
-static void visit(struct kw_worker *worker, void *context) {
+static void collect_stats(struct kw_worker *worker, void *context) {
     struct stats *stats = context;
-    const struct kw_family_uses *uses = worker->keyspace.family_uses;
+    const struct kw_family_stats *uses = worker->keyspace.family_uses;
     if (!uses || uses->count != stats->sum->count) return; /* the families have just changed */
-    for (size_t i = 0; i < uses->count; i++) kw_family_use_add(&stats->sum->rows[i], &uses->rows[i]);
+    for (size_t i = 0; i < uses->count; i++) kw_family_counters_add(&stats->sum->rows[i], &uses->rows[i]);
 }
 
 static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
@@ -174,19 +175,23 @@ static void finish(struct kw_worker *worker, void *context, int resp, struct kw_
         stats_free(stats);
         return;
     }
-    const struct kw_arg argv[] = {{"KEYWAY", 6}, {"FAMILY", 6}, {"COUNTS", 6}, word_of(worker->server->facts.run_id)};
-    struct kw_leader_ask question = {
-        .argv = argv, .argc = KW_ARRAY_LEN(argv), .resp = 2, .timeout_ms = ASK_MS, .fn = on_others, .ctx = stats};
-    kw_leader_ask(leader, &question);
+    const struct kw_arg argv[] = {{"KEYWAY", 6}, {"FAMILY", 6}, {"COUNTS", 6}, arg_of(worker->server->info.run_id)};
+    struct kw_leader_request request = {.argv = argv,
+                                        .argc = KW_ARRAY_LEN(argv),
+                                        .resp = 2,
+                                        .timeout_ms = QUERY_TIMEOUT_MS,
+                                        .fn = on_remote_stats,
+                                        .ctx = stats};
+    kw_leader_send(leader, &request);
 }
 
-static void keep(void *context) {
-    (void)context; /* finish() has freed it, or on_others() will */
+static void skip_free(void *context) {
+    (void)context; /* finish() has freed it, or on_remote_stats() will */
 }
 
 void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
-    const struct kw_families *families = kw_space_families();
-    int only = call->argc > 3 ? number_of(families, call->argv[3].data, call->argv[3].len) : -1;
+    const struct kw_families *families = kw_namespace_families();
+    int only = call->argc > 3 ? find_family(families, call->argv[3].data, call->argv[3].len) : -1;
     if (call->argc > 3 && only < 0) {
         kw_str_resp_error(call->out, "ERR No such family");
         return;
@@ -194,7 +199,7 @@ void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
     struct kw_worker *home = call->session->worker;
     struct stats *stats = kw_calloc(1, sizeof(*stats));
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    *stats = (struct stats){home, req, families, kw_family_uses_new(kw_families_count(families)), only};
-    struct kw_visit round = {visit, finish, keep, stats};
+    *stats = (struct stats){home, req, families, kw_family_stats_new(kw_families_count(families)), only};
+    struct kw_visit round = {collect_stats, finish, skip_free, stats};
     kw_visit_start(home, req, &round);
 }

@@ -1,7 +1,7 @@
 /*
- * Carries out a change of families at the workers: proxy/meta/families.h says when. Clients notice that their commands
- * wait for a moment. Those that have asked nodes for news of keys which get another name, or block on one, are
- * disconnected; their transactions fail as after a write by somebody else. Main thread.
+ * Applies a key family change to the workers, as directed by proxy/meta/families.h. Commands pause briefly. Clients
+ * that block on a renamed key, or get notifications by an old name, are disconnected. Affected transactions abort as if
+ * another client had written the key. Call on the main thread.
  */
 #ifndef KW_PROXY_KEYSPACE_FAMILY_SWITCH_H
 #define KW_PROXY_KEYSPACE_FAMILY_SWITCH_H
@@ -10,17 +10,17 @@
 
 #include "proxy/meta/families.h"
 
-struct kw_families_work;
+struct kw_family_switch;
 struct kw_server;
 
-/* Has database 0 use the families of these lines, which are valid, and sets server->names_change. Before workers start.
- */
-struct kw_families_work *kw_families_work_new(uv_loop_t *loop, struct kw_server *server, const char *lines);
-/* As struct kw_family_hooks has it; `work` is a struct kw_families_work. */
-void kw_families_work_enter(void *work, enum kw_family_phase phase, const char *lines, kw_family_done *done, void *ctx);
-/* Nothing is entered any more. The loop has to run once more. */
-void kw_families_work_close(struct kw_families_work *work);
-/* When workers and loop have ended. */
-void kw_families_work_free(struct kw_families_work *work);
+/* Activates the valid family definitions in `lines` and installs the server's barrier. Call before workers start. */
+struct kw_family_switch *kw_family_switch_new(uv_loop_t *loop, struct kw_server *server, const char *lines);
+/* Implements the callback in struct kw_family_hooks. `sw` is a struct kw_family_switch. */
+void kw_family_switch_enter(void *sw, enum kw_family_phase phase, const char *lines, kw_family_done_fn *done,
+                            void *ctx);
+/* Stops processing phases. The loop must run once more to close the timer. */
+void kw_family_switch_close(struct kw_family_switch *sw);
+/* Call after the workers and the loop have stopped. */
+void kw_family_switch_free(struct kw_family_switch *sw);
 
 #endif

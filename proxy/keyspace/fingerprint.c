@@ -1,6 +1,6 @@
 /*
- * See fingerprint.h. All shards are read before anything is written, and read again afterwards: of two proxies that
- * start at once with different settings one at least sees the other's.
+ * Compares and records the keyspace settings. All shards are read before and after the write, so if two proxies start
+ * at once with different settings, at least one detects the mismatch.
  */
 #include "proxy/keyspace/fingerprint.h"
 #include "lua/library/library.h"
@@ -23,18 +23,18 @@
 
 struct shard {
     struct kw_fingerprint *check;
-    struct kw_control_link *link; /* own; NULL: it is closed */
-    bool asked;                   /* or found to be down */
+    struct kw_control_link *link; /* owned; NULL once closed */
+    bool queried;                 /* also set if the shard is down */
 };
 
 struct kw_fingerprint {
-    struct kw_str code;        /* own; the library, with the settings in a comment at its end */
+    struct kw_str code;        /* owned; the library, with the settings in a trailing comment */
     size_t settings_at;        /* their offset in `code` */
-    bool writes;               /* they are not the default ones, and not written yet */
-    unsigned waiting;          /* answers to come */
-    void (*agreed)(void *ctx); /* NULL: the check has ended */
+    bool writes;               /* the settings are nondefault and not written yet */
+    unsigned waiting;          /* pending replies */
+    void (*agreed)(void *ctx); /* NULL once the check has finished */
     void *ctx;
-    char *user, *password; /* own */
+    char *user, *password; /* owned */
     struct kw_control_link_auth auth;
     unsigned count;
     struct shard shards[];
@@ -43,16 +43,16 @@ struct kw_fingerprint {
 static void print_settings(struct kw_str *out, const struct kw_settings *settings) {
     if (settings->databases != KW_DATABASES_MAX) kw_str_printf(out, " databases %lld;", settings->databases);
     for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
-        if (kw_space_of(n)->spread) kw_str_printf(out, " databases-spread %u;", n);
+        if (kw_namespace_get(n)->spread) kw_str_printf(out, " databases-spread %u;", n);
     }
-    for (const char *line = kw_families_text(kw_space_families()); *line;) {
+    for (const char *line = kw_families_text(kw_namespace_families()); *line;) {
         size_t len = strcspn(line, "\r\n");
         kw_str_printf(out, " family %.*s;", (int)len, line);
         line += len + (line[len] != '\0');
     }
 }
 
-static void end(struct kw_fingerprint *check) {
+static void close_links(struct kw_fingerprint *check) {
     check->agreed = NULL;
     for (unsigned i = 0; i < check->count; i++) {
         if (check->shards[i].link) kw_control_link_close(check->shards[i].link, NULL, NULL);
@@ -62,26 +62,26 @@ static void end(struct kw_fingerprint *check) {
 
 static kw_control_link_reply_fn on_listed, on_loaded;
 
-static void send_words(struct shard *shard, kw_control_link_reply_fn *fn, const char **argv, int argc) {
+static void send_command(struct shard *shard, kw_control_link_reply_fn *fn, const char **argv, int argc) {
     shard->check->waiting += kw_control_link_command(shard->link, fn, shard, argc, argv, NULL) == 0;
 }
 
-static void ask(struct shard *shard) {
+static void query_shard(struct shard *shard) {
     const char *argv[] = {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"};
-    send_words(shard, on_listed, argv, KW_ARRAY_LEN(argv));
+    send_command(shard, on_listed, argv, KW_ARRAY_LEN(argv));
 }
 
-static void answered(struct kw_fingerprint *check) {
+static void count_reply(struct kw_fingerprint *check) {
     void (*agreed)(void *ctx) = check->agreed;
     if (!agreed || --check->waiting > 0) return;
     for (unsigned i = 0; check->writes && i < check->count; i++) {
         const char *argv[] = {"FUNCTION", "LOAD", check->code.data};
-        send_words(&check->shards[i], on_loaded, argv, KW_ARRAY_LEN(argv));
-        ask(&check->shards[i]);
+        send_command(&check->shards[i], on_loaded, argv, KW_ARRAY_LEN(argv));
+        query_shard(&check->shards[i]);
     }
     check->writes = false;
     if (check->waiting > 0) return;
-    end(check);
+    close_links(check);
     agreed(check->ctx);
 }
 
@@ -90,7 +90,7 @@ static void on_loaded(void *ctx, const redisReply *reply) {
         kw_log(KW_LOG_NOTICE, "Cannot record this proxy's key family and database settings on a shard: %.150s",
                reply->str);
     }
-    answered(((struct shard *)ctx)->check);
+    count_reply(((struct shard *)ctx)->check);
 }
 
 static const char *settings_in(const struct kw_fingerprint *check, const char *code) {
@@ -108,27 +108,27 @@ static void on_listed(void *ctx, const redisReply *reply) {
     const redisReply *library = reply && reply->elements == 1 ? reply->element[0] : NULL;
     const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
     if (code && strcmp(code, check->code.data) != 0) {
-        const char *own = settings_in(check, check->code.data), *recorded = settings_in(check, code);
+        const char *local = settings_in(check, check->code.data), *recorded = settings_in(check, code);
         kw_log(KW_LOG_WARNING,
                "Exiting: this proxy's key family and database settings differ from those recorded on the shards, so "
                "clients would see different keys. This proxy has [%.*s] and the shards have [%.*s]. Correct the "
                "configuration, or see docs/develop/families.md to change the recorded settings.",
-               shown_len(own), own, shown_len(recorded), recorded);
+               shown_len(local), local, shown_len(recorded), recorded);
         _exit(1);
     }
-    answered(check);
+    count_reply(check);
 }
 
 static void on_up(void *ctx) {
     struct shard *shard = ctx;
-    if (shard->asked) return;
-    shard->asked = true;
-    ask(shard);
-    answered(shard->check);
+    if (shard->queried) return;
+    shard->queried = true;
+    query_shard(shard);
+    count_reply(shard->check);
 }
 
-static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
-    on_up(ctx); /* the question fails at once */
+static void on_down(void *ctx, int err KW_UNUSED, const char *reason KW_UNUSED, bool was_up KW_UNUSED) {
+    on_up(ctx); /* the query fails immediately */
 }
 
 struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
@@ -161,7 +161,7 @@ struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_top
 
 void kw_fingerprint_free(struct kw_fingerprint *check) {
     if (!check) return;
-    end(check);
+    close_links(check);
     kw_str_deinit(&check->code);
     kw_free(check->user);
     kw_free(check->password);

@@ -1,10 +1,10 @@
 /*
- * Without a metadata service the shards say which names keys have. Two proxies with different families or databases
- * would store one key under two names. So a proxy whose settings are not the default ones leaves them at every shard,
- * and one that finds others there ends with exit code 1 before it serves.
+ * Detects mismatched keyspace settings when there is no metadata service. Two proxies with different families or
+ * databases would store one key under two names. A proxy with nondefault settings therefore records them on every
+ * shard, and a proxy that finds different ones exits with status 1 before it serves clients.
  *
- * They stand in a library of functions, keyway_names: replicas and backups have that, and it is neither counted among
- * the keys, nor evicted, nor flushed with them. Main thread.
+ * The settings are stored in a function library, keyway_names. A library is replicated and backed up, but unlike a key
+ * it is never counted, evicted or removed by FLUSHALL. Call on the main thread.
  */
 #ifndef KW_PROXY_KEYSPACE_FINGERPRINT_H
 #define KW_PROXY_KEYSPACE_FINGERPRINT_H
@@ -16,13 +16,13 @@ struct kw_settings;
 struct kw_topology;
 
 /*
- * Asks the primaries. `agreed` runs once, later, unless the process ends; shards that do not answer are left out.
- * `settings` is borrowed for the call.
+ * Starts the check on all primaries, and skips those that do not reply. Calls `agreed` once, later, unless the process
+ * exits. `settings` is borrowed for the call.
  */
 struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
                                             const struct kw_settings *settings, void (*agreed)(void *ctx), void *ctx);
 
-/* Ends the check where it has not ended. NULL is allowed. */
+/* Cancels the check if it is still running, and frees it. Accepts NULL. */
 void kw_fingerprint_free(struct kw_fingerprint *check);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * The same command with longer names: its bytes are copied, and the names in them replaced. See mapping.h, and
- * kw_named_stream() in command.h.
+ * Copies a command's RESP frame and replaces its key names with the stored ones, without copying large arguments.
+ * Implements kw_mapping_rename() and kw_map_streamed_command().
  */
 #include <string.h>
 
@@ -18,11 +18,11 @@
 struct copy {
     const struct kw_frame_source *from;
     struct kw_chunk *to;
-    size_t done; /* bytes of the old frame that are copied, or replaced */
+    size_t done; /* bytes of the old frame that have been copied or replaced */
     unsigned big;
 };
 
-/* Copies what is left before `upto`, with the places of large arguments there. */
+/* Copies the old frame up to offset `upto`, and adjusts the offsets of the large arguments in that range. */
 static void copy_upto(struct copy *copy, size_t upto) {
     for (; copy->big < copy->from->big_count && copy->from->bigs[copy->big].at <= upto; copy->big++) {
         copy->from->bigs[copy->big].at += copy->to->len - copy->done;
@@ -32,35 +32,35 @@ static void copy_upto(struct copy *copy, size_t upto) {
     copy->done = upto;
 }
 
-static void copy_name(struct copy *copy, const struct kw_space *space, struct kw_arg *name,
-                      const struct kw_request_arg *place) {
+static void copy_name(struct copy *copy, const struct kw_namespace *ns, struct kw_arg *name,
+                      const struct kw_request_arg *parsed) {
     const char *base = copy->from->base;
-    size_t header = place->off - 2;
+    size_t header = parsed->off - 2;
     while (base[header] != '$') header--;
     copy_upto(copy, header);
     struct kw_chunk *to = copy->to;
-    size_t len = kw_space_stored_length(space, name->data, name->len);
+    size_t len = kw_namespace_stored_len(ns, name->data, name->len);
     to->len += kw_resp_header(to->data + to->len, '$', len);
-    kw_space_store(space, name->data, name->len, to->data + to->len);
+    kw_namespace_store(ns, name->data, name->len, to->data + to->len);
     *name = (struct kw_arg){to->data + to->len, len};
     to->len += len;
-    copy->done = place->off + place->len;
+    copy->done = parsed->off + parsed->len;
 }
 
 bool kw_mapping_rename(struct kw_mapping *mapping, const struct kw_key_positions *keys) {
     const struct kw_frame_source *frame = mapping->frame;
-    struct kw_named_command *out = mapping->out;
-    size_t room = frame->len + keys->count * (KW_NAME_GROWTH + 1U); /* and a digit for the longer length */
-    struct kw_chunk *chunk = kw_chunk_new_try(mapping->worker->pool, room);
+    struct kw_mapped_command *out = mapping->out;
+    size_t capacity = frame->len + keys->count * (KW_NAME_GROWTH + 1U); /* plus one digit for the longer length */
+    struct kw_chunk *chunk = kw_chunk_new_try(mapping->worker->pool, capacity);
     if (!chunk) return kw_mapping_fail(mapping, "ERR out of memory");
     if (frame->big_count) {
-        out->big_places = kw_calloc(frame->big_count, sizeof(*out->big_places));
-        for (unsigned i = 0; i < frame->big_count; i++) out->big_places[i] = frame->bigs[i].at;
+        out->big_offsets = kw_calloc(frame->big_count, sizeof(*out->big_offsets));
+        for (unsigned i = 0; i < frame->big_count; i++) out->big_offsets[i] = frame->bigs[i].at;
     }
     struct copy copy = {.from = frame, .to = chunk};
     for (unsigned i = 0; i < keys->count; i++) {
         unsigned at = keys->pos[i];
-        copy_name(&copy, mapping->space, &mapping->worker->argv[at], &frame->parse->args[at]);
+        copy_name(&copy, mapping->ns, &mapping->worker->argv[at], &frame->parse->args[at]);
     }
     copy_upto(&copy, frame->len);
     out->chunk = chunk;
@@ -71,7 +71,7 @@ bool kw_mapping_rename(struct kw_mapping *mapping, const struct kw_key_positions
     return true;
 }
 
-/* Rules for writes are applied to whole commands. */
+/* Durability and trimming rules need the complete command, so they prevent streaming. */
 static bool family_may_stream(const struct kw_families *families, const struct kw_arg *key) {
     int family;
     if (kw_families_find(families, key->data, key->len, &family) > KW_FAMILY_TAGGED) return false;
@@ -79,16 +79,16 @@ static bool family_may_stream(const struct kw_families *families, const struct k
     return !rules || (!rules->durable && !rules->stream_maxlen);
 }
 
-static bool may_stream(const struct kw_space *space, const struct kw_arg *argv, const struct kw_key_positions *keys) {
+static bool may_stream(const struct kw_namespace *ns, const struct kw_arg *argv, const struct kw_key_positions *keys) {
     for (unsigned i = 0; i < keys->count; i++) {
         const struct kw_arg *key = &argv[keys->pos[i]];
         if (!key->data || key->len + KW_NAME_GROWTH >= KW_REF_MIN) return false;
-        if (space->families && !family_may_stream(space->families, key)) return false;
+        if (ns->families && !family_may_stream(ns->families, key)) return false;
     }
     return keys->count > 0;
 }
 
-/* Copies the carry with longer names. What the parser remembers of it is moved with the bytes. */
+/* Replaces the carry buffer with a copy that has stored names, and adjusts the parser's offsets. */
 static bool rename_carry(struct kw_session *session, struct kw_intake *intake, const struct kw_key_positions *keys) {
     struct kw_request_parse *parse = &intake->parse;
     struct kw_chunk *old = intake->carry;
@@ -102,7 +102,7 @@ static bool rename_carry(struct kw_session *session, struct kw_intake *intake, c
         struct kw_request_arg before = parse->args[i];
         if (next < keys->count && keys->pos[next] == i) {
             struct kw_arg name = session->worker->argv[i];
-            copy_name(&copy, kw_space_of(session->pipeline.space), &name, &before);
+            copy_name(&copy, kw_namespace_get(session->pipeline.ns), &name, &before);
             parse->args[i] = (struct kw_request_arg){.off = (size_t)(name.data - copy.to->data), .len = name.len};
             next++;
         } else {
@@ -117,13 +117,13 @@ static bool rename_carry(struct kw_session *session, struct kw_intake *intake, c
     return true;
 }
 
-bool kw_named_stream(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake) {
+bool kw_map_streamed_command(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake) {
     const struct kw_arg *argv = session->worker->argv;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     bool ok = kw_name_rule(cmd) == KW_NAMES_KEYS &&
               kw_command_keys_early(cmd, argv, intake->parse.argc, intake->parse.argc_seen, &keys) > 0 &&
-              may_stream(kw_space_of(session->pipeline.space), argv, &keys) && rename_carry(session, intake, &keys);
+              may_stream(kw_namespace_get(session->pipeline.ns), argv, &keys) && rename_carry(session, intake, &keys);
     kw_key_positions_deinit(&keys);
     return ok;
 }

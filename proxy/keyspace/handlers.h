@@ -1,4 +1,4 @@
-/* Handlers for commands for databases and key families. See proxy/session/call.h. */
+/* Handlers for database and key family commands. See proxy/session/call.h. */
 #ifndef KW_PROXY_KEYSPACE_HANDLERS_H
 #define KW_PROXY_KEYSPACE_HANDLERS_H
 

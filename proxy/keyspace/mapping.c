@@ -1,4 +1,4 @@
-/* See mapping.h. */
+/* Shared helpers for key mapping, and the default mapper, which renames a command's declared keys. */
 #include "proxy/keyspace/mapping.h"
 
 #include <string.h>
@@ -6,7 +6,6 @@
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/command.h"
 
@@ -36,7 +35,7 @@ void kw_mapping_put_args(const struct kw_mapping *mapping, size_t from, struct k
 }
 
 bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd, struct kw_str *text) {
-    struct kw_named_command *out = mapping->out;
+    struct kw_mapped_command *out = mapping->out;
     struct kw_worker *worker = mapping->worker;
     struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, text->len);
     bool ok = chunk != NULL;
@@ -60,7 +59,7 @@ bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd
         .base = chunk->data,
         .chunk = chunk,
         .len = chunk->len,
-        .as = cmd == mapping->cmd ? NULL : mapping->cmd,
+        .original_cmd = cmd == mapping->cmd ? NULL : mapping->cmd,
     };
     return true;
 }
@@ -71,7 +70,7 @@ static bool rewrite_keys(struct kw_mapping *mapping, const struct kw_key_positio
     kw_str_resp_array(&text, mapping->argc);
     for (size_t i = 0; i < mapping->argc; i++) {
         if (next < keys->count && keys->pos[next] == i) {
-            kw_space_put_stored(mapping->space, &mapping->argv[i], &text);
+            kw_namespace_append_bulk(mapping->ns, &mapping->argv[i], &text);
             next++;
         } else {
             kw_mapping_put_arg(mapping, i, &text);
@@ -87,14 +86,15 @@ static bool has_large_key(const struct kw_mapping *mapping, const struct kw_key_
     return false;
 }
 
-/* Where there are no keys, the request is invalid, and its node will say so. */
+/* A command without keys is invalid. It is forwarded so that the node reports the error. */
 bool kw_map_keys(struct kw_mapping *mapping) {
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     bool ok = true;
     if (kw_command_keys(mapping->cmd, mapping->argv, mapping->argc, &keys) > 0) {
-        bool anew = mapping->frame->parse->is_inline || (mapping->frame->big_count && has_large_key(mapping, &keys));
-        ok = anew ? rewrite_keys(mapping, &keys) : kw_mapping_rename(mapping, &keys);
+        bool reencode =
+            mapping->frame->parse->is_inline || (mapping->frame->big_count && has_large_key(mapping, &keys));
+        ok = reencode ? rewrite_keys(mapping, &keys) : kw_mapping_rename(mapping, &keys);
     }
     kw_key_positions_deinit(&keys);
     return ok;

@@ -1,9 +1,8 @@
 /*
- * A command that is being mapped for its node (see command.h), and what all ways to do so need. Most commands keep
- * their form: their bytes are copied, with longer names. Large arguments stay where they are. Any other command is
- * written anew. Worker's thread.
+ * State and helpers for mapping one command (see command.h). Most commands keep their form: the frame is copied with
+ * stored key names, and large arguments are left in place. Other commands are re-encoded. Call on the worker's thread.
  *
- * Each function that returns a bool says whether the command may go on. If not, the client gets mapping->error.
+ * Unless noted, these functions return false and write mapping->error if the command must be rejected.
  */
 #ifndef KW_PROXY_KEYSPACE_MAPPING_H
 #define KW_PROXY_KEYSPACE_MAPPING_H
@@ -17,43 +16,43 @@
 struct kw_command;
 struct kw_frame_source;
 struct kw_key_positions;
-struct kw_named_command;
+struct kw_mapped_command;
 struct kw_session;
-struct kw_space;
+struct kw_namespace;
 struct kw_worker;
 
 struct kw_mapping {
     struct kw_session *session;
     struct kw_worker *worker;
-    const struct kw_space *space;
+    const struct kw_namespace *ns;
     const struct kw_command *cmd;
     const struct kw_arg *argv;
     size_t argc;
     const struct kw_frame_source *frame;
-    struct kw_named_command *out;
+    struct kw_mapped_command *out;
     struct kw_str *error;
 };
 
-/* Makes `text` the error. Returns false. */
+/* Sets the error to `text` and returns false. */
 bool kw_mapping_fail(struct kw_mapping *mapping, const char *text);
 
-/* Gives these keys their stored names, and leaves everything else as it is. */
+/* Replaces these keys with their stored names and leaves the other arguments unchanged. */
 bool kw_mapping_rename(struct kw_mapping *mapping, const struct kw_key_positions *keys);
 
-/* Appends an argument as it is, or all from the one at `from`. */
+/* Appends one argument, or all arguments starting at `from`, unchanged. */
 void kw_mapping_put_arg(const struct kw_mapping *mapping, size_t at, struct kw_str *text);
 void kw_mapping_put_args(const struct kw_mapping *mapping, size_t from, struct kw_str *text);
-/* Makes `text` the command that is sent, and frees it. */
+/* Replaces the command with the RESP in `text`, and frees `text`. */
 bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd, struct kw_str *text);
 
-/* ---- The ways: a function for each rule of cluster/keyspace/rules.h. */
+/* ---- One mapper for each rule in cluster/keyspace/rules.h */
 
 bool kw_map_keys(struct kw_mapping *mapping);
 
-/* keyspace/database_scripts.c */
+/* database_scripts.c */
 bool kw_map_sort(struct kw_mapping *mapping);
 bool kw_map_queued_flush(struct kw_mapping *mapping);
-bool kw_map_whole(struct kw_mapping *mapping);
+bool kw_map_database_command(struct kw_mapping *mapping);
 
 /* script.c */
 bool kw_map_script(struct kw_mapping *mapping);
@@ -61,7 +60,7 @@ bool kw_map_function(struct kw_mapping *mapping);
 /* Returns false only if the called script or function is known to use none but its declared keys. */
 bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping);
 
-/* database.c */
+/* database_args.c */
 bool kw_map_copy(struct kw_mapping *mapping);
 bool kw_map_prefixes(struct kw_mapping *mapping);
 

@@ -1,4 +1,4 @@
-/* See reserved.h. */
+/* Checks a command's keys and SORT patterns for reserved prefixes, and writes the error. */
 #include "proxy/keyspace/reserved.h"
 
 #include "cluster/keyspace/rules.h"
@@ -9,20 +9,20 @@
 
 bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    unsigned database = limits->databases > 1 ? kw_space_owner(name->data, name->len) : 0;
+    unsigned database = limits->databases > 1 ? kw_namespace_database_of(name->data, name->len) : 0;
     if (database) {
         kw_str_resp_error(
             error,
             "ERR Key names that begin with '%s' are reserved for database %u. Use SELECT to access that database.",
-            kw_space_of(database)->tag, database);
-    } else if (kw_space_is_own(name->data, name->len)) {
+            kw_namespace_get(database)->tag, database);
+    } else if (kw_namespace_is_internal(name->data, name->len)) {
         kw_str_resp_error(error,
                           "ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway");
     }
     return error->len > 0;
 }
 
-/* A client of a numbered database has its names mapped, so that it can name no other one's. */
+/* Only database 0 needs the check. Keys in a numbered database are mapped, so they cannot reach another database. */
 static bool is_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
     return name->data && !session->pipeline.database && kw_name_reserved(session, name, error);
 }
@@ -37,8 +37,8 @@ static bool has_reserved_option(const struct kw_session *session, const struct k
     return false;
 }
 
-bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                              size_t argc, const struct kw_plan *plan, struct kw_str *error) {
+bool kw_names_reserved_slow(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                            size_t argc, const struct kw_plan *plan, struct kw_str *error) {
     if (plan->slot < 0 || plan->serve == KW_SERVE_PUBLISH || plan->serve == KW_SERVE_SLOT) return false;
     if (!plan->keys) return is_reserved(session, &argv[1], error);
     for (unsigned i = 0; i < plan->key_count; i++) {
@@ -47,12 +47,12 @@ bool kw_names_reserved_slowly(const struct kw_session *session, const struct kw_
     return has_reserved_option(session, cmd, argv, argc, error);
 }
 
-bool kw_names_reserved_anywhere(const struct kw_session *session, const struct kw_command *cmd,
-                                const struct kw_arg *argv, size_t argc, struct kw_str *error) {
+bool kw_names_reserved_unplanned(const struct kw_session *session, const struct kw_command *cmd,
+                                 const struct kw_arg *argv, size_t argc, struct kw_str *error) {
     struct kw_key_positions keys;
     bool found = false;
     kw_key_positions_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys); /* where they are wrong, the planner has said so */
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* the planner has already rejected invalid keys */
     for (unsigned i = 0; i < keys.count && !found; i++) found = is_reserved(session, &argv[keys.pos[i]], error);
     kw_key_positions_deinit(&keys);
     return found || has_reserved_option(session, cmd, argv, argc, error);

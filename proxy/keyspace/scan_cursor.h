@@ -1,14 +1,13 @@
 /*
- * Cursors of SCAN, as clients get them. The next call may come to another proxy, so a cursor carries all that is needed
- * to go on: the number of the shard, the node's own cursor, bits that name the process which gave that one, and bits
- * that name how the slots were shared out when the round began. A node's cursor is a place in its hash table, whose
- * order is another one in every process. Where slots have moved since, keys may have gone to a shard that was visited
- * before.
+ * Encodes the SCAN cursors that clients see. The next call may go to another proxy, so a cursor carries all state: the
+ * shard index, the node's cursor, a hash of the process that issued it, and a hash of the slot layout at the start of
+ * the round. A node's cursor is a position in its hash table and is valid only in that process. If the layout has
+ * changed, keys may have moved to a shard that was already visited.
  *
- * Some clients keep cursors as floating-point numbers (JavaScript). So a cursor is below 2^53 unless the node's own
- * is huge: the larger that one, the fewer bits name the process and the sharing.
+ * Some clients (JavaScript) store cursors as doubles, so a cursor stays below 2^53 unless the node's cursor is huge.
+ * The larger the node's cursor, the fewer bits remain for the two hashes.
  *
- * Pure functions, any thread.
+ * No I/O. Thread-safe.
  */
 #ifndef KW_PROXY_KEYSPACE_SCAN_CURSOR_H
 #define KW_PROXY_KEYSPACE_SCAN_CURSOR_H
@@ -18,46 +17,46 @@
 
 enum {
     KW_SCAN_SHARDS_MAX = 1024,
-    KW_SCAN_NODE_BITS = 51, /* a node's cursor has no more; 4,000 million keys in one slot make it 47 bits long */
+    KW_SCAN_NODE_BITS = 51, /* maximum width of a node's cursor; 4 billion keys in one slot need 47 bits */
 };
 
 struct kw_scan_cursor {
-    unsigned shard;   /* below KW_SCAN_SHARDS_MAX */
-    uint64_t node;    /* the node's own cursor; 0: the shard is to be begun */
-    uint32_t run;     /* names the process that gave `node` */
-    uint32_t sharing; /* kw_scan_slots.name when shard 0 was begun; its complement in the second round during a move */
-    uint32_t known;   /* of a parsed cursor: which bits of `run` and `sharing` it has */
+    unsigned shard;     /* below KW_SCAN_SHARDS_MAX */
+    uint64_t node;      /* the node's cursor; 0 at the start of a shard */
+    uint32_t run;       /* identifies the process that issued `node` */
+    uint32_t layout;    /* layout hash at the start of the round; inverted in a migration's second round */
+    uint32_t hash_mask; /* mask of the valid bits in `run` and `layout` after decoding */
 };
 
-/* The number for the client. It is never 0, which is for the end of a scan. */
-uint64_t kw_scan_cursor_write(const struct kw_scan_cursor *cursor);
-/* Any number can be read: clients may send what no proxy has given them. */
-struct kw_scan_cursor kw_scan_cursor_read(uint64_t number);
+/* Encodes a cursor. Never returns 0, which marks the end of a scan. */
+uint64_t kw_scan_cursor_encode(const struct kw_scan_cursor *cursor);
+/* Decodes a cursor. Accepts any number, since clients can send arbitrary values. */
+struct kw_scan_cursor kw_scan_cursor_decode(uint64_t number);
 
-/* Whether a parsed cursor is good at the process `run`. The beginning of a shard is good at any. */
-static inline bool kw_scan_cursor_fits(const struct kw_scan_cursor *cursor, uint32_t run) {
-    return cursor->node == 0 || ((cursor->run ^ run) & cursor->known) == 0;
+/* Returns true if a decoded cursor is valid for the process `run`. The start of a shard is valid for any process. */
+static inline bool kw_scan_cursor_is_valid(const struct kw_scan_cursor *cursor, uint32_t run) {
+    return cursor->node == 0 || ((cursor->run ^ run) & cursor->hash_mask) == 0;
 }
 
-/* What a scan has to know of the slots. */
+/* The slot layout, as seen by a scan. */
 struct kw_scan_slots {
-    uint32_t name; /* how they are shared out; while slots move: the move, and in which order the shards stand */
-    bool moving;
+    uint32_t layout; /* hash of the slot owners; during a migration, of its ID and the shard order */
+    bool migrating;
 };
 
 /*
- * To be called for a parsed cursor. One with few bits gets the others back: without them the next cursor, which may
- * have room for more, would look as if slots had moved, and the scan would never end.
+ * Restores the truncated bits of a decoded cursor's layout hash. Otherwise the next cursor, which may have more bits,
+ * would look as if slots had migrated, and the scan would never finish.
  */
-void kw_scan_cursor_complete(struct kw_scan_cursor *cursor, const struct kw_scan_slots *slots);
+void kw_scan_cursor_restore_layout(struct kw_scan_cursor *cursor, const struct kw_scan_slots *slots);
 
 /*
- * To be asked when all shards were visited: whether that was the end. If not, the cursor is that of another round.
+ * Call after the last shard. Returns true if the scan is complete. Otherwise, resets the cursor for another round.
  *
- * Slots that move may take keys to a shard that was visited before, so that a round misses them. Another one finds
- * them there. During one move no shard both gives slots away and gets some, so that they stay there: the second round
- * that begins during the same move is the last, however long that takes.
+ * A migration can move keys to a shard that was already visited, and the next round finds them there. Within one
+ * migration, no shard both loses and gains slots, so a key moves only once. The second round that starts during the
+ * same migration is therefore the last.
  */
-bool kw_scan_cursor_ends(struct kw_scan_cursor *cursor, const struct kw_scan_slots *slots);
+bool kw_scan_cursor_finish_round(struct kw_scan_cursor *cursor, const struct kw_scan_slots *slots);
 
 #endif

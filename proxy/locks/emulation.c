@@ -1,6 +1,6 @@
 /*
- * The first key decides for whom a command is; the service refuses it if it touches others. EVALSHA goes as EVAL where
- * this proxy knows the text, since SCRIPT LOAD has no key, and so went to the shards alone.
+ * Routes commands on `lock-prefix` keys to the metadata service, which rejects any that also use other keys. EVALSHA is
+ * sent as EVAL if this proxy has the source, because SCRIPT LOAD has no key and reaches only the shards.
  */
 #include "proxy/locks/emulation.h"
 
@@ -21,33 +21,33 @@
 
 enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };
 
-static bool is_ours(const struct kw_session *session, const struct kw_arg *key) {
+static bool has_lock_prefix(const struct kw_session *session, const struct kw_arg *key) {
     const char *prefix = session->worker->server->lock_prefix;
     struct kw_arg prefixes = {prefix, strlen(prefix)};
-    return key->data && kw_recipe_name_matches(&prefixes, key);
+    return key->data && kw_emulation_name_matches(&prefixes, key);
 }
 
-/* Which of the keys is the first on the prefix; -1: none. */
-static int find_ours(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                     size_t argc) {
+/* Returns the index of the first key under the prefix, or -1. */
+static int find_lock_key(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                         size_t argc) {
     struct kw_key_positions keys;
     int found = -1;
     kw_key_positions_init(&keys);
     int count = kw_command_keys(cmd, argv, argc, &keys);
     for (int i = 0; i < count && found < 0; i++) {
-        if (is_ours(session, &argv[keys.pos[i]])) found = i;
+        if (has_lock_prefix(session, &argv[keys.pos[i]])) found = i;
     }
     kw_key_positions_deinit(&keys);
     return found;
 }
 
-bool kw_recipe_claims(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                      size_t argc) {
-    return find_ours(session, cmd, argv, argc) >= 0;
+bool kw_emulation_applies(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc) {
+    return find_lock_key(session, cmd, argv, argc) >= 0;
 }
 
-/* Whether it may take a lock, which is given back when the client has left before it was told. */
-static bool may_take(const struct kw_command *cmd) {
+/* Returns true if the command may acquire a lock, which must be released if the client disconnects before the reply. */
+static bool may_acquire(const struct kw_command *cmd) {
     static const char *const names[] = {"set", "setnx", "hincrby", "zadd", "eval", "evalsha"};
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
         if (strcmp(cmd->name, names[i]) == 0) return true;
@@ -59,71 +59,72 @@ static bool find_text(struct kw_session *session, const struct kw_command *cmd, 
                       struct kw_str *text) {
     struct kw_scripts *scripts = session->worker->server->scripts;
     if (strcmp(cmd->name, "evalsha") != 0) return false;
-    return kw_scripts_find(scripts, argv[1].data, argv[1].len, kw_scripts_moment(scripts), text);
+    return kw_scripts_find(scripts, argv[1].data, argv[1].len, kw_scripts_sequence(scripts), text);
 }
 
-/* Why the command cannot be sent; NULL: it can. */
-static const char *objection(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                             size_t argc) {
-    if (find_ours(session, cmd, argv, argc) != 0) return "either all of its keys or none must match the prefix";
+/* Returns why the command cannot be sent, or NULL if it can. */
+static const char *rejection_reason(const struct kw_session *session, const struct kw_command *cmd,
+                                    const struct kw_arg *argv, size_t argc) {
+    if (find_lock_key(session, cmd, argv, argc) != 0) return "either all of its keys or none must match the prefix";
     if (session->transaction) return "MULTI cannot contain keys that match the prefix";
-    if (argc > KW_RECIPE_WORDS_MAX) return "too many arguments";
+    if (argc > KW_EMULATION_ARGS_MAX) return "too many arguments";
     for (size_t i = 0; i < argc; i++) {
         if (!argv[i].data) return "an argument is too large";
     }
     return NULL;
 }
 
-static void send_words(struct kw_command_call *call) {
+static void send_command(struct kw_command_call *call) {
     struct kw_str text = {0};
     char database[8];
     int len = snprintf(database, sizeof(database), "%u", call->session->pipeline.database);
     const char *user = call->session->user->name;
-    struct kw_arg *words = kw_calloc(HEAD_MAX + call->argc, sizeof(*words));
+    struct kw_arg *args = kw_calloc(HEAD_MAX + call->argc, sizeof(*args));
     size_t head = 0;
-    words[head++] = (struct kw_arg){"KEYWAY", 6};
-    words[head++] = (struct kw_arg){"RECIPE", 6};
+    args[head++] = (struct kw_arg){"KEYWAY", 6};
+    args[head++] = (struct kw_arg){"RECIPE", 6};
     if (strcmp(user, "default") != 0) {
-        words[head++] = (struct kw_arg){"USER", 4};
-        words[head++] = (struct kw_arg){user, strlen(user)};
+        args[head++] = (struct kw_arg){"USER", 4};
+        args[head++] = (struct kw_arg){user, strlen(user)};
     }
-    words[head++] = (struct kw_arg){database, (size_t)len};
-    memcpy(words + head, call->argv, call->argc * sizeof(*words));
+    args[head++] = (struct kw_arg){database, (size_t)len};
+    memcpy(args + head, call->argv, call->argc * sizeof(*args));
     if (find_text(call->session, call->cmd, call->argv, &text)) {
-        words[head] = (struct kw_arg){"EVAL", 4};
-        words[head + 1] = (struct kw_arg){text.data, text.len};
+        args[head] = (struct kw_arg){"EVAL", 4};
+        args[head + 1] = (struct kw_arg){text.data, text.len};
     }
-    kw_lock_ask(call, words, head + call->argc, may_take(call->cmd));
-    kw_free(words);
+    kw_lock_forward(call, args, head + call->argc, may_acquire(call->cmd));
+    kw_free(args);
     kw_str_deinit(&text);
 }
 
-void kw_recipe_note(struct kw_session *session, const char *reply, size_t len) {
+void kw_emulation_log_rejection(struct kw_session *session, const char *reply, size_t len) {
     static const char mark[] = " on the lock prefix ";
     static struct kw_log_limit limit;
     if (reply[0] != '-' || !memmem(reply, len, mark, sizeof(mark) - 1)) return;
     kw_log_limited(&limit, KW_LOG_WARNING, "Rejected a command on a 'lock-prefix' key from %s: %.*s",
-                   kw_session_who(session), (int)(len - 3), reply + 1);
+                   kw_session_describe(session), (int)(len - 3), reply + 1);
 }
 
-static void refuse(struct kw_command_call *call, const char *why) {
+static void reject(struct kw_command_call *call, const char *reason) {
     const char *prefix = call->session->worker->server->lock_prefix;
     kw_str_resp_error(call->out, "ERR '%s' is not supported on the lock prefix '%.64s': %s", call->cmd->name, prefix,
-                      why);
-    kw_recipe_note(call->session, call->out->data, call->out->len);
-    kw_transaction_spoil(call->session);
+                      reason);
+    kw_emulation_log_rejection(call->session, call->out->data, call->out->len);
+    kw_transaction_mark_dirty(call->session);
 }
 
-bool kw_recipe_serve(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc) {
     if (kw_command_awaits_earlier(session)) return false;
     struct kw_str out = {0};
     struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out};
-    const char *why = objection(session, cmd, argv, argc);
-    if (why)
-        refuse(&call, why);
+    const char *reason = rejection_reason(session, cmd, argv, argc);
+    if (reason)
+        reject(&call, reason);
     else
-        send_words(&call);
-    kw_command_answer(session, &out);
+        send_command(&call);
+    kw_command_send_reply(session, &out);
     kw_str_deinit(&out);
     if (session->pipeline.queue_head) session->pipeline.wait_idle = true;
     return true;

@@ -1,6 +1,6 @@
 /*
- * Drop-in mode for lock libraries (docs/develop/locks.md): commands whose first key is on the prefix `lock-prefix` are
- * not for a shard. The metadata service carries them out (raft/state/emulation/emulation.h). Worker's thread.
+ * Lock emulation for existing lock libraries (docs/develop/locks.md). Commands on keys under `lock-prefix` run in the
+ * metadata service (raft/state/emulation/emulation.h) instead of on a shard. Call on the worker's thread.
  */
 #ifndef KW_PROXY_LOCKS_EMULATION_H
 #define KW_PROXY_LOCKS_EMULATION_H
@@ -13,14 +13,15 @@
 
 struct kw_session;
 
-/* Whether some key is on the prefix: then only kw_recipe_serve() may have the command. */
-bool kw_recipe_claims(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                      size_t argc);
+/* Returns true if any key is under the prefix. The command must then go to kw_emulation_dispatch(). */
+bool kw_emulation_applies(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc);
 
-/* Sends the command to the service, or refuses it. False: earlier replies are to come first. */
-bool kw_recipe_serve(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+/* Sends the command to the service, or rejects it. Returns false if it must wait for earlier replies. */
+bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc);
 
-/* Logs a reply that refuses something on the prefix, since some libraries swallow every error. */
-void kw_recipe_note(struct kw_session *session, const char *reply, size_t len);
+/* Logs a rejection of a command on the prefix, because some libraries swallow all errors. */
+void kw_emulation_log_rejection(struct kw_session *session, const char *reply, size_t len);
 
 #endif

@@ -1,4 +1,4 @@
-/* See fenced.h. */
+/* Parses FENCED and wraps each queued write in a Lua fencing check. Rejects commands that cannot run in a script. */
 #include "proxy/locks/fenced.h"
 
 #include <string.h>
@@ -27,7 +27,7 @@
 #include "proxy/txn/multi.h"
 #include "raft/state/lock.h"
 
-enum { ARGS_MAX = 7000 }; /* more do not fit on the stack of a script */
+enum { ARGS_MAX = 7000 }; /* limited by the size of the Lua stack */
 
 #define TOKEN_LIMIT (1LL << 53) /* Lua numbers are exact below this */
 
@@ -55,7 +55,7 @@ static void append_command(struct rewrite *rewrite, const struct kw_command *cmd
                            size_t argc) {
     struct kw_key_positions positions;
     kw_key_positions_init(&positions);
-    (void)kw_command_keys(cmd, argv, argc, &positions); /* they were found before, for the slot */
+    (void)kw_command_keys(cmd, argv, argc, &positions); /* already validated to compute the slot */
     struct kw_arg *keys = kw_calloc(positions.count + 1, sizeof(*keys));
     for (unsigned i = 0; i < positions.count; i++) keys[i] = argv[positions.pos[i]];
     const char *script = rewrite->session->pipeline.resp3 ? kw_lua_fence_command_resp3 : kw_lua_fence_command_resp2;
@@ -64,23 +64,23 @@ static void append_command(struct rewrite *rewrite, const struct kw_command *cmd
     kw_key_positions_deinit(&positions);
 }
 
-/* Appends the text of the script or function that is called. If it is unknown, appends a script that says so. */
+/* Appends the source of the called script or function. If it is unknown, appends a script that returns the error. */
 static void find_script(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *name,
                         struct kw_str *text) {
     struct kw_scripts *scripts = worker->server->scripts;
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
         kw_str_append(text, name->data, name->len);
     } else if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) {
-        if (!kw_scripts_find(scripts, name->data, name->len, kw_scripts_moment(scripts), text))
+        if (!kw_scripts_find(scripts, name->data, name->len, kw_scripts_sequence(scripts), text))
             kw_str_append_text(text, kw_lua_wrappers_no_script);
     } else {
         const char *sha1 = kw_functions_script(worker->scripts.functions, name, scripts);
-        if (!sha1 || !kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_moment(scripts), text))
+        if (!sha1 || !kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_sequence(scripts), text))
             kw_str_append_text(text, kw_lua_wrappers_no_function);
     }
 }
 
-/* The check runs first, before any line that maps key names or limits permissions. */
+/* The fencing check runs first, before the keyspace and ACL preambles. */
 static void append_script(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc) {
     struct kw_str text = {0}, checked = {0};
@@ -88,7 +88,7 @@ static void append_script(struct rewrite *rewrite, const struct kw_command *cmd,
     (void)kw_arg_int(&argv[2], &key_count);
     kw_str_append(&text, "", 0);
     find_script(rewrite->session->worker, cmd, &argv[1], &text);
-    size_t body = kw_script_behind_shebang(text.data, text.len);
+    size_t body = kw_script_skip_shebang(text.data, text.len);
     kw_str_append(&checked, text.data, body);
     kw_str_printf(&checked, "%s ", kw_lua_fence_check);
     kw_str_append(&checked, text.data + body, text.len - body);
@@ -102,16 +102,16 @@ static bool runs_script(const struct kw_command *cmd) {
     return kw_name_rule_runs_script(kw_name_rule(cmd));
 }
 
-/* Whether the command may have an effect besides its reply. */
+/* Returns true if the command may have side effects. */
 static bool needs_check(const struct kw_command *cmd) {
     return !(cmd->flags & KW_CMD_READONLY) && cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE | KW_CMD_NOSCRIPT);
 }
 
-/* Returns why the check cannot be put in front of the command, or NULL if it can. */
-static const char *check_obstacle(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    if (runs_script(cmd)) return kw_script_takes_text(&argv[2], argc) ? NULL : "its number of keys is invalid";
+/* Returns why the command cannot be wrapped in the fencing check, or NULL if it can. */
+static const char *wrap_error(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (runs_script(cmd)) return kw_script_numkeys_is_valid(&argv[2], argc) ? NULL : "its number of keys is invalid";
     if (argc > ARGS_MAX) return "it has too many arguments";
-    return cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_may(cmd) ? "it is not allowed in scripts" : NULL;
+    return cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_allows(cmd) ? "it is not allowed in scripts" : NULL;
 }
 
 bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence, unsigned slot, struct kw_str *frames,
@@ -121,15 +121,15 @@ bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence,
     size_t argc;
     kw_fence_record_name(&rewrite.record, &(struct kw_arg){fence->lock.data, fence->lock.len}, slot);
     kw_fence_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token);
-    (void)kw_next_words(&rest, &argv); /* MULTI */
-    for (const char *from = rest.data; !reason->len && (argc = kw_next_words(&rest, &argv)); from = rest.data) {
+    (void)kw_request_next_argv(&rest, &argv); /* MULTI */
+    for (const char *from = rest.data; !reason->len && (argc = kw_request_next_argv(&rest, &argv)); from = rest.data) {
         const struct kw_command *cmd = kw_command_resolve(argv, argc);
         KW_ASSERT(cmd); /* it was resolved when it was queued */
-        const char *obstacle = check_obstacle(cmd, argv, argc);
+        const char *problem = wrap_error(cmd, argv, argc);
         if (!needs_check(cmd)) {
             kw_str_append(&rewrite.out, from, (size_t)(rest.data - from));
-        } else if (obstacle) {
-            kw_str_printf(reason, "'%s' cannot be fenced: %s", cmd->name, obstacle);
+        } else if (problem) {
+            kw_str_printf(reason, "'%s' cannot be fenced: %s", cmd->name, problem);
         } else {
             (runs_script(cmd) ? append_script : append_command)(&rewrite, cmd, argv, argc);
         }
@@ -144,8 +144,8 @@ bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence,
 /* ---- The command */
 
 /* Returns why the planned command cannot run in one slot, or NULL if it can. */
-static const char *slot_obstacle(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                                 size_t argc, const struct kw_plan *plan) {
+static const char *slot_error(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                              size_t argc, const struct kw_plan *plan) {
     if (plan->kind == KW_PLAN_SPLIT || plan->kind == KW_PLAN_ERROR)
         return "its keys are in different slots. Give them a common hash tag.";
     if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
@@ -154,27 +154,27 @@ static const char *slot_obstacle(struct kw_session *session, const struct kw_com
     bool is_tagged_script = kw_name_rule_runs_script(kw_name_rule(cmd)) && kw_slot_has_tag(argv[3].data, argv[3].len);
     if (!is_tagged_script && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, plan))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
-    return kw_client_user_may(cmd) ? NULL : "it is not allowed in scripts";
+    return kw_client_user_allows(cmd) ? NULL : "it is not allowed in scripts";
 }
 
 int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                    struct kw_str *error) {
     struct kw_plan plan;
     kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
-    if (plan.kind == KW_PLAN_ERROR && !plan.crosses) {
-        kw_names_clean(session->pipeline.space, plan.error, error);
+    if (plan.kind == KW_PLAN_ERROR && !plan.cross_slot) {
+        kw_names_clean(session->pipeline.ns, plan.error, error);
         return -1;
     }
     if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return -1;
-    const char *obstacle = slot_obstacle(session, cmd, argv, argc, &plan);
-    if (obstacle) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", cmd->name, obstacle);
-    return obstacle ? -1 : plan.slot;
+    const char *problem = slot_error(session, cmd, argv, argc, &plan);
+    if (problem) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", cmd->name, problem);
+    return problem ? -1 : plan.slot;
 }
 
 const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, long long *token,
                                          struct kw_str *error) {
-    const struct kw_arg *argv = worker->argv, *inner_argv = argv + KW_FENCED_WORDS;
-    size_t inner_argc = argc - KW_FENCED_WORDS;
+    const struct kw_arg *argv = worker->argv, *inner_argv = argv + KW_FENCED_PREFIX_ARGC;
+    size_t inner_argc = argc - KW_FENCED_PREFIX_ARGC;
     const struct kw_command *inner = kw_command_resolve(inner_argv, inner_argc);
     if (argv[1].len == 0 || argv[1].len > KW_LOCK_NAME_MAX) {
         kw_str_resp_error(error, "ERR a lock name must be 1 to %d bytes long", KW_LOCK_NAME_MAX);
@@ -193,20 +193,20 @@ const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, 
 }
 
 bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
-                      size_t argc, struct kw_named_command *out, struct kw_str *error) {
+                      size_t argc, struct kw_mapped_command *out, struct kw_str *error) {
     struct kw_mapping mapping = {
         .worker = worker, .cmd = inner, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
     struct kw_str text = {0};
-    *out = (struct kw_named_command){0};
-    kw_str_resp_array(&text, argc - KW_FENCED_WORDS);
-    kw_mapping_put_args(&mapping, KW_FENCED_WORDS, &text);
+    *out = (struct kw_mapped_command){0};
+    kw_str_resp_array(&text, argc - KW_FENCED_PREFIX_ARGC);
+    kw_mapping_put_args(&mapping, KW_FENCED_PREFIX_ARGC, &text);
     if (kw_mapping_replace(&mapping, inner, &text)) return true;
-    kw_named_command_end(out);
+    kw_mapped_command_deinit(out);
     return false;
 }
 
 /*
- * Never called. FENCED has an ANSWERED row in serve_table.inc so that it is not sent to a node, and each such row must
+ * Never called. FENCED has a LOCAL row in serve_table.inc so that it is not sent to a node, and each such row must
  * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_transaction_run_fenced()
  * instead.
  */

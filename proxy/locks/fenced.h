@@ -1,9 +1,9 @@
 /*
- * FENCED name token command ...: runs the command only if the token holds the lock, as far as its slot knows.
+ * FENCED name token command ...: runs the command only if the slot has not seen a newer fencing token for the lock.
  *
  * The wrapped command takes the same path as any command in a transaction, so key names, permissions and scripts need
- * no special handling. Outside MULTI, it gets an implicit transaction of its own. At EXEC, the queued commands are
- * rewritten as proxy/request/fence.h describes. Worker's thread.
+ * no special handling. Outside MULTI, it gets an implicit transaction. At EXEC, the queued commands are rewritten as
+ * proxy/request/fence.h describes. Call on the worker's thread.
  */
 #ifndef KW_PROXY_LOCKS_FENCED_H
 #define KW_PROXY_LOCKS_FENCED_H
@@ -17,16 +17,16 @@
 struct kw_command;
 struct kw_fence;
 struct kw_frame_source;
-struct kw_named_command;
+struct kw_mapped_command;
 struct kw_session;
 struct kw_worker;
 
 /* Validates FENCED's own arguments, and returns the wrapped command. Otherwise writes `error` and returns NULL. */
 const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, long long *token, struct kw_str *error);
 
-/* Removes FENCED's own arguments from worker->argv and from the frame. The caller ends `out` if this succeeds. */
+/* Removes FENCED's own arguments from worker->argv and the frame. On success, the caller must deinit `out`. */
 bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
-                      size_t argc, struct kw_named_command *out, struct kw_str *error);
+                      size_t argc, struct kw_mapped_command *out, struct kw_str *error);
 
 /*
  * Returns the slot of a command that is fenced outside MULTI. Its key names must already be the stored ones. If it

@@ -1,12 +1,12 @@
 /*
- * LOCK and SESSION: the metadata service answers them. The words go to its leader (proxy/core/leader.h) as the client
- * has sent them, and the reply comes back in the same way.
+ * LOCK and SESSION. The arguments go to the metadata leader (proxy/core/leader.h) unchanged, and so does the reply on
+ * its way back.
  *
- * A client has one such command at a time: what is behind it in a pipeline waits, as behind BLPOP. If the client leaves
- * first, the service is told, so that it neither waits in a queue nor gets a lock that nobody holds.
+ * A client has one such command in flight, and later pipelined commands wait, as with BLPOP. If the client disconnects
+ * first, the service is notified, so that it leaves the wait queue and is not granted an orphaned lock.
  *
- * KEEPALIVE CONNECTION is the proxy's own. The lock is taken in a session of the service that lives as long as the
- * client's connection: the proxy renews it, and so all locks of the connection that have the same PX.
+ * The proxy implements KEEPALIVE CONNECTION itself. It acquires the lock in a lock session that it renews while the
+ * client is connected. All of a connection's locks with the same PX share one session.
  */
 #include "proxy/locks/lock.h"
 
@@ -25,90 +25,90 @@
 #include "proxy/locks/handlers.h"
 #include "proxy/request/visit.h"
 
-enum { RENEWALS = 3 }; /* in the time of a lease */
+enum { RENEWALS = 3 }; /* per lease period */
 
-/* A command under way; the session has a pointer to it. */
+/* A lock command in flight. The client's session points to it. */
 struct kw_lock_call {
     struct kw_session *session;  /* borrowed */
-    struct kw_request *req;      /* borrowed; asynchronous until the reply is here */
-    struct kw_leader_call *call; /* borrowed; valid until then, too */
-    char *user;                  /* own; the ACL user that the service checks sessions against; NULL: no check */
+    struct kw_request *req;      /* borrowed; asynchronous until the reply arrives */
+    struct kw_leader_call *call; /* borrowed; valid until the reply arrives */
+    char *user;                  /* owned; the ACL user for the session check, or NULL to skip it */
     bool grants;
-    bool library;               /* the words are those of a lock library: see locks/emulation.h */
-    struct kw_lock_words *kept; /* own; with KEEPALIVE: the command, to be sent in a session; else NULL */
-    bool again;                 /* its session was lost; it is tried in a new one, once */
+    bool emulated;                  /* a lock library's command; see locks/emulation.h */
+    struct kw_lock_args *keepalive; /* owned; the command to send in a lock session, or NULL */
+    bool retried;                   /* the lock session was lost, and this is the only retry */
 };
 
-/* A copy of the words of ACQUIRE, without PX and KEEPALIVE, with room for SESSION and its id. */
-struct kw_lock_words {
-    struct kw_str bytes; /* own */
+/* A copy of the ACQUIRE arguments without PX and KEEPALIVE, with spare capacity for SESSION and its ID. */
+struct kw_lock_args {
+    struct kw_str bytes; /* owned */
     unsigned long long ttl_ms;
     size_t argc;
     struct kw_arg argv[];
 };
 
-/* A session of the service that a connection keeps. */
+/* A lock session that is renewed for as long as the client is connected. */
 struct kw_lock_lease {
     struct kw_lock_lease *next;
     struct kw_session *session;  /* borrowed */
-    struct kw_leader_call *call; /* borrowed; a renewal under way, or NULL */
-    char *user;                  /* own; as in the call that opened it */
+    struct kw_leader_call *call; /* borrowed; the renewal in flight, or NULL */
+    char *user;                  /* owned; copied from the call that opened it */
     unsigned long long id, ttl_ms;
     uint64_t due_ms;
 };
 
 static void lock_free(struct kw_lock_call *lock) {
-    if (lock->kept) kw_str_deinit(&lock->kept->bytes);
-    kw_free(lock->kept);
+    if (lock->keepalive) kw_str_deinit(&lock->keepalive->bytes);
+    kw_free(lock->keepalive);
     kw_free(lock->user);
     kw_free(lock);
 }
 
-/* ---- asking ---- */
+/* ---- requests ---- */
 
-/* Where the value of an option of ACQUIRE is; 0: there is none. Names and owners may be words like it. */
-static size_t find_option(const struct kw_arg *argv, size_t argc, const char *word) {
+/* Returns the index of an ACQUIRE option's value, or 0. Skips lock names and owners, which may look like options. */
+static size_t find_option(const struct kw_arg *argv, size_t argc, const char *option) {
     size_t at = 3;
     while (at < argc && !kw_arg_is(&argv[at], "owner")) at++;
     for (at += 2; at + 1 < argc; at += kw_arg_is(&argv[at], "shared") ? 1 : 2) {
-        if (kw_arg_is(&argv[at], word)) return at + 1;
+        if (kw_arg_is(&argv[at], option)) return at + 1;
     }
     return 0;
 }
 
-typedef bool on_answer(void *ctx, const char *reply, size_t len);
+typedef bool reply_fn(void *ctx, const char *reply, size_t len);
 
-static void ask(struct kw_lock_call *lock, const struct kw_arg *argv, size_t argc, on_answer *fn) {
+static void send_request(struct kw_lock_call *lock, const struct kw_arg *argv, size_t argc, reply_fn *fn) {
     struct kw_worker *worker = lock->session->worker;
-    struct kw_leader_ask ask = {
+    struct kw_leader_request request = {
         .argv = argv,
         .argc = argc,
         .user = lock->user,
         .resp = kw_request_resp(lock->req),
         .timeout_ms = (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000),
         .grants = lock->grants,
-        .any_reply = lock->library,
-        .wait_at = lock->grants && !lock->library ? find_option(argv, argc, "wait") : 0,
+        .any_reply = lock->emulated,
+        .wait_at = lock->grants && !lock->emulated ? find_option(argv, argc, "wait") : 0,
         .fn = fn,
         .ctx = lock,
     };
-    if (ask.wait_at) lock->req->flags |= KW_REQF_UNBOUNDED;
-    lock->call = kw_leader_ask(worker->leader, &ask);
+    if (request.wait_at) lock->req->flags |= KW_REQF_UNBOUNDED;
+    lock->call = kw_leader_send(worker->leader, &request);
 }
 
-/* Whether the client has closed its side: then a lock is not for it, since nobody would give it back. */
-static bool is_gone(const struct kw_lock_call *lock) {
-    return lock->grants && kw_session_has_left(lock->session);
+/* Returns true if the client has disconnected and would never release a granted lock. */
+static bool is_disconnected(const struct kw_lock_call *lock) {
+    return lock->grants && kw_session_is_disconnected(lock->session);
 }
 
-/* The client's command ends with this reply. `gone`: nobody reads it. */
-static void finish(struct kw_lock_call *lock, const struct kw_str *reply, bool gone) {
+/* Completes the client's command with `reply`. Closes the session first if `disconnected` is set. */
+static void finish(struct kw_lock_call *lock, const struct kw_str *reply, bool disconnected) {
     struct kw_session *session = lock->session;
     struct kw_worker *worker = session->worker;
     struct kw_request *req = lock->req;
-    session->rare->lock = NULL;
+    session->cold->lock = NULL;
     lock_free(lock);
-    if (gone) kw_session_close(session);
+    if (disconnected) kw_session_close(session);
     req->flags |= KW_REQF_LOCAL;
     kw_request_finish_async(worker, req, reply);
 }
@@ -116,22 +116,22 @@ static void finish(struct kw_lock_call *lock, const struct kw_str *reply, bool g
 static bool on_reply(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     struct kw_str text = {.data = (char *)reply, .len = len};
-    bool gone = is_gone(lock);
-    if (lock->library) kw_recipe_note(lock->session, reply, len);
-    finish(lock, &text, gone);
-    return !gone;
+    bool disconnected = is_disconnected(lock);
+    if (lock->emulated) kw_emulation_log_rejection(lock->session, reply, len);
+    finish(lock, &text, disconnected);
+    return !disconnected;
 }
 
 bool kw_lock_unblock(struct kw_session *session, bool error) {
-    struct kw_lock_call *lock = session->rare ? session->rare->lock : NULL;
+    struct kw_lock_call *lock = session->cold ? session->cold->lock : NULL;
     struct kw_str reply = {0};
     if (!lock || !(lock->req->flags & KW_REQF_UNBOUNDED)) return false;
     if (error)
         kw_str_resp_error(&reply, "UNBLOCKED client unblocked via CLIENT UNBLOCK");
     else
         kw_str_resp_null(&reply, kw_request_resp(lock->req));
-    /* A lock that is granted at this moment is given back: the client is told that it has none. */
-    kw_leader_leave(session->worker->leader, lock->call);
+    /* A concurrent grant is released, because the client's reply reports failure. */
+    kw_leader_cancel(session->worker->leader, lock->call);
     finish(lock, &reply, false);
     kw_str_deinit(&reply);
     return true;
@@ -145,7 +145,7 @@ static bool same_user(const char *a, const char *b) {
 
 /* A connection that authenticates as another user needs another session. */
 static struct kw_lock_lease **find_lease(struct kw_session *session, unsigned long long ttl_ms, const char *user) {
-    struct kw_lock_lease **at = &session->rare->leases;
+    struct kw_lock_lease **at = &session->cold->leases;
     while (*at && ((*at)->ttl_ms != ttl_ms || !same_user((*at)->user, user))) at = &(*at)->next;
     return at;
 }
@@ -153,7 +153,7 @@ static struct kw_lock_lease **find_lease(struct kw_session *session, unsigned lo
 static void drop_lease(struct kw_lock_lease **at) {
     struct kw_lock_lease *lease = *at;
     *at = lease->next;
-    if (lease->call) kw_leader_leave(lease->session->worker->leader, lease->call);
+    if (lease->call) kw_leader_cancel(lease->session->worker->leader, lease->call);
     kw_free(lease->user);
     kw_free(lease);
 }
@@ -162,7 +162,7 @@ static bool on_renewed(void *ctx, const char *reply, size_t len) {
     struct kw_lock_lease *lease = ctx;
     (void)len;
     lease->call = NULL;
-    /* After an error it is tried again at the next tick. */
+    /* After an error, retry on the next tick. */
     if (reply[0] == '-') lease->due_ms = 0;
     if (reply[0] == ':' && reply[1] == '0') drop_lease(find_lease(lease->session, lease->ttl_ms, lease->user));
     return true;
@@ -172,40 +172,40 @@ static void renew(struct kw_lock_lease *lease, uint64_t now_ms) {
     char id[24];
     int len = snprintf(id, sizeof(id), "%llu", lease->id);
     const struct kw_arg argv[] = {{"SESSION", 7}, {"KEEP", 4}, {id, (size_t)len}};
-    struct kw_leader_ask ask = {.argv = argv,
-                                .argc = KW_ARRAY_LEN(argv),
-                                .user = lease->user,
-                                .resp = 2,
-                                .timeout_ms = (unsigned)(lease->ttl_ms < 60000 ? lease->ttl_ms : 60000),
-                                .fn = on_renewed,
-                                .ctx = lease};
+    struct kw_leader_request request = {.argv = argv,
+                                        .argc = KW_ARRAY_LEN(argv),
+                                        .user = lease->user,
+                                        .resp = 2,
+                                        .timeout_ms = (unsigned)(lease->ttl_ms < 60000 ? lease->ttl_ms : 60000),
+                                        .fn = on_renewed,
+                                        .ctx = lease};
     lease->due_ms = now_ms + lease->ttl_ms / RENEWALS;
-    lease->call = kw_leader_ask(lease->session->worker->leader, &ask);
+    lease->call = kw_leader_send(lease->session->worker->leader, &request);
 }
 
 void kw_lock_tick(struct kw_session *session) {
     uint64_t now_ms = kw_worker_now_us(session->worker) / 1000;
-    for (struct kw_lock_lease *lease = session->rare->leases; lease; lease = lease->next) {
+    for (struct kw_lock_lease *lease = session->cold->leases; lease; lease = lease->next) {
         if (!lease->call && now_ms >= lease->due_ms) renew(lease, now_ms);
     }
 }
 
-static on_answer on_opened, on_kept;
+static reply_fn on_opened, on_keepalive_reply;
 
-/* Sends the command in the connection's session, which is opened first if there is none. */
-static void ask_kept(struct kw_lock_call *lock) {
-    struct kw_lock_words *kept = lock->kept;
-    struct kw_lock_lease *lease = *find_lease(lock->session, kept->ttl_ms, lock->user);
+/* Sends the command in the connection's lock session, and opens one first if necessary. */
+static void send_keepalive(struct kw_lock_call *lock) {
+    struct kw_lock_args *keepalive = lock->keepalive;
+    struct kw_lock_lease *lease = *find_lease(lock->session, keepalive->ttl_ms, lock->user);
     char number[24];
-    int len = snprintf(number, sizeof(number), "%llu", lease ? lease->id : kept->ttl_ms);
+    int len = snprintf(number, sizeof(number), "%llu", lease ? lease->id : keepalive->ttl_ms);
     const struct kw_arg open[] = {{"SESSION", 7}, {"OPEN", 4}, {"PX", 2}, {number, (size_t)len}};
     lock->grants = lease != NULL;
     if (lease) {
-        kept->argv[kept->argc] = open[0];
-        kept->argv[kept->argc + 1] = open[3];
-        ask(lock, kept->argv, kept->argc + 2, on_kept);
+        keepalive->argv[keepalive->argc] = open[0];
+        keepalive->argv[keepalive->argc + 1] = open[3];
+        send_request(lock, keepalive->argv, keepalive->argc + 2, on_keepalive_reply);
     } else {
-        ask(lock, open, KW_ARRAY_LEN(open), on_opened);
+        send_request(lock, open, KW_ARRAY_LEN(open), on_opened);
     }
 }
 
@@ -216,77 +216,77 @@ static bool on_opened(void *ctx, const char *reply, size_t len) {
     lease->session = lock->session;
     if (lock->user) lease->user = kw_strdup(lock->user);
     lease->id = kw_digits(reply + 1, reply + len);
-    lease->ttl_ms = lock->kept->ttl_ms;
+    lease->ttl_ms = lock->keepalive->ttl_ms;
     lease->due_ms = kw_worker_now_us(lock->session->worker) / 1000 + lease->ttl_ms / RENEWALS;
-    lease->next = lock->session->rare->leases;
-    lock->session->rare->leases = lease;
-    ask_kept(lock);
+    lease->next = lock->session->cold->leases;
+    lock->session->cold->leases = lease;
+    send_keepalive(lock);
     return true;
 }
 
-static bool on_kept(void *ctx, const char *reply, size_t len) {
+static bool on_keepalive_reply(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
-    if (lock->again || !kw_resp_is_error(reply, len, "NOSESSION")) return on_reply(lock, reply, len);
-    struct kw_lock_lease **lease = find_lease(lock->session, lock->kept->ttl_ms, lock->user);
+    if (lock->retried || !kw_resp_is_error(reply, len, "NOSESSION")) return on_reply(lock, reply, len);
+    struct kw_lock_lease **lease = find_lease(lock->session, lock->keepalive->ttl_ms, lock->user);
     if (*lease) drop_lease(lease);
-    lock->again = true;
-    ask_kept(lock);
+    lock->retried = true;
+    send_keepalive(lock);
     return true;
 }
 
-/* NULL after an error was written. */
-static struct kw_lock_words *keep_words(const struct kw_command_call *call, size_t keep) {
+/* Copies the arguments of a KEEPALIVE command. Returns NULL and writes an error if they are invalid. */
+static struct kw_lock_args *copy_keepalive_args(const struct kw_command_call *call, size_t keepalive_at) {
     size_t px = find_option(call->argv, call->argc, "px");
     long long ttl_ms = 0;
-    if (!kw_arg_is(&call->argv[keep], "connection") || !px || !kw_arg_int(&call->argv[px], &ttl_ms) || ttl_ms <= 0 ||
-        find_option(call->argv, call->argc, "session")) {
+    if (!kw_arg_is(&call->argv[keepalive_at], "connection") || !px || !kw_arg_int(&call->argv[px], &ttl_ms) ||
+        ttl_ms <= 0 || find_option(call->argv, call->argc, "session")) {
         kw_str_resp_error(call->out,
                           "ERR syntax error: KEEPALIVE CONNECTION requires PX and cannot be combined with SESSION");
         return NULL;
     }
-    struct kw_lock_words *words = kw_calloc(1, sizeof(*words) + (call->argc + 2) * sizeof(words->argv[0]));
-    words->ttl_ms = (unsigned long long)ttl_ms;
-    for (size_t i = 0; i < call->argc; i++) kw_str_append(&words->bytes, call->argv[i].data, call->argv[i].len);
-    const char *at = words->bytes.data;
+    struct kw_lock_args *args = kw_calloc(1, sizeof(*args) + (call->argc + 2) * sizeof(args->argv[0]));
+    args->ttl_ms = (unsigned long long)ttl_ms;
+    for (size_t i = 0; i < call->argc; i++) kw_str_append(&args->bytes, call->argv[i].data, call->argv[i].len);
+    const char *at = args->bytes.data;
     for (size_t i = 0; i < call->argc; at += call->argv[i++].len) {
-        bool gone = i == keep || i + 1 == keep || i == px || i + 1 == px;
-        if (!gone) words->argv[words->argc++] = (struct kw_arg){at, call->argv[i].len};
+        bool skip = i == keepalive_at || i + 1 == keepalive_at || i == px || i + 1 == px;
+        if (!skip) args->argv[args->argc++] = (struct kw_arg){at, call->argv[i].len};
     }
-    return words;
+    return args;
 }
 
 /* ---- commands ---- */
 
-void kw_lock_leave(struct kw_session *session) {
-    if (!session->rare) return;
-    struct kw_lock_call *lock = session->rare->lock;
-    while (session->rare->leases) drop_lease(&session->rare->leases);
+void kw_lock_on_disconnect(struct kw_session *session) {
+    if (!session->cold) return;
+    struct kw_lock_call *lock = session->cold->lock;
+    while (session->cold->leases) drop_lease(&session->cold->leases);
     if (!lock) return;
-    session->rare->lock = NULL;
+    session->cold->lock = NULL;
     kw_request_end_async(session->worker, lock->req);
     kw_request_free(session->worker, lock->req);
-    kw_leader_leave(session->worker->leader, lock->call);
+    kw_leader_cancel(session->worker->leader, lock->call);
     lock_free(lock);
 }
 
-/* False after an error was written. */
+/* Returns false and writes an error if no metadata service is configured. */
 static bool has_service(struct kw_command_call *call) {
     if (kw_worker_leader(call->session->worker)) return true;
     kw_str_resp_error(call->out, "ERR No metadata service is configured, and locks require one. Set 'meta-nodes'.");
     return false;
 }
 
-static struct kw_lock_call *begin(struct kw_command_call *call, bool grants) {
+static struct kw_lock_call *begin_call(struct kw_command_call *call, bool grants) {
     struct kw_session *session = call->session;
     struct kw_lock_call *lock = kw_calloc(1, sizeof(*lock));
     lock->session = session;
     lock->grants = grants;
     lock->req = kw_request_new_async(&session->pipeline, call->cmd);
-    /* The client is read from meanwhile, so that its end is noticed. */
+    /* Keep reading from the client, to detect a disconnect. */
     lock->req->flags &= ~(uint32_t)KW_REQF_LOCAL;
     lock->req->flags |= KW_REQF_EXCLUSIVE;
     session->pipeline.hold = true;
-    kw_session_rare(session)->lock = lock;
+    kw_session_cold(session)->lock = lock;
     return lock;
 }
 
@@ -300,28 +300,28 @@ static bool may_use_session(const struct kw_command_call *call) {
 
 void kw_cmd_lock(struct kw_command_call *call) {
     bool grants = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "acquire");
-    size_t keep = grants ? find_option(call->argv, call->argc, "keepalive") : 0;
-    struct kw_lock_words *kept = NULL;
+    size_t keepalive_at = grants ? find_option(call->argv, call->argc, "keepalive") : 0;
+    struct kw_lock_args *keepalive = NULL;
     /* After a stall, this could take over the wait of the retry that the client has since sent elsewhere. */
-    if (grants && kw_session_has_left(call->session)) {
+    if (grants && kw_session_is_disconnected(call->session)) {
         kw_str_resp_error(call->out, "ERR the client closed its side of the connection, so the lock was not requested. "
                                      "Keep the connection open until the reply arrives");
         return;
     }
-    if (!has_service(call) || (keep && !(kept = keep_words(call, keep)))) return;
-    struct kw_lock_call *lock = begin(call, grants);
+    if (!has_service(call) || (keepalive_at && !(keepalive = copy_keepalive_args(call, keepalive_at)))) return;
+    struct kw_lock_call *lock = begin_call(call, grants);
     const struct kw_user *user = call->session->user;
-    if ((kept || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
-    lock->kept = kept;
-    if (kept)
-        ask_kept(lock);
+    if ((keepalive || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
+    lock->keepalive = keepalive;
+    if (keepalive)
+        send_keepalive(lock);
     else
-        ask(lock, call->argv, call->argc, on_reply);
+        send_request(lock, call->argv, call->argc, on_reply);
 }
 
-void kw_lock_ask(struct kw_command_call *call, const struct kw_arg *argv, size_t argc, bool grants) {
+void kw_lock_forward(struct kw_command_call *call, const struct kw_arg *argv, size_t argc, bool grants) {
     if (!has_service(call)) return;
-    struct kw_lock_call *lock = begin(call, grants);
-    lock->library = true;
-    ask(lock, argv, argc, on_reply);
+    struct kw_lock_call *lock = begin_call(call, grants);
+    lock->emulated = true;
+    send_request(lock, argv, argc, on_reply);
 }

@@ -1,7 +1,7 @@
 /*
- * See call.h. A request goes to the main thread, which has the connection to the service, and returns with the reply.
- * Meanwhile, it waits in its session's queue. A write has a request ID, so the metadata client may repeat it when a
- * metadata node is lost: the service applies it only once.
+ * Passes KEYWAY commands to the main thread, which owns the connection to the metadata service, and returns the reply
+ * to the worker. A request ID makes each write idempotent, so it can be retried if a metadata node is lost. A write
+ * that times out fails with INDOUBT.
  */
 #include "proxy/meta/call.h"
 
@@ -16,10 +16,10 @@
 
 enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
 
-struct question {
+struct meta_call {
     struct kw_job job;
     bool changes;
-    kw_keyway_reply_fn *on_reply; /* NULL: the client gets the reply */
+    kw_keyway_reply_fn *on_reply; /* NULL sends the reply to the client */
     void *ctx;
 };
 
@@ -47,60 +47,60 @@ static void put_error(struct kw_str *out, int err, bool changes) {
     }
 }
 
-static void on_answer(void *ctx, int err, const char *reply, size_t len) {
-    struct question *question = ctx;
+static void on_meta_reply(void *ctx, int err, const char *reply, size_t len) {
+    struct meta_call *meta_call = ctx;
     if (err) {
-        put_error(&question->job.out, err, question->changes);
+        put_error(&meta_call->job.out, err, meta_call->changes);
     } else {
-        kw_str_append(&question->job.out, reply, len);
+        kw_str_append(&meta_call->job.out, reply, len);
     }
-    kw_job_return(&question->job);
+    kw_job_return(&meta_call->job);
 }
 
 /* Runs on the main thread. */
-static void question_ask(struct kw_worker *worker KW_UNUSED, void *ctx) {
-    struct question *question = ctx;
-    const struct kw_job *job = &question->job;
-    struct kw_meta_client_ask ask = {
-        .resp = question->on_reply ? 2 : job->resp, .repeatable = true, .fn = on_answer, .ctx = question};
-    kw_resp_command_argv(&ask.command, job->argv, job->argc);
-    int err = kw_meta_client_ask(kw_follow_client(job->home->server->follow), &ask);
-    if (err) on_answer(question, err, NULL, 0);
+static void send_call(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct meta_call *meta_call = ctx;
+    const struct kw_job *job = &meta_call->job;
+    struct kw_meta_client_request request = {
+        .resp = meta_call->on_reply ? 2 : job->resp, .idempotent = true, .fn = on_meta_reply, .ctx = meta_call};
+    kw_resp_command_argv(&request.command, job->argv, job->argc);
+    int err = kw_meta_client_send(kw_follow_client(job->home->server->follow), &request);
+    if (err) on_meta_reply(meta_call, err, NULL, 0);
 }
 
 /* Sends the command, with a request ID after KEYWAY if it is a write. */
-static void submit(struct question *question, struct kw_worker *worker, struct kw_request *req,
+static void submit(struct meta_call *meta_call, struct kw_worker *worker, struct kw_request *req,
                    const struct kw_arg *argv, size_t argc, bool checked) {
     struct kw_arg *args = kw_calloc(argc + EXTRA_ARGS, sizeof(*args));
     char id[KW_REQUEST_ID_TEXT];
     size_t count = 0;
     args[count++] = argv[0];
-    if (question->changes) {
+    if (meta_call->changes) {
         kw_random_hex(id, sizeof(id));
         args[count++] = (struct kw_arg){"ID", 2};
         args[count++] = (struct kw_arg){id, sizeof(id) - 1};
     }
     for (size_t i = 1; i < argc; i++) args[count++] = argv[i];
     if (checked) args[count++] = (struct kw_arg){"CHECKED", 7};
-    kw_job_submit(&question->job, worker, req, args, count, question_ask);
+    kw_job_submit(&meta_call->job, worker, req, args, count, send_call);
     kw_free(args);
 }
 
 void kw_keyway_forward(struct kw_command_call *call, bool changes, bool checked) {
-    struct question *question = kw_calloc(1, sizeof(*question));
+    struct meta_call *meta_call = kw_calloc(1, sizeof(*meta_call));
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    question->changes = changes;
-    submit(question, call->session->worker, req, call->argv, call->argc, checked);
+    meta_call->changes = changes;
+    submit(meta_call, call->session->worker, req, call->argv, call->argc, checked);
 }
 
 static void pass_reply(struct kw_job *job) {
-    struct question *question = KW_CONTAINER_OF(job, struct question, job);
-    question->on_reply(job->home, job->req, &job->out, question->ctx);
+    struct meta_call *meta_call = KW_CONTAINER_OF(job, struct meta_call, job);
+    meta_call->on_reply(job->home, job->req, &job->out, meta_call->ctx);
 }
 
 void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                      kw_keyway_reply_fn *on_reply, void *ctx) {
-    struct question *question = kw_malloc(sizeof(*question));
-    *question = (struct question){{.finish = pass_reply}, true, on_reply, ctx};
-    submit(question, worker, req, argv, argc, false);
+    struct meta_call *meta_call = kw_malloc(sizeof(*meta_call));
+    *meta_call = (struct meta_call){{.finish = pass_reply}, true, on_reply, ctx};
+    submit(meta_call, worker, req, argv, argc, false);
 }

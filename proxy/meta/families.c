@@ -1,7 +1,7 @@
 /*
- * See families.h. Each push has the state asked for, and what it says is compared with what is so here. One phase is
- * entered at a time; when that is done, the newest state decides what is next. While a change is under way this is
- * repeated, because a new leader of the service does not know who has agreed.
+ * Reconciles this proxy's key families with the metadata service. Each push triggers a read of the state. One phase is
+ * entered at a time, and the latest state then determines the next. During a change, the proxy polls and repeats its
+ * acknowledgment, because a new leader does not know which proxies have agreed.
  */
 #include "proxy/meta/families.h"
 
@@ -20,15 +20,15 @@
 
 enum {
     REPEAT_MS = 250,
-    OTHERS_MS = 100, /* another proxy with the same configuration may be about to write it down */
+    OTHERS_MS = 100, /* another proxy may be about to store the same families */
     OTHERS_WAITS = 20,
-    LEAVE_MS = 1000,
+    EXIT_TIMEOUT_MS = 1000,
     STATE_FIELDS = 5, /* of the reply to FAMILY STATE */
 };
 
-static void act(struct kw_families_follow *follow);
+static void reconcile(struct kw_families_follow *follow);
 
-/* ---- Asking. */
+/* ---- Reading the state */
 
 void kw_families_state_deinit(struct kw_families_state *state) {
     kw_free(state->lines);
@@ -36,10 +36,10 @@ void kw_families_state_deinit(struct kw_families_state *state) {
     *state = (struct kw_families_state){0};
 }
 
-static enum kw_family_phase phase_of(struct kw_arg word) {
-    if (kw_arg_equals(word, KW_FAMILIES_WATCHING)) return KW_FAMILIES_WATCHED;
-    if (kw_arg_equals(word, KW_FAMILIES_HOLDING)) return KW_FAMILIES_HELD;
-    return kw_arg_equals(word, KW_FAMILIES_FORCING) ? KW_FAMILIES_FORCED : KW_FAMILIES_SETTLED;
+static enum kw_family_phase phase_of(struct kw_arg name) {
+    if (kw_arg_equals(name, KW_FAMILIES_WATCHING)) return KW_FAMILIES_WATCHED;
+    if (kw_arg_equals(name, KW_FAMILIES_HOLDING)) return KW_FAMILIES_HELD;
+    return kw_arg_equals(name, KW_FAMILIES_FORCING) ? KW_FAMILIES_FORCED : KW_FAMILIES_SETTLED;
 }
 
 bool kw_families_read_state(struct kw_families_state *state, const char *text, size_t len) {
@@ -63,7 +63,7 @@ bool kw_families_read_state(struct kw_families_state *state, const char *text, s
 }
 
 static void on_repeat(uv_timer_t *timer) {
-    kw_families_told(timer->data);
+    kw_families_refresh(timer->data);
 }
 
 static void repeat_in(struct kw_families_follow *follow, uint64_t ms) {
@@ -72,119 +72,121 @@ static void repeat_in(struct kw_families_follow *follow, uint64_t ms) {
 
 static void on_state(void *ctx, int err, const char *reply, size_t len) {
     struct kw_families_follow *follow = ctx;
-    follow->asked = false;
-    if (follow->closing || follow->leaving) return;
-    if (err || !kw_families_read_state(&follow->told, reply, len)) {
+    follow->reading = false;
+    if (follow->closing || follow->exiting) return;
+    if (err || !kw_families_read_state(&follow->state, reply, len)) {
         repeat_in(follow, REPEAT_MS);
         return;
     }
-    act(follow);
-    if (follow->told.change && !uv_is_active((uv_handle_t *)&follow->repeat)) repeat_in(follow, REPEAT_MS);
-    if (follow->ask_again) kw_families_told(follow);
+    reconcile(follow);
+    if (follow->state.change && !uv_is_active((uv_handle_t *)&follow->repeat)) repeat_in(follow, REPEAT_MS);
+    if (follow->reread) kw_families_refresh(follow);
 }
 
-void kw_families_told(struct kw_families_follow *follow) {
-    follow->ask_again = follow->asked;
-    if (follow->asked) return;
-    follow->asked = kw_meta_client_command(follow->client, on_state, follow, "KEYWAY FAMILY STATE %s", follow->id) == 0;
+void kw_families_refresh(struct kw_families_follow *follow) {
+    follow->reread = follow->reading;
+    if (follow->reading) return;
+    follow->reading =
+        kw_meta_client_command(follow->client, on_state, follow, "KEYWAY FAMILY STATE %s", follow->id) == 0;
 }
 
-/* ---- The start. */
+/* ---- Startup */
 
-static void open_once(struct kw_families_follow *follow) {
+static void admit_clients(struct kw_families_follow *follow) {
     if (follow->open) return;
     follow->open = true;
-    follow->hooks.known(follow->hooks.known_ctx);
+    follow->hooks.on_ready(follow->hooks.ready_ctx);
 }
 
 void kw_families_unreachable(struct kw_families_follow *follow) {
-    if (follow->entered && follow->told.phase != KW_FAMILIES_WATCHED)
+    if (follow->entered && follow->state.phase != KW_FAMILIES_WATCHED)
         kw_log(KW_LOG_WARNING, "Lost the metadata service during a key family change. Commands on keys in database 0 "
                                "wait until it responds. Start the metadata nodes.");
     if (follow->open) return;
     kw_log(KW_LOG_WARNING, "Cannot get the key families from the metadata service. Using the 'family' lines of the "
                            "configuration until a metadata node responds.");
-    open_once(follow);
+    admit_clients(follow);
 }
 
 static void on_removed(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     _exit(1);
 }
 
-static void on_leave(uv_timer_t *timer KW_UNUSED) {
+static void on_exit_timer(uv_timer_t *timer KW_UNUSED) {
     _exit(1);
 }
 
-/* Ends the process, and says so to the service: otherwise changes would wait for this proxy. */
-static void leave(struct kw_families_follow *follow, const char *why) {
+/* Deregisters this proxy, so that changes do not wait for it, and exits. */
+static void exit_on_mismatch(struct kw_families_follow *follow, const char *reason) {
     kw_log(KW_LOG_WARNING,
            "Exiting: the configured key families differ from the cluster's (%s). Remove the 'family' lines to use the "
            "cluster's families, and change those with KEYWAY FAMILY SET and KEYWAY FAMILY DEL.",
-           why);
-    follow->leaving = true;
-    uv_timer_start(&follow->repeat, on_leave, LEAVE_MS, 0);
+           reason);
+    follow->exiting = true;
+    uv_timer_start(&follow->repeat, on_exit_timer, EXIT_TIMEOUT_MS, 0);
     kw_meta_client_command(follow->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", follow->id);
 }
 
 static void on_written(void *ctx, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-    kw_families_told(ctx); /* whether this proxy was the first one, or another */
+    kw_families_refresh(ctx); /* this proxy or another one won the write */
 }
 
-/* Nobody has said anything yet. The families of the first proxy become those of the whole. True: it has none. */
-static bool is_first(struct kw_families_follow *follow) {
-    if (!follow->in_force[0]) return true;
-    if (follow->judged || !follow->told.others) {
+/* Seeds a service that has no families with those of the first proxy. Returns true if this proxy has none either. */
+static bool seed_if_first(struct kw_families_follow *follow) {
+    if (!follow->active[0]) return true;
+    if (follow->config_checked || !follow->state.others) {
         kw_meta_client_command(follow->client, on_written, follow, "KEYWAY PUT families %s %s EXPECT ABSENT",
-                               KW_FAMILIES_ROW, follow->in_force);
+                               KW_FAMILIES_ROW, follow->active);
     } else if (follow->waits++ < OTHERS_WAITS) {
         repeat_in(follow, OTHERS_MS);
     } else {
-        leave(follow, "the other proxies have none");
+        exit_on_mismatch(follow, "the other proxies have none");
     }
     return false;
 }
 
-/* Compares the configuration, once. False: not yet. */
-static bool judge(struct kw_families_follow *follow) {
-    if (follow->judged) return follow->told.version || is_first(follow); /* a new service knows of none */
-    if (!follow->told.version && !is_first(follow)) return false;
-    if (follow->told.version && follow->in_force[0] && strcmp(follow->in_force, follow->told.lines) != 0) {
-        char why[160];
+/* Checks the configured families against the cluster's, once. Returns false until they are known to match. */
+static bool check_config(struct kw_families_follow *follow) {
+    if (follow->config_checked)
+        return follow->state.version || seed_if_first(follow); /* a new service has no families */
+    if (!follow->state.version && !seed_if_first(follow)) return false;
+    if (follow->state.version && follow->active[0] && strcmp(follow->active, follow->state.lines) != 0) {
+        char reason[160];
         struct kw_str difference = {0};
-        struct kw_families *whole = kw_families_new(follow->told.lines, why, sizeof(why));
-        if (whole) kw_families_put_difference(kw_space_families(), whole, &difference);
-        leave(follow, difference.data ? difference.data : "this proxy cannot read the cluster's families");
+        struct kw_families *cluster_families = kw_families_new(follow->state.lines, reason, sizeof(reason));
+        if (cluster_families) kw_families_append_diff(kw_namespace_families(), cluster_families, &difference);
+        exit_on_mismatch(follow, difference.data ? difference.data : "this proxy cannot read the cluster's families");
         kw_str_deinit(&difference);
-        kw_families_free(whole);
+        kw_families_free(cluster_families);
         return false;
     }
-    follow->judged = true;
+    follow->config_checked = true;
     return true;
 }
 
-/* ---- Going along. */
+/* ---- Following a change */
 
-/* Has the change refused: whoever makes it reads why. */
-static void refuse(struct kw_families_follow *follow, const char *why) {
+/* Vetoes the change by writing the reason into its record, where the coordinator reads it. */
+static void veto(struct kw_families_follow *follow, const char *reason) {
     char text[512];
-    snprintf(text, sizeof(text), "refused: %s", why);
+    snprintf(text, sizeof(text), "refused: %s", reason);
     kw_meta_client_command(follow->client, NULL, NULL, "KEYWAY PUT families %s %s EXPECT %llu", KW_FAMILIES_CHANGE,
                            text, (unsigned long long)follow->entered);
 }
 
-static void on_entered(void *ctx, const char *why) {
+static void on_entered(void *ctx, const char *reason) {
     struct kw_families_follow *follow = ctx;
     follow->busy = false;
-    follow->agreed = !why;
-    if (why && follow->entered) refuse(follow, why);
-    act(follow);
+    follow->agreed = !reason;
+    if (reason && follow->entered) veto(follow, reason);
+    reconcile(follow);
 }
 
-static void on_changed(void *ctx, const char *why KW_UNUSED) {
+static void on_changed(void *ctx, const char *reason KW_UNUSED) {
     struct kw_families_follow *follow = ctx;
     follow->busy = false;
     kw_family_change_applied(follow);
-    act(follow);
+    reconcile(follow);
 }
 
 static void enter(struct kw_families_follow *follow, enum kw_family_phase phase, const char *lines, uint64_t version) {
@@ -195,18 +197,18 @@ static void enter(struct kw_families_follow *follow, enum kw_family_phase phase,
                         follow);
 }
 
-static void act(struct kw_families_follow *follow) {
-    const struct kw_families_state *told = &follow->told;
-    if (follow->busy || follow->closing || !judge(follow)) return;
-    if (strcmp(follow->in_force, told->lines) != 0) {
-        kw_free(follow->in_force);
-        follow->in_force = kw_strdup(told->lines);
-        enter(follow, KW_FAMILIES_CHANGED, told->lines, 0);
+static void reconcile(struct kw_families_follow *follow) {
+    const struct kw_families_state *state = &follow->state;
+    if (follow->busy || follow->closing || !check_config(follow)) return;
+    if (strcmp(follow->active, state->lines) != 0) {
+        kw_free(follow->active);
+        follow->active = kw_strdup(state->lines);
+        enter(follow, KW_FAMILIES_CHANGED, state->lines, 0);
         return;
     }
-    bool change = told->phase != KW_FAMILIES_SETTLED;
-    if (change && follow->entered != told->change) {
-        enter(follow, told->phase, told->next, told->change);
+    bool change = state->phase != KW_FAMILIES_SETTLED;
+    if (change && follow->entered != state->change) {
+        enter(follow, state->phase, state->next, state->change);
     } else if (change && follow->agreed) {
         kw_meta_client_command(follow->client, NULL, NULL, "KEYWAY PROXY AGREES %s %llu", follow->id,
                                (unsigned long long)follow->entered);
@@ -214,14 +216,14 @@ static void act(struct kw_families_follow *follow) {
         enter(follow, KW_FAMILIES_SETTLED, "", 0);
     }
     follow->loaded = true;
-    open_once(follow);
+    admit_clients(follow);
 }
 
 bool kw_families_are_loaded(const struct kw_families_follow *follow) {
     return follow->loaded;
 }
 
-/* ---- Start and end. */
+/* ---- Lifecycle */
 
 struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
                                                   const struct kw_family_hooks *hooks) {
@@ -229,7 +231,7 @@ struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_met
     follow->client = client;
     follow->id = id;
     follow->hooks = *hooks;
-    follow->in_force = kw_strdup(kw_families_text(kw_space_families()));
+    follow->active = kw_strdup(kw_families_text(kw_namespace_families()));
     uv_timer_init(loop, &follow->repeat);
     uv_timer_init(loop, &follow->change.timer);
     follow->repeat.data = follow->change.timer.data = follow;
@@ -239,8 +241,8 @@ struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_met
 static void on_closed(uv_handle_t *handle) {
     struct kw_families_follow *follow = handle->data;
     if (--follow->handles) return;
-    kw_families_state_deinit(&follow->told);
-    kw_free(follow->in_force);
+    kw_families_state_deinit(&follow->state);
+    kw_free(follow->active);
     kw_free(follow->change.next);
     kw_free(follow);
 }

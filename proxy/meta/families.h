@@ -1,11 +1,10 @@
 /*
- * Families (cluster/keyspace/family.h) are the same at all proxies: where two had others, each would give the keys
- * other names. With the metadata service they change while clients are served, in phases that every proxy has to go
- * along with (raft/commands/families.c). From the one in which all hold their clients' commands back until the last has
- * the new families, no command runs by the old ones.
+ * Keeps the key families (cluster/keyspace/family.h) identical on all proxies, which would otherwise store keys under
+ * different names. An online change goes through phases that every proxy must acknowledge (raft/commands/families.c).
+ * All proxies pause commands before any of them switches, so the old and new families are never in use together.
  *
- * A proxy that starts compares its own configuration. It ends when that has others; without any it takes those of the
- * whole. Main thread.
+ * A starting proxy exits if its configured families differ from the cluster's. If it has none, it adopts the cluster's.
+ * Call on the main thread.
  */
 #ifndef KW_PROXY_META_FAMILIES_H
 #define KW_PROXY_META_FAMILIES_H
@@ -17,55 +16,55 @@
 struct kw_meta_client;
 
 enum kw_family_phase {
-    KW_FAMILIES_SETTLED, /* no change is under way */
-    KW_FAMILIES_WATCHED, /* it is noted when a client writes a key that would get another name */
-    KW_FAMILIES_HELD,    /* commands wait; those from before have ended. Refused after such a write */
-    KW_FAMILIES_FORCED,  /* the same, whatever was written */
-    KW_FAMILIES_CHANGED, /* these are in force */
+    KW_FAMILIES_SETTLED, /* no change is in progress */
+    KW_FAMILIES_WATCHED, /* writes to keys whose stored name would change are recorded */
+    KW_FAMILIES_HELD,    /* commands are paused and drained; fails after such a write */
+    KW_FAMILIES_FORCED,  /* like HELD, but ignores such writes */
+    KW_FAMILIES_CHANGED, /* the new families are active */
 };
 
-/* Why it was not done; NULL: it was. Borrowed. */
-typedef void kw_family_done(void *ctx, const char *why);
+/* Completion callback. `error` is borrowed, and NULL on success. */
+typedef void kw_family_done_fn(void *ctx, const char *error);
 
-/* What the process does for it: proxy/keyspace/family_switch.h. */
+/* Callbacks that apply a change to this process. See proxy/keyspace/family_switch.h. */
 struct kw_family_hooks {
-    /* Enters a phase of the change to these families, as lines. `done` runs later, not within the call. */
-    void (*enter)(void *ctx, enum kw_family_phase phase, const char *lines, kw_family_done *done, void *done_ctx);
-    /* The families are known, or cannot be asked for: clients may come. Once. */
-    void (*known)(void *known_ctx);
-    void *ctx, *known_ctx;
+    /* Enters a phase of the change to the families in `lines`. Never calls `done` inline. */
+    void (*enter)(void *ctx, enum kw_family_phase phase, const char *lines, kw_family_done_fn *done, void *done_ctx);
+    /* Called once, when the families are loaded or the service is unreachable, so that clients can be admitted. */
+    void (*on_ready)(void *known_ctx);
+    void *ctx, *ready_ctx;
 };
 
 struct kw_families_follow;
 
-/* `client` and `id`, that of this process, are borrowed and outlive it. */
+/* `client` and `id` (this process's ID) are borrowed and must outlive the result. */
 struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
                                                   const struct kw_family_hooks *hooks);
-/* The service tells of something new, or can be reached again. */
-void kw_families_told(struct kw_families_follow *follow);
+/* Rereads the state. Call when the service pushes an update or becomes reachable. */
+void kw_families_refresh(struct kw_families_follow *follow);
 /* Returns true once all workers have received the families from the service. */
 bool kw_families_are_loaded(const struct kw_families_follow *follow);
-/* No metadata node answers. */
+/* Call when no metadata node is reachable. A starting proxy then uses its configured families. */
 void kw_families_unreachable(struct kw_families_follow *follow);
-/* Asks nothing any more. Before the client is closed. */
+/* Stops sending requests. Call before closing the client. */
 void kw_families_follow_stop(struct kw_families_follow *follow);
 /* Call it after the client has closed. The loop frees the memory. */
 void kw_families_follow_close(struct kw_families_follow *follow);
 
-/* ---- Changes that begin here: family_change.c. One at a time. */
+/* ---- family_change.c: changes that this proxy coordinates, one at a time */
 
-/* This very text is the reason where another change is made at the same moment: try again. */
-extern const char kw_family_change_met_another[];
+/* The error for a concurrent change. Compare it by address, and retry. */
+extern const char kw_family_change_conflict[];
 
 /*
- * Has every proxy watch what its clients write, until kw_family_change_decide() or kw_family_change_drop(). `from`:
- * those that the new families were made from, which have to be in force still.
+ * Starts a change. Every proxy watches its clients' writes until kw_family_change_commit() or kw_family_change_abort().
+ * `from` is the definition that `lines` was derived from, and must still be current.
  */
 void kw_family_change_watch(struct kw_families_follow *follow, const char *from, const char *lines,
-                            kw_family_done *done, void *ctx);
-/* Has every proxy change to these families. `force`: also when clients have written keys that they will not find. */
-void kw_family_change_decide(struct kw_families_follow *follow, bool force, kw_family_done *done, void *ctx);
-/* Takes the change back. */
-void kw_family_change_drop(struct kw_families_follow *follow);
+                            kw_family_done_fn *done, void *ctx);
+/* Switches all proxies to the new families. With `force`, proceeds even if new keys would become inaccessible. */
+void kw_family_change_commit(struct kw_families_follow *follow, bool force, kw_family_done_fn *done, void *ctx);
+/* Rolls back the change. */
+void kw_family_change_abort(struct kw_families_follow *follow);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * See flush.h. A worker may be giving a text to the service at this moment, and that write may come behind the flush.
- * The worker then deletes it (scripting/registry.c). So the answer waits until no worker writes.
+ * Acknowledges SCRIPT FLUSH. A worker's store may reach the service after the flush, and the worker then deletes the
+ * script (scripting/registry.c). The acknowledgment therefore waits until no worker has a write in flight.
  */
 #include "proxy/meta/flush.h"
 
@@ -10,57 +10,57 @@
 #include "proxy/core/worker.h"
 #include "raft/client/meta_client.h"
 
-enum { WRITTEN_MS = 1 };
+enum { POLL_MS = 1 };
 
 struct kw_flush {
     struct kw_server *server;
     struct kw_meta_client *client;
     const char *id;
-    uint64_t version; /* of the last flush; 0: none is known */
-    bool told;        /* by the service, at least once */
-    bool asking;      /* the workers */
-    uint64_t asked;   /* the version that `asking` is about */
-    uv_timer_t again;
+    uint64_t version;        /* of the last flush; 0 if unknown */
+    bool has_version;        /* the service has pushed a version at least once */
+    bool polling;            /* a poll of the workers is in progress */
+    uint64_t polled_version; /* the version that the poll covers */
+    uv_timer_t poll_timer;
 };
 
-static void ask_workers(struct kw_flush *flush);
+static void poll_workers(struct kw_flush *flush);
 
-static void on_again(uv_timer_t *timer) {
-    ask_workers(timer->data);
+static void on_poll_timer(uv_timer_t *timer) {
+    poll_workers(timer->data);
 }
 
-static void on_asked(void *ctx, bool settled) {
+static void on_poll_done(void *ctx, bool drained) {
     struct kw_flush *flush = ctx;
-    flush->asking = false;
-    if (uv_is_closing((uv_handle_t *)&flush->again)) return;
-    if (flush->asked != flush->version) {
-        ask_workers(flush);
-    } else if (settled) {
+    flush->polling = false;
+    if (uv_is_closing((uv_handle_t *)&flush->poll_timer)) return;
+    if (flush->polled_version != flush->version) {
+        poll_workers(flush);
+    } else if (drained) {
         /* Without this acknowledgment, the leader continues after a second. */
         kw_meta_client_command(flush->client, NULL, NULL, "KEYWAY PROXY FLUSHED %s %llu", flush->id,
                                (unsigned long long)flush->version);
     } else {
-        uv_timer_start(&flush->again, on_again, WRITTEN_MS, 0);
+        uv_timer_start(&flush->poll_timer, on_poll_timer, POLL_MS, 0);
     }
 }
 
-static bool writes_no_text(const struct kw_worker *worker) {
+static bool has_no_script_writes(const struct kw_worker *worker) {
     return worker->scripts.writes == 0;
 }
 
-static void ask_workers(struct kw_flush *flush) {
-    if (flush->asking) return;
-    flush->asking = true;
-    flush->asked = flush->version;
-    kw_server_barrier(flush->server, writes_no_text, on_asked, flush);
+static void poll_workers(struct kw_flush *flush) {
+    if (flush->polling) return;
+    flush->polling = true;
+    flush->polled_version = flush->version;
+    kw_server_barrier(flush->server, has_no_script_writes, on_poll_done, flush);
 }
 
-void kw_flush_told(struct kw_flush *flush, uint64_t version) {
-    /* What the service tells first was before this process began, or before it could hear of it. */
-    if (flush->told && version != flush->version) kw_scripts_clear(flush->server->scripts);
-    flush->told = true;
+void kw_flush_apply(struct kw_flush *flush, uint64_t version) {
+    /* The first version is only a baseline: that flush happened before this process connected. */
+    if (flush->has_version && version != flush->version) kw_scripts_clear(flush->server->scripts);
+    flush->has_version = true;
     flush->version = version;
-    ask_workers(flush);
+    poll_workers(flush);
 }
 
 struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct kw_meta_client *client,
@@ -69,8 +69,8 @@ struct kw_flush *kw_flush_new(uv_loop_t *loop, struct kw_server *server, struct 
     flush->server = server;
     flush->client = client;
     flush->id = id;
-    uv_timer_init(loop, &flush->again);
-    flush->again.data = flush;
+    uv_timer_init(loop, &flush->poll_timer);
+    flush->poll_timer.data = flush;
     return flush;
 }
 
@@ -79,5 +79,5 @@ static void on_closed(uv_handle_t *timer) {
 }
 
 void kw_flush_close(struct kw_flush *flush) {
-    uv_close((uv_handle_t *)&flush->again, on_closed);
+    uv_close((uv_handle_t *)&flush->poll_timer, on_closed);
 }

@@ -1,7 +1,7 @@
 /*
- * The proxy's connection to the metadata service. It gives each map that the service sends to discovery as a hint,
- * applies cluster-wide settings, registers this proxy, and sends commands. When no metadata node answers, the hint is
- * withdrawn, because it may be out of date. The proxy then relies on the Redis nodes alone.
+ * The proxy's connection to the metadata service. It passes each slot map to discovery as a hint, applies cluster-wide
+ * settings, registers this proxy, and sends commands. If no metadata node responds, the hint is withdrawn because it
+ * may be stale, and the proxy relies on the Redis nodes alone.
  */
 #ifndef KW_PROXY_META_FOLLOW_H
 #define KW_PROXY_META_FOLLOW_H
@@ -15,31 +15,31 @@
 struct kw_follow;
 struct kw_discovery;
 struct kw_config;
-struct kw_keeper;
+struct kw_user_store;
 struct kw_server;
 struct kw_topology;
 
 struct kw_follow_options {
     const char *nodes, *secret;
-    const char *id;                  /* id of this process */
+    const char *id;                  /* ID of this process */
     const char *address;             /* "host:port" that this proxy listens on; the host may be a wildcard */
     unsigned workers;                /* number of worker threads */
     bool has_seeds;                  /* discovery can find the Redis nodes without the service */
     struct kw_discovery *discovery;  /* borrowed; must outlive this */
-    struct kw_server *server;        /* borrowed; its workers */
+    struct kw_server *server;        /* borrowed */
     struct kw_config *cfg;           /* borrowed; cluster-wide settings are applied to it */
-    struct kw_family_hooks families; /* how this process changes its families */
+    struct kw_family_hooks families; /* callbacks that apply a key family change */
     void (*on_report)(void *ctx);    /* the service wants a report for its status page */
     void *report_ctx;
-    void (*on_users)(struct kw_keeper *keeper); /* the users may have changed; for server->keeper */
+    void (*on_users)(struct kw_user_store *store); /* called when the users may have changed */
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
 int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_follow_options *opts);
 
 /*
- * Registers this proxy's weakest level of "durable" with the service, unless it is registered already. Durable writes
- * wait until that has succeeded. Each heartbeat of the service repeats the call. Main thread.
+ * Registers this proxy's weakest level of "durable" with the service, unless it is already registered. Durable writes
+ * wait until that has succeeded. Repeated on each heartbeat. Main thread.
  */
 void kw_follow_record_durable(struct kw_follow *follow);
 
@@ -49,10 +49,10 @@ struct kw_meta_client *kw_follow_client(const struct kw_follow *follow);
 /* The size, with the NUL, of a random ID for KEYWAY ID, which makes a write safe to retry. */
 enum { KW_REQUEST_ID_TEXT = 33 };
 
-/* For changes of families that begin here. Main thread. */
+/* Returns the handle for starting key family changes. Main thread. */
 struct kw_families_follow *kw_follow_families(struct kw_follow *follow);
 
-/* Whether a node is followed that knows a leader. Main thread. */
+/* Returns true if connected to a metadata node that knows a leader. Main thread. */
 bool kw_follow_has_leader(const struct kw_follow *follow);
 
 /* Decides from a new topology whether an empty service is acceptable (raft/client/meta_link.h). Main thread. */
@@ -61,7 +61,7 @@ void kw_follow_topology(const struct kw_topology *topology);
 /* Returns true while the service is rejected because it is empty. Main thread. */
 bool kw_follow_rejects_service(const struct kw_follow *follow);
 
-/* Returns true once the key families and the cluster-wide settings from the service are in force. Main thread. */
+/* Returns true once the service's key families and cluster-wide settings have been applied. Main thread. */
 bool kw_follow_is_loaded(const struct kw_follow *follow);
 
 /* Appends the fields for INFO. `follow` is NULL when no service is configured. Any thread. */

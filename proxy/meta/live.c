@@ -1,6 +1,6 @@
 /*
- * Applies cluster-wide settings. See live.h. The value that a directive had before is kept, and restored when the
- * cluster-wide setting is removed.
+ * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
+ * settings and 'lock-prefix' are only compared, and a mismatch exits the process.
  */
 #include "proxy/meta/live.h"
 
@@ -18,17 +18,17 @@
 #include "cluster/keyspace/namespace.h"
 #include "raft/state/emulation/emulation.h"
 
-/* Settings that are compared with those of the whole: they decide which names keys have at the nodes. */
+/* Settings that must match the cluster's, because they determine the stored key names. */
 static const struct {
-    const char *name, *unsaid; /* the default, where the service has none */
+    const char *name, *fallback; /* the default applies if the service has no value */
 } compared[] = {{"databases", "16"}, {"databases-spread", ""}};
 
-enum { WHY_SHOWN = 160, REPORT_BYTES_MAX = 3000 };
+enum { ERROR_SHOWN_BYTES = 160, REPORT_BYTES_MAX = 3000 };
 
 struct setting {
     LIST_ENTRY(setting) entry;
-    char *name;   /* own */
-    char *before; /* own */
+    char *name;        /* owned */
+    char *local_value; /* owned; the local value to restore */
     unsigned long long version;
     bool seen;
 };
@@ -36,8 +36,8 @@ struct setting {
 struct kw_live {
     struct kw_config *cfg;
     bool prefix_seen;              /* the service has a lock-prefix */
-    bool databases_judged;         /* they are those of the whole */
-    LIST_HEAD(, setting) settings; /* own; the cluster-wide settings that are applied */
+    bool databases_checked;        /* the database settings match the cluster's */
+    LIST_HEAD(, setting) settings; /* owned; the applied cluster-wide settings */
 };
 
 struct kw_live *kw_live_new(struct kw_config *cfg) {
@@ -46,11 +46,11 @@ struct kw_live *kw_live_new(struct kw_config *cfg) {
     return live;
 }
 
-static void drop(struct setting *one) {
-    LIST_REMOVE(one, entry);
-    kw_free(one->name);
-    kw_free(one->before);
-    kw_free(one);
+static void drop(struct setting *item) {
+    LIST_REMOVE(item, entry);
+    kw_free(item->name);
+    kw_free(item->local_value);
+    kw_free(item);
 }
 
 void kw_live_free(struct kw_live *live) {
@@ -62,7 +62,7 @@ static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value)
     *(char **)ctx = kw_strdup(value);
 }
 
-static char *value_now(struct kw_live *live, const char *name) {
+static char *current_value(struct kw_live *live, const char *name) {
     struct kw_arg pattern = {name, strlen(name)};
     char *value = NULL;
     kw_config_get(live->cfg, &pattern, 1, keep_value, &value);
@@ -70,82 +70,81 @@ static char *value_now(struct kw_live *live, const char *name) {
 }
 
 /*
- * The prefix of lock libraries is compared, not applied: where two proxies had two of them, one lock would have two
- * holders. So a proxy whose own differs ends.
+ * Exits if this proxy's 'lock-prefix' differs from the cluster's. With two prefixes, one lock could have two holders.
  */
-static void judge_prefix(struct kw_live *live, const char *value) {
-    char *own = value_now(live, KW_RECIPE_PREFIX_SETTING);
+static void check_lock_prefix(struct kw_live *live, const char *value) {
+    char *local = current_value(live, KW_EMULATION_PREFIX_SETTING);
     live->prefix_seen = true;
-    if (own && strcmp(own, value) != 0) {
+    if (local && strcmp(local, value) != 0) {
         kw_log(KW_LOG_WARNING,
                "Exiting: 'lock-prefix' is '%s' on this proxy but '%s' in the cluster. Set it to the cluster's value, "
                "or see docs/develop/locks.md to change it on all proxies.",
-               own, value);
+               local, value);
         _exit(1);
     }
-    kw_free(own);
+    kw_free(local);
 }
 
-/* Both settings are numbers, or lists of them in any order. */
+/* Compares two values as numbers or as unordered lists of numbers. */
 static bool is_same(const char *a, const char *b) {
-    unsigned one, other;
+    unsigned a_mask, b_mask;
     if (strcmp(a, b) == 0) return true;
-    return kw_space_parse_spread(a, &one) && kw_space_parse_spread(b, &other) && one == other;
+    return kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask;
 }
 
-static void judge(struct kw_live *live, const redisReply *items, const char *name, const char *value) {
+static void check_setting(struct kw_live *live, const redisReply *items, const char *name, const char *value) {
     for (size_t i = 0; i < items->elements; i += 3) {
         if (strcmp(items->element[i]->str, name) == 0) value = items->element[i + 1]->str;
     }
-    char *own = value_now(live, name);
-    if (own && !is_same(own, value)) {
+    char *local = current_value(live, name);
+    if (local && !is_same(local, value)) {
         kw_log(KW_LOG_WARNING,
                "Exiting: database setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
                "value, or see docs/develop/databases.md to change it on all proxies.",
-               name, own[0] ? own : "\"\"", value[0] ? value : "\"\"");
+               name, local[0] ? local : "\"\"", value[0] ? value : "\"\"");
         _exit(1);
     }
-    kw_free(own);
+    kw_free(local);
 }
 
 /*
- * The databases are compared once, when the settings of the whole are first read. No proxy writes them there, or a new
- * one with others could end all the rest.
+ * Checks the database settings once, on the first read. Proxies never store them, because a misconfigured new proxy
+ * could then make all the others exit.
  */
-static void judge_databases(struct kw_live *live, const redisReply *items) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !live->databases_judged; i++) {
-        judge(live, items, compared[i].name, compared[i].unsaid);
+static void check_databases(struct kw_live *live, const redisReply *items) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !live->databases_checked; i++) {
+        check_setting(live, items, compared[i].name, compared[i].fallback);
     }
-    live->databases_judged = true;
+    live->databases_checked = true;
 }
 
 static bool is_compared(const char *name) {
-    bool found = strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0;
+    bool found = strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++) found |= strcmp(name, compared[i].name) == 0;
     return found;
 }
 
 static struct setting *find(const struct kw_live *live, const char *name) {
-    struct setting *one = LIST_FIRST(&live->settings);
-    while (one && strcmp(one->name, name) != 0) one = LIST_NEXT(one, entry);
-    return one;
+    struct setting *item = LIST_FIRST(&live->settings);
+    while (item && strcmp(item->name, name) != 0) item = LIST_NEXT(item, entry);
+    return item;
 }
 
-char *kw_live_unsaid(struct kw_live *live, const char *name) {
-    bool shared = find(live, name) || (live->prefix_seen && strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0);
-    char *own = shared ? NULL : value_now(live, name);
-    if (own && own[0]) return own;
-    kw_free(own);
+char *kw_live_local_value(struct kw_live *live, const char *name) {
+    bool shared = find(live, name) || (live->prefix_seen && strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0);
+    char *local = shared ? NULL : current_value(live, name);
+    if (local && local[0]) return local;
+    kw_free(local);
     return NULL;
 }
 
 /* Applies one setting. Returns 0, or an error code with the reason in `err`. */
-static int take(struct kw_live *live, const char *name, const char *value, unsigned long long version,
-                struct kw_config_error *err) {
-    struct setting *one = find(live, name);
-    if (one) one->seen = true;
-    if (one && one->version == version) return 0;
-    char *before = one ? NULL : value_now(live, name);
+static int apply_setting(struct kw_live *live, const char *name, const char *value, unsigned long long version,
+                         struct kw_config_error *err) {
+    struct setting *item = find(live, name);
+    if (item) item->seen = true;
+    if (item && item->version == version) return 0;
+    char *before = item ? NULL : current_value(live, name);
     int rc = kw_config_set(live->cfg, name, value, err);
     if (rc) {
         kw_log(KW_LOG_WARNING, "Cannot apply cluster-wide setting '%s' on this proxy: %s", name, err->text);
@@ -153,35 +152,35 @@ static int take(struct kw_live *live, const char *name, const char *value, unsig
         return rc;
     }
     kw_log(KW_LOG_NOTICE, "Applied cluster-wide setting '%s' with value '%s'.", name, value);
-    if (!one) {
-        one = kw_calloc(1, sizeof(*one));
-        one->name = kw_strdup(name);
-        one->before = before;
-        one->seen = true;
-        LIST_INSERT_HEAD(&live->settings, one, entry);
+    if (!item) {
+        item = kw_calloc(1, sizeof(*item));
+        item->name = kw_strdup(name);
+        item->local_value = before;
+        item->seen = true;
+        LIST_INSERT_HEAD(&live->settings, item, entry);
     }
-    one->version = version;
+    item->version = version;
     return 0;
 }
 
-static void give_back_removed(struct kw_live *live) {
+static void restore_removed(struct kw_live *live) {
     struct kw_config_error err;
-    for (struct setting *one = LIST_FIRST(&live->settings), *next; one; one = next) {
-        next = LIST_NEXT(one, entry);
-        if (one->seen) continue;
-        int rc = kw_config_set(live->cfg, one->name, one->before, &err);
-        kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", one->name,
+    for (struct setting *item = LIST_FIRST(&live->settings), *next; item; item = next) {
+        next = LIST_NEXT(item, entry);
+        if (item->seen) continue;
+        int rc = kw_config_set(live->cfg, item->name, item->local_value, &err);
+        kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", item->name,
                rc ? "Cannot restore this proxy's own value: " : "Restored this proxy's own value.", rc ? err.text : "");
-        drop(one);
+        drop(item);
     }
 }
 
-static void tell(struct kw_str *report, const char *name, unsigned long long version, const char *why) {
+static void append_result(struct kw_str *report, const char *name, unsigned long long version, const char *error) {
     if (report->len > REPORT_BYTES_MAX) return;
     if (report->len) kw_str_append(report, ";", 1);
     size_t from = report->len;
-    kw_str_printf(report, "%.100s%c%llu", name, why ? '!' : '=', version);
-    if (why) kw_str_printf(report, " %.*s", WHY_SHOWN, why);
+    kw_str_printf(report, "%.100s%c%llu", name, error ? '!' : '=', version);
+    if (error) kw_str_printf(report, " %.*s", ERROR_SHOWN_BYTES, error);
     for (size_t i = from; i < report->len; i++) {
         if (report->data[i] == ';') report->data[i] = ',';
     }
@@ -197,19 +196,19 @@ static bool is_scan(const redisReply *reply) {
     return true;
 }
 
-static void take_all(struct kw_live *live, const redisReply *items, struct kw_str *report) {
-    for (struct setting *one = LIST_FIRST(&live->settings); one; one = LIST_NEXT(one, entry)) one->seen = false;
+static void apply_all(struct kw_live *live, const redisReply *items, struct kw_str *report) {
+    for (struct setting *item = LIST_FIRST(&live->settings); item; item = LIST_NEXT(item, entry)) item->seen = false;
     live->prefix_seen = false;
-    judge_databases(live, items);
+    check_databases(live, items);
     for (size_t i = 0; i < items->elements; i += 3) {
         const char *name = items->element[i]->str, *value = items->element[i + 1]->str;
         unsigned long long version = (unsigned long long)items->element[i + 2]->integer;
         struct kw_config_error err = {""};
-        if (strcmp(name, KW_RECIPE_PREFIX_SETTING) == 0) judge_prefix(live, value);
-        int rc = is_compared(name) ? 0 : take(live, name, value, version, &err);
-        tell(report, name, version, rc ? err.text : NULL);
+        if (strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(live, value);
+        int rc = is_compared(name) ? 0 : apply_setting(live, name, value, version, &err);
+        append_result(report, name, version, rc ? err.text : NULL);
     }
-    give_back_removed(live);
+    restore_removed(live);
 }
 
 redisReply *kw_live_parse_scan(const char *reply, size_t len) {
@@ -223,10 +222,10 @@ redisReply *kw_live_parse_scan(const char *reply, size_t len) {
     return NULL;
 }
 
-int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report) {
+int kw_live_apply(struct kw_live *live, const char *reply, size_t len, struct kw_str *report) {
     redisReply *page = kw_live_parse_scan(reply, len);
     if (!page) return KW_EPROTOCOL;
-    take_all(live, page->element[1], report);
+    apply_all(live, page->element[1], report);
     freeReplyObject(page);
     return 0;
 }

@@ -17,16 +17,15 @@ struct kw_live *kw_live_new(struct kw_config *cfg);
 void kw_live_free(struct kw_live *live);
 
 /*
- * Applies the settings in `reply`, the RESP2 reply to KEYWAY SCAN config. Those that have not changed are skipped.
- * Appends the result for each to `report`, in the format of raft/commands/cluster_config.c. Returns 0, or KW_EPROTOCOL
- * when the reply has another form.
+ * Applies the changed settings in `reply`, the RESP2 reply to KEYWAY SCAN config. Appends each result to `report`, in
+ * the format of raft/commands/cluster_config.c. Returns 0, or KW_EPROTOCOL if the reply is malformed.
  */
-int kw_live_take(struct kw_live *live, const char *reply, size_t len, struct kw_str *report);
+int kw_live_apply(struct kw_live *live, const char *reply, size_t len, struct kw_str *report);
 
-/* The value that this proxy has itself, own. NULL: it has none, an empty one, or the service has one. */
-char *kw_live_unsaid(struct kw_live *live, const char *name);
+/* Returns a copy of the local value, which the caller frees. Returns NULL if it is empty or the service has a value. */
+char *kw_live_local_value(struct kw_live *live, const char *name);
 
-/* A RESP2 reply to KEYWAY SCAN: a cursor, and a list of key, value, version. Own; NULL: it has another form. */
+/* Parses a RESP2 reply to KEYWAY SCAN (cursor; key, value, version ...). The caller frees it. NULL if malformed. */
 struct redisReply *kw_live_parse_scan(const char *reply, size_t len);
 
 #endif

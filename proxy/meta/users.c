@@ -1,4 +1,4 @@
-/* See users.h. */
+/* Sends the commands for the ACL users record, and turns failures into client errors (NOQUORUM, INDOUBT). */
 #include "proxy/meta/users.h"
 
 #include <stdio.h>
@@ -17,10 +17,10 @@ static const char no_leader[] =
     "NOQUORUM Cannot change users because no metadata leader is reachable. No changes were made. Try again.";
 
 static void on_read(void *ctx, int err, const char *reply, size_t len) {
-    static const char older[] = "-ERR there is no table"; /* a version from before users has none */
+    static const char no_table[] = "-ERR there is no table"; /* from a service version without ACL users */
     struct kw_users_record *record = ctx;
     redisReply *page = err ? NULL : kw_live_parse_scan(reply, len);
-    if (!page && (err || len < sizeof(older) || memcmp(reply, older, sizeof(older) - 1) != 0)) {
+    if (!page && (err || len < sizeof(no_table) || memcmp(reply, no_table, sizeof(no_table) - 1) != 0)) {
         record->read(record, NULL, no_leader);
         return;
     }
@@ -44,7 +44,7 @@ void kw_users_record_read(struct kw_users_record *record, struct kw_follow *foll
 
 static void on_written(void *ctx, int err, const char *reply, size_t len) {
     struct kw_users_record *record = ctx;
-    char refusal[256];
+    char error[256];
     if (err == KW_EUNREACHABLE) {
         record->written(record, err, no_leader);
     } else if (err == KW_ELIMIT) {
@@ -57,8 +57,8 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
         record->version = kw_digits(reply + 1, reply + len);
         record->written(record, 0, NULL);
     } else {
-        snprintf(refusal, sizeof(refusal), "%.*s", (int)len - 3, reply + 1);
-        record->written(record, kw_resp_is_error(reply, len, "CONFLICT") ? KW_ECONFLICT : KW_EINVALID, refusal);
+        snprintf(error, sizeof(error), "%.*s", (int)len - 3, reply + 1);
+        record->written(record, kw_resp_is_error(reply, len, "CONFLICT") ? KW_ECONFLICT : KW_EINVALID, error);
     }
 }
 

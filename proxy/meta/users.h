@@ -1,6 +1,6 @@
 /*
- * The users in the metadata service: one record of the table `users`, with the text of all (cluster/acl/users.h). So
- * ACL LOAD, and ACL DELUSER of several, are one write each. Main thread.
+ * Reads and writes the ACL users in the metadata service. They are all in one record of the `users` table
+ * (cluster/acl/users.h), so ACL LOAD and a multi-user ACL DELUSER are atomic. Call on the main thread.
  */
 #ifndef KW_PROXY_META_USERS_H
 #define KW_PROXY_META_USERS_H
@@ -12,16 +12,16 @@
 
 struct kw_follow;
 
-/* Each function below ends with one call of its callback, perhaps inline. `error` is for a client; NULL: none. */
+/* Each operation calls its callback once, possibly inline. `error` is the text for a client, or NULL on success. */
 struct kw_users_record {
-    uint64_t version; /* that was read or written last; 0: there is no record */
-    /* `news` is borrowed for the call; NULL: the version is the same, or there is no record. */
-    void (*read)(struct kw_users_record *record, const struct kw_arg *news, const char *error);
-    /* KW_ECONFLICT: somebody else has written since. */
+    uint64_t version; /* last version read or written; 0 if there is no record */
+    /* `text` is borrowed for the call. It is NULL if the version is unchanged or there is no record. */
+    void (*read)(struct kw_users_record *record, const struct kw_arg *text, const char *error);
+    /* `err` is KW_ECONFLICT if another proxy has written since the last read. */
     void (*written)(struct kw_users_record *record, int err, const char *error);
 };
 
-/* A linearizable read: no node that is behind can bring back a right that was taken. */
+/* The read is linearizable, so a lagging node cannot restore a revoked permission. The write is a compare-and-swap. */
 void kw_users_record_read(struct kw_users_record *record, struct kw_follow *follow);
 void kw_users_record_write(struct kw_users_record *record, struct kw_follow *follow, const struct kw_str *text);
 

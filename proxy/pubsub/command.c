@@ -1,6 +1,6 @@
 /*
- * SUBSCRIBE and related commands. PUBSUB asks every node for its subscriptions, and counts the clients of this proxy in
- * place of its own subscriptions.
+ * SUBSCRIBE and related commands. PUBSUB queries every node, and counts this proxy's clients instead of the proxy's own
+ * subscriptions.
  */
 #include <hiredis/hiredis.h>
 
@@ -77,24 +77,21 @@ static void finish_numsub(struct kw_gathered *all) {
     }
 }
 
-/* Unlike kw_gather(), this keeps the client's protocol, so that the command stays behind its earlier ones. */
-static void ask_nodes(struct kw_command_call *call, kw_gather_finish *finish) {
+/* Unlike kw_gather(), this keeps the client's protocol, so that the command is ordered after its earlier ones. */
+static void query_nodes(struct kw_command_call *call, kw_gather_finish *finish) {
     struct kw_broadcast_options options = kw_gather_options(finish, (struct kw_broadcast_options){0});
     kw_command_broadcast_same(call, &options);
 }
 
 void kw_cmd_pubsub_channels(struct kw_command_call *call) {
-    ask_nodes(call, finish_channels);
+    query_nodes(call, finish_channels);
 }
 
 void kw_cmd_pubsub_numsub(struct kw_command_call *call) {
-    ask_nodes(call, finish_numsub);
+    query_nodes(call, finish_numsub);
 }
 
-/*
- * Counts distinct patterns of this proxy's clients. Those of other proxies cannot be distinguished from them at the
- * nodes.
- */
+/* Counts only the patterns of this proxy's clients, because the nodes' counts cannot be deduplicated. */
 void kw_cmd_pubsub_numpat(struct kw_command_call *call) {
     size_t count = kw_receivers_count(call->session->worker->server->receivers, KW_TOPIC_PATTERN);
     kw_str_resp_int(call->out, (long long)count);

@@ -1,4 +1,4 @@
-/* See event_filter.h. */
+/* Queues, drops or renames a node's keyspace notifications by marker and slot ownership. Markers expire after 5 s. */
 #include "proxy/pubsub/event_filter.h"
 
 #include <string.h>

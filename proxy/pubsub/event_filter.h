@@ -5,8 +5,8 @@
  * lua/rewrite/events.h), and the node's replies to CLUSTER NODES. The replies identify the writes of an atomic slot
  * migration, which a node applies to slots that it does not serve yet.
  *
- * A notification that cannot be classified yet is queued, and so are all later ones, to preserve their order. If the
- * answer never arrives, it is delivered. Worker thread only.
+ * A notification that cannot be classified yet is queued, and so are all later ones, to preserve their order. If its
+ * input never arrives, it is delivered. Worker thread only.
  */
 #ifndef KW_PROXY_PUBSUB_EVENT_FILTER_H
 #define KW_PROXY_PUBSUB_EVENT_FILTER_H
@@ -22,7 +22,7 @@ struct kw_topo_view;
 
 /* Initialize with zeros. */
 struct kw_event_filter {
-    struct kw_notification *head, *tail; /* own; the queue */
+    struct kw_notification *head, *tail; /* owned queue */
     struct kw_slot_set foreign;          /* the slots that the node neither owned nor imported at its last reply */
     bool needs_slots;                    /* a queued notification waits for kw_event_filter_set_slots() */
     bool muted;

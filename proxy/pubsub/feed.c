@@ -1,7 +1,7 @@
 /*
- * Feeds. A feed is the link that carries all subscriptions of this worker at one node. Each command names one topic,
- * and the node answers it with one push or one error, in order, so that a refusal can be assigned to its topic. When a
- * feed is lost its sources are lost too, and their topics subscribe again.
+ * A feed is the connection that carries all of a worker's subscriptions on one node. Each command names one topic and
+ * gets one push or error, in order, so that a rejection can be matched to its topic. If a feed is lost, its topics
+ * resubscribe.
  *
  * A feed that carries notifications also subscribes to Keyway's markers and queries the node's slots. Both are inputs
  * of its event filter, and must use this connection to arrive in order with the notifications.
@@ -28,7 +28,7 @@
 
 enum { HEAD_MAX = 64 * 1024 };
 
-/* A command whose reply has not come. */
+/* A command that awaits its reply. */
 struct op {
     STAILQ_ENTRY(op) entry;
     uint64_t serial;
@@ -36,7 +36,7 @@ struct op {
     enum kw_topic_kind kind;
     bool subscribe;
     bool slots_query;                       /* CLUSTER NODES; the other members do not apply */
-    struct kw_unsubscribing *unsubscribing; /* borrowed; told when the reply has come */
+    struct kw_unsubscribing *unsubscribing; /* borrowed; notified when the reply arrives */
     bool uncount;                           /* the reply ends a subscription that kw_receivers counts */
     size_t len;
     char name[];
@@ -45,27 +45,27 @@ struct op {
 struct kw_feed {
     LIST_ENTRY(kw_feed) entry;
     struct kw_pubsub *pubsub;
-    struct kw_node *node; /* borrowed; it lives as long as the link */
-    struct kw_link *link; /* borrowed; calls on_lost before it goes */
+    struct kw_node *node; /* borrowed; outlives the link */
+    struct kw_link *link; /* borrowed until on_lost() */
     STAILQ_HEAD(, op) ops;
-    unsigned users; /* how many sources use this feed */
+    unsigned users; /* number of sources that use this feed */
     bool broken;    /* a command could not be sent; the feed is closed at the next tick */
     struct kw_event_filter filter;
     bool filtering;         /* the feed has carried a subscription to notifications */
     bool wants_markers;     /* it still has to subscribe to the markers */
     bool querying_slots;    /* CLUSTER NODES is in flight */
-    uint64_t slots_version; /* of the topology when it was last sent */
+    uint64_t slots_version; /* topology version at the last query */
 };
 
 static const struct {
     const char *subscribe, *unsubscribe, *message;
-} words[KW_TOPIC_KINDS] = {
+} verbs[KW_TOPIC_KINDS] = {
     [KW_TOPIC_CHANNEL] = {"subscribe", "unsubscribe", "message"},
     [KW_TOPIC_PATTERN] = {"psubscribe", "punsubscribe", "pmessage"},
     [KW_TOPIC_SHARD] = {"ssubscribe", "sunsubscribe", "smessage"},
 };
 
-static struct kw_receivers *topics_of(const struct kw_feed *feed) {
+static struct kw_receivers *receivers_of(const struct kw_feed *feed) {
     return feed->pubsub->worker->server->receivers;
 }
 
@@ -73,9 +73,9 @@ struct kw_node *kw_feed_node(const struct kw_feed *feed) {
     return feed->node;
 }
 
-/* For a subscription that ended without a command: the node ended it, or the feed was lost. */
+/* Uncounts a subscription that the node canceled or that was lost with the feed. */
 static void uncount_topic(struct kw_feed *feed, const struct kw_topic *topic) {
-    kw_receivers_add_upstream(topics_of(feed), topic->kind, topic->name, topic->node.len, feed->node->addr, -1);
+    kw_receivers_add_upstream(receivers_of(feed), topic->kind, topic->name, topic->node.len, feed->node->addr, -1);
 }
 
 void kw_feed_use(struct kw_feed *feed, int change) {
@@ -87,7 +87,7 @@ static void send_op(struct kw_feed *feed, struct op *op, const char *command, co
     STAILQ_INSERT_TAIL(&feed->ops, op, entry);
     struct kw_str text = {0};
     kw_resp_command(&text, "%s %.*s", command, (int)len, argument);
-    if (kw_link_send_unanswered(feed->link, text.data, text.len)) feed->broken = true;
+    if (kw_link_send_untracked(feed->link, text.data, text.len)) feed->broken = true;
     kw_str_deinit(&text);
 }
 
@@ -131,9 +131,9 @@ uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool s
     op->unsubscribing = subscribe ? NULL : feed->pubsub->unsubscribing;
     if (op->unsubscribing) op->unsubscribing->pending++;
     if (subscribe) {
-        kw_receivers_add_upstream(topics_of(feed), op->kind, op->name, op->len, feed->node->addr, 1);
+        kw_receivers_add_upstream(receivers_of(feed), op->kind, op->name, op->len, feed->node->addr, 1);
     }
-    send_op(feed, op, subscribe ? words[op->kind].subscribe : words[op->kind].unsubscribe, op->name, op->len);
+    send_op(feed, op, subscribe ? verbs[op->kind].subscribe : verbs[op->kind].unsubscribe, op->name, op->len);
     return serial;
 }
 
@@ -150,13 +150,13 @@ static void op_free(struct op *op) {
 }
 
 static void uncount_op(struct kw_feed *feed, const struct op *op) {
-    kw_receivers_add_upstream(topics_of(feed), op->kind, op->name, op->len, feed->node->addr, -1);
+    kw_receivers_add_upstream(receivers_of(feed), op->kind, op->name, op->len, feed->node->addr, -1);
 }
 
-/* ---- replies and messages of the node */
+/* ---- replies and messages from the node */
 
-/* Reads the bulk string at *at, and moves *at behind it. */
-static bool take_bulk(const char **at, const char *end, struct kw_arg *out) {
+/* Reads the bulk string at *at, and advances *at past it. */
+static bool read_bulk(const char **at, const char *end, struct kw_arg *out) {
     if (*at >= end || **at != '$') return false;
     const char *lf = memchr(*at, '\n', (size_t)(end - *at));
     if (!lf) return false;
@@ -168,10 +168,11 @@ static bool take_bulk(const char **at, const char *end, struct kw_arg *out) {
 }
 
 /*
- * Handles a confirmation. When it does not belong to the oldest command, the node has ended the subscription by itself,
- * because the slot has moved.
+ * Handles a confirmation. If it does not match the oldest command, the node canceled the subscription because the slot
+ * migrated.
  */
-static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subscribe, const struct kw_arg *name) {
+static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, bool subscribe,
+                                const struct kw_arg *name) {
     struct op *op = STAILQ_FIRST(&feed->ops);
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
     bool expected = op && !op->slots_query && op->kind == kind && op->subscribe == subscribe && op->len == name->len &&
@@ -180,7 +181,7 @@ static void take_answer(struct kw_feed *feed, enum kw_topic_kind kind, bool subs
         if (subscribe || !topic) return;
         uncount_topic(feed, topic);
         kw_topic_source_lost(topic, feed);
-        kw_server_topology_doubt(feed->pubsub->worker->server);
+        kw_server_refresh_topology(feed->pubsub->worker->server);
         return;
     }
     pop(feed);
@@ -214,7 +215,7 @@ static bool is_own_node(const struct kw_feed *feed, const struct kw_arg *id) {
     return index >= 0 && kw_arg_equals(*id, topology->standalone ? "-" : topology->nodes[index].id);
 }
 
-static void take_marker(struct kw_feed *feed, const struct kw_outq *frame) {
+static void handle_marker(struct kw_feed *feed, const struct kw_outq *frame) {
     struct kw_arg payload;
     char *copy = copy_element(frame, 3, &payload);
     const char *space = memchr(payload.data, ' ', payload.len);
@@ -228,7 +229,7 @@ static void take_marker(struct kw_feed *feed, const struct kw_outq *frame) {
 }
 
 /* Completes the oldest command, which is CLUSTER NODES. `view` is NULL if it failed. */
-static void take_slots(struct kw_feed *feed, const struct kw_topo_view *view) {
+static void handle_slots(struct kw_feed *feed, const struct kw_topo_view *view) {
     op_free(pop(feed));
     feed->querying_slots = false;
     kw_event_filter_set_slots(&feed->filter, view);
@@ -243,15 +244,15 @@ static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
     char *copy = copy_element(reply, 0, &text);
     size_t format = text.len >= 4 && memcmp(text.data, "txt:", 4) == 0 ? 4 : 0;
     bool parsed = kw_topo_view_parse(&view, text.data + format, text.len - format, feed->node->host) == 0;
-    take_slots(feed, parsed ? view : NULL);
+    handle_slots(feed, parsed ? view : NULL);
     if (parsed) kw_topo_view_free(view);
     kw_free(copy);
 }
 
-static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const struct kw_arg *name,
-                         const struct kw_arg *channel, const struct kw_outq *frame) {
+static void handle_message(struct kw_feed *feed, enum kw_topic_kind kind, const struct kw_arg *name,
+                           const struct kw_arg *channel, const struct kw_outq *frame) {
     if (kind != KW_TOPIC_SHARD && kw_arg_equals(*channel, KW_EVENTS_CHANNEL)) {
-        if (kind == KW_TOPIC_CHANNEL) take_marker(feed, frame);
+        if (kind == KW_TOPIC_CHANNEL) handle_marker(feed, frame);
         return;
     }
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
@@ -262,7 +263,7 @@ static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const st
     if (!notification) {
         /* Every node receives what is published anywhere in the cluster, so only one feed delivers it. */
         if (feed == topic->main) kw_pubsub_deliver(topic, frame);
-    } else if (kw_space_is_own(notification->key.data, notification->key.len)) {
+    } else if (kw_namespace_is_internal(notification->key.data, notification->key.len)) {
         kw_free(notification);
     } else {
         kw_event_filter_add(&feed->filter, notification);
@@ -271,47 +272,47 @@ static void take_message(struct kw_feed *feed, enum kw_topic_kind kind, const st
     }
 }
 
-/* Handles a push, of which `head` has the first `len` bytes. False when more bytes are needed. */
-static bool take_frame(struct kw_feed *feed, const char *head, size_t len, const struct kw_outq *frame) {
+/* Handles a push whose first `len` bytes are in `head`. Returns false if more bytes are needed. */
+static bool handle_push(struct kw_feed *feed, const char *head, size_t len, const struct kw_outq *frame) {
     const char *at = memchr(head, '\n', len), *end = head + len;
-    struct kw_arg what, name, channel;
+    struct kw_arg type, name, channel;
     if (!at) return false;
     at++;
-    if (!take_bulk(&at, end, &what) || !take_bulk(&at, end, &name)) return false;
+    if (!read_bulk(&at, end, &type) || !read_bulk(&at, end, &name)) return false;
     for (int i = 0; i < KW_TOPIC_KINDS; i++) {
         enum kw_topic_kind kind = (enum kw_topic_kind)i;
-        bool subscribe = kw_arg_equals(what, words[kind].subscribe);
-        if (kw_arg_equals(what, words[kind].message)) {
+        bool subscribe = kw_arg_equals(type, verbs[kind].subscribe);
+        if (kw_arg_equals(type, verbs[kind].message)) {
             channel = name;
-            if (kind == KW_TOPIC_PATTERN && !take_bulk(&at, end, &channel)) return false;
-            take_message(feed, kind, &name, &channel, frame);
-        } else if (subscribe || kw_arg_equals(what, words[kind].unsubscribe)) {
-            take_answer(feed, kind, subscribe, &name);
+            if (kind == KW_TOPIC_PATTERN && !read_bulk(&at, end, &channel)) return false;
+            handle_message(feed, kind, &name, &channel, frame);
+        } else if (subscribe || kw_arg_equals(type, verbs[kind].unsubscribe)) {
+            handle_confirmation(feed, kind, subscribe, &name);
         }
     }
     return true;
 }
 
-/* The names are at the beginning. The message behind them may be large and is not read. */
+/* Parses only the names at the start of the push. The payload may be large and is not read. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     struct kw_feed *feed = link->owner_ref;
     if (frame->head->len == frame->bytes || frame->head->len >= HEAD_MAX) {
-        if (take_frame(feed, frame->head->chunk->data + frame->head->off, frame->head->len, frame)) return;
+        if (handle_push(feed, frame->head->chunk->data + frame->head->off, frame->head->len, frame)) return;
     }
     size_t len = frame->bytes < HEAD_MAX ? frame->bytes : HEAD_MAX;
     char *copy = kw_malloc(len);
     kw_outq_peek(frame, copy, len);
-    bool known = take_frame(feed, copy, len, frame);
+    bool known = handle_push(feed, copy, len, frame);
     if (!known && len < frame->bytes) {
-        /* The name is too long for that: copy the whole push. */
+        /* The name exceeds HEAD_MAX, so copy the entire push. */
         copy = kw_realloc(copy, frame->bytes);
         kw_outq_peek(frame, copy, frame->bytes);
-        take_frame(feed, copy, frame->bytes, frame);
+        handle_push(feed, copy, frame->bytes, frame);
     }
     kw_free(copy);
 }
 
-/* Learns the slot's new owner when a shard channel was refused with "-MOVED 3999 127.0.0.1:6381". */
+/* Records the slot's new owner when a shard channel is rejected with "-MOVED 3999 127.0.0.1:6381". */
 static void learn_owner(struct kw_feed *feed, const struct op *op, const char *text, size_t len) {
     struct kw_worker *worker = feed->pubsub->worker;
     char line[400];
@@ -323,23 +324,23 @@ static void learn_owner(struct kw_feed *feed, const struct op *op, const char *t
     struct kw_node *node = addr ? kw_node_find(worker, addr + 1, strlen(addr + 1)) : NULL;
     struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
     if (node && topic && topic->slot >= 0) kw_slots_moved(worker, (unsigned)topic->slot, node);
-    kw_server_topology_doubt(worker->server);
+    kw_server_refresh_topology(worker->server);
 }
 
 /*
- * The node has refused a command. If it was SUBSCRIBE, and an UNSUBSCRIBE for the same name was sent behind it, the
- * reply to that one must not reduce the count again.
+ * Handles an error reply. If a SUBSCRIBE failed and an UNSUBSCRIBE for the same name is in flight, the latter's reply
+ * must not decrement the count again.
  */
-static void on_refused(struct kw_link *link, const char *text, size_t len) {
+static void on_error(struct kw_link *link, const char *text, size_t len) {
     struct kw_feed *feed = link->owner_ref;
     if (STAILQ_EMPTY(&feed->ops)) return;
     if (STAILQ_FIRST(&feed->ops)->slots_query) {
-        take_slots(feed, NULL);
+        handle_slots(feed, NULL);
         return;
     }
     struct op *op = pop(feed);
     static struct kw_log_limit limit;
-    if (!kw_node_busy_means(text, len)) {
+    if (!kw_reply_is_node_busy(text, len)) {
         kw_log_limited(&limit, KW_LOG_NOTICE, "Node %s rejected a subscription: %.*s", feed->node->addr,
                        len > 200 ? 200 : (int)len, text);
     }
@@ -383,15 +384,15 @@ static void on_lost(struct kw_link *link) {
             kw_topic_source_lost(topic, feed);
         }
     }
-    pubsub->unsettled = true;
+    pubsub->needs_placement = true;
     link->owner = NULL;
     kw_event_filter_deinit(&feed->filter);
     kw_free(feed);
 }
 
 /*
- * Lets the client's UNSUBSCRIBE end although the node does not reply. The client gets no more messages; only the node
- * may still count it.
+ * Completes UNSUBSCRIBE commands that have timed out. The client gets no more messages, but the node may still count
+ * it.
  */
 static void release_unsubscribing(struct kw_feed *feed, uint64_t now_us, uint64_t timeout_us) {
     for (struct op *op = STAILQ_FIRST(&feed->ops); op && now_us - op->sent_us >= timeout_us;
@@ -422,7 +423,7 @@ void kw_feed_tick(struct kw_pubsub *pubsub) {
 
 static const struct kw_link_owner feed_owner = {
     .pushed = on_pushed,
-    .refused = on_refused,
+    .on_error = on_error,
     .replied = on_replied,
     .lost = on_lost,
 };

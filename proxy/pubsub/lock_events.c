@@ -1,7 +1,6 @@
 /*
- * Events of locks, for clients that subscribe to __lock__:NAME, or to a pattern that begins so. The leader of the
- * metadata service tells each worker that has had such a client, and the worker tells its subscribers: these messages
- * never are at a Redis node.
+ * Delivers lock events to clients that subscribe to __lock__:NAME or a pattern with that prefix. The metadata leader
+ * pushes them to each worker that has had such a subscriber. They never pass through a Redis node.
  */
 
 #include "base/str.h"
@@ -16,14 +15,14 @@ static void on_event(void *ctx, const struct kw_arg *name, const struct kw_arg *
     struct kw_str channel = {0};
     kw_str_append(&channel, prefix, sizeof(prefix) - 1);
     kw_str_append(&channel, name->data, name->len);
-    kw_pubsub_tell(worker, &(struct kw_arg){channel.data, channel.len}, text);
+    kw_pubsub_publish_local(worker, &(struct kw_arg){channel.data, channel.len}, text);
     kw_str_deinit(&channel);
 }
 
 void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
     for (size_t i = 0; i < count; i++) {
         if (!kw_starts_with(names[i].data, names[i].len, prefix)) continue;
-        if (kw_worker_leader(worker)) kw_leader_hear(worker->leader, on_event, worker);
+        if (kw_worker_leader(worker)) kw_leader_subscribe(worker->leader, on_event, worker);
         return;
     }
 }

@@ -1,4 +1,4 @@
-/* See notify.h. */
+/* Parses keyspace notification channels and payloads, and converts between stored and client key names. */
 #include "proxy/pubsub/notify.h"
 
 #include <string.h>
@@ -23,8 +23,7 @@ struct kw_notify_format {
 
 static const struct kw_notify_format formats[] = {
     {"__keyspace@", "K", "E"},           {"__keyevent@", "E", "K"},           {"__subkeyspace@", "K", "E|S"},
-    {"__subkeyevent@", "E", "L|S"},      {"__subkeyspaceitem@", "K\nS", "E"}, /* servers skip this one if the key
-                                                                                 contains a newline */
+    {"__subkeyevent@", "E", "L|S"},      {"__subkeyspaceitem@", "K\nS", "E"}, /* not sent if the key has a newline */
     {"__subkeyspaceevent@", "E|K", "S"},
 };
 
@@ -36,9 +35,9 @@ static void advance(struct kw_arg *text, size_t len) {
     text->len -= len;
 }
 
-static bool skip(struct kw_arg *text, const char *word) {
-    size_t len = strlen(word);
-    if (text->len < len || memcmp(text->data, word, len) != 0) return false;
+static bool skip(struct kw_arg *text, const char *prefix) {
+    size_t len = strlen(prefix);
+    if (text->len < len || memcmp(text->data, prefix, len) != 0) return false;
     advance(text, len);
     return true;
 }
@@ -71,7 +70,7 @@ bool kw_notify_take_counted(struct kw_arg *text, struct kw_arg *out) {
 }
 
 static bool names_are_mapped(unsigned databases) {
-    return databases > 1 || kw_space_number(0);
+    return databases > 1 || kw_namespace_number(0);
 }
 
 /* ---- From the client's subscription to the worker's */
@@ -95,16 +94,15 @@ bool kw_notify_may_match(enum kw_topic_kind kind, const struct kw_arg *name) {
 }
 
 /* `rest` is the part of a channel or pattern that starts with the key. `separator` ends the key, unless it is 0. */
-static void route_key(const struct kw_space *space, enum kw_topic_kind kind, struct kw_arg rest, char separator,
+static void route_key(const struct kw_namespace *ns, enum kw_topic_kind kind, struct kw_arg rest, char separator,
                       struct kw_str *out) {
     size_t literal = literal_length(kind, &rest);
     const char *key_end = separator ? memchr(rest.data, separator, literal) : NULL;
     struct kw_arg key = {rest.data, key_end ? (size_t)(key_end - rest.data) : rest.len};
-    if (space && (!space->families || key.len <= literal)) {
-        kw_space_append_stored(space, &key,
-                               out); /* a database's prefix has no wildcards, so this also works for a pattern */
+    if (ns && (!ns->families || key.len <= literal)) {
+        kw_namespace_append_stored(ns, &key, out); /* the prefix has no wildcards, so patterns work too */
         advance(&rest, key.len);
-    } else if (space && kw_families_widen(space->families, &rest, out)) {
+    } else if (ns && kw_families_widen_pattern(ns->families, &rest, out)) {
         return;
     }
     kw_str_append(out, rest.data, rest.len);
@@ -145,7 +143,7 @@ static void route_database(const struct kw_notify_format *format, unsigned datab
         }
         layout += 2;
     }
-    route_key(kw_space_of(kw_space_number(database)), kind, rest, layout[1], out);
+    route_key(kw_namespace_get(kw_namespace_number(database)), kind, rest, layout[1], out);
 }
 
 enum kw_notify_route kw_notify_route(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name,
@@ -242,12 +240,12 @@ static void put_layout(const struct kw_notification *notification, const char *l
 void kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
                                struct kw_str *payload) {
     const struct kw_arg *stored = &notification->key;
-    unsigned database = databases > 1 ? kw_space_owner(stored->data, stored->len) : 0;
-    const struct kw_space *space = kw_space_of(kw_space_number(database));
-    char *room = kw_malloc(stored->len + 1);
-    struct kw_arg key = kw_space_client_name(space, *stored, room);
+    unsigned database = databases > 1 ? kw_namespace_database_of(stored->data, stored->len) : 0;
+    const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
+    char *buf = kw_malloc(stored->len + 1);
+    struct kw_arg key = kw_namespace_client_name(ns, *stored, buf);
     kw_str_printf(channel, "%s%u__:", notification->format->prefix, database);
     put_layout(notification, notification->format->channel, &key, channel);
     put_layout(notification, notification->format->payload, &key, payload);
-    kw_free(room);
+    kw_free(buf);
 }

@@ -32,7 +32,7 @@ enum kw_notify_route {
 enum kw_notify_route kw_notify_route(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name,
                                      struct kw_str *out);
 
-/* A notification as a node has sent it. All of its kw_arg members point into `frame`. */
+/* A notification as received from a node. All of its kw_arg members point into `frame`. */
 struct kw_notification {
     const struct kw_notify_format *format;
     enum kw_topic_kind kind;

@@ -1,6 +1,6 @@
 /*
- * Corrects the replies to PUBLISH and SPUBLISH. See publish.h. The channel is read from the bytes of the request, which
- * are kept for that.
+ * Rewrites the replies to PUBLISH and SPUBLISH. The channel is read from the request's frame, which is retained for
+ * this purpose.
  */
 #include "proxy/pubsub/publish.h"
 
@@ -18,7 +18,7 @@
 
 void kw_publish_mark(struct kw_worker *worker, struct kw_request *req) {
     req->flags |= KW_REQF_PUBLISH;
-    req->moment = kw_receivers_moment(worker->server->receivers);
+    req->moment = kw_receivers_version(worker->server->receivers);
 }
 
 static long long receivers(const struct kw_link *link, const struct kw_request *req, enum kw_topic_kind kind,
@@ -29,7 +29,7 @@ static long long receivers(const struct kw_link *link, const struct kw_request *
 
 static void count_one(struct kw_link *link, struct kw_request *req, const char *reply, struct kw_str *out) {
     struct kw_arg head = kw_frame_head(&req->frame), channel;
-    if (!head.data || reply[0] != ':' || !kw_request_word(head.data, head.len, 1, &channel)) return;
+    if (!head.data || reply[0] != ':' || !kw_request_peek_arg(head.data, head.len, 1, &channel)) return;
     enum kw_topic_kind kind = req->cmd->first_key > 0 ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL;
     kw_str_resp_int(out, receivers(link, req, kind, &channel, reply));
 }
@@ -45,20 +45,17 @@ static void count_element(struct kw_link *link, const struct kw_request *req, co
     }
 }
 
-/*
- * Goes through the commands of a transaction, which begins with MULTI, and the elements of its reply. `out` stays empty
- * when the two do not match.
- */
+/* Corrects an EXEC reply by pairing its elements with the queued commands. Leaves `out` empty if they do not match. */
 static void count_transaction(struct kw_link *link, struct kw_request *req, const char *reply, size_t len,
                               struct kw_str *out) {
     if (!req->frame.chunk || req->frame.rest.bytes || reply[0] != '*') return;
     struct kw_arg rest = {req->frame.chunk->data + req->frame.off, req->frame.len}, *argv = NULL;
     const char *at = memchr(reply, '\n', len);
-    bool ok = at && kw_next_words(&rest, &argv);
+    bool ok = at && kw_request_next_argv(&rest, &argv);
     if (ok) kw_str_append(out, reply, (size_t)(++at - reply));
     for (uint32_t i = 1; ok && i < req->skip_total; i++) {
         struct kw_reply_scan scan = {0};
-        size_t used = 0, argc = kw_next_words(&rest, &argv);
+        size_t used = 0, argc = kw_request_next_argv(&rest, &argv);
         ok = argc && kw_reply_scan(&scan, at, len - (size_t)(at - reply), &used) == KW_REPLY_DONE;
         if (ok) count_element(link, req, argv, argc, at, used, out);
         at += used;
@@ -67,7 +64,7 @@ static void count_transaction(struct kw_link *link, struct kw_request *req, cons
     kw_free(argv);
 }
 
-void kw_publish_count(struct kw_link *link, struct kw_request *req) {
+void kw_publish_correct_count(struct kw_link *link, struct kw_request *req) {
     char *reply = kw_request_copy_reply(req);
     struct kw_str out = {0};
     if (req->skip_total > 0) {

@@ -1,7 +1,7 @@
 /*
- * PUBLISH and SPUBLISH reply with the number of receivers. A node counts each of our workers as one subscriber, however
- * many clients it serves. So the proxy corrects the number in the reply, in transactions too. What a script publishes
- * is not corrected, because only the node knows what the script did.
+ * Corrects the receiver counts that PUBLISH and SPUBLISH return, including inside MULTI. A node counts each worker as
+ * one subscriber, however many clients it serves. Counts inside scripts are not corrected here, because only the node
+ * knows what the script published.
  */
 #ifndef KW_PROXY_PUBSUB_PUBLISH_H
 #define KW_PROXY_PUBSUB_PUBLISH_H
@@ -10,10 +10,10 @@ struct kw_link;
 struct kw_request;
 struct kw_worker;
 
-/* Marks a request whose reply has numbers of receivers. Call it before the request is sent. */
+/* Marks a request whose reply contains receiver counts. Call before sending it. */
 void kw_publish_mark(struct kw_worker *worker, struct kw_request *req);
 
 /* Corrects the reply, which must be complete in req->reply. */
-void kw_publish_count(struct kw_link *link, struct kw_request *req);
+void kw_publish_correct_count(struct kw_link *link, struct kw_request *req);
 
 #endif

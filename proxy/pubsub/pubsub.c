@@ -1,7 +1,7 @@
 /*
- * The clients' side of pub/sub: subscriptions, and the delivery of messages. A message is copied into the output of
- * each subscriber; a large one is passed by reference. RESP2 and RESP3 differ only in its first byte. A subscriber that
- * does not read is closed when its output reaches the limit, and does not slow down the others.
+ * The client side of pub/sub: subscriptions and message fan-out. A small message is copied to each subscriber's output,
+ * and a large one is shared by reference. RESP2 and RESP3 differ only in the first byte. A slow subscriber is
+ * disconnected at its output limit, so that it cannot delay the others.
  */
 #include <string.h>
 
@@ -19,8 +19,8 @@
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 
-static const char *const subscribe_words[] = {"subscribe", "psubscribe", "ssubscribe"};
-static const char *const unsubscribe_words[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};
+static const char *const subscribe_verbs[] = {"subscribe", "psubscribe", "ssubscribe"};
+static const char *const unsubscribe_verbs[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};
 
 struct kw_pubsub *kw_pubsub_new(struct kw_worker *worker) {
     struct kw_pubsub *pubsub = kw_calloc(1, sizeof(*pubsub));
@@ -43,18 +43,18 @@ struct kw_node *kw_pubsub_home(struct kw_worker *worker) {
 }
 
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind) {
-    return session->rare && session->rare->sub ? session->rare->sub->active[kind] : 0;
+    return session->cold && session->cold->sub ? session->cold->sub->active[kind] : 0;
 }
 
-/* The number in a confirmation. Shard channels are counted separately. */
-static size_t count_shown(const struct kw_subscriber *sub, enum kw_topic_kind kind) {
+/* Returns the subscription count for a confirmation. Shard channels are counted separately. */
+static size_t confirmation_count(const struct kw_subscriber *sub, enum kw_topic_kind kind) {
     if (kind == KW_TOPIC_SHARD) return sub->active[KW_TOPIC_SHARD];
     return sub->active[KW_TOPIC_CHANNEL] + sub->active[KW_TOPIC_PATTERN];
 }
 
-static void confirm(struct kw_str *out, int resp, const char *word, const char *name, size_t len, size_t count) {
+static void confirm(struct kw_str *out, int resp, const char *verb, const char *name, size_t len, size_t count) {
     kw_str_resp_push(out, resp, 3);
-    kw_str_resp_text(out, word);
+    kw_str_resp_text(out, verb);
     if (name) {
         kw_str_resp_bulk(out, name, len);
     } else {
@@ -63,18 +63,18 @@ static void confirm(struct kw_str *out, int resp, const char *word, const char *
     kw_str_resp_int(out, (long long)count);
 }
 
-static void note_state(struct kw_session *session) {
-    const struct kw_subscriber *sub = session->rare->sub;
+static void update_subscribed(struct kw_session *session) {
+    const struct kw_subscriber *sub = session->cold->sub;
     session->subscribed = false;
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) session->subscribed |= sub && sub->active[kind] > 0;
 }
 
-/* ---- subscriptions of clients */
+/* ---- client subscriptions */
 
 static struct kw_subscriber *subscriber_of(struct kw_session *session) {
-    struct kw_session_rare *rare = kw_session_rare(session);
-    if (!rare->sub) rare->sub = kw_calloc(1, sizeof(*rare->sub));
-    return rare->sub;
+    struct kw_session_cold *cold = kw_session_cold(session);
+    if (!cold->sub) cold->sub = kw_calloc(1, sizeof(*cold->sub));
+    return cold->sub;
 }
 
 static struct kw_membership *member_find(const struct kw_subscriber *sub, enum kw_topic_kind kind, const void *name,
@@ -83,15 +83,15 @@ static struct kw_membership *member_find(const struct kw_subscriber *sub, enum k
     return node ? KW_CONTAINER_OF(node, struct kw_membership, node) : NULL;
 }
 
-/* Adds the session to the topic `on_node`. `own_name` is the client's name for it, or NULL if that is the same. */
+/* Adds the session to the topic `on_node`. `client_name` is the client's name for it, or NULL if that is the same. */
 static struct kw_membership *join_topic(struct kw_session *session, enum kw_topic_kind kind,
-                                        const struct kw_arg *on_node, const struct kw_arg *own_name) {
+                                        const struct kw_arg *on_node, const struct kw_arg *client_name) {
     struct kw_topic *topic = kw_topic_get(session->worker->pubsub, kind, on_node->data, on_node->len);
     struct kw_membership *member = kw_calloc(1, sizeof(*member));
     member->topic = topic;
-    if (own_name) member->own_name = kw_strndup(own_name->data, own_name->len);
-    member->node.key = own_name ? member->own_name : topic->name;
-    member->node.len = own_name ? own_name->len : on_node->len;
+    if (client_name) member->client_name = kw_strndup(client_name->data, client_name->len);
+    member->node.key = client_name ? member->client_name : topic->name;
+    member->node.len = client_name ? client_name->len : on_node->len;
     member->session = session;
     member->pending = true;
     LIST_INSERT_HEAD(&topic->members, member, entry);
@@ -101,14 +101,14 @@ static struct kw_membership *join_topic(struct kw_session *session, enum kw_topi
 static void leave_topic(struct kw_membership *member) {
     struct kw_topic *topic = member->topic;
     LIST_REMOVE(member, entry);
-    kw_free(member->own_name);
+    kw_free(member->client_name);
     kw_free(member);
     if (LIST_EMPTY(&topic->members)) kw_topic_free(topic);
 }
 
 static struct kw_membership *member_get(struct kw_session *session, enum kw_topic_kind kind,
                                         const struct kw_arg *name) {
-    struct kw_subscriber *sub = session->rare->sub;
+    struct kw_subscriber *sub = session->cold->sub;
     struct kw_membership *member = member_find(sub, kind, name->data, name->len);
     if (member) return member;
     struct kw_str text = {0};
@@ -128,14 +128,14 @@ static void member_activate(struct kw_membership *member) {
     member->pending = false;
     if (member->companion) member->companion->pending = false;
     struct kw_topic *topic = member->topic;
-    member->session->rare->sub->active[topic->kind]++;
+    member->session->cold->sub->active[topic->kind]++;
     kw_receivers_add_clients(member->session->worker->server->receivers, topic->kind, topic->name, topic->node.len, 1);
 }
 
 static void member_free(struct kw_membership *member) {
     struct kw_topic *topic = member->topic;
     struct kw_session *session = member->session;
-    struct kw_subscriber *sub = session->rare->sub;
+    struct kw_subscriber *sub = session->cold->sub;
     if (!member->pending) {
         sub->active[topic->kind]--;
         kw_receivers_add_clients(session->worker->server->receivers, topic->kind, topic->name, topic->node.len, -1);
@@ -146,7 +146,7 @@ static void member_free(struct kw_membership *member) {
 }
 
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user) {
-    const struct kw_subscriber *sub = session->rare ? session->rare->sub : NULL;
+    const struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
     for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
         for (const struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));) {
             struct kw_arg name = {node->key, node->len};
@@ -169,7 +169,7 @@ static bool is_renamed(unsigned databases, const struct kw_membership *member) {
 }
 
 bool kw_pubsub_is_renamed(const struct kw_session *session) {
-    const struct kw_subscriber *sub = session->rare ? session->rare->sub : NULL;
+    const struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
     unsigned databases = kw_server_limits(session->worker->server)->databases;
     for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
         for (struct kw_table_node *node = kw_table_next(&sub->tables[kind], NULL); node;
@@ -184,14 +184,14 @@ bool kw_pubsub_is_renamed(const struct kw_session *session) {
 
 static void wait_free(struct kw_subscribe_wait *wait) {
     LIST_REMOVE(wait, entry);
-    wait->session->rare->sub->wait = NULL;
-    kw_free(wait->named);
+    wait->session->cold->sub->wait = NULL;
+    kw_free(wait->members);
     kw_free(wait);
 }
 
 static bool all_ready(const struct kw_subscribe_wait *wait) {
     for (size_t i = 0; i < wait->count; i++) {
-        for (const struct kw_membership *member = wait->named[i]; member; member = member->companion) {
+        for (const struct kw_membership *member = wait->members[i]; member; member = member->companion) {
             if (member->pending && !kw_topic_ready(member->topic)) return false;
         }
     }
@@ -205,12 +205,12 @@ static void finish(struct kw_subscribe_wait *wait) {
     struct kw_request *req = wait->req;
     struct kw_str out = {0};
     for (size_t i = 0; i < wait->count; i++) {
-        struct kw_membership *member = wait->named[i];
+        struct kw_membership *member = wait->members[i];
         member_activate(member);
-        confirm(&out, kw_session_resp(session), subscribe_words[wait->kind], member->node.key, member->node.len,
-                count_shown(session->rare->sub, wait->kind));
+        confirm(&out, kw_session_resp(session), subscribe_verbs[wait->kind], member->node.key, member->node.len,
+                confirmation_count(session->cold->sub, wait->kind));
     }
-    note_state(session);
+    update_subscribed(session);
     wait_free(wait);
     /* Sent even after CLIENT REPLY OFF, because these are pushes and not replies. */
     req->flags &= ~(uint32_t)KW_REQF_SILENT;
@@ -219,15 +219,15 @@ static void finish(struct kw_subscribe_wait *wait) {
     kw_request_complete(worker, req);
 }
 
-static void give_up(struct kw_subscribe_wait *wait) {
+static void time_out(struct kw_subscribe_wait *wait) {
     struct kw_session *session = wait->session;
     struct kw_worker *worker = session->worker;
     struct kw_request *req = wait->req;
     for (size_t i = 0; i < wait->count; i++) {
-        struct kw_membership *member = wait->named[i];
+        struct kw_membership *member = wait->members[i];
         /* A name may be given twice, but its membership is freed once. */
         for (size_t k = i + 1; member && k < wait->count; k++) {
-            if (wait->named[k] == member) wait->named[k] = NULL;
+            if (wait->members[k] == member) wait->members[k] = NULL;
         }
         if (member && member->pending) member_free(member);
     }
@@ -243,7 +243,7 @@ static void check_waits(struct kw_pubsub *pubsub, uint64_t now_us) {
         if (all_ready(wait)) {
             finish(wait);
         } else if (now_us >= wait->deadline_us) {
-            give_up(wait);
+            time_out(wait);
         }
     }
 }
@@ -252,7 +252,7 @@ void kw_pubsub_ready(struct kw_topic *topic) {
     struct kw_membership *next;
     for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
         next = LIST_NEXT(member, entry);
-        struct kw_subscribe_wait *wait = member->pending ? member->session->rare->sub->wait : NULL;
+        struct kw_subscribe_wait *wait = member->pending ? member->session->cold->sub->wait : NULL;
         if (wait && all_ready(wait)) finish(wait);
     }
 }
@@ -264,7 +264,7 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     struct kw_subscribe_wait *wait = kw_calloc(1, sizeof(*wait));
     wait->session = session;
     wait->kind = kind;
-    wait->named = kw_calloc(count, sizeof(struct kw_membership *));
+    wait->members = kw_calloc(count, sizeof(struct kw_membership *));
     wait->count = count;
     wait->deadline_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
     LIST_INSERT_HEAD(&pubsub->waits, wait, entry);
@@ -273,38 +273,38 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     wait->req->flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
     kw_request_enqueue(&session->pipeline, wait->req);
     session->pipeline.hold = true;
-    for (size_t i = 0; i < count; i++) wait->named[i] = member_get(session, kind, &names[i]);
+    for (size_t i = 0; i < count; i++) wait->members[i] = member_get(session, kind, &names[i]);
     if (all_ready(wait)) finish(wait);
 }
 
 /* ---- UNSUBSCRIBE */
 
-static void leave_one(struct kw_session *session, enum kw_topic_kind kind, const char *name, size_t len,
-                      struct kw_str *out) {
-    struct kw_subscriber *sub = session->rare->sub;
+static void unsubscribe_one(struct kw_session *session, enum kw_topic_kind kind, const char *name, size_t len,
+                            struct kw_str *out) {
+    struct kw_subscriber *sub = session->cold->sub;
     struct kw_membership *member = member_find(sub, kind, name, len);
     struct kw_str copy = {0};
     kw_str_append(&copy, name, len); /* the name may be freed with its topic */
     if (member) member_free(member);
-    confirm(out, kw_session_resp(session), unsubscribe_words[kind], copy.data, copy.len, count_shown(sub, kind));
+    confirm(out, kw_session_resp(session), unsubscribe_verbs[kind], copy.data, copy.len, confirmation_count(sub, kind));
     kw_str_deinit(&copy);
 }
 
-/* From now on, commands that are sent to nodes are counted for this client's UNSUBSCRIBE. */
+/* Starts counting the commands that are sent to nodes for this client's UNSUBSCRIBE. */
 static void unsubscribing_begin(struct kw_session *session) {
     struct kw_unsubscribing *unsubscribing = kw_calloc(1, sizeof(*unsubscribing));
     unsubscribing->session = session;
-    unsubscribing->pending = 1; /* this function's own call; unsubscribing_end() ends it */
+    unsubscribing->pending = 1; /* released by unsubscribing_end() */
     session->worker->pubsub->unsubscribing = unsubscribing;
 }
 
 static void unsubscribing_done(struct kw_unsubscribing *unsubscribing) {
     struct kw_session *session = unsubscribing->session;
     struct kw_request *req = unsubscribing->req;
-    if (session && session->rare && session->rare->sub) session->rare->sub->unsubscribing = NULL;
+    if (session && session->cold && session->cold->sub) session->cold->sub->unsubscribing = NULL;
     kw_free(unsubscribing);
     if (!session || !req) return;
-    /* The reply's text is in it already. */
+    /* The request already contains the reply. */
     kw_request_complete(session->worker, req);
 }
 
@@ -312,7 +312,7 @@ void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing) {
     if (--unsubscribing->pending == 0) unsubscribing_done(unsubscribing);
 }
 
-/* All commands are sent. The reply leaves now, or when the last node has confirmed. */
+/* Call after all commands are sent. Replies now, or defers the reply until the last node has confirmed. */
 static void unsubscribing_end(struct kw_session *session, struct kw_str *out) {
     struct kw_worker *worker = session->worker;
     struct kw_unsubscribing *unsubscribing = worker->pubsub->unsubscribing;
@@ -341,20 +341,20 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
                            size_t count, struct kw_str *out) {
     struct kw_subscriber *sub = subscriber_of(session);
     unsubscribing_begin(session);
-    for (size_t i = 0; i < count; i++) leave_one(session, kind, names[i].data, names[i].len, out);
+    for (size_t i = 0; i < count; i++) unsubscribe_one(session, kind, names[i].data, names[i].len, out);
     if (count == 0 && sub->tables[kind].count == 0) {
-        confirm(out, kw_session_resp(session), unsubscribe_words[kind], NULL, 0, count_shown(sub, kind));
+        confirm(out, kw_session_resp(session), unsubscribe_verbs[kind], NULL, 0, confirmation_count(sub, kind));
     }
     struct kw_table_node *node;
     while (count == 0 && (node = kw_table_next(&sub->tables[kind], NULL))) {
-        leave_one(session, kind, node->key, node->len, out);
+        unsubscribe_one(session, kind, node->key, node->len, out);
     }
-    note_state(session);
+    update_subscribed(session);
     unsubscribing_end(session, out);
 }
 
 void kw_pubsub_leave(struct kw_session *session) {
-    struct kw_subscriber *sub = session->rare ? session->rare->sub : NULL;
+    struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
     if (!sub) return;
     if (sub->wait) wait_free(sub->wait);
     if (sub->unsubscribing) {
@@ -369,7 +369,7 @@ void kw_pubsub_leave(struct kw_session *session) {
         kw_table_deinit(&sub->tables[kind]);
     }
     kw_free(sub);
-    session->rare->sub = NULL;
+    session->cold->sub = NULL;
     session->subscribed = false;
 }
 
@@ -407,9 +407,9 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
         next = LIST_NEXT(member, entry);
         struct kw_session *session = member->session;
         if (member->pending || session->pipeline.closing) continue;
-        if (member->own_name) continue; /* it wants notifications only: see kw_pubsub_notify */
+        if (member->client_name) continue; /* receives only notifications; see kw_pubsub_notify() */
         struct kw_outq *to = kw_session_push_queue(session);
-        /* The client is closed when memory is exhausted, or when it has too many unread bytes. */
+        /* Disconnect the client if memory is exhausted or its output is over the limit. */
         if (append_frame(to, pool, frame, session->pipeline.resp3 ? '>' : '*') || kw_flow_over_limit(session)) {
             next = close_subscriber(member);
         }
@@ -454,10 +454,10 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
     kw_str_deinit(&payload);
 }
 
-/* ---- changes of the cluster */
+/* ---- topology changes */
 
 static void place_all(struct kw_pubsub *pubsub) {
-    pubsub->unsettled = false;
+    pubsub->needs_placement = false;
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
         struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], NULL);
         for (; node; node = kw_table_next(&pubsub->topics[kind], node)) {
@@ -466,22 +466,22 @@ static void place_all(struct kw_pubsub *pubsub) {
     }
 }
 
-void kw_pubsub_topology(struct kw_pubsub *pubsub) {
+void kw_pubsub_on_topology(struct kw_pubsub *pubsub) {
     place_all(pubsub);
     check_waits(pubsub, kw_worker_now_us(pubsub->worker));
 }
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
-    if (pubsub->unsettled) place_all(pubsub); /* first, because kw_feed_tick() closes feeds without sources */
+    if (pubsub->needs_placement) place_all(pubsub); /* first, because kw_feed_tick() closes feeds without sources */
     kw_feed_tick(pubsub);
     check_waits(pubsub, kw_worker_now_us(pubsub->worker));
 }
 
-/* ---- messages of the proxy's own */
+/* ---- messages generated by the proxy */
 
-/* The topic may be gone: a client that does not read is closed, with all its subscriptions. */
-static void tell_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const struct kw_arg *name,
-                       const struct kw_arg *channel, const struct kw_arg *text) {
+/* Looks up the topic by name, because an earlier delivery may have disconnected its last subscriber and freed it. */
+static void publish_to_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const struct kw_arg *name,
+                             const struct kw_arg *channel, const struct kw_arg *text) {
     struct kw_pool *pool = pubsub->worker->pool;
     struct kw_topic *topic = kw_topic_find(pubsub, kind, name->data, name->len);
     struct kw_str frame = {0};
@@ -493,7 +493,7 @@ static void tell_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const 
     kw_str_deinit(&frame);
 }
 
-void kw_pubsub_tell(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
+void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
     struct kw_pubsub *pubsub = worker->pubsub;
     const struct kw_table *patterns = &pubsub->topics[KW_TOPIC_PATTERN];
     struct kw_args matching = {0};
@@ -501,7 +501,8 @@ void kw_pubsub_tell(struct kw_worker *worker, const struct kw_arg *channel, cons
         if (kw_glob_match(node->key, node->len, channel->data, channel->len, false))
             kw_args_add(&matching, &(struct kw_arg){node->key, node->len}, 1);
     }
-    tell_topic(pubsub, KW_TOPIC_CHANNEL, channel, channel, text);
-    for (size_t i = 0; i < matching.argc; i++) tell_topic(pubsub, KW_TOPIC_PATTERN, &matching.argv[i], channel, text);
+    publish_to_topic(pubsub, KW_TOPIC_CHANNEL, channel, channel, text);
+    for (size_t i = 0; i < matching.argc; i++)
+        publish_to_topic(pubsub, KW_TOPIC_PATTERN, &matching.argv[i], channel, text);
     kw_args_deinit(&matching);
 }

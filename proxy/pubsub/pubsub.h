@@ -1,14 +1,13 @@
 /*
- * Pub/sub of one worker. A topic is a channel, pattern or shard channel that at least one client is subscribed to. The
- * worker subscribes to it once at a node. Each message comes once, and the worker passes it to all subscribers.
+ * Per-worker pub/sub. A topic is a channel, pattern or shard channel with at least one subscriber. The worker
+ * subscribes to it once on a node, and fans out each message to its clients.
  *
  *   client -- membership -- topic -- source -- feed -- node
  *
- * Channels and patterns are subscribed at the home node, the owner of the lowest slot. Messages are published there
- * too, so their order and the number of receivers are those of a single Redis. A name that may match keyspace
- * notifications is subscribed at every primary, because nodes do not forward these. A shard channel is subscribed at
- * the owner of its slot. After a failover, a moved slot or a lost link the worker subscribes anew, before it ends the
- * old subscription.
+ * Channels and patterns use the home node, which owns the lowest slot. Messages are published there too, so ordering
+ * and receiver counts match a single Redis server. A name that may match keyspace notifications is subscribed on every
+ * primary, because nodes do not forward those. A shard channel uses the owner of its slot. After a failover, a slot
+ * migration or a lost connection, the worker resubscribes before it drops the old subscription.
  */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_H
 #define KW_PROXY_PUBSUB_PUBSUB_H
@@ -28,7 +27,7 @@ struct kw_user;
 struct kw_worker;
 
 struct kw_pubsub *kw_pubsub_new(struct kw_worker *worker);
-/* Call it when all sessions and links are gone. */
+/* Call after all sessions and links have closed. */
 void kw_pubsub_free(struct kw_pubsub *pubsub);
 
 /*
@@ -38,38 +37,38 @@ void kw_pubsub_free(struct kw_pubsub *pubsub);
 void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *names, size_t count);
 
 /*
- * UNSUBSCRIBE, PUNSUBSCRIBE or SUNSUBSCRIBE. Without names: all of that kind. The replies are appended to `out`. When
- * nodes must confirm first, `out` stays empty and the replies come later. The session must have no requests in flight.
+ * UNSUBSCRIBE, PUNSUBSCRIBE or SUNSUBSCRIBE. No names means all of that kind. Appends the replies to `out`, or leaves
+ * it empty and replies later if nodes must confirm first. The session must have no requests in flight.
  */
 void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *names,
                            size_t count, struct kw_str *out);
-/* RESET: ends all subscriptions in the same way. `out` already has the reply. */
+/* Cancels all subscriptions for RESET, like kw_pubsub_unsubscribe(). `out` already contains the reply. */
 void kw_pubsub_reset(struct kw_session *session, struct kw_str *out);
 
-/* Sends a message of the proxy's own to the clients of this worker that are subscribed to the channel. */
-void kw_pubsub_tell(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
+/* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
+void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
 
-/* Ends all subscriptions at once, because the session ends or is reset. */
+/* Drops all subscriptions immediately, when the session closes or is reset. */
 void kw_pubsub_leave(struct kw_session *session);
 
-/* Whether a name of the session's is another one at the nodes by now, because families have changed. */
+/* Returns true if a key family change has altered the stored name of one of the session's subscriptions. */
 bool kw_pubsub_is_renamed(const struct kw_session *session);
 
-/* Whether the user may have all subscriptions of the session. */
+/* Returns true if the user's ACL allows all of the session's subscriptions. */
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user);
 
-/* How many names of that kind the session is subscribed to. */
+/* Returns the number of the session's subscriptions of that kind. */
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);
 
-/* The node where channels and patterns are subscribed; NULL while no slot has an owner. */
+/* Returns the node that serves channels and patterns, or NULL if no slot has an owner. */
 struct kw_node *kw_pubsub_home(struct kw_worker *worker);
 
-/* Subscribes anew where slots have other owners. */
-void kw_pubsub_topology(struct kw_pubsub *pubsub);
-/* Call it about ten times a second. Restores lost subscriptions, and ends waits whose time is over. */
+/* Resubscribes after slots have changed owners. */
+void kw_pubsub_on_topology(struct kw_pubsub *pubsub);
+/* Restores lost subscriptions and times out pending ones. Call about 10 times per second. */
 void kw_pubsub_tick(struct kw_pubsub *pubsub);
 
-/* lock_events.c: call this when a client subscribes to channels or patterns, which may be those of locks. */
+/* lock_events.c: requests lock events from the leader if any name starts with __lock__:. Call on (P)SUBSCRIBE. */
 void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count);
 
 #endif

@@ -1,4 +1,4 @@
-/* What pubsub.c (clients), topic.c (which nodes a topic is subscribed at) and feed.c (links to nodes) share. */
+/* Private state shared by pubsub.c (clients), topic.c (placement on nodes) and feed.c (connections to nodes). */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 #define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 
@@ -16,19 +16,19 @@ struct kw_notification;
 /* The subscription of a client to a topic. */
 struct kw_membership {
     struct kw_table_node node;       /* in the subscriber's table */
-    struct kw_topic *topic;          /* borrowed; it lives as long as it has members */
+    struct kw_topic *topic;          /* borrowed; exists while it has members */
     struct kw_session *session;      /* borrowed */
     LIST_ENTRY(kw_membership) entry; /* in the topic's list */
     bool pending;                    /* the client has no confirmation yet, and gets no messages */
-    char *own_name;                  /* own; what the client calls the topic; NULL: as the nodes do. See notify.h */
-    /* Own; for KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
+    char *client_name;               /* owned; the client's name for the topic if different (notify.h) */
+    /* Owned. For KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
     struct kw_membership *companion;
 };
 
-/* The subscription of the worker to a topic at one node. */
+/* The worker's subscription to a topic on one node. */
 struct kw_source {
     struct kw_feed *feed; /* borrowed */
-    uint64_t serial;      /* serial of the command that made it */
+    uint64_t serial;      /* of the SUBSCRIBE command that created it */
     bool active;          /* the node has confirmed it */
     bool wanted;
 };
@@ -37,12 +37,12 @@ struct kw_topic {
     struct kw_table_node node;
     struct kw_pubsub *pubsub;
     enum kw_topic_kind kind;
-    int slot;        /* for SHARD; else -1 */
-    bool everywhere; /* it may match keyspace notifications, so it is subscribed at every primary */
+    int slot;        /* for KW_TOPIC_SHARD, otherwise -1 */
+    bool everywhere; /* may match keyspace notifications, so it needs every primary */
     LIST_HEAD(, kw_membership) members;
-    struct kw_source *sources; /* own */
+    struct kw_source *sources; /* owned */
     unsigned source_count;
-    struct kw_feed *main;     /* borrowed; the feed whose messages are passed on */
+    struct kw_feed *main;     /* borrowed; the feed whose messages are delivered */
     uint64_t last_message_us; /* when any node last sent a message */
     char name[];
 };
@@ -53,7 +53,7 @@ struct kw_subscribe_wait {
     struct kw_session *session; /* borrowed */
     struct kw_request *req;     /* borrowed; in the session's queue */
     enum kw_topic_kind kind;
-    struct kw_membership **named; /* own; in the order of the command, with repetitions */
+    struct kw_membership **members; /* owned; in command order, including duplicates */
     size_t count;
     uint64_t deadline_us;
 };
@@ -63,45 +63,45 @@ struct kw_subscribe_wait {
  * publishes next. This may outlive the client.
  */
 struct kw_unsubscribing {
-    struct kw_session *session; /* borrowed; NULL when the client is gone */
-    /* Borrowed; in the session's queue; NULL until it is certain that the reply comes later. */
+    struct kw_session *session; /* borrowed; NULL after a disconnect */
+    /* Borrowed from the session's queue. NULL unless the reply has been deferred. */
     struct kw_request *req;
-    unsigned pending; /* commands to nodes without a reply yet */
+    unsigned pending; /* node commands that await a reply */
 };
 
 /* The subscriptions of one client. */
 struct kw_subscriber {
-    struct kw_table tables[KW_TOPIC_KINDS]; /* own the memberships */
-    size_t active[KW_TOPIC_KINDS];          /* how many are confirmed to the client */
-    struct kw_subscribe_wait *wait;         /* own */
-    struct kw_unsubscribing *unsubscribing; /* borrowed; it ends with its last reply */
+    struct kw_table tables[KW_TOPIC_KINDS]; /* owns the memberships */
+    size_t active[KW_TOPIC_KINDS];          /* subscriptions confirmed to the client */
+    struct kw_subscribe_wait *wait;         /* owned */
+    struct kw_unsubscribing *unsubscribing; /* borrowed; freed after its last reply */
 };
 
 struct kw_pubsub {
     struct kw_worker *worker;
-    struct kw_table topics[KW_TOPIC_KINDS]; /* own */
-    LIST_HEAD(, kw_feed) feeds;             /* own */
+    struct kw_table topics[KW_TOPIC_KINDS]; /* owned */
+    LIST_HEAD(, kw_feed) feeds;             /* owned */
     LIST_HEAD(, kw_subscribe_wait) waits;
     uint64_t next_serial;
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
-    bool unsettled;                         /* some topic is not subscribed where it should be */
+    bool needs_placement;                   /* some topic is not subscribed where it should be */
 };
 
 /* ---- topic.c */
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len);
 struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const char *name, size_t len);
-/* Call it when the last member has left. */
+/* Call after the last member has left. */
 void kw_topic_free(struct kw_topic *topic);
-/* Subscribes and unsubscribes at nodes as the present topology requires. */
+/* Subscribes and unsubscribes on nodes to match the current topology. */
 void kw_topic_place(struct kw_topic *topic);
-/* Whether every node that the topic needs, and that can be reached, has confirmed. */
+/* Returns true if every reachable node that the topic needs has confirmed. */
 bool kw_topic_ready(const struct kw_topic *topic);
-/* The node has confirmed the subscription, or has refused or ended it. */
+/* Record that a node has confirmed the subscription, or has rejected or canceled it. */
 void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint64_t serial);
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
 
 /* ---- feed.c */
-/* The feed to the node. Makes one when there is none. NULL while the node cannot be reached. */
+/* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
 struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node);
 struct kw_node *kw_feed_node(const struct kw_feed *feed);
 /* Sends SUBSCRIBE or UNSUBSCRIBE to the node. Returns the command's serial. */
@@ -112,13 +112,13 @@ void kw_feed_use(struct kw_feed *feed, int change);
 void kw_feed_tick(struct kw_pubsub *pubsub);
 
 /* ---- pubsub.c */
-/* Passes a message to all subscribers. `frame` is the node's push, in RESP3. */
+/* Delivers a message to all subscribers. `frame` is the node's push, in RESP3. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
 /* Delivers a notification to the subscribers whose own channel or pattern matches it. */
 void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification);
-/* One of its commands has got its reply, or never will. */
+/* Counts one node command as finished. The last one completes the UNSUBSCRIBE. */
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing);
-/* The topic has become ready: reply to clients that wait for it. */
+/* Replies to the clients that were waiting for the topic to become ready. */
 void kw_pubsub_ready(struct kw_topic *topic);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * One table for each kind of topic. An entry has the number of subscribed clients, and of our subscriptions at nodes.
- * It is removed when both are 0.
+ * Keeps one table per topic kind. An entry counts the subscribed clients and the subscriptions on nodes, and is removed
+ * when both are 0. A ring buffer of recent changes resolves races with PUBLISH.
  */
 #include "proxy/pubsub/receivers.h"
 
@@ -13,40 +13,37 @@
 #include "base/glob.h"
 #include "base/table.h"
 
-/* Our subscriptions at one node. */
+/* This proxy's subscriptions on one node. */
 struct at_node {
-    char *addr; /* own */
+    char *addr; /* owned */
     long count;
 };
 
 struct entry {
     struct kw_table_node node;
     long clients;          /* subscribed clients of this process */
-    struct at_node *nodes; /* own; only a few */
+    struct at_node *nodes; /* owned; a short array */
     unsigned node_count;
     char name[];
 };
 
-/* How many changes are remembered. There must not be more while a PUBLISH waits for its reply. */
-enum { JOURNAL = 1024 };
+/* Size of the change journal. Counts are approximate if more changes occur during one PUBLISH. */
+enum { JOURNAL_SIZE = 1024 };
 
-/*
- * A change that a PUBLISH on its way may not have seen: clients that have subscribed, or subscriptions at a node that
- * have ended.
- */
+/* A change that a PUBLISH in flight may have missed: new client subscriptions, or canceled ones on a node. */
 struct change {
     enum kw_topic_kind kind;
     int count;
-    char *node; /* own; NULL when the change is about clients */
-    char *name; /* own */
+    char *node; /* owned; NULL for a change in clients */
+    char *name; /* owned */
     size_t len;
 };
 
 struct kw_receivers {
     uv_mutex_t lock;
-    _Atomic uint32_t moment;
-    struct change journal[JOURNAL];         /* journal[m % JOURNAL] is the change that made `moment` m */
-    struct kw_table tables[KW_TOPIC_KINDS]; /* own their entries */
+    _Atomic uint32_t version;
+    struct change journal[JOURNAL_SIZE];    /* change number v is at journal[v % JOURNAL_SIZE] */
+    struct kw_table tables[KW_TOPIC_KINDS]; /* owns the entries */
     size_t used[KW_TOPIC_KINDS];            /* entries with clients */
 };
 
@@ -71,18 +68,18 @@ static void change_deinit(struct change *change) {
     kw_free(change->name);
 }
 
-/* `node` is NULL when the change is about clients. */
-static void remember(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
-                     const char *node, int count) {
-    uint32_t moment = receivers->moment + 1;
-    struct change *change = &receivers->journal[moment % JOURNAL];
+/* Appends to the journal. `node` is NULL for a change in clients. */
+static void record_change(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
+                          const char *node, int count) {
+    uint32_t version = receivers->version + 1;
+    struct change *change = &receivers->journal[version % JOURNAL_SIZE];
     change_deinit(change);
     *change = (struct change){kind, count, node ? kw_strdup(node) : NULL, kw_strndup(name, len), len};
-    receivers->moment = moment;
+    receivers->version = version;
 }
 
-uint32_t kw_receivers_moment(struct kw_receivers *receivers) {
-    return receivers->moment;
+uint32_t kw_receivers_version(struct kw_receivers *receivers) {
+    return receivers->version;
 }
 
 void kw_receivers_free(struct kw_receivers *receivers) {
@@ -96,7 +93,7 @@ void kw_receivers_free(struct kw_receivers *receivers) {
         }
         kw_table_deinit(&receivers->tables[kind]);
     }
-    for (size_t i = 0; i < JOURNAL; i++) change_deinit(&receivers->journal[i]);
+    for (size_t i = 0; i < JOURNAL_SIZE; i++) change_deinit(&receivers->journal[i]);
     uv_mutex_destroy(&receivers->lock);
     kw_free(receivers);
 }
@@ -124,7 +121,7 @@ void kw_receivers_add_clients(struct kw_receivers *receivers, enum kw_topic_kind
     entry->clients += change;
     if (!was_used && entry->clients > 0) receivers->used[kind]++;
     if (was_used && entry->clients == 0) receivers->used[kind]--;
-    if (change > 0) remember(receivers, kind, name, len, NULL, change);
+    if (change > 0) record_change(receivers, kind, name, len, NULL, change);
     drop_if_unused(receivers, kind, entry);
     uv_mutex_unlock(&receivers->lock);
 }
@@ -147,13 +144,13 @@ void kw_receivers_add_upstream(struct kw_receivers *receivers, enum kw_topic_kin
     uv_mutex_lock(&receivers->lock);
     struct entry *entry = get(receivers, kind, name, len);
     count_at(entry, node, change);
-    if (change < 0) remember(receivers, kind, name, len, node, -change);
+    if (change < 0) record_change(receivers, kind, name, len, node, -change);
     drop_if_unused(receivers, kind, entry);
     uv_mutex_unlock(&receivers->lock);
 }
 
-/* Our subscriptions at one node, or at all nodes when `addr` is NULL. */
-static long long ours_at(const struct entry *entry, const char *addr) {
+/* Returns this proxy's subscription count on one node, or on all nodes if `addr` is NULL. */
+static long long upstream_count(const struct entry *entry, const char *addr) {
     long long count = 0;
     for (unsigned i = 0; i < entry->node_count; i++) {
         if (!addr || strcmp(entry->nodes[i].addr, addr) == 0) count += entry->nodes[i].count;
@@ -161,62 +158,59 @@ static long long ours_at(const struct entry *entry, const char *addr) {
     return count;
 }
 
-static long long with_others(long long clients, long long at_node, long long ours) {
-    return (clients > 0 ? clients : 0) + (at_node > ours ? at_node - ours : 0);
+static long long total_receivers(long long clients, long long at_node, long long upstream) {
+    return (clients > 0 ? clients : 0) + (at_node > upstream ? at_node - upstream : 0);
 }
 
-static bool reaches(const struct change *change, enum kw_topic_kind kind, const char *name, size_t len) {
+static bool change_matches(const struct change *change, enum kw_topic_kind kind, const char *name, size_t len) {
     if (change->kind == KW_TOPIC_PATTERN && kind == KW_TOPIC_CHANNEL) {
         return kw_glob_match(change->name, change->len, name, len, false);
     }
     return change->kind == kind && change->len == len && memcmp(change->name, name, len) == 0;
 }
 
-/*
- * Undoes the changes since `since`: subtracts clients that have subscribed, and adds subscriptions at the node that
- * have ended.
- */
-static void take_back(const struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
-                      const char *addr, uint32_t since, long long *clients, long long *ours) {
-    uint32_t count = receivers->moment - since;
-    if (count > JOURNAL) count = JOURNAL;
+/* Undoes the changes after `since`: subtracts new clients, and adds back subscriptions canceled on the node. */
+static void undo_changes(const struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
+                         const char *addr, uint32_t since, long long *clients, long long *upstream) {
+    uint32_t count = receivers->version - since;
+    if (count > JOURNAL_SIZE) count = JOURNAL_SIZE;
     for (uint32_t i = 0; i < count; i++) {
-        const struct change *change = &receivers->journal[(receivers->moment - i) % JOURNAL];
-        if (!change->name || !reaches(change, kind, name, len)) continue;
+        const struct change *change = &receivers->journal[(receivers->version - i) % JOURNAL_SIZE];
+        if (!change->name || !change_matches(change, kind, name, len)) continue;
         if (!change->node) {
             *clients -= change->count;
         } else if (strcmp(change->node, addr) == 0) {
-            *ours += change->count;
+            *upstream += change->count;
         }
     }
 }
 
 long long kw_receivers_of(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
                           const char *addr, long long at_node, uint32_t since) {
-    long long clients = 0, ours = 0;
+    long long clients = 0, upstream = 0;
     uv_mutex_lock(&receivers->lock);
     struct entry *entry = entry_of(kw_table_find(&receivers->tables[kind], name, len));
     if (entry) {
         clients += entry->clients;
-        ours += ours_at(entry, addr);
+        upstream += upstream_count(entry, addr);
     }
     struct kw_table *patterns = &receivers->tables[KW_TOPIC_PATTERN];
     struct kw_table_node *node = kind == KW_TOPIC_CHANNEL ? kw_table_next(patterns, NULL) : NULL;
     for (; node; node = kw_table_next(patterns, node)) {
         if (!kw_glob_match(node->key, node->len, name, len, false)) continue;
         clients += entry_of(node)->clients;
-        ours += ours_at(entry_of(node), addr);
+        upstream += upstream_count(entry_of(node), addr);
     }
-    take_back(receivers, kind, name, len, addr, since, &clients, &ours);
+    undo_changes(receivers, kind, name, len, addr, since, &clients, &upstream);
     uv_mutex_unlock(&receivers->lock);
-    return with_others(clients, at_node, ours);
+    return total_receivers(clients, at_node, upstream);
 }
 
 long long kw_receivers_subscribers(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name,
                                    size_t len, long long at_nodes) {
     uv_mutex_lock(&receivers->lock);
     struct entry *entry = entry_of(kw_table_find(&receivers->tables[kind], name, len));
-    long long count = with_others(entry ? entry->clients : 0, at_nodes, entry ? ours_at(entry, NULL) : 0);
+    long long count = total_receivers(entry ? entry->clients : 0, at_nodes, entry ? upstream_count(entry, NULL) : 0);
     uv_mutex_unlock(&receivers->lock);
     return count;
 }

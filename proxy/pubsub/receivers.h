@@ -1,7 +1,7 @@
 /*
- * Counts subscribers in the whole process: clients of all workers, and the workers' own subscriptions at the nodes. A
- * node counts each worker as one subscriber; with these numbers the true number of receivers can be calculated. There
- * is one for the process, behind a lock. The delivery of messages does not use it.
+ * Process-wide subscriber counts: the clients of all workers, and the workers' subscriptions on the nodes. A node
+ * counts each worker as one subscriber, so these are needed to compute the true number of receivers. A mutex protects
+ * the counts. Message delivery does not use them.
  */
 #ifndef KW_PROXY_PUBSUB_RECEIVERS_H
 #define KW_PROXY_PUBSUB_RECEIVERS_H
@@ -12,7 +12,6 @@
 
 #include "base/arg.h"
 
-/* The kinds of topics. */
 enum kw_topic_kind { KW_TOPIC_CHANNEL, KW_TOPIC_PATTERN, KW_TOPIC_SHARD, KW_TOPIC_KINDS };
 
 struct kw_receivers;
@@ -24,46 +23,42 @@ void kw_receivers_free(struct kw_receivers *receivers);
 void kw_receivers_add_clients(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
                               int change);
 
-/* Adds `change` to the number of our subscriptions at the node with this address. Any thread. */
+/* Adds `change` to the number of this proxy's subscriptions on the node with this address. Any thread. */
 void kw_receivers_add_upstream(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
                                const char *node, int change);
 
-/* A counter of changes, for kw_receivers_of. It may overflow. Takes no lock. Any thread. */
-uint32_t kw_receivers_moment(struct kw_receivers *receivers);
+/* Returns a wrapping change counter for kw_receivers_of(). Lock-free. Any thread. */
+uint32_t kw_receivers_version(struct kw_receivers *receivers);
 
 /*
- * How many subscribers received a message, when the node where it was published counted `at_node`: our clients, and
- * others that are subscribed at that node. `kind` is CHANNEL, which includes patterns, or SHARD. `since` is
- * kw_receivers_moment() before the message was sent.
+ * Returns the number of receivers of a message for which the node counted `at_node`: this proxy's clients plus the
+ * node's other subscribers. `kind` is CHANNEL, which includes patterns, or SHARD. `since` is the value of
+ * kw_receivers_version() before the message was sent.
  *
- * A change after that moment may have reached the node before or after the message. So clients that subscribed since
- * are not counted, and subscriptions that ended since are still taken for ours. The result never includes a subscriber
- * that did not get the message. Any thread.
+ * A later change may have reached the node before or after the message. New clients are therefore not counted, and
+ * canceled subscriptions still count as this proxy's, so the result never overcounts. Any thread.
  */
 long long kw_receivers_of(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
                           const char *node, long long at_node, uint32_t since);
 
-/* How many subscribers a channel has, when all nodes together report `at_nodes` (PUBSUB NUMSUB). Any thread. */
+/* Returns a channel's subscriber count for PUBSUB NUMSUB, given the nodes' total `at_nodes`. Any thread. */
 long long kw_receivers_subscribers(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name,
                                    size_t len, long long at_nodes);
 
-/*
- * False when the nodes have only subscriptions of ours for this name, and no client is subscribed any more, as far as
- * this process knows. Any thread.
- */
+/* Returns false if this proxy is still subscribed to the name although none of its clients is. Any thread. */
 bool kw_receivers_may_show(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len);
 
 /*
- * Calls `visit` for the channels and patterns that our clients are subscribed to, with the number of clients. The work
- * is bounded: of more than KW_RECEIVERS_SAMPLE channels, it visits only those among the first so many `candidates`, and
- * it visits at most that many patterns. `visit` runs under the lock. Any thread.
+ * Calls `visit` with the client count of each subscribed channel and pattern. The work is bounded by
+ * KW_RECEIVERS_SAMPLE: with more channels than that, only that many `candidates` are checked, and at most that many
+ * patterns are visited. `visit` runs under the lock. Any thread.
  */
 enum { KW_RECEIVERS_SAMPLE = 64 };
 void kw_receivers_sample(struct kw_receivers *receivers, const struct kw_arg *candidates, size_t count,
                          void (*visit)(void *ctx, enum kw_topic_kind kind, const struct kw_arg *name, long clients),
                          void *ctx);
 
-/* How many names of that kind our clients are subscribed to. Any thread. */
+/* Returns the number of names of that kind that this proxy's clients are subscribed to. Any thread. */
 size_t kw_receivers_count(struct kw_receivers *receivers, enum kw_topic_kind kind);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * Decides at which nodes a topic is subscribed. kw_topic_place compares the subscriptions that are needed with those
- * that exist. It adds what is missing, and ends an old subscription only when the new one is confirmed.
+ * Places a topic's subscriptions on nodes. kw_topic_place() reconciles the required subscriptions with the existing
+ * ones. It adds missing ones, and drops an old one only after its replacement is confirmed.
  */
 #include <string.h>
 
@@ -33,9 +33,9 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
     return topic;
 }
 
-static void drop_source(struct kw_topic *topic, unsigned at, bool tell) {
+static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
     struct kw_feed *feed = topic->sources[at].feed;
-    if (tell) kw_feed_send(feed, topic, false);
+    if (unsubscribe) kw_feed_send(feed, topic, false);
     kw_feed_use(feed, -1);
     if (topic->main == feed) topic->main = NULL;
     topic->sources[at] = topic->sources[--topic->source_count];
@@ -55,7 +55,7 @@ static struct kw_source *source_at(const struct kw_topic *topic, const struct kw
     return NULL;
 }
 
-/* The node that gets every message of the topic. */
+/* Returns the node that receives every message of the topic. */
 static struct kw_node *main_node(const struct kw_topic *topic) {
     struct kw_worker *worker = topic->pubsub->worker;
     return topic->slot >= 0 ? kw_worker_owner(worker, (unsigned)topic->slot) : kw_pubsub_home(worker);
@@ -70,10 +70,10 @@ static bool may_notify(const struct kw_node *node) {
     return index >= 0 && topology->nodes[index].primary && topology->nodes[index].reachable;
 }
 
-static void want(struct kw_topic *topic, struct kw_node *node) {
+static void require_source(struct kw_topic *topic, struct kw_node *node) {
     struct kw_feed *feed = kw_feed_get(topic->pubsub, node);
     if (!feed) {
-        topic->pubsub->unsettled = true;
+        topic->pubsub->needs_placement = true;
         return;
     }
     struct kw_source *source = source_at(topic, feed);
@@ -87,9 +87,9 @@ static void want(struct kw_topic *topic, struct kw_node *node) {
 }
 
 /*
- * Whether messages may now be taken from another node. After a planned failover the old node still gets all messages,
- * but not at the same time as the new one. Switching in the middle of a stream would repeat some messages and lose
- * others, so a quiet moment is awaited.
+ * Returns true if delivery may switch to another node. After a planned failover, the old node still gets all messages,
+ * but not at the same time as the new one. Switching mid-stream would duplicate or lose messages, so this waits for a
+ * quiet period.
  */
 static bool may_switch(const struct kw_topic *topic, const struct kw_feed *to) {
     if (!topic->main || topic->main == to) return true;
@@ -103,12 +103,12 @@ void kw_topic_place(struct kw_topic *topic) {
     struct kw_node *main = main_node(topic);
     for (unsigned i = 0; i < topic->source_count; i++) topic->sources[i].wanted = false;
     if (main) {
-        want(topic, main);
+        require_source(topic, main);
     } else {
-        topic->pubsub->unsettled = true;
+        topic->pubsub->needs_placement = true;
     }
     for (struct kw_node *node = worker->nodes; node && topic->everywhere; node = node->next) {
-        if (node != main && may_notify(node)) want(topic, node);
+        if (node != main && may_notify(node)) require_source(topic, node);
     }
     for (unsigned i = 0; i < topic->source_count; i++) {
         struct kw_source *source = &topic->sources[i];
@@ -116,14 +116,14 @@ void kw_topic_place(struct kw_topic *topic) {
             topic->main = source->feed;
         }
     }
-    /* The old subscription stays until messages are taken from the new one. */
+    /* Keep the old subscription until delivery has switched to the new one. */
     for (unsigned i = topic->source_count; i-- > 0;) {
         struct kw_source *source = &topic->sources[i];
         if (source->wanted) continue;
         if (source->feed != topic->main) {
             drop_source(topic, i, true);
         } else {
-            topic->pubsub->unsettled = true;
+            topic->pubsub->needs_placement = true;
         }
     }
 }
@@ -149,5 +149,5 @@ void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed) {
     struct kw_source *source = source_at(topic, feed);
     if (!source) return;
     drop_source(topic, (unsigned)(source - topic->sources), false);
-    topic->pubsub->unsettled = true;
+    topic->pubsub->needs_placement = true;
 }

@@ -1,11 +1,8 @@
 /*
- * See abandoned.h. CLIENT UNBLOCK goes by a shared link. The blocked command's
- * own reply, on its private link, then says for certain whether an element was
- * taken; to close that link instead might lose the reply. CLIENT UNBLOCK may
- * reach the node before the command that it is to end, or the node may not have
- * told the connection's id yet. So it is repeated until the command is
- * answered. If the private link is lost meanwhile, an element that was taken is
- * lost. The worker does not end before all abandoned requests are settled.
+ * Cancels a blocked command with CLIENT UNBLOCK on a shared link. The command's own reply then shows whether it popped
+ * an element; closing its link could lose that reply. CLIENT UNBLOCK may overtake the command, or the connection's ID
+ * may still be unknown, so it is repeated until the reply arrives. If the private link fails first, a popped element is
+ * lost. The worker does not exit until all abandoned requests are resolved.
  */
 #include "proxy/request/abandoned.h"
 
@@ -21,21 +18,20 @@
 #include "proxy/request/requeue.h"
 #include "proxy/upstream/upstream.h"
 
-enum { SILENT_US = 500 * 1000 };
+enum { UNRESPONSIVE_US = 500 * 1000 };
 
-/* Whether the command takes elements that may have to go back. */
-static bool takes(const struct kw_request *req) {
-    return req->cmd && req->cmd->serving->taken != KW_TAKEN_NOTHING;
+static bool pops_elements(const struct kw_request *req) {
+    return req->cmd && req->cmd->serving->popped != KW_POPPED_NOTHING;
 }
 
-/* The node has not answered for a while: more commands would only pile up. */
-static bool is_silent(const struct kw_link *link) {
-    return link->head && kw_worker_now_us(link->worker) - link->head->sent_us > SILENT_US;
+/* Returns true if the node has not replied recently, so more commands would only pile up. */
+static bool is_unresponsive(const struct kw_link *link) {
+    return link->head && kw_worker_now_us(link->worker) - link->head->sent_us > UNRESPONSIVE_US;
 }
 
 void kw_unblock(struct kw_link *link, bool error) {
     struct kw_link *shared = link->node_client_id ? kw_link_pick(link->node, KW_LINK_ADMIN, 0) : NULL;
-    if (!shared || is_silent(shared)) return;
+    if (!shared || is_unresponsive(shared)) return;
     kw_link_send_command(shared, NULL, "CLIENT UNBLOCK %llu %s", (unsigned long long)link->node_client_id,
                          error ? "ERROR" : "TIMEOUT");
 }
@@ -53,35 +49,35 @@ bool kw_unblock_all(const struct kw_request *req) {
     return any;
 }
 
-bool kw_abandoned_takes(const struct kw_request *req) {
-    return takes(req) && !req->parent;
+bool kw_abandoned_can_requeue(const struct kw_request *req) {
+    return pops_elements(req) && !req->parent;
 }
 
 bool kw_abandoned_adopt(struct kw_link *link, struct kw_request *req) {
-    if (!takes(req) || !link->connected || link->login || link->closing || req->parent) return false;
+    if (!pops_elements(req) || !link->connected || link->login || link->closing || req->parent) return false;
     kw_outq_clear(&req->reply, link->worker->pool);
     req->pipeline = NULL;
     req->flags |= KW_REQF_ABANDONED;
     link->worker->abandoned++;
-    /* The command may have blocked for hours, as it should; from here on the node owes an answer. */
+    /* The command may have blocked for hours. Its reply timeout starts now. */
     req->sent_us = kw_worker_now_us(link->worker);
     kw_unblock(link, false);
     return true;
 }
 
-bool kw_abandoned_replace(struct kw_link *link, struct kw_request *ghost, const struct kw_request *req) {
-    if (!takes(req) || req->parent || !req->frame.chunk || req->frame.rest.bytes) return false;
-    ghost->cmd = req->cmd;
-    ghost->slot = req->slot;
-    ghost->frame = req->frame;
-    kw_chunk_ref(ghost->frame.chunk);
-    ghost->flags |= KW_REQF_ABANDONED;
-    ghost->sent_us = kw_worker_now_us(link->worker);
+bool kw_abandoned_replace(struct kw_link *link, struct kw_request *placeholder, const struct kw_request *req) {
+    if (!pops_elements(req) || req->parent || !req->frame.chunk || req->frame.rest.bytes) return false;
+    placeholder->cmd = req->cmd;
+    placeholder->slot = req->slot;
+    placeholder->frame = req->frame;
+    kw_chunk_ref(placeholder->frame.chunk);
+    placeholder->flags |= KW_REQF_ABANDONED;
+    placeholder->sent_us = kw_worker_now_us(link->worker);
     link->worker->abandoned++;
     return true;
 }
 
-/* The strings and numbers of a reply, without the arrays around them. An array of *count (own). */
+/* Returns an owned array of the reply's strings and numbers, flattened, with its length in *count. */
 static struct kw_arg *scalars(const char *text, size_t len, size_t *count) {
     struct kw_arg *found = NULL;
     struct kw_resp_cursor cursor = {text, text + len};
@@ -95,7 +91,7 @@ static struct kw_arg *scalars(const char *text, size_t len, size_t *count) {
     return found;
 }
 
-/* Whether BLMPOP takes from the right end. */
+/* Returns true if BLMPOP pops from the right. */
 static bool from_right(const struct kw_request *req) {
     struct kw_arg *argv;
     long long keys, argc = (long long)kw_request_args(req, &argv);
@@ -105,28 +101,29 @@ static bool from_right(const struct kw_request *req) {
     return right;
 }
 
-/* The command that puts the elements back. */
-static const char *opposite(const struct kw_request *req) {
-    switch (req->cmd->serving->taken) {
-    case KW_TAKEN_HEAD: return "LPUSH";
-    case KW_TAKEN_TAIL: return "RPUSH";
-    case KW_TAKEN_ELEMENTS: return from_right(req) ? "RPUSH" : "LPUSH";
+/* Returns the command that undoes the pop. */
+static const char *inverse_command(const struct kw_request *req) {
+    switch (req->cmd->serving->popped) {
+    case KW_POPPED_HEAD: return "LPUSH";
+    case KW_POPPED_TAIL: return "RPUSH";
+    case KW_POPPED_ELEMENTS: return from_right(req) ? "RPUSH" : "LPUSH";
     default: return "ZADD";
     }
 }
 
-/* `words` are those of the reply, the key first. */
-static void put_back(struct kw_worker *worker, const struct kw_request *req, const struct kw_arg *words, size_t count) {
-    enum kw_taken taken = req->cmd->serving->taken;
+/* `values` is the flattened reply, starting with the key. */
+static void requeue_elements(struct kw_worker *worker, const struct kw_request *req, const struct kw_arg *values,
+                             size_t count) {
+    enum kw_popped taken = req->cmd->serving->popped;
     struct kw_str text = {0};
-    kw_resp_command_start(&text, count - 1, "%s %.*s", opposite(req), KW_ARG(words[0]));
+    kw_resp_command_start(&text, count - 1, "%s %.*s", inverse_command(req), KW_ARG(values[0]));
     for (size_t i = 1; i < count; i++) {
         size_t from = i;
-        if (taken == KW_TAKEN_ELEMENTS) from = count - i;            /* the last one taken goes back first */
-        if (taken == KW_TAKEN_MEMBERS) from = i % 2 ? i + 1 : i - 1; /* score first */
-        kw_str_resp_bulk(&text, words[from].data, words[from].len);
+        if (taken == KW_POPPED_ELEMENTS) from = count - i;            /* reverse the pop order */
+        if (taken == KW_POPPED_MEMBERS) from = i % 2 ? i + 1 : i - 1; /* score first */
+        kw_str_resp_bulk(&text, values[from].data, values[from].len);
     }
-    kw_put_back(worker, req->slot, &words[0], &text);
+    kw_requeue(worker, req->slot, &values[0], &text);
 }
 
 void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const char *why) {
@@ -138,17 +135,17 @@ void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const
                    link->node->addr, why, req->cmd->name);
 }
 
-void kw_abandoned_answered(struct kw_link *link, struct kw_request *req) {
+void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req) {
     link->worker->abandoned--;
-    kw_abandoned_return(link->worker, req);
+    kw_abandoned_requeue(link->worker, req);
 }
 
-void kw_abandoned_return(struct kw_worker *worker, const struct kw_request *req) {
+void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req) {
     size_t count = 0;
     char *text = kw_request_copy_reply(req);
-    struct kw_arg *words = scalars(text, req->reply.bytes, &count);
-    bool pairs = req->cmd->serving->taken == KW_TAKEN_MEMBERS;
-    if (count > 1 && (!pairs || count % 2 == 1)) put_back(worker, req, words, count);
-    kw_free(words);
+    struct kw_arg *values = scalars(text, req->reply.bytes, &count);
+    bool pairs = req->cmd->serving->popped == KW_POPPED_MEMBERS;
+    if (count > 1 && (!pairs || count % 2 == 1)) requeue_elements(worker, req, values, count);
+    kw_free(values);
     kw_free(text);
 }

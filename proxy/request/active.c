@@ -1,21 +1,24 @@
-/* See active.h. */
+/*
+ * Keeps the list of active requests and its counters (parked, multi-key, writes) consistent. Append and remove are
+ * O(1).
+ */
 #include "proxy/request/active.h"
 
 #include "base/alloc.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 
-/* Counts a command with several keys: later requests of its slot may have to wait for it. */
-static void note_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int by) {
-    pipeline->multikey += (uint32_t)by;
+/* Counts a multi-key command, which later requests for its slot may have to wait for. */
+static void count_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int delta) {
+    pipeline->multikey += (uint32_t)delta;
     if (req->slot < 0) return;
     struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
-    use->all += (uint32_t)by;
-    if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)by;
+    use->all += (uint32_t)delta;
+    if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)delta;
 }
 
 void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
-    if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, 1);
+    if (req->flags & KW_REQF_MULTIKEY) count_multikey(pipeline, req, 1);
     pipeline->writes += kw_request_is_write(req);
     req->active_prev = pipeline->active_tail;
     req->active_next = NULL;
@@ -29,7 +32,7 @@ void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
 
 static void irregular_set(struct kw_pipeline *pipeline, bool on) {
     struct kw_worker *worker = pipeline->worker;
-    if ((pipeline->irregular_at > 0) == on) return;
+    if ((pipeline->irregular_index > 0) == on) return;
     if (on) {
         if (worker->dispatch.irregular_count == worker->dispatch.irregular_cap) {
             worker->dispatch.irregular_cap = worker->dispatch.irregular_cap ? worker->dispatch.irregular_cap * 2 : 16;
@@ -37,24 +40,24 @@ static void irregular_set(struct kw_pipeline *pipeline, bool on) {
                 worker->dispatch.irregular, worker->dispatch.irregular_cap * sizeof(*worker->dispatch.irregular));
         }
         worker->dispatch.irregular[worker->dispatch.irregular_count++] = pipeline;
-        pipeline->irregular_at = worker->dispatch.irregular_count;
+        pipeline->irregular_index = worker->dispatch.irregular_count;
         kw_worker_arm_retry(worker);
         return;
     }
-    /* The last pipeline takes the free place. So whoever walks over the array begins at its end. */
+    /* Swap-remove, so callers must iterate over the array backward. */
     struct kw_pipeline *last = worker->dispatch.irregular[--worker->dispatch.irregular_count];
-    worker->dispatch.irregular[pipeline->irregular_at - 1] = last;
-    last->irregular_at = pipeline->irregular_at;
-    pipeline->irregular_at = 0;
+    worker->dispatch.irregular[pipeline->irregular_index - 1] = last;
+    last->irregular_index = pipeline->irregular_index;
+    pipeline->irregular_index = 0;
 }
 
-/* Asks for a pass at the end of this loop iteration. */
+/* Schedules a pass for the end of this loop iteration. */
 static void request_pass(struct kw_pipeline *pipeline) {
     pipeline->needs_pass = true;
     kw_pipeline_wake(pipeline);
 }
 
-void kw_dispatch_forget(struct kw_request *req) {
+void kw_dispatch_remove(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return;
     if (req->state == KW_REQ_PARKED && --pipeline->parked == 0) irregular_set(pipeline, false);
@@ -69,7 +72,7 @@ void kw_dispatch_forget(struct kw_request *req) {
         pipeline->active_tail = req->active_prev;
     }
     req->active_prev = req->active_next = NULL;
-    if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, -1);
+    if (req->flags & KW_REQF_MULTIKEY) count_multikey(pipeline, req, -1);
     pipeline->writes -= kw_request_is_write(req);
     if (pipeline->parked > 0) request_pass(pipeline);
 }
@@ -77,12 +80,12 @@ void kw_dispatch_forget(struct kw_request *req) {
 void kw_dispatch_unpark(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (--pipeline->parked == 0) irregular_set(pipeline, false);
-    kw_request_move(req, KW_REQ_INFLIGHT);
+    kw_request_set_state(req, KW_REQ_INFLIGHT);
 }
 
 void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
     struct kw_pipeline *pipeline = req->pipeline;
-    kw_request_move(req, KW_REQ_PARKED);
+    kw_request_set_state(req, KW_REQ_PARKED);
     req->link = NULL;
     req->retry_us = delay_us ? kw_worker_now_us(pipeline->worker) + delay_us : 0;
     pipeline->parked++;
@@ -93,7 +96,7 @@ void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
 void kw_dispatch_drop(struct kw_pipeline *pipeline) {
     irregular_set(pipeline, false);
     for (struct kw_request *req = pipeline->active_head; req && pipeline->multikey > 0; req = req->active_next) {
-        if (req->flags & KW_REQF_MULTIKEY) note_multikey(pipeline, req, -1);
+        if (req->flags & KW_REQF_MULTIKEY) count_multikey(pipeline, req, -1);
     }
     pipeline->parked = 0;
     pipeline->multikey = 0;

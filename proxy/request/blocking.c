@@ -1,4 +1,6 @@
-/* See blocking.h. A command that is sent again gets a new frame, with what is left of its timeout. */
+/*
+ * Finds the timeout argument of a blocking command, and rewrites the frame so that a retry behaves like the original.
+ */
 #include "proxy/request/blocking.h"
 
 #include <stdio.h>
@@ -11,15 +13,15 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
-/* A timeout of a thousand years is for ever. */
-static const double LONGEST_US = 3e16;
+/* Timeouts above about 1,000 years count as infinite. */
+static const double MAX_TIMEOUT_US = 3e16;
 
-bool kw_blocking_is(const struct kw_request *req) {
+bool kw_request_is_blocking(const struct kw_request *req) {
     return req->flags & KW_REQF_UNBOUNDED && req->cmd && req->cmd->flags & KW_CMD_BLOCKING && !req->parent;
 }
 
-/* The argument behind BLOCK; 0: none. Groups, consumers and streams may be named like options. */
-static size_t behind_block(const struct kw_arg *argv, size_t argc) {
+/* Returns the index of the argument after BLOCK, or 0. Group, consumer and stream names may look like options. */
+static size_t find_block_arg(const struct kw_arg *argv, size_t argc) {
     for (size_t i = 1; i + 1 < argc; i++) {
         const struct kw_arg *arg = &argv[i];
         if (kw_arg_is(arg, "block")) return i + 1;
@@ -30,18 +32,18 @@ static size_t behind_block(const struct kw_arg *argv, size_t argc) {
     return 0;
 }
 
-/* The argument that is the timeout; 0: none. */
+/* Returns the index of the timeout argument, or 0. */
 static size_t find_timeout(const struct kw_request *req, const struct kw_arg *argv, size_t argc) {
     switch (req->cmd->serving->timeout) {
     case KW_TIMEOUT_LAST: return argc - 1;
     case KW_TIMEOUT_FIRST: return 1;
-    case KW_TIMEOUT_BEHIND_BLOCK: return behind_block(argv, argc);
+    case KW_TIMEOUT_AFTER_BLOCK: return find_block_arg(argv, argc);
     default: return 0;
     }
 }
 
-/* Prints what is left of the timeout; never 0, which would be for ever. */
-static void print_left(char *out, size_t size, bool in_ms, uint64_t left_us) {
+/* Formats the remaining time. Never writes 0, which means forever. */
+static void format_remaining(char *out, size_t size, bool in_ms, uint64_t left_us) {
     if (in_ms) {
         snprintf(out, size, "%llu", left_us > 1000 ? (unsigned long long)left_us / 1000 : 1);
     } else {
@@ -49,21 +51,21 @@ static void print_left(char *out, size_t size, bool in_ms, uint64_t left_us) {
     }
 }
 
-/* When a timeout that begins now ends. The node refuses what is no number. */
-static uint64_t end_of(const char *text, bool in_ms, uint64_t now_us) {
+/* Returns the deadline of a timeout that starts now. The node rejects invalid numbers. */
+static uint64_t parse_deadline(const char *text, bool in_ms, uint64_t now_us) {
     double us = strtod(text, NULL) * (in_ms ? 1e3 : 1e6);
-    return us > 0 && us < LONGEST_US ? now_us + (uint64_t)us : UINT64_MAX;
+    return us > 0 && us < MAX_TIMEOUT_US ? now_us + (uint64_t)us : UINT64_MAX;
 }
 
-/* Replaces argument `at` in the request's frame with `word`. */
-static void rewrite(struct kw_worker *worker, struct kw_request *req, size_t at, const char *word) {
+/* Replaces argument `at` in the request's frame with `value`. */
+static void rewrite(struct kw_worker *worker, struct kw_request *req, size_t at, const char *value) {
     struct kw_str frame = {0};
     struct kw_arg *argv;
     size_t argc = kw_request_args(req, &argv);
-    if (at < argc) argv[at] = (struct kw_arg){word, strlen(word)};
+    if (at < argc) argv[at] = (struct kw_arg){value, strlen(value)};
     kw_resp_command_argv(&frame, argv, argc);
     struct kw_chunk *old = req->frame.chunk;
-    if (argc && kw_request_keep_copy(worker, req, frame.data, frame.len) == 0) kw_chunk_unref(old);
+    if (argc && kw_request_copy_frame(worker, req, frame.data, frame.len) == 0) kw_chunk_unref(old);
     kw_str_deinit(&frame);
     kw_free(argv);
 }
@@ -73,41 +75,41 @@ void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req) {
     struct kw_arg *argv;
     size_t argc = kw_request_args(req, &argv), at = find_timeout(req, argv, argc);
     bool found = at && at < argc && argv[at].len < sizeof(text);
-    bool in_ms = req->cmd->serving->timeout == KW_TIMEOUT_BEHIND_BLOCK;
+    bool in_ms = req->cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
     uint64_t now_us = kw_worker_now_us(worker);
     if (found && req->until_us == 0) {
         memcpy(text, argv[at].data, argv[at].len);
         text[argv[at].len] = '\0';
-        req->until_us = end_of(text, in_ms, now_us);
+        req->until_us = parse_deadline(text, in_ms, now_us);
     } else if (found && req->until_us != UINT64_MAX) {
-        print_left(text, sizeof(text), in_ms, req->until_us > now_us ? req->until_us - now_us : 0);
+        format_remaining(text, sizeof(text), in_ms, req->until_us > now_us ? req->until_us - now_us : 0);
         rewrite(worker, req, at, text);
     }
     kw_free(argv);
 }
 
-void kw_blocking_left_node(struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
-    /* A command whose own timeout is short is answered within request-timeout all the same. */
+void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
+    /* A command with a short timeout still completes within request-timeout. */
     if (req->until_us && req->until_us < req->start_us + timeout_us / 2) return;
     req->start_us += now_us - req->sent_us;
 }
 
-bool kw_blocking_is_owed(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
+bool kw_blocking_is_overdue(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
     if (req->until_us == 0 || req->until_us == UINT64_MAX) return false;
     return now_us >= req->until_us + timeout_us / 2 && now_us >= req->start_us + timeout_us;
 }
 
 uint64_t kw_blocking_key_filter(const struct kw_request *req) {
-    struct kw_request_keys words;
+    struct kw_request_keys parsed;
     uint64_t filter = 0;
-    kw_request_keys_init(&words, req);
-    for (unsigned i = 0; i < words.keys.count; i++) {
-        const struct kw_arg *key = &words.argv[words.keys.pos[i]];
+    kw_request_keys_init(&parsed, req);
+    for (unsigned i = 0; i < parsed.keys.count; i++) {
+        const struct kw_arg *key = &parsed.argv[parsed.keys.pos[i]];
         unsigned hash = 0;
         for (size_t at = 0; at < key->len; at++) hash = hash * 31 + (unsigned char)key->data[at];
         filter |= 1ULL << hash % 64;
     }
-    kw_request_keys_deinit(&words);
+    kw_request_keys_deinit(&parsed);
     return filter;
 }
 
@@ -129,15 +131,15 @@ static int look_up_id(struct kw_link *link, const struct kw_arg *key, uint32_t p
 }
 
 int kw_blocking_look_up_ids(struct kw_link *link, const struct kw_request *req) {
-    if (req->ask || strcmp(req->cmd->name, "xread") != 0) return 0;
-    struct kw_request_keys words;
+    if (req->asking || strcmp(req->cmd->name, "xread") != 0) return 0;
+    struct kw_request_keys parsed;
     int count = 0;
-    kw_request_keys_init(&words, req);
-    for (unsigned i = 0; i < words.keys.count && count >= 0; i++) {
-        uint32_t position = words.keys.pos[i] + words.keys.count;
-        if (position >= words.argc || !kw_arg_is(&words.argv[position], "$")) continue;
-        count = look_up_id(link, &words.argv[words.keys.pos[i]], position) ? -1 : count + 1;
+    kw_request_keys_init(&parsed, req);
+    for (unsigned i = 0; i < parsed.keys.count && count >= 0; i++) {
+        uint32_t position = parsed.keys.pos[i] + parsed.keys.count;
+        if (position >= parsed.argc || !kw_arg_is(&parsed.argv[position], "$")) continue;
+        count = look_up_id(link, &parsed.argv[parsed.keys.pos[i]], position) ? -1 : count + 1;
     }
-    kw_request_keys_deinit(&words);
+    kw_request_keys_deinit(&parsed);
     return count;
 }

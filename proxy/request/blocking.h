@@ -1,8 +1,6 @@
 /*
- * How long commands that block may take. At a node they wait as long as their
- * own timeout says. Without a node (it is down, failing over, silent) they wait
- * for request-timeout, like all commands. When they are sent again, they get
- * what is left of their own timeout.
+ * Timeouts of blocking commands. On a node, the command's own timeout applies. While the node is unavailable,
+ * request-timeout applies, as for any command. A resent command gets the remainder of its own timeout.
  */
 #ifndef KW_PROXY_REQUEST_BLOCKING_H
 #define KW_PROXY_REQUEST_BLOCKING_H
@@ -14,20 +12,20 @@ struct kw_link;
 struct kw_request;
 struct kw_worker;
 
-/* Whether `req` is a command that may block as long as its own timeout says. */
-bool kw_blocking_is(const struct kw_request *req);
+/* Returns true if `req` may block until its own timeout. */
+bool kw_request_is_blocking(const struct kw_request *req);
 
-/* The command is about to be sent: its timeout begins, or is reduced to what is left of it. */
+/* Starts the command's timeout before it is sent, or rewrites it to the remaining time for a retry. */
 void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req);
 
-/* The command was at a node and has to be sent again: the time there does not count for request-timeout. */
-void kw_blocking_left_node(struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
+/* Excludes the time spent blocked on a node from request-timeout, before the command is resent. */
+void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
 
 /*
- * Whether the node should have ended the command by now. The node gets half of request-timeout on top of the
- * command's own timeout, and at least request-timeout in all.
+ * Returns true if the reply is overdue: half of request-timeout after the command's own timeout, and at least
+ * request-timeout after it started.
  */
-bool kw_blocking_is_owed(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
+bool kw_blocking_is_overdue(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
 
 /* Returns a 64-bit Bloom filter of the command's keys. */
 uint64_t kw_blocking_key_filter(const struct kw_request *req);

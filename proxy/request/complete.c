@@ -1,6 +1,6 @@
 /*
- * See complete.h. Most requests have no reply of their own when they come here:
- * reply.c has put its bytes straight into pipeline->out.
+ * Records statistics for completed requests and moves buffered replies to the client. Most requests have no buffered
+ * reply, because reply.c has written it directly to pipeline->out.
  */
 #include "proxy/request/complete.h"
 
@@ -32,7 +32,7 @@ void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req) {
     pipeline->inflight++;
 }
 
-static void record(struct kw_worker *worker, struct kw_request *req) {
+static void record_stats(struct kw_worker *worker, struct kw_request *req) {
     if (!req->cmd || (req->flags & KW_REQF_LOCAL)) return;
     uint64_t total_us = kw_worker_now_us(worker) - req->start_us;
     kw_stats_command(&worker->stats, req->cmd, total_us, req->reply_type == '-');
@@ -43,16 +43,16 @@ static void record(struct kw_worker *worker, struct kw_request *req) {
         if (len) kw_stats_error(&worker->stats, head, len);
     }
     if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) kw_script_count(worker, req);
-    kw_slowlog_consider(worker, req, total_us);
+    kw_slowlog_observe(worker, req, total_us);
 }
 
 void kw_request_complete(struct kw_worker *worker, struct kw_request *req) {
-    kw_request_move(req, KW_REQ_DONE);
+    kw_request_set_state(req, KW_REQ_DONE);
     if (req->parent) {
         kw_group_part_done(worker, req);
         return;
     }
-    record(worker, req);
+    record_stats(worker, req);
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) {
         kw_request_free(worker, req);
@@ -61,20 +61,20 @@ void kw_request_complete(struct kw_worker *worker, struct kw_request *req) {
     if (pipeline->queue_head == req) kw_request_emit_ready(pipeline);
 }
 
-void kw_request_end(struct kw_worker *worker, struct kw_request *req) {
-    kw_dispatch_forget(req);
+void kw_request_complete_active(struct kw_worker *worker, struct kw_request *req) {
+    kw_dispatch_remove(req);
     kw_request_complete(worker, req);
 }
 
 /* Updates the average size of the client's replies, which limits how many requests it has in flight. */
-static void learn_reply_size(struct kw_pipeline *pipeline, uint32_t bytes) {
+static void update_reply_avg(struct kw_pipeline *pipeline, uint32_t bytes) {
     int64_t avg = pipeline->reply_avg;
     avg += ((int64_t)bytes - avg) / 8;
     pipeline->reply_avg = (uint32_t)avg;
 }
 
-/* Moves the reply to the client's output. A small one joins the piece before it: fewer pieces to write. */
-static inline void take_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
+/* Moves the reply to the client's output. A small one is coalesced with the previous segment. */
+static inline void move_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
     const struct kw_seg *seg = req->reply.head;
     struct kw_pool *pool = pipeline->worker->pool;
     bool small = seg && seg == req->reply.tail && seg->len <= COPY_OUT_MAX && pipeline->out.tail;
@@ -85,24 +85,24 @@ static inline void take_reply(struct kw_pipeline *pipeline, struct kw_request *r
     }
 }
 
-static void leave(struct kw_pipeline *pipeline, struct kw_request *req) {
+static void emit_request(struct kw_pipeline *pipeline, struct kw_request *req) {
     pipeline->queue_head = req->queue_next;
     if (!pipeline->queue_head) pipeline->queue_tail = NULL;
     pipeline->inflight--;
     pipeline->held_bytes -= req->reply.bytes;
-    learn_reply_size(pipeline, req->reply_bytes + (uint32_t)req->reply.bytes);
+    update_reply_avg(pipeline, req->reply_bytes + (uint32_t)req->reply.bytes);
     if (KW_UNLIKELY(req->flags & KW_REQF_SILENT)) kw_outq_clear(&req->reply, pipeline->worker->pool);
-    if (KW_LIKELY(!pipeline->rare)) {
-        take_reply(pipeline, req);
+    if (KW_LIKELY(!pipeline->cold)) {
+        move_reply(pipeline, req);
     } else {
-        if (pipeline->rare->restricted_scripts) kw_pipeline_client.script_reply(pipeline, req);
-        if (pipeline->rare->gathers) kw_outq_splice(pipeline->rare->gathers, &req->reply);
-        take_reply(pipeline, req);
-        kw_outq_splice(&pipeline->out, &pipeline->rare->pushes);
+        if (pipeline->cold->restricted_scripts) kw_pipeline_client.script_reply(pipeline, req);
+        if (pipeline->cold->capture) kw_outq_splice(pipeline->cold->capture, &req->reply);
+        move_reply(pipeline, req);
+        kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
     }
     if (req->flags & KW_REQF_CLOSE) pipeline->close_after_reply = true;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
-    /* However EXEC ended (in doubt, late, refused), the client watches nothing after it. */
+    /* EXEC clears the client's watches, whatever its outcome. */
     if (KW_UNLIKELY(req->flags & KW_REQF_WATCH) && kw_watch_is_exec(req)) kw_watch_release(pipeline);
     kw_request_free(pipeline->worker, req);
     if (KW_LIKELY(pipeline->queue_head)) return;
@@ -112,10 +112,10 @@ static void leave(struct kw_pipeline *pipeline, struct kw_request *req) {
 void kw_request_emit_ready(struct kw_pipeline *pipeline) {
     struct kw_request *req = pipeline->queue_head;
     while (req && req->state == KW_REQ_DONE) {
-        leave(pipeline, req);
+        emit_request(pipeline, req);
         req = pipeline->queue_head;
     }
-    /* A large reply that is next to leave is passed on in pieces, as they come. */
+    /* Stream a large reply as it arrives once it is next in order. */
     if (req && req->state == KW_REQ_INFLIGHT && req->reply.bytes >= STREAM_OUT_FROM && !req->group &&
         req->reply_type != '-' && !(req->flags & (KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
         req->flags |= KW_REQF_REPLYING;

@@ -1,26 +1,25 @@
 /*
- * The end of a request: its reply leaves when all before it have left, and the
- * request is freed. Requests whose client has left are freed in release.h.
- * Worker's thread.
+ * Completes requests and emits their replies in order. release.h handles requests whose client has disconnected. Worker
+ * thread only.
  */
 #ifndef KW_PROXY_REQUEST_COMPLETE_H
 #define KW_PROXY_REQUEST_COMPLETE_H
 
 #include "proxy/core/request.h"
 
-/* Appends the request to pipeline->queue: replies leave in this order. */
+/* Appends the request to pipeline->queue, which determines the reply order. */
 void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req);
 
 /*
- * To be called when the reply is complete. That of a part is merged into the parent's; any other leaves as soon as
- * those before it have. Frees the request (then or later).
+ * Completes a request that has its full reply. A part is merged into its parent. Any other reply is emitted after the
+ * earlier ones. The request is freed now or later.
  */
 void kw_request_complete(struct kw_worker *worker, struct kw_request *req);
 
 /* Like kw_request_complete(), for a request that is still in pipeline->active. */
-void kw_request_end(struct kw_worker *worker, struct kw_request *req);
+void kw_request_complete_active(struct kw_worker *worker, struct kw_request *req);
 
-/* Sends what can leave: finished requests at the head of the queue. */
+/* Emits the replies of the completed requests at the head of the queue. */
 void kw_request_emit_ready(struct kw_pipeline *pipeline);
 
 #endif

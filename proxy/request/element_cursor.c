@@ -1,4 +1,4 @@
-/* See element_cursor.h. */
+/* Derives the tag from the node's run ID, and rewrites the cursor at the start of the reply. */
 #include "proxy/request/element_cursor.h"
 
 #include <stdio.h>
@@ -10,12 +10,12 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
-/* Together 53: some clients (JavaScript) keep cursors as floating-point numbers. */
-enum { NODE_BITS = 40, MARK_BITS = 13 };
+/* 53 bits in total, because JavaScript clients store cursors as doubles. */
+enum { NODE_BITS = 40, TAG_BITS = 13 };
 
-/* Never 0, which is for cursors without a mark. */
-static uint64_t mark_of(const struct kw_link *link) {
-    return 1 + link->run % ((1U << MARK_BITS) - 1);
+/* Never returns 0, which means untagged. */
+static uint64_t tag_of(const struct kw_link *link) {
+    return 1 + link->run % ((1U << TAG_BITS) - 1);
 }
 
 static void replace_head(struct kw_worker *worker, struct kw_request *req, size_t old_len, uint64_t cursor) {
@@ -30,7 +30,7 @@ static void replace_head(struct kw_worker *worker, struct kw_request *req, size_
     kw_outq_splice(&req->reply, &elements);
 }
 
-bool kw_element_cursor_take(struct kw_link *link, struct kw_request *req) {
+bool kw_element_cursor_tag(struct kw_link *link, struct kw_request *req) {
     struct kw_worker *worker = link->worker;
     char head[64];
     unsigned long long next;
@@ -38,14 +38,14 @@ bool kw_element_cursor_take(struct kw_link *link, struct kw_request *req) {
     head[kw_outq_peek(&req->reply, head, sizeof(head) - 1)] = '\0';
     if (sscanf(head, "*2\r\n$%*u\r\n%llu\r\n%n", &next, &used) != 1 || used == 0) return true;
     struct kw_arg cursor, frame = kw_frame_head(&req->frame);
-    bool found = kw_request_word(frame.data, frame.len, 2, &cursor);
+    bool found = kw_request_peek_arg(frame.data, frame.len, 2, &cursor);
     uint64_t number = found ? kw_digits(cursor.data, cursor.data + cursor.len) : 0;
     uint64_t given = number == SIZE_MAX ? 0 : number >> NODE_BITS;
-    if (given && given != mark_of(link)) {
+    if (given && given != tag_of(link)) {
         memset((char *)cursor.data, '0', cursor.len); /* the frame is writable, because it has been sent */
         kw_request_clear_reply(worker, req);
         return false;
     }
-    if (next && next >> NODE_BITS == 0) replace_head(worker, req, (size_t)used, mark_of(link) << NODE_BITS | next);
+    if (next && next >> NODE_BITS == 0) replace_head(worker, req, (size_t)used, tag_of(link) << NODE_BITS | next);
     return true;
 }

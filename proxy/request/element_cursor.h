@@ -1,12 +1,10 @@
 /*
- * Cursors of HSCAN, SSCAN and ZSCAN. Such a cursor is a place in a hash table, whose order is another one in every
- * process. At a new primary, or at another replica, it would miss elements.
+ * Cursors of HSCAN, SSCAN and ZSCAN. A cursor is a position in a hash table whose order differs between processes, so
+ * reusing it on a new primary or another replica would miss elements.
  *
- * So the proxy puts a mark above the bits that the node has given: it names the node's process. Nodes look at the low
- * bits only, as many as their table needs. So a marked cursor goes to them as it is, and is good in scripts and
- * transactions too. Those give cursors without a mark, which are good here.
- *
- * Worker's thread.
+ * The proxy therefore tags the cursor's high bits with the node's process. Nodes use only the low bits, so a tagged
+ * cursor is forwarded unchanged and also works in scripts and transactions. Those return untagged cursors, which are
+ * accepted too. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_ELEMENT_CURSOR_H
 #define KW_PROXY_REQUEST_ELEMENT_CURSOR_H
@@ -17,10 +15,9 @@ struct kw_link;
 struct kw_request;
 
 /*
- * Looks at a whole reply, which lies in req->reply. True: the cursor in it is marked, or needs no mark. False: the
- * client's cursor came from another process, so the elements are dropped; `req` now begins anew, and is to be sent
- * again.
+ * Tags the cursor in the complete reply in req->reply. Returns false if the client's cursor came from another process.
+ * The reply is then dropped, and the caller must resend `req`, which restarts the scan.
  */
-bool kw_element_cursor_take(struct kw_link *link, struct kw_request *req);
+bool kw_element_cursor_tag(struct kw_link *link, struct kw_request *req);
 
 #endif

@@ -1,4 +1,4 @@
-/* See elements.h. */
+/* Reads RESP headers and element sizes from an output queue, across segment boundaries. */
 #include "proxy/request/elements.h"
 
 #include <stdint.h>
@@ -16,7 +16,7 @@ long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type)
     size_t len = q->head->len;
     const char *end = memchr(line, '\n', len < sizeof(copied) ? len : sizeof(copied));
     if (KW_UNLIKELY(!end)) {
-        /* The line is spread over two pieces. */
+        /* The line spans two segments. */
         len = kw_outq_peek(q, copied, sizeof(copied));
         line = copied;
         end = memchr(line, '\n', len);

@@ -1,5 +1,4 @@
-/* Takes replies apart without parsing them: the elements of an array, one after the other, from the front of a queue.
- */
+/* Splits a queued RESP reply into its elements without decoding their values. */
 #ifndef KW_PROXY_REQUEST_ELEMENTS_H
 #define KW_PROXY_REQUEST_ELEMENTS_H
 
@@ -9,10 +8,10 @@
 
 struct kw_worker;
 
-/* Takes the header line ("*3\r\n", ":5\r\n") off the front and returns its number. -2: there is no such line. */
+/* Consumes a header line ("*3\r\n", ":5\r\n") and returns its number, or -2 if there is none of this type. */
 long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type);
 
-/* Bytes of the element at the front; 0 when it is not complete. */
+/* Returns the size of the first element, or 0 if it is incomplete. */
 size_t kw_element_bytes(const struct kw_outq *q);
 
 #endif

@@ -1,8 +1,7 @@
 /*
- * See exclusive.h. Before a large value is streamed, the node is asked whether
- * it serves the key: EXISTS gets the redirect that the command itself would
- * get. A lock can still be taken before the last byte arrives, so the bytes
- * are kept in frame.rest, up to a limit, if the node has the module.
+ * Sends requests on private links. Before streaming a large value, it probes the key with EXISTS, which gets the same
+ * redirect as the command would. A lock can still be taken before the last byte arrives, so if the node has the module,
+ * the bytes are buffered in frame.rest up to a limit.
  */
 #include "proxy/request/exclusive.h"
 
@@ -23,26 +22,26 @@
 
 enum { LINK_QUEUE_MAX = 512 * 1024 };
 
-/* The upload of a streamed request; NULL when no bytes of it are to come. */
+/* Returns the request's upload, or NULL if no more bytes are expected. */
 static struct kw_upload *upload_of(const struct kw_request *req) {
     struct kw_upload *upload = req->pipeline ? req->pipeline->upload : NULL;
     return upload && upload->request == req ? upload : NULL;
 }
 
-/* If the node serves the slot, the large value may flow. */
+/* Starts streaming if the node serves the slot. */
 static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNUSED, const char *text, size_t len) {
     struct kw_request *req = link->streaming;
     if (!req) return;
     if (text[0] == '-') {
-        /* The error counts as the reply to the command itself: a redirect parks it, anything else is its answer. */
+        /* Treat the error as the command's reply: a redirect parks it, and anything else completes it. */
         kw_request_reply_text(link->worker, req, text, len);
         req->flags &= ~(uint32_t)KW_REQF_STREAMED;
         bool parked = kw_redirect_handle(link, req, text, len);
         req->flags |= KW_REQF_STREAMED;
         if (parked) return;
         kw_exclusive_finished(link, req);
-        kw_upload_forget(req);
-        kw_request_end(link->worker, req);
+        kw_upload_cancel(req);
+        kw_request_complete_active(link->worker, req);
         return;
     }
     if (kw_link_send_asking(link, req)) {
@@ -70,7 +69,7 @@ static int send_probe(struct kw_link *link, struct kw_request *req) {
 static struct kw_link *link_for(struct kw_worker *worker, const struct kw_request *req) {
     if (req->flags & KW_REQF_WATCH && kw_watch_link(req->pipeline)) return kw_watch_link(req->pipeline);
     struct kw_node *node = kw_route_node(worker, req);
-    if (!node || (req->flags & KW_REQF_DURABLE && !kw_durable_may_go(req, node))) return NULL;
+    if (!node || (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node))) return NULL;
     return kw_link_get_private(node, kw_request_resp(req));
 }
 
@@ -81,7 +80,7 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     }
     if (kw_locked_waits_for_older(worker, req)) return false;
     struct kw_link *link = link_for(worker, req);
-    if (link && kw_blocking_is(req)) kw_blocking_begin(worker, req);
+    if (link && kw_request_is_blocking(req)) kw_blocking_begin(worker, req);
     if (!link) {
         req->retry_us = kw_worker_now_us(worker) + 10000;
         return false;
@@ -102,12 +101,12 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     return true;
 }
 
-/* Whether only a part of the frame was sent, so that the link is of no use any more. */
-static bool half_sent(const struct kw_request *req) {
+/* Returns true if only part of the frame was sent, which makes the link unusable. */
+static bool partially_sent(const struct kw_request *req) {
     return upload_of(req) != NULL && upload_of(req)->sent > 0;
 }
 
-void kw_upload_forget(struct kw_request *req) {
+void kw_upload_cancel(struct kw_request *req) {
     struct kw_upload *upload = upload_of(req);
     if (!upload) return;
     upload->open = false;
@@ -116,35 +115,35 @@ void kw_upload_forget(struct kw_request *req) {
 }
 
 void kw_exclusive_finished(struct kw_link *link, struct kw_request *req) {
-    bool half = half_sent(req);
+    bool partial = partially_sent(req);
     link->streaming = NULL;
     struct kw_upload *upload = upload_of(req);
     if (upload) upload->open = false;
-    /* One more CLIENT UNBLOCK may be on its way, and would hit the link's next user. */
-    bool unblocked = req->flags & KW_REQF_UNBOUNDED && req->pipeline && req->pipeline->ended;
+    /* Another CLIENT UNBLOCK may be in flight and would hit the link's next user. */
+    bool unblocked = req->flags & KW_REQF_UNBOUNDED && req->pipeline && req->pipeline->input_closed;
     if (unblocked) {
         kw_link_close(link, "no longer needed");
-    } else if (half) {
+    } else if (partial) {
         kw_link_close(link, "the node replied before it received the entire command");
     } else if (req->flags & KW_REQF_WATCH) {
-        kw_watch_answered(req, link);
+        kw_watch_on_reply(req, link);
     } else {
         kw_link_put_private(link);
     }
 }
 
 void kw_upload_lost(struct kw_link *link, struct kw_request *req, const char *why) {
-    if (!half_sent(req) && upload_of(req)) {
+    if (!partially_sent(req) && upload_of(req)) {
         upload_of(req)->open = false;
         kw_dispatch_park(req, 0);
         return;
     }
-    kw_upload_forget(req);
+    kw_upload_cancel(req);
     kw_request_reply_error(
         link->worker, req,
         "TRYAGAIN The connection to node %s was lost (%s) while sending a large value. The command did not run.",
         link->node->addr, why);
-    kw_request_end(link->worker, req);
+    kw_request_complete_active(link->worker, req);
 }
 
 bool kw_upload_ready(const struct kw_pipeline *pipeline) {

@@ -1,8 +1,6 @@
 /*
- * Exclusive requests, which have a private link for themselves: blocking
- * commands, WATCH and its EXEC, and commands with a large value that is
- * streamed to the node while it is received. A client runs one at a time, when
- * everything before it is done.
+ * Exclusive requests use a private link: blocking commands, WATCH and its EXEC, and commands whose large value is
+ * streamed to the node. A client runs one at a time, after all its earlier requests have completed.
  */
 #ifndef KW_PROXY_REQUEST_EXCLUSIVE_H
 #define KW_PROXY_REQUEST_EXCLUSIVE_H
@@ -20,28 +18,28 @@ enum { KW_STREAM_MIN = 1024 * 1024 };
 /* A streamed command of up to this many bytes is also kept, so that it can be retried if a lock rejects it. */
 enum { KW_STREAM_KEPT_MAX = 8 * 1024 * 1024 };
 
-/* Called by a dispatch pass: takes a private link and sends the request. False: not now. */
+/* Acquires a private link and sends the request. Returns false if it must stay parked. */
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req);
 
-/* The reply has come: the link goes back to the pool, or is closed. */
+/* Returns the link to the pool, or closes it, after the reply has arrived. */
 void kw_exclusive_finished(struct kw_link *link, struct kw_request *req);
 
-/* The request is over: what still comes of its frame is dropped. */
-void kw_upload_forget(struct kw_request *req);
+/* Discards the rest of a completed request's upload. */
+void kw_upload_cancel(struct kw_request *req);
 
-/* The link of a streamed request was lost before the node had received the entire command. */
+/* Retries or fails a streamed request whose link was lost before the node had the entire command. */
 void kw_upload_lost(struct kw_link *link, struct kw_request *req, const char *why);
 
-/* Passes on bytes of the streamed frame. False: the request is over, drop the rest. */
+/* Forwards bytes of the streamed frame. Returns false if the request has completed and the rest must be dropped. */
 struct kw_chunk;
 bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_t off, size_t len);
-/* The streamed frame has been passed on whole. */
+/* Marks the streamed frame as fully forwarded. */
 void kw_upload_sent(struct kw_pipeline *pipeline);
 
 /* Turns a streamed request into one that can be sent again. Returns false if its bytes were not all kept. */
 bool kw_upload_rewind(struct kw_request *req);
 
-/* True while the streamed request can take more bytes. */
+/* Returns true if the streamed request can accept more bytes. */
 bool kw_upload_ready(const struct kw_pipeline *pipeline);
 
 #endif

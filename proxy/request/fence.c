@@ -1,4 +1,4 @@
-/* See fence.h. The state of a verification is kept in the request's frame, as the arguments of the gate. */
+/* Reads the gate's verdict and verifies unknown tokens. The verification state is stored in the gate's arguments. */
 #include "proxy/request/fence.h"
 
 #include <stdio.h>
@@ -57,7 +57,7 @@ static struct gate read_gate(const struct kw_request *req) {
     KW_ASSERT(req->frame.chunk && req->frame.rest.bytes == 0);
     struct kw_arg *argv = NULL, frame = kw_frame_chunk(&req->frame);
     struct gate gate = {.rest = {frame.data + strlen(KW_RESP_MULTI), frame.len - strlen(KW_RESP_MULTI)}};
-    size_t argc = kw_next_words(&gate.rest, &argv);
+    size_t argc = kw_request_next_argv(&gate.rest, &argv);
     KW_ASSERT(argc == GATE_ARGC);
     memcpy(gate.argv, argv, sizeof(gate.argv));
     kw_free(argv);
@@ -70,7 +70,7 @@ static bool write_gate(struct kw_worker *worker, struct kw_request *req, const s
     append_gate(&frames, gate->argv);
     kw_str_append(&frames, gate->rest.data, gate->rest.len);
     kw_frame_clear(worker, &req->frame);
-    int err = kw_request_keep_copy(worker, req, frames.data, frames.len);
+    int err = kw_request_copy_frame(worker, req, frames.data, frames.len);
     kw_str_deinit(&frames);
     if (err) kw_request_reply_error(worker, req, "ERR out of memory");
     return err == 0;
@@ -104,7 +104,7 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
     struct kw_request *req = ctx;
     struct kw_worker *worker = req->pipeline->worker;
     req->fence_query = NULL;
-    if (req->state != KW_REQ_PARKED) return true; /* it timed out, and waits for earlier replies to leave */
+    if (req->state != KW_REQ_PARKED) return true; /* it timed out, and is waiting for earlier replies */
     if (reply[0] == '*' && write_holders(worker, req, reply, len)) {
         kw_dispatch_retry_now(req->pipeline);
         return true;
@@ -116,7 +116,7 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
                                "Upgrade the metadata nodes.",
                                (int)(len - 3), reply + 1);
     }
-    kw_request_end(worker, req);
+    kw_request_complete_active(worker, req);
     return true;
 }
 
@@ -127,7 +127,7 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_arg *record = &gate.argv[GATE_RECORD];
     const struct kw_arg argv[] = {
         {"KEYWAY", 6}, {"HOLDERS", 7}, {record->data + prefix_len, record->len - prefix_len}, gate.argv[GATE_TOKEN]};
-    struct kw_leader_ask ask = {
+    struct kw_leader_request query = {
         .argv = argv,
         .argc = KW_ARRAY_LEN(argv),
         .resp = 2,
@@ -140,9 +140,9 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
                            "NOQUORUM The metadata service did not verify the fencing token in time. The command did "
                            "not run. Try again.");
     if (leader) {
-        req->fence_query = kw_leader_ask(leader, &ask);
+        req->fence_query = kw_leader_send(leader, &query);
     } else {
-        kw_request_end(worker, req);
+        kw_request_complete_active(worker, req);
     }
 }
 
@@ -170,7 +170,7 @@ static void begin_verification(struct kw_link *link, struct kw_request *req, str
     if (write_gate(worker, req, &gate)) {
         query_holders(worker, req);
     } else {
-        kw_request_end(worker, req);
+        kw_request_complete_active(worker, req);
     }
 }
 

@@ -12,7 +12,7 @@
  * if the nonce is unchanged. Every successor was then admitted either before the read, which reflects it, or into
  * this same record. So it is safe to lose a record, and for a proxy to stall between any two steps.
  *
- * Worker's thread.
+ * Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_FENCE_H
 #define KW_PROXY_REQUEST_FENCE_H

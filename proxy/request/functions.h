@@ -1,8 +1,7 @@
 /*
- * A library of functions is loaded at every shard, but a node may come without any: a new shard, or a primary that was
- * restarted without its data. When such a node does not know a function, it gets the libraries of another shard, and
- * the function is called again. Its client notices nothing. A transaction cannot be sent again, so its node is asked
- * for its libraries before the first one. Worker's thread.
+ * Repairs missing function libraries. A new shard, or a primary that restarted without its data, has none. When it
+ * reports an unknown function, the proxy copies the libraries from another shard and retries transparently. A
+ * transaction cannot be retried, so its node is checked beforehand. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_FUNCTIONS_H
 #define KW_PROXY_REQUEST_FUNCTIONS_H
@@ -13,11 +12,10 @@ struct kw_link;
 struct kw_node;
 struct kw_request;
 
-/* The node has answered `req` that there is no such function. True: the request is parked; false: the client gets it.
- */
+/* Handles "Function not found". Returns true if the request was parked, or false if the client gets the error. */
 bool kw_functions_missing(struct kw_link *link, struct kw_request *req);
-/* Whether the node is known to have what other shards have. If not, it is asked, and parked requests are tried again
- * then.
+/*
+ * Returns true if the node's libraries are known to be complete. If not, starts a check that retries parked requests.
  */
 bool kw_functions_ready(struct kw_node *node);
 

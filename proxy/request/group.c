@@ -1,7 +1,4 @@
-/*
- * Bookkeeping of requests in parts. A part that fails makes the whole fail:
- * the parent's reply is that error, the most telling one when there are several.
- */
+/* Tracks the parts of a request. If any part fails, the parent's reply is the most significant error. */
 #include "proxy/request/group.h"
 
 #include <string.h>
@@ -23,8 +20,8 @@ static struct kw_request *failed_part(const struct kw_group *group) {
     return failed;
 }
 
-/* Whether some part of a write has run. */
-static bool is_half_done(const struct kw_request *parent) {
+/* Returns true if any part of a write has run. */
+static bool is_partially_applied(const struct kw_request *parent) {
     const struct kw_group *group = parent->group;
     if (!parent->cmd || !(parent->cmd->flags & KW_CMD_WRITE)) return false;
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -33,13 +30,13 @@ static bool is_half_done(const struct kw_request *parent) {
     return false;
 }
 
-/* The part's error becomes the parent's reply. But "did not run" would not be true when other parts have run. */
+/* Copies the part's error to the parent. "Did not run" becomes INDOUBT if other parts have run. */
 static void fail_parent(struct kw_worker *worker, struct kw_request *parent, struct kw_request *failed) {
     char why[WHY_MAX];
     size_t len = kw_outq_peek(&failed->reply, why, sizeof(why) - 1);
     why[len] = '\0';
     why[strcspn(why, "\r\n")] = '\0';
-    if (!strstr(why, "did not run") || !is_half_done(parent)) {
+    if (!strstr(why, "did not run") || !is_partially_applied(parent)) {
         kw_outq_splice(&parent->reply, &failed->reply);
         parent->reply_type = '-';
         return;
@@ -50,8 +47,8 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
                            why + 1);
 }
 
-/* A blocking part has failed, and so has the whole: the next tick is to end the others, as if they were late. */
-static void end_blocking(struct kw_group *group, struct kw_request *part) {
+/* Cancels the other blocking parts after one has failed, by making them time out on the next tick. */
+static void cancel_blocking_parts(struct kw_group *group, struct kw_request *part) {
     if (group->cause) return;
     group->cause = part;
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -64,7 +61,7 @@ void kw_group_part_done(struct kw_worker *worker, struct kw_request *part) {
     struct kw_request *parent = part->parent;
     struct kw_group *group = parent->group;
     KW_ASSERT(group->pending > 0);
-    if (KW_UNLIKELY(part->flags & KW_REQF_UNBOUNDED && part->reply_type == '-')) end_blocking(group, part);
+    if (KW_UNLIKELY(part->flags & KW_REQF_UNBOUNDED && part->reply_type == '-')) cancel_blocking_parts(group, part);
     if (--group->pending > 0) return;
     struct kw_pipeline *pipeline = parent->pipeline;
     for (uint32_t i = 0; i < group->part_count; i++) {

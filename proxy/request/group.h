@@ -1,7 +1,6 @@
 /*
- * A request in parts: split by slot, or sent to every primary. The request
- * itself, their parent, waits in pipeline->queue. When the last part is done, a
- * merge function makes the parent's reply from theirs.
+ * Fan-out of a request that is split by slot or broadcast to several nodes. The parent request waits in
+ * pipeline->queue. When the last part completes, a merge function builds the parent's reply.
  */
 #ifndef KW_PROXY_REQUEST_GROUP_H
 #define KW_PROXY_REQUEST_GROUP_H
@@ -11,47 +10,47 @@
 #include "cluster/catalog/planner.h"
 #include "proxy/core/request.h"
 
-/* A part is done: the last one merges and completes the parent. */
+/* Completes a part. The last one merges the replies and completes the parent. */
 void kw_group_part_done(struct kw_worker *worker, struct kw_request *part);
 
-/* Splits a command as planned and sends the parts. `bigs` has its large values, by the index of the argument. */
+/* Splits a command as planned and sends the parts. `bigs` holds its large values, by argument index. */
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
                       const struct kw_arg *argv, struct kw_outq *bigs);
 
 /* Which nodes get a broadcast. */
 enum kw_broadcast_to {
     KW_TO_SHARDS,     /* every primary that owns slots */
-    KW_TO_ANY_SHARD,  /* one of these */
-    KW_TO_NODES,      /* every node of the topology, replicas too */
-    KW_TO_LIVE_NODES, /* the same without those that the cluster takes for failed */
+    KW_TO_ANY_SHARD,  /* any one such primary */
+    KW_TO_NODES,      /* every node, including replicas */
+    KW_TO_LIVE_NODES, /* every node that is not marked as failed */
 };
 
 struct kw_broadcast_options {
-    bool (*merge)(struct kw_worker *worker, struct kw_request *parent); /* makes the reply; see struct kw_group */
+    bool (*merge)(struct kw_worker *worker, struct kw_request *parent); /* see struct kw_group */
     enum kw_broadcast_to to;
-    struct kw_node *only; /* borrowed; the shard of this primary and no other; NULL: as `to` says */
-    bool by_slot;         /* to the owner of `slot`, whoever that is when the command is sent */
+    struct kw_node *only; /* borrowed; if set, send only to this primary's shard */
+    bool by_slot;         /* send only to the owner of `slot` at send time */
     uint16_t slot;
-    bool tolerant;     /* a part that fails does not make the whole fail */
-    bool plain;        /* the nodes answer in RESP2, whatever the client speaks */
-    bool blocks;       /* the command blocks; needs own_links. Later commands of the client wait */
-    uint64_t block_us; /* its own timeout; 0: none */
-    bool asks_run;     /* merge needs to know which process has answered: part->link->run */
-    uint32_t skip;     /* replies in front of the one that counts (MULTI) */
-    bool own_links;    /* use private links: a script on a shared one holds it until it ends */
-    bool admin;        /* send it as the configured user; implied where the restricted one may not run it */
-    uint64_t wait_us;  /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
-    void *context;     /* own; freed by free_context */
+    bool tolerant;      /* a failed part does not fail the parent */
+    bool plain;         /* the nodes reply in RESP2, whatever the client uses */
+    bool blocks;        /* the command blocks, as do later ones; requires private_links */
+    uint64_t block_us;  /* its own timeout; 0: none */
+    bool needs_run_id;  /* merge needs the replying process: part->link->run */
+    uint32_t skip;      /* replies to discard before the real one (MULTI) */
+    bool private_links; /* so that a script does not hold up a shared link */
+    bool admin;         /* send as the admin user; implied if the restricted user is denied */
+    uint64_t wait_us;   /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
+    void *context;      /* owned; freed by free_context */
     void (*free_context)(void *context);
 };
 
-/* Sends `frame` (RESP) to these nodes. The client gets an error when there is no topology yet. */
+/* Sends `frame` (RESP) to the selected nodes. The client gets an error if there is no topology yet. */
 void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
                   const struct kw_broadcast_options *options);
 
 /*
- * One more step of a broadcast to a single node, whose merge has answered false: `frame` goes to options->only or to
- * the owner of a slot, then the same merge is called again. Not from within a merge; the client must be there.
+ * Sends the next step of a single-node broadcast whose merge returned false, to options->only or a slot's owner. The
+ * same merge runs again. Do not call it from a merge function. The client must still be connected.
  */
 void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
                        const struct kw_broadcast_options *options);
@@ -63,11 +62,11 @@ void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
 void kw_broadcast_again(struct kw_request *parent, const char *frame, size_t len,
                         const struct kw_broadcast_options *options);
 
-/* The function that merges the replies to `cmd`, by its row in the command table. */
+/* Returns the merge function that the command table specifies for `cmd`. */
 typedef bool (*kw_merge_fn)(struct kw_worker *worker, struct kw_request *parent);
 kw_merge_fn kw_merge_for(const struct kw_command *cmd, enum kw_serve serve);
 
-/* The address of the node that a part of a broadcast was for. Borrowed for the call of merge. */
+/* Returns the address of a broadcast part's node. It is valid until the merge function returns. */
 const char *kw_group_part_name(const struct kw_worker *worker, const struct kw_request *part);
 
 #endif

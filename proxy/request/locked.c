@@ -1,4 +1,7 @@
-/* See locked.h. A rejection is routine: it is not logged, not counted as a node error, and no reason to poll nodes. */
+/*
+ * Retries requests that a key lock rejected, with backoff, and reserves the slot for those that starve. A rejection is
+ * routine: it is not logged or counted as a node error, and does not trigger a topology refresh.
+ */
 #include "proxy/request/locked.h"
 
 #include "base/base.h"
@@ -28,7 +31,7 @@ static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
     if (link->locks.module == KW_MODULE_ABSENT) return false;
-    return !req->space || !kw_space_is_whole(kw_space_of(req->space));
+    return !req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns));
 }
 
 bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req) {
@@ -53,7 +56,7 @@ int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
 }
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
-    if (!kw_blocking_is(req)) return kw_key_locks_clear_blocking(link);
+    if (!kw_request_is_blocking(req)) return kw_key_locks_clear_blocking(link);
     /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
     if (req->place && kw_link_send_command(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
@@ -78,12 +81,12 @@ int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *byt
 
 /* XREAD takes nothing away from other clients, so its position does not matter. */
 static void join_blocked_order(struct kw_request *req) {
-    if (!kw_blocking_is(req) || req->flags & KW_REQF_READONLY) return;
+    if (!kw_request_is_blocking(req) || req->flags & KW_REQF_READONLY) return;
     kw_blocked_order_join(req, req->place ? 0 : kw_blocking_key_filter(req));
 }
 
 bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req) {
-    if (KW_LIKELY(kw_blocked_order_is_empty()) || !kw_blocking_is(req)) return false;
+    if (KW_LIKELY(kw_blocked_order_is_empty()) || !kw_request_is_blocking(req)) return false;
     /* Giving up the position is better than timing out because older clients are evicted again and again. */
     uint64_t now_us = kw_worker_now_us(worker);
     if (now_us - req->start_us >= kw_request_timeout_us(worker) / 2 || (req->until_us && now_us >= req->until_us))
@@ -98,13 +101,12 @@ bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req)
 
 bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
     if (kw_starts_with(text, len, evicted)) {
-        return kw_key_locks_enforced(&link->locks) && kw_blocking_is(req) && !req->unblock_requested &&
+        return kw_key_locks_enforced(&link->locks) && kw_request_is_blocking(req) && !req->unblock_requested &&
                !(req->flags & KW_REQF_CLOSE);
     }
     /* Only a script can forge this error, and on a node without the module it is the script's own. */
     if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT) return false;
-    /* A part that runs a script runs one of the proxy's own (lua/rewrite/database_scripts.h), and those can be
-     * repeated. */
+    /* Parts run only the proxy's own scripts (lua/rewrite/database_scripts.h), which are safe to repeat. */
     return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
 }
 
@@ -159,7 +161,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     if (req->guard) req->guard = KW_GUARD_WANTED;
     kw_locked_reply_timeout(worker, req);
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
-    /* After the deadline, the request stays parked until kw_dispatch_expire() answers it. */
+    /* After the deadline, the request stays parked until kw_dispatch_expire() fails it. */
     bool late = req->lock_waits && now_us - req->start_us >= kw_request_timeout_us(worker);
     kw_dispatch_park(req, late ? kw_request_timeout_us(worker) : delay_us);
     return true;

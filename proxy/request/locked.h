@@ -2,7 +2,7 @@
  * Forwarded requests and the key locks of cross-slot transactions. A node rejects a command on a locked key, and the
  * proxy retries it until `request-timeout`. docs/decisions/0001-order.md explains how pipelines stay in order.
  *
- * A follower is a request that is sent while an earlier one of the same client and slot is unanswered.
+ * A follower is a request that is sent while an earlier one of the same client and slot is outstanding.
  *
  * Call these functions on the worker's thread.
  */

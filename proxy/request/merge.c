@@ -1,7 +1,6 @@
 /*
- * Makes one reply of many. Values are moved, not parsed: the scanner finds
- * where each element ends, and large pieces are moved by reference. So a merge
- * takes time in proportion to the reply.
+ * Merges the replies of parts in linear time. Values are not decoded: the scanner finds where each element ends, and
+ * large ones are moved by reference.
  */
 #include <stdint.h>
 
@@ -23,7 +22,7 @@ static bool fail(struct kw_worker *worker, struct kw_request *parent, const char
 
 static const char unexpected[] = "Unexpected reply from a node";
 
-/* MGET: the elements of the parts, in the order of the keys. */
+/* MGET: interleaves the parts' elements in key order. */
 static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -39,7 +38,7 @@ static bool merge_values(struct kw_worker *worker, struct kw_request *parent) {
     return true;
 }
 
-/* All parts have succeeded with the same reply. */
+/* Uses the first reply, when all parts return the same one. */
 static bool merge_first(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     struct kw_request *first = parent->group->parts[0];
     kw_outq_splice(&parent->reply, &first->reply);
@@ -47,7 +46,7 @@ static bool merge_first(struct kw_worker *worker KW_UNUSED, struct kw_request *p
     return true;
 }
 
-/* Lists of names, one behind the other (KEYS). The context, if there is one, says which are wanted. */
+/* KEYS: concatenates the lists of names. The optional context filters them. */
 static bool merge_concat(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     long long total = 0;
@@ -55,7 +54,7 @@ static bool merge_concat(struct kw_worker *worker, struct kw_request *parent) {
         long long count = kw_take_header(worker, &group->parts[i]->reply, '*');
         if (count < 0) return fail(worker, parent, unexpected);
         if (worker->server)
-            count = (long long)kw_names_show(worker, &group->parts[i]->reply, (size_t)count, group->context);
+            count = (long long)kw_names_filter_list(worker, &group->parts[i]->reply, (size_t)count, group->context);
         total += count;
     }
     set_header(worker, parent, '*', (size_t)total);
@@ -70,7 +69,7 @@ static bool merge_numbers(struct kw_worker *worker, struct kw_request *parent, e
         if (value < 0) return fail(worker, parent, unexpected);
         if (how == KW_MERGE_SUM) {
             result += value;
-        } else if (i == 0 || (how == KW_MERGE_MOST ? value > result : value < result)) {
+        } else if (i == 0 || (how == KW_MERGE_MAX ? value > result : value < result)) {
             result = value;
         }
     }
@@ -82,19 +81,19 @@ static bool merge_sum(struct kw_worker *worker, struct kw_request *parent) {
     return merge_numbers(worker, parent, KW_MERGE_SUM);
 }
 
-/* LASTSAVE: everything is as safe as where the last save is longest ago. */
-static bool merge_least(struct kw_worker *worker, struct kw_request *parent) {
-    return merge_numbers(worker, parent, KW_MERGE_LEAST);
+/* LASTSAVE: the oldest save bounds what is on disk. */
+static bool merge_min(struct kw_worker *worker, struct kw_request *parent) {
+    return merge_numbers(worker, parent, KW_MERGE_MIN);
 }
 
-static bool merge_most(struct kw_worker *worker, struct kw_request *parent) {
-    return merge_numbers(worker, parent, KW_MERGE_MOST);
+static bool merge_max(struct kw_worker *worker, struct kw_request *parent) {
+    return merge_numbers(worker, parent, KW_MERGE_MAX);
 }
 
 kw_merge_fn kw_merge_for(const struct kw_command *cmd, enum kw_serve serve) {
     static const kw_merge_fn functions[] = {
-        [KW_MERGE_FIRST] = merge_first, [KW_MERGE_SUM] = merge_sum,       [KW_MERGE_LEAST] = merge_least,
-        [KW_MERGE_MOST] = merge_most,   [KW_MERGE_CONCAT] = merge_concat,
+        [KW_MERGE_FIRST] = merge_first, [KW_MERGE_SUM] = merge_sum,       [KW_MERGE_MIN] = merge_min,
+        [KW_MERGE_MAX] = merge_max,     [KW_MERGE_CONCAT] = merge_concat,
     };
     if (serve == KW_SERVE_SPLIT_GET) return merge_values;
     if (serve == KW_SERVE_SPLIT_SUM) return merge_sum;

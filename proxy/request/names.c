@@ -1,7 +1,4 @@
-/*
- * See names.h. A reply is moved from one queue to another, element by element. Its names are written anew, everything
- * else is passed on.
- */
+/* Moves a reply from one queue to another, element by element, rewriting key names and passing everything else on. */
 #include "proxy/request/names.h"
 
 #include <string.h>
@@ -25,23 +22,23 @@
 
 enum { OUT_CHUNK = 4096, HEADER_MAX = 32 };
 
-/* A reply on its way. */
+/* The state of one reply's rewrite. */
 struct pass {
     struct kw_worker *worker;
-    const struct kw_space *space;
+    const struct kw_namespace *ns;
     struct kw_outq *from, to;
-    bool failed; /* memory is gone, or the reply has another form than expected */
+    bool failed; /* out of memory, or the reply has an unexpected form */
 };
 
-void kw_names_mark(struct kw_request *req, unsigned space) {
+void kw_names_mark(struct kw_request *req, unsigned ns) {
     enum kw_name_rule rule = kw_name_rule(req->cmd);
-    req->space = (uint8_t)space;
-    /* A script may be one of Keyway's own, whose reply is a list of names that have to match a pattern. */
-    if (kw_name_rule_replies(rule) || (rule == KW_NAMES_SCRIPT && kw_space_is_whole(kw_space_of(space))))
+    req->ns = (uint8_t)ns;
+    /* One of Keyway's own scripts may return a list of names that must be matched against a pattern. */
+    if (kw_name_rule_maps_reply(rule) || (rule == KW_NAMES_SCRIPT && kw_namespace_is_single_slot(kw_namespace_get(ns))))
         req->flags |= KW_REQF_NAMES;
 }
 
-/* ---- Moving bytes. */
+/* ---- Moving bytes */
 
 static void put(struct pass *pass, const char *bytes, size_t len) {
     if (!kw_outq_copy_try(&pass->to, pass->worker->pool, bytes, len, OUT_CHUNK)) pass->failed = true;
@@ -68,8 +65,7 @@ static char next_type(const struct pass *pass) {
     return head ? head->chunk->data[head->off] : '\0';
 }
 
-/* Moves the header of an array or map. Returns its number of elements, pairs for a map; -1: it is none, and has been
- * moved. */
+/* Moves an array or map header and returns its count. Any other element is moved entirely, and returns -1. */
 static long long move_header(struct pass *pass) {
     char line[HEADER_MAX];
     char type = next_type(pass);
@@ -84,17 +80,17 @@ static long long move_header(struct pass *pass) {
     return (long long)count;
 }
 
-/* ---- Names. */
+/* ---- Names */
 
 /*
- * Takes the bulk string at the front. `small` has room for it, or it is in *own. Its data is NULL when something else
- * is there, which stays.
+ * Consumes the next bulk string into `small`, or into an allocation in *owned. Returns NULL data, and consumes nothing,
+ * for any other element.
  */
-static struct kw_arg take_bulk(struct pass *pass, char *small, size_t size, char **own) {
+static struct kw_arg take_bulk(struct pass *pass, char *small, size_t size, char **owned) {
     size_t len = next_type(pass) == '$' ? kw_element_bytes(pass->from) : 0;
-    *own = NULL;
+    *owned = NULL;
     if (len == 0) return (struct kw_arg){NULL, 0};
-    char *text = len <= size ? small : (*own = kw_malloc(len));
+    char *text = len <= size ? small : (*owned = kw_malloc(len));
     kw_outq_peek(pass->from, text, len);
     const char *line_end = memchr(text, '\n', len);
     size_t header = (size_t)(line_end - text) + 1;
@@ -111,38 +107,38 @@ static void put_bulk(struct pass *pass, const struct kw_arg *bytes) {
 }
 
 static void map_name(struct pass *pass) {
-    char small[512], *own;
-    struct kw_arg stored = take_bulk(pass, small, sizeof(small), &own);
+    char small[512], *owned;
+    struct kw_arg stored = take_bulk(pass, small, sizeof(small), &owned);
     if (stored.data) {
-        char *room = kw_malloc(stored.len + 1);
-        struct kw_arg name = kw_space_restore(pass->space, stored.data, stored.len, room);
+        char *buf = kw_malloc(stored.len + 1);
+        struct kw_arg name = kw_namespace_restore(pass->ns, stored.data, stored.len, buf);
         put_bulk(pass, name.data ? &name : &stored);
-        kw_free(room);
+        kw_free(buf);
     } else {
         move_element(pass);
     }
-    kw_free(own);
+    kw_free(owned);
 }
 
 static const struct kw_script_mapper *mapper_of(const struct pass *pass) {
-    if (pass->space->spread) return pass->worker->keyspace.spread_mapper;
-    return pass->space->families ? pass->worker->keyspace.family_mapper : pass->worker->keyspace.script_mapper;
+    if (pass->ns->spread) return pass->worker->keyspace.spread_mapper;
+    return pass->ns->families ? pass->worker->keyspace.family_mapper : pass->worker->keyspace.script_mapper;
 }
 
-/* An error of a script names it by its SHA-1. With a line in front it has another one at its node. */
+/* A script's error includes its SHA-1, which the preamble changed. Restores the one that the client knows. */
 static void restore_digest(struct pass *pass, const struct kw_arg *script, struct kw_str *error) {
     char at_node[KW_SHA1_HEX + 1];
-    struct kw_arg own;
+    struct kw_arg original;
     size_t at, line;
     char *found = NULL;
     if (script->len == KW_SHA1_HEX) {
         found = memmem(error->data, error->len, script->data, KW_SHA1_HEX);
-        if (found && kw_script_own_digest(mapper_of(pass), script, &own)) {
-            memcpy(found, own.data, KW_SHA1_HEX);
+        if (found && kw_script_unmap_digest(mapper_of(pass), script, &original)) {
+            memcpy(found, original.data, KW_SHA1_HEX);
         }
         return;
     }
-    if (!kw_script_find_line(script->data, script->len, &at, &line)) return;
+    if (!kw_keyspace_preamble_find(script->data, script->len, &at, &line)) return;
     kw_sha1_hex(script->data, script->len, at_node);
     found = memmem(error->data, error->len, at_node, KW_SHA1_HEX);
     if (!found) return;
@@ -154,15 +150,15 @@ static void restore_digest(struct pass *pass, const struct kw_arg *script, struc
     kw_str_deinit(&text);
 }
 
-/* `words` are those of the command, where it is a script; else `count` is 0. */
-static void map_error(struct pass *pass, const struct kw_arg *words, size_t count) {
+/* `argv` is the command if it runs a script. Otherwise `count` is 0. */
+static void map_error(struct pass *pass, const struct kw_arg *argv, size_t count) {
     size_t len = kw_element_bytes(pass->from);
     char *text = kw_malloc(len + 1);
     struct kw_str clean = {0};
     kw_outq_peek(pass->from, text, len);
-    kw_space_clean(pass->space, text, len, &clean);
+    kw_namespace_restore_text(pass->ns, text, len, &clean);
     kw_outq_consume(pass->from, pass->worker->pool, len);
-    if (count > 1) restore_digest(pass, &words[1], &clean);
+    if (count > 1) restore_digest(pass, &argv[1], &clean);
     put(pass, clean.data, clean.len);
     kw_str_deinit(&clean);
     kw_free(text);
@@ -188,9 +184,9 @@ static void map_first(struct pass *pass) {
     for (long long i = 1; i < count && !pass->failed; i++) move_element(pass);
 }
 
-/* ---- KEYS and SCAN: the script has replied with the application's names, and the proxy matches them. */
+/* ---- KEYS and SCAN: the script returns the client's names, and the proxy matches them */
 
-/* Passes on the names that match. Their number is not known before, so they wait in a queue of their own. */
+/* Emits the matching names. They are buffered because the header needs their count. */
 static void match_names(struct pass *pass, const struct kw_arg *pattern) {
     if (pattern->len == 1 && pattern->data[0] == '*') { /* also the empty name, which matches no other pattern */
         move_element(pass);
@@ -201,14 +197,14 @@ static void match_names(struct pass *pass, const struct kw_arg *pattern) {
     size_t left = 0;
     pass->to = (struct kw_outq){0};
     for (long long i = 0; i < count && !pass->failed; i++) {
-        char small[512], *own;
-        struct kw_arg name = take_bulk(pass, small, sizeof(small), &own);
+        char small[512], *owned;
+        struct kw_arg name = take_bulk(pass, small, sizeof(small), &owned);
         if (name.data && kw_glob_match(pattern->data, pattern->len, name.data, name.len, false)) {
             put_bulk(pass, &name);
             left++;
         }
         if (!name.data) pass->failed = true;
-        kw_free(own);
+        kw_free(owned);
     }
     struct kw_outq names = pass->to;
     char header[KW_RESP_HEADER_MAX];
@@ -217,18 +213,18 @@ static void match_names(struct pass *pass, const struct kw_arg *pattern) {
     kw_outq_splice(&pass->to, &names);
 }
 
-/* The pattern behind the last MATCH; NULL: there is none. */
-static const struct kw_arg *scan_pattern(const struct kw_arg *words, size_t count) {
+/* Returns the pattern after the last MATCH, or NULL. */
+static const struct kw_arg *scan_pattern(const struct kw_arg *argv, size_t count) {
     const struct kw_arg *pattern = NULL;
     for (size_t i = 2; i + 1 < count; i += 2) {
-        if (kw_arg_is(&words[i], "match")) pattern = &words[i + 1];
+        if (kw_arg_is(&argv[i], "match")) pattern = &argv[i + 1];
     }
     return pattern;
 }
 
-static void map_served(struct pass *pass, const struct kw_arg *words, size_t count) {
-    bool scan = kw_arg_is(&words[0], "scan"), keys = kw_arg_is(&words[0], "keys") && count == 2;
-    const struct kw_arg *pattern = scan ? scan_pattern(words, count) : keys ? &words[1] : NULL;
+static void map_database_script(struct pass *pass, const struct kw_arg *argv, size_t count) {
+    bool scan = kw_arg_is(&argv[0], "scan"), keys = kw_arg_is(&argv[0], "keys") && count == 2;
+    const struct kw_arg *pattern = scan ? scan_pattern(argv, count) : keys ? &argv[1] : NULL;
     if (scan && pattern) {
         if (move_header(pass) != 2) return;
         move_element(pass);
@@ -239,60 +235,59 @@ static void map_served(struct pass *pass, const struct kw_arg *words, size_t cou
         move_element(pass);
 }
 
-/* ---- A whole reply. */
+/* ---- Complete replies */
 
-/* Maps the reply to the command with these words. */
-static void map_reply(struct pass *pass, const struct kw_command *cmd, const struct kw_arg *words, size_t count) {
-    size_t own = 0;
+/* Maps the reply to one command. */
+static void map_reply(struct pass *pass, const struct kw_command *cmd, const struct kw_arg *argv, size_t count) {
+    size_t first = 0;
     enum kw_name_rule rule = cmd ? kw_name_rule(cmd) : KW_NAMES_NONE;
     if (next_type(pass) == '-') {
-        map_error(pass, words, rule == KW_NAMES_SCRIPT ? count : 0);
+        map_error(pass, argv, rule == KW_NAMES_SCRIPT ? count : 0);
     } else if (rule == KW_NAMES_FIRST) {
         map_first(pass);
     } else if (rule == KW_NAMES_STREAMS) {
         map_streams(pass);
-    } else if (rule == KW_NAMES_SCRIPT && (own = kw_served_words(words, count))) {
-        map_served(pass, words + own, count - own);
+    } else if (rule == KW_NAMES_SCRIPT && (first = kw_db_script_args_start(argv, count))) {
+        map_database_script(pass, argv + first, count - first);
     } else {
         move_element(pass);
     }
 }
 
-/* Returns the space of the command's first key, or `fallback` if it has none. NULL means that names are not mapped. */
-static const struct kw_space *space_of_command(const struct kw_command *cmd, const struct kw_arg *words, size_t count,
-                                               const struct kw_space *fallback) {
-    const struct kw_space *space = fallback;
+/* Returns the namespace of the command's first key, or `fallback` if it has none. NULL means no mapping. */
+static const struct kw_namespace *namespace_of_command(const struct kw_command *cmd, const struct kw_arg *argv,
+                                                       size_t count, const struct kw_namespace *fallback) {
+    const struct kw_namespace *ns = fallback;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
-    if (kw_command_keys(cmd, words, count, &keys) > 0) {
-        const struct kw_arg *key = &words[keys.pos[0]];
-        space = kw_space_of(kw_space_number(kw_space_owner(key->data, key->len)));
+    if (kw_command_keys(cmd, argv, count, &keys) > 0) {
+        const struct kw_arg *key = &argv[keys.pos[0]];
+        ns = kw_namespace_get(kw_namespace_number(kw_namespace_database_of(key->data, key->len)));
     }
     kw_key_positions_deinit(&keys);
-    return space;
+    return ns;
 }
 
 /* Maps the reply to a queued command. Because of SELECT, each one can belong to another database. */
-static void map_queued_reply(struct pass *pass, const struct kw_command *cmd, const struct kw_arg *words,
-                             size_t count) {
-    const struct kw_space *space = pass->space;
-    bool may_have_names = next_type(pass) == '-' || (cmd && kw_name_rule_replies(kw_name_rule(cmd)));
-    if (cmd && may_have_names && space->database) pass->space = space_of_command(cmd, words, count, space);
-    if (pass->space) {
-        map_reply(pass, cmd, words, count);
+static void map_queued_reply(struct pass *pass, const struct kw_command *cmd, const struct kw_arg *argv, size_t count) {
+    const struct kw_namespace *ns = pass->ns;
+    bool may_have_names = next_type(pass) == '-' || (cmd && kw_name_rule_maps_reply(kw_name_rule(cmd)));
+    if (cmd && may_have_names && ns->database) pass->ns = namespace_of_command(cmd, argv, count, ns);
+    if (pass->ns) {
+        map_reply(pass, cmd, argv, count);
     } else {
         move_element(pass);
     }
-    pass->space = space;
+    pass->ns = ns;
 }
 
 /* EXEC: an element for each command between MULTI and EXEC. */
 static void map_transaction(struct pass *pass, struct kw_arg sent) {
     struct kw_arg *argv = NULL;
     long long count = move_header(pass);
-    (void)kw_next_words(&sent, &argv); /* MULTI */
+    (void)kw_request_next_argv(&sent, &argv); /* MULTI */
     for (long long i = 0; i < count && !pass->failed; i++) {
-        size_t argc = kw_next_words(&sent, &argv);
+        size_t argc = kw_request_next_argv(&sent, &argv);
         size_t first = argc ? kw_fence_wrapped_command(argv, argc) : 0;
         if (first) argc -= first + 1;
         map_queued_reply(pass, argc ? kw_command_resolve(argv + first, argc) : NULL, argv + first, argc);
@@ -305,9 +300,9 @@ static void map_all(struct pass *pass, const struct kw_request *req) {
     size_t argc;
     if (req->skip_total > 0) {
         map_transaction(pass, sent);
-    } else if (kw_name_rule(req->cmd) != KW_NAMES_SCRIPT && kw_name_rule_replies(kw_name_rule(req->cmd))) {
+    } else if (kw_name_rule(req->cmd) != KW_NAMES_SCRIPT && kw_name_rule_maps_reply(kw_name_rule(req->cmd))) {
         map_reply(pass, req->cmd, NULL, 0);
-    } else if ((argc = kw_next_words(&sent, &argv))) {
+    } else if ((argc = kw_request_next_argv(&sent, &argv))) {
         map_reply(pass, kw_command_resolve(argv, argc), argv, argc);
     } else {
         move_element(pass);
@@ -315,7 +310,7 @@ static void map_all(struct pass *pass, const struct kw_request *req) {
     kw_free(argv);
 }
 
-/* Makes the mapped bytes the request's reply, which had `before` bytes. */
+/* Replaces the request's reply, which had `before` bytes, with the mapped one. */
 static void replace_reply(struct kw_request *req, struct pass *pass, size_t before) {
     kw_outq_clear(&req->reply, pass->worker->pool);
     kw_outq_splice(&req->reply, &pass->to);
@@ -323,9 +318,9 @@ static void replace_reply(struct kw_request *req, struct pass *pass, size_t befo
 }
 
 bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
-    if (!req->space) return true; /* it was kept whole for txn/non_atomic.h */
+    if (!req->ns) return true; /* it was buffered only for txn/non_atomic.h */
     size_t before = req->reply.bytes;
-    struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
+    struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
     map_all(&pass, req);
     replace_reply(req, &pass, before);
     return !pass.failed;
@@ -333,35 +328,35 @@ bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
 
 void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
     size_t before = req->reply.bytes;
-    struct pass pass = {.worker = worker, .space = kw_space_of(req->space), .from = &req->reply};
+    struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
     struct kw_arg *argv = NULL, sent = kw_frame_chunk(&req->frame);
     if (kw_element_bytes(&req->reply) != before) return;
-    size_t argc = req->flags & KW_REQF_SCRIPT ? kw_next_words(&sent, &argv) : 0;
+    size_t argc = req->flags & KW_REQF_SCRIPT ? kw_request_next_argv(&sent, &argv) : 0;
     map_error(&pass, argv, argc);
     kw_free(argv);
     replace_reply(req, &pass, before);
 }
 
-void kw_names_clean(unsigned space, const struct kw_str *error, struct kw_str *out) {
-    if (space)
-        kw_space_clean(kw_space_of(space), error->data, error->len, out);
+void kw_names_clean(unsigned ns, const struct kw_str *error, struct kw_str *out) {
+    if (ns)
+        kw_namespace_restore_text(kw_namespace_get(ns), error->data, error->len, out);
     else
         kw_str_append(out, error->data, error->len);
 }
 
-/* ---- Databases over all slots. */
+/* ---- Databases that span all slots */
 
-/* Whether the list may have names that are not shown: "{db" or "eyw" is anywhere. Two pieces may share these bytes. */
-static bool may_have_others(const struct kw_outq *names) {
-    static const char *const signs[] = {"{db", "eyw"};
+/* Returns true if the list may have hidden names: it contains "{db" or "eyw", possibly across segments. */
+static bool may_have_hidden_names(const struct kw_outq *names) {
+    static const char *const markers[] = {"{db", "eyw"};
     char edge[4];
-    size_t kept = 0; /* the last bytes of the pieces before */
+    size_t kept = 0; /* trailing bytes of the previous segments */
     for (const struct kw_seg *seg = names->head; seg; seg = seg->next) {
         const char *bytes = seg->chunk->data + seg->off;
         size_t more = seg->len < 2 ? seg->len : 2;
         memcpy(edge + kept, bytes, more);
-        for (size_t i = 0; i < KW_ARRAY_LEN(signs); i++) {
-            if (memmem(bytes, seg->len, signs[i], 3) || memmem(edge, kept + more, signs[i], 3)) return true;
+        for (size_t i = 0; i < KW_ARRAY_LEN(markers); i++) {
+            if (memmem(bytes, seg->len, markers[i], 3) || memmem(edge, kept + more, markers[i], 3)) return true;
         }
         kept = seg->len < 2 ? kept + more : 2;
         if (seg->len >= 2) {
@@ -374,38 +369,38 @@ static bool may_have_others(const struct kw_outq *names) {
     return false;
 }
 
-/* Appends the name if it is one of the database, and wanted. */
-static bool show_name(struct pass *pass, const struct kw_arg *stored, const struct kw_arg *pattern) {
-    bool numbered = pass->space && pass->space->spread;
-    bool alone = kw_server_limits(pass->worker->server)->databases <= 1;
-    if (!numbered && !alone && kw_space_owner(stored->data, stored->len)) return false;
-    if (kw_space_is_own(stored->data, stored->len)) return false;
-    if (!pass->space) {
+/* Appends the name if it belongs to the database and matches the pattern. */
+static bool append_if_visible(struct pass *pass, const struct kw_arg *stored, const struct kw_arg *pattern) {
+    bool numbered = pass->ns && pass->ns->spread;
+    bool single_database = kw_server_limits(pass->worker->server)->databases <= 1;
+    if (!numbered && !single_database && kw_namespace_database_of(stored->data, stored->len)) return false;
+    if (kw_namespace_is_internal(stored->data, stored->len)) return false;
+    if (!pass->ns) {
         put_bulk(pass, stored);
         return true;
     }
     char small[512];
-    char *room = stored->len <= sizeof(small) ? small : kw_malloc(stored->len);
-    struct kw_arg name = kw_space_restore(pass->space, stored->data, stored->len, room);
+    char *buf = stored->len <= sizeof(small) ? small : kw_malloc(stored->len);
+    struct kw_arg name = kw_namespace_restore(pass->ns, stored->data, stored->len, buf);
     bool shown = name.data && (!pattern || kw_glob_match(pattern->data, pattern->len, name.data, name.len, false));
     if (shown) put_bulk(pass, &name);
-    if (room != small) kw_free(room);
+    if (buf != small) kw_free(buf);
     return shown;
 }
 
-size_t kw_names_show(struct kw_worker *worker, struct kw_outq *names, size_t count,
-                     const struct kw_names_wanted *wanted) {
-    const struct kw_space *space = kw_space_of(wanted ? wanted->space : kw_space_number(0));
-    const struct kw_arg *pattern = wanted && wanted->pattern.data ? &wanted->pattern : NULL;
-    if (KW_LIKELY(!space && !kw_space_any_spread() && !may_have_others(names))) return count;
-    struct pass pass = {.worker = worker, .space = space, .from = names};
+size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, size_t count,
+                            const struct kw_names_filter *filter) {
+    const struct kw_namespace *ns = kw_namespace_get(filter ? filter->ns : kw_namespace_number(0));
+    const struct kw_arg *pattern = filter && filter->pattern.data ? &filter->pattern : NULL;
+    if (KW_LIKELY(!ns && !kw_namespace_any_spread() && !may_have_hidden_names(names))) return count;
+    struct pass pass = {.worker = worker, .ns = ns, .from = names};
     size_t left = 0;
     for (size_t i = 0; i < count && !pass.failed; i++) {
-        char small[512], *own;
-        struct kw_arg name = take_bulk(&pass, small, sizeof(small), &own);
-        if (name.data) left += show_name(&pass, &name, pattern);
+        char small[512], *owned;
+        struct kw_arg name = take_bulk(&pass, small, sizeof(small), &owned);
+        if (name.data) left += append_if_visible(&pass, &name, pattern);
         if (!name.data) move_element(&pass);
-        kw_free(own);
+        kw_free(owned);
     }
     kw_outq_clear(names, worker->pool);
     kw_outq_splice(names, &pass.to);

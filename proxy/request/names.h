@@ -1,6 +1,6 @@
 /*
- * Names of keys in replies to clients, where the node has others (see cluster/keyspace/namespace.h). Only
- * replies that may have names are looked at: KW_REQF_NAMES. Worker's thread.
+ * Maps stored key names in replies back to the client's names (see cluster/keyspace/namespace.h). Only requests with
+ * KW_REQF_NAMES are examined. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_NAMES_H
 #define KW_PROXY_REQUEST_NAMES_H
@@ -14,29 +14,29 @@
 struct kw_request;
 struct kw_worker;
 
-/* To be called for a new request of such a client, when req->cmd is the command that its node gets. */
-void kw_names_mark(struct kw_request *req, unsigned space);
+/* Sets a new request's namespace, and flags it if its reply may contain names. req->cmd is the command as sent. */
+void kw_names_mark(struct kw_request *req, unsigned ns);
 
-/* Maps the reply, which is whole in req->reply. False when memory is gone. */
+/* Maps the complete reply in req->reply. Returns false if out of memory. */
 bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req);
-/* The same for an error. */
+/* Maps the names in an error reply. */
 void kw_names_map_error(struct kw_worker *worker, struct kw_request *req);
 
-/* Appends an error of the proxy's own, with the names that keys have in this space. */
-void kw_names_clean(unsigned space, const struct kw_str *error, struct kw_str *out);
+/* Appends one of the proxy's own errors, with key names as the client knows them in this namespace. */
+void kw_names_clean(unsigned ns, const struct kw_str *error, struct kw_str *out);
 
-/* Which keys of a shard a client asks for. */
-struct kw_names_wanted {
-    unsigned space;        /* of its database: see kw_space_number() */
-    struct kw_arg pattern; /* its data is NULL: all */
+/* Selects which of a shard's keys a client sees. */
+struct kw_names_filter {
+    unsigned ns;           /* namespace number of the client's database */
+    struct kw_arg pattern; /* NULL data matches all keys */
 };
 
 /*
- * Makes a list of stored names, `count` elements without their header, one for clients in database 0, or in one that is
- * spread: without the keys of other databases, and with the application's names. NULL: all of database 0. The pattern
- * is for spaces with other names; the node has matched the rest. Returns how many are left.
+ * Filters `count` stored names, without their array header, for database 0 or a distributed database. Drops other
+ * databases' keys, restores the client's names and returns the remaining count. A NULL filter selects all of database
+ * 0. The pattern is only for renamed keys; the node has matched the rest.
  */
-size_t kw_names_show(struct kw_worker *worker, struct kw_outq *names, size_t count,
-                     const struct kw_names_wanted *wanted);
+size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, size_t count,
+                            const struct kw_names_filter *filter);
 
 #endif

@@ -1,7 +1,4 @@
-/*
- * Order per client and slot. One stamp a slot says what is before a request, so
- * that a pass takes linear time. All scratch memory is the worker's.
- */
+/* Enforces order per client and slot. A generation stamp per slot keeps a pass linear, with no allocation. */
 #include "proxy/request/order.h"
 
 #include <string.h>
@@ -26,7 +23,7 @@ void kw_order_begin(struct kw_worker *worker) {
     worker->pass.write = false;
 }
 
-/* Parts of one command for all shards stand next to each other: what is before the first is before all of them. */
+/* The parts of a broadcast are adjacent, so anything before the first precedes them all. */
 static void note_group(struct kw_worker *worker, const struct kw_request *req) {
     if (!(req->flags & KW_REQF_ANY_SLOT) || (req->parent && worker->pass.group == req->parent)) return;
     worker->pass.group = req->parent;
@@ -68,7 +65,7 @@ void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *r
     if (req->flags & KW_REQF_MULTIKEY && worker->pass.blocked[slot] == KW_PASS_FREE) {
         worker->pass.blocked[slot] = req->flags & KW_REQF_READONLY ? KW_PASS_READS : KW_PASS_BLOCKED;
     }
-    /* While a slot is being moved its keys are in two places: one request at a time. */
+    /* A migrating slot's keys are on two nodes, so allow one request at a time. */
     if (kw_slots_is_open(worker, (unsigned)slot)) worker->pass.blocked[slot] = KW_PASS_BLOCKED;
 }
 
@@ -87,7 +84,7 @@ bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, s
     }
     if (worker->pass.barrier) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) return !worker->pass.seen;
-    /* Receivers of the message may look at once for what was written before. */
+    /* Subscribers may immediately read what was written before the message. */
     if (kw_request_is_message(req) && worker->pass.write) return false;
     if (req->slot < 0) return true;
     if (req->later_inflight) return false;
@@ -98,7 +95,7 @@ bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, s
     return true;
 }
 
-/* True when both name a common key, or when that cannot be told. */
+/* Returns true if the requests share a key, or if that cannot be determined. */
 static bool share_key(const struct kw_request *a, const struct kw_request *b) {
     enum { COMPARED_ARGS_MAX = 64 };
     struct kw_request_keys first, second;

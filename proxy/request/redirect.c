@@ -1,9 +1,7 @@
 /*
- * Redirects and refusals. A table says how the error begins, what to do, and
- * how long to wait before the command is tried again. The command did not run
- * in any of these cases, so it is safe to send it again. (A text that is no
- * valid script is not sent again.) The error stays in the request: the client
- * gets it if request-timeout passes.
+ * A table maps each error prefix to an action and a retry delay. The command did not run in any of these cases, so a
+ * retry is safe. Invalid scripts are not retried. The request keeps the error, which the client gets if request-timeout
+ * expires.
  */
 #include "proxy/request/redirect.h"
 
@@ -34,7 +32,7 @@ enum action {
     ACT_WAIT_OPEN,
     ACT_WAIT,
     ACT_WAIT_BUSY,
-    ACT_NOT_OURS,
+    ACT_NOAUTH,
     ACT_LOAD_SCRIPT,
     ACT_FORGET_SCRIPT,
     ACT_SHARE_FUNCTIONS,
@@ -43,14 +41,14 @@ enum action {
 
 enum { LOADS_MAX = 8 };
 
-struct refusal {
-    const char *begins;
+struct error_rule {
+    const char *prefix;
     enum action action;
     unsigned delay_ms;
 };
 
-/* From the texts of Redis 7.0 and Valkey 8 (cluster.c, server.c). Scripts may answer any text, so these are long. */
-static const struct refusal refusals[] = {
+/* From Redis 7.0 and Valkey 8 (cluster.c, server.c). The prefixes are long because scripts can return any text. */
+static const struct error_rule error_rules[] = {
     {"-MOVED ", ACT_MOVED, 0},
     {"-ASK ", ACT_ASK, 0},
     {"-TRYAGAIN Multiple keys request during rehashing of slot", ACT_WAIT_OPEN, 5},
@@ -59,11 +57,11 @@ static const struct refusal refusals[] = {
     {"-CLUSTERDOWN Hash slot not served", ACT_WAIT, 20},
     {"-LOADING Redis is loading the dataset in memory", ACT_WAIT, 20},
     {"-LOADING Valkey is loading the dataset in memory", ACT_WAIT, 20},
-    {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_busy.h says who tries how often */
+    {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_busy.h limits the retries */
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
     {"-UNBLOCKED force unblock from blocking operation, instance state changed", ACT_WAIT, 5},
-    {"-NOAUTH Authentication required", ACT_NOT_OURS, 0},
+    {"-NOAUTH Authentication required", ACT_NOAUTH, 0},
     {"-NOSCRIPT No matching script", ACT_LOAD_SCRIPT, 0},
     {"-ERR Function not found\r", ACT_SHARE_FUNCTIONS, 0},
     {"-ERR The user executing the script can't run this command or subcommand", ACT_DENIED, 0},
@@ -76,16 +74,16 @@ static const struct refusal refusals[] = {
     {"-ERR Unknown lua shebang option: ", ACT_FORGET_SCRIPT, 0},
 };
 
-static const struct refusal *find_refusal(const char *text, size_t len) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(refusals); i++) {
-        if (kw_starts_with(text, len, refusals[i].begins)) return &refusals[i];
+static const struct error_rule *find_rule(const char *text, size_t len) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(error_rules); i++) {
+        if (kw_starts_with(text, len, error_rules[i].prefix)) return &error_rules[i];
     }
     return NULL;
 }
 
-/* "-MOVED 3999 127.0.0.1:6381": the slot must be the request's own. Returns the named node, or NULL if unknown. */
-static struct kw_node *named_node(struct kw_link *link, const struct kw_request *req, const char *text, size_t len,
-                                  bool *valid) {
+/* Parses "-MOVED 3999 127.0.0.1:6381", whose slot must be the request's. Returns the node, or NULL if unknown. */
+static struct kw_node *parse_redirect(struct kw_link *link, const struct kw_request *req, const char *text, size_t len,
+                                      bool *valid) {
     char line[400];
     snprintf(line, sizeof(line), "%.*s", (int)kw_resp_line_len(text, len), text);
     char *slot_text = strchr(line, ' ');
@@ -96,7 +94,7 @@ static struct kw_node *named_node(struct kw_link *link, const struct kw_request 
     if (!*valid) return NULL;
     addr++;
     if (addr[0] == ':') {
-        /* The node does not know its own address. The port is meant, at the host by which the proxy reaches it. */
+        /* The node does not know its own address, so use the host that the proxy connected to. */
         char full[320];
         int n = snprintf(full, sizeof(full), "%s%s", link->node->host, addr);
         return kw_node_find(link->worker, full, (size_t)n);
@@ -105,66 +103,66 @@ static struct kw_node *named_node(struct kw_link *link, const struct kw_request 
 }
 
 static uint64_t backoff_us(const struct kw_request *req, unsigned delay_ms) {
-    /* A redirect is followed at once, unless it keeps coming back. */
+    /* Follow a redirect immediately, unless it keeps recurring. */
     if (delay_ms == 0 && req->attempts < 4) return 0;
     uint64_t ms = delay_ms ? delay_ms : 5;
     return (req->attempts > 16 ? ms * 4 : ms) * 1000;
 }
 
-/* At the slot's next owner it would miss the keys that have not come yet: a script, or a step of FLUSHDB. */
-static bool needs_whole_slot(const struct kw_request *req) {
+/* Returns true for a script or a FLUSHDB step, which would miss the keys that have not migrated yet. */
+static bool needs_entire_slot(const struct kw_request *req) {
     if (req->parent) return req->parent->cmd->key_spec_count == 0;
     return req->guard || req->wrapped_script ||
-           (req->flags & KW_REQF_SCRIPT && req->space && kw_space_is_whole(kw_space_of(req->space)));
+           (req->flags & KW_REQF_SCRIPT && req->ns && kw_namespace_is_single_slot(kw_namespace_get(req->ns)));
 }
 
-static bool refused(struct kw_link *link, struct kw_request *req, const struct refusal *row, const char *text,
-                    size_t len) {
+static bool park_for_retry(struct kw_link *link, struct kw_request *req, const struct error_rule *row, const char *text,
+                           size_t len) {
     struct kw_worker *worker = link->worker;
     bool valid = true;
     unsigned delay_ms = row->delay_ms;
     struct kw_node *node = NULL;
     if (row->action == ACT_MOVED || row->action == ACT_ASK) {
-        node = named_node(link, req, text, len, &valid);
+        node = parse_redirect(link, req, text, len, &valid);
         if (!valid) return false;
         if (!node) delay_ms = 5;
     }
     /*
-     * ASKING counts for the next command only. So WATCH, a transaction, or what has a CLIENT CACHING in front waits
-     * until its slot has moved.
+     * ASKING applies only to the next command. So WATCH, transactions and commands after CLIENT CACHING wait until the
+     * slot has migrated.
      */
     bool alone = !req->skip_total && !(req->flags & (KW_REQF_WATCH | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO));
-    bool ask = row->action == ACT_ASK && node && alone && !needs_whole_slot(req);
+    bool asking = row->action == ACT_ASK && node && alone && !needs_entire_slot(req);
     if (req->guard) req->guard = KW_GUARD_WANTED;
-    if (row->action == ACT_ASK && !ask) delay_ms = 5;
-    /* A part of a broadcast keeps its node. Any other request finds its node anew each time. */
+    if (row->action == ACT_ASK && !asking) delay_ms = 5;
+    /* A broadcast part keeps its node. Other requests are routed again on each attempt. */
     if (!(req->flags & KW_REQF_ANY_SLOT)) {
-        req->target = ask ? node : NULL;
-        req->ask = ask;
+        req->target = asking ? node : NULL;
+        req->asking = asking;
     }
     if (row->action == ACT_MOVED && node && req->slot >= 0) {
         kw_slots_moved(worker, (unsigned)req->slot, node);
     } else if ((row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) && req->slot >= 0) {
         kw_slots_open(worker, (unsigned)req->slot);
     }
-    if (row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_topology_doubt(worker->server);
+    if (row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_refresh_topology(worker->server);
     worker->stats.redirects++;
     if (req->attempts < UINT8_MAX) req->attempts++;
     if (req->flags & KW_REQF_UNBOUNDED) {
-        kw_blocking_left_node(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
+        kw_blocking_prepare_retry(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
     }
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     kw_dispatch_park(req, backoff_us(req, delay_ms));
     return true;
 }
 
-/* Whether a busy node's answer is the client's: it cannot be sent again, or it answers a SCRIPT KILL for a function. */
-static bool tells_busy(struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
-    return !kw_node_busy_means(text, len) || (req->cmd && req->cmd->flags & KW_CMD_ALLOW_BUSY) ||
-           !kw_node_busy_note(link->node, req, text, len) || req->flags & KW_REQF_STREAMED;
+/* Returns true if the client gets a BUSY error: the request cannot be retried, or is SCRIPT KILL for a function. */
+static bool forwards_busy(struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
+    return !kw_reply_is_node_busy(text, len) || (req->cmd && req->cmd->flags & KW_CMD_ALLOW_BUSY) ||
+           !kw_node_busy_record(link->node, req, text, len) || req->flags & KW_REQF_STREAMED;
 }
 
-/* Sends the script to the node, and then the request again. False: the proxy does not know the script either. */
+/* Loads the script on the node and retries the request. Returns false if the proxy does not have the script. */
 static bool load_script(struct kw_link *link, struct kw_request *req) {
     const char *sha1;
     size_t len;
@@ -181,31 +179,31 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     if (req->wrapped_script && kw_pipeline_client.resume_script(req, text, len)) return true;
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
-    const struct refusal *row = find_refusal(text, len);
+    const struct error_rule *row = find_rule(text, len);
     if (KW_LIKELY(!row)) return false;
     if (row->action == ACT_FORGET_SCRIPT) {
         struct kw_arg frame = kw_frame_chunk(&req->frame);
         if (frame.len && !req->frame.rest.bytes)
-            kw_scripts_forget_call(link->worker->server->scripts, frame.data, frame.len);
+            kw_scripts_unregister_call(link->worker->server->scripts, frame.data, frame.len);
         return false;
     }
     if (row->action == ACT_DENIED) {
         kw_script_noperm_explain(link->worker, req, text, len);
         return false;
     }
-    /* An error from within a script comes after some of its work: only errors before it runs are refusals. */
+    /* An error from inside a script may follow side effects, so it must not be retried. */
     if ((req->flags & KW_REQF_SCRIPT) && memmem(text, len, "script: ", 8)) return false;
     if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
     if (row->action == ACT_SHARE_FUNCTIONS) return kw_functions_missing(link, req);
-    if (row->action == ACT_NOT_OURS) {
+    if (row->action == ACT_NOAUTH) {
         kw_request_reply_error(link->worker, req,
                                "ERR Node %s requires a password. Set 'cluster-password' on the proxy.",
                                link->node->addr);
         return false;
     }
-    if (row->action == ACT_WAIT_BUSY && tells_busy(link, req, text, len)) return false;
+    if (row->action == ACT_WAIT_BUSY && forwards_busy(link, req, text, len)) return false;
     if (kw_watch_is_exec(req)) {
-        /* At another node EXEC would run although nothing is watched there. */
+        /* On another node, EXEC would run without the watches. */
         kw_watch_reply_nil(link->worker, req);
         return false;
     }
@@ -215,5 +213,5 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
             "TRYAGAIN The slot migrated while a large value was being sent. The command did not run.");
         return false;
     }
-    return refused(link, req, row, text, len);
+    return park_for_retry(link, req, row, text, len);
 }

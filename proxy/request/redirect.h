@@ -1,4 +1,4 @@
-/* Errors by which a node says "not here" or "not now". The proxy acts on them while the client waits. */
+/* Handles redirects and transient errors from nodes transparently, while the client waits. */
 #ifndef KW_PROXY_REQUEST_REDIRECT_H
 #define KW_PROXY_REQUEST_REDIRECT_H
 
@@ -10,8 +10,8 @@ struct kw_request;
 struct kw_worker;
 
 /*
- * `text` is the error line of a reply (at least its beginning). True: the
- * request was parked to be sent again. False: the reply is the client's.
+ * Handles an error reply that starts with `text`. Returns true if the request was parked for a retry, or false if the
+ * client gets the reply.
  */
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
 

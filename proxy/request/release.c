@@ -1,4 +1,4 @@
-/* See release.h. */
+/* Detaches requests from their pipeline. Each is freed now, or left to the link or the task that still refers to it. */
 #include "proxy/request/release.h"
 
 #include "proxy/core/pipeline.h"
@@ -10,7 +10,7 @@
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
-/* The node may still work for the request, or its link wait for replicas. */
+/* Returns true if the request is waiting for its node or for replicas. */
 static bool has_link(const struct kw_request *req) {
     return req->state == KW_REQ_INFLIGHT || req->state == KW_REQ_REPLICATING;
 }
@@ -26,7 +26,7 @@ static void release_part(struct kw_worker *worker, struct kw_request *part) {
     part->parent = NULL;
 }
 
-/* A request whose client has gone: freed now, or when its reply has come. */
+/* Frees a disconnected client's request, now or when its reply arrives. */
 static void release_request(struct kw_worker *worker, struct kw_request *req) {
     req->queue_next = NULL;
     if (req->flags & KW_REQF_ASYNC) {
@@ -41,7 +41,7 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
             bool alone = part->flags & KW_REQF_EXCLUSIVE && has_link(part);
             struct kw_link *link = alone ? part->link : NULL;
             release_part(worker, part);
-            if (link) kw_link_close_later(link);
+            if (link) kw_link_abandon(link);
         }
         kw_request_free(worker, req);
         return;
@@ -58,8 +58,8 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
     } else {
         release_part(worker, req);
     }
-    /* When its connection closes, the node stops working for the client. */
-    if (exclusive && link) kw_link_close_later(link);
+    /* Closing the connection cancels the command on the node. */
+    if (exclusive && link) kw_link_abandon(link);
 }
 
 void kw_release_all(struct kw_pipeline *pipeline) {
@@ -77,8 +77,8 @@ void kw_release_all(struct kw_pipeline *pipeline) {
     kw_watch_release(pipeline);
 }
 
-static void forget_if_active(struct kw_request *req) {
-    if (req && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_dispatch_forget(req);
+static void remove_if_active(struct kw_request *req) {
+    if (req && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_dispatch_remove(req);
 }
 
 void kw_release_last(struct kw_pipeline *pipeline) {
@@ -86,8 +86,8 @@ void kw_release_last(struct kw_pipeline *pipeline) {
     pipeline->queue_tail = NULL;
     for (; *at != last; at = &(*at)->queue_next) pipeline->queue_tail = *at;
     *at = NULL;
-    for (uint32_t i = 0; last->group && i < last->group->part_count; i++) forget_if_active(last->group->parts[i]);
-    if (!last->group) forget_if_active(last);
+    for (uint32_t i = 0; last->group && i < last->group->part_count; i++) remove_if_active(last->group->parts[i]);
+    if (!last->group) remove_if_active(last);
     pipeline->inflight--;
     pipeline->held_bytes -= last->reply.bytes;
     pipeline->hold = false;

@@ -1,21 +1,21 @@
-/* See replica_reads.h. */
+/* Picks a replica round-robin or by round-trip time, and falls back to the primary where `read-from` allows it. */
 #include "proxy/request/replica_reads.h"
 
 #include "proxy/upstream/upstream.h"
 
-/* A node that refused a connection is tried again when its pause is over, like any other. */
+/* A node that refused a connection is usable again once its backoff expires. */
 static bool usable(const struct kw_node *node) {
     return !node->failed && (node->failures == 0 || kw_worker_now_us(node->worker) >= node->connect_not_before_us);
 }
 
-/* The nearest replica; NULL when none is known to be nearer than the primary. */
+/* Returns the nearest replica, or NULL if none is known to be nearer than the primary. */
 static struct kw_node *pick_nearest(struct kw_node *primary) {
     struct kw_node *best = NULL;
     uint64_t best_us = UINT64_MAX, us;
-    if (usable(primary) && kw_rtt_known(primary, &us)) best_us = us;
+    if (usable(primary) && kw_rtt_get(primary, &us)) best_us = us;
     for (unsigned i = 0; i < primary->replica_count; i++) {
         struct kw_node *node = primary->replicas[i];
-        if (!usable(node) || !kw_rtt_known(node, &us) || us >= best_us) continue;
+        if (!usable(node) || !kw_rtt_get(node, &us) || us >= best_us) continue;
         best = node;
         best_us = us;
     }
@@ -23,17 +23,17 @@ static struct kw_node *pick_nearest(struct kw_node *primary) {
 }
 
 /*
- * The replica that a read of this primary goes to; NULL when none will do. Replicas take turns, but the calls of one
- * HSCAN all need the same, by whichever proxy they come: its cursor is good at one process only.
+ * Returns a usable replica, or NULL. Selection is round-robin, except that HSCAN and similar commands choose by slot,
+ * on every proxy, because their cursor is valid in only one process.
  */
 static struct kw_node *pick_replica(struct kw_node *primary, int read_from, const struct kw_request *req) {
-    bool stays = req->flags & KW_REQF_RUN;
-    if (read_from == KW_READ_NEAREST && !stays) return pick_nearest(primary);
+    bool sticky = req->flags & KW_REQF_RUN;
+    if (read_from == KW_READ_NEAREST && !sticky) return pick_nearest(primary);
     for (unsigned i = 0; i < primary->replica_count; i++) {
-        unsigned at = ((stays ? (unsigned)req->slot : primary->link_turn) + i) % primary->replica_count;
+        unsigned at = ((sticky ? (unsigned)req->slot : primary->next_replica) + i) % primary->replica_count;
         struct kw_node *node = primary->replicas[at];
         if (!usable(node)) continue;
-        if (!stays) primary->link_turn = at + 1;
+        if (!sticky) primary->next_replica = at + 1;
         return node;
     }
     return NULL;

@@ -1,4 +1,4 @@
-/* Chooses the replica that serves a read, according to the `read-from` setting. Worker's thread. */
+/* Chooses the replica that serves a read, according to the `read-from` setting. Worker thread only. */
 #ifndef KW_PROXY_REQUEST_REPLICA_READS_H
 #define KW_PROXY_REQUEST_REPLICA_READS_H
 

@@ -1,7 +1,6 @@
 /*
- * Takes the replies that come on a link, and ends requests whose reply does not
- * come. These functions are what upstream/ calls by struct kw_link_user.
- * Worker's thread.
+ * Matches a link's replies to its requests, and handles timeouts and lost links. upstream/ calls these functions
+ * through struct kw_link_user. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_REPLY_H
 #define KW_PROXY_REQUEST_REPLY_H
@@ -13,13 +12,13 @@
 struct kw_chunk;
 struct kw_link;
 
-/* The node has sent bytes. False: it does not speak RESP. */
+/* Processes bytes from the node. Returns false on a protocol error. */
 bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len);
 
-/* The link is lost: each request in flight is sent again, or told whether it may have run. */
+/* Retries or fails each request in flight on a lost link. */
 void kw_reply_link_lost(struct kw_link *link, const char *why);
 
-/* About ten times a second: answers requests that have been in flight for too long; their replies will be dropped. */
+/* Fails requests that have timed out; their late replies are dropped. Call it about ten times per second. */
 void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * Elements that a node took from a list or a sorted set for a client that had
- * left. They are put back, even if nodes fail or slots move meanwhile.
+ * Requeues list and sorted set elements that were popped for a disconnected client. Retries across failovers and slot
+ * migrations.
  */
 #ifndef KW_PROXY_REQUEST_REQUEUE_H
 #define KW_PROXY_REQUEST_REQUEUE_H
@@ -13,17 +13,17 @@ struct kw_str;
 struct kw_worker;
 
 /*
- * `frame` (RESP, moved) adds the elements to `key` again. It is sent until a node has accepted it, but not again once
- * a node was lost that may have run it. Worker's thread.
+ * Takes ownership of `frame`, the command that adds the elements back to `key`. Retries until a node accepts it, but
+ * never after it may have run. Worker thread only.
  */
-void kw_put_back(struct kw_worker *worker, int slot, const struct kw_arg *key, struct kw_str *frame);
+void kw_requeue(struct kw_worker *worker, int slot, const struct kw_arg *key, struct kw_str *frame);
 
-/* Tries again what was refused; called about ten times a second. */
-void kw_put_back_tick(struct kw_worker *worker);
-/* The process ends: logs which elements are lost. */
-void kw_put_back_give_up(struct kw_worker *worker);
+/* Retries the rejected commands. Call it about ten times per second. */
+void kw_requeue_tick(struct kw_worker *worker);
+/* Logs and drops the pending elements at shutdown. */
+void kw_requeue_abort_all(struct kw_worker *worker);
 
 /* Resends the commands whose backoff after a lock rejection has expired. Returns true if any are still waiting. */
-bool kw_put_back_retry(struct kw_worker *worker);
+bool kw_requeue_retry(struct kw_worker *worker);
 
 #endif

@@ -1,4 +1,4 @@
-/* See route.h. What a new topology means for a worker is in slots.c. */
+/* Picks the node first, then the kind of link that the request needs. slots.c maintains the routing table. */
 #include "proxy/request/route.h"
 
 #include "base/base.h"
@@ -21,15 +21,15 @@ static struct kw_node *any_primary(struct kw_worker *worker) {
 
 static struct kw_node *node_of(struct kw_worker *worker, const struct kw_request *req) {
     struct kw_node *node = req->target;
-    /* What is meant for a shard follows it to its new primary. */
+    /* A request for a shard follows it to its new primary. */
     while (node && req->flags & KW_REQF_SHARD && node->successor) node = node->successor;
     if (!node) node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : any_primary(worker);
-    /* A frozen node still accepts connections, but requests would be stuck there: they wait for its successor. */
+    /* A frozen node still accepts connections, but requests would hang there. Wait for its successor. */
     return node && node->failed ? NULL : node;
 }
 
 static bool must_wait(struct kw_node *node, const struct kw_request *req) {
-    return KW_UNLIKELY(node->busy.since_us) && !kw_node_busy_lets(node, req);
+    return KW_UNLIKELY(node->busy.since_us) && !kw_node_busy_may_send(node, req);
 }
 
 struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request *req) {
@@ -37,7 +37,7 @@ struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request 
     return node && must_wait(node, req) ? NULL : node;
 }
 
-/* Reads take a link for durable writes only behind one of their client. */
+/* A read uses a durable link only after a durable write of the same client. */
 static struct kw_link *durable_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
     struct kw_link *link = prefer;
     if (!prefer || prefer->node != node || prefer->closing || !kw_link_is_durable(prefer)) {
@@ -46,14 +46,14 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
     return link && req->flags & KW_REQF_DURABLE && kw_confirm_is_stuck(link, req->replicas) ? NULL : link;
 }
 
-/* Whatever does not just take a shared link, or a replica for a read. */
-static struct kw_link *unusual_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
-    if (req->flags & KW_REQF_DURABLE && !kw_durable_may_go(req, node)) return NULL;
+/* The slow path, for requests that cannot use just any shared or replica link. */
+static struct kw_link *special_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
+    if (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
     if (req->flags & KW_REQF_FCALL && !kw_functions_ready(node)) return NULL;
     if (req->flags & KW_REQF_ADMIN) {
         return kw_link_for(node, req, KW_LINK_ADMIN, KW_LINK_ADMIN3);
     }
-    if (req->pipeline->tracking) return kw_pipeline_client.own_link(req->pipeline, node);
+    if (req->pipeline->tracking) return kw_pipeline_client.tracking_link(req->pipeline, node);
     if (req->flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer))) return durable_link(node, req, prefer);
     return prefer && prefer->node == node && !prefer->closing ? prefer
                                                               : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
@@ -63,9 +63,9 @@ struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request 
     struct kw_node *node = node_of(worker, req);
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !kw_replica_may_read(worker, req)) return NULL;
-    const uint32_t unusual = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL;
-    if (KW_UNLIKELY(req->flags & unusual || req->pipeline->tracking || prefer)) {
-        return unusual_link(node, req, prefer);
+    const uint32_t special = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL;
+    if (KW_UNLIKELY(req->flags & special || req->pipeline->tracking || prefer)) {
+        return special_link(node, req, prefer);
     }
     return kw_replica_may_read(worker, req) ? kw_replica_read_link(node, req)
                                             : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);

@@ -1,4 +1,4 @@
-/* Finds the link for a request: to the slot's owner, to a replica, or to the node that a redirect named. */
+/* Routes a request to its slot's owner, a replica, or the target of a redirect. */
 #ifndef KW_PROXY_REQUEST_ROUTE_H
 #define KW_PROXY_REQUEST_ROUTE_H
 
@@ -7,10 +7,10 @@ struct kw_request;
 struct kw_link;
 struct kw_node;
 
-/* The link for a request; NULL while no node can take it. `prefer` is returned if it still leads to the right node. */
+/* Returns the link for a request, or NULL if no node is available. Uses `prefer` if it leads to the right node. */
 struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req, struct kw_link *prefer);
 
-/* The node for a request that needs a private link; NULL while there is none. */
+/* Returns the node for a request that needs a private link, or NULL if none is available. */
 struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request *req);
 
 #endif

@@ -1,4 +1,4 @@
-/* See script_wrap.h. */
+/* Encodes a command as an EVAL of the wrapper script, with its keys in KEYS and the entire command in ARGV. */
 #include "proxy/request/script_wrap.h"
 
 #include <stdio.h>
@@ -12,7 +12,7 @@ bool kw_script_wrap_wanted(const struct kw_command *cmd) {
 void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys); /* the keys were found before, or the command would not be sent */
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* planning has already found the keys */
     char count[16];
     snprintf(count, sizeof(count), "%u", keys.count);
     kw_str_resp_array(out, 3 + keys.count + argc);

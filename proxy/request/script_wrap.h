@@ -1,7 +1,7 @@
 /*
- * Commands that a server runs wherever they reach it, though it does not own their slots (MSETEX: Valkey 9.1). While a
- * slot moves, a write of such a command would stay where nobody looks for it. They are sent inside of a script that
- * declares their keys: the node checks these, and redirects as for any command.
+ * Some commands run on any node, even one that does not own their slot (MSETEX in Valkey 9.1). During a migration their
+ * writes could be lost. They are therefore wrapped in a script that declares their keys, so that the node redirects
+ * them as usual.
  */
 #ifndef KW_PROXY_REQUEST_SCRIPT_WRAP_H
 #define KW_PROXY_REQUEST_SCRIPT_WRAP_H
@@ -15,7 +15,7 @@
 
 bool kw_script_wrap_wanted(const struct kw_command *cmd);
 
-/* Appends the script's call (RESP). Every argument must be contiguous. Any worker's thread. */
+/* Appends the script call in RESP. Every argument must be contiguous. Thread-safe. */
 void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 #endif

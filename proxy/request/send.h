@@ -1,9 +1,7 @@
 /*
- * Which link a request takes, and when. Order is kept per client and slot: a
- * request is sent only when every earlier one of its client and slot is done or
- * in flight on the same link. Otherwise it is parked, and tried again when one
- * of these completes, when the topology changes, or when its retry time has
- * come.
+ * Dispatches requests in order per client and slot. A request is sent only when every earlier one for the same client
+ * and slot has completed or is in flight on the same link. Otherwise it is parked until one of them completes, the
+ * topology changes, or its retry time arrives.
  */
 #ifndef KW_PROXY_REQUEST_SEND_H
 #define KW_PROXY_REQUEST_SEND_H
@@ -11,19 +9,19 @@
 #include "proxy/request/active.h"
 
 /*
- * Appends the request to pipeline->active, and sends or parks it. `bytes` is its frame while that lies in the read
- * buffer: it is copied once. NULL: req->frame has it.
+ * Appends the request to pipeline->active, and sends or parks it. `bytes` is its frame in the read buffer, which is
+ * copied once, or NULL if req->frame holds it.
  */
 void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
 
 enum kw_run_passes {
-    KW_RUN_NEEDED, /* pipelines that asked for it */
-    KW_RUN_DUE,    /* and those whose pause is over */
-    KW_RUN_ALL,    /* all: the topology has changed */
+    KW_RUN_NEEDED, /* pipelines that requested a pass */
+    KW_RUN_DUE,    /* also those whose backoff has expired */
+    KW_RUN_ALL,    /* all pipelines, after a topology change */
 };
 void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which);
 
-/* Answers parked requests that have waited for request-timeout. */
+/* Fails the parked requests that have exceeded request-timeout. */
 void kw_dispatch_expire(struct kw_worker *worker);
 
 #endif

@@ -1,7 +1,4 @@
-/*
- * What a new topology, or a redirect, means for a worker: owners of slots,
- * replicas of nodes, slots that are being moved, links to nodes that failed.
- */
+/* Updates a worker's routing table and nodes from a topology or redirect, then retries the parked requests. */
 #include "proxy/request/slots.h"
 
 #include <string.h>
@@ -27,12 +24,12 @@ static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topol
         node->in_topology = true;
         node->serves_slots = from->primary && from->slot_count > 0;
         if (node->serves_slots) node->successor = NULL;
-        /* Failures of before say nothing now: who was just promoted, or is back, is connected to at once. */
+        /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
         if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
         if (from->reachable) node->failures = 0;
-        /* A failed node that answers the proxy is just back, or cut off from its peers: its own answer counts. */
+        /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
         bool failed = from->fenced || (from->failed && !from->reachable);
-        /* Requests in flight do not wait for a node that the cluster has given up. */
+        /* Do not leave requests in flight on a failed node. */
         if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
         node->failed = failed;
         node->leaving = from->leaving;
@@ -52,7 +49,7 @@ static void mark_replicas(const struct kw_topology *topology, struct kw_node **b
     }
 }
 
-/* Where a primary serves nothing any more, and the slots it had went to a node that served none: see route.c. */
+/* Detects failovers: a primary has lost all its slots to a node that had none. See route.c. */
 static void mark_successors(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
                             struct kw_node **by_index) {
     int before = -1, now = -1;
@@ -77,7 +74,7 @@ static void reset_open_slots(struct kw_worker *worker) {
         worker->routes.any_open |= worker->routes.open_slots[i] != 0;
 }
 
-void kw_slots_topology(struct kw_worker *worker, struct kw_topology *topology) {
+void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology) {
     struct kw_topology *old = worker->topology;
     worker->topology = kw_topology_ref(topology);
     worker->routes.topology_us = kw_worker_now_us(worker);
@@ -103,7 +100,7 @@ void kw_slots_topology(struct kw_worker *worker, struct kw_topology *topology) {
     kw_free(by_index);
     kw_topology_listener.changed(worker);
     kw_node_sweep(worker);
-    /* What waits for a node that was lost may have a new one: not even its pause between two tries is waited for. */
+    /* Parked requests may have a new node now, so skip their backoff. */
     kw_dispatch_retry_all(worker);
     kw_dispatch_run_passes(worker, KW_RUN_ALL);
 }

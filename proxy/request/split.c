@@ -1,7 +1,6 @@
 /*
- * See group.h. Splits commands by slot, or sends them to many nodes. Each part
- * is a request of its own in pipeline->active, so that redirects and order
- * concern it alone. Parts for one node still leave with one write.
+ * Splits commands by slot, or broadcasts them (see group.h). Each part is a separate request in pipeline->active, and
+ * is ordered and redirected independently. Parts for one node still share a single write.
  */
 #include <string.h>
 
@@ -61,7 +60,7 @@ static void send_part(struct kw_pipeline *pipeline, struct kw_request *part, con
     }
 }
 
-/* Adds a large value to a part by reference, behind the text so far. */
+/* Appends the text so far to a part, then a large value by reference. */
 static bool add_big(struct kw_worker *worker, struct kw_request *part, struct kw_str *text, struct kw_outq *big) {
     if (!kw_outq_copy_try(&part->frame.rest, worker->pool, text->data, text->len, text->len)) return false;
     kw_str_clear(text);
@@ -79,9 +78,8 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
     struct kw_group *group = parent->group;
     group->merge = kw_merge_for(cmd, plan->serve);
     if (in_order) memcpy(group->key_part, plan->key_part, in_order * sizeof(uint32_t));
-    for (uint32_t p = 0; p < part_count; p++)
-        part_new(pipeline, parent, p, plan->parts[p].slot)->space = pipeline->space;
-    /* Takes the memory of worker->scratch for the text. A part that fails meanwhile writes to a new one. */
+    for (uint32_t p = 0; p < part_count; p++) part_new(pipeline, parent, p, plan->parts[p].slot)->ns = pipeline->ns;
+    /* Borrow the buffer of worker->scratch. A part that fails during the loop allocates a new one. */
     struct kw_str text = worker->scratch;
     worker->scratch = (struct kw_str){0};
     for (uint32_t p = 0; p < part_count; p++) {
@@ -104,7 +102,7 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
             }
         }
         if (spec->key_count > 1) part->flags |= KW_REQF_MULTIKEY;
-        /* The last part may complete the parent: neither is touched after this. */
+        /* The last part may complete the parent, so neither can be used after this. */
         if (ok) {
             send_part(pipeline, part, text.data, text.len);
         } else {
@@ -115,7 +113,7 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
     worker->scratch = text;
 }
 
-static bool is_meant(const struct kw_node *node, const struct kw_broadcast_options *options) {
+static bool is_target(const struct kw_node *node, const struct kw_broadcast_options *options) {
     if (options->only || options->by_slot) return node == options->only;
     switch (options->to) {
     case KW_TO_NODES: return node->in_topology;
@@ -124,9 +122,9 @@ static bool is_meant(const struct kw_node *node, const struct kw_broadcast_optio
     }
 }
 
-static uint32_t count_meant(const struct kw_worker *worker, const struct kw_broadcast_options *options) {
+static uint32_t count_targets(const struct kw_worker *worker, const struct kw_broadcast_options *options) {
     uint32_t count = options->by_slot;
-    for (const struct kw_node *node = worker->nodes; node; node = node->next) count += is_meant(node, options);
+    for (const struct kw_node *node = worker->nodes; node; node = node->next) count += is_target(node, options);
     return options->to == KW_TO_ANY_SHARD && count > 1 ? 1 : count;
 }
 
@@ -134,20 +132,20 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
                            struct kw_node *node, const struct kw_broadcast_options *options) {
     uint64_t timeout_us = kw_request_timeout_us(pipeline->worker);
     struct kw_request *part = part_new(pipeline, parent, index, options->by_slot ? options->slot : -1);
-    /* For KW_TO_ANY_SHARD the node is chosen when the part is sent, so that one that is down is passed over. */
+    /* KW_TO_ANY_SHARD picks its node at send time, to skip nodes that are down. */
     part->target = options->to == KW_TO_ANY_SHARD ? NULL : node;
     if (!options->by_slot) part->flags |= KW_REQF_ANY_SLOT;
     if (options->only || options->to == KW_TO_SHARDS) part->flags |= KW_REQF_SHARD;
-    if (options->asks_run) part->flags |= KW_REQF_RUN;
-    if (options->own_links) part->flags |= KW_REQF_EXCLUSIVE;
-    if (options->admin || !kw_client_user_may(part->cmd)) part->flags |= KW_REQF_ADMIN;
+    if (options->needs_run_id) part->flags |= KW_REQF_RUN;
+    if (options->private_links) part->flags |= KW_REQF_EXCLUSIVE;
+    if (options->admin || !kw_client_user_allows(part->cmd)) part->flags |= KW_REQF_ADMIN;
     if (options->blocks) {
         part->flags |= KW_REQF_UNBOUNDED | KW_REQF_READONLY;
         part->until_us = options->block_us ? part->start_us + options->block_us : UINT64_MAX;
     }
     part->skip_total = options->skip;
     if (options->plain) part->flags &= ~(uint32_t)KW_REQF_RESP3;
-    /* A part that counts as started earlier times out earlier. */
+    /* Backdate the part to shorten its timeout. */
     if (options->wait_us && options->wait_us < timeout_us) part->start_us -= timeout_us - options->wait_us;
 }
 
@@ -180,7 +178,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
     uint32_t index = 0;
     if (options->by_slot) broadcast_part(pipeline, parent, index++, NULL, options);
     for (struct kw_node *node = worker->nodes; node && index < count; node = node->next) {
-        if (is_meant(node, options)) broadcast_part(pipeline, parent, index++, node, options);
+        if (is_target(node, options)) broadcast_part(pipeline, parent, index++, node, options);
     }
     /* The caller's frame may be in worker->scratch or in the context, which a part that fails at once can change. */
     struct kw_str text = {0};
@@ -191,7 +189,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
 
 void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
                   const struct kw_broadcast_options *options) {
-    uint32_t count = count_meant(pipeline->worker, options);
+    uint32_t count = count_targets(pipeline->worker, options);
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
     parent->group->merge = options->merge;
     parent->group->context = options->context;
@@ -203,7 +201,7 @@ void kw_broadcast_again(struct kw_request *parent, const char *frame, size_t len
                         const struct kw_broadcast_options *options) {
     struct kw_worker *worker = parent->pipeline->worker;
     struct kw_group *previous = parent->group;
-    uint32_t count = count_meant(worker, options);
+    uint32_t count = count_targets(worker, options);
     KW_ASSERT(previous->pending == 0);
     parent->group = kw_group_new(count ? count : 1, 0);
     parent->group->merge = previous->merge;

@@ -1,7 +1,6 @@
 /*
- * Commands that take several steps: each is a command to one node, and its reply decides about the next one. The merge
- * function of such a broadcast has the reply in group->parts[0]. It ends the command, or calls kw_steps_go_on().
- * Worker's thread.
+ * Multi-step commands. Each step is a broadcast to one node, whose merge function reads the reply in group->parts[0]
+ * and then completes the command or calls kw_steps_continue(). Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_STEPS_H
 #define KW_PROXY_REQUEST_STEPS_H
@@ -12,25 +11,21 @@
 
 struct kw_request;
 
-/* The first field of the context of such a broadcast. */
+/* Must be the first field of the broadcast's context. */
 struct kw_steps {
     struct kw_request *parent; /* borrowed */
-    /* Starts the next step with kw_broadcast_more(), or completes the parent. The client is still there. */
+    /* Starts the next step with kw_broadcast_more(), or completes the parent. The client is still connected. */
     void (*next)(struct kw_worker *worker, struct kw_request *parent);
 };
 
-/*
- * Has steps->next called soon: the caller may be iterating over requests. Returns false, which is what the merge
- * function has to return then.
- */
-bool kw_steps_go_on(struct kw_worker *worker, struct kw_request *parent);
+/* Schedules steps->next, because the caller may be iterating over requests. Returns false, for the merge to return. */
+bool kw_steps_continue(struct kw_worker *worker, struct kw_request *parent);
 
 /*
- * The same in two parts, for a step that other threads do: steps->next is called when one of them says that it is done.
- * The request stays until then, even if its client leaves; what belongs to a client that has left is freed in place of
- * the call.
+ * The two halves of kw_steps_continue(), for a step that runs on other threads. The request stays allocated until it is
+ * resumed. If its client has disconnected by then, it is freed instead of calling steps->next.
  */
-bool kw_steps_leave(struct kw_worker *worker, struct kw_request *parent);
-void kw_steps_return(struct kw_worker *home, struct kw_steps *steps);
+bool kw_steps_suspend(struct kw_worker *worker, struct kw_request *parent);
+void kw_steps_resume(struct kw_worker *home, struct kw_steps *steps);
 
 #endif

@@ -1,4 +1,4 @@
-/* See visit.h. */
+/* Runs visits and jobs over mailboxes. worker->async_count keeps the home worker running until they return. */
 #include "proxy/request/visit.h"
 
 #include <string.h>
@@ -50,9 +50,9 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
     if (reply->data[0] == '-') kw_stats_error(&worker->stats, reply->data, reply->len);
     kw_request_reply_text(worker, req, reply->data, reply->len);
     if (req->has_call && req->flags & KW_REQF_LOCAL)
-        kw_slowlog_consider(worker, req, kw_worker_now_us(worker) - req->start_us);
+        kw_slowlog_observe(worker, req, kw_worker_now_us(worker) - req->start_us);
     if (req->flags & KW_REQF_SCRIPT) kw_script_count(worker, req);
-    if (req->space && reply->data[0] == '-') {
+    if (req->ns && reply->data[0] == '-') {
         kw_names_map_error(worker, req);
     } else if (req->flags & KW_REQF_NAMES && !kw_names_map_reply(worker, req)) {
         kw_request_reply_error(worker, req, "ERR out of memory");
@@ -60,11 +60,11 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
     kw_request_complete(worker, req);
 }
 
-static void walk_home(struct kw_worker *worker, void *ctx) {
+static void finish_walk(struct kw_worker *worker, void *ctx) {
     struct walk *walk = ctx;
     struct kw_str out = {0};
     walk->round.finish(worker, walk->round.context, kw_request_resp(walk->req), &out);
-    /* Nothing written: other code completes the request. */
+    /* With no output, other code completes the request. */
     if (out.len) kw_request_finish_async(worker, walk->req, &out);
     kw_str_deinit(&out);
     walk->round.free_context(walk->round.context);
@@ -81,7 +81,7 @@ void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct
     *walk = (struct walk){*round, req};
     req->flags |= KW_REQF_LOCAL;
     kw_request_begin_async(home, req);
-    kw_server_walk(home->server, &home->mailbox, walk_step, walk_home, walk);
+    kw_server_walk(home->server, &home->mailbox, walk_step, finish_walk, walk);
 }
 
 void kw_job_submit(struct kw_job *job, struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv,
@@ -98,7 +98,7 @@ void kw_job_submit(struct kw_job *job, struct kw_worker *home, struct kw_request
     kw_mailbox_call(&home->server->mailbox, run, job);
 }
 
-static void job_home(struct kw_worker *worker, void *ctx) {
+static void finish_job(struct kw_worker *worker, void *ctx) {
     struct kw_job *job = ctx;
     if (job->finish) {
         job->finish(job);
@@ -115,11 +115,11 @@ static void job_home(struct kw_worker *worker, void *ctx) {
 }
 
 void kw_job_return(struct kw_job *job) {
-    bool posted = kw_mailbox_call(&job->home->mailbox, job_home, job);
+    bool posted = kw_mailbox_call(&job->home->mailbox, finish_job, job);
     KW_ASSERT(posted);
 }
 
-static void on_published(void *job, bool good KW_UNUSED) {
+static void on_published(void *job, bool passed KW_UNUSED) {
     kw_job_return(job);
 }
 

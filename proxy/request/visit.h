@@ -1,7 +1,7 @@
 /*
- * Asynchronous requests, and the two ways to answer one with the help of other threads. A visit calls a function on
- * each worker in turn. A job runs on the main thread. Both return to the worker where they began (home), and the
- * request waits in pipeline->queue until then. These functions run on the home worker unless noted.
+ * Asynchronous requests, and two ways to complete one with the help of other threads. A visit calls a function on each
+ * worker in turn. A job runs on the main thread. Both return to the worker where they began (home), and the request
+ * waits in pipeline->queue until then. These functions run on the home worker unless noted.
  */
 #ifndef KW_PROXY_REQUEST_VISIT_H
 #define KW_PROXY_REQUEST_VISIT_H
@@ -15,10 +15,10 @@ struct kw_server;
 
 struct kw_visit {
     void (*visit)(struct kw_worker *worker, void *context);
-    /* At home: writes the reply, in RESP2 or 3; or nothing, when it finishes the request later. */
+    /* Runs on the home worker. Writes the reply, or nothing if it completes the request later. */
     void (*finish)(struct kw_worker *worker, void *context, int resp, struct kw_str *out);
     void (*free_context)(void *context);
-    void *context; /* own */
+    void *context; /* owned */
 };
 
 /*

@@ -1,4 +1,4 @@
-/* See watch.h. The link is borrowed from the node's private links; an owner callback tells when it is lost. */
+/* Borrows the watching link from the node's pool of private links. An owner callback reports if it is lost. */
 #include "proxy/request/watch.h"
 
 #include <string.h>
@@ -10,23 +10,23 @@
 #include "proxy/upstream/upstream.h"
 
 int kw_watch_slot(const struct kw_pipeline *pipeline) {
-    return pipeline->rare ? pipeline->rare->watch_slot : -1;
+    return pipeline->cold ? pipeline->cold->watch_slot : -1;
 }
 
 struct kw_link *kw_watch_link(const struct kw_pipeline *pipeline) {
-    return pipeline->rare ? pipeline->rare->watch_link : NULL;
+    return pipeline->cold ? pipeline->cold->watch_link : NULL;
 }
 
-bool kw_watch_holds(const struct kw_pipeline *pipeline) {
+bool kw_watch_is_active(const struct kw_pipeline *pipeline) {
     return kw_watch_slot(pipeline) >= 0;
 }
 
 bool kw_watch_spans_slots(const struct kw_pipeline *pipeline) {
-    return pipeline->rare && pipeline->rare->watch_set;
+    return pipeline->cold && pipeline->cold->watch_set;
 }
 
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
-    return pipeline->rare && pipeline->rare->watch_lost;
+    return pipeline->cold && pipeline->cold->watch_lost;
 }
 
 bool kw_watch_is_exec(const struct kw_request *req) {
@@ -35,44 +35,44 @@ bool kw_watch_is_exec(const struct kw_request *req) {
 
 static void on_lost(struct kw_link *link) {
     struct kw_pipeline *pipeline = link->owner_ref;
-    pipeline->rare->watch_link = NULL;
-    pipeline->rare->watch_lost = true;
+    pipeline->cold->watch_link = NULL;
+    pipeline->cold->watch_lost = true;
 }
 
 static const struct kw_link_owner watch_owner = {.lost = on_lost};
 
-/* Takes the link from the client. */
+/* Clears the client's WATCH state and returns its link, or NULL. */
 static struct kw_link *detach(struct kw_pipeline *pipeline) {
     struct kw_link *link = kw_watch_link(pipeline);
     if (link) {
         link->owner = NULL;
         link->owner_ref = NULL;
     }
-    if (pipeline->rare) {
-        pipeline->rare->watch_link = NULL;
-        pipeline->rare->watch_slot = -1;
-        pipeline->rare->watch_lost = false;
-        kw_str_deinit(&pipeline->rare->watched);
-        struct kw_watch_set *set = pipeline->rare->watch_set;
-        pipeline->rare->watch_set = NULL;
+    if (pipeline->cold) {
+        pipeline->cold->watch_link = NULL;
+        pipeline->cold->watch_slot = -1;
+        pipeline->cold->watch_lost = false;
+        kw_str_deinit(&pipeline->cold->watched);
+        struct kw_watch_set *set = pipeline->cold->watch_set;
+        pipeline->cold->watch_set = NULL;
         kw_watch_set_free(set);
     }
     return link;
 }
 
 struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline) {
-    struct kw_pipeline_rare *rare = pipeline->rare;
-    if (!rare->watch_set) rare->watch_set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
-    if (rare->watch_link) kw_watch_set_adopt(rare->watch_set, rare->watch_link, (unsigned)rare->watch_slot);
-    rare->watch_link = NULL;
-    rare->watch_slot = -1;
-    return rare->watch_set;
+    struct kw_pipeline_cold *cold = pipeline->cold;
+    if (!cold->watch_set) cold->watch_set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
+    if (cold->watch_link) kw_watch_set_adopt(cold->watch_set, cold->watch_link, (unsigned)cold->watch_slot);
+    cold->watch_link = NULL;
+    cold->watch_slot = -1;
+    return cold->watch_set;
 }
 
 struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
-    if (!kw_watch_holds(pipeline) && !kw_watch_spans_slots(pipeline)) return NULL;
+    if (!kw_watch_is_active(pipeline) && !kw_watch_spans_slots(pipeline)) return NULL;
     struct kw_watch_set *set = kw_watch_widen(pipeline);
-    pipeline->rare->watch_set = NULL;
+    pipeline->cold->watch_set = NULL;
     return set;
 }
 
@@ -81,35 +81,35 @@ void kw_watch_release(struct kw_pipeline *pipeline) {
     if (link && !link->closing) kw_watch_return_link(link, true);
 }
 
-/* The first WATCH makes the link the client's; later ones find it there. */
-static void watched(struct kw_pipeline *pipeline, const struct kw_request *req, struct kw_link *link) {
-    struct kw_pipeline_rare *rare = pipeline->rare;
-    KW_ASSERT(rare); /* allocated before WATCH was sent */
-    if (rare->watch_slot < 0) rare->watch_lost = false;
-    rare->watch_slot = req->slot;
-    rare->watch_link = link;
+/* Assigns the link to the client. Later WATCH commands reuse it. */
+static void attach(struct kw_pipeline *pipeline, const struct kw_request *req, struct kw_link *link) {
+    struct kw_pipeline_cold *cold = pipeline->cold;
+    KW_ASSERT(cold); /* allocated before WATCH was sent */
+    if (cold->watch_slot < 0) cold->watch_lost = false;
+    cold->watch_slot = req->slot;
+    cold->watch_link = link;
     link->owner = &watch_owner;
     link->owner_ref = pipeline;
 }
 
-void kw_watch_answered(struct kw_request *req, struct kw_link *link) {
+void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
     KW_ASSERT(link);
     struct kw_pipeline *pipeline = req->pipeline;
     bool ours = pipeline && kw_watch_link(pipeline) == link;
     if (kw_watch_is_exec(req)) {
         if (ours) detach(pipeline);
-        /* After an error nobody knows whether the node still watches. */
+        /* After an error, the node may still be watching. */
         if (req->reply_type == '-') {
             kw_link_close(link, "no longer needed");
         } else {
             kw_link_put_private(link);
         }
     } else if (pipeline && req->reply_type != '-') {
-        watched(pipeline, req, link);
+        attach(pipeline, req, link);
     } else if (!ours) {
         kw_link_put_private(link);
     } else {
-        /* Refused while something is watched here already: the slot has moved, and with it what was watched. */
+        /* Rejected on a link that is already watching: the slot has migrated with the watched keys. */
         kw_link_close(link, "the watched slot migrated");
     }
 }
@@ -123,5 +123,5 @@ void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req) {
 void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req) {
     if (req->pipeline) detach(req->pipeline);
     kw_watch_reply_nil(worker, req);
-    kw_request_end(worker, req);
+    kw_request_complete_active(worker, req);
 }

@@ -1,10 +1,8 @@
 /*
- * WATCH: optimistic locking lives at the node, in the connection that watched.
- * The client keeps that private link from its first WATCH to EXEC, UNWATCH,
- * DISCARD, RESET or its end. A transaction without WATCH uses the shared links.
+ * WATCH state belongs to a connection on the node, so the client keeps a private link from its first WATCH until EXEC,
+ * UNWATCH, DISCARD, RESET or disconnect. Transactions without WATCH use the shared links.
  *
- * When the link is lost, or the slot moves away, nobody can say whether the
- * keys were changed: EXEC then answers nil, as if they were.
+ * If the link is lost or the slot migrates, the keys may have changed, so EXEC returns nil.
  */
 #ifndef KW_PROXY_REQUEST_WATCH_H
 #define KW_PROXY_REQUEST_WATCH_H
@@ -17,36 +15,36 @@ struct kw_pipeline;
 struct kw_watch_set;
 struct kw_worker;
 
-/* The slot of what is watched, or -1. */
+/* Returns the slot of the watched keys, or -1. */
 int kw_watch_slot(const struct kw_pipeline *pipeline);
 
-/* The link on which something is watched, or NULL. */
+/* Returns the link that watches the keys, or NULL. */
 struct kw_link *kw_watch_link(const struct kw_pipeline *pipeline);
 
-/* True when the client watches something, even if the link was lost since. */
-bool kw_watch_holds(const struct kw_pipeline *pipeline);
+/* Returns true if the client is watching keys, even if the link has been lost. */
+bool kw_watch_is_active(const struct kw_pipeline *pipeline);
 /* Returns true if the client's watches are in a set, which only a cross-slot EXEC can check. */
 bool kw_watch_spans_slots(const struct kw_pipeline *pipeline);
-/* True when EXEC can only answer nil. */
+/* Returns true if EXEC must return nil. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline);
 
-/* Moves the client's watches into a set, and returns it. pipeline->rare must exist. The pipeline owns the set. */
+/* Moves the client's watches into a set, and returns it. pipeline->cold must exist. The pipeline owns the set. */
 struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline);
 /* Likewise, but the caller owns the set. Returns NULL if the client watches nothing. */
 struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline);
 
-/* Ends what the client watches; the link goes back to the pool. */
+/* Clears the client's watches and returns the link to the pool. */
 void kw_watch_release(struct kw_pipeline *pipeline);
 
-/* The reply to WATCH, or to the EXEC that follows it, has come on `link`: keeps it, or gives it back. */
-void kw_watch_answered(struct kw_request *req, struct kw_link *link);
+/* Keeps or releases `link` after the reply to WATCH or to its EXEC. */
+void kw_watch_on_reply(struct kw_request *req, struct kw_link *link);
 
-/* EXEC cannot be sent to where the keys are watched: it is answered with nil. Frees the request. */
+/* Completes an EXEC with nil because the watching link is gone. Frees the request. */
 void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req);
-/* Makes nil the request's reply. */
+/* Sets the request's reply to nil. */
 void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req);
 
-/* The EXEC of a transaction with something watched (and not WATCH itself). */
+/* Returns true for the EXEC of a transaction with watched keys. */
 bool kw_watch_is_exec(const struct kw_request *req);
 
 #endif

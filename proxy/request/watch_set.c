@@ -1,4 +1,4 @@
-/* See watch_set.h. The set outlives kw_watch_set_free() until all replies have arrived. */
+/* Sends WATCH and the validating transaction to each node. A freed set lives on until all replies have arrived. */
 #include "proxy/request/watch_set.h"
 
 #include <string.h>
@@ -15,13 +15,13 @@ struct member {
     struct member *next;
     struct kw_watch_set *set;
     struct kw_link *link; /* borrowed from its node's private links; NULL: it was lost */
-    struct kw_str slots;  /* own; an array of unsigned */
+    struct kw_str slots;  /* owned array of unsigned */
 };
 
 struct kw_watch_set {
-    struct kw_own_call call; /* gets all replies */
+    struct kw_internal_call call; /* gets all replies */
     struct kw_worker *worker;
-    struct member *members; /* own */
+    struct member *members; /* owned */
     kw_watch_set_fn *fn;
     void *ctx;
     unsigned pending;
@@ -40,10 +40,10 @@ static void settle(struct kw_watch_set *set) {
 }
 
 /* WATCH and MULTI reply OK, and EXEC replies with an empty array. */
-static void on_reply(struct kw_own_call *call, char *text, size_t len KW_UNUSED) {
+static void on_reply(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {
     struct kw_watch_set *set = KW_CONTAINER_OF(call, struct kw_watch_set, call);
     set->changed |= !text || (text[0] != '+' && strncmp(text, "*0", 2) != 0);
-    if (text && text[0] == '-') kw_server_topology_doubt(set->worker->server);
+    if (text && text[0] == '-') kw_server_refresh_topology(set->worker->server);
     kw_free(text);
     set->pending--;
     settle(set);

@@ -1,6 +1,6 @@
 /*
  * WATCH for keys on several nodes. The set has one private link to each node, on which that node tracks changes. It
- * counts as changed if a link is lost, a node rejects a WATCH, or a watched slot moves. Worker's thread.
+ * counts as changed if a link is lost, a node rejects a WATCH, or a watched slot moves. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_WATCH_SET_H
 #define KW_PROXY_REQUEST_WATCH_SET_H
@@ -32,7 +32,7 @@ void kw_watch_set_adopt(struct kw_watch_set *set, struct kw_link *link, unsigned
 /* Returns the set's link to the node, or NULL. A command on it runs after the WATCH commands. */
 struct kw_link *kw_watch_set_link(const struct kw_watch_set *set, const struct kw_node *node);
 
-/* Calls `fn` when all WATCH commands have been answered. Only one callback can be pending. */
+/* Calls `fn` when all WATCH commands have returned. Only one callback can be pending. */
 void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx);
 
 /* Checks whether any key has changed, with an empty transaction on each link. That ends the watching. */

@@ -1,6 +1,6 @@
 /*
- * SCRIPT EXISTS, KILL and DEBUG, FUNCTION STATS and KILL, over all shards. A shard that runs a long script does not
- * read from the connection that sent it. So commands that stop or show scripts use links of their own.
+ * SCRIPT EXISTS, SHOW, KILL and DEBUG, and FUNCTION STATS and KILL, across all shards. A shard that is running a long
+ * script does not read from that script's connection, so KILL and STATS use separate ones.
  */
 
 #include <hiredis/hiredis.h>
@@ -15,13 +15,11 @@
 #include "proxy/session/gather.h"
 #include "proxy/txn/engine.h"
 
-/*
- * ---- SCRIPT EXISTS: 1 when every shard has the script, or when Keyway has it and would load it where it is missing.
- */
+/* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */
 
 struct known {
     size_t count;
-    bool here[];
+    bool cached[];
 };
 
 static void finish_exists(struct kw_gathered *all) {
@@ -33,23 +31,23 @@ static void finish_exists(struct kw_gathered *all) {
     for (size_t n = 0; n < known->count; n++) {
         bool everywhere = true;
         for (uint32_t i = 0; i < all->count; i++) {
-            const redisReply *one = kw_reply_at(all->replies[i], n, REDIS_REPLY_INTEGER);
-            everywhere = everywhere && one && one->integer;
+            const redisReply *exists = kw_reply_at(all->replies[i], n, REDIS_REPLY_INTEGER);
+            everywhere = everywhere && exists && exists->integer;
         }
-        kw_str_resp_int(all->out, everywhere || known->here[n]);
+        kw_str_resp_int(all->out, everywhere || known->cached[n]);
     }
 }
 
 void kw_cmd_script_exists(struct kw_command_call *call) {
     struct kw_scripts *scripts = call->session->worker->server->scripts;
     size_t count = call->argc - 2;
-    struct known *known = kw_calloc(1, sizeof(*known) + count * sizeof(known->here[0]));
+    struct known *known = kw_calloc(1, sizeof(*known) + count * sizeof(known->cached[0]));
     known->count = count;
     struct kw_str text = {0};
     for (size_t n = 0; n < count; n++) {
         kw_str_clear(&text);
         const struct kw_arg *sha1 = &call->argv[n + 2];
-        known->here[n] = kw_scripts_find(scripts, sha1->data, sha1->len, kw_scripts_moment(scripts), &text);
+        known->cached[n] = kw_scripts_find(scripts, sha1->data, sha1->len, kw_scripts_sequence(scripts), &text);
     }
     kw_str_deinit(&text);
     struct kw_broadcast_options options = {.context = known, .free_context = kw_free};
@@ -70,7 +68,7 @@ static void finish_show(struct kw_gathered *all) {
 void kw_cmd_script_show(struct kw_command_call *call) {
     struct kw_scripts *scripts = call->session->worker->server->scripts;
     struct kw_str text = {0};
-    if (kw_scripts_find(scripts, call->argv[2].data, call->argv[2].len, kw_scripts_moment(scripts), &text)) {
+    if (kw_scripts_find(scripts, call->argv[2].data, call->argv[2].len, kw_scripts_sequence(scripts), &text)) {
         kw_str_resp_bulk(call->out, text.data ? text.data : "", text.len);
     } else {
         kw_gather(call, finish_show, &(struct kw_broadcast_options){.tolerant = true});
@@ -94,10 +92,10 @@ void kw_cmd_script_debug(struct kw_command_call *call) {
 
 /* ---- SCRIPT KILL, FUNCTION KILL */
 
-/* How important a shard's reply is. The client gets the most important one. */
-enum worth { NOT_BUSY, OTHER_ERROR, KILLED, UNKILLABLE };
+/* The priority of a shard's reply. The client gets the highest. */
+enum priority { NOT_BUSY, OTHER_ERROR, KILLED, UNKILLABLE };
 
-static enum worth worth_of(const struct kw_request *part) {
+static enum priority priority_of(const struct kw_request *part) {
     if (part->reply_type != '-') return KILLED;
     if (kw_request_has_error(part, "NOTBUSY")) return NOT_BUSY;
     return kw_request_has_error(part, "UNKILLABLE") ? UNKILLABLE : OTHER_ERROR;
@@ -108,7 +106,7 @@ static bool merge_kill(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
     struct kw_request *best = group->parts[0];
     for (uint32_t i = 1; i < group->part_count; i++) {
-        if (worth_of(group->parts[i]) > worth_of(best)) best = group->parts[i];
+        if (priority_of(group->parts[i]) > priority_of(best)) best = group->parts[i];
     }
     kw_outq_splice(&parent->reply, &best->reply);
     parent->reply_type = best->reply_type;
@@ -118,7 +116,7 @@ static bool merge_kill(struct kw_worker *worker, struct kw_request *parent) {
 /* Like merge_kill(), while a cross-slot script that has written is running. */
 static bool merge_unkillable(struct kw_worker *worker, struct kw_request *parent) {
     merge_kill(worker, parent);
-    if (worth_of(parent) != NOT_BUSY) return true;
+    if (priority_of(parent) != NOT_BUSY) return true;
     kw_request_reply_error(worker, parent,
                            "UNKILLABLE A cross-slot script has already written. It runs until it finishes or reaches "
                            "'cross-slot-max-hops'.");

@@ -1,14 +1,14 @@
 /*
- * Shares the texts of scripts among the proxies, by way of the metadata service. So a script that was loaded at one
- * proxy can be called at any other, also after that one has been restarted and the nodes have lost it:
+ * Shares script source among proxies through the metadata service. A script loaded through one proxy can be called
+ * through any other, even after that proxy has restarted and the nodes have lost the script:
  *
- *   SCRIPT LOAD   is sent to the nodes once the service has the text
- *   EVAL          is sent at once, and its text goes to the service beside it
- *   EVALSHA       waits for the text if this process does not have it
- *   SCRIPT FLUSH  waits until no proxy has any text
+ *   SCRIPT LOAD   is sent to the nodes once the service has the source
+ *   EVAL          is sent immediately, and its source is stored in the background
+ *   EVALSHA       waits for the source if this process does not have it
+ *   SCRIPT FLUSH  waits until every proxy has cleared its cache
  *
- * A command that waits stays in its session's input. Without a metadata service nothing waits, and the texts that this
- * process has seen must do. Worker's thread.
+ * A waiting command stays in its session's input. Without a metadata service, only the scripts that this process has
+ * seen are available. Call on the worker's thread.
  */
 #ifndef KW_PROXY_SCRIPTING_REGISTRY_H
 #define KW_PROXY_SCRIPTING_REGISTRY_H
@@ -22,27 +22,27 @@
 struct kw_session;
 struct kw_worker;
 
-enum kw_script_turn {
-    KW_TURN_RUNS,
-    KW_TURN_WAITS,   /* the command is to be given again; the session is marked, and resumed in time */
-    KW_TURN_REFUSED, /* the client has got the error */
+enum kw_script_readiness {
+    KW_SCRIPT_READY,
+    KW_SCRIPT_WAITING,  /* the session is resumed later to retry the command */
+    KW_SCRIPT_REJECTED, /* the error has been sent to the client */
 };
 
 /*
- * To be called for a command flagged KW_CMD_NOSCRIPT, with the client's own words, before it runs. If it calls a script
- * or function, worker->scripts.use refers to the row that counts it.
+ * Call before running a KW_CMD_NOSCRIPT command, with the client's original arguments. If the command calls a script or
+ * function, sets worker->scripts.use to its statistics entry.
  */
-enum kw_script_turn kw_script_texts_turn(struct kw_session *session, const struct kw_command *cmd,
-                                         const struct kw_arg *argv, size_t argc);
-/* The command was run, or refused: what it had waited for does not count for the next one. */
-void kw_script_texts_taken(struct kw_session *session);
+enum kw_script_readiness kw_script_registry_prepare(struct kw_session *session, const struct kw_command *cmd,
+                                                    const struct kw_arg *argv, size_t argc);
+/* Resets the session's wait state after the command has run or been rejected. */
+void kw_script_registry_reset(struct kw_session *session);
 
-/* The client is being closed. */
-void kw_script_texts_leave(struct kw_session *session);
-/* About ten times a second: now and then tells the service which scripts are in use, so that it keeps them. */
-void kw_script_texts_tick(struct kw_worker *worker);
-/* Create and free the worker's state, before its loop starts and after it has ended. */
-void kw_script_texts_init(struct kw_worker *worker);
-void kw_script_texts_free(struct kw_worker *worker);
+/* Removes a closing session from the query that it is waiting for. */
+void kw_script_registry_cancel(struct kw_session *session);
+/* Periodically reports the scripts in use, so that the service retains them. Call about 10 times per second. */
+void kw_script_registry_tick(struct kw_worker *worker);
+/* Create and free the worker's state, before its loop starts and after it has exited. */
+void kw_script_registry_init(struct kw_worker *worker);
+void kw_script_registry_deinit(struct kw_worker *worker);
 
 #endif

@@ -1,4 +1,4 @@
-/* See call.h. */
+/* Helpers for command handlers: ordered replies, broadcasts, and argument checks with Redis's error messages. */
 #include "proxy/session/call.h"
 
 #include <ctype.h>
@@ -9,10 +9,10 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
 
-void kw_command_answer(struct kw_session *session, const struct kw_str *reply) {
+void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
     if (!reply->len || KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
-    if (!session->pipeline.queue_head && !(session->rare && session->pipeline.rare->gathers)) {
+    if (!session->pipeline.queue_head && !(session->cold && session->pipeline.cold->capture)) {
         if (kw_outq_copy_try(&session->pipeline.out, worker->pool, reply->data, reply->len, 4096)) {
             kw_session_mark_dirty(session);
         } else {
@@ -74,15 +74,16 @@ bool kw_cluster_is_shown(const struct kw_session *session) {
     return session->by_cluster_port || kw_server_limits(session->worker->server)->cluster_emulation;
 }
 
-/* Whether the nodes' servers accept this command without cluster mode too. */
-static bool is_for_all(const struct kw_session *session, const struct kw_command *cmd) {
+/* Returns true if the nodes' server version also accepts this command outside cluster mode. */
+static bool works_standalone(const struct kw_session *session, const struct kw_command *cmd) {
     enum kw_generation servers = kw_topology_generation(session->worker->topology);
     return (cmd->traits & KW_TRAIT_PLAIN_SINCE_8 && servers >= KW_VALKEY_8_0) ||
            (cmd->traits & KW_TRAIT_PLAIN_SINCE_9 && servers >= KW_VALKEY_9_0);
 }
 
-bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
-    if (!(cmd->traits & KW_TRAIT_CLUSTER) || kw_cluster_is_shown(session) || is_for_all(session, cmd)) return false;
+bool kw_cluster_rejects(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
+    if (!(cmd->traits & KW_TRAIT_CLUSTER) || kw_cluster_is_shown(session) || works_standalone(session, cmd))
+        return false;
     kw_str_resp_error(error, "ERR This instance has cluster support disabled");
     return true;
 }

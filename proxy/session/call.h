@@ -1,9 +1,9 @@
 /*
- * The interface of command handlers, and helpers that all of them share. A command that the proxy answers itself has a
- * function kw_cmd_NAME(), which writes the reply or arranges for it to come later. Worker's thread.
+ * The interface of command handlers, and their shared helpers. Each command that the proxy handles itself has a
+ * function kw_cmd_NAME(), which writes the reply or defers it. Worker thread only.
  *
- * To add one, add a row ANSWERED("name", name, ...) to cluster/catalog/serve_table.inc, and declare the function in the
- * handlers.h of the directory that defines it.
+ * To add one, add a row for it to cluster/catalog/serve_table.inc, and declare the function in the handlers.h of the
+ * directory that defines it.
  */
 #ifndef KW_PROXY_SESSION_CALL_H
 #define KW_PROXY_SESSION_CALL_H
@@ -21,18 +21,18 @@ struct kw_broadcast_options;
 struct kw_command_call {
     struct kw_session *session;
     const struct kw_command *cmd;
-    const struct kw_arg *argv; /* borrowed for the length of the call */
+    const struct kw_arg *argv; /* borrowed for the duration of the call */
     size_t argc;
     int resp;           /* the client's RESP version, 2 or 3 */
-    struct kw_str *out; /* the reply; left empty when it comes later */
+    struct kw_str *out; /* the reply; left empty if it is deferred */
 };
 
 typedef void kw_command_handler(struct kw_command_call *call);
 
-/* Sends a reply of the proxy, in its place in the pipeline. Does nothing if `reply` is empty. */
-void kw_command_answer(struct kw_session *session, const struct kw_str *reply);
+/* Sends a locally generated reply, in pipeline order. Does nothing if `reply` is empty. */
+void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply);
 
-/* Returns true if earlier commands are unanswered. The current one is then given again once they have their replies. */
+/* Returns true if earlier commands are outstanding. The current one is then retried after they complete. */
 bool kw_command_awaits_earlier(struct kw_session *session);
 
 /* Sends a command to the nodes that `options` selects, on behalf of `call`. See base/resp/command.h for the format. */
@@ -55,7 +55,7 @@ void kw_command_too_many_args(struct kw_command_call *call);
 bool kw_cluster_is_shown(const struct kw_session *session);
 
 /* Returns true, and writes `error`, if the command is for cluster clients and this client is not one. */
-bool kw_cluster_refuses(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
+bool kw_cluster_rejects(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
 /* Parses the number of a database that the client can select. Otherwise, writes `error` and returns false. */
 bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,

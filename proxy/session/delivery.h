@@ -1,10 +1,7 @@
 /*
- * Delivery to a client that has closed its sending side while a command like
- * BLPOP was answered. The client may still read (`printf ... | nc`), or be gone
- * for good: that looks the same until bytes have been sent. So the reply is
- * sent, and a copy is kept here. The reply is delivered once the client's
- * kernel has acknowledged it. If that kernel answers with a reset, the elements
- * go back to where they were. Worker's thread.
+ * Confirms delivery of popped elements to a half-closed client. Such a client may still be reading (`printf ... | nc`)
+ * or may be gone, which only sending can reveal. So the reply is sent and a copy is kept. A TCP acknowledgment confirms
+ * delivery. After a reset, the elements are requeued. Worker thread only.
  */
 #ifndef KW_PROXY_SESSION_DELIVERY_H
 #define KW_PROXY_SESSION_DELIVERY_H
@@ -16,14 +13,14 @@ struct kw_chunk;
 struct kw_request;
 struct kw_session;
 
-/* A piece of the reply to `req`, a blocking command, is about to go to its client. `first`: it begins the reply. */
+/* Copies a piece of a blocking command's reply if delivery is uncertain. `first` marks the start of the reply. */
 void kw_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
 
-/* Whether copies are kept for this client. */
+/* Returns true if the client has unconfirmed replies. */
 bool kw_delivery_pending(const struct kw_session *session);
-/* Whether it is known by now what has become of the replies. */
+/* Returns true if the replies have been acknowledged or the connection has failed. */
 bool kw_delivery_is_known(const struct kw_session *session);
-/* The connection is about to be closed: elements that were not delivered go back. */
+/* Requeues the undelivered elements. Call it before closing the connection. */
 void kw_delivery_settle(struct kw_session *session);
 
 #endif

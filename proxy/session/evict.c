@@ -1,4 +1,4 @@
-/* See evict.h. Beyond the limit, the worker that has the largest client of all closes it, one in each tick. */
+/* While the limit is exceeded, the worker with the largest client overall closes it, one client per tick. */
 #include "proxy/session/evict.h"
 
 #include "base/log.h"
@@ -39,7 +39,7 @@ void kw_evict_end(struct kw_worker *worker) {
         &lines, KW_LOG_WARNING,
         "Closed %s: 'maxmemory-clients' exceeded. All clients use %zu bytes, the limit is %zu, and this client used "
         "the most (%zu). Make it read replies faster or request less data, or raise 'maxmemory-clients'.",
-        kw_session_who(evict->largest), total, max, evict->largest_bytes);
+        kw_session_describe(evict->largest), total, max, evict->largest_bytes);
     worker->stats.output_limit_closed++;
     kw_session_close(evict->largest);
 }

@@ -1,4 +1,6 @@
-/* See flow.h. Everything here is a comparison of sizes; the session acts on it. */
+/*
+ * Compares a client's buffered input, output and requests in flight with their limits. The session acts on the result.
+ */
 #include "proxy/session/flow.h"
 
 #include "base/base.h"
@@ -11,37 +13,37 @@
 #include "proxy/session/session.h"
 
 enum {
-    WINDOW_BYTES = 4 * 1024 * 1024,    /* replies that one client may be waiting for, by their average size */
-    SHARE_BYTES = 128 * 1024,          /* that each client may always be waiting for */
-    WORKER_BYTES = 32 * 1024 * 1024,   /* for all clients of a worker */
-    UNREAD_BYTES = 1024 * 1024,        /* that a client may always leave unread */
-    UNAUTHENTICATED_BYTES = 64 * 1024, /* that a client may leave unread before it first authenticates */
-    PATIENCE_S = 1,
+    WINDOW_BYTES = 4 * 1024 * 1024,    /* max expected reply bytes per client */
+    SHARE_BYTES = 128 * 1024,          /* expected reply bytes that are always allowed */
+    WORKER_BYTES = 32 * 1024 * 1024,   /* max expected reply bytes per worker */
+    UNREAD_BYTES = 1024 * 1024,        /* unread output that is always allowed */
+    UNAUTHENTICATED_BYTES = 64 * 1024, /* max unread output before the first login */
+    GRACE_S = 1,
     SHIFT_MAX = 40,
     STUCK_MS = 500,
     AHEAD_BYTES = 16 * 1024 * 1024,
 };
 
 /*
- * How much a client may leave unread before its requests wait. A client that writes all its requests before it reads
- * must be able to write them. They wait here as long as they take less room than the replies that it has not read. A
- * client that reads nothing at all may be waiting for what its requests do, so the limit grows with each second. In
- * the end all of them will have run, as with one Redis, unless client-output-buffer-limit closes the client.
+ * Returns how much output may be unread before requests wait. A client may write all its requests before it reads, so
+ * they are buffered while they are smaller than the unread replies. A client that reads nothing may be waiting for
+ * their effects, so the limit doubles every second. Eventually all run, as in Redis, unless client-output-buffer-limit
+ * closes the client.
  */
 static size_t unread_allowed(const struct kw_session *session) {
     if (!session->ever_authenticated) return UNAUTHENTICATED_BYTES;
     size_t allowed = UNREAD_BYTES;
     size_t waiting = kw_intake_backlog(session);
     if (waiting > kw_server_limits(session->worker->server)->query_buffer_max / 2) return SIZE_MAX;
-    uint32_t still_s = kw_worker_now_s(session->worker) - session->wrote_s;
-    if (still_s > PATIENCE_S) {
-        still_s -= PATIENCE_S;
-        allowed <<= still_s < SHIFT_MAX ? still_s : SHIFT_MAX;
+    uint32_t stalled_s = kw_worker_now_s(session->worker) - session->wrote_s;
+    if (stalled_s > GRACE_S) {
+        stalled_s -= GRACE_S;
+        allowed <<= stalled_s < SHIFT_MAX ? stalled_s : SHIFT_MAX;
     }
     return waiting > allowed ? waiting : allowed;
 }
 
-bool kw_flow_is_behind(const struct kw_session *session) {
+bool kw_flow_is_backlogged(const struct kw_session *session) {
     size_t unread = kw_session_output_bytes(session);
     return KW_UNLIKELY(unread > UNAUTHENTICATED_BYTES) && unread > unread_allowed(session);
 }
@@ -52,9 +54,8 @@ bool kw_flow_caught_up(const struct kw_session *session) {
 }
 
 /*
- * Whether the client has enough requests in flight, judged by the average size of its replies. Four are always
- * allowed. When many clients ask for large values at once, whoever comes next waits for all that the nodes have to
- * send. Each client then gets a smaller window.
+ * Returns true if the client has enough requests in flight for its average reply size. Four are always allowed. The
+ * window shrinks when many clients fetch large values, to limit head-of-line blocking.
  */
 static bool window_is_full(const struct kw_session *session) {
     size_t reply_bytes = (size_t)session->pipeline.reply_avg + 1;
@@ -67,47 +68,47 @@ bool kw_flow_full(const struct kw_session *session) {
     if (session->pipeline.closing || session->pipeline.close_after_reply) return true;
     if (session->pipeline.hold)
         return !(session->intake && session->intake->streaming && kw_upload_ready(&session->pipeline));
-    /* While the process is ending, what has been received is answered and nothing new is taken. */
-    if (session->worker->draining && !session->pipeline.ended) return true;
-    if (session->pipeline.wait_idle || session->wait_unpause || session->wait_script || session->slowed) return true;
+    /* During shutdown, finish the running requests but start no new ones. */
+    if (session->worker->draining && !session->pipeline.input_closed) return true;
+    if (session->pipeline.wait_idle || session->wait_unpause || session->wait_script || session->throttled) return true;
     size_t max = kw_server_limits(session->worker->server)->max_inflight;
     if (session->pipeline.inflight >= max) return true;
     if (window_is_full(session)) return true;
-    return session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_is_behind(session);
+    return session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_is_backlogged(session);
 }
 
-bool kw_flow_waits_for_others(const struct kw_session *session) {
+bool kw_flow_is_blocked(const struct kw_session *session) {
     const struct kw_request *last = session->pipeline.queue_tail;
-    const uint32_t not_these = KW_REQF_STREAMED | KW_REQF_WATCH | KW_REQF_LOCAL;
+    const uint32_t excluded = KW_REQF_STREAMED | KW_REQF_WATCH | KW_REQF_LOCAL;
     return session->wait_unpause ||
-           (session->pipeline.hold && last && last->flags & KW_REQF_EXCLUSIVE && !(last->flags & not_these));
+           (session->pipeline.hold && last && last->flags & KW_REQF_EXCLUSIVE && !(last->flags & excluded));
 }
 
-/* While a node is silent, the client's next requests are received, so that request-timeout runs for them as well. */
+/* Keep reading while a node is unresponsive, so that request-timeout also starts for the next requests. */
 static bool reads_ahead(const struct kw_session *session) {
     return session->stuck_ms && kw_worker_now_ms(session->worker) - session->stuck_ms >= STUCK_MS &&
            kw_intake_backlog(session) < AHEAD_BYTES;
 }
 
-bool kw_flow_reads_on(const struct kw_session *session) {
+bool kw_flow_keeps_reading(const struct kw_session *session) {
     /* This cannot deadlock, because kw_flow_over_limit() disconnects an unauthenticated client that does not read. */
     if (!session->ever_authenticated) return false;
-    return kw_flow_waits_for_others(session) || kw_flow_is_behind(session) || reads_ahead(session);
+    return kw_flow_is_blocked(session) || kw_flow_is_backlogged(session) || reads_ahead(session);
 }
 
 void kw_flow_tick(struct kw_session *session) {
     size_t queued = kw_stream_unsent(&session->stream);
     uint32_t seen = queued < UINT32_MAX ? (uint32_t)queued : UINT32_MAX;
-    /* The kernel took a part of what is being written: the client reads, if slowly. */
+    /* The kernel accepted part of the pending write, so the client is reading. */
     if (seen < session->queued_seen) session->wrote_s = kw_worker_now_s(session->worker);
     session->queued_seen = seen;
-    /* With time the client may leave more unread: its requests may go on. */
+    /* The unread limit grows over time, so the client may be able to resume. */
     if (session->intake || session->pipeline.stalls_link) kw_session_mark_dirty(session);
 }
 
 size_t kw_flow_unread(const struct kw_session *session) {
     return kw_session_output_bytes(session) + session->pipeline.held_bytes +
-           (session->rare ? session->rare->of_pipeline.pushes.bytes : 0);
+           (session->cold ? session->cold->pipeline.pushes.bytes : 0);
 }
 
 static bool over_unauthenticated_limit(struct kw_session *session) {
@@ -116,7 +117,7 @@ static bool over_unauthenticated_limit(struct kw_session *session) {
     kw_log_limited(&lines, KW_LOG_WARNING,
                    "Closed %s: it has not authenticated and is not reading its replies. Correct the client's "
                    "credentials, or block it if you do not recognize it.",
-                   kw_session_who(session));
+                   kw_session_describe(session));
     session->worker->stats.output_limit_closed++;
     return true;
 }
@@ -139,7 +140,7 @@ bool kw_flow_over_limit(struct kw_session *session) {
     kw_log_limited(&lines, KW_LOG_WARNING,
                    "Closed %s: output buffer limit exceeded. Its %zu unread bytes are over the %s limit of class '%s'. "
                    "Make it read replies faster or request less data, or raise 'client-output-buffer-limit'.",
-                   kw_session_who(session), bytes, over_hard ? "hard" : "soft",
+                   kw_session_describe(session), bytes, over_hard ? "hard" : "soft",
                    class == KW_OUTPUT_PUBSUB ? "pubsub" : "normal");
     session->worker->stats.output_limit_closed++;
     return true;

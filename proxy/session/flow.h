@@ -1,9 +1,7 @@
 /*
- * Flow control: when a client's bytes are received, when its requests are run,
- * and when the links that bring its replies are read.
- * docs/decisions/0002-slow-readers.md explains it. The proxy stops receiving
- * from a client only while it waits for nodes, never because the client does
- * not read: both might wait for ever. Worker's thread.
+ * Backpressure: decides when to read from a client, run its requests, and read the links that carry its replies. The
+ * proxy stops reading from a client only while waiting for nodes. It never stops because the client is not reading,
+ * which could deadlock. See docs/decisions/0002-slow-readers.md. Worker thread only.
  */
 #ifndef KW_PROXY_SESSION_FLOW_H
 #define KW_PROXY_SESSION_FLOW_H
@@ -13,26 +11,26 @@
 
 struct kw_session;
 
-/* True while no further requests should be taken from the client. */
+/* Returns true if no more of the client's requests should run now. */
 bool kw_flow_full(const struct kw_session *session);
-/* The client has too many unread replies: its requests wait, and links that serve only this client are paused. */
-bool kw_flow_is_behind(const struct kw_session *session);
-/* The client has read enough for these links to go on. */
+/* Returns true if the client has too many unread replies. Its requests then wait and its private links pause. */
+bool kw_flow_is_backlogged(const struct kw_session *session);
+/* Returns true if the client has read enough to resume those links. */
 bool kw_flow_caught_up(const struct kw_session *session);
-/* Whether bytes are still received although no requests are taken. */
-bool kw_flow_reads_on(const struct kw_session *session);
+/* Returns true if input should still be buffered while requests are held. */
+bool kw_flow_keeps_reading(const struct kw_session *session);
 
 /*
- * The client waits in a command that blocks, or for the end of CLIENT PAUSE. It may have to end that itself, by
- * another connection.
+ * Returns true if the client is blocked in a command or by CLIENT PAUSE. It may itself end that wait from another
+ * connection.
  */
-bool kw_flow_waits_for_others(const struct kw_session *session);
+bool kw_flow_is_blocked(const struct kw_session *session);
 
-/* Notes whether the client takes what is sent; about ten times a second. */
+/* Tracks whether the client is reading. Call it about ten times per second. */
 void kw_flow_tick(struct kw_session *session);
-/* Bytes that wait for the client to read, with replies that wait for earlier ones. */
+/* Returns the bytes of unread output, including replies that wait for earlier ones. */
 size_t kw_flow_unread(const struct kw_session *session);
-/* More is unread than client-output-buffer-limit allows: it was logged and counted, the caller closes the client. */
+/* Returns true, after logging it, if client-output-buffer-limit is exceeded. The caller closes the client. */
 bool kw_flow_over_limit(struct kw_session *session);
 
 #endif

@@ -1,6 +1,6 @@
 /*
- * Sends a command to every shard and parses the replies. See gather.h. It is meant for rare commands, because each
- * reply is copied and parsed. If one reply is not valid RESP, the client gets an error.
+ * Parses the shards' replies with hiredis. Each is copied, so this suits only infrequent commands. If a reply is not
+ * valid RESP, the client gets an error.
  */
 #include "proxy/session/gather.h"
 
@@ -15,7 +15,7 @@
 
 struct gather {
     kw_gather_finish *finish;
-    void *context; /* own; freed by free_context */
+    void *context; /* owned; freed by free_context */
     void (*free_context)(void *context);
 };
 
@@ -53,13 +53,13 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
         .resp = kw_request_resp(parent),
         .out = &out,
     };
-    bool whole = true;
+    bool parsed = true;
     for (uint32_t i = 0; i < group->part_count; i++) {
         all.replies[i] = kw_reply_parse(&group->parts[i]->reply);
         all.names[i] = kw_group_part_name(worker, group->parts[i]);
-        whole = whole && all.replies[i];
+        parsed = parsed && all.replies[i];
     }
-    if (whole) gather->finish(&all);
+    if (parsed) gather->finish(&all);
     if (out.len == 0) kw_str_resp_error(&out, "ERR Unexpected reply from a node");
     kw_request_reply_text(worker, parent, out.data, out.len);
     for (uint32_t i = 0; i < group->part_count; i++) {

@@ -1,7 +1,4 @@
-/*
- * Sends a command to every shard, and makes one reply from theirs, where they must be parsed and not only passed on.
- * The shards reply in RESP2.
- */
+/* Scatter-gather for commands whose replies must be parsed before they are merged. The shards reply in RESP2. */
 #ifndef KW_PROXY_SESSION_GATHER_H
 #define KW_PROXY_SESSION_GATHER_H
 
@@ -27,36 +24,34 @@ struct kw_gathered {
     struct kw_str *out; /* the reply to the client */
 };
 
-/* Writes the reply. Everything in `all` is borrowed for the length of the call. */
+/* Writes the reply. Everything in `all` is borrowed for the duration of the call. */
 typedef void kw_gather_finish(struct kw_gathered *all);
 
 /*
- * Sends the client's command to every shard, in RESP2. `finish` makes the reply. `options` may be NULL, and its `merge`
- * is ignored. Unless it is `tolerant`, a shard's error is the reply and `finish` is not called.
+ * Sends the client's command to every shard, in RESP2. `finish` builds the reply. `options` may be NULL, and its
+ * `merge` is ignored. Unless it is `tolerant`, a shard's error is the reply and `finish` is not called.
  */
 void kw_gather(struct kw_command_call *call, kw_gather_finish *finish, const struct kw_broadcast_options *options);
 
 /* Returns `options` with a merge function that calls `finish`, for a broadcast of any other command. Use it once. */
 struct kw_broadcast_options kw_gather_options(kw_gather_finish *finish, struct kw_broadcast_options options);
 
-/*
- * Can be called by `finish`: joins texts for people, each under the name of its node, or just one when all are equal.
- */
+/* A `finish` function: joins text replies under their nodes' names, or returns one if all are equal. */
 void kw_gather_texts(struct kw_gathered *all);
 
 /* A `finish` function: replies with the first status reply of any shard, otherwise the first error, otherwise nil. */
 void kw_gather_first_status(struct kw_gathered *all);
 
-/* Parses a RESP2 reply. Own: free it with freeReplyObject. NULL when the bytes are not one RESP value. */
+/* Parses one RESP2 value, or returns NULL. The caller frees it with freeReplyObject(). */
 struct redisReply *kw_reply_parse(const struct kw_outq *bytes);
-/* The n-th element, if it exists and has this type (REDIS_REPLY_*); else NULL. */
+/* Returns element `n` if it exists and has this type (REDIS_REPLY_*), or NULL. */
 const struct redisReply *kw_reply_at(const struct redisReply *reply, size_t n, int type);
-/* The number of elements of an array; 0 for any other type. */
+/* Returns the length of an array, or 0 for any other type. */
 size_t kw_reply_len(const struct redisReply *reply);
 
 /* Returns true if two strings have the same bytes. */
 bool kw_reply_equals(const struct redisReply *a, const struct redisReply *b);
-/* Returns the number of elements in all replies together. */
+/* Returns the total number of elements in all replies. */
 size_t kw_gather_elements(const struct kw_gathered *all);
 
 #endif

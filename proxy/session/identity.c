@@ -1,4 +1,4 @@
-/* See identity.h. */
+/* Authenticates sessions by password or certificate, and accounts for their connections and traffic. */
 #include "proxy/session/identity.h"
 
 #include "proxy/core/server.h"
@@ -12,31 +12,31 @@ void kw_session_set_user(struct kw_session *session, const struct kw_user *user)
 }
 
 void kw_session_logout(struct kw_session *session) {
-    if (session->authenticated) kw_quota_leave(session->user->quota);
+    if (session->authenticated) kw_quota_remove_connection(session->user->quota);
     session->authenticated = false;
     kw_session_set_user(session, session->worker->users->default_user);
 }
 
-static enum kw_login_result become(struct kw_session *session, const struct kw_user *user) {
+static enum kw_login_result switch_user(struct kw_session *session, const struct kw_user *user) {
     if (!user || !user->enabled || session->pipeline.closing) return KW_LOGIN_WRONG;
     if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
-    if (!kw_quota_enter(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
+    if (!kw_quota_add_connection(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
     kw_session_logout(session);
     session->authenticated = session->ever_authenticated = true;
     kw_session_set_user(session, user);
     return KW_LOGIN_DONE;
 }
 
-/* Passwords are those of the newest set: CONFIG SET requirepass is answered while that is on its way to the workers. */
+/* Checks the newest user set, because CONFIG SET requirepass returns before the workers have received it. */
 enum kw_login_result kw_session_login(struct kw_session *session, const struct kw_arg *name,
                                       const struct kw_arg *password) {
     struct kw_server *server = session->worker->server;
     const struct kw_user *user = kw_users_find(session->worker->users, name);
     struct kw_users *newest = kw_server_users(server);
-    bool good = kw_user_accepts(user ? kw_users_find_same(newest, user) : NULL, password,
-                                kw_server_limits(server)->password_also);
+    bool accepted = kw_user_check_password(user ? kw_users_find_same(newest, user) : NULL, password,
+                                           kw_server_limits(server)->password_also);
     kw_users_unref(newest);
-    return good ? become(session, user) : KW_LOGIN_WRONG;
+    return accepted ? switch_user(session, user) : KW_LOGIN_WRONG;
 }
 
 const struct kw_user *kw_session_certified_user(const struct kw_session *session) {
@@ -51,21 +51,21 @@ const struct kw_user *kw_session_certified_user(const struct kw_session *session
 enum kw_login_result kw_session_login_default(struct kw_session *session) {
     const struct kw_user *certified = kw_session_certified_user(session);
     kw_session_logout(session);
-    if (certified) return become(session, certified);
-    return session->user->nopass ? become(session, session->user) : KW_LOGIN_WRONG;
+    if (certified) return switch_user(session, certified);
+    return session->user->nopass ? switch_user(session, session->user) : KW_LOGIN_WRONG;
 }
 
-void kw_session_spend(struct kw_session *session, enum kw_quota_kind kind, size_t amount) {
+void kw_session_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount) {
     const struct kw_user *user = session->user;
-    if (!session->authenticated) return; /* a stranger must not use up what the default user has */
+    if (!session->authenticated) return; /* anonymous clients must not drain the default user's quota */
     kw_quota_spend(user->quota, kind, user->limits[kind], amount, kw_worker_now_us(session->worker));
 }
 
-void kw_session_spend_output(struct kw_session *session, size_t bytes) {
-    if (session->rare) {
-        size_t free_bytes = session->rare->free_bytes < bytes ? session->rare->free_bytes : bytes;
-        session->rare->free_bytes -= free_bytes;
+void kw_session_charge_output(struct kw_session *session, size_t bytes) {
+    if (session->cold) {
+        size_t free_bytes = session->cold->free_bytes < bytes ? session->cold->free_bytes : bytes;
+        session->cold->free_bytes -= free_bytes;
         bytes -= free_bytes;
     }
-    kw_session_spend(session, KW_QUOTA_BYTES, bytes);
+    kw_session_charge(session, KW_QUOTA_BYTES, bytes);
 }

@@ -1,9 +1,7 @@
 /*
- * Bytes from a client become requests. A frame that lies whole in the read
- * buffer is parsed there, and nothing is kept. Any other is copied to a chunk
- * of its own, the carry, which gets exactly what the frame still needs. Large
- * arguments stay where they were read, by reference. What must wait (the client
- * has enough in flight) goes to the backlog, and reading stops.
+ * Parses client input into commands. A frame that is entirely in the read buffer is parsed in place. Any other is
+ * copied to a separate chunk, the carry buffer, except that large arguments are kept by reference. Under backpressure,
+ * input goes to the backlog and reading stops.
  */
 #include "proxy/session/intake.h"
 
@@ -21,9 +19,9 @@
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 
-enum { CARRY_FIRST = 512, RESUME_SLICE = 1024 * 1024 };
+enum { CARRY_MIN = 512, RESUME_SLICE = 1024 * 1024 };
 
-/* Bytes being parsed: a piece of a chunk. */
+/* The unparsed part of a chunk. */
 struct input {
     struct kw_chunk *chunk;
     size_t off;
@@ -48,7 +46,7 @@ static struct kw_intake *intake_get(struct kw_session *session) {
     return session->intake;
 }
 
-/* Forgets the current frame; the backlog stays. */
+/* Discards the current frame but keeps the backlog. */
 static void frame_clear(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_pool *pool = session->worker->pool;
@@ -89,7 +87,7 @@ size_t kw_intake_bytes_held(const struct kw_session *session) {
     return (intake->carry ? intake->carry->len : 0) + intake->big_bytes + intake->backlog.bytes;
 }
 
-/* An idle connection keeps nothing. */
+/* An idle connection holds no input buffers. */
 static void release_if_idle(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     if (intake && !intake->carry && !intake->streaming && intake->backlog.bytes == 0) kw_intake_free(session);
@@ -103,7 +101,7 @@ static void protocol_error(struct kw_session *session, const char *text) {
     kw_request_reply_error(worker, req, "ERR Protocol error: %s", text);
     kw_stats_error(&worker->stats, "-ERR", 4);
     kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s", (unsigned long long)session->pipeline.id, text);
-    session->pipeline.hold = true; /* later commands are not looked at */
+    session->pipeline.hold = true; /* ignore later commands */
     kw_request_complete(worker, req);
 }
 
@@ -113,7 +111,7 @@ static bool carry_reserve(struct kw_session *session, size_t more) {
     if (intake->carry && intake->carry->cap - have >= more) return true;
     size_t cap = have + more;
     if (cap < have * 2) cap = have * 2;
-    if (cap < CARRY_FIRST) cap = CARRY_FIRST;
+    if (cap < CARRY_MIN) cap = CARRY_MIN;
     struct kw_chunk *grown = kw_chunk_new_try(session->worker->pool, cap);
     if (!grown) return false;
     if (have) memcpy(grown->data, intake->carry->data, have);
@@ -137,11 +135,11 @@ static void out_of_memory(struct kw_session *session) {
     kw_log_limited(&limit, KW_LOG_WARNING,
                    "Closed %s: out of memory while reading its request. Check proxy_used_memory in INFO. Lower "
                    "'client-query-buffer-limit' or 'maxclients', or add memory.",
-                   kw_session_who(session));
+                   kw_session_describe(session));
     kw_session_close(session);
 }
 
-/* The frame goes on behind the end of the read buffer: its first part moves to the carry, with the parser's state. */
+/* Moves an incomplete frame from the read buffer to the carry buffer, together with the parser's state. */
 static bool carry_over(struct kw_session *session, struct input *in, size_t len) {
     struct kw_worker *worker = session->worker;
     struct kw_intake *intake = intake_get(session);
@@ -174,7 +172,7 @@ static bool big_begin(struct kw_session *session) {
     return true;
 }
 
-/* When streaming: passes on what was not passed on yet of the carry. */
+/* Streams the part of the carry buffer that has not been sent yet. */
 static void stream_carry(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     if (intake->carry && intake->upload.sent < intake->carry->len) {
@@ -202,8 +200,8 @@ static void big_bytes(struct kw_session *session, struct input *in) {
     advance(in, take);
 }
 
-/* Bytes for the carry: what the frame needs at least, up to a line's end where it waits for one. */
-static size_t carry_wants(const struct kw_intake *intake, const struct input *in) {
+/* Returns how many bytes to carry next: the minimum that the parser needs, or the rest of the current line. */
+static size_t bytes_to_carry(const struct kw_intake *intake, const struct input *in) {
     size_t need = intake->parse.need;
     if (need > 1) return need < in->len ? need : in->len;
     const char *start = in->chunk->data + in->off;
@@ -211,7 +209,7 @@ static size_t carry_wants(const struct kw_intake *intake, const struct input *in
     return lf ? (size_t)(lf - start) + 1 : in->len;
 }
 
-/* Runs the frame that lies whole in the carry, or leaves it there until it may be run. */
+/* Runs the complete frame in the carry buffer, or keeps it there if it must wait. */
 static void run_carried(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_frame_source frame = {
@@ -228,7 +226,7 @@ static void run_carried(struct kw_session *session) {
 
 static void carried_frame_done(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
-    /* When a line ended oddly, the carry may have bytes behind the frame: these go back. */
+    /* After an unusual line ending, the carry buffer may extend past the frame. Return those bytes to the input. */
     size_t surplus = intake->carry->len - intake->parse.frame_len;
     in->off -= surplus;
     in->len += surplus;
@@ -242,14 +240,14 @@ static void carried_frame_done(struct kw_session *session, struct input *in) {
     run_carried(session);
 }
 
-/* Takes the next bytes of a frame that is in the carry. */
+/* Continues parsing the frame in the carry buffer. */
 static void step_carried(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
     if (intake->big_left > 0) {
         big_bytes(session, in);
         return;
     }
-    if (!carry_append(session, in, carry_wants(intake, in))) {
+    if (!carry_append(session, in, bytes_to_carry(intake, in))) {
         out_of_memory(session);
         return;
     }
@@ -258,7 +256,7 @@ static void step_carried(struct kw_session *session, struct input *in) {
     case KW_REQUEST_EMPTY: frame_clear(session); break;
     case KW_REQUEST_BIG: big_begin(session); break;
     case KW_REQUEST_ERROR:
-        /* An error reply would wait forever behind a streamed request that the node has only partly received. */
+        /* An error reply would wait forever after a streamed request that the node has only partly received. */
         if (intake->upload.request) {
             kw_session_close(session);
         } else {
@@ -270,7 +268,7 @@ static void step_carried(struct kw_session *session, struct input *in) {
     }
 }
 
-/* Takes one frame that begins in the read buffer. */
+/* Parses one frame that starts in the read buffer. */
 static void step_fresh(struct kw_session *session, struct input *in) {
     struct kw_worker *worker = session->worker;
     struct kw_request_parse *parse = &worker->parse;
@@ -293,7 +291,7 @@ static void step_fresh(struct kw_session *session, struct input *in) {
     kw_request_parse_reset(parse);
 }
 
-/* A frame lies whole in the carry. */
+/* Returns true if the carry buffer holds a complete frame. */
 static bool is_ready(const struct kw_session *session) {
     return session->intake && session->intake->ready;
 }
@@ -302,7 +300,7 @@ static bool in_progress(const struct kw_session *session) {
     return session->intake && session->intake->carry;
 }
 
-/* Takes requests from the input as long as the session may have more; the rest stays in it. */
+/* Runs commands from the input until it is empty or flow control stops the session. */
 static void process(struct kw_session *session, struct input *in) {
     while ((in->len > 0 || is_ready(session)) && !kw_flow_full(session)) {
         if (KW_UNLIKELY(is_ready(session))) {
@@ -322,14 +320,14 @@ static void check_query_limit(struct kw_session *session) {
     kw_log_limited(
         &limit, KW_LOG_WARNING,
         "Closed %s: 'client-query-buffer-limit' reached (%zu bytes). Send smaller requests, or raise the limit.",
-        kw_session_who(session), held);
+        kw_session_describe(session), held);
     kw_session_close(session);
 }
 
-static void keep_rest(struct kw_session *session, struct input *in) {
+static void append_backlog(struct kw_session *session, struct input *in) {
     if (session->pipeline.closing || in->len == 0) return;
     struct kw_intake *intake = intake_get(session);
-    if (!intake->backlog.bytes) intake->came_us = session->worker->clock.came_us;
+    if (!intake->backlog.bytes) intake->received_us = session->worker->clock.received_us;
     if (kw_outq_add_try(&intake->backlog, session->worker->pool, in->chunk, in->off, in->len)) {
         out_of_memory(session);
     }
@@ -338,7 +336,7 @@ static void keep_rest(struct kw_session *session, struct input *in) {
 void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len) {
     struct input in = {chunk, off, len};
     if (!kw_intake_waiting(session)) process(session, &in);
-    keep_rest(session, &in);
+    append_backlog(session, &in);
     if (!session->intake || session->pipeline.closing) return;
     check_query_limit(session);
     if (!session->pipeline.closing) release_if_idle(session);
@@ -346,8 +344,8 @@ void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t 
 
 void kw_intake_resume(struct kw_session *session) {
     size_t done = 0;
-    (void)kw_worker_now_us(session->worker); /* the first call in a turn sets came_us, too */
-    if (session->intake) session->worker->clock.came_us = session->intake->came_us;
+    (void)kw_worker_now_us(session->worker); /* the first call in an iteration also sets received_us */
+    if (session->intake) session->worker->clock.received_us = session->intake->received_us;
     while (!session->pipeline.closing && kw_intake_waiting(session) && !kw_flow_full(session) && done < RESUME_SLICE) {
         struct kw_seg *seg = session->intake->backlog.head;
         if (!seg) {
@@ -355,7 +353,7 @@ void kw_intake_resume(struct kw_session *session) {
             process(session, &nothing);
             continue;
         }
-        /* The chunk is held over the step: requests may go on referring to it. */
+        /* Hold a reference while processing, because closing the session can free the backlog. */
         struct input in = {kw_chunk_ref(seg->chunk), seg->off, seg->len};
         size_t before = in.len;
         process(session, &in);

@@ -1,4 +1,4 @@
-/* Internals of the intake, for intake.c and dispatch/run.c, which runs what has been received. */
+/* The input state of a client, shared by intake.c, which parses commands, and dispatch/run.c, which runs them. */
 #ifndef KW_PROXY_SESSION_INTAKE_H
 #define KW_PROXY_SESSION_INTAKE_H
 
@@ -13,34 +13,34 @@ struct kw_command;
 
 /* A large payload of the frame being received. */
 struct kw_big {
-    size_t at; /* its place: an offset in the carry */
+    size_t at; /* offset in the carry buffer where it belongs */
     struct kw_outq data;
 };
 
-/* A frame that has not arrived whole, and bytes behind it that must wait. */
+/* A partially received frame, and the buffered input after it. */
 struct kw_intake {
     struct kw_request_parse parse;
-    struct kw_chunk *carry; /* own; the frame's bytes without large payloads; carry->len is their number */
-    struct kw_big *bigs;    /* own; one for each large argument, in order */
+    struct kw_chunk *carry; /* owned; the frame's bytes without its large payloads */
+    struct kw_big *bigs;    /* owned; one per large argument, in order */
     unsigned big_count;
-    size_t big_left;         /* of the payload being received, bytes */
-    size_t big_bytes;        /* kept in bigs */
-    struct kw_upload upload; /* the frame as it flows through; the pipeline refers to it */
-    bool streaming;          /* the frame flows through, or is dropped */
-    bool ready;              /* the carried frame is complete and waits to be run */
-    struct kw_outq backlog;  /* received, not looked at yet */
-    uint64_t came_us;        /* when the first of it arrived */
+    size_t big_left;         /* remaining bytes of the current payload */
+    size_t big_bytes;        /* total size of `bigs` */
+    struct kw_upload upload; /* streaming state; the pipeline points to it */
+    bool streaming;          /* the frame is being streamed or discarded */
+    bool ready;              /* the frame in `carry` is complete and waiting to run */
+    struct kw_outq backlog;  /* received but not parsed yet */
+    uint64_t received_us;    /* when the backlog's first byte arrived */
 };
 
-/* A command whose frame is complete, as kw_session_reader.frame gets it. */
+/* A complete command, as passed to kw_session_reader.frame. */
 struct kw_frame_source {
     const struct kw_request_parse *parse;
     const char *base;       /* the frame's first byte */
-    struct kw_chunk *chunk; /* that holds it, at `off` */
+    struct kw_chunk *chunk; /* holds the frame at `off` */
     size_t off;
     size_t len;
     struct kw_big *bigs;
     unsigned big_count;
-    const struct kw_command *as; /* the client's command, when another one is sent in its place; else NULL */
+    const struct kw_command *original_cmd; /* the client's command if another is sent instead, or NULL */
 };
 #endif

@@ -1,4 +1,4 @@
-/* See linger.h. worker->clients.lingerers is a list by session->prev and next, newest first. */
+/* Keeps lingering sessions in worker->clients.lingerers, newest first, and polls their kernel queues on each tick. */
 #include "proxy/session/linger.h"
 
 #include <linux/sockios.h>
@@ -9,15 +9,15 @@
 #include "proxy/session/delivery.h"
 #include "proxy/session/session.h"
 
-enum { LINGER_S = 2, LINGER_LONGEST_S = 30, LINGERERS_MAX = 1000 };
+enum { LINGER_S = 2, LINGER_MAX_S = 30, LINGERERS_MAX = 1000 };
 
-/* Bytes of one of the kernel's two queues of the socket: SIOCOUTQ, not acknowledged; SIOCINQ, not read by us. */
+/* Returns the size of a socket queue: SIOCOUTQ for unacknowledged bytes, or SIOCINQ for unread ones. */
 static int queued(const struct kw_session *session, unsigned long which) {
     int bytes = 0;
     return ioctl(kw_stream_fd(&session->stream), which, &bytes) ? 0 : bytes;
 }
 
-static void end(struct kw_session *session) {
+static void close_lingerer(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     kw_session_list_remove(&worker->clients.lingerers, session);
     worker->clients.lingerer_count--;
@@ -32,26 +32,26 @@ static void on_read(struct kw_stream *stream, size_t len KW_UNUSED) {
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     session->quiet = false;
-    /* After its end it is not known yet whether the client has what was sent. */
-    if (err != UV_EOF || !kw_delivery_pending(session)) end(session);
+    /* EOF alone does not show whether the client has received the reply. */
+    if (err != UV_EOF || !kw_delivery_pending(session)) close_lingerer(session);
 }
 
-static const struct kw_stream_user lingerer = {
-    .room = kw_session_room, .on_read = on_read, .on_end = on_end, .on_closed = kw_session_closed};
+static const struct kw_stream_ops lingerer = {
+    .alloc = kw_session_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = kw_session_closed};
 
 bool kw_linger_begin(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (worker->stopping || worker->clients.lingerer_count >= LINGERERS_MAX) return false;
     if (queued(session, SIOCOUTQ) == 0 && queued(session, SIOCINQ) == 0) return false;
-    /* A client that takes its reply and leaves would answer these bytes with a reset, as if it had got nothing. */
+    /* A client that read its reply and closed would reset on close_notify, which looks like a failed delivery. */
     if (!kw_delivery_pending(session)) kw_stream_notify_close(&session->stream);
     if (shutdown(kw_stream_fd(&session->stream), SHUT_WR)) return false;
-    session->lingers = true;
+    session->lingering = true;
     session->quiet = false;
     session->last_s = kw_worker_now_s(worker);
     kw_session_list_add(&worker->clients.lingerers, session);
     worker->clients.lingerer_count++;
-    session->stream.user = &lingerer;
+    session->stream.ops = &lingerer;
     kw_stream_read(&session->stream, true);
     return true;
 }
@@ -62,15 +62,15 @@ void kw_linger_tick(struct kw_worker *worker) {
         next = session->next;
         uint32_t age_s = kw_worker_now_s(worker) - session->last_s;
         if (kw_delivery_pending(session) && kw_delivery_is_known(session)) {
-            end(session);
+            close_lingerer(session);
             continue;
         }
         bool arrived = session->quiet && queued(session, SIOCOUTQ) == 0;
-        if ((arrived && (age_s >= LINGER_S || worker->draining)) || age_s >= LINGER_LONGEST_S) end(session);
+        if ((arrived && (age_s >= LINGER_S || worker->draining)) || age_s >= LINGER_MAX_S) close_lingerer(session);
         session->quiet = true;
     }
 }
 
 void kw_linger_stop(struct kw_worker *worker) {
-    while (worker->clients.lingerers) end(worker->clients.lingerers);
+    while (worker->clients.lingerers) close_lingerer(worker->clients.lingerers);
 }

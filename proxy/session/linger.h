@@ -1,11 +1,7 @@
 /*
- * The last moments of a connection that the proxy ends. Everything has been
- * written, but not all of it need have arrived. If the client goes on sending,
- * close(2) would make the kernel answer with a reset, which destroys what the
- * client has not read. So the proxy first closes its sending side only. It
- * reads and drops what still comes, until the client has closed its own side or
- * a moment has passed. The session is in no list of clients any more. Worker's
- * thread.
+ * Lingering close. If a client is still sending, close(2) triggers a TCP reset that can discard replies it has not
+ * read. So the proxy shuts down only its sending side, then discards input until the client closes or a timeout
+ * expires. A lingering session is no longer listed as a client. Worker thread only.
  */
 #ifndef KW_PROXY_SESSION_LINGER_H
 #define KW_PROXY_SESSION_LINGER_H
@@ -15,11 +11,11 @@
 struct kw_session;
 struct kw_worker;
 
-/* Takes the closed session over. False: there is nothing to wait for, the caller ends the connection. */
+/* Takes over a closed session. Returns false if there is nothing to wait for; the caller then closes the socket. */
 bool kw_linger_begin(struct kw_session *session);
-/* Ends those whose time is up; about ten times a second. */
+/* Closes the expired connections. Call it about ten times per second. */
 void kw_linger_tick(struct kw_worker *worker);
-/* Ends all of them, because the worker ends. */
+/* Closes all lingering connections when the worker stops. */
 void kw_linger_stop(struct kw_worker *worker);
 
 #endif

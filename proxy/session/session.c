@@ -1,8 +1,6 @@
 /*
- * Client connections: accept, read, write, close. intake.c makes requests of
- * the bytes; flow.c says how many are taken. kw_session_close ends a connection
- * at once: replies to requests that are still at nodes are dropped.
- * finish() answers everything first. The close callback frees the
+ * Accepts, reads, writes and closes client connections. intake.c parses the input, and flow.c applies backpressure.
+ * kw_session_close() drops outstanding replies, while a half-close delivers them first. The close callback frees the
  * session.
  */
 #include "proxy/session/session.h"
@@ -30,21 +28,21 @@
 
 enum {
     /*
-     * The size assumed of replies until there was one: it allows 32 requests in flight. With more, a few clients that
-     * begin with a long pipeline of large values made the process hold hundreds of megabytes.
+     * The initial reply size estimate, which allows 32 requests in flight. With more, a few clients that start with a
+     * long pipeline of large values can use hundreds of megabytes.
      */
-    FIRST_REPLY_GUESS = 128 * 1024,
-    PARTING_S = 1,
+    INITIAL_REPLY_AVG = 128 * 1024,
+    UNBLOCK_GRACE_S = 1,
 };
 
-static void rare_free(struct kw_session *session) {
-    struct kw_session_rare *rare = session->rare;
-    if (!rare) return;
-    kw_outq_clear(&rare->of_pipeline.pushes, session->worker->pool);
-    kw_free(rare->name);
-    kw_free(rare->lib_name);
-    kw_free(rare->lib_version);
-    kw_free(rare);
+static void free_cold(struct kw_session *session) {
+    struct kw_session_cold *cold = session->cold;
+    if (!cold) return;
+    kw_outq_clear(&cold->pipeline.pushes, session->worker->pool);
+    kw_free(cold->name);
+    kw_free(cold->lib_name);
+    kw_free(cold->lib_version);
+    kw_free(cold);
 }
 
 void kw_session_closed(struct kw_stream *stream) {
@@ -53,7 +51,7 @@ void kw_session_closed(struct kw_stream *stream) {
     kw_outq_clear(&session->pipeline.out, worker->pool);
     kw_intake_free(session);
     kw_session_reader.freed(session);
-    rare_free(session);
+    free_cold(session);
     kw_free(session);
 }
 
@@ -81,7 +79,7 @@ void kw_session_close(struct kw_session *session) {
     kw_session_logout(session);
     if (session->pipeline.stalls_link) worker->links.recheck_paused = true;
     kw_stream_read(&session->stream, false);
-    /* The handle is closed at the end of the turn: callers may still look at the session. */
+    /* Close the handle at the end of the iteration, because callers may still use the session. */
     kw_session_mark_dirty(session);
 }
 
@@ -94,15 +92,15 @@ size_t kw_session_output_bytes(const struct kw_session *session) {
     return session->pipeline.out.bytes + kw_stream_unsent(&session->stream);
 }
 
-char *kw_session_room(struct kw_stream *stream, size_t *size) {
+char *kw_session_read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_chunk *chunk = kw_worker_read_chunk(KW_CONTAINER_OF(stream, struct kw_session, stream)->worker);
     if (!chunk) return NULL;
     *size = chunk->cap;
     return chunk->data;
 }
 
-/* The connection ends after the client's last command, so whatever comes behind it is ignored. */
-static bool is_deaf(const struct kw_session *session) {
+/* Returns true if the connection closes after the last queued command, so later input is ignored. */
+static bool ignores_input(const struct kw_session *session) {
     const struct kw_request *last = session->pipeline.queue_tail;
     return session->pipeline.close_after_reply || (last && last->flags & KW_REQF_CLOSE);
 }
@@ -111,29 +109,28 @@ static void stop_reading(struct kw_session *session) {
     kw_stream_read(&session->stream, false);
     session->paused = true;
     if (!session->stuck_ms) session->stuck_ms = kw_worker_mark_ms(session->worker);
-    /* Links that were paused until this client reads go on, or both sides would wait. */
+    /* Resume the links that were paused for this client, to avoid a deadlock. */
     if (session->pipeline.stalls_link) session->worker->links.recheck_paused = true;
 }
 
 /*
- * The client's last request blocks, and the client will send nothing more. The node is told to end it. If an element
- * was there, the reply has it, and the requests behind it run. True while a reply is to be expected.
+ * Unblocks the last request of a half-closed client. If it has popped an element, the reply is delivered and later
+ * requests run. Returns true while a reply is still expected.
  */
-static bool end_blocking(struct kw_session *session) {
+static bool unblock_last(struct kw_session *session) {
     struct kw_request *last = session->pipeline.queue_tail;
-    if (session->wait_unpause || !kw_flow_waits_for_others(session)) return false;
+    if (session->wait_unpause || !kw_flow_is_blocked(session)) return false;
     bool at_node = kw_unblock_all(last);
-    /* A command that was sent just now may still wait for what is before it. */
+    /* A command that was just sent may still be waiting for earlier ones. */
     uint32_t age_s = kw_worker_now_s(session->worker) - session->last_s;
-    return session->pipeline.queue_head != last || age_s <= (at_node ? 2 * PARTING_S : PARTING_S);
+    return session->pipeline.queue_head != last || age_s <= (at_node ? 2 * UNBLOCK_GRACE_S : UNBLOCK_GRACE_S);
 }
 
 /*
- * The client will send nothing more, and of a large value that flows through the end is missing, here too. As in Redis
- * its command does not run. It may have been answered already (its node was lost): then nothing but bytes to be dropped
- * is missing.
+ * Drops a streamed value that EOF has truncated. As in Redis, its command does not run. If the command has already
+ * failed, only the discarding of input is canceled.
  */
-static void drop_cut_off(struct kw_session *session) {
+static void drop_truncated_upload(struct kw_session *session) {
     const struct kw_intake *intake = session->intake;
     if (!intake || !intake->streaming) return;
     size_t received = intake->backlog.bytes;
@@ -147,15 +144,15 @@ static void drop_cut_off(struct kw_session *session) {
  * The client has closed its sending side. Replies to everything that was received, and then closes. A blocking command
  * is unblocked. If it has a result, that is delivered. Otherwise, nothing after it runs, as in Redis.
  */
-static void finish(struct kw_session *session) {
-    if (session->pipeline.closing || session->pipeline.ended) return;
-    session->pipeline.ended = true;
+static void on_half_close(struct kw_session *session) {
+    if (session->pipeline.closing || session->pipeline.input_closed) return;
+    session->pipeline.input_closed = true;
     session->last_s = kw_worker_now_s(session->worker);
     stop_reading(session);
-    drop_cut_off(session);
+    drop_truncated_upload(session);
     bool uploads = session->intake && session->intake->streaming; /* the rest of the value has been received */
-    if (!uploads && kw_flow_waits_for_others(session) && !end_blocking(session)) {
-        /* As in Redis: the command gets no reply, and what is behind it does not run. */
+    if (!uploads && kw_flow_is_blocked(session) && !unblock_last(session)) {
+        /* As in Redis, the command gets no reply and later ones do not run. */
         if (session->wait_unpause) {
             session->wait_unpause = false;
         } else {
@@ -170,8 +167,8 @@ static void on_end(struct kw_stream *stream, int err) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     if (session->pipeline.closing) return;
     if (err == UV_EOF) {
-        /* A client may close its sending side behind a pipeline: all that it has asked for is still answered. */
-        finish(session);
+        /* A client may half-close after a pipeline. It still gets all its replies. */
+        on_half_close(session);
     } else {
         kw_session_close(session);
     }
@@ -183,13 +180,13 @@ static void on_read(struct kw_stream *stream, size_t len) {
     if (session->pipeline.closing) return;
     session->last_s = kw_worker_now_s(worker);
     worker->stats.bytes_in += len;
-    if (KW_UNLIKELY(is_deaf(session))) return;
-    worker->clock.came_us = kw_worker_now_us(worker);
+    if (KW_UNLIKELY(ignores_input(session))) return;
+    worker->clock.received_us = kw_worker_now_us(worker);
     kw_intake_bytes(session, worker->rbuf, 0, len);
     if (session->pipeline.closing || !kw_intake_waiting(session)) return;
     if (!kw_flow_full(session)) {
         kw_session_resume(session);
-    } else if (!kw_flow_reads_on(session) && !is_deaf(session)) {
+    } else if (!kw_flow_keeps_reading(session) && !ignores_input(session)) {
         stop_reading(session);
     }
 }
@@ -203,11 +200,11 @@ void kw_session_resume(struct kw_session *session) {
         session->intake_due = true;
         return;
     }
-    if (session->pipeline.ended) {
+    if (session->pipeline.input_closed) {
         if (!session->pipeline.close_after_reply && !kw_intake_waiting(session)) kw_session_close_after_reply(session);
         return;
     }
-    if (!session->paused || (full && !kw_flow_reads_on(session) && !is_deaf(session))) return;
+    if (!session->paused || (full && !kw_flow_keeps_reading(session) && !ignores_input(session))) return;
     session->paused = false;
     kw_stream_read(&session->stream, true);
 }
@@ -223,13 +220,13 @@ static void on_flushed(struct kw_stream *stream, int status) {
     kw_session_mark_dirty(session);
 }
 
-/* Now it is known whose certificate it has. */
+/* The TLS handshake is complete, so the certificate can select the user. */
 static void on_secured(struct kw_stream *stream) {
     kw_session_login_default(KW_CONTAINER_OF(stream, struct kw_session, stream));
 }
 
-static const struct kw_stream_user stream_user = {kw_session_room, on_read,           on_end,
-                                                  on_flushed,      kw_session_closed, on_secured};
+static const struct kw_stream_ops stream_user = {kw_session_read_buffer, on_read,   on_end, on_flushed,
+                                                 kw_session_closed,      on_secured};
 
 void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));
@@ -238,7 +235,7 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
     session->pipeline.id = id;
     kw_session_select(session, 0);
     session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
-    session->pipeline.reply_avg = FIRST_REPLY_GUESS;
+    session->pipeline.reply_avg = INITIAL_REPLY_AVG;
     session->created_s = session->last_s = kw_worker_now_s(worker);
     kw_session_login_default(session);
     kw_session_list_add(&worker->sessions, session);
@@ -257,23 +254,23 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
 
 void kw_session_select(struct kw_session *session, unsigned database) {
     session->pipeline.database = (uint8_t)database;
-    session->pipeline.space = (uint8_t)kw_space_number(database);
+    session->pipeline.ns = (uint8_t)kw_namespace_number(database);
 }
 
-static bool everything_left(const struct kw_session *session) {
+static bool is_drained(const struct kw_session *session) {
     return session->pipeline.out.bytes == 0 && !session->stream.writing && !session->pipeline.queue_head;
 }
 
-/* Gives the kernel what it takes. False: the session is being closed. */
+/* Writes as much output as the kernel accepts. Returns false if the session is closing. */
 static bool write_out(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     size_t before = session->pipeline.out.bytes;
     if (!before) return true;
     uint32_t now_s = kw_worker_now_s(worker);
-    if (!session->stream.writing) session->wrote_s = now_s; /* the kernel has taken everything before this */
+    if (!session->stream.writing) session->wrote_s = now_s; /* all earlier output has been accepted */
     int err = kw_stream_flush(&session->stream, &session->pipeline.out, worker->pool);
     worker->stats.bytes_out += before - session->pipeline.out.bytes;
-    if (KW_UNLIKELY(session->checked)) kw_session_spend_output(session, before - session->pipeline.out.bytes);
+    if (KW_UNLIKELY(session->checked)) kw_session_charge_output(session, before - session->pipeline.out.bytes);
     if (!session->stream.writing) session->last_s = now_s;
     if (err) kw_session_close(session);
     return err == 0;
@@ -286,8 +283,8 @@ static void flush(struct kw_session *session) {
         session->pipeline.stalls_link = false;
         worker->links.recheck_paused = true;
     }
-    if (session->pipeline.close_after_reply && everything_left(session)) {
-        session->answered = true;
+    if (session->pipeline.close_after_reply && is_drained(session)) {
+        session->all_replied = true;
         kw_session_close(session);
         return;
     }
@@ -300,13 +297,13 @@ void kw_session_flush_large(struct kw_worker *worker) {
     }
 }
 
-static void end_connection(struct kw_session *session) {
-    if (kw_stream_is_closing(&session->stream) || session->lingers) return;
-    /* The kernel has all replies. If the client still sends, a plain close could destroy them: see linger.h. */
-    bool unsure = kw_delivery_pending(session);
-    bool all_left = session->answered || (unsure && kw_session_output_bytes(session) == 0);
-    if (all_left && (unsure || !session->pipeline.ended) && kw_linger_begin(session)) return;
-    if (unsure) kw_delivery_settle(session);
+static void close_connection(struct kw_session *session) {
+    if (kw_stream_is_closing(&session->stream) || session->lingering) return;
+    /* If the client is still sending, a plain close could discard its replies; see linger.h. */
+    bool unconfirmed = kw_delivery_pending(session);
+    bool drained = session->all_replied || (unconfirmed && kw_session_output_bytes(session) == 0);
+    if (drained && (unconfirmed || !session->pipeline.input_closed) && kw_linger_begin(session)) return;
+    if (unconfirmed) kw_delivery_settle(session);
     kw_stream_close(&session->stream);
 }
 
@@ -319,10 +316,10 @@ void kw_session_flush_all(struct kw_worker *worker) {
         if (!session->pipeline.closing && session->intake_due) {
             session->intake_due = false;
             kw_intake_resume(session);
-            if (session->pipeline.ended && !session->pipeline.closing) drop_cut_off(session);
+            if (session->pipeline.input_closed && !session->pipeline.closing) drop_truncated_upload(session);
         }
         if (!session->pipeline.closing) flush(session);
-        if (session->pipeline.closing && !session->pipeline.dirty) end_connection(session);
+        if (session->pipeline.closing && !session->pipeline.dirty) close_connection(session);
     }
 }
 
@@ -339,18 +336,18 @@ void kw_session_tick(struct kw_session *session) {
     } else {
         session->over_soft_s = 0;
     }
-    if (KW_UNLIKELY(session->pipeline.ended && session->pipeline.hold) && kw_flow_waits_for_others(session) &&
-        !session->wait_unpause && !end_blocking(session)) {
-        /* The node is silent, or there is none. */
+    if (KW_UNLIKELY(session->pipeline.input_closed && session->pipeline.hold) && kw_flow_is_blocked(session) &&
+        !session->wait_unpause && !unblock_last(session)) {
+        /* The node is unresponsive or unavailable. */
         kw_release_last(&session->pipeline);
         kw_intake_free(session);
         kw_session_mark_dirty(session);
     }
-    if (session->slowed && kw_worker_now_us(session->worker) >= session->rare->slowed_until_us) {
-        session->slowed = false;
+    if (session->throttled && kw_worker_now_us(session->worker) >= session->cold->throttled_until_us) {
+        session->throttled = false;
         kw_session_resume(session);
     }
-    /* As in Redis: a client that waits for messages is not idle. */
+    /* As in Redis, a client that waits for messages is not idle. */
     bool listens = session->subscribed || session->monitor || session->wait_unpause;
     if (limits->idle_timeout_s && !listens && session->pipeline.inflight == 0 &&
         now_s - session->last_s > limits->idle_timeout_s) {
@@ -359,8 +356,8 @@ void kw_session_tick(struct kw_session *session) {
     }
 }
 
-bool kw_session_has_left(const struct kw_session *session) {
-    return session->pipeline.closing || kw_stream_at_end(&session->stream);
+bool kw_session_is_disconnected(const struct kw_session *session) {
+    return session->pipeline.closing || kw_stream_at_eof(&session->stream);
 }
 
 void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
@@ -368,14 +365,14 @@ void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
     kw_address_print((struct sockaddr *)&addr, out, len);
 }
 
-const char *kw_session_who(const struct kw_session *session) {
-    static _Thread_local char who[192];
+const char *kw_session_describe(const struct kw_session *session) {
+    static _Thread_local char text[192];
     char peer[INET6_ADDRSTRLEN + 16];
-    const char *name = session->rare ? session->rare->name : NULL;
+    const char *name = session->cold ? session->cold->name : NULL;
     kw_session_peer(session, peer, sizeof(peer));
-    snprintf(who, sizeof(who), "client id=%llu addr=%s%s%.64s", (unsigned long long)session->pipeline.id, peer,
+    snprintf(text, sizeof(text), "client id=%llu addr=%s%s%.64s", (unsigned long long)session->pipeline.id, peer,
              name ? " name=" : "", name ? name : "");
-    return who;
+    return text;
 }
 
 void kw_session_local(const struct kw_session *session, char *out, size_t len) {
@@ -383,16 +380,16 @@ void kw_session_local(const struct kw_session *session, char *out, size_t len) {
     kw_address_print((struct sockaddr *)&addr, out, len);
 }
 
-struct kw_session_rare *kw_session_rare(struct kw_session *session) {
-    if (!session->rare) {
-        session->rare = kw_calloc(1, sizeof(*session->rare));
-        session->rare->of_pipeline.watch_slot = -1;
-        session->pipeline.rare = &session->rare->of_pipeline;
+struct kw_session_cold *kw_session_cold(struct kw_session *session) {
+    if (!session->cold) {
+        session->cold = kw_calloc(1, sizeof(*session->cold));
+        session->cold->pipeline.watch_slot = -1;
+        session->pipeline.cold = &session->cold->pipeline;
     }
-    return session->rare;
+    return session->cold;
 }
 
-/* Half of a reply has left: nothing may come between it and the other half. */
+/* Returns true if a reply is partly written, so a push must wait. */
 static bool in_reply(const struct kw_session *session) {
     const struct kw_request *head = session->pipeline.queue_head;
     return head && head->flags & KW_REQF_REPLYING;
@@ -400,7 +397,7 @@ static bool in_reply(const struct kw_session *session) {
 
 struct kw_outq *kw_session_push_queue(struct kw_session *session) {
     kw_session_mark_dirty(session);
-    return in_reply(session) ? &kw_session_rare(session)->of_pipeline.pushes : &session->pipeline.out;
+    return in_reply(session) ? &kw_session_cold(session)->pipeline.pushes : &session->pipeline.out;
 }
 
 void kw_session_push(struct kw_session *session, struct kw_outq *frame) {

@@ -12,67 +12,67 @@
 #include "proxy/tracking/handlers.h"
 #include "proxy/tracking/tracking.h"
 
-enum turn { TURN_ON, TURN_OFF, TURN_WRONG };
+enum action { ACTION_ON, ACTION_OFF, ACTION_INVALID };
 
-/* The arguments of CLIENT TRACKING, kept while the client named by REDIRECT is looked for. */
-struct wish {
-    struct kw_tracking_options options; /* own */
-    enum turn turn;
-    struct kw_str error;    /* own; error in the options behind REDIRECT, which is sent only if that client exists */
-    struct kw_request *req; /* borrowed; lives until it has its reply */
+/* The arguments of CLIENT TRACKING, kept during the lookup of the REDIRECT client. */
+struct tracking_args {
+    struct kw_tracking_options options; /* owned */
+    enum action action;
+    struct kw_str error;    /* owned; error in an option after REDIRECT, sent only if that client exists */
+    struct kw_request *req; /* borrowed; valid until it is completed */
     bool found;
 };
 
-static void wish_deinit(struct wish *wish) {
-    kw_args_deinit(&wish->options.prefixes);
-    kw_str_deinit(&wish->error);
+static void args_deinit(struct tracking_args *args) {
+    kw_args_deinit(&args->options.prefixes);
+    kw_str_deinit(&args->error);
 }
 
-static void wish_free(void *context) {
-    wish_deinit(context);
+static void args_free(void *context) {
+    args_deinit(context);
     kw_free(context);
 }
 
-/* Parses the option at argv[*i]. False when wish->error has been written. */
-static bool take_option(struct kw_command_call *call, struct wish *wish, size_t *i) {
-    struct kw_tracking_options *options = &wish->options;
-    const struct kw_arg *word = &call->argv[*i];
+/* Parses the option at argv[*i]. Returns false and writes args->error if it is invalid. */
+static bool parse_option(struct kw_command_call *call, struct tracking_args *args, size_t *i) {
+    struct kw_tracking_options *options = &args->options;
+    const struct kw_arg *arg = &call->argv[*i];
     bool more = *i + 1 < call->argc;
-    if (kw_arg_is(word, "redirect") && more) {
+    if (kw_arg_is(arg, "redirect") && more) {
         long long id;
         if (options->redirect) {
-            kw_str_resp_error(&wish->error, "ERR A client can only redirect to a single other client");
+            kw_str_resp_error(&args->error, "ERR A client can only redirect to a single other client");
             return false;
         }
         if (!kw_arg_int(&call->argv[++*i], &id)) {
-            kw_str_resp_error(&wish->error, "ERR value is not an integer or out of range");
+            kw_str_resp_error(&args->error, "ERR value is not an integer or out of range");
             return false;
         }
-        options->redirect = id ? (uint64_t)id : UINT64_MAX; /* no client has the id 0 */
-    } else if (kw_arg_is(word, "bcast")) {
+        options->redirect = id ? (uint64_t)id : UINT64_MAX; /* no client has ID 0 */
+    } else if (kw_arg_is(arg, "bcast")) {
         options->bcast = true;
-    } else if (kw_arg_is(word, "optin")) {
+    } else if (kw_arg_is(arg, "optin")) {
         options->optin = true;
-    } else if (kw_arg_is(word, "optout")) {
+    } else if (kw_arg_is(arg, "optout")) {
         options->optout = true;
-    } else if (kw_arg_is(word, "noloop")) {
+    } else if (kw_arg_is(arg, "noloop")) {
         options->noloop = true;
-    } else if (kw_arg_is(word, "prefix") && more) {
+    } else if (kw_arg_is(arg, "prefix") && more) {
         kw_args_add(&options->prefixes, &call->argv[++*i], 1);
     } else {
-        kw_str_resp_error(&wish->error, "ERR syntax error");
+        kw_str_resp_error(&args->error, "ERR syntax error");
         return false;
     }
     return true;
 }
 
-/* A prefix as the client has given it. */
-static struct kw_arg own_prefix(const struct kw_arg *prefix) {
-    const struct kw_space *space = kw_space_of(kw_space_owner(prefix->data, prefix->len));
-    return space ? kw_space_restore(space, prefix->data, prefix->len, NULL) : *prefix;
+/* Returns a stored prefix in the form that the client sent. */
+static struct kw_arg client_prefix(const struct kw_arg *prefix) {
+    const struct kw_namespace *ns = kw_namespace_get(kw_namespace_database_of(prefix->data, prefix->len));
+    return ns ? kw_namespace_restore(ns, prefix->data, prefix->len, NULL) : *prefix;
 }
 
-/* Returns the first prefix from index `from` on that starts with `prefix` or is its start, or NULL. */
+/* Returns the first prefix at or after index `from` that overlaps `prefix`, or NULL. */
 static const struct kw_arg *find_overlap(const struct kw_arg *prefix, const struct kw_args *others, size_t from) {
     for (size_t i = from; i < others->argc; i++) {
         const struct kw_arg *other = &others->argv[i];
@@ -81,18 +81,15 @@ static const struct kw_arg *find_overlap(const struct kw_arg *prefix, const stru
     return NULL;
 }
 
-/*
- * Whether the prefixes are compatible. If one were the beginning of another, the client would get two invalidations for
- * a key.
- */
-static bool prefixes_fit(struct kw_str *out, const struct kw_tracking_options *options,
-                         const struct kw_tracking_options *now) {
+/* Returns false and writes an error if two prefixes overlap, which would cause duplicate invalidations. */
+static bool check_prefixes(struct kw_str *out, const struct kw_tracking_options *options,
+                           const struct kw_tracking_options *current) {
     for (size_t i = 0; i < options->prefixes.argc; i++) {
-        const struct kw_arg *mine = &options->prefixes.argv[i];
-        const struct kw_arg *existing = now ? find_overlap(mine, &now->prefixes, 0) : NULL;
-        const struct kw_arg *clash = existing ? existing : find_overlap(mine, &options->prefixes, i + 1);
+        const struct kw_arg *added = &options->prefixes.argv[i];
+        const struct kw_arg *existing = current ? find_overlap(added, &current->prefixes, 0) : NULL;
+        const struct kw_arg *clash = existing ? existing : find_overlap(added, &options->prefixes, i + 1);
         if (!clash) continue;
-        struct kw_arg shown = own_prefix(mine), other = own_prefix(clash);
+        struct kw_arg shown = client_prefix(added), other = client_prefix(clash);
         kw_str_resp_error(
             out, "ERR Prefix '%.*s' overlaps with %s prefix '%.*s'. Prefixes for a single client must not overlap.",
             (int)shown.len, shown.data, existing ? "an existing" : "another provided", (int)other.len, other.data);
@@ -101,15 +98,15 @@ static bool prefixes_fit(struct kw_str *out, const struct kw_tracking_options *o
     return true;
 }
 
-static const char *conflict(const struct kw_tracking_options *options, const struct kw_tracking_options *now) {
+static const char *find_conflict(const struct kw_tracking_options *options, const struct kw_tracking_options *current) {
     if (!options->bcast && options->prefixes.argc) return "PREFIX option requires BCAST mode to be enabled";
-    if (now && now->bcast != options->bcast) {
+    if (current && current->bcast != options->bcast) {
         return "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it "
                "with a different mode.";
     }
     if (options->bcast && (options->optin || options->optout)) return "OPTIN and OPTOUT are not compatible with BCAST";
     if (options->optin && options->optout) return "You can't specify both OPTIN mode and OPTOUT mode";
-    if (now && ((options->optin && now->optout) || (options->optout && now->optin))) {
+    if (current && ((options->optin && current->optout) || (options->optout && current->optin))) {
         return "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it "
                "with a different mode.";
     }
@@ -117,19 +114,19 @@ static const char *conflict(const struct kw_tracking_options *options, const str
 }
 
 /*
- * Starts tracking. Prefixes add up over several calls, with the new ones first; none means all keys. All other options
- * are those of the last call.
+ * Starts tracking. Prefixes accumulate across calls, newest first, and no prefix means all keys. The latest call sets
+ * all other options.
  */
-static void begin(struct kw_session *session, struct kw_tracking_options *options) {
-    const struct kw_tracking_options *now = kw_tracking_options(session);
+static void start_tracking(struct kw_session *session, struct kw_tracking_options *options) {
+    const struct kw_tracking_options *current = kw_tracking_options(session);
     bool has_all = !options->bcast || options->prefixes.argc > 0;
-    for (size_t i = 0; now && i < now->prefixes.argc; i++) has_all |= now->prefixes.argv[i].len == 0;
+    for (size_t i = 0; current && i < current->prefixes.argc; i++) has_all |= current->prefixes.argv[i].len == 0;
     if (!has_all) kw_args_add(&options->prefixes, &(struct kw_arg){"", 0}, 1);
-    if (now) kw_args_add(&options->prefixes, now->prefixes.argv, now->prefixes.argc);
+    if (current) kw_args_add(&options->prefixes, current->prefixes.argv, current->prefixes.argc);
     kw_tracking_start(session, options);
 }
 
-/* The reply comes later. Commands behind this one wait for it, because they must be tracked. */
+/* Defers the reply. Later commands wait for it, because they must be tracked. */
 static struct kw_request *reply_later(struct kw_command_call *call) {
     struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
     req->flags |= KW_REQF_EXCLUSIVE;
@@ -137,115 +134,113 @@ static struct kw_request *reply_later(struct kw_command_call *call) {
     return req;
 }
 
-/* Whether tracking must be started. If not, the reply has been written. */
-static bool wants_start(struct kw_session *session, const struct wish *wish, struct kw_str *out) {
-    const struct kw_tracking_options *now = kw_tracking_options(session);
-    const char *why = wish->turn == TURN_ON ? conflict(&wish->options, now) : NULL;
-    if (wish->error.len) {
-        kw_str_append(out, wish->error.data, wish->error.len);
-    } else if (wish->turn == TURN_OFF) {
+/* Returns true if tracking must be started. Otherwise, handles OFF or the error and writes the reply. */
+static bool wants_start(struct kw_session *session, const struct tracking_args *args, struct kw_str *out) {
+    const struct kw_tracking_options *current = kw_tracking_options(session);
+    const char *reason = args->action == ACTION_ON ? find_conflict(&args->options, current) : NULL;
+    if (args->error.len) {
+        kw_str_append(out, args->error.data, args->error.len);
+    } else if (args->action == ACTION_OFF) {
         kw_tracking_stop(session);
         kw_str_resp_simple(out, "OK");
-    } else if (wish->turn == TURN_WRONG) {
+    } else if (args->action == ACTION_INVALID) {
         kw_str_resp_error(out, "ERR syntax error");
-    } else if (why) {
-        kw_str_resp_error(out, "ERR %s", why);
+    } else if (reason) {
+        kw_str_resp_error(out, "ERR %s", reason);
     } else {
-        return prefixes_fit(out, &wish->options, now);
+        return check_prefixes(out, &args->options, current);
     }
     return false;
 }
 
-static void visit(struct kw_worker *worker, void *context) {
-    struct wish *wish = context;
-    struct kw_session *session = kw_session_find(worker, wish->options.redirect);
+static void lookup_target(struct kw_worker *worker, void *context) {
+    struct tracking_args *args = context;
+    struct kw_session *session = kw_session_find(worker, args->options.redirect);
     if (!session) return;
-    kw_tracking_make_target(session);
-    wish->options.redirect_worker = worker->index;
-    wish->found = true;
+    kw_tracking_add_target(session);
+    args->options.redirect_worker = worker->index;
+    args->found = true;
 }
 
-static void found(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    struct wish *wish = context;
-    struct kw_session *session = kw_session_of(wish->req->pipeline);
+static void on_lookup_done(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
+    struct tracking_args *args = context;
+    struct kw_session *session = kw_session_of(args->req->pipeline);
     (void)worker;
     (void)resp;
-    if (!wish->found) {
+    if (!args->found) {
         kw_str_resp_error(out, "ERR The client ID you want redirect to does not exist");
     } else if (!session) {
-        kw_str_resp_simple(out, "OK"); /* the client that asked is gone */
-    } else if (wants_start(session, wish, out)) {
-        begin(session, &wish->options);
-        kw_tracking_confirm(session, wish->req);
+        kw_str_resp_simple(out, "OK"); /* the requesting client has disconnected */
+    } else if (wants_start(session, args, out)) {
+        start_tracking(session, &args->options);
+        kw_tracking_confirm(session, args->req);
     }
 }
 
-static void find_target(struct kw_command_call *call, const struct wish *said) {
-    struct wish *wish = kw_malloc(sizeof(*wish));
-    *wish = *said;
-    wish->req = reply_later(call);
-    struct kw_visit round = {visit, found, wish_free, wish};
-    kw_visit_start(call->session->worker, wish->req, &round);
+static void find_target(struct kw_command_call *call, const struct tracking_args *parsed) {
+    struct tracking_args *args = kw_malloc(sizeof(*args));
+    *args = *parsed;
+    args->req = reply_later(call);
+    struct kw_visit round = {lookup_target, on_lookup_done, args_free, args};
+    kw_visit_start(call->session->worker, args->req, &round);
 }
 
-/*
- * Options are parsed from left to right, and the client of REDIRECT is looked for at its place among them, as in Redis.
- */
+/* As in Redis, options are parsed left to right, so an unknown REDIRECT client takes precedence over later errors. */
 void kw_cmd_client_tracking(struct kw_command_call *call) {
-    struct wish wish = {.turn = TURN_WRONG};
-    if (kw_arg_is(&call->argv[2], "on")) wish.turn = TURN_ON;
-    if (kw_arg_is(&call->argv[2], "off")) wish.turn = TURN_OFF;
-    for (size_t i = 3; i < call->argc && take_option(call, &wish, &i); i++) continue;
-    if (wish.options.redirect) {
-        find_target(call, &wish); /* this takes ownership of the wish */
+    struct tracking_args args = {.action = ACTION_INVALID};
+    if (kw_arg_is(&call->argv[2], "on")) args.action = ACTION_ON;
+    if (kw_arg_is(&call->argv[2], "off")) args.action = ACTION_OFF;
+    for (size_t i = 3; i < call->argc && parse_option(call, &args, &i); i++) continue;
+    if (args.options.redirect) {
+        find_target(call, &args); /* takes ownership of the contents of `args` */
         return;
     }
-    if (wants_start(call->session, &wish, call->out)) {
-        begin(call->session, &wish.options);
+    if (wants_start(call->session, &args, call->out)) {
+        start_tracking(call->session, &args.options);
         kw_tracking_confirm(call->session, reply_later(call));
     }
-    wish_deinit(&wish);
+    args_deinit(&args);
 }
 
 void kw_cmd_client_caching(struct kw_command_call *call) {
-    const struct kw_tracking_options *now = kw_tracking_options(call->session);
+    const struct kw_tracking_options *current = kw_tracking_options(call->session);
     bool yes = kw_arg_is(&call->argv[2], "yes");
-    if (!now) {
+    if (!current) {
         kw_str_resp_error(call->out, "ERR CLIENT CACHING can be called only when the client is in tracking mode with "
                                      "OPTIN or OPTOUT mode enabled");
     } else if (!yes && !kw_arg_is(&call->argv[2], "no")) {
         kw_str_resp_error(call->out, "ERR syntax error");
-    } else if (yes && !now->optin) {
+    } else if (yes && !current->optin) {
         kw_str_resp_error(call->out, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.");
-    } else if (!yes && !now->optout) {
+    } else if (!yes && !current->optout) {
         kw_str_resp_error(call->out, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.");
     } else {
-        kw_tracking_caching(call->session, yes ? KW_CACHING_YES : KW_CACHING_NO);
+        kw_tracking_set_caching(call->session, yes ? KW_CACHING_YES : KW_CACHING_NO);
         kw_str_resp_simple(call->out, "OK");
     }
 }
 
 void kw_cmd_client_getredir(struct kw_command_call *call) {
-    const struct kw_tracking_options *now = kw_tracking_options(call->session);
-    kw_str_resp_int(call->out, now ? (long long)now->redirect : -1);
+    const struct kw_tracking_options *current = kw_tracking_options(call->session);
+    kw_str_resp_int(call->out, current ? (long long)current->redirect : -1);
 }
 
 void kw_cmd_client_trackinginfo(struct kw_command_call *call) {
     struct kw_session *session = call->session;
-    const struct kw_tracking_options *now = kw_tracking_options(session);
+    const struct kw_tracking_options *current = kw_tracking_options(session);
     enum kw_caching caching = session->pipeline.caching;
     const struct {
         const char *name;
         bool on;
     } flags[] = {
-        {"off", !now},
-        {"on", now},
-        {"bcast", now && now->bcast},
-        {"optin", now && now->optin},
-        {"caching-yes", now && now->optin && caching == KW_CACHING_YES},
-        {"optout", now && now->optout},
-        {"caching-no", now && now->optout && caching == KW_CACHING_NO},
-        {"noloop", now && now->noloop},
+        {"off", !current},
+        {"on", current},
+        {"bcast", current && current->bcast},
+        {"optin", current && current->optin},
+        {"caching-yes", current && current->optin && caching == KW_CACHING_YES},
+        {"optout", current && current->optout},
+        {"caching-no", current && current->optout && caching == KW_CACHING_NO},
+        {"noloop", current && current->noloop},
         {"broken_redirect", kw_tracking_is_broken(session)},
     };
     size_t count = 0;
@@ -256,11 +251,11 @@ void kw_cmd_client_trackinginfo(struct kw_command_call *call) {
     for (size_t i = 0; i < KW_ARRAY_LEN(flags); i++) {
         if (flags[i].on) kw_str_resp_text(call->out, flags[i].name);
     }
-    kw_str_resp_named_int(call->out, "redirect", now ? (long long)now->redirect : -1);
+    kw_str_resp_named_int(call->out, "redirect", current ? (long long)current->redirect : -1);
     kw_str_resp_text(call->out, "prefixes");
-    kw_str_resp_array(call->out, now ? now->prefixes.argc : 0);
-    for (size_t i = 0; now && i < now->prefixes.argc; i++) {
-        struct kw_arg prefix = own_prefix(&now->prefixes.argv[i]);
+    kw_str_resp_array(call->out, current ? current->prefixes.argc : 0);
+    for (size_t i = 0; current && i < current->prefixes.argc; i++) {
+        struct kw_arg prefix = client_prefix(&current->prefixes.argv[i]);
         kw_str_resp_bulk(call->out, prefix.data, prefix.len);
     }
 }

@@ -1,6 +1,6 @@
 /*
- * Passes invalidations to other clients (REDIRECT), in order, as messages between workers. The clients that receive
- * them are in a short list of their worker, because there are never many.
+ * Forwards invalidations to REDIRECT targets, in order, through the workers' mailboxes. Each worker keeps its few
+ * targets in an array. If a target has disconnected, the sender is notified.
  */
 
 #include <string.h>
@@ -13,11 +13,11 @@
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 
-struct note {
-    struct kw_worker *home;
-    uint64_t from; /* client id of the sender */
+struct invalidation {
+    struct kw_worker *sender_worker;
+    uint64_t from; /* client ID of the sender */
     uint64_t to;
-    void (*gone)(void *session);
+    void (*on_target_gone)(void *session);
     size_t len;
     char frame[];
 };
@@ -29,7 +29,7 @@ static struct kw_session *target_by_id(struct kw_worker *worker, uint64_t id) {
     return NULL;
 }
 
-void kw_tracking_make_target(struct kw_session *session) {
+void kw_tracking_add_target(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (target_by_id(worker, session->pipeline.id)) return;
     worker->tracking->targets =
@@ -37,7 +37,7 @@ void kw_tracking_make_target(struct kw_session *session) {
     worker->tracking->targets[worker->tracking->target_count++] = session;
 }
 
-void kw_tracking_leave_target(struct kw_session *session) {
+void kw_tracking_remove_target(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     for (size_t i = 0; i < worker->tracking->target_count; i++) {
         if (worker->tracking->targets[i] != session) continue;
@@ -46,19 +46,16 @@ void kw_tracking_leave_target(struct kw_session *session) {
     }
 }
 
-/*
- * Writes the invalidation to the client: as it is in RESP3, as a pub/sub message in RESP2 when the client is
- * subscribed.
- */
-static void hand_on(struct kw_session *target, const struct note *note) {
+/* Writes the invalidation to the target: unchanged in RESP3, or as a pub/sub message to a RESP2 subscriber. */
+static void deliver(struct kw_session *target, const struct invalidation *invalidation) {
     static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
     static const char message[] = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
     struct kw_str text = {0};
     if (target->pipeline.resp3) {
-        kw_str_append(&text, note->frame, note->len);
-    } else if (target->subscribed && note->len >= sizeof(head)) {
-        const char *keys = note->frame + sizeof(head) - 1;
-        size_t len = note->len - (sizeof(head) - 1);
+        kw_str_append(&text, invalidation->frame, invalidation->len);
+    } else if (target->subscribed && invalidation->len >= sizeof(head)) {
+        const char *keys = invalidation->frame + sizeof(head) - 1;
+        size_t len = invalidation->len - (sizeof(head) - 1);
         kw_str_append_text(&text, message);
         if (*keys == '_') {
             kw_str_resp_null_array(&text, 2);
@@ -75,32 +72,33 @@ static void hand_on(struct kw_session *target, const struct note *note) {
     kw_str_deinit(&text);
 }
 
-static void come_back(struct kw_worker *worker, void *ctx) {
-    struct note *note = ctx;
-    struct kw_session *session = kw_session_find(worker, note->from);
-    if (session) note->gone(session);
-    kw_free(note);
+static void on_undeliverable(struct kw_worker *worker, void *ctx) {
+    struct invalidation *invalidation = ctx;
+    struct kw_session *session = kw_session_find(worker, invalidation->from);
+    if (session) invalidation->on_target_gone(session);
+    kw_free(invalidation);
 }
 
-static void arrive(struct kw_worker *worker, void *ctx) {
-    struct note *note = ctx;
-    struct kw_session *target = target_by_id(worker, note->to);
+static void on_invalidation(struct kw_worker *worker, void *ctx) {
+    struct invalidation *invalidation = ctx;
+    struct kw_session *target = target_by_id(worker, invalidation->to);
     if (target) {
-        hand_on(target, note);
-        kw_free(note);
+        deliver(target, invalidation);
+        kw_free(invalidation);
         return;
     }
-    if (!kw_mailbox_call(&note->home->mailbox, come_back, note)) kw_free(note);
+    if (!kw_mailbox_call(&invalidation->sender_worker->mailbox, on_undeliverable, invalidation)) kw_free(invalidation);
 }
 
 void kw_tracking_forward(struct kw_session *from, unsigned worker, uint64_t id, const char *frame, size_t len,
-                         void (*gone)(void *session)) {
-    struct note *note = kw_calloc(1, sizeof(*note) + len);
-    note->home = from->worker;
-    note->from = from->pipeline.id;
-    note->to = id;
-    note->gone = gone;
-    note->len = len;
-    memcpy(note->frame, frame, len);
-    if (!kw_mailbox_call(&from->worker->server->workers[worker].mailbox, arrive, note)) kw_free(note);
+                         void (*on_target_gone)(void *session)) {
+    struct invalidation *invalidation = kw_calloc(1, sizeof(*invalidation) + len);
+    invalidation->sender_worker = from->worker;
+    invalidation->from = from->pipeline.id;
+    invalidation->to = id;
+    invalidation->on_target_gone = on_target_gone;
+    invalidation->len = len;
+    memcpy(invalidation->frame, frame, len);
+    if (!kw_mailbox_call(&from->worker->server->workers[worker].mailbox, on_invalidation, invalidation))
+        kw_free(invalidation);
 }

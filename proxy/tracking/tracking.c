@@ -1,6 +1,6 @@
 /*
- * The tracking clients of a worker. A tracker belongs to its session. It has private links to the nodes, which are
- * closed with it.
+ * Manages a worker's tracking clients. Each session owns a tracker, which owns its dedicated links to the nodes. Losing
+ * a link invalidates the client's entire cache.
  */
 #include "proxy/tracking/tracking.h"
 
@@ -25,30 +25,29 @@
 struct tracked_node {
     LIST_ENTRY(tracked_node) entry;
     struct kw_tracker *tracker;
-    struct kw_node *node; /* borrowed; it lives as long as a link */
-    struct kw_link *data; /* borrowed; for commands and replies; NULL until the link for invalidations is ready */
-    struct kw_link
-        *invalidations; /* borrowed; gets the invalidations. NULL when they come on `data`: in RESP3 without REDIRECT */
-    bool on;            /* the node has confirmed CLIENT TRACKING */
-    bool news;          /* the client may have cached something from here since it was last told to forget everything */
+    struct kw_node *node;          /* borrowed; outlives its links */
+    struct kw_link *data;          /* borrowed; for commands; NULL until the invalidation link is ready */
+    struct kw_link *invalidations; /* borrowed; NULL in RESP3 without REDIRECT, where `data` carries them */
+    bool confirmed;                /* the node has confirmed CLIENT TRACKING */
+    bool may_be_cached;            /* the client may have cached keys from this node since the last flush */
 };
 
 struct kw_tracker {
     LIST_ENTRY(kw_tracker) entry; /* in the worker's list */
     struct kw_session *session;   /* borrowed */
     struct kw_tracking_options options;
-    LIST_HEAD(, tracked_node) nodes; /* own */
-    enum kw_caching caching_next;    /* what CLIENT CACHING said, for the command after the present one */
-    struct kw_request *confirm;      /* borrowed; the CLIENT TRACKING that gets its reply when all links are on */
+    LIST_HEAD(, tracked_node) nodes; /* owned */
+    enum kw_caching caching_next;    /* pending CLIENT CACHING for the next command */
+    struct kw_request *confirm;      /* borrowed; CLIENT TRACKING, completed when all nodes confirm */
     uint64_t confirm_due_us;
-    bool told; /* the client has the reply that tracking is on */
+    bool acknowledged; /* the client has received the reply to CLIENT TRACKING ON */
     bool broken;
-    bool forgotten; /* the client was told to forget everything, and has read nothing since */
-    bool reopened;  /* BCAST: invalidations may have been missed until all links are on again */
+    bool flushed;  /* the client's cache was flushed, and it has read nothing since */
+    bool reopened; /* BCAST: invalidations may be missed until all nodes confirm again */
 };
 
 static struct kw_tracker *tracker_of(const struct kw_session *session) {
-    return session->rare ? session->rare->tracker : NULL;
+    return session->cold ? session->cold->tracker : NULL;
 }
 
 const struct kw_tracking_options *kw_tracking_options(const struct kw_session *session) {
@@ -83,9 +82,9 @@ static void on_target_gone(void *ref) {
     kw_str_deinit(&text);
 }
 
-static const char forget_all[] = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+static const char invalidate_all[] = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
-/* Whether there are reads in flight, whose replies the client may still put into its cache. */
+/* Returns true if reads are in flight, whose replies the client may still cache. */
 static bool has_reads_in_flight(const struct kw_session *session) {
     for (const struct kw_request *req = session->pipeline.active_head; req; req = req->active_next) {
         if (req->flags & KW_REQF_READONLY) return true;
@@ -93,30 +92,29 @@ static bool has_reads_in_flight(const struct kw_session *session) {
     return false;
 }
 
-/* The client forgets everything. So later invalidations of all keys are not needed, unless reads are in flight. */
-static void note_forgotten(struct kw_tracker *tracker) {
+/* Records a flush of the client's cache. Further flushes are redundant unless reads are in flight. */
+static void mark_flushed(struct kw_tracker *tracker) {
     bool reads = has_reads_in_flight(tracker->session);
-    tracker->forgotten = !reads;
+    tracker->flushed = !reads;
     struct tracked_node *tracked;
-    LIST_FOREACH(tracked, &tracker->nodes, entry) tracked->news = reads;
+    LIST_FOREACH(tracked, &tracker->nodes, entry) tracked->may_be_cached = reads;
 }
 
 /*
- * Sends an invalidation, in RESP3 as a node writes it, to the client or to the one it named with REDIRECT. `tracked` is
- * the node that it came from; NULL when the proxy itself made it. After FLUSHALL every shard invalidates all keys. The
- * client gets that once, unless it has read something since. Before the reply that tracking is on, the client has
- * nothing to forget and may get no push.
+ * Sends a RESP3 invalidation to the client or its REDIRECT target. `tracked` is the source node, or NULL if the proxy
+ * generated it. After FLUSHALL every shard invalidates all keys, but the client gets only one message unless it has
+ * read in between. Nothing is pushed before the reply to CLIENT TRACKING ON.
  */
 static void invalidate(struct kw_tracker *tracker, struct tracked_node *tracked, const char *frame, size_t len) {
     struct kw_session *session = tracker->session;
-    bool all = len == sizeof(forget_all) - 1 && memcmp(frame, forget_all, len) == 0;
-    if (!tracker->told) return;
-    if (all && (tracked ? !tracked->news : tracker->forgotten)) return;
+    bool all = len == sizeof(invalidate_all) - 1 && memcmp(frame, invalidate_all, len) == 0;
+    if (!tracker->acknowledged) return;
+    if (all && (tracked ? !tracked->may_be_cached : tracker->flushed)) return;
     if (all) {
-        note_forgotten(tracker);
+        mark_flushed(tracker);
     } else {
-        tracker->forgotten = false;
-        if (tracked) tracked->news = true;
+        tracker->flushed = false;
+        if (tracked) tracked->may_be_cached = true;
     }
     if (tracker->options.redirect) {
         kw_tracking_forward(session, tracker->options.redirect_worker, tracker->options.redirect, frame, len,
@@ -127,7 +125,7 @@ static void invalidate(struct kw_tracker *tracker, struct tracked_node *tracked,
 }
 
 static void flush(struct kw_tracker *tracker) {
-    invalidate(tracker, NULL, forget_all, sizeof(forget_all) - 1);
+    invalidate(tracker, NULL, invalidate_all, sizeof(invalidate_all) - 1);
 }
 
 /* ---- links */
@@ -144,13 +142,13 @@ static void disown(struct kw_link *link) {
     link->owner_ref = NULL;
 }
 
-/* Closes both links on purpose. Commands that the client has sent are still run. */
-static void tracked_close(struct tracked_node *tracked, const char *why) {
+/* Closes both links gracefully. Commands that the client has already sent still run. */
+static void tracked_close(struct tracked_node *tracked, const char *reason) {
     LIST_REMOVE(tracked, entry);
     disown(tracked->data);
     disown(tracked->invalidations);
     if (tracked->data) kw_link_retire(tracked->data);
-    if (tracked->invalidations) kw_link_close(tracked->invalidations, why);
+    if (tracked->invalidations) kw_link_close(tracked->invalidations, reason);
     kw_free(tracked);
 }
 
@@ -166,28 +164,28 @@ static void on_lost(struct kw_link *link) {
 }
 
 /*
- * Writes the invalidation anew when it may have names of keys of numbered databases, or of families. It does not say
- * which database a key is in, as in Redis. Keyway's internal keys are left out, and `out` stays empty if no key is
- * left. False: the frame needs no change.
+ * Rewrites an invalidation that may contain stored names from numbered databases or key families. As in Redis, the
+ * result does not identify the database. Internal keys are omitted, and `out` stays empty if no key remains. Returns
+ * false if the frame needs no change.
  */
 static bool restore_names(const struct kw_worker *worker, const char *frame, size_t len, struct kw_str *out) {
     const char *end = frame + len, *at = frame;
-    bool others =
-        kw_server_limits(worker->server)->databases > 1 && (kw_space_any_spread() || memmem(frame, len, "\r\n{db", 5));
-    if (!others && !kw_space_number(0) && !memmem(frame, len, "\r\nkeyway:", 9)) return false;
+    bool has_databases = kw_server_limits(worker->server)->databases > 1 &&
+                         (kw_namespace_any_spread() || memmem(frame, len, "\r\n{db", 5));
+    if (!has_databases && !kw_namespace_number(0) && !memmem(frame, len, "\r\nkeyway:", 9)) return false;
     for (int line = 0; at && line < 4; line++) {
-        at = memchr(at, '\n', (size_t)(end - at)); /* behind ">2", "$10", "invalidate", and the number of names */
+        at = memchr(at, '\n', (size_t)(end - at)); /* skip ">2", "$10", "invalidate" and the array header */
         if (at) at++;
     }
     if (!at || at == end) return false;
     struct kw_str names = {0};
     size_t count = 0;
-    char *room = kw_malloc(len);
+    char *buf = kw_malloc(len);
     struct kw_resp_reader reader = kw_resp_reader_over(at, (size_t)(end - at));
     while (kw_resp_peek(&reader)) {
         struct kw_arg stored = kw_resp_take_string(&reader);
-        if (reader.failed || kw_space_is_own(stored.data, stored.len)) continue;
-        struct kw_arg name = kw_space_client_name(kw_space_of_stored(stored.data, stored.len), stored, room);
+        if (reader.failed || kw_namespace_is_internal(stored.data, stored.len)) continue;
+        struct kw_arg name = kw_namespace_client_name(kw_namespace_of_stored(stored.data, stored.len), stored, buf);
         kw_str_resp_bulk(&names, name.data, name.len);
         count++;
     }
@@ -198,7 +196,7 @@ static bool restore_names(const struct kw_worker *worker, const char *frame, siz
         kw_str_append(out, names.data, names.len);
     }
     kw_str_deinit(&names);
-    kw_free(room);
+    kw_free(buf);
     return !reader.failed;
 }
 
@@ -222,17 +220,17 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     char small[512];
     char *text = frame->bytes <= sizeof(small) ? small : kw_malloc(frame->bytes);
     size_t len = kw_outq_peek(frame, text, frame->bytes);
-    static const char begins[] = ">2\r\n$10\r\ninvalidate\r\n";
-    bool known = len >= sizeof(begins) && memcmp(text, begins, sizeof(begins) - 1) == 0;
+    static const char prefix[] = ">2\r\n$10\r\ninvalidate\r\n";
+    bool known = len >= sizeof(prefix) && memcmp(text, prefix, sizeof(prefix) - 1) == 0;
     if (known) invalidate_stored(tracked->tracker, tracked, text, len);
     if (text != small) kw_free(text);
 }
 
-static bool all_on(const struct kw_tracker *tracker) {
+static bool all_confirmed(const struct kw_tracker *tracker) {
     const struct kw_worker *worker = tracker->session->worker;
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
         const struct tracked_node *tracked = node->serves_slots ? tracked_find(tracker, node) : NULL;
-        if (node->serves_slots && (!tracked || !tracked->on)) return false;
+        if (node->serves_slots && (!tracked || !tracked->confirmed)) return false;
     }
     return true;
 }
@@ -241,13 +239,13 @@ static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
     struct kw_request *req = tracker->confirm;
     if (!req) return;
     tracker->confirm = NULL;
-    tracker->told = true;
+    tracker->acknowledged = true;
     kw_request_finish_async(tracker->session->worker, req,
                             &(struct kw_str){.data = (char *)reply, .len = strlen(reply)});
 }
 
 static void on_ready(struct kw_link *link);
-/* Sends CLIENT CACHING right before the command that it was meant for. */
+/* Sends CLIENT CACHING immediately before the command that it applies to. */
 static int send_caching(struct kw_link *link, const struct kw_request *req) {
     return kw_link_send_command(link, NULL, "CLIENT CACHING %s", req->flags & KW_REQF_CACHING_YES ? "YES" : "NO");
 }
@@ -270,14 +268,14 @@ static bool has_all_keys(const struct kw_tracking_options *options) {
 }
 
 /* Sends CLIENT TRACKING ON with the client's options, and the first `prefix_count` of its prefixes. */
-static int send_on(struct kw_link *link, const struct tracked_node *tracked, size_t prefix_count) {
+static int send_tracking_on(struct kw_link *link, const struct tracked_node *tracked, size_t prefix_count) {
     const struct kw_tracking_options *options = &tracked->tracker->options;
     struct kw_str text = {0};
-    /* A node takes no prefix for all keys. It accepts all keys in addition to other prefixes only in this form. */
+    /* To track all keys in addition to other prefixes, the command must be sent without any prefix. */
     if (has_all_keys(options)) prefix_count = 0;
-    size_t words = (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefix_count * 2 +
-                   (options->optin ? 1U : 0) + (options->optout ? 1U : 0) + (options->noloop ? 1U : 0);
-    kw_resp_command_start(&text, words, "CLIENT TRACKING ON");
+    size_t argc = (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefix_count * 2 +
+                  (options->optin ? 1U : 0) + (options->optout ? 1U : 0) + (options->noloop ? 1U : 0);
+    kw_resp_command_start(&text, argc, "CLIENT TRACKING ON");
     if (tracked->invalidations) {
         kw_str_resp_text(&text, "REDIRECT");
         kw_str_resp_count(&text, tracked->invalidations->node_client_id);
@@ -295,21 +293,21 @@ static int send_on(struct kw_link *link, const struct tracked_node *tracked, siz
     return err;
 }
 
-/* Opens the link for commands. When CLIENT TRACKING cannot be sent, the link is closed. */
+/* Opens the command link. Closes it again if CLIENT TRACKING cannot be sent. */
 static void open_data(struct tracked_node *tracked) {
     struct kw_link *link = kw_link_get_private(tracked->node, kw_session_resp(tracked->tracker->session));
     if (!link) return;
     link->owner = &tracking_owner;
     link->owner_ref = tracked;
     tracked->data = link;
-    if (send_on(link, tracked, tracked->tracker->options.prefixes.argc)) kw_link_close(link, "out of memory");
+    if (send_tracking_on(link, tracked, tracked->tracker->options.prefixes.argc)) kw_link_close(link, "out of memory");
 }
 
 static struct tracked_node *tracked_open(struct kw_tracker *tracker, struct kw_node *node) {
     struct tracked_node *tracked = kw_calloc(1, sizeof(*tracked));
     tracked->tracker = tracker;
     tracked->node = node;
-    tracked->news = true;
+    tracked->may_be_cached = true;
     LIST_INSERT_HEAD(&tracker->nodes, tracked, entry);
     if (tracker->session->pipeline.resp3 && !tracker->options.redirect) {
         open_data(tracked);
@@ -322,7 +320,7 @@ static struct tracked_node *tracked_open(struct kw_tracker *tracker, struct kw_n
     return NULL;
 }
 
-/* The link for invalidations has got its client id, or the node has confirmed CLIENT TRACKING. */
+/* Called when the invalidation link has its client ID, or when the node confirms CLIENT TRACKING. */
 static void on_ready(struct kw_link *link) {
     struct tracked_node *tracked = link->owner_ref;
     struct kw_tracker *tracker = tracked->tracker;
@@ -332,13 +330,13 @@ static void on_ready(struct kw_link *link) {
         return;
     }
     if (link != tracked->data) return;
-    tracked->on = true;
+    tracked->confirmed = true;
     if (link->set_up_late) {
-        /* The node was busy at first, and has not recorded what was read until now. */
+        /* The node was busy during setup, so it has not tracked the reads so far. */
         link->set_up_late = false;
         flush(tracker);
     }
-    if (!all_on(tracker)) return;
+    if (!all_confirmed(tracker)) return;
     bool missed = tracker->reopened;
     tracker->reopened = false;
     if (tracker->confirm) {
@@ -351,13 +349,13 @@ static void on_ready(struct kw_link *link) {
 struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *node) {
     struct kw_tracker *tracker = tracker_of(session);
     struct tracked_node *tracked = tracked_find(tracker, node);
-    tracker->forgotten = false; /* the client is about to read something */
+    tracker->flushed = false; /* the client is about to read something */
     if (!tracked) tracked = tracked_open(tracker, node);
-    if (tracked) tracked->news = true;
+    if (tracked) tracked->may_be_cached = true;
     return tracked && tracked->data && !tracked->data->closing ? tracked->data : NULL;
 }
 
-/* ---- start and end */
+/* ---- start and stop */
 
 static void tracked_close_all(struct kw_tracker *tracker) {
     while (!LIST_EMPTY(&tracker->nodes)) tracked_close(LIST_FIRST(&tracker->nodes), "the client disabled tracking");
@@ -371,26 +369,26 @@ static struct kw_tracker *tracker_new(struct kw_session *session) {
     return tracker;
 }
 
-/* Sends CLIENT TRACKING again on all links. A link on which that fails is closed. */
-static void say_again(struct kw_tracker *tracker, size_t new_prefixes) {
+/* Resends CLIENT TRACKING on all links. Closes a link if that fails. */
+static void resend_tracking(struct kw_tracker *tracker, size_t new_prefixes) {
     struct tracked_node *next;
     for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
         next = LIST_NEXT(tracked, entry);
         if (!tracked->data) continue; /* CLIENT TRACKING will be sent when the link is ready */
-        tracked->on = false;
-        if (send_on(tracked->data, tracked, new_prefixes)) kw_link_close(tracked->data, "out of memory");
+        tracked->confirmed = false;
+        if (send_tracking_on(tracked->data, tracked, new_prefixes)) kw_link_close(tracked->data, "out of memory");
     }
 }
 
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options) {
-    struct kw_session_rare *rare = kw_session_rare(session);
-    struct kw_tracker *tracker = rare->tracker;
+    struct kw_session_cold *cold = kw_session_cold(session);
+    struct kw_tracker *tracker = cold->tracker;
     struct kw_tracking_options before = {0};
     bool again = tracker != NULL;
     if (again) {
         before = tracker->options;
     } else {
-        tracker = rare->tracker = tracker_new(session);
+        tracker = cold->tracker = tracker_new(session);
     }
     tracker->options = *options;
     *options = (struct kw_tracking_options){0};
@@ -398,10 +396,10 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
     session->pipeline.tracking = true;
     session->worker->routes.seq++;
     if (again && !before.redirect == !tracker->options.redirect) {
-        /* The nodes keep what they have recorded. */
-        say_again(tracker, tracker->options.prefixes.argc - before.prefixes.argc);
+        /* The nodes keep their tracking tables. */
+        resend_tracking(tracker, tracker->options.prefixes.argc - before.prefixes.argc);
     } else if (again) {
-        /* Invalidations come on other links from now on, and these do not know what was read before. */
+        /* Invalidations now need different links, on which earlier reads are not tracked. */
         tracked_close_all(tracker);
         flush(tracker);
     }
@@ -437,45 +435,45 @@ void kw_tracking_stop(struct kw_session *session) {
     LIST_REMOVE(tracker, entry);
     kw_args_deinit(&tracker->options.prefixes);
     kw_free(tracker);
-    session->rare->tracker = NULL;
+    session->cold->tracker = NULL;
     session->pipeline.tracking = false;
-    session->pipeline.caching = KW_CACHING_UNSAID;
+    session->pipeline.caching = KW_CACHING_UNSET;
     worker->routes.seq++;
 }
 
-/* Changes the protocol of the links, while the nodes go on tracking. A link on which that fails is closed. */
-static void speak(struct kw_tracker *tracker) {
+/* Switches the links' protocol without interrupting tracking. Closes a link if that fails. */
+static void switch_link_protocol(struct kw_tracker *tracker) {
     struct tracked_node *next;
     for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
         next = LIST_NEXT(tracked, entry);
-        if (tracked->data && kw_link_speak(tracked->data, kw_session_resp(tracker->session))) {
+        if (tracked->data && kw_link_set_protocol(tracked->data, kw_session_resp(tracker->session))) {
             kw_link_close(tracked->data, "out of memory");
         }
     }
 }
 
-void kw_tracking_protocol(struct kw_session *session) {
+void kw_tracking_switch_protocol(struct kw_session *session) {
     struct kw_tracker *tracker = tracker_of(session);
     if (!tracker || LIST_EMPTY(&tracker->nodes)) return;
     if (!session->pipeline.resp3 || tracker->options.redirect) {
-        speak(tracker);
+        switch_link_protocol(tracker);
         return;
     }
-    /* In RESP3 invalidations must come on the link for commands. In RESP2 they had a link of their own. */
+    /* In RESP3, invalidations must arrive on the command link. In RESP2 they used a separate one. */
     tracked_close_all(tracker);
     flush(tracker);
 }
 
-void kw_tracking_caching(struct kw_session *session, enum kw_caching caching) {
+void kw_tracking_set_caching(struct kw_session *session, enum kw_caching caching) {
     tracker_of(session)->caching_next = caching;
 }
 
 void kw_tracking_next_command(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_tracker *tracker = tracker_of(session);
-    /* CLIENT CACHING before MULTI is valid until EXEC. */
+    /* CLIENT CACHING before MULTI applies until EXEC. */
     if (session->transaction) return;
     session->pipeline.caching = (uint8_t)tracker->caching_next;
-    if (!(cmd->traits & KW_TRAIT_CACHING)) tracker->caching_next = KW_CACHING_UNSAID;
+    if (!(cmd->traits & KW_TRAIT_CACHING)) tracker->caching_next = KW_CACHING_UNSET;
 }
 
 void kw_tracking_flush_all(struct kw_worker *worker) {

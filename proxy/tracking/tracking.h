@@ -1,12 +1,12 @@
 /*
- * CLIENT TRACKING. A node remembers which keys each *connection* has read. So a tracking client has its own link to
- * every node that it uses, and all its commands go there. Invalidations come back in one of two ways:
+ * CLIENT TRACKING. A node tracks the keys that each *connection* has read, so a tracking client has a dedicated link to
+ * every node that it uses, which carries all its commands. Invalidations arrive in one of two ways:
  *
  *   RESP3                      on the same link as the replies
  *   RESP2, or with REDIRECT    on a second link; the first one uses the client's protocol
  *
- * Whenever an invalidation may have been missed, because a link was lost or a slot has another owner, the client is
- * told to forget all keys.
+ * If an invalidation may have been missed, because a link was lost or a slot changed owner, the proxy invalidates the
+ * client's entire cache.
  */
 #ifndef KW_PROXY_TRACKING_TRACKING_H
 #define KW_PROXY_TRACKING_TRACKING_H
@@ -27,46 +27,42 @@ struct kw_request;
 struct kw_session;
 struct kw_worker;
 
-/* A worker's share of CLIENT TRACKING. Starts as all zeros. */
+/* Per-worker CLIENT TRACKING state. Zero-initialize it. */
 struct kw_tracking_state {
-    LIST_HEAD(, kw_tracker) trackers; /* list; the sessions own them */
+    LIST_HEAD(, kw_tracker) trackers; /* owned by their sessions */
     struct kw_session **targets;      /* owned array of the clients that receive redirected invalidations */
     size_t target_count;
 };
 
 struct kw_tracking_options {
     bool bcast, optin, optout, noloop;
-    uint64_t redirect;        /* client id; 0: none */
+    uint64_t redirect;        /* client ID, or 0 */
     unsigned redirect_worker; /* index of that client's worker */
     struct kw_args prefixes;
 };
 
 /* Starts tracking, or adds prefixes. Takes ownership of the options. The session must have no requests in flight. */
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options);
-/*
- * Replies OK to `req` when the necessary nodes have confirmed, or an error after request-timeout. `req` must be
- * asynchronous.
- */
+/* Completes the asynchronous `req` with OK once the required nodes confirm, or with an error after request-timeout. */
 void kw_tracking_confirm(struct kw_session *session, struct kw_request *req);
-/* Ends tracking. Call it at the end of the session too. */
+/* Stops tracking. Also call it when the session closes. */
 void kw_tracking_stop(struct kw_session *session);
-/* The client has changed its protocol. It must have no requests in flight. */
-void kw_tracking_protocol(struct kw_session *session);
+/* Adapts the links after the client has switched protocols. The session must have no requests in flight. */
+void kw_tracking_switch_protocol(struct kw_session *session);
 
-/* The present options; NULL when the client does not track. */
+/* Returns the current options, or NULL if tracking is off. */
 const struct kw_tracking_options *kw_tracking_options(const struct kw_session *session);
-/* Whether the client named by REDIRECT is gone. */
+/* Returns true if the REDIRECT target has disconnected. */
 bool kw_tracking_is_broken(const struct kw_session *session);
 
-/* CLIENT CACHING, which is valid for the next command or transaction. */
-void kw_tracking_caching(struct kw_session *session, enum kw_caching caching);
+/* Records CLIENT CACHING, which applies to the next command or transaction. */
+void kw_tracking_set_caching(struct kw_session *session, enum kw_caching caching);
 /*
- * Call it before each command. It applies what CLIENT CACHING said to this command, and forgets it unless this is
- * another CLIENT command.
+ * Applies a pending CLIENT CACHING to `cmd`, and clears it unless `cmd` is a CLIENT command. Call before each command.
  */
 void kw_tracking_next_command(struct kw_session *session, const struct kw_command *cmd);
 
-/* The session's own link to the node; NULL while it is not ready. */
+/* Returns the session's dedicated link to the node, or NULL if it is not ready. */
 struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *node);
 
 /*
@@ -76,22 +72,21 @@ struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *nod
 void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_t len);
 
 /*
- * Tells all tracking clients to forget everything, because slots have other owners. These did not record which keys the
- * clients had read.
+ * Invalidates the caches of all tracking clients after slots change owner. The new owners did not track earlier reads.
  */
 void kw_tracking_flush_all(struct kw_worker *worker);
-/* Opens missing links to primaries, and closes those to nodes without slots. */
+/* Opens missing links to primaries, and closes links to nodes without slots. */
 void kw_tracking_tick(struct kw_worker *worker);
 
-/* Makes this session a possible receiver of other clients' invalidations (REDIRECT), and ends that. */
-void kw_tracking_make_target(struct kw_session *session);
-void kw_tracking_leave_target(struct kw_session *session);
+/* Adds or removes the session as a REDIRECT target for other clients' invalidations. */
+void kw_tracking_add_target(struct kw_session *session);
+void kw_tracking_remove_target(struct kw_session *session);
 
 /*
- * forward.c: sends `frame`, an invalidation in RESP3, to the client `id`. The frame is copied. When there is no such
- * client, `gone` runs on the sender's worker with the sender's session, if that still exists.
+ * forward.c: sends a copy of `frame`, a RESP3 invalidation, to client `id`. If there is no such client, calls
+ * `on_target_gone` on the sender's worker with the sender's session, if that still exists.
  */
 void kw_tracking_forward(struct kw_session *from, unsigned worker, uint64_t id, const char *frame, size_t len,
-                         void (*gone)(void *session));
+                         void (*on_target_gone)(void *session));
 
 #endif

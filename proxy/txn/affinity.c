@@ -17,7 +17,7 @@
 #include "proxy/txn/engine_internal.h"
 
 enum {
-    ROUND_US = 10 * 1000 * 1000, /* all costs are reset this often */
+    ROUND_US = 10 * 1000 * 1000, /* interval at which all costs are reset */
     THRESHOLD_US = 200 * 1000,   /* about what it costs to migrate a slot with 10,000 small keys */
     MIN_COST_US = 1000,
     MAX_COST_US = THRESHOLD_US / 10, /* so that one stall does not move a slot */
@@ -30,7 +30,7 @@ static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, u
     if (partner->anchor == anchor) {
         partner->cost_us += cost_us;
         if (partner->cost_us >= THRESHOLD_US)
-            kw_worker_leader_tell(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor}, 2);
+            kw_worker_leader_notify(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor}, 2);
     } else if (partner->cost_us > OTHER_ANCHOR_WEIGHT * cost_us) {
         partner->cost_us -= OTHER_ANCHOR_WEIGHT * cost_us;
     } else {
@@ -39,7 +39,7 @@ static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, u
     }
 }
 
-/* Slots that already share a shard count with what they would cost apart, so that they stay together. */
+/* Returns a transaction's cost. Co-located slots are charged the distributed average, so that they stay together. */
 static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t elapsed_us) {
     uint64_t cost_us = distributed ? elapsed_us : engine->distributed_us;
     cost_us = cost_us < MIN_COST_US ? MIN_COST_US : cost_us > MAX_COST_US ? MAX_COST_US : cost_us;
@@ -49,7 +49,7 @@ static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t
 
 /* Counts a use of each declared key's slot. Returns the anchor, or KW_SLOT_COUNT if there is only one slot. */
 static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_program *program) {
-    uint32_t most_uses = 0;
+    uint32_t max_uses = 0;
     uint16_t anchor = KW_SLOT_COUNT;
     unsigned slot_count = 0;
     engine->recorded++;
@@ -58,11 +58,11 @@ static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_
         if (!program->keys[i]->declared || partner->last_use == engine->recorded) continue;
         partner->last_use = engine->recorded;
         slot_count++;
-        if (++partner->uses > most_uses) most_uses = partner->uses;
+        if (++partner->uses > max_uses) max_uses = partner->uses;
     }
     for (size_t i = 0; i < program->key_count && slot_count > 1; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        bool is_frequent = engine->partners[key->slot].uses >= most_uses - most_uses / 8;
+        bool is_frequent = engine->partners[key->slot].uses >= max_uses - max_uses / 8;
         if (key->declared && is_frequent && key->slot < anchor) anchor = key->slot;
     }
     return anchor;
@@ -83,7 +83,7 @@ void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *t
         const struct kw_txn_key *key = program->keys[i];
         if (key->declared) kw_advice_sample_add(&sample, &(struct kw_arg){key->name, key->len});
     }
-    kw_advice_note(engine->worker->server->advice, &sample);
+    kw_advice_record(engine->worker->server->advice, &sample);
     uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
     for (size_t i = 0; i < program->key_count && summary->ran; i++) {
         const struct kw_txn_key *key = program->keys[i];

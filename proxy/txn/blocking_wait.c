@@ -1,6 +1,6 @@
 /*
- * Replies from the nodes only change a waiter's state. kw_txn_waits_drive() acts on it at the end of the event loop
- * iteration.
+ * State machine for blocking pops and XREAD across slots. Node replies only change a waiter's state, and
+ * kw_txn_waits_drive() acts on it at the end of the loop iteration. An unreachable shard causes a TIMEOUT error.
  *
  *   ASLEEP -> CHECKING -> CHECKED -> ASLEEP             no key exists, or another client is first
  *                                \-> POPPING -> done    or ASLEEP, if another client was faster
@@ -29,42 +29,42 @@
 #include "raft/client/meta_frame.h"
 
 enum {
-    POLL_US = 1000,               /* between checks while a node cannot answer, or another client is first */
+    POLL_US = 1000,               /* between checks while a node is unavailable, or another client is first */
     STALL_US = 100 * 1000,        /* a waiter that makes no progress for this long can be overtaken */
     RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
     IDLE_US = 10 * 1000 * 1000,   /* until unused tracking connections are closed */
 };
 
-/* A waiter's place in the module's queue for one key. */
-struct place {
+/* A waiter's position in the module's queue for one key. */
+struct position {
     uint64_t tracker_id; /* the connection that holds the ticket; 0 if it has not joined */
     size_t ahead;        /* the number of clients ahead of it */
-    uint64_t since_us;   /* since when the key has had elements and `ahead` has not changed; 0 if it is empty */
+    uint64_t since_us;   /* start of the time with elements and `ahead` unchanged; 0 if the key is empty */
 };
 
 struct wait {
     TAILQ_ENTRY(wait) entry; /* in arrival order */
     struct kw_txn_engine *engine;
     struct kw_request *client;
-    struct kw_txn_want want; /* points into `args` */
-    struct kw_args args;     /* the keys, then the remaining arguments */
+    struct kw_txn_wait_spec spec; /* points into `args` */
+    struct kw_args args;          /* the keys, then the remaining arguments */
     enum { ASLEEP, CHECKING, CHECKED, POPPING } state;
     uint64_t ticket;
-    struct place *places;      /* owned; one per key. NULL until the client has found nothing to pop */
-    uint64_t check_us;         /* when a sleeping waiter checks its keys again */
-    uint64_t unknown_since_us; /* 0 if the last check got all its answers */
-    unsigned pending;          /* unanswered queries */
-    bool changed;              /* a key has changed since the check began */
-    bool unknown;              /* a node did not say whether a key exists */
-    bool tried;                /* it has found nothing at least once, so it may time out */
-    bool unblocked;            /* ends with the error of CLIENT UNBLOCK */
-    size_t first;              /* the index of the first key that exists, or want.waited if there is none */
+    struct position *positions; /* owned; one per key. NULL until the client has found nothing to pop */
+    uint64_t check_us;          /* when a sleeping waiter checks its keys again */
+    uint64_t unknown_since_us;  /* 0 if the last check got all its replies */
+    unsigned pending;           /* queries in flight */
+    bool changed;               /* a key has changed since the check began */
+    bool unknown;               /* a node did not report whether a key exists */
+    bool tried;                 /* it has found nothing at least once, so it may time out */
+    bool unblocked;             /* fails with the CLIENT UNBLOCK error */
+    size_t first;               /* index of the first existing key, or spec.source_count if there is none */
 };
 
-enum query_kind { QUERY_EXISTS, QUERY_STREAM, QUERY_PLACE };
+enum query_kind { QUERY_EXISTS, QUERY_STREAM, QUERY_POSITION };
 
 struct query {
-    struct kw_own_call own;
+    struct kw_internal_call call;
     struct wait *wait;
     size_t key;
     enum query_kind kind;
@@ -88,10 +88,10 @@ struct kw_txn_waits {
 
 /* ---- change notifications */
 
-static bool wants(const struct wait *wait, const struct kw_arg *key) {
-    for (size_t i = 0; i < wait->want.waited; i++) {
-        const struct kw_arg *one = &wait->want.keys[i];
-        if (one->len == key->len && memcmp(one->data, key->data, key->len) == 0) return true;
+static bool waits_for_key(const struct wait *wait, const struct kw_arg *key) {
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        const struct kw_arg *candidate = &wait->spec.keys[i];
+        if (candidate->len == key->len && memcmp(candidate->data, key->data, key->len) == 0) return true;
     }
     return false;
 }
@@ -102,12 +102,12 @@ static void schedule_check(struct wait *wait) {
     wait->engine->waits_due = true;
 }
 
-/* Wakes the oldest waiter for a key, which wakes the next one when it ends. Stream readers all wake up. */
+/* Wakes the oldest waiter for a key, which wakes the next one when it finishes. All stream readers wake up. */
 static void wake(struct wait *wait, const struct kw_arg *key) {
     for (; wait; wait = TAILQ_NEXT(wait, entry)) {
-        if (!wants(wait, key)) continue;
+        if (!waits_for_key(wait, key)) continue;
         schedule_check(wait);
-        if (!wait->want.streams) return;
+        if (!wait->spec.streams) return;
     }
 }
 
@@ -166,14 +166,14 @@ static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_
 
 static void append_queue_command(const struct wait *wait, const char *action, size_t key, struct kw_str *frame) {
     kw_resp_command(frame, "KW.QUEUE %s %llu %.*s", action, (unsigned long long)wait->ticket,
-                    KW_ARG(wait->want.keys[key]));
+                    KW_ARG(wait->spec.keys[key]));
 }
 
 static void leave_queue(struct wait *wait, size_t key) {
     struct tracker *tracker = LIST_FIRST(&wait->engine->waits->trackers);
-    while (tracker && tracker->id != wait->places[key].tracker_id) tracker = LIST_NEXT(tracker, entry);
-    wait->places[key] = (struct place){0};
-    if (!tracker) return; /* the ticket went away with its connection */
+    while (tracker && tracker->id != wait->positions[key].tracker_id) tracker = LIST_NEXT(tracker, entry);
+    wait->positions[key] = (struct position){0};
+    if (!tracker) return; /* the ticket was released with its connection */
     struct kw_str frame = {0};
     append_queue_command(wait, "LEAVE", key, &frame);
     if (kw_link_send_internal(tracker->link, NULL, frame.data, frame.len) != 0)
@@ -187,64 +187,65 @@ static void leave_queue(struct wait *wait, size_t key) {
  */
 static void start_waiting(struct wait *wait) {
     wait->tried = true;
-    if (wait->places || wait->want.streams) return;
-    wait->places = kw_calloc(wait->want.waited, sizeof(*wait->places));
+    if (wait->positions || wait->spec.streams) return;
+    wait->positions = kw_calloc(wait->spec.source_count, sizeof(*wait->positions));
     wait->changed = true;
 }
 
 /* Returns true if a client of another worker is ahead in the queue of the key that has elements. */
-static bool must_take_turns(struct wait *wait, uint64_t now_us) {
-    if (!wait->places) return false;
-    for (size_t i = 0; i < wait->want.waited; i++) {
-        if (i != wait->first || !wait->places[i].since_us) wait->places[i].since_us = i == wait->first ? now_us : 0;
+static bool must_yield(struct wait *wait, uint64_t now_us) {
+    if (!wait->positions) return false;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        if (i != wait->first || !wait->positions[i].since_us)
+            wait->positions[i].since_us = i == wait->first ? now_us : 0;
     }
-    if (wait->first == wait->want.waited) return false;
-    const struct place *place = &wait->places[wait->first];
-    return place->ahead > 0 && now_us - place->since_us < STALL_US;
+    if (wait->first == wait->spec.source_count) return false;
+    const struct position *position = &wait->positions[wait->first];
+    return position->ahead > 0 && now_us - position->since_us < STALL_US;
 }
 
 /* ---- completion */
 
-static bool is_gone(const struct wait *wait) {
-    return !wait->client->pipeline || wait->client->pipeline->ended;
+static bool is_disconnected(const struct wait *wait) {
+    return !wait->client->pipeline || wait->client->pipeline->input_closed;
 }
 
-/* Like is_gone(), but also polls the socket. */
-static bool has_left(const struct wait *wait) {
-    return !wait->client->pipeline || kw_pipeline_client.has_left(wait->client->pipeline);
+/* Like is_disconnected(), but also polls the socket. */
+static bool poll_disconnected(const struct wait *wait) {
+    return !wait->client->pipeline || kw_pipeline_client.is_disconnected(wait->client->pipeline);
 }
 
-static void end(struct wait *wait, struct kw_str *reply) {
+static void finish_wait(struct wait *wait, struct kw_str *reply) {
     struct kw_txn_engine *engine = wait->engine;
     TAILQ_REMOVE(&engine->waits->queue, wait, entry);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     kw_request_finish_async(engine->worker, wait->client, reply);
-    for (size_t i = 0; wait->places && i < wait->want.waited; i++) leave_queue(wait, i);
+    for (size_t i = 0; wait->positions && i < wait->spec.source_count; i++) leave_queue(wait, i);
     /* The next waiter gets any elements that are left. */
-    for (size_t i = 0; i < wait->want.waited && !wait->want.streams; i++)
-        wake(TAILQ_FIRST(&engine->waits->queue), &wait->want.keys[i]);
-    kw_streams_free(wait->want.streams);
-    kw_free(wait->places);
+    for (size_t i = 0; i < wait->spec.source_count && !wait->spec.streams; i++)
+        wake(TAILQ_FIRST(&engine->waits->queue), &wait->spec.keys[i]);
+    kw_streams_free(wait->spec.streams);
+    kw_free(wait->positions);
     kw_args_deinit(&wait->args);
     kw_free(wait);
 }
 
-static void end_empty(struct wait *wait) {
+static void finish_empty(struct wait *wait) {
     struct kw_str reply = {0};
     if (wait->unblocked) {
         kw_str_resp_error(&reply, "UNBLOCKED client unblocked via CLIENT UNBLOCK");
     } else {
         kw_str_resp_null_array(&reply, kw_request_resp(wait->client));
     }
-    end(wait, &reply);
+    finish_wait(wait, &reply);
     kw_str_deinit(&reply);
 }
 
-static void end_unreachable(struct wait *wait) {
+static void finish_unreachable(struct wait *wait) {
     struct kw_str reply = {0};
     kw_str_resp_error(&reply, "TIMEOUT A shard that holds one of the keys did not respond within 'request-timeout'. No "
                               "elements were removed.");
-    end(wait, &reply);
+    finish_wait(wait, &reply);
     kw_str_deinit(&reply);
 }
 
@@ -268,25 +269,25 @@ static void reshape(const struct wait *wait, struct kw_str *reply) {
         [KW_SHAPE_ELEMENT] = sizeof("*1\r\n") - 1, [KW_SHAPE_MEMBER] = sizeof("*1\r\n*2\r\n") - 1};
     struct kw_arg key;
     struct kw_str out = {0};
-    if (wait->want.shape == KW_SHAPE_SAME || !key_of(reply, &key)) return;
-    const char *rest = key.data + key.len + 2 + inner[wait->want.shape];
+    if (wait->spec.shape == KW_SHAPE_SAME || !key_of(reply, &key)) return;
+    const char *rest = key.data + key.len + 2 + inner[wait->spec.shape];
     if (rest > reply->data + reply->len) return;
-    kw_str_resp_array(&out, wait->want.shape == KW_SHAPE_MEMBER ? 3 : 2);
+    kw_str_resp_array(&out, wait->spec.shape == KW_SHAPE_MEMBER ? 3 : 2);
     kw_str_resp_bulk(&out, key.data, key.len);
     kw_str_append(&out, rest, (size_t)(reply->data + reply->len - rest));
     kw_str_deinit(reply);
     *reply = out;
 }
 
-/* Returns elements that were popped for a client that has disconnected. */
+/* Pushes back elements that were popped for a client that has disconnected. */
 static void push_back(const struct wait *wait, const struct kw_str *reply) {
     struct kw_request *client = wait->client;
     struct kw_worker *worker = wait->engine->worker;
     struct kw_arg key;
-    if (!kw_abandoned_takes(client) || !key_of(reply, &key)) return;
+    if (!kw_abandoned_can_requeue(client) || !key_of(reply, &key)) return;
     client->slot = (int16_t)kw_slot_of_key(key.data, key.len);
     kw_request_reply_text(worker, client, reply->data, reply->len);
-    kw_abandoned_return(worker, client);
+    kw_abandoned_requeue(worker, client);
     kw_outq_clear(&client->reply, worker->pool);
 }
 
@@ -294,31 +295,31 @@ static void on_popped(void *ctx, struct kw_str *reply) {
     struct wait *wait = ctx;
     if (!is_nil(reply)) {
         reshape(wait, reply);
-        if (has_left(wait)) push_back(wait, reply);
-        end(wait, reply);
+        if (poll_disconnected(wait)) push_back(wait, reply);
+        finish_wait(wait, reply);
         return;
     }
     start_waiting(wait);
     /* If the last check found no key, all of them are still tracked. */
-    bool check = wait->changed || wait->first < wait->want.waited;
+    bool check = wait->changed || wait->first < wait->spec.source_count;
     wait->state = ASLEEP;
     wait->check_us = check ? 0 : kw_worker_now_us(wait->engine->worker) + RECHECK_US;
     wait->engine->waits_due = true;
 }
 
 static void pop(struct wait *wait) {
-    const struct kw_txn_want *want = &wait->want;
+    const struct kw_txn_wait_spec *spec = &wait->spec;
     struct kw_worker *worker = wait->engine->worker;
-    bool some = want->counted && wait->first < want->waited;
-    size_t keys = some ? wait->first + 1 : want->key_count, argc = 0;
-    struct kw_arg *argv = kw_calloc(2 + keys + want->tail_count, sizeof(*argv));
+    bool use_prefix = spec->has_numkeys && wait->first < spec->source_count;
+    size_t keys = use_prefix ? wait->first + 1 : spec->key_count, argc = 0;
+    struct kw_arg *argv = kw_calloc(2 + keys + spec->tail_count, sizeof(*argv));
     struct kw_txn_job job = {
         .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
     char count[24];
-    argv[argc++] = (struct kw_arg){want->name, strlen(want->name)};
-    if (want->counted) argv[argc++] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", keys)};
-    for (size_t i = 0; i < keys; i++) argv[argc++] = want->keys[i];
-    for (size_t i = 0; i < want->tail_count; i++) argv[argc++] = want->tail[i];
+    argv[argc++] = (struct kw_arg){spec->name, strlen(spec->name)};
+    if (spec->has_numkeys) argv[argc++] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", keys)};
+    for (size_t i = 0; i < keys; i++) argv[argc++] = spec->keys[i];
+    for (size_t i = 0; i < spec->tail_count; i++) argv[argc++] = spec->tail[i];
     kw_txn_program_add_command(&job.program, kw_command_resolve(argv, argc), argv, argc);
     kw_free(argv);
     wait->state = POPPING;
@@ -333,18 +334,18 @@ static void finish_query(struct wait *wait) {
     wait->engine->waits_due = true;
 }
 
-static void on_answer(struct kw_own_call *own, char *text, size_t len) {
-    struct query *query = KW_CONTAINER_OF(own, struct query, own);
+static void on_query_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct query *query = KW_CONTAINER_OF(own, struct query, call);
     struct wait *wait = query->wait;
     bool locked = text && kw_reply_is_lock_rejection(text, len);
-    if (query->kind == QUERY_PLACE) {
-        struct place *place = &wait->places[query->key];
+    if (query->kind == QUERY_POSITION) {
+        struct position *position = &wait->positions[query->key];
         size_t ahead = text && text[0] == ':' ? kw_digits(text + 1, text + len - 2) : 0;
-        if (ahead != place->ahead) place->since_us = 0;
-        place->ahead = ahead;
+        if (ahead != position->ahead) position->since_us = 0;
+        position->ahead = ahead;
     } else if (query->kind == QUERY_STREAM) {
-        wait->unknown |= locked || !kw_streams_on_reply(wait->want.streams, query->key, text, len);
-    } else if (locked ? wait->want.streams != NULL : !text || text[0] != ':') {
+        wait->unknown |= locked || !kw_streams_on_reply(wait->spec.streams, query->key, text, len);
+    } else if (locked ? wait->spec.streams != NULL : !text || text[0] != ':') {
         wait->unknown = true;
     } else if ((locked || text[1] != '0') && query->key < wait->first) { /* a locked key may have elements */
         wait->first = query->key;
@@ -356,23 +357,23 @@ static void on_answer(struct kw_own_call *own, char *text, size_t len) {
 
 /* Returns false if the query could not be sent. */
 static bool send_query(struct wait *wait, size_t key, enum query_kind kind) {
-    const struct kw_arg *name = &wait->want.keys[key];
+    const struct kw_arg *name = &wait->spec.keys[key];
     struct tracker *tracker = tracker_of(wait->engine, name);
     struct kw_str frame = {0};
     if (!tracker) return false;
-    if (kind == QUERY_PLACE) {
+    if (kind == QUERY_POSITION) {
         if (kw_key_locks_expected(tracker->link) == KW_MODULE_ABSENT) return true;
-        if (wait->places[key].tracker_id != tracker->id) leave_queue(wait, key); /* the slot has a new owner */
-        wait->places[key].tracker_id = tracker->id;
+        if (wait->positions[key].tracker_id != tracker->id) leave_queue(wait, key); /* the slot has a new owner */
+        wait->positions[key].tracker_id = tracker->id;
         append_queue_command(wait, "JOIN", key, &frame);
     } else if (kind == QUERY_STREAM) {
-        kw_streams_query(wait->want.streams, key, &frame);
+        kw_streams_query(wait->spec.streams, key, &frame);
     } else {
         kw_resp_command(&frame, "EXISTS %.*s", KW_ARG(*name));
     }
     struct query *query = kw_malloc(sizeof(*query));
-    *query = (struct query){{on_answer}, wait, key, kind};
-    int err = kw_link_send_call(tracker->link, frame.data, frame.len, &query->own);
+    *query = (struct query){{on_query_reply}, wait, key, kind};
+    int err = kw_link_send_call(tracker->link, frame.data, frame.len, &query->call);
     kw_str_deinit(&frame);
     if (err) kw_free(query);
     wait->pending += !err;
@@ -383,11 +384,11 @@ static void check_keys(struct wait *wait) {
     wait->state = CHECKING;
     wait->pending = 1; /* keeps the check open until all queries are sent */
     wait->changed = wait->unknown = false;
-    wait->first = wait->want.waited;
-    for (size_t i = 0; i < wait->want.waited; i++) {
-        /* The place comes first: a client that was ahead and has left has already popped its element. */
-        bool sent = (!wait->places || send_query(wait, i, QUERY_PLACE)) && send_query(wait, i, QUERY_EXISTS) &&
-                    (!wait->want.streams || send_query(wait, i, QUERY_STREAM));
+    wait->first = wait->spec.source_count;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        /* Query the position first: a client that was ahead and has left has already popped its element. */
+        bool sent = (!wait->positions || send_query(wait, i, QUERY_POSITION)) && send_query(wait, i, QUERY_EXISTS) &&
+                    (!wait->spec.streams || send_query(wait, i, QUERY_STREAM));
         if (!sent) wait->unknown = true;
     }
     finish_query(wait);
@@ -395,60 +396,60 @@ static void check_keys(struct wait *wait) {
 
 /* Returns an older waiter of this worker that can pop from the key that has elements, or NULL. */
 static struct wait *older_waiter(const struct wait *wait, uint64_t now_us) {
-    if (wait->first == wait->want.waited) return NULL;
+    if (wait->first == wait->spec.source_count) return NULL;
     for (struct wait *other = TAILQ_FIRST(&wait->engine->waits->queue); other != wait;
          other = TAILQ_NEXT(other, entry)) {
         bool stuck = other->unknown_since_us && now_us - other->unknown_since_us > STALL_US;
-        if (!stuck && !other->want.streams && wants(other, &wait->want.keys[wait->first])) return other;
+        if (!stuck && !other->spec.streams && waits_for_key(other, &wait->spec.keys[wait->first])) return other;
     }
     return NULL;
 }
 
 /* Returns true if the command must run once even without elements, so that a node validates its arguments. */
 static bool needs_validation(const struct wait *wait) {
-    return !wait->tried && wait->want.shape == KW_SHAPE_SAME && wait->want.tail_count > 0;
+    return !wait->tried && wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0;
 }
 
-/* Returns true if the wait has ended. */
-static bool ends_with_entries(struct wait *wait) {
+/* Completes an XREAD or XREADGROUP if the last check found entries. Returns true if it did. */
+static bool finish_if_entries(struct wait *wait) {
     struct kw_str reply = {0}, plain = {0};
     int resp = kw_request_resp(wait->client);
-    enum kw_streams_end round = kw_streams_end(wait->want.streams, resp, &reply);
-    wait->first = wait->want.waited;
+    enum kw_streams_end round = kw_streams_end(wait->spec.streams, resp, &reply);
+    wait->first = wait->spec.source_count;
     wait->changed |= round == KW_STREAMS_AGAIN;
     wait->tried |= round == KW_STREAMS_EMPTY && !wait->unknown;
     if (round != KW_STREAMS_REPLY) return false;
-    end(wait, resp == 2 && kw_meta_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
+    finish_wait(wait, resp == 2 && kw_meta_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
     kw_str_deinit(&reply);
     kw_str_deinit(&plain);
     return true;
 }
 
-static void decide(struct wait *wait) {
+static void handle_check_result(struct wait *wait) {
     struct kw_worker *worker = wait->engine->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     if (!wait->unknown) wait->unknown_since_us = 0;
     wait->state = ASLEEP;
-    if (wait->want.streams && ends_with_entries(wait)) return;
+    if (wait->spec.streams && finish_if_entries(wait)) return;
     struct wait *older = older_waiter(wait, now_us);
-    if (has_left(wait)) {
-        end_empty(wait);
+    if (poll_disconnected(wait)) {
+        finish_empty(wait);
     } else if (wait->unknown) {
         if (!wait->unknown_since_us) wait->unknown_since_us = now_us;
         wait->check_us = now_us + POLL_US;
-        if (now_us - wait->unknown_since_us > STALL_US && wait->first < wait->want.waited)
-            wake(TAILQ_NEXT(wait, entry), &wait->want.keys[wait->first]);
+        if (now_us - wait->unknown_since_us > STALL_US && wait->first < wait->spec.source_count)
+            wake(TAILQ_NEXT(wait, entry), &wait->spec.keys[wait->first]);
         if (now_us - wait->unknown_since_us > kw_server_limits(worker->server)->request_timeout_us)
-            end_unreachable(wait);
+            finish_unreachable(wait);
     } else if (older) {
         schedule_check(older);
         wait->check_us = now_us + STALL_US;
-    } else if (must_take_turns(wait, now_us)) {
+    } else if (must_yield(wait, now_us)) {
         wait->check_us = now_us + POLL_US;
-    } else if (wait->first < wait->want.waited || needs_validation(wait)) {
+    } else if (wait->first < wait->spec.source_count || needs_validation(wait)) {
         pop(wait);
     } else {
-        if (!wait->want.streams) start_waiting(wait);
+        if (!wait->spec.streams) start_waiting(wait);
         wait->check_us = wait->changed ? 0 : now_us + RECHECK_US;
         wait->engine->waits_due |= wait->changed;
     }
@@ -462,9 +463,10 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
     for (struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = next) {
         next = TAILQ_NEXT(wait, entry);
         if (wait->state == CHECKED) {
-            decide(wait);
-        } else if (wait->state == ASLEEP && (is_gone(wait) || (wait->tried && now_us >= wait->want.until_us))) {
-            end_empty(wait);
+            handle_check_result(wait);
+        } else if (wait->state == ASLEEP &&
+                   (is_disconnected(wait) || (wait->tried && now_us >= wait->spec.deadline_us))) {
+            finish_empty(wait);
         } else if (wait->state == ASLEEP && now_us >= wait->check_us) {
             check_keys(wait);
         }
@@ -473,7 +475,7 @@ uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
         if (wait->state != ASLEEP) continue;
         if (wait->tried && !wait->changed && wait->client->pipeline) wait->client->pipeline->blocked = true;
         if (wait->check_us < due_us) due_us = wait->check_us;
-        if (wait->tried && wait->want.until_us < due_us) due_us = wait->want.until_us;
+        if (wait->tried && wait->spec.deadline_us < due_us) due_us = wait->spec.deadline_us;
     }
     return due_us;
 }
@@ -482,7 +484,7 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
     while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = TAILQ_NEXT(wait, entry);
     if (!wait || wait->state == POPPING) return false;
-    wait->want.until_us = 0;
+    wait->spec.deadline_us = 0;
     wait->unblocked = error;
     wait->engine->waits_due = true;
     return true;
@@ -493,8 +495,8 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
     uint64_t now_us = kw_worker_now_us(engine->worker);
     if (!waits) return;
     for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
-        bool leaves = engine->worker->draining && wait->state == ASLEEP && wait->client->pipeline;
-        if (leaves) kw_pipeline_client.close(wait->client->pipeline);
+        bool must_close = engine->worker->draining && wait->state == ASLEEP && wait->client->pipeline;
+        if (must_close) kw_pipeline_client.close(wait->client->pipeline);
     }
     if (TAILQ_FIRST(&waits->queue)) {
         waits->used_us = now_us;
@@ -506,7 +508,7 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
 
 /* ---- setup */
 
-void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_want *want) {
+void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
     struct kw_txn_engine *engine = kw_txn_engine_of(worker);
     struct wait *wait = kw_calloc(1, sizeof(*wait));
     if (!engine->waits) {
@@ -516,11 +518,11 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     wait->engine = engine;
     wait->client = client;
     wait->ticket = ++engine->waits->last_id;
-    kw_args_add(&wait->args, want->keys, want->key_count);
-    kw_args_add(&wait->args, want->tail, want->tail_count);
-    wait->want = *want;
-    wait->want.keys = wait->args.argv;
-    wait->want.tail = wait->args.argv + want->key_count;
+    kw_args_add(&wait->args, spec->keys, spec->key_count);
+    kw_args_add(&wait->args, spec->tail, spec->tail_count);
+    wait->spec = *spec;
+    wait->spec.keys = wait->args.argv;
+    wait->spec.tail = wait->args.argv + spec->key_count;
     TAILQ_INSERT_TAIL(&engine->waits->queue, wait, entry);
     engine->waits_due = true;
 }

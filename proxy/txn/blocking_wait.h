@@ -1,7 +1,7 @@
 /*
- * Blocking commands with keys in several slots, such as BLPOP a b. No node can wait for all the keys, so the proxy
- * does. It checks which keys exist, on connections that report changes with CLIENT TRACKING. When one exists, it runs
- * the nonblocking form of the command as a transaction.
+ * Blocking commands with keys in several slots: BLPOP a b and other pops, and XREAD across slots (also XREADGROUP). No
+ * single node can wait for all the keys, so the proxy does. It checks which keys exist, on connections that report
+ * changes with CLIENT TRACKING. When one exists, it runs the nonblocking form of the command as a transaction.
  *
  * The client that has waited longest is served first. Call these functions on the worker's thread.
  */
@@ -19,25 +19,25 @@ struct kw_request;
 struct kw_worker;
 
 /* How to convert the reply of the nonblocking command to that of the blocking one. */
-enum kw_txn_shape {
+enum kw_txn_reply_shape {
     KW_SHAPE_SAME,
     KW_SHAPE_ELEMENT, /* [key, element] */
     KW_SHAPE_MEMBER,  /* [key, member, score] */
 };
 
-struct kw_txn_want {
+struct kw_txn_wait_spec {
     const char *name;                 /* static; the equivalent nonblocking command */
-    bool counted;                     /* the command takes a key count, so it can run on a prefix of the keys */
+    bool has_numkeys;                 /* the command takes a key count, so it can run on a prefix of the keys */
     const struct kw_arg *keys, *tail; /* `tail` holds the arguments after the keys */
     size_t key_count, tail_count;
-    size_t waited;     /* the client waits for this many leading keys; the rest are destinations */
-    uint64_t until_us; /* monotonic; UINT64_MAX for no timeout */
-    enum kw_txn_shape shape;
+    size_t source_count;  /* the client waits for this many leading keys; the rest are destinations */
+    uint64_t deadline_us; /* monotonic; UINT64_MAX for no timeout */
+    enum kw_txn_reply_shape shape;
     struct kw_streams *streams; /* for XREAD and XREADGROUP, otherwise NULL; the wait takes ownership */
 };
 
-/* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `want`. */
-void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_want *want);
+/* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `spec`. */
+void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec);
 
 /* Implements CLIENT UNBLOCK. Returns false if the client is not waiting here, or if its pop is in progress. */
 bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error);

@@ -1,4 +1,4 @@
-/* See cross_slot.h. lua/scripts/txn/step_forwarded.lua describes the call of a wrapped script. */
+/* Builds engine jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see step_forwarded.lua. */
 #include "proxy/txn/cross_slot.h"
 
 #include <stdio.h>
@@ -26,8 +26,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/current_script.h"
 #include "proxy/request/names.h"
-#include "proxy/request/script_reach.h"
 #include "proxy/request/send.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch.h"
@@ -38,8 +38,8 @@
 #include "proxy/txn/multi.h"
 
 enum {
-    WRAPPED_NAME_ARG = 6,      /* the transaction's name in the call of a wrapped script */
-    KEPT_CALL_MAX = 16 * 1024, /* bytes; SLOWLOG shows only the name of a larger command */
+    WRAPPED_NAME_ARG = 6,          /* the transaction's name in the call of a wrapped script */
+    SAVED_COMMAND_MAX = 16 * 1024, /* bytes; SLOWLOG shows only the name of a larger command */
 };
 
 bool kw_cross_slot_is_on(const struct kw_session *session) {
@@ -58,7 +58,7 @@ static bool is_no_op(const struct kw_command *cmd) {
 bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     bool blocks = cmd->serving->how == KW_SERVE_BLOCKING;
     if (!kw_cross_slot_is_on(session)) return false;
-    if (is_script(cmd) || is_no_op(cmd) || (kw_client_user_may(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))))
+    if (is_script(cmd) || is_no_op(cmd) || (kw_client_user_allows(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))))
         return true;
     kw_str_resp_error(error,
                       "CROSSSLOT Keys in request don't hash to the same slot, and '%s' cannot run in a cross-slot "
@@ -67,11 +67,11 @@ bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_com
     return false;
 }
 
-void kw_cross_slot_note_rejected(const struct kw_session *session, const struct kw_arg *argv,
-                                 const struct kw_plan *plan) {
+void kw_cross_slot_record_rejected(const struct kw_session *session, const struct kw_arg *argv,
+                                   const struct kw_plan *plan) {
     struct kw_advice_sample sample = {0};
     for (unsigned i = 0; i < plan->key_count; i++) kw_advice_sample_add(&sample, &argv[plan->keys[i]]);
-    kw_advice_note(session->worker->server->advice, &sample);
+    kw_advice_record(session->worker->server->advice, &sample);
 }
 
 /* ---- Scripts */
@@ -84,10 +84,11 @@ static bool function_may_leave_slot(const struct kw_worker *worker, const struct
                                     const struct kw_arg *first_key) {
     if (kw_library_has(name)) return false;
     bool tagged = first_key && kw_slot_has_tag(first_key->data, first_key->len);
-    return kw_functions_reach(worker->scripts.functions, name) & (tagged ? KW_REACH_NODE : KW_REACH_ROAMS);
+    return kw_functions_analyze(worker->scripts.functions, name) &
+           (tagged ? KW_ANALYSIS_NODE_WIDE : KW_ANALYSIS_UNDECLARED_KEYS);
 }
 
-static bool has_text(struct kw_worker *worker, const struct kw_script_use *use) {
+static bool has_text(struct kw_worker *worker, const struct kw_script_stat *use) {
     struct kw_scripts *scripts = worker->server->scripts;
     return use->known == kw_scripts_changes(scripts) || kw_scripts_touch(scripts, use->name);
 }
@@ -96,64 +97,64 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
                                                      const struct kw_arg *argv, size_t argc,
                                                      const struct kw_plan *plan) {
     struct kw_worker *worker = session->worker;
-    const struct kw_space *space = session->pipeline.space ? kw_space_of(session->pipeline.space) : NULL;
-    if (!kw_cross_slot_is_on(session) || (space && kw_space_is_whole(space))) return false;
+    const struct kw_namespace *ns = session->pipeline.ns ? kw_namespace_get(session->pipeline.ns) : NULL;
+    if (!kw_cross_slot_is_on(session) || (ns && kw_namespace_is_single_slot(ns))) return false;
     if (!worker->topology || worker->topology->standalone) return false;
-    if (!is_script(cmd)) return !space && kw_command_has_sort_patterns(cmd, argv, argc);
+    if (!is_script(cmd)) return !ns && kw_command_has_sort_patterns(cmd, argv, argc);
     /* Where names are mapped, a SORT with patterns has been rewritten as a script. */
-    size_t words = space ? kw_served_words(argv, argc) : 0;
-    if (words && (kw_arg_is(&argv[words], "sort") || kw_arg_is(&argv[words], "sort_ro"))) return true;
+    size_t cmd_index = ns ? kw_db_script_args_start(argv, argc) : 0;
+    if (cmd_index && (kw_arg_is(&argv[cmd_index], "sort") || kw_arg_is(&argv[cmd_index], "sort_ro"))) return true;
     const struct kw_arg *first_key = plan->slot >= 0 ? &argv[3] : NULL;
-    const struct kw_script_use *use =
-        worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, worker->scripts.use) : NULL;
-    unsigned reach;
+    const struct kw_script_stat *use =
+        worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
+    unsigned traits;
     if (use && use->function) { /* even if it has been rewritten as a script */
-        reach = function_may_leave_slot(worker, &(struct kw_arg){use->name, strlen(use->name)}, first_key)
-                    ? KW_REACH_ROAMS
-                    : 0;
+        traits = function_may_leave_slot(worker, &(struct kw_arg){use->name, strlen(use->name)}, first_key)
+                     ? KW_ANALYSIS_UNDECLARED_KEYS
+                     : 0;
     } else if (use && has_text(worker, use)) {
-        reach = kw_script_texts_reach(worker);
+        traits = kw_current_script_analyze(worker);
     } else if ((use || session->transaction) && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
-        struct kw_arg text = kw_rights_behind_line(&argv[1]);
-        reach = kw_script_reach(text.data, text.len); /* a queued text is not registered yet */
+        struct kw_arg text = kw_acl_preamble_skip(&argv[1]);
+        traits = kw_script_analyze(text.data, text.len); /* a queued text is not registered yet */
     } else {
-        return false; /* one of Keyway's own scripts, one that only the node may have, or an invalid call */
+        return false; /* an internal script, one cached only on the node, or an invalid call */
     }
-    return reach & KW_REACH_ROAMS && kw_script_takes_text(&argv[2], argc);
+    return traits & KW_ANALYSIS_UNDECLARED_KEYS && kw_script_numkeys_is_valid(&argv[2], argc);
 }
 
-/* Most calls are of a script that is already known to use only its declared keys. */
+/* Fast path: most calls are to a script that is already known to use only its declared keys. */
 bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                                   size_t argc, const struct kw_plan *plan) {
     struct kw_worker *worker = session->worker;
-    const struct kw_script_use *use =
-        worker->scripts.uses ? kw_script_use_at(worker->scripts.uses, worker->scripts.use) : NULL;
-    if (use && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && !use->function && use->reach &&
-        !(use->reach & KW_REACH_ROAMS))
+    const struct kw_script_stat *use =
+        worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
+    if (use && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && !use->function && use->analysis &&
+        !(use->analysis & KW_ANALYSIS_UNDECLARED_KEYS))
         return false;
     return may_leave_slot(session, cmd, argv, argc, plan);
 }
 
 /* Returns NULL if there is no such script or function. */
 static struct kw_script_profile *profile_of_call(struct kw_worker *worker, const struct kw_command *cmd,
-                                                 struct kw_arg word) {
+                                                 struct kw_arg script_arg) {
     struct kw_script_profiles *profiles = kw_txn_engine_profiles(worker);
     struct kw_scripts *scripts = worker->server->scripts;
-    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_profile_of_text(profiles, scripts, &word);
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_profile_of_text(profiles, scripts, &script_arg);
     if (kw_name_rule(cmd) == KW_NAMES_FUNCTION)
-        word = (struct kw_arg){kw_functions_script(worker->scripts.functions, &word, scripts), KW_SHA1_HEX};
-    return word.data ? kw_script_profile_of_digest(profiles, scripts, &word) : NULL;
+        script_arg = (struct kw_arg){kw_functions_script(worker->scripts.functions, &script_arg, scripts), KW_SHA1_HEX};
+    return script_arg.data ? kw_script_profile_of_digest(profiles, scripts, &script_arg) : NULL;
 }
 
 static bool is_read_only_call(const struct kw_command *cmd, const struct kw_script_profile *profile) {
     return cmd->flags & KW_CMD_READONLY || kw_script_declares_no_writes(profile->source.data, profile->source.len);
 }
 
-/* Writes the error that Redis has for the call before it runs the script, if any. */
+/* Writes the error, if any, that Redis would return before running the script. */
 static void check_call(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                        const struct kw_script_profile *profile, struct kw_str *error) {
     long long count = 0;
-    if (!kw_script_takes_text(&argv[2], argc)) {
+    if (!kw_script_numkeys_is_valid(&argv[2], argc)) {
         kw_str_resp_error(error, "ERR %s",
                           !kw_arg_int(&argv[2], &count) ? "value is not an integer or out of range"
                           : count < 0                   ? "Number of keys can't be negative"
@@ -163,7 +164,7 @@ static void check_call(const struct kw_command *cmd, const struct kw_arg *argv, 
                           kw_name_rule(cmd) == KW_NAMES_FUNCTION ? "ERR Function not found"
                                                                  : "NOSCRIPT No matching script. Please use EVAL.");
     } else if (kw_script_check_shebang(profile->source.data, profile->source.len, error) &&
-               kw_script_behind_shebang(profile->source.data, profile->source.len) && cmd->flags & KW_CMD_READONLY &&
+               kw_script_skip_shebang(profile->source.data, profile->source.len) && cmd->flags & KW_CMD_READONLY &&
                !kw_script_declares_no_writes(profile->source.data, profile->source.len)) {
         kw_str_resp_error(error, "ERR Can not execute a script with write flag using *_ro command.");
     }
@@ -172,11 +173,11 @@ static void check_call(const struct kw_command *cmd, const struct kw_arg *argv, 
 static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct kw_script_profile *profile,
                        bool read_only, const struct kw_arg *args, size_t count) {
     struct kw_txn_program *program = &job->program;
-    bool may_leave_slots = profile->reach & KW_REACH_ROAMS;
+    bool may_leave_slots = profile->analysis & KW_ANALYSIS_UNDECLARED_KEYS;
     job->expects_reads = (job->expects_reads || program->source_count == 0) && !profile->mentions_writes;
     job->takes_token |= may_leave_slots && kw_script_profile_needs_token(profile, kw_worker_now_us(worker));
     program->has_undeclared |= may_leave_slots;
-    job->client->sets_seed |= (profile->reach & KW_REACH_SEEDS) != 0;
+    job->client->sets_seed |= (profile->analysis & KW_ANALYSIS_RANDOMSEED) != 0;
     program->needs_memory |= !read_only && !kw_script_has_flag(profile->source.data, profile->source.len, "allow-oom");
     if (program->source_count == 0) {
         program->runtime = kw_txn_script_retain(
@@ -216,7 +217,7 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     return true;
 }
 
-/* The runtime repeats the script's digest and the transaction's name, which tells its error from the script's own. */
+/* The runtime echoes the script's digest and the transaction's name, so its error differs from a script's own. */
 static bool is_restart(const struct kw_arg *line, const struct kw_arg *sha1, const struct kw_arg *name) {
     char expected[sizeof("-KWRESTART ") + KW_SHA1_HEX + KW_TXN_NAME_SIZE];
     int len = snprintf(expected, sizeof(expected), "-KWRESTART %.*s%.*s", (int)sha1->len, sha1->data, (int)name->len,
@@ -234,7 +235,7 @@ static bool parse_suspension(const struct kw_arg *line, const struct kw_arg *nam
 }
 
 /* The request stays in its pipeline as if it were parked, so that later requests for its slot wait for it. */
-static void hand_to_engine(struct kw_request *req, struct kw_txn_job *job) {
+static void submit_to_engine(struct kw_request *req, struct kw_txn_job *job) {
     struct kw_worker *worker = req->pipeline->worker;
     req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
@@ -249,7 +250,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     struct kw_arg line = {error, len > 2 ? len - 2 : 0}, *argv = NULL;
     if (len < 4 || memcmp(error, "-KW", 3) != 0) return false;
     struct kw_arg frame = {req->frame.chunk->data + req->frame.off, req->frame.len};
-    size_t argc = kw_next_words(&frame, &argv);
+    size_t argc = kw_request_next_argv(&frame, &argv);
     const struct kw_arg *call = argv + KW_WRAPPED_CALL_ARG;
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
     bool restarts = is_restart(&line, &call[1], &argv[WRAPPED_NAME_ARG]);
@@ -259,7 +260,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
         profile = kw_script_profile_of_digest(kw_txn_engine_profiles(worker), worker->server->scripts, &call[1]);
     if (profile && (restarts || suspended)) {
         add_script(worker, &job, profile, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - KW_WRAPPED_CALL_ARG - 2);
-        hand_to_engine(req, &job);
+        submit_to_engine(req, &job);
     } else if (restarts) {
         kw_request_reply_error(worker, req, "NOSCRIPT No matching script. Please use EVAL.");
     } else if (suspended) {
@@ -293,19 +294,19 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
 static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
     req->replicas = session->worker->keyspace.names_durable;
-    if (session->pipeline.space) kw_names_mark(req, session->pipeline.space);
+    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     session->pipeline.wait_idle = true;
     return req;
 }
 
-/* SLOWLOG reads the command from the request, and so does the code that restores the key names in its reply. */
-static void keep_call(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc) {
+/* Keeps a copy of the command in the request, for SLOWLOG and for restoring the key names in the reply. */
+static void save_command(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc) {
     struct kw_str frame = {0};
     size_t bytes = 0;
     for (size_t i = 0; i < argc; i++) bytes += argv[i].len;
-    if (bytes > KEPT_CALL_MAX && !req->space) return;
+    if (bytes > SAVED_COMMAND_MAX && !req->ns) return;
     kw_resp_command_argv(&frame, argv, argc);
-    if (kw_request_keep_copy(worker, req, frame.data, frame.len)) req->flags |= KW_REQF_CLOSE;
+    if (kw_request_copy_frame(worker, req, frame.data, frame.len)) req->flags |= KW_REQF_CLOSE;
     kw_str_deinit(&frame);
 }
 
@@ -316,7 +317,7 @@ void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd,
         return;
     }
     struct kw_txn_job job = {.program.resp = kw_session_resp(session), .client = new_request(session, cmd)};
-    keep_call(session->worker, job.client, argv, argc);
+    save_command(session->worker, job.client, argv, argc);
     add_command(session->worker, &job, cmd, argv, argc);
     if (is_script(cmd)) { /* for KEYWAY SCRIPTS */
         job.client->flags |= KW_REQF_SCRIPT;
@@ -331,11 +332,11 @@ void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command 
                             size_t argc, const struct kw_str *call) {
     struct kw_txn_job job = {
         .program.resp = kw_session_resp(session), .client = new_request(session, cmd), .copies_any_size = true};
-    struct kw_arg rest = {call->data, call->len}, *words = NULL;
-    size_t count = kw_next_words(&rest, &words);
-    keep_call(session->worker, job.client, argv, argc);
-    add_command(session->worker, &job, kw_command_resolve(words, count), words, count);
-    kw_free(words);
+    struct kw_arg rest = {call->data, call->len}, *call_argv = NULL;
+    size_t count = kw_request_next_argv(&rest, &call_argv);
+    save_command(session->worker, job.client, argv, argc);
+    add_command(session->worker, &job, kw_command_resolve(call_argv, count), call_argv, count);
+    kw_free(call_argv);
     kw_txn_engine_start(session->worker, &job);
 }
 
@@ -346,19 +347,19 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     job.client->skip_total = count + 1;
     job.client->replicas = replicas;
-    /* The replies' key names are mapped back by the commands that they belong to. */
-    if (session->pipeline.space && kw_request_keep_copy(session->worker, job.client, frames->data, frames->len))
+    /* Keep the commands, which are needed to restore the key names in their replies. */
+    if (session->pipeline.ns && kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
         job.client->flags |= KW_REQF_CLOSE;
-    (void)kw_next_words(&rest, &argv); /* MULTI */
-    for (size_t argc; (argc = kw_next_words(&rest, &argv));) {
+    (void)kw_request_next_argv(&rest, &argv); /* MULTI */
+    for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
         add_command(session->worker, &job, kw_command_resolve(argv, argc), argv, argc);
     }
     kw_free(argv);
-    const struct kw_str *watched = session->rare ? &session->pipeline.rare->watched : &(struct kw_str){0};
+    const struct kw_str *watched = session->cold ? &session->pipeline.cold->watched : &(struct kw_str){0};
     struct kw_resp_reader keys = kw_resp_reader_over(watched->len ? watched->data : "", watched->len);
     while (kw_resp_peek(&keys)) {
         struct kw_arg key = kw_resp_take_string(&keys);
-        if (!kw_space_is_own(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
+        if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
     kw_txn_engine_start(session->worker, &job);
@@ -367,16 +368,16 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
 /* ---- WATCH */
 
 static void remember_watched(struct kw_session *session, const struct kw_arg *argv, size_t argc) {
-    struct kw_pipeline_rare *rare = &kw_session_rare(session)->of_pipeline;
-    for (size_t i = 1; i < argc; i++) kw_str_resp_bulk(&rare->watched, argv[i].data, argv[i].len);
+    struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
+    for (size_t i = 1; i < argc; i++) kw_str_resp_bulk(&cold->watched, argv[i].data, argv[i].len);
 }
 
-bool kw_cross_slot_note_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
-                              const struct kw_plan *plan) {
+bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
+                                const struct kw_plan *plan) {
     const struct kw_pipeline *pipeline = &session->pipeline;
     if (!kw_cross_slot_is_on(session)) return false;
-    if (plan->crosses || kw_watch_spans_slots(pipeline) ||
-        (kw_watch_holds(pipeline) && kw_watch_slot(pipeline) != plan->slot)) {
+    if (plan->cross_slot || kw_watch_spans_slots(pipeline) ||
+        (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot)) {
         return true;
     }
     remember_watched(session, argv, argc);
@@ -385,7 +386,7 @@ bool kw_cross_slot_note_watch(struct kw_session *session, const struct kw_arg *a
 
 static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str *frames) {
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
-    for (size_t argc; (argc = kw_next_words(&rest, &argv));) {
+    for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
         const struct kw_command *cmd = kw_command_resolve(argv, argc);
         struct kw_key_positions keys;
         kw_key_positions_init(&keys);
@@ -396,7 +397,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
     kw_free(argv);
 }
 
-/* Sends EXISTS for the client and drops its reply. `keys` are in RESP. */
+/* Sends EXISTS on behalf of the client and discards the reply. `keys` are in RESP. */
 static void send_silent_exists(struct kw_session *session, const struct kw_str *keys, size_t count) {
     static const struct kw_arg name = {"EXISTS", 6};
     struct kw_str frame = {0};
@@ -417,7 +418,7 @@ static void send_silent_exists(struct kw_session *session, const struct kw_str *
  * only for the keys that its commands use, so a read of the other watched keys goes first.
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
-    const struct kw_str *watched = &session->pipeline.rare->watched;
+    const struct kw_str *watched = &session->pipeline.cold->watched;
     if (!kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
     struct kw_txn_program used = {0};
     struct kw_str unused = {0};
@@ -425,7 +426,7 @@ void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str
     add_keys_of_commands(&used, frames);
     for (struct kw_resp_reader keys = kw_resp_reader_over(watched->data, watched->len); kw_resp_peek(&keys);) {
         struct kw_arg key = kw_resp_take_string(&keys);
-        if (kw_space_is_own(key.data, key.len) || kw_txn_program_find_key(&used, &key)) continue;
+        if (kw_namespace_is_internal(key.data, key.len) || kw_txn_program_find_key(&used, &key)) continue;
         kw_str_resp_bulk(&unused, key.data, key.len);
         count++;
     }
@@ -439,7 +440,7 @@ struct pending_watch {
     struct kw_request *req;
 };
 
-/* A node that could not watch a key makes EXEC return a null. */
+/* WATCH always succeeds. If a node could not watch a key, EXEC returns null. */
 static void on_watching(void *ctx, bool unchanged KW_UNUSED) {
     struct pending_watch *pending = ctx;
     kw_request_finish_async(pending->worker, pending->req, &(struct kw_str){.data = (char *)"+OK\r\n", .len = 5});

@@ -1,7 +1,7 @@
 /*
- * Turns a client's commands into cross-slot transactions (proxy/txn/engine.h), if the setting cross-slot is on. The
- * functions that start one expect all earlier requests of the client to be answered, and make later ones wait. Worker's
- * thread.
+ * Turns a client's commands into cross-slot transactions (proxy/txn/engine.h) when `cross-slot` is on. Functions that
+ * start a transaction require the client's earlier requests to be complete, and hold back later ones. Call them on the
+ * worker's thread.
  */
 #ifndef KW_PROXY_TXN_CROSS_SLOT_H
 #define KW_PROXY_TXN_CROSS_SLOT_H
@@ -28,26 +28,26 @@ bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_co
                                   size_t argc, const struct kw_plan *plan);
 
 /*
- * For a script that may leave its slot but is not expected to. Writes the call of its runtime to `frame`, to be
- * forwarded like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
+ * Wraps a script that may leave its slot but is not expected to. Writes the runtime call to `frame`, to be forwarded
+ * like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
  */
 bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                                size_t argc, unsigned slot, struct kw_str *frame);
 
 /*
- * `error` is a node's reply to a wrapped script. If it says that the script needs another shard, starts a transaction
- * that completes `req` and returns true.
+ * Handles a node's error reply to a wrapped script. If the script needs another shard, starts a transaction that
+ * completes `req` and returns true.
  */
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len);
 
 /* Counts a command that was rejected because of its keys' slots, for KEYWAY ADVICE. */
-void kw_cross_slot_note_rejected(const struct kw_session *session, const struct kw_arg *argv,
-                                 const struct kw_plan *plan);
+void kw_cross_slot_record_rejected(const struct kw_session *session, const struct kw_arg *argv,
+                                   const struct kw_plan *plan);
 
 /* Returns true if the command can be part of a transaction. Otherwise, writes the error, unless the setting is off. */
 bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
-/* Starts a command that is accepted. Its arguments must be contiguous. */
+/* Starts a command that kw_cross_slot_accepts() allowed. Its arguments must be contiguous. */
 void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                        size_t argc);
 
@@ -55,7 +55,7 @@ void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd,
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, const struct kw_str *call);
 
-/* Starts one that blocks. kw_cross_slot_run() calls this where necessary. */
+/* Starts a blocking command. kw_cross_slot_run() calls this when necessary. */
 void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc);
 
@@ -63,8 +63,8 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
  * Remembers the keys of a WATCH, which a cross-slot EXEC has to lock. Returns true if the client now watches several
  * slots, in which case kw_cross_slot_watch() must run the command.
  */
-bool kw_cross_slot_note_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
-                              const struct kw_plan *plan);
+bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
+                                const struct kw_plan *plan);
 void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc);
 
@@ -74,7 +74,7 @@ void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cm
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames);
 
-/* Starts EXEC, and takes the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
+/* Starts EXEC and takes over the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
                         unsigned count, uint8_t replicas);
 

@@ -1,4 +1,4 @@
-/* Parses blocking pops, XREAD and XREADGROUP with keys in several slots, and hands them to txn/blocking_wait.h. */
+/* Parses blocking pops and XREAD across slots (also XREADGROUP with BLOCK), and passes them to blocking_wait.h. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,9 +14,9 @@
 #include "proxy/txn/cross_slot.h"
 
 static const struct form {
-    const char *name, *plain;
+    const char *name, *nonblocking;
     const char *where; /* the end to pop from; NULL if an argument specifies it */
-    enum kw_txn_shape shape;
+    enum kw_txn_reply_shape shape;
 } forms[] = {
     {"blpop", "LMPOP", "LEFT", KW_SHAPE_ELEMENT},  {"brpop", "LMPOP", "RIGHT", KW_SHAPE_ELEMENT},
     {"bzpopmin", "ZMPOP", "MIN", KW_SHAPE_MEMBER}, {"bzpopmax", "ZMPOP", "MAX", KW_SHAPE_MEMBER},
@@ -24,7 +24,7 @@ static const struct form {
     {"blmove", "LMOVE", NULL, KW_SHAPE_SAME},      {"brpoplpush", "RPOPLPUSH", NULL, KW_SHAPE_SAME},
 };
 
-static const struct form *find(const struct kw_command *cmd) {
+static const struct form *find_form(const struct kw_command *cmd) {
     for (size_t i = 0; i < KW_ARRAY_LEN(forms); i++) {
         if (strcmp(cmd->name, forms[i].name) == 0) return &forms[i];
     }
@@ -32,7 +32,7 @@ static const struct form *find(const struct kw_command *cmd) {
 }
 
 /* Returns false and appends the same error as Redis if the timeout is invalid. */
-static bool read_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *until_us, struct kw_str *error) {
+static bool parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *deadline_us, struct kw_str *error) {
     char text[64], *end = text;
     size_t len = arg->len < sizeof(text) ? arg->len : 0;
     if (len) memcpy(text, arg->data, len);
@@ -45,15 +45,15 @@ static bool read_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *un
     } else if (seconds < 0) {
         kw_str_resp_error(error, "ERR timeout is negative");
     } else {
-        *until_us = seconds > 0 && seconds < 1e10 ? now_us + (uint64_t)(seconds * 1e6) : UINT64_MAX;
+        *deadline_us = seconds > 0 && seconds < 1e10 ? now_us + (uint64_t)(seconds * 1e6) : UINT64_MAX;
     }
     return error->len == 0;
 }
 
-/* The planner has already validated the key count. */
-static void read_words(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
-                       struct kw_txn_want *want) {
-    bool counted = strcmp(form->plain, "LMPOP") == 0 || strcmp(form->plain, "ZMPOP") == 0;
+/* Fills in `spec` from the arguments of a pop. The planner has already validated the key count. */
+static void parse_pop_args(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
+                           struct kw_txn_wait_spec *spec) {
+    bool counted = strcmp(form->nonblocking, "LMPOP") == 0 || strcmp(form->nonblocking, "ZMPOP") == 0;
     long long count = 2;
     size_t first = 1;
     if (form->where) {
@@ -62,60 +62,60 @@ static void read_words(const struct form *form, const struct kw_arg *argv, size_
         first = 3;
         (void)kw_arg_int(&argv[2], &count);
     }
-    want->name = form->plain;
-    want->shape = form->shape;
-    want->counted = counted;
-    want->keys = argv + first;
-    want->key_count = (size_t)count;
-    want->waited = counted ? want->key_count : 1;
-    want->tail = form->where ? where : argv + first + count;
-    want->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
+    spec->name = form->nonblocking;
+    spec->shape = form->shape;
+    spec->has_numkeys = counted;
+    spec->keys = argv + first;
+    spec->key_count = (size_t)count;
+    spec->source_count = counted ? spec->key_count : 1;
+    spec->tail = form->where ? where : argv + first + count;
+    spec->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
 }
 
 /* Returns false and appends an error if the timeout is invalid. */
-static bool read_streams(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
-                         struct kw_txn_want *want, struct kw_str *error) {
+static bool parse_stream_args(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
+                              struct kw_txn_wait_spec *spec, struct kw_str *error) {
     struct kw_key_positions keys;
     long long ms = 0;
     kw_key_positions_init(&keys);
     (void)kw_command_keys(cmd, argv, argc, &keys); /* already validated */
-    want->key_count = want->waited = keys.count;
+    spec->key_count = spec->source_count = keys.count;
     kw_key_positions_deinit(&keys);
-    want->keys = argv + argc - 2 * want->key_count;
-    want->streams = kw_streams_new(argv, argc, want->key_count, &ms, error);
-    want->until_us = ms > 0 && ms < INT64_MAX / 1000 ? now_us + (uint64_t)ms * 1000 : UINT64_MAX;
-    return want->streams != NULL;
+    spec->keys = argv + argc - 2 * spec->key_count;
+    spec->streams = kw_streams_new(argv, argc, spec->key_count, &ms, error);
+    spec->deadline_us = ms > 0 && ms < INT64_MAX / 1000 ? now_us + (uint64_t)ms * 1000 : UINT64_MAX;
+    return spec->streams != NULL;
 }
 
 void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc) {
     struct kw_pipeline *pipeline = &session->pipeline;
-    const struct form *form = find(cmd);
+    const struct form *form = find_form(cmd);
     const struct kw_arg *timeout = cmd->serving->timeout == KW_TIMEOUT_FIRST ? &argv[1] : &argv[argc - 1];
     uint64_t now_us = kw_worker_now_us(session->worker);
-    struct kw_txn_want want = {0};
+    struct kw_txn_wait_spec spec = {0};
     struct kw_str frame = {0};
     struct kw_arg where = {0};
-    if (!form && cmd->serving->timeout != KW_TIMEOUT_BEHIND_BLOCK) {
+    if (!form && cmd->serving->timeout != KW_TIMEOUT_AFTER_BLOCK) {
         kw_str_resp_error(&frame, "CROSSSLOT Cannot run '%s' across slots. Give the keys a common hash tag.",
                           cmd->name);
-        kw_command_answer(session, &frame);
+        kw_command_send_reply(session, &frame);
         kw_str_deinit(&frame);
         return;
     }
     if (form && form->where) where = (struct kw_arg){form->where, strlen(form->where)};
-    if (form) read_words(form, argv, argc, &where, &want);
-    if (form ? read_timeout(timeout, now_us, &want.until_us, &frame)
-             : read_streams(cmd, argv, argc, now_us, &want, &frame)) {
+    if (form) parse_pop_args(form, argv, argc, &where, &spec);
+    if (form ? parse_timeout(timeout, now_us, &spec.deadline_us, &frame)
+             : parse_stream_args(cmd, argv, argc, now_us, &spec, &frame)) {
         struct kw_request *req = kw_request_new_async(pipeline, cmd);
         req->replicas = session->worker->keyspace.names_durable;
-        if (pipeline->space) kw_names_mark(req, pipeline->space);
+        if (pipeline->ns) kw_names_mark(req, pipeline->ns);
         kw_resp_command_argv(&frame, argv, argc);
-        (void)kw_request_keep_copy(session->worker, req, frame.data, frame.len); /* needed to push elements back */
+        (void)kw_request_copy_frame(session->worker, req, frame.data, frame.len); /* needed to push elements back */
         pipeline->wait_idle = true;
-        kw_txn_wait(session->worker, req, &want);
+        kw_txn_wait(session->worker, req, &spec);
     } else {
-        kw_command_answer(session, &frame);
+        kw_command_send_reply(session, &frame);
     }
     kw_str_deinit(&frame);
 }

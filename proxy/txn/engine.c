@@ -1,4 +1,4 @@
-/* See engine.h. A run is driven when one of its calls is answered, and when its coordinator's wake time has come. */
+/* Transaction scheduler: admits runs in key order, and drives each when a reply arrives or its timer expires. */
 #include "proxy/txn/engine.h"
 
 #include <stdio.h>
@@ -23,9 +23,9 @@
 #include "proxy/upstream/upstream.h"
 
 enum {
-    QUEUE_STALL_US = 1000 * 1000, /* a run that takes longer lets its successors start, whose shards may be fine */
+    QUEUE_STALL_US = 1000 * 1000, /* after this, a run stops blocking its successors, whose shards may be healthy */
     TOKEN_BUCKET = 0,
-    LONG_SCRIPT_US = 1000 * 1000, /* after which SCRIPT KILL applies to a script that is between shards */
+    LONG_SCRIPT_US = 1000 * 1000, /* minimum age for SCRIPT KILL of a cross-slot script */
 };
 
 struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
@@ -42,7 +42,7 @@ struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker) {
     if (worker->txn) return worker->txn;
     struct kw_txn_engine *engine = kw_calloc(1, sizeof(*engine));
     engine->worker = worker;
-    engine->answered_end = &engine->answered;
+    engine->completed_tail = &engine->completed;
     engine->timer_us = UINT64_MAX;
     uv_timer_init(&worker->loop, &engine->timer);
     engine->timer.data = engine;
@@ -61,7 +61,7 @@ static void arm_timer(struct kw_txn_engine *engine, uint64_t wake_us) {
     uv_timer_start(&engine->timer, on_timer, wake_us > now_us ? (wake_us - now_us + 750) / 1000 : 0, 0);
 }
 
-/* ---- The cluster */
+/* ---- Cluster callbacks and options */
 
 static unsigned shard_of(void *ctx, unsigned slot) {
     const struct kw_worker *worker = ctx;
@@ -97,8 +97,9 @@ static unsigned required_replicas(const struct kw_worker *worker, unsigned repli
 }
 
 void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]) {
-    snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx/%c", worker->server->facts.run_id, worker->index,
-             (unsigned long long)++kw_txn_engine_of(worker)->names, (char)('0' + required_replicas(worker, replicas)));
+    snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx/%c", worker->server->info.run_id, worker->index,
+             (unsigned long long)++kw_txn_engine_of(worker)->name_seq,
+             (char)('0' + required_replicas(worker, replicas)));
 }
 
 /* Returns the durability in the name that is part of a transaction's ID. */
@@ -203,28 +204,29 @@ static void remove_run(struct kw_txn_run *run) {
 }
 
 /* Returns the profile of a program that consists of one script call, if it is cached. */
-static struct kw_script_profile *lone_script(struct kw_txn_engine *engine, const struct kw_txn_program *program) {
-    bool is_lone = !program->is_multi && program->source_count == 1;
-    return is_lone ? kw_script_profile_find(&engine->profiles, program->sources[0].sha1) : NULL;
+static struct kw_script_profile *single_script_profile(struct kw_txn_engine *engine,
+                                                       const struct kw_txn_program *program) {
+    bool is_single = !program->is_multi && program->source_count == 1;
+    return is_single ? kw_script_profile_find(&engine->profiles, program->sources[0].sha1) : NULL;
 }
 
-static void learn_about_scripts(struct kw_txn_run *run) {
+static void update_script_profiles(struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
     for (size_t i = 0; i < program->source_count; i++) {
         struct kw_script_profile *profile = kw_script_profile_find(&run->engine->profiles, program->sources[i].sha1);
         if (profile)
-            kw_script_profile_note_run(profile, summary->ran, summary->used_remote,
-                                       kw_worker_now_us(run->engine->worker));
+            kw_script_profile_record_run(profile, summary->ran, summary->used_remote,
+                                         kw_worker_now_us(run->engine->worker));
     }
-    struct kw_script_profile *lone = summary->ran && summary->distributed ? lone_script(run->engine, program) : NULL;
-    if (!lone) return;
-    kw_script_profile_note_home(lone, summary->read_at_home);
-    if (summary->better_home != SIZE_MAX) lone->home_key = (unsigned)summary->better_home;
+    struct kw_script_profile *single =
+        summary->ran && summary->distributed ? single_script_profile(run->engine, program) : NULL;
+    if (!single) return;
+    kw_script_profile_record_home(single, summary->read_at_home);
+    if (summary->better_home != SIZE_MAX) single->home_key = (unsigned)summary->better_home;
 }
 
-/* Redis 7.0 tracks only a script's declared keys, and a step has none. So the client must not cache what it has read.
- */
+/* Redis 7.0 tracks only a script's declared keys, and a step declares none, so the client must not cache its reads. */
 static void invalidate_reads(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
     struct kw_str frame = {0};
     bool reads = false;
@@ -245,17 +247,18 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_worker *worker = run->engine->worker;
     struct kw_request *client = run->client;
     run->client = NULL;
-    learn_about_scripts(run);
+    update_script_profiles(run);
     kw_txn_affinity_record(run->engine, run->txn, kw_worker_now_us(worker) - run->start_us);
     if (run->on_reply) {
         run->on_reply(run->ctx, reply);
         return;
     }
-    if (client->state == KW_REQ_PARKED) kw_dispatch_forget(client); /* a forwarded script kept its place there */
+    /* a forwarded script was parked to keep its order */
+    if (client->state == KW_REQ_PARKED) kw_dispatch_remove(client);
     struct kw_pipeline *pipeline = client->pipeline;
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
-    kw_slowlog_consider(worker, client, total_us);
+    kw_slowlog_observe(worker, client, total_us);
     kw_request_finish_async(worker, client, reply);
     if (pipeline && pipeline->tracking && !pipeline->closing && !kw_command_accepts_newer())
         invalidate_reads(pipeline, kw_txn_program_of(run->txn));
@@ -283,7 +286,7 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.takes_token = job->takes_token;
     if (job->copies_any_size) options.max_bytes = INT64_MAX;
     options.expects_reads = job->expects_reads;
-    const struct kw_script_profile *profile = lone_script(engine, &job->program);
+    const struct kw_script_profile *profile = single_script_profile(engine, &job->program);
     if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;
     options.expects_home = profile && kw_script_profile_expects_home(profile);
     options.client_watches = job->watches != NULL;
@@ -313,7 +316,7 @@ void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id
     if (txn) kw_txn_run_wake(add_run(engine, txn, replicas));
 }
 
-/* ---- The loop */
+/* ---- Event loop */
 
 static void wake_due_runs(struct kw_txn_engine *engine) {
     uint64_t now_us = kw_worker_now_us(engine->worker), next_us = UINT64_MAX;
@@ -334,10 +337,10 @@ static void wake_due_runs(struct kw_txn_engine *engine) {
 bool kw_txn_engine_has_work(const struct kw_worker *worker) {
     const struct kw_txn_engine *engine = worker->txn;
     return engine &&
-           (engine->answered || engine->due || engine->replications || engine->timer_fired || engine->waits_due);
+           (engine->completed || engine->due || engine->replications || engine->timer_fired || engine->waits_due);
 }
 
-void kw_txn_engine_turn(struct kw_worker *worker) {
+void kw_txn_engine_process(struct kw_worker *worker) {
     struct kw_txn_engine *engine = worker->txn;
     if (!kw_txn_engine_has_work(worker)) return;
     kw_txn_transfers_collect(engine);
@@ -351,7 +354,7 @@ void kw_txn_engine_turn(struct kw_worker *worker) {
     kw_txn_transfers_flush(engine);
 }
 
-/* Applies SCRIPT KILL and 'script-kill-after', and publishes what another SCRIPT KILL would find. */
+/* Applies SCRIPT KILL and 'script-kill-after', and publishes the state of long scripts for the next SCRIPT KILL. */
 static void check_long_scripts(struct kw_worker *worker) {
     uint64_t kill_us = kw_server_limits(worker->server)->script_kill_us;
     bool requested = atomic_exchange(&worker->scripts.kill_long_running, false);
@@ -373,9 +376,10 @@ static void check_long_scripts(struct kw_worker *worker) {
 enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
     unsigned states = 0;
     for (unsigned i = 0; i < server->worker_count; i++) {
-        unsigned own = atomic_load(&server->workers[i].scripts.long_running);
-        if (own & 1U << KW_TXN_SCRIPT_KILLABLE) atomic_store(&server->workers[i].scripts.kill_long_running, true);
-        states |= own;
+        unsigned worker_states = atomic_load(&server->workers[i].scripts.long_running);
+        if (worker_states & 1U << KW_TXN_SCRIPT_KILLABLE)
+            atomic_store(&server->workers[i].scripts.kill_long_running, true);
+        states |= worker_states;
     }
     if (states & 1U << KW_TXN_SCRIPT_KILLABLE) return KW_TXN_SCRIPT_KILLABLE;
     return states ? KW_TXN_SCRIPT_HAS_WRITTEN : KW_TXN_NO_SCRIPT;
@@ -398,7 +402,7 @@ void kw_txn_engine_abandon(struct kw_worker *worker) {
 
 void kw_txn_engine_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->follow && !worker->draining && !worker->stopping;
-    if (sweeps) kw_txn_sweep(kw_txn_engine_of(worker));
+    if (sweeps) kw_txn_recovery_sweep(kw_txn_engine_of(worker));
     if (!worker->txn) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
         if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);

@@ -1,7 +1,7 @@
 /*
- * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/coordinator.h) ask
- * for, and waits for a replica where a step needs that. Transactions of one worker that share a key start in arrival
- * order instead of competing for its lock. Worker's thread.
+ * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/coordinator.h)
+ * request, and waits for replication where a step requires it. Transactions on one worker that share a key start in
+ * arrival order instead of competing for its lock. Call these functions on the worker's thread unless noted.
  */
 #ifndef KW_PROXY_TXN_ENGINE_H
 #define KW_PROXY_TXN_ENGINE_H
@@ -19,12 +19,12 @@ struct kw_worker;
 
 struct kw_txn_job {
     struct kw_txn_program program;
-    struct kw_request *client;    /* with KW_REQF_ASYNC; it may lose its pipeline, and the transaction still finishes */
-    struct kw_watch_set *watches; /* own; the client's; NULL: it watches nothing */
+    struct kw_request *client;       /* has KW_REQF_ASYNC; the transaction finishes even if the client disconnects */
+    struct kw_watch_set *watches;    /* owned; the client's WATCH state, or NULL */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
     bool copies_any_size;            /* ignores cross-slot-max-bytes */
-    struct kw_arg resumed_id; /* of a transaction that a forwarded script has committed; data is NULL otherwise */
-    /* If set, gets the reply once instead of the client, and may modify it. */
+    struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
+    /* If set, receives the reply once instead of the client, and may modify it. */
     void (*on_reply)(void *ctx, struct kw_str *reply);
     void *ctx;
 };
@@ -36,32 +36,31 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job);
 bool kw_txn_engine_can_lock(struct kw_worker *worker);
 
 /*
- * Writes a name that no other transaction of any proxy has. `replicas` is the durability that the transaction's key
+ * Writes a transaction name that is unique across proxies. `replicas` is the durability that the transaction's key
  * families require, or 0. The name carries the durability to any proxy that recovers the transaction.
  */
 void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
 
-/* Returns the worker's cache, which it keeps until it stops. */
+/* Returns the worker's script profile cache, which is valid until the worker stops. */
 struct kw_script_profiles *kw_txn_engine_profiles(struct kw_worker *worker);
 
-/* Handles this iteration's replies and sends the next steps. Call it before links are flushed, if worker->txn is set.
- */
-void kw_txn_engine_turn(struct kw_worker *worker);
+/* Handles this iteration's replies and sends the next steps. Call before flushing links, if worker->txn is set. */
+void kw_txn_engine_process(struct kw_worker *worker);
 bool kw_txn_engine_has_work(const struct kw_worker *worker);
 
 /* Call about ten times per second. */
 void kw_txn_engine_tick(struct kw_worker *worker);
 
 /*
- * SCRIPT KILL for the scripts of all workers that have been switching between shards for a second. Returns
- * KW_TXN_SCRIPT_KILLABLE if one of them is going to be stopped. Any thread.
+ * Implements SCRIPT KILL for cross-slot scripts on all workers that have run for at least a second. Returns
+ * KW_TXN_SCRIPT_KILLABLE if one of them will be stopped. Thread-safe.
  */
 enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server);
 
-/* For a shutdown that has timed out: leaves all transactions to a recovery, and closes the backend connections. */
+/* Leaves all transactions to recovery and closes the backend connections. Call when shutdown times out. */
 void kw_txn_engine_abandon(struct kw_worker *worker);
 
-/* Closes the timer when the worker stops. Call the second function after its loop has ended. */
+/* Closes the timer when the worker stops. Call kw_txn_engine_deinit() after its loop has exited. */
 void kw_txn_engine_stop(struct kw_worker *worker);
 void kw_txn_engine_deinit(struct kw_worker *worker);
 

@@ -1,4 +1,4 @@
-/* The engine's state, shared by the files of this directory. */
+/* Private state of the transaction engine, shared by the files in this directory. */
 #ifndef KW_PROXY_TXN_ENGINE_INTERNAL_H
 #define KW_PROXY_TXN_ENGINE_INTERNAL_H
 
@@ -19,47 +19,47 @@ struct kw_txn_run {
     struct kw_txn_run *prev, *next;
     struct kw_txn_run *next_due;
     struct kw_txn_engine *engine;
-    struct kw_txn *txn;        /* own */
-    struct kw_request *client; /* NULL: it has its reply, or there is none */
+    struct kw_txn *txn;        /* owned */
+    struct kw_request *client; /* NULL after the reply, and for a recovery */
     void (*on_reply)(void *ctx, struct kw_str *reply);
     void *ctx;
-    struct kw_watch_set *client_watches, *read_watches; /* own; either may be NULL */
-    unsigned read_attempt;                              /* that `read_watches` belongs to */
-    unsigned replicas;                                  /* that must have its writes; 0: one, if the shard has any */
+    struct kw_watch_set *client_watches, *read_watches; /* owned; either may be NULL */
+    unsigned read_attempt;                              /* the attempt that created `read_watches` */
+    unsigned replicas;                                  /* required acks; 0 means one, if available */
     uint64_t start_us;
-    bool due; /* it is in the engine's list of runs to drive */
+    bool due; /* queued in engine->due */
 
     /* The admission queue. */
-    struct kw_str buckets;    /* own; an array of unsigned: the buckets of its keys */
-    struct kw_str successors; /* own; an array of pointers to the runs that wait for it */
+    struct kw_str buckets;    /* owned array of unsigned: the buckets of its keys */
+    struct kw_str successors; /* owned array of pointers to the runs that wait for this one */
     unsigned predecessors;
 };
 
-/* A step on its way to a node. */
+/* A step in flight to a node. */
 struct kw_txn_transfer {
-    struct kw_own_call own;
+    struct kw_internal_call node_call;
     struct kw_txn_transfer *next;
     struct kw_txn_run *run;
     struct kw_txn_call *call; /* borrowed from the coordinator */
-    char *reply;              /* own; NULL: none yet, or lost */
+    char *reply;              /* owned; NULL if pending or lost */
     size_t reply_len;
     enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
     bool unchanged;    /* the outcome of a validation */
-    bool loads_script; /* it is being repeated after NOSCRIPT */
+    bool loads_script; /* this is a retry after NOSCRIPT */
 };
 
 struct kw_txn_engine {
     struct kw_worker *worker;
     struct kw_txn_run *runs, *due;
-    struct kw_txn_transfer *answered, **answered_end;
-    struct kw_txn_replication *replications; /* whose WAIT is to be sent */
+    struct kw_txn_transfer *completed, **completed_tail;
+    struct kw_txn_replication *replications; /* batches whose WAIT has not been sent */
     uv_timer_t timer;
-    uint64_t timer_us; /* when it fires; UINT64_MAX: it is not running */
+    uint64_t timer_us; /* expiry time, or UINT64_MAX if the timer is stopped */
     bool timer_fired, waits_due;
-    uint64_t names;
+    uint64_t name_seq;
     struct kw_script_profiles profiles;
     struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
-    struct kw_txn_waits *waits; /* own; NULL: no client has blocked yet */
+    struct kw_txn_waits *waits; /* owned; NULL until a client blocks */
 
     /* recovery.c */
     uint64_t sweep_us;
@@ -80,25 +80,24 @@ struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker);
 /* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
 void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot);
 
-/* transfer.c: sends a call. Its outcome is reported from kw_txn_transfers_collect(), or at once if it cannot be sent.
- */
+/* transfer.c: sends a call. kw_txn_transfers_collect() reports the outcome. A failure to send is reported at once. */
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 /* Reports all outcomes to their coordinators. */
 void kw_txn_transfers_collect(struct kw_txn_engine *engine);
-/* Sends one WAIT behind all steps on a link that need it. */
+/* Sends one WAIT per link, after all the steps that need it. */
 void kw_txn_transfers_flush(struct kw_txn_engine *engine);
-/* Queues a script call on the link, behind SCRIPT LOAD if `loads_script`. Returns false if memory is exhausted. */
+/* Queues a script call on the link, after SCRIPT LOAD if `loads_script`. Returns false if out of memory. */
 bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
-                        struct kw_own_call *own);
+                        struct kw_internal_call *own);
 
-/* Has the run driven at the end of this loop iteration. */
+/* Schedules the run for the end of this loop iteration. */
 void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 
 /* affinity.c: records which keys and slots a finished transaction has used together. */
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us);
 
-/* recovery.c: looks for overdue locks on all primaries, if that is due. */
-void kw_txn_sweep(struct kw_txn_engine *engine);
+/* recovery.c: scans all primaries for overdue locks. Rate-limited, so it can be called on every tick. */
+void kw_txn_recovery_sweep(struct kw_txn_engine *engine);
 
 #endif

@@ -1,7 +1,4 @@
-/*
- * Transactions. See multi.h. A transaction belongs to its session. It begins with MULTI and ends with EXEC,
- * DISCARD, RESET or the session.
- */
+/* MULTI, DISCARD and UNWATCH. The session owns its transaction from MULTI until EXEC, DISCARD, RESET or disconnect. */
 #include "proxy/txn/multi.h"
 
 #include "base/alloc.h"
@@ -14,7 +11,7 @@
 
 bool kw_transaction_begin(struct kw_session *session) {
     if (session->transaction) return false;
-    session->rights_changed = false;
+    session->permissions_changed = false;
     session->transaction = kw_calloc(1, sizeof(*session->transaction));
     session->transaction->exit_database = session->pipeline.database;
     session->transaction->slot = kw_watch_slot(&session->pipeline);
@@ -22,8 +19,8 @@ bool kw_transaction_begin(struct kw_session *session) {
     return true;
 }
 
-void kw_transaction_spoil(struct kw_session *session) {
-    if (session->transaction) session->transaction->spoiled = true;
+void kw_transaction_mark_dirty(struct kw_session *session) {
+    if (session->transaction) session->transaction->dirty = true;
 }
 
 void kw_transaction_not_allowed(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *out) {
@@ -34,13 +31,13 @@ void kw_transaction_not_allowed(const struct kw_session *session, const struct k
     }
 }
 
-void kw_transaction_refuse(struct kw_session *session, const struct kw_command *cmd, const char *text,
+void kw_transaction_reject(struct kw_session *session, const struct kw_command *cmd, const char *text,
                            struct kw_str *out) {
     if (!kw_dialect_has(KW_DIALECT_NESTED_MULTI_FATAL)) {
         kw_str_resp_error(out, "ERR %s", text);
         return;
     }
-    kw_transaction_spoil(session);
+    kw_transaction_mark_dirty(session);
     kw_transaction_not_allowed(session, cmd, out);
 }
 
@@ -48,20 +45,20 @@ void kw_transaction_discard(struct kw_session *session) {
     if (!session->transaction) return;
     kw_session_select(session, session->transaction->exit_database);
     kw_str_deinit(&session->transaction->frames);
-    kw_str_deinit(&session->transaction->unfit);
+    kw_str_deinit(&session->transaction->cross_slot_error);
     kw_str_deinit(&session->transaction->fence.lock);
     kw_str_deinit(&session->transaction->fence.token);
-    kw_asides_free(session->transaction->asides);
+    kw_non_atomic_free(session->transaction->non_atomic);
     kw_free(session->transaction->commands);
     kw_free(session->transaction);
     session->transaction = NULL;
 }
 
-bool kw_transaction_is_spread(const struct kw_session *session) {
+bool kw_transaction_is_cross_slot(const struct kw_session *session) {
     const struct kw_transaction *txn = session->transaction;
     if (!txn) return false;
-    return txn->spread || kw_watch_spans_slots(&session->pipeline) ||
-           (txn->may_leave_slot && !txn->unfit.len && !kw_transaction_is_fenced(session));
+    return txn->cross_slot || kw_watch_spans_slots(&session->pipeline) ||
+           (txn->may_leave_slot && !txn->cross_slot_error.len && !kw_transaction_is_fenced(session));
 }
 
 bool kw_transaction_spans_databases(const struct kw_session *session) {
@@ -78,7 +75,7 @@ const struct kw_str *kw_transaction_frames(const struct kw_session *session) {
 
 bool kw_transaction_runs_scripts(const struct kw_session *session) {
     const struct kw_transaction *txn = session->transaction;
-    return txn && (txn->calls_scripts || txn->brings_scripts || txn->calls_functions);
+    return txn && (txn->calls_scripts || txn->has_script_source || txn->calls_functions);
 }
 
 bool kw_transaction_is_fenced(const struct kw_session *session) {
@@ -89,7 +86,7 @@ void kw_cmd_multi(struct kw_command_call *call) {
     if (kw_transaction_begin(call->session)) {
         kw_str_resp_simple(call->out, "OK");
     } else {
-        kw_transaction_refuse(call->session, call->cmd, "MULTI calls can not be nested", call->out);
+        kw_transaction_reject(call->session, call->cmd, "MULTI calls can not be nested", call->out);
     }
 }
 

@@ -1,5 +1,4 @@
-/* See non_atomic.h. Each command is run as if the client had sent it outside of MULTI, when all before it is answered.
- */
+/* Runs the non-atomic commands of a MULTI one at a time, as if sent outside it, and merges their replies for EXEC. */
 #include "proxy/txn/non_atomic.h"
 
 #include <string.h>
@@ -14,25 +13,26 @@
 #include "proxy/session/call.h"
 #include "proxy/session/intake.h"
 
-struct kw_asides {
-    struct kw_session *session;         /* borrowed */
-    struct kw_str frames;               /* own */
-    unsigned *places;                   /* own; of each: how many commands of the atomic step were queued before it */
-    unsigned count, early;              /* the first so many run before that step */
-    const struct kw_command *sees_keys; /* one that runs behind it, and would notice what came later; NULL: none */
+struct kw_non_atomic {
+    struct kw_session *session;               /* borrowed */
+    struct kw_str frames;                     /* owned */
+    unsigned *positions;                      /* owned; per command, the number of atomic commands before it */
+    unsigned count, early;                    /* the first `early` commands run before the atomic step */
+    const struct kw_command *order_sensitive; /* runs after that step and would see later writes; or NULL */
     unsigned done;
     size_t done_bytes;
-    bool stepped;
-    struct kw_outq replies, of_step;
+    bool atomic_started;
+    struct kw_outq replies, atomic_reply;
 };
 
-bool kw_aside_fits(const struct kw_command *cmd) {
-    static const char *const unfit[] = {"client|caching", "client|reply", "fenced", "lock",
-                                        "monitor",        "move",         "session"};
-    if (cmd->serving->how != KW_SERVE_ANSWERED && cmd->serving->how != KW_SERVE_SHARDS) return false;
+bool kw_non_atomic_supports(const struct kw_command *cmd) {
+    static const char *const unsupported[] = {"client|caching", "client|reply", "fenced", "lock",
+                                              "monitor",        "move",         "session"};
+    if (cmd->serving->how != KW_SERVE_LOCAL && cmd->serving->how != KW_SERVE_SHARDS) return false;
     if (cmd->traits & (KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED) || cmd->flags & KW_CMD_NO_MULTI) return false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(unfit); i++) {
-        if (strcmp(cmd->name, unfit[i]) == 0 || (cmd->parent && strcmp(cmd->parent->name, unfit[i]) == 0)) return false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(unsupported); i++) {
+        if (strcmp(cmd->name, unsupported[i]) == 0 || (cmd->parent && strcmp(cmd->parent->name, unsupported[i]) == 0))
+            return false;
     }
     return true;
 }
@@ -54,107 +54,107 @@ static void append_command(struct kw_str *frames, const struct kw_command *cmd, 
     if (waits) kw_str_resp_text(frames, "1");
 }
 
-void kw_asides_add(struct kw_asides **asides, struct kw_session *session, unsigned queued, const struct kw_arg *argv,
-                   size_t argc) {
+void kw_non_atomic_add(struct kw_non_atomic **queue, struct kw_session *session, unsigned queued,
+                       const struct kw_arg *argv, size_t argc) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    if (!*asides) *asides = kw_calloc(1, sizeof(**asides));
-    struct kw_asides *all = *asides;
-    all->session = session;
-    all->places = kw_realloc(all->places, (all->count + 1) * sizeof(*all->places));
-    all->places[all->count++] = queued;
-    append_command(&all->frames, cmd, argv, argc);
-    if (queued == 0 && !kw_watch_holds(&session->pipeline) && !kw_watch_spans_slots(&session->pipeline)) {
-        all->early = all->count;
+    if (!*queue) *queue = kw_calloc(1, sizeof(**queue));
+    struct kw_non_atomic *self = *queue;
+    self->session = session;
+    self->positions = kw_realloc(self->positions, (self->count + 1) * sizeof(*self->positions));
+    self->positions[self->count++] = queued;
+    append_command(&self->frames, cmd, argv, argc);
+    if (queued == 0 && !kw_watch_is_active(&session->pipeline) && !kw_watch_spans_slots(&session->pipeline)) {
+        self->early = self->count;
     } else if (is_order_visible(cmd)) {
-        all->sees_keys = cmd;
+        self->order_sensitive = cmd;
     }
 }
 
-void kw_asides_free(struct kw_asides *asides) {
-    if (!asides) return;
-    struct kw_session *session = asides->session;
-    if (session->rare) session->pipeline.rare->gathers = NULL;
-    kw_outq_clear(&asides->replies, session->worker->pool);
-    kw_outq_clear(&asides->of_step, session->worker->pool);
-    kw_str_deinit(&asides->frames);
-    kw_free(asides->places);
-    kw_free(asides);
+void kw_non_atomic_free(struct kw_non_atomic *queue) {
+    if (!queue) return;
+    struct kw_session *session = queue->session;
+    if (session->cold) session->pipeline.cold->capture = NULL;
+    kw_outq_clear(&queue->replies, session->worker->pool);
+    kw_outq_clear(&queue->atomic_reply, session->worker->pool);
+    kw_str_deinit(&queue->frames);
+    kw_free(queue->positions);
+    kw_free(queue);
 }
 
-size_t kw_asides_bytes(const struct kw_asides *asides) {
-    return asides ? asides->frames.len : 0;
+size_t kw_non_atomic_bytes(const struct kw_non_atomic *queue) {
+    return queue ? queue->frames.len : 0;
 }
 
-bool kw_asides_allow(const struct kw_asides *asides, const struct kw_command *cmd, struct kw_str *error) {
-    if (!asides->sees_keys || cmd->key_spec_count == 0) return true;
+bool kw_non_atomic_check_order(const struct kw_non_atomic *queue, const struct kw_command *cmd, struct kw_str *error) {
+    if (!queue->order_sensitive || cmd->key_spec_count == 0) return true;
     kw_str_resp_error(error,
                       "ERR '%s' is not supported through Keyway in the middle of a transaction. "
                       "Queue it last.",
-                      asides->sees_keys->name);
+                      queue->order_sensitive->name);
     return false;
 }
 
-/* False: it has to wait. */
-static bool run_next(struct kw_asides *asides, kw_aside_run_fn *run) {
-    struct kw_session *session = asides->session;
+/* Runs the next command. Returns false if it must wait. */
+static bool run_next(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
+    struct kw_session *session = queue->session;
     struct kw_transaction *transaction = session->transaction;
     struct kw_request_parse parse;
-    struct kw_frame_source frame = {.parse = &parse, .base = asides->frames.data + asides->done_bytes};
+    struct kw_frame_source frame = {.parse = &parse, .base = queue->frames.data + queue->done_bytes};
     kw_request_parse_init(&parse);
-    (void)kw_request_parse(&parse, &kw_request_unlimited, frame.base, asides->frames.len - asides->done_bytes);
+    (void)kw_request_parse(&parse, &kw_request_unlimited, frame.base, queue->frames.len - queue->done_bytes);
     frame.len = parse.frame_len;
     session->transaction = NULL;
     bool taken = frame.len == 0 || run(session, &frame);
     session->transaction = transaction;
-    asides->done += taken;
-    asides->done_bytes += taken ? frame.len : 0;
+    queue->done += taken;
+    queue->done_bytes += taken ? frame.len : 0;
     kw_request_parse_deinit(&parse);
     return taken;
 }
 
-/* Whether the atomic step has not run: its reply is nil, or an error. That is the reply of the whole then. */
-static bool has_failed(const struct kw_asides *asides) {
+/* Returns true if the atomic step replied with null or an error, which then becomes the reply to EXEC. */
+static bool has_failed(const struct kw_non_atomic *queue) {
     char head[2];
-    return kw_outq_peek(&asides->of_step, head, 2) == 2 && (head[0] != '*' || head[1] == '-');
+    return kw_outq_peek(&queue->atomic_reply, head, 2) == 2 && (head[0] != '*' || head[1] == '-');
 }
 
-/* False: memory is gone. */
-static bool put_together(struct kw_asides *asides, struct kw_outq *out) {
-    struct kw_worker *worker = asides->session->worker;
+/* Merges all replies in queue order. Returns false if out of memory. */
+static bool merge_replies(struct kw_non_atomic *queue, struct kw_outq *out) {
+    struct kw_worker *worker = queue->session->worker;
     char header[KW_RESP_HEADER_MAX];
-    if (has_failed(asides) || asides->of_step.bytes == 0) { /* or CLIENT REPLY OFF */
-        kw_outq_splice(out, &asides->of_step);
+    if (has_failed(queue) || queue->atomic_reply.bytes == 0) { /* or CLIENT REPLY OFF */
+        kw_outq_splice(out, &queue->atomic_reply);
         return true;
     }
-    unsigned all = (unsigned)kw_take_header(worker, &asides->of_step, '*') + asides->count;
-    bool good = kw_outq_copy_try(out, worker->pool, header, kw_resp_header(header, '*', all), sizeof(header));
-    for (unsigned i = 0, aside = 0; good && i < all; i++) {
-        bool is_aside = aside < asides->count && asides->places[aside] + aside == i;
-        struct kw_outq *from = is_aside ? &asides->replies : &asides->of_step;
+    unsigned total = (unsigned)kw_take_header(worker, &queue->atomic_reply, '*') + queue->count;
+    bool ok = kw_outq_copy_try(out, worker->pool, header, kw_resp_header(header, '*', total), sizeof(header));
+    for (unsigned i = 0, next = 0; ok && i < total; i++) {
+        bool is_non_atomic = next < queue->count && queue->positions[next] + next == i;
+        struct kw_outq *from = is_non_atomic ? &queue->replies : &queue->atomic_reply;
         size_t bytes = kw_element_bytes(from);
-        aside += is_aside;
-        good = bytes && kw_outq_move_try(out, from, worker->pool, bytes) == 0;
+        next += is_non_atomic;
+        ok = bytes && kw_outq_move_try(out, from, worker->pool, bytes) == 0;
     }
-    return good;
+    return ok;
 }
 
-enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides, kw_aside_run_fn *run) {
-    struct kw_session *session = asides->session;
-    struct kw_pipeline_rare *rare = &kw_session_rare(session)->of_pipeline;
+enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
+    struct kw_session *session = queue->session;
+    struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
     while (!session->pipeline.closing) {
-        if (kw_command_awaits_earlier(session)) return KW_ASIDES_WAIT;
-        if (!asides->stepped && asides->done == asides->early) {
-            asides->stepped = true;
-            rare->gathers = &asides->of_step;
-            return KW_ASIDES_KEYS;
+        if (kw_command_awaits_earlier(session)) return KW_NON_ATOMIC_WAIT;
+        if (!queue->atomic_started && queue->done == queue->early) {
+            queue->atomic_started = true;
+            cold->capture = &queue->atomic_reply;
+            return KW_NON_ATOMIC_RUN_ATOMIC;
         }
-        if (asides->done == asides->count || has_failed(asides)) break;
-        rare->gathers = &asides->replies;
-        if (!run_next(asides, run)) return KW_ASIDES_WAIT;
+        if (queue->done == queue->count || has_failed(queue)) break;
+        cold->capture = &queue->replies;
+        if (!run_next(queue, run)) return KW_NON_ATOMIC_WAIT;
     }
-    if (session->pipeline.closing) return KW_ASIDES_OVER;
+    if (session->pipeline.closing) return KW_NON_ATOMIC_DONE;
     kw_session_mark_dirty(session);
-    bool aborted = has_failed(asides);
-    if (!put_together(asides, &session->pipeline.out)) kw_session_close(session);
-    return aborted ? KW_ASIDES_ABORTED : KW_ASIDES_OVER;
+    bool aborted = has_failed(queue);
+    if (!merge_replies(queue, &session->pipeline.out)) kw_session_close(session);
+    return aborted ? KW_NON_ATOMIC_ABORTED : KW_NON_ATOMIC_DONE;
 }

@@ -1,8 +1,8 @@
 /*
- * Commands inside MULTI that no single node can run: those that the proxy answers, or that go to all shards (INFO,
- * CLIENT SETNAME, DBSIZE, FLUSHDB). They run one after the other at EXEC, beside the atomic step of the commands with
- * keys: before it where they were queued first and nothing is watched, else behind it. All replies are gathered, and
- * leave as one list in the order of the queue. Worker's thread.
+ * Commands inside MULTI that no single node can run, because the proxy handles them or sends them to all shards (INFO,
+ * CLIENT SETNAME, DBSIZE, FLUSHDB). At EXEC they run one at a time, outside the atomic step that runs the commands with
+ * keys: before it if they were queued first and nothing is watched, otherwise after it. All replies are merged into one
+ * array in queue order. Use only on the worker's thread.
  */
 #ifndef KW_PROXY_TXN_NON_ATOMIC_H
 #define KW_PROXY_TXN_NON_ATOMIC_H
@@ -13,32 +13,32 @@
 #include "base/arg.h"
 #include "base/str.h"
 
-struct kw_asides;
+struct kw_non_atomic;
 struct kw_command;
 struct kw_frame_source;
 struct kw_session;
 
-/* Whether the command can be served like this. It must have exactly one reply, and must not block. */
-bool kw_aside_fits(const struct kw_command *cmd);
+/* Returns true if the command can run this way. It must have exactly one reply and must not block. */
+bool kw_non_atomic_supports(const struct kw_command *cmd);
 
-/* Queues a copy, behind `queued` commands of the atomic step. `*asides` is own, and NULL at first. */
-void kw_asides_add(struct kw_asides **asides, struct kw_session *session, unsigned queued, const struct kw_arg *argv,
-                   size_t argc);
-void kw_asides_free(struct kw_asides *asides);
-size_t kw_asides_bytes(const struct kw_asides *asides);
+/* Queues a copy after `queued` commands of the atomic step. Allocates `*queue` if it is NULL; the caller owns it. */
+void kw_non_atomic_add(struct kw_non_atomic **queue, struct kw_session *session, unsigned queued,
+                       const struct kw_arg *argv, size_t argc);
+void kw_non_atomic_free(struct kw_non_atomic *queue);
+size_t kw_non_atomic_bytes(const struct kw_non_atomic *queue);
 
-/* Whether the command may still join the atomic step: it would run before some that were queued earlier. */
-bool kw_asides_allow(const struct kw_asides *asides, const struct kw_command *cmd, struct kw_str *error);
+/* Returns false and writes an error if adding the command to the atomic step would visibly reorder the queue. */
+bool kw_non_atomic_check_order(const struct kw_non_atomic *queue, const struct kw_command *cmd, struct kw_str *error);
 
-enum kw_asides_turn {
-    KW_ASIDES_WAIT,    /* EXEC is to be given again */
-    KW_ASIDES_KEYS,    /* the caller begins the atomic step, and calls again */
-    KW_ASIDES_OVER,    /* the client has its reply */
-    KW_ASIDES_ABORTED, /* likewise, but the atomic step did not run */
+enum kw_non_atomic_status {
+    KW_NON_ATOMIC_WAIT,       /* retry EXEC later */
+    KW_NON_ATOMIC_RUN_ATOMIC, /* the caller starts the atomic step, then calls again */
+    KW_NON_ATOMIC_DONE,       /* the reply has been written */
+    KW_NON_ATOMIC_ABORTED,    /* the reply has been written, but the atomic step did not run */
 };
 
 /* Runs one command outside the transaction. Returns false if it must wait. */
-typedef bool kw_aside_run_fn(struct kw_session *session, const struct kw_frame_source *frame);
-enum kw_asides_turn kw_asides_go_on(struct kw_asides *asides, kw_aside_run_fn *run);
+typedef bool kw_non_atomic_run_fn(struct kw_session *session, const struct kw_frame_source *frame);
+enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run);
 
 #endif

@@ -1,7 +1,7 @@
 /*
- * Finds the transactions that a failed coordinator has left behind. One worker of each proxy asks every primary's
- * module for the slots that have been locked for a while, samples their locks, and starts a recovery for each overdue
- * holder.
+ * Recovery after a proxy dies in a transaction. One worker on each proxy queries the module on every primary for slots
+ * with long-held locks, samples those locks, and starts a recovery (kw_txn_recover) for each overdue holder. A node
+ * that cannot be queried is skipped until the next sweep.
  */
 
 #include "base/alloc.h"
@@ -15,14 +15,14 @@
 enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
 
 struct sweep {
-    struct kw_own_call own;
+    struct kw_internal_call call;
     struct kw_txn_engine *engine;
     uint16_t slots[MAX_SAMPLED_SLOTS];
     size_t slot_count;
 };
 
-static void on_holders(struct kw_own_call *own, char *text, size_t len) {
-    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, own);
+static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
     struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
     size_t count = kw_resp_take_array(&reader);
     (void)kw_resp_take_string(&reader);
@@ -40,15 +40,15 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
     struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
     struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
     struct kw_txn_call call = {0};
-    sweep->own.answered = on_holders;
+    sweep->call.on_reply = on_holders;
     kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
-    if (!link || !kw_txn_send_script(link, &call, true, &sweep->own)) kw_free(sweep);
+    if (!link || !kw_txn_send_script(link, &call, true, &sweep->call)) kw_free(sweep);
     kw_str_deinit(&call.args);
 }
 
 /* If there are many slots, the sample starts at a different one each time. */
-static void on_slots(struct kw_own_call *own, char *text, size_t len) {
-    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, own);
+static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
     struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
     size_t count = kw_resp_take_array(&reader);
     size_t first = count > MAX_SAMPLED_SLOTS ? sweep->engine->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
@@ -61,7 +61,7 @@ static void on_slots(struct kw_own_call *own, char *text, size_t len) {
         kw_free(sweep);
 }
 
-/* Such a node would answer -BUSY, and 'script-kill-after' would take that reply for progress. */
+/* Such a node would reply -BUSY, which 'script-kill-after' would mistake for progress. */
 static bool runs_long_script(const struct kw_node *node) {
     for (const struct kw_link *link = node->all; link; link = link->next) {
         if (link->held) return true;
@@ -71,15 +71,15 @@ static bool runs_long_script(const struct kw_node *node) {
 
 static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
     struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
-    bool is_stalled = link && link->head && kw_link_silent_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
+    bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
     if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
     struct sweep *sweep = kw_malloc(sizeof(*sweep));
-    *sweep = (struct sweep){.own = {on_slots}, .engine = engine};
-    if (kw_link_call_command(link, &sweep->own, "KW.SLOTS 300")) kw_free(sweep);
+    *sweep = (struct sweep){.call = {on_slots}, .engine = engine};
+    if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
 }
 
 /* Locks can outlive the setting that allowed them, so this continues at a low rate when locking is off. */
-void kw_txn_sweep(struct kw_txn_engine *engine) {
+void kw_txn_recovery_sweep(struct kw_txn_engine *engine) {
     struct kw_worker *worker = engine->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     if (now_us - engine->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;

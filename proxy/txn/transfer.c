@@ -1,8 +1,8 @@
 /*
- * Carries the coordinators' calls to the nodes and back. Replies are queued when they arrive and reported at the end of
- * the loop iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
+ * Sends the coordinators' calls to the nodes. Replies are queued on arrival and reported at the end of the loop
+ * iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
  *
- * A step that must be replicated goes on a link of its own kind, because the WAIT behind it holds up that link.
+ * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link.
  */
 #include <string.h>
 
@@ -24,7 +24,7 @@ enum { WAIT_MS = 200, RESYNC_PROBE_VALID_US = 500 * 1000 };
 
 /* The steps that share one WAIT. */
 struct kw_txn_replication {
-    struct kw_own_call own;
+    struct kw_internal_call call;
     struct kw_txn_replication *next;
     struct kw_txn_engine *engine;
     struct kw_link *link; /* borrowed; its loss is reported before it is freed */
@@ -34,43 +34,43 @@ struct kw_txn_replication {
     uint64_t start_us;
 };
 
-static void mark_answered(struct kw_txn_transfer *transfer) {
+static void mark_completed(struct kw_txn_transfer *transfer) {
     struct kw_txn_engine *engine = transfer->run->engine;
     transfer->next = NULL;
-    *engine->answered_end = transfer;
-    engine->answered_end = &transfer->next;
+    *engine->completed_tail = transfer;
+    engine->completed_tail = &transfer->next;
 }
 
-static void on_reply(struct kw_own_call *own, char *text, size_t len) {
-    struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, own);
+static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     transfer->reply = text;
     transfer->reply_len = len;
-    if (transfer->state != KW_TRANSFER_REPLICATING) mark_answered(transfer);
+    if (transfer->state != KW_TRANSFER_REPLICATING) mark_completed(transfer);
 }
 
 static void on_watch_set(void *ctx, bool unchanged) {
     struct kw_txn_transfer *transfer = ctx;
     transfer->unchanged = unchanged;
-    mark_answered(transfer);
+    mark_completed(transfer);
 }
 
 /* ---- Replication */
 
 struct resync_probe {
-    struct kw_own_call own;
+    struct kw_internal_call call;
     struct kw_node *replica; /* borrowed; outlives its links */
 };
 
-static void on_resync_probe(struct kw_own_call *own, char *text, size_t len) {
+static void on_resync_probe(struct kw_internal_call *own, char *text, size_t len) {
     /* The last one matches a replica that has not synchronized since it started or was demoted. */
-    static const char *const signs[] = {"\nloading:1\r", "\nmaster_sync_in_progress:1\r",
-                                        "\nmaster_link_down_since_seconds:-1\r"};
-    struct resync_probe *probe = KW_CONTAINER_OF(own, struct resync_probe, own);
+    static const char *const patterns[] = {"\nloading:1\r", "\nmaster_sync_in_progress:1\r",
+                                           "\nmaster_link_down_since_seconds:-1\r"};
+    struct resync_probe *probe = KW_CONTAINER_OF(own, struct resync_probe, call);
     struct kw_node *replica = probe->replica;
     replica->resync_probe_pending = false;
     replica->resync_until_us = 0;
-    for (size_t i = 0; text && i < KW_ARRAY_LEN(signs); i++) {
-        if (memmem(text, len, signs[i], strlen(signs[i])))
+    for (size_t i = 0; text && i < KW_ARRAY_LEN(patterns); i++) {
+        if (memmem(text, len, patterns[i], strlen(patterns[i])))
             replica->resync_until_us = kw_worker_now_us(replica->worker) + RESYNC_PROBE_VALID_US;
     }
     kw_free(text);
@@ -83,12 +83,12 @@ static void probe_replica(struct kw_node *replica) {
     if (!link || replica->resync_probe_pending) return;
     struct resync_probe *probe = kw_malloc(sizeof(*probe));
     *probe = (struct resync_probe){{on_resync_probe}, replica};
-    replica->resync_probe_pending = kw_link_call_command(link, &probe->own, "INFO persistence replication") == 0;
+    replica->resync_probe_pending = kw_link_call_command(link, &probe->call, "INFO persistence replication") == 0;
     if (!replica->resync_probe_pending) kw_free(probe);
 }
 
 /*
- * Returns true if a replica is worth waiting for. That excludes one that refuses connections, which the cluster
+ * Returns true if a replica is worth waiting for. That excludes one that rejects connections, which the cluster
  * declares failed only after its node timeout, and one in a full resynchronization, which can take minutes. Probes the
  * excluded replicas, or with `probes`, all of them.
  */
@@ -104,7 +104,7 @@ static bool has_live_replica(const struct kw_node *node, bool probes) {
     return found;
 }
 
-static void end_replication(struct kw_txn_replication *replication, bool confirmed) {
+static void finish_replication(struct kw_txn_replication *replication, bool confirmed) {
     while (replication->transfers) {
         struct kw_txn_transfer *transfer = replication->transfers;
         replication->transfers = transfer->next;
@@ -112,28 +112,28 @@ static void end_replication(struct kw_txn_replication *replication, bool confirm
             kw_free(transfer->reply);
             transfer->reply = NULL;
         }
-        mark_answered(transfer);
+        mark_completed(transfer);
     }
     kw_free(replication);
 }
 
-/* A slow replica is awaited until it catches up or is down. Only "durable" insists on it after that. */
-static void on_wait_reply(struct kw_own_call *own, char *text, size_t len) {
-    struct kw_txn_replication *replication = KW_CONTAINER_OF(own, struct kw_txn_replication, own);
+/* Repeats WAIT until a slow replica catches up or is down. Only durable writes keep waiting when it is down. */
+static void on_wait_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct kw_txn_replication *replication = KW_CONTAINER_OF(own, struct kw_txn_replication, call);
     struct kw_txn_engine *engine = replication->engine;
     size_t count = text && text[0] == ':' ? kw_digits(text + 1, text + len) : SIZE_MAX;
     uint64_t waited_us = kw_worker_now_us(engine->worker) - replication->start_us;
     kw_free(text);
     if (count == SIZE_MAX) {
-        end_replication(replication, false);
+        finish_replication(replication, false);
     } else if (count >= replication->replicas) {
-        end_replication(replication, true);
+        finish_replication(replication, true);
     } else if (!replication->link->node->serves_slots || replication->link->node->failed) {
-        end_replication(replication, false); /* its replica may have replaced it, without these writes */
+        finish_replication(replication, false); /* its replica may have replaced it, without these writes */
     } else if (!replication->durable && !has_live_replica(replication->link->node, true)) {
-        end_replication(replication, true);
+        finish_replication(replication, true);
     } else if (waited_us >= kw_server_limits(engine->worker->server)->request_timeout_us) {
-        end_replication(replication, false);
+        finish_replication(replication, false);
     } else {
         replication->next = engine->replications;
         engine->replications = replication;
@@ -147,7 +147,7 @@ static void await_replicas(struct kw_txn_transfer *transfer, struct kw_link *lin
     if (!replication) {
         replication = kw_malloc(sizeof(*replication));
         *replication = (struct kw_txn_replication){
-            .own = {on_wait_reply}, .next = engine->replications, .engine = engine, .link = link, .replicas = 1};
+            .call = {on_wait_reply}, .next = engine->replications, .engine = engine, .link = link, .replicas = 1};
         replication->start_us = kw_worker_now_us(engine->worker);
         engine->replications = replication;
     }
@@ -165,9 +165,9 @@ void kw_txn_transfers_flush(struct kw_txn_engine *engine) {
         struct kw_link *link = replication->link;
         engine->replications = replication->next;
         if (link->closing || (replication->needs_barrier && kw_confirm_barrier(link)) ||
-            kw_link_call_command(link, &replication->own, "WAIT %u %d", replication->replicas, WAIT_MS)) {
+            kw_link_call_command(link, &replication->call, "WAIT %u %d", replication->replicas, WAIT_MS)) {
             kw_link_close(link, "out of memory");
-            end_replication(replication, false);
+            finish_replication(replication, false);
         }
     }
 }
@@ -183,7 +183,7 @@ static bool load_script(struct kw_link *link, const struct kw_txn_script *script
 }
 
 bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
-                        struct kw_own_call *own) {
+                        struct kw_internal_call *own) {
     bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     struct kw_str frame = {0};
     if ((loads_script || guarded) && !load_script(link, call->script)) return false;
@@ -196,7 +196,8 @@ bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bo
     if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;
     if (sent && guarded) link->tail->skip = 2;
-    if (sent && call->runs_commands) link->tail->flags |= KW_REQF_SCRIPT; /* so that a long one holds up nobody else */
+    /* so that a slow script does not block other clients */
+    if (sent && call->runs_commands) link->tail->flags |= KW_REQF_SCRIPT;
     kw_str_deinit(&frame);
     return sent;
 }
@@ -218,7 +219,7 @@ static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
     kw_str_deinit(&lock_hash);
 }
 
-/* The client's commands run on its own tracking connection, so that the node tracks what they read. */
+/* Returns true if the step must use the client's tracking connection, so that the node tracks its reads. */
 static bool is_tracked(const struct kw_txn_transfer *transfer) {
     const struct kw_request *client = transfer->run->client;
     return transfer->call->runs_commands && client && client->pipeline && client->pipeline->tracking;
@@ -228,7 +229,7 @@ static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struc
     static const enum kw_link_kind kinds[2][2] = {{KW_LINK_SHARED, KW_LINK_SHARED3}, {KW_LINK_TXN, KW_LINK_TXN3}};
     const struct kw_txn_run *run = transfer->run;
     if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->client_watches, node);
-    if (is_tracked(transfer)) return kw_pipeline_client.own_link(run->client->pipeline, node);
+    if (is_tracked(transfer)) return kw_pipeline_client.tracking_link(run->client->pipeline, node);
     struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
     if (watching) return watching;
     return kw_link_pick(node, kinds[replicates][kw_txn_program_of(run->txn)->resp == 3], 0);
@@ -251,8 +252,8 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
         return false;
     }
     bool durable = transfer->call->replicate && run->replicas;
-    if (durable && !kw_durable_may_go(&write, node)) {
-        if (kw_durable_refuses(worker, &write))
+    if (durable && !kw_durable_may_send(&write, node)) {
+        if (kw_durable_must_reject(worker, &write))
             kw_str_resp_error(error,
                               "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
                               "Nothing was changed.",
@@ -269,7 +270,7 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||
         (is_tracked(transfer) && !send_caching(link, run->client)) ||
-        !kw_txn_send_script(link, transfer->call, false, &transfer->own)) {
+        !kw_txn_send_script(link, transfer->call, false, &transfer->node_call)) {
         return false;
     }
     transfer->state = KW_TRANSFER_SENT;
@@ -281,11 +282,11 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
     struct kw_txn_run *run = transfer->run;
     struct kw_txn_time time = kw_txn_now(run->engine->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) {
-        kw_txn_take_validation(run->txn, transfer->call, transfer->unchanged, &time);
+        kw_txn_on_validation(run->txn, transfer->call, transfer->unchanged, &time);
     } else {
-        kw_txn_take(run->txn, transfer->call, outcome, reply, &time);
+        kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
     }
-    if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_topology_doubt(run->engine->worker->server);
+    if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_refresh_topology(run->engine->worker->server);
     kw_txn_run_wake(run);
     kw_free(transfer->reply);
     kw_free(transfer);
@@ -300,7 +301,7 @@ static void send_or_finish(struct kw_txn_transfer *transfer) {
 
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     struct kw_txn_transfer *transfer = kw_malloc(sizeof(*transfer));
-    *transfer = (struct kw_txn_transfer){.own = {on_reply}, .run = run, .call = call};
+    *transfer = (struct kw_txn_transfer){.node_call = {on_reply}, .run = run, .call = call};
     if (call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
         transfer->state = KW_TRANSFER_VALIDATING;
         kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->client_watches,
@@ -315,8 +316,8 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     struct kw_node *node = kw_worker_owner(run->engine->worker, call->slot);
     struct kw_link *watching =
         call->watch_count && is_tracked(transfer) ? kw_watch_set_link(run->read_watches, node) : NULL;
-    /* The step goes on another link, so it must wait until the node is watching. */
-    if (watching && kw_link_call_command(watching, &transfer->own, "PING") == 0) return;
+    /* The step uses another link, so it must wait until the WATCH has taken effect. */
+    if (watching && kw_link_call_command(watching, &transfer->node_call, "PING") == 0) return;
     send_or_finish(transfer);
 }
 
@@ -336,10 +337,10 @@ static void collect(struct kw_txn_transfer *transfer) {
 }
 
 void kw_txn_transfers_collect(struct kw_txn_engine *engine) {
-    while (engine->answered) {
-        struct kw_txn_transfer *transfer = engine->answered;
-        engine->answered = transfer->next;
-        if (!engine->answered) engine->answered_end = &engine->answered;
+    while (engine->completed) {
+        struct kw_txn_transfer *transfer = engine->completed;
+        engine->completed = transfer->next;
+        if (!engine->completed) engine->completed_tail = &engine->completed;
         collect(transfer);
     }
 }

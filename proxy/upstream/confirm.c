@@ -1,4 +1,4 @@
-/* See confirm.h. */
+/* Sends the barrier and WAIT, or polls replication offsets with exponential backoff. A failed check closes the link. */
 #include "proxy/upstream/confirm.h"
 
 #include <stdio.h>
@@ -10,8 +10,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
-/* WAIT gets what is left of request-timeout, and at least this part of it. */
-enum { LEAST_PART = 10, STUCK_US = 200 * 1000 };
+/* WAIT gets the remainder of request-timeout, but at least a tenth of it. */
+enum { MIN_TIMEOUT_DIVISOR = 10, STUCK_US = 200 * 1000 };
 
 enum {
     UNREACHABLE_COUNT = 9999, /* a WAIT for this many replicas always blocks, which makes them report their offsets */
@@ -29,17 +29,17 @@ enum result {
 static const char barrier[] =
     "*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$10\r\n\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda\r\n";
 
-void kw_confirm_due(struct kw_link *link, uint64_t since_us, unsigned replicas) {
+void kw_confirm_schedule(struct kw_link *link, uint64_t since_us, unsigned replicas) {
     if (!link->confirm.due_us) link->confirm.due_us = since_us;
     if (link->confirm.due < replicas) link->confirm.due = replicas;
     kw_link_mark_dirty(link);
 }
 
 static uint64_t timeout_ms(const struct kw_link *link, uint64_t now_us) {
-    uint64_t all_us = kw_request_timeout_us(link->worker);
+    uint64_t total_us = kw_request_timeout_us(link->worker);
     uint64_t spent_us = now_us > link->confirm.due_us ? now_us - link->confirm.due_us : 0;
-    uint64_t left_us = spent_us < all_us ? all_us - spent_us : 0;
-    return (left_us > all_us / LEAST_PART ? left_us : all_us / LEAST_PART) / 1000;
+    uint64_t left_us = spent_us < total_us ? total_us - spent_us : 0;
+    return (left_us > total_us / MIN_TIMEOUT_DIVISOR ? left_us : total_us / MIN_TIMEOUT_DIVISOR) / 1000;
 }
 
 int kw_confirm_barrier(struct kw_link *link) {
@@ -63,8 +63,8 @@ static bool next_number(const char **at, const char *end, const char *label, uin
 static enum result poll_again(struct kw_link *link) {
     struct kw_confirm *confirm = &link->confirm;
     confirm->poll_ms = confirm->poll_ms ? confirm->poll_ms * POLL_GROWTH : 1;
-    confirm->asked_us = 0;
-    kw_confirm_due(link, kw_worker_now_us(link->worker), confirm->wanted);
+    confirm->sent_us = 0;
+    kw_confirm_schedule(link, kw_worker_now_us(link->worker), confirm->wanted);
     return PENDING;
 }
 
@@ -80,7 +80,7 @@ static enum result read_offsets(struct kw_link *link, const char *text, const ch
     }
     while (next_number(&text, end, "state=online,offset=", &offset)) *count += offset >= confirm->offset;
     uint64_t limit_ms = kw_request_timeout_us(link->worker) / 1000 / POLL_GROWTH / POLL_GROWTH;
-    if (*count < confirm->wanted && confirm->answered && confirm->poll_ms < limit_ms) return poll_again(link);
+    if (*count < confirm->wanted && confirm->unconfirmed && confirm->poll_ms < limit_ms) return poll_again(link);
     confirm->poll_ms = 0;
     return COUNTED;
 }
@@ -93,7 +93,7 @@ static enum result read_reply(struct kw_link *link, const struct kw_request *wai
     if (text[0] != ':') return FAILED;
     *count = kw_digits(text + 1, text + len);
     /* Without the barrier, WAIT's count is only an upper bound. */
-    return first_failed && *count > 0 && link->confirm.answered ? poll_again(link) : COUNTED;
+    return first_failed && *count > 0 && link->confirm.unconfirmed ? poll_again(link) : COUNTED;
 }
 
 static void on_reply(struct kw_link *link, struct kw_request *wait, const char *text, size_t len) {
@@ -102,8 +102,8 @@ static void on_reply(struct kw_link *link, struct kw_request *wait, const char *
     size_t count;
     enum result result = read_reply(link, wait, text, len, &count);
     if (result == PENDING) return;
-    confirm->asked_us = 0;
-    /* Writes that were answered since WAIT was sent ran before it, too. */
+    confirm->sent_us = 0;
+    /* Writes whose replies arrived after WAIT was sent also ran before it. */
     if (link->kind >= KW_LINK_SHARED_KINDS) confirm->due_us = 0;
     if (count < confirm->wanted) {
         confirm->lacking = (unsigned)count + 1;
@@ -117,7 +117,7 @@ static void on_reply(struct kw_link *link, struct kw_request *wait, const char *
     kw_link_user.confirmed(link, count, doubt);
     if (link->closing) return;
     if (result == FAILED) {
-        /* The node may be a replica now, and closes this connection. What has not been sent goes elsewhere. */
+        /* The node may have become a replica. Close the link, so that unsent requests are rerouted. */
         kw_link_close(link, "the node did not report the replication status of recent writes");
     } else if (link->out.bytes) {
         kw_link_mark_dirty(link);
@@ -145,7 +145,7 @@ static int send_check(struct kw_link *link, uint64_t now_us) {
     return err;
 }
 
-static int ask(struct kw_link *link, uint64_t now_us) {
+static int start_check(struct kw_link *link, uint64_t now_us) {
     struct kw_confirm *confirm = &link->confirm;
     int err = kw_key_locks_clear_blocking(link);
     if (!err) err = send_check(link, now_us);
@@ -153,15 +153,15 @@ static int ask(struct kw_link *link, uint64_t now_us) {
     confirm->wanted = confirm->due;
     confirm->due = 0;
     confirm->due_us = 0;
-    confirm->asked_us = now_us;
-    confirm->asked_end = link->enqueued;
+    confirm->sent_us = now_us;
+    confirm->sent_end = link->enqueued;
     return 0;
 }
 
 bool kw_confirm_flush(struct kw_link *link) {
     struct kw_confirm *confirm = &link->confirm;
-    if (confirm->asked_us) return kw_link_sent_offset(link) < confirm->asked_end;
-    if (ask(link, kw_worker_now_us(link->worker)) == 0) return true;
+    if (confirm->sent_us) return kw_link_sent_offset(link) < confirm->sent_end;
+    if (start_check(link, kw_worker_now_us(link->worker)) == 0) return true;
     kw_link_close(link, "out of memory");
     return false;
 }
@@ -170,6 +170,6 @@ bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas) {
     const struct kw_confirm *confirm = &link->confirm;
     uint64_t now_us = kw_worker_now_us(link->worker);
     bool lacking = confirm->lacking && replicas >= confirm->lacking;
-    if (lacking && !confirm->asked_us) kw_confirm_due(link, now_us, replicas);
-    return lacking || (confirm->asked_us && now_us - confirm->asked_us > STUCK_US);
+    if (lacking && !confirm->sent_us) kw_confirm_schedule(link, now_us, replicas);
+    return lacking || (confirm->sent_us && now_us - confirm->sent_us > STUCK_US);
 }

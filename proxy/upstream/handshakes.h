@@ -1,9 +1,7 @@
 /*
- * Paces the TLS handshakes of a worker with one node. Each takes about a millisecond of the node's only thread. When
- * thousands of clients block at once, their links would keep it from answering anybody, and it would be taken for dead.
- * So only a few links of single clients connect at a time, in the order in which they came. Shared links never wait.
- *
- * Worker's thread.
+ * Limits a worker's concurrent TLS handshakes with one node. Each takes about 1 ms of the node's only thread, so
+ * thousands of clients that block at once could make it look dead. Private links therefore connect a few at a time, in
+ * FIFO order. Shared links never wait. Worker thread only.
  */
 #ifndef KW_PROXY_UPSTREAM_HANDSHAKES_H
 #define KW_PROXY_UPSTREAM_HANDSHAKES_H
@@ -14,26 +12,26 @@
 
 struct kw_link;
 
-/* Of a node; all zeros at first. */
+/* Per-node state. Zero-initialize it. */
 struct kw_handshakes {
     TAILQ_HEAD(, kw_link) waiting; /* borrowed */
     unsigned running;
-    uint64_t patience_us; /* those that wait do not time out before this: the queue moves */
+    uint64_t grace_until_us; /* queued links do not time out before this */
 };
 
-/* Of a link; all zeros at first. */
-struct kw_handshake_turn {
+/* Per-link state. Zero-initialize it. */
+struct kw_handshake_ticket {
     TAILQ_ENTRY(kw_link) entry;
-    enum { KW_TURN_NONE, KW_TURN_WAITING, KW_TURN_RUNNING } state;
+    enum { KW_HANDSHAKE_NONE, KW_HANDSHAKE_WAITING, KW_HANDSHAKE_RUNNING } state;
 };
 
-/* Whether a new link may connect now. If not, kw_handshakes_leave will return it. */
-bool kw_handshakes_enter(struct kw_link *link);
+/* Returns true if a new link may connect now. Otherwise it is queued until kw_handshakes_release() returns it. */
+bool kw_handshakes_acquire(struct kw_link *link);
 
-/* The link has connected, or is being closed. Returns the link that is to connect in its place; NULL: none. */
-struct kw_link *kw_handshakes_leave(struct kw_link *link);
+/* Call when the link has connected or is closing. Returns the next link to connect, or NULL. */
+struct kw_link *kw_handshakes_release(struct kw_link *link);
 
-/* Whether the link waits for its turn, and the node has finished another handshake within connect-timeout. */
-bool kw_handshakes_advance(const struct kw_link *link, uint64_t now_us);
+/* Returns true if the link is queued and the node has completed another handshake within connect-timeout. */
+bool kw_handshakes_is_progressing(const struct kw_link *link, uint64_t now_us);
 
 #endif

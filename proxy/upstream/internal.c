@@ -1,4 +1,4 @@
-/* See internal.h. kw_link_send_internal() is in link.c, with the other functions that queue requests. */
+/* Collects the replies to internal requests and calls their handlers. kw_link_send_internal() is in link.c. */
 #include "proxy/upstream/internal.h"
 
 #include "base/resp/command.h"
@@ -32,23 +32,23 @@ int kw_link_send_command(struct kw_link *link, const struct kw_reply_handler *ha
 
 static void on_call_reply(struct kw_link *link KW_UNUSED, struct kw_request *req, const char *text KW_UNUSED,
                           size_t len KW_UNUSED) {
-    struct kw_own_call *call = req->context;
-    call->answered(call, kw_request_copy_reply(req), req->reply.bytes);
+    struct kw_internal_call *call = req->context;
+    call->on_reply(call, kw_request_copy_reply(req), req->reply.bytes);
 }
 
 static void on_call_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
-    struct kw_own_call *call = req->context;
-    call->answered(call, NULL, 0);
+    struct kw_internal_call *call = req->context;
+    call->on_reply(call, NULL, 0);
 }
 
-int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call) {
+int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_internal_call *call) {
     static const struct kw_reply_handler handler = {.reply = on_call_reply, .lost = on_call_lost, .keeps_reply = true};
     int err = kw_link_send_internal(link, &handler, bytes, len);
     if (!err) link->tail->context = call;
     return err;
 }
 
-int kw_link_call_command(struct kw_link *link, struct kw_own_call *call, const char *format, ...) {
+int kw_link_call_command(struct kw_link *link, struct kw_internal_call *call, const char *format, ...) {
     struct kw_str frame = {0};
     va_list values;
     va_start(values, format);
@@ -62,7 +62,7 @@ int kw_link_call_command(struct kw_link *link, struct kw_own_call *call, const c
 static void complete(struct kw_link *link, const char *text, size_t len) {
     struct kw_request *req = kw_link_pop(link);
     if (req->handler->is_setup && (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING"))) {
-        struct kw_request **at = &link->refused_setup;
+        struct kw_request **at = &link->rejected_setup;
         while (*at) at = &(*at)->queue_next;
         *at = req;
         return;
@@ -73,12 +73,12 @@ static void complete(struct kw_link *link, const char *text, size_t len) {
 
 void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bool done) {
     struct kw_outq *kept = &link->head->reply;
-    bool keeps_all = link->head->handler->keeps_reply, is_whole = done && kept->bytes == 0;
-    size_t room = is_whole || kept->bytes >= READ_MAX ? 0 : READ_MAX - kept->bytes;
-    size_t copied = keeps_all || len < room ? len : room;
+    bool keeps_all = link->head->handler->keeps_reply, is_complete = done && kept->bytes == 0;
+    size_t capacity = is_complete || kept->bytes >= READ_MAX ? 0 : READ_MAX - kept->bytes;
+    size_t copied = keeps_all || len < capacity ? len : capacity;
     if (copied && !kw_outq_copy_try(kept, link->worker->pool, bytes, copied, KEPT_CHUNK)) {
         kw_link_close(link, "out of memory");
-    } else if (is_whole) {
+    } else if (is_complete) {
         complete(link, bytes, len);
     } else if (done) {
         char text[READ_MAX];
@@ -87,10 +87,10 @@ void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bo
 }
 
 void kw_internal_resend_setup(struct kw_link *link) {
-    while (link->refused_setup && !link->closing) {
-        struct kw_request *req = link->refused_setup;
+    while (link->rejected_setup && !link->closing) {
+        struct kw_request *req = link->rejected_setup;
         struct kw_arg frame = kw_frame_chunk(&req->frame);
-        link->refused_setup = req->queue_next;
+        link->rejected_setup = req->queue_next;
         link->set_up_late = true;
         if (kw_link_send_internal(link, req->handler, frame.data, frame.len)) kw_link_close(link, "out of memory");
         kw_request_free(link->worker, req);

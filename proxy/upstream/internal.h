@@ -3,7 +3,7 @@
  * gets the reply, which goes to the request's handler. They are never redirected, and have no timeout of their own.
  *
  * Each function that sends one returns 0 or KW_ENOMEM. After 0, the request is link->tail, where the caller may leave
- * data for its handler. After KW_ENOMEM, the handler is not called. Worker's thread.
+ * data for its handler. After KW_ENOMEM, the handler is not called. Worker thread only.
  */
 #ifndef KW_PROXY_UPSTREAM_INTERNAL_H
 #define KW_PROXY_UPSTREAM_INTERNAL_H
@@ -38,20 +38,20 @@ int kw_link_send_command(struct kw_link *link, const struct kw_reply_handler *ha
     KW_PRINTF(3, 4);
 
 /* A callback to embed in the struct that waits for a reply. */
-struct kw_own_call {
+struct kw_internal_call {
     /* Takes ownership of `text`, the entire reply, which is NULL if the link was lost. Must not use the link. */
-    void (*answered)(struct kw_own_call *call, char *text, size_t len);
+    void (*on_reply)(struct kw_internal_call *call, char *text, size_t len);
 };
 
 /* Queues a copy of a RESP frame, with a handler that passes the reply to `call`. */
-int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_own_call *call);
+int kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_internal_call *call);
 /* Does the same for the command that kw_resp_command() builds from `format`. */
-int kw_link_call_command(struct kw_link *link, struct kw_own_call *call, const char *format, ...) KW_PRINTF(3, 4);
+int kw_link_call_command(struct kw_link *link, struct kw_internal_call *call, const char *format, ...) KW_PRINTF(3, 4);
 
 /* Takes the next piece of the reply to link->head, an internal request. `done` is true for the last piece. */
 void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bool done);
 
-/* Resends link->refused_setup. */
+/* Resends the setup commands that a busy node rejected. */
 void kw_internal_resend_setup(struct kw_link *link);
 
 #endif

@@ -1,4 +1,4 @@
-/* See key_locks.h. */
+/* Recognizes lock rejections, probes for the module, and builds the KW.* commands that keep pipelines in order. */
 #include "proxy/upstream/key_locks.h"
 
 #include <ctype.h>
@@ -79,11 +79,11 @@ enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {
 int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_key_locks *locks = &link->locks;
     if (!locks->tag_len) {
-        char word[40];
-        int word_len = snprintf(word, sizeof(word), "KW.AFTER:00000:%llu", (unsigned long long)locks->sequence);
-        locks->tag_len = (uint8_t)snprintf(locks->tag, sizeof(locks->tag), "$%d\r\n%s\r\n", word_len, word);
+        char tag[40];
+        int tag_len = snprintf(tag, sizeof(tag), "KW.AFTER:00000:%llu", (unsigned long long)locks->sequence);
+        locks->tag_len = (uint8_t)snprintf(locks->tag, sizeof(locks->tag), "$%d\r\n%s\r\n", tag_len, tag);
     }
-    /* The slot has a fixed width, so that it can be overwritten. The word's length always has two digits. */
+    /* The slot has a fixed width, so that it can be overwritten. The tag's length always has two digits. */
     char *digit = locks->tag + strlen("$NN\r\nKW.AFTER:00000");
     for (int slot = req->slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);
     return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
@@ -97,7 +97,7 @@ int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, uint
 }
 
 /* The extra commands for Redis 7.0 do no harm elsewhere, so they are also sent while nothing is known. */
-static bool needs_help(const struct kw_link *link) {
+static bool needs_7_0_workaround(const struct kw_link *link) {
     enum kw_module_state module = kw_key_locks_expected(link);
     return module == KW_MODULE_LOADED_7_0 || module == KW_MODULE_UNKNOWN;
 }
@@ -105,7 +105,7 @@ static bool needs_help(const struct kw_link *link) {
 int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
     char watch[] = "*2\r\n$5\r\nWATCH\r\n$18\r\nkeyway:{....}locks\r\n";
     _Static_assert(KW_SLOT_TAG_LEN == 4, "the tag replaces the dots");
-    *watching = slot >= 0 && needs_help(link);
+    *watching = slot >= 0 && needs_7_0_workaround(link);
     if (!*watching) return 0;
     memcpy(strchr(watch, '.'), kw_slot_tag((unsigned)slot), KW_SLOT_TAG_LEN);
     /* If WATCH is redirected, the slot has no locks on this node. */
@@ -114,7 +114,7 @@ int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
 
 int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req) {
     static const char name[] = "$11\r\nKW.BLOCKING\r\n";
-    if (!needs_help(link)) return 0;
+    if (!needs_7_0_workaround(link)) return 0;
     link->locks.blocking_declared = true;
     if (kw_link_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;
     return kw_link_send_internal(link, &kw_ignore_reply, "", 0); /* takes the reply */
@@ -123,5 +123,5 @@ int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request 
 int kw_key_locks_clear_blocking(struct kw_link *link) {
     if (!link->locks.blocking_declared) return 0;
     link->locks.blocking_declared = false;
-    return needs_help(link) ? kw_link_send_command(link, &kw_ignore_reply, "KW.BLOCKING") : 0;
+    return needs_7_0_workaround(link) ? kw_link_send_command(link, &kw_ignore_reply, "KW.BLOCKING") : 0;
 }

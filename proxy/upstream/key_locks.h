@@ -13,7 +13,7 @@ struct kw_link;
 struct kw_request;
 
 enum kw_module_state {
-    KW_MODULE_UNKNOWN, /* the probe has not been answered yet */
+    KW_MODULE_UNKNOWN, /* the probe is still in flight */
     KW_MODULE_ABSENT,  /* also for connections that carry no commands on a primary's keys */
     KW_MODULE_LOADED,
     KW_MODULE_LOADED_7_0, /* Redis 7.0, where the module cannot tell clients apart */
@@ -33,16 +33,16 @@ static inline bool kw_key_locks_enforced(const struct kw_key_locks *locks) {
 }
 
 /*
- * Returns true if the reply that begins with `text` means that a lock kept the command, or the whole MULTI, from
+ * Returns true if the reply that begins with `text` means that a lock kept the command, or the entire MULTI, from
  * running. Returns false for an error raised inside a script, which may follow some of the script's writes.
  */
 bool kw_reply_is_lock_rejection(const char *text, size_t len);
-/* The same, but also true for a script that met a lock halfway. */
+/* Also returns true for a script that hit a lock halfway. */
 bool kw_reply_mentions_lock(const char *text, size_t len);
 
 /* Queues the probe for the module as part of the connection's setup. */
 void kw_key_locks_probe(struct kw_link *link);
-/* Like link->locks.module, but until the probe is answered it returns what the node's other connections know. */
+/* Like link->locks.module, but falls back to the node's last known state until the probe returns. */
 enum kw_module_state kw_key_locks_expected(const struct kw_link *link);
 
 /* Records the sequence number of a rejection, if it has one. */

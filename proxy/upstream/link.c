@@ -1,8 +1,7 @@
 /*
- * One link: connect, handshake, write, read, close. A link is made when a
- * request needs it, and lives until its node leaves the cluster. Every failure
- * ends in kw_link_close: requests in flight are answered with an error or sent
- * again. The close callback frees the link.
+ * The life cycle of one backend connection: connect, handshake, write, read and close. A link is created on demand.
+ * Every failure leads to kw_link_close(), which retries or fails the requests in flight. The close callback frees the
+ * link.
  */
 #include "proxy/upstream/link.h"
 
@@ -22,29 +21,29 @@
 enum {
     OUT_CHUNK = 64 * 1024,
     PAUSE_ABOVE = 1024 * 1024, /* bytes of replies that wait for earlier ones */
-    BACKOFF_FIRST_US = 10 * 1000,
-    BACKOFF_LAST_US = 500 * 1000,
+    BACKOFF_MIN_US = 10 * 1000,
+    BACKOFF_MAX_US = 500 * 1000,
     USER_TIMEOUT_MS = 10000,
     KEEPALIVE_S = 15,
 };
 
 static void note_failure(struct kw_node *node, const char *why) {
-    uint64_t pause = (uint64_t)BACKOFF_FIRST_US << (node->failures < 6 ? node->failures : 6);
-    if (pause > BACKOFF_LAST_US) pause = BACKOFF_LAST_US;
+    uint64_t backoff_us = (uint64_t)BACKOFF_MIN_US << (node->failures < 6 ? node->failures : 6);
+    if (backoff_us > BACKOFF_MAX_US) backoff_us = BACKOFF_MAX_US;
     node->failures++;
     node->busy.since_us = 0;
-    kw_rtt_forget(node);
-    /* Between half and all of the pause, or the workers of all proxies would try in one moment. */
-    pause -= (uint64_t)random() % (pause / 2);
-    node->connect_not_before_us = kw_worker_now_us(node->worker) + pause;
+    kw_rtt_reset(node);
+    /* Add jitter, so that the workers of all proxies do not reconnect at once. */
+    backoff_us -= (uint64_t)random() % (backoff_us / 2);
+    node->connect_not_before_us = kw_worker_now_us(node->worker) + backoff_us;
     snprintf(node->last_error, sizeof(node->last_error), "%s", why);
 }
 
 static void on_closed(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
-    while (link->refused_setup) {
-        struct kw_request *req = link->refused_setup;
-        link->refused_setup = req->queue_next;
+    while (link->rejected_setup) {
+        struct kw_request *req = link->rejected_setup;
+        link->rejected_setup = req->queue_next;
         kw_request_free(link->worker, req);
     }
     kw_outq_clear(&link->out, link->worker->pool);
@@ -61,8 +60,8 @@ static void set_connect_deadline(struct kw_link *link) {
         kw_worker_now_us(link->worker) + kw_server_limits(link->worker->server)->connect_timeout_us;
 }
 
-static void pass_turn_on(struct kw_link *link) {
-    struct kw_link *next = kw_handshakes_leave(link);
+static void start_next_handshake(struct kw_link *link) {
+    struct kw_link *next = kw_handshakes_release(link);
     if (!next) return;
     set_connect_deadline(next);
     start_connect(next);
@@ -72,7 +71,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     if (link->closing) return;
     link->closing = true;
     struct kw_node *node = link->node;
-    node->functions.complete = false; /* another process may answer next */
+    node->functions.complete = false; /* the node may restart before the next connection */
     if (link->dial) kw_dial_cancel(link->dial);
     link->dial = NULL;
     if (!link->connected && !link->unwanted) {
@@ -80,19 +79,19 @@ void kw_link_close(struct kw_link *link, const char *why) {
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_NOTICE, "Backend connection to node %s failed: %s.", node->addr, why);
     }
-    pass_turn_on(link);
-    kw_upstream_forget(link);
+    start_next_handshake(link);
+    kw_upstream_remove_link(link);
     if (!node->all) { /* a restart would go unnoticed */
         node->module = KW_MODULE_UNKNOWN;
         kw_script_seed_forget(node);
     }
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
-    /* The flush at the end of the turn closes the handle. */
+    /* The flush at the end of this loop iteration closes the handle. */
     kw_link_mark_dirty(link);
 }
 
-static char *room(struct kw_stream *stream, size_t *size) {
+static char *read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_chunk *chunk = kw_worker_read_chunk(KW_CONTAINER_OF(stream, struct kw_link, stream)->worker);
     if (!chunk) return NULL;
     *size = chunk->cap;
@@ -104,7 +103,7 @@ static void on_end(struct kw_stream *stream, int err) {
     if (link->closing) return;
     link->node->module = KW_MODULE_UNKNOWN;
     kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_strerror(stream, err));
-    kw_server_topology_doubt(link->worker->server);
+    kw_server_refresh_topology(link->worker->server);
 }
 
 static void on_read(struct kw_stream *stream, size_t len) {
@@ -124,7 +123,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
         return;
     }
     if (link->head && !link->closing) kw_link_check_pause(link);
-    if (link->worker->rbuf->refs > 1) kw_link_user.read_out(link->worker);
+    if (link->worker->rbuf->refs > 1) kw_link_user.release_read_buffer(link->worker);
 }
 
 static void on_flushed(struct kw_stream *stream, int status) {
@@ -139,15 +138,15 @@ static void on_flushed(struct kw_stream *stream, int status) {
     if (link->streaming && link->streaming->pipeline) kw_pipeline_client.resume(link->streaming->pipeline);
 }
 
-/* With TLS, after the handshake: one that fails or hangs counts as a failure to connect. */
+/* With TLS, this runs after the handshake, so a failed or stalled handshake counts as a failed connect. */
 static void on_connected(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
     link->connected = true;
-    pass_turn_on(link);
+    start_next_handshake(link);
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
-    link->node->memory.served = kw_stream_peer(&link->stream); /* for when its name cannot be resolved any more */
+    link->node->memory.last_good = kw_stream_peer(&link->stream); /* fallback if name resolution fails later */
     int err = link->login ? kw_login_start(link) : 0;
     if (err) {
         kw_link_close(link, uv_strerror(err));
@@ -156,15 +155,15 @@ static void on_connected(struct kw_stream *stream) {
     }
 }
 
-static const struct kw_stream_user stream_user = {room, on_read, on_end, on_flushed, on_closed, on_connected};
+static const struct kw_stream_ops stream_user = {read_buffer, on_read, on_end, on_flushed, on_closed, on_connected};
 
-static void on_dialled(void *ctx, int fd, int err) {
+static void on_dialed(void *ctx, int fd, int err) {
     struct kw_link *link = ctx;
     link->dial = NULL;
     if (fd >= 0) err = kw_stream_open_to(&link->stream, fd, KW_TLS_NODES, link->node->host);
     if (err) {
         kw_link_close(link, uv_strerror(err));
-        kw_server_topology_doubt(link->worker->server);
+        kw_server_refresh_topology(link->worker->server);
     } else if (!kw_stream_in_handshake(&link->stream)) {
         on_connected(&link->stream);
     }
@@ -176,17 +175,17 @@ static void start_connect(struct kw_link *link) {
                                       .port = node->port,
                                       .keepalive_s = KEEPALIVE_S,
                                       .user_timeout_ms = USER_TIMEOUT_MS,
-                                      .memory = &node->memory};
-    link->dial = kw_dial_start(&link->worker->loop, &options, on_dialled, link);
+                                      .history = &node->memory};
+    link->dial = kw_dial_start(&link->worker->loop, &options, on_dialed, link);
 }
 
-int kw_link_speak(struct kw_link *link, int resp) {
+int kw_link_set_protocol(struct kw_link *link, int resp) {
     int err = kw_link_send_command(link, NULL, "HELLO %d", resp);
     if (!err) link->resp = (uint8_t)resp;
     return err;
 }
 
-static const bool speaks_resp3[] = {
+static const bool uses_resp3[] = {
     [KW_LINK_SHARED3] = true,  [KW_LINK_REPLICA3] = true, [KW_LINK_ADMIN3] = true,
     [KW_LINK_DURABLE3] = true, [KW_LINK_TXN3] = true,     [KW_LINK_PUSH] = true,
 };
@@ -198,12 +197,12 @@ static void on_client_id(struct kw_link *link, struct kw_request *req, const cha
     if (link->kind == KW_LINK_PUSH && link->owner && link->owner->ready) link->owner->ready(link);
 }
 
-/* Without memory for these first bytes of a link nothing works any more, so errors are not looked at. */
+/* Errors are ignored, because nothing can work if these few bytes cannot be allocated. */
 static void queue_handshake(struct kw_link *link) {
     static const struct kw_reply_handler id_handler = {.reply = on_client_id, .is_setup = true};
     bool readonly = link->kind == KW_LINK_REPLICA || link->kind == KW_LINK_REPLICA3;
     kw_login_new(link);
-    if (speaks_resp3[link->kind]) kw_link_speak(link, 3);
+    if (uses_resp3[link->kind]) kw_link_set_protocol(link, 3);
     if (readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");
     if (link->kind >= KW_LINK_SHARED_KINDS) kw_link_send_command(link, &id_handler, "CLIENT ID");
     if (readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
@@ -222,7 +221,7 @@ struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
     link->resp = 2;
     set_connect_deadline(link);
     kw_stream_init(&link->stream, &worker->loop, &stream_user);
-    if (kw_handshakes_enter(link)) start_connect(link);
+    if (kw_handshakes_acquire(link)) start_connect(link);
     link->next = node->all;
     if (node->all) node->all->prev = link;
     node->all = link;
@@ -247,7 +246,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
             continue;
         }
         if (!link->connected || link->login) continue;
-        if (KW_UNLIKELY(link->confirm.due_us | link->confirm.asked_us) && !kw_confirm_flush(link)) continue;
+        if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_confirm_flush(link)) continue;
         int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
         if (err) {
@@ -259,7 +258,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
 }
 
 uint64_t kw_link_sent_offset(const struct kw_link *link) {
-    /* Bytes that libuv still holds may have left in part, so they count as sent. */
+    /* Bytes that libuv still holds may be partly written, so they count as sent. */
     return link->connected && !link->login ? link->enqueued - link->out.bytes : 0;
 }
 
@@ -289,7 +288,7 @@ struct kw_request *kw_link_pop(struct kw_link *link) {
     return req;
 }
 
-/* Makes the request ready for its reply: it may still hold an earlier refusal. */
+/* Resets the request's reply state, which may still hold an earlier rejection. */
 static void expect_reply(struct kw_link *link, struct kw_request *req) {
     if (KW_UNLIKELY(req->reply.bytes > 0)) kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
@@ -299,11 +298,11 @@ static void expect_reply(struct kw_link *link, struct kw_request *req) {
 
 void kw_link_await(struct kw_link *link, struct kw_request *req) {
     expect_reply(link, req);
-    req->link_end = UINT64_MAX; /* not sent whole, until kw_upload_sent */
+    req->link_end = UINT64_MAX; /* incomplete until kw_upload_sent() */
     fifo_push(link, req);
 }
 
-void kw_link_close_later(struct kw_link *link) {
+void kw_link_abandon(struct kw_link *link) {
     link->unwanted = true;
     kw_link_close(link, "the client disconnected");
 }
@@ -333,18 +332,18 @@ int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *h
     req->flags = KW_REQF_INTERNAL;
     req->handler = handler ? handler : &default_handler;
     if (req->handler->is_setup) share_frame(link, req, copy, len);
-    kw_request_move(req, KW_REQ_INFLIGHT);
+    kw_request_set_state(req, KW_REQ_INFLIGHT);
     return end_send(link, req, len);
 }
 
 int kw_link_send_asking(struct kw_link *link, const struct kw_request *req) {
     static const char asking[] = "*1\r\n$6\r\nASKING\r\n";
-    return req->ask ? kw_link_send_internal(link, NULL, asking, sizeof(asking) - 1) : 0;
+    return req->asking ? kw_link_send_internal(link, NULL, asking, sizeof(asking) - 1) : 0;
 }
 
 /* A node that is running a long script rejects the switch. The next request then sends it again. */
 static void on_touch_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
-    if (kw_node_busy_means(text, len)) link->touch = KW_TOUCH_UNKNOWN;
+    if (kw_reply_is_node_busy(text, len)) link->touch = KW_TOUCH_UNKNOWN;
 }
 
 int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
@@ -356,7 +355,7 @@ int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
     return err;
 }
 
-int kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len) {
+int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len) {
     if (!kw_outq_copy_try(&link->out, link->worker->pool, bytes, len, OUT_CHUNK)) return KW_ENOMEM;
     link->enqueued += len;
     kw_link_mark_dirty(link);
@@ -385,9 +384,9 @@ static int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix) {
     char head[KW_RESP_HEADER_MAX + sizeof(link->locks.tag)];
     const char *bytes = kw_frame_head(frame).data;
-    size_t words = 0, at = 1;
-    for (; bytes[at] != '\r'; at++) words = words * 10 + (size_t)(bytes[at] - '0');
-    size_t skip = at + 2, len = kw_resp_header(head, '*', words + 1);
+    size_t argc = 0, at = 1;
+    for (; bytes[at] != '\r'; at++) argc = argc * 10 + (size_t)(bytes[at] - '0');
+    size_t skip = at + 2, len = kw_resp_header(head, '*', argc + 1);
     KW_ASSERT(len + prefix->len <= sizeof(head));
     memcpy(head + len, prefix->data, prefix->len);
     len += prefix->len;
@@ -399,13 +398,13 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
     return 0;
 }
 
-/* What few requests need when they are sent: their scripts, CLIENT CACHING, a WAIT. 0 or KW_ENOMEM. */
+/* Handles uncommon prerequisites: scripts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
 static int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
-    if (req->flags & KW_REQF_RUN && kw_node_run_ask(link)) return KW_ENOMEM;
+    if (req->flags & KW_REQF_RUN && kw_link_query_run_id(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
-        kw_confirm_due(link, req->start_us, req->replicas);
-    /* A part of a broadcast (INFO) may time out before what was sent earlier: see next_are_in_time in reply.c. */
+        kw_confirm_schedule(link, req->start_us, req->replicas);
+    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in reply.c. */
     if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
     bool caching = req->flags & (KW_REQF_CACHING_YES | KW_REQF_CACHING_NO);
     return caching && link->owner && link->owner->before ? link->owner->before(link, req) : 0;
@@ -420,13 +419,13 @@ __attribute__((always_inline)) static inline int begin_send(struct kw_link *link
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
     if (KW_UNLIKELY(req->flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;
-    return KW_UNLIKELY(req->ask) ? kw_link_send_asking(link, req) : 0;
+    return KW_UNLIKELY(req->asking) ? kw_link_send_asking(link, req) : 0;
 }
 
 int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
                           const struct kw_arg *prefix) {
     if (begin_send(link, req, bytes, len)) return KW_ENOMEM;
-    if (bytes && kw_request_keep_copy(link->worker, req, bytes, len)) return KW_ENOMEM;
+    if (bytes && kw_request_copy_frame(link->worker, req, bytes, len)) return KW_ENOMEM;
     return kw_link_queue_prefixed(link, &req->frame, prefix) ? KW_ENOMEM : end_send(link, req, 0);
 }
 
@@ -440,7 +439,7 @@ int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes
     } else {
         len = kw_frame_bytes(&req->frame);
         if (queue_frame(link, &req->frame, 0)) {
-            /* Part of a frame may be queued: the link is of no use any more. */
+            /* Part of the frame may be queued, so the link is unusable. */
             kw_link_close(link, "out of memory");
             return KW_ENOMEM;
         }
@@ -464,19 +463,19 @@ static bool only_one_client(const struct kw_link *link) {
     return true;
 }
 
-/* The client whose reply comes next has so many unread replies that the link should be paused. */
-static bool client_is_behind(const struct kw_link *link) {
+/* Returns true if the client whose reply is next has so much unread output that the link should pause. */
+static bool client_is_backlogged(const struct kw_link *link) {
     const struct kw_request *req = link->head;
     const struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return false;
-    if (pipeline->queue_head == req) return kw_pipeline_client.is_behind(pipeline);
-    /* This reply waits for earlier ones. These must come by another link, or the pause would never end. */
+    if (pipeline->queue_head == req) return kw_pipeline_client.is_backlogged(pipeline);
+    /* This reply waits for earlier ones. They must use another link, or the pause would deadlock. */
     const struct kw_request *first = pipeline->queue_head;
     return pipeline->held_bytes > PAUSE_ABOVE && first && !first->group && first->link && first->link != link;
 }
 
 void kw_link_check_pause(struct kw_link *link) {
-    bool pause = link->head && !link->closing && client_is_behind(link) && only_one_client(link);
+    bool pause = link->head && !link->closing && client_is_backlogged(link) && only_one_client(link);
     if (pause) link->head->pipeline->stalls_link = true;
     if (pause == link->paused) return;
     link->paused = pause;
@@ -501,8 +500,8 @@ bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req) {
     return at != NULL;
 }
 
-/* The node owes an answer since the request at the head was sent; the last read may be older, or none. */
-uint64_t kw_link_silent_us(const struct kw_link *link, uint64_t now_us) {
+/* Measures from the last read or from when the first request was sent, whichever is later. */
+uint64_t kw_link_stalled_us(const struct kw_link *link, uint64_t now_us) {
     uint64_t since_us = link->last_read_us > link->head->sent_us ? link->last_read_us : link->head->sent_us;
     return now_us > since_us ? now_us - since_us : 0;
 }

@@ -1,25 +1,25 @@
-/* What upstream/ itself and request/ use of links, beyond upstream.h. */
+/* Low-level link operations, for upstream/ and request/ only. The public interface is in upstream.h. */
 #ifndef KW_PROXY_UPSTREAM_LINK_H
 #define KW_PROXY_UPSTREAM_LINK_H
 
 #include "proxy/upstream/upstream.h"
 
-/* Makes a link: starts to connect and queues the handshake. Never returns NULL. */
+/* Creates a link, starts connecting and queues its handshake. Never returns NULL. */
 struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind);
 
-/* Sends HELLO: the node answers all that follows in RESP `resp`. 0 or KW_ENOMEM. */
-int kw_link_speak(struct kw_link *link, int resp);
+/* Sends HELLO to switch later replies to RESP version `resp`. Returns 0 or KW_ENOMEM. */
+int kw_link_set_protocol(struct kw_link *link, int resp);
 
-/* Like kw_link_send(), but inserts `prefix`, a RESP bulk string, as the command's first word. */
+/* Like kw_link_send(), but inserts `prefix`, a RESP bulk string, before the command's name. */
 int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
                           const struct kw_arg *prefix);
 /* Queues only the bytes of such a command. Returns 0, or KW_ENOMEM after closing the link. */
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix);
 
-/* Takes the link out of every list of its node. */
-void kw_upstream_forget(struct kw_link *link);
+/* Removes the link from all of its node's lists. */
+void kw_upstream_remove_link(struct kw_link *link);
 
-/* Takes the first request in flight off the link: its reply is complete, or will never be. */
+/* Dequeues the first request in flight, once its reply is complete or lost. */
 struct kw_request *kw_link_pop(struct kw_link *link);
 
 /*
@@ -28,19 +28,19 @@ struct kw_request *kw_link_pop(struct kw_link *link);
  */
 const struct kw_request *kw_link_first_work(const struct kw_link *link);
 
-/* True when the request is among those whose replies are to come on this link. */
+/* Returns true if the request is in flight on this link. */
 bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req);
 
-/* How many bytes of all that was queued on the link may have reached the node. */
+/* Returns how many of the bytes ever queued on the link may have reached the node. */
 uint64_t kw_link_sent_offset(const struct kw_link *link);
 
 /* Kills the link's script or function if it exceeds `script-kill-after` and has not written. Call on every tick. */
-void kw_script_kill_late(struct kw_link *link, uint64_t now_us);
+void kw_script_kill_if_overdue(struct kw_link *link, uint64_t now_us);
 
 /*
- * Queries the node's run_id, once per link. It is in link->run before the next request is answered; 0 there means that
- * the node was busy. Returns 0 or KW_ENOMEM.
+ * Queries the node's run_id, once per link. It is in link->run before the next reply arrives; 0 there means that the
+ * node was busy. Returns 0 or KW_ENOMEM.
  */
-int kw_node_run_ask(struct kw_link *link);
+int kw_link_query_run_id(struct kw_link *link);
 
 #endif

@@ -1,19 +1,16 @@
 /*
- * See login.h. A login takes up to three commands:
+ * A login takes up to three commands:
  *
- *   OWN      AUTH, the configured user
- *   MAKE     ACL SETUSER, the restricted user with its rules
- *   BECOME   AUTH, the restricted user
+ *   AUTH_ADMIN    AUTH as cluster-username
+ *   CREATE_USER   ACL SETUSER for the restricted user
+ *   AUTH_CLIENT   AUTH as the restricted user
  *
- * BECOME waits for the answers to the others: since Redis 7.2 an AUTH that
- * fails is not answered at all while replies to commands before it are still to
- * be sent.
+ * AUTH_CLIENT waits for the other replies, because since Redis 7.2 a failed AUTH gets no reply while earlier replies
+ * are pending. It is sent alone if the node is known to have the user. A node that restarted without the user rejects
+ * it, and then gets all three.
  *
- * BECOME alone is sent while the node is known to have the restricted user. A
- * node that was restarted without that user refuses, and then gets all three.
- * Every proxy makes the same user with the same password (cluster-password), so
- * it does not matter who does it first. ACL SETUSER with rules that the user
- * has already does not disturb its connections (Redis 7.0, Valkey 8).
+ * Creating the user is idempotent. Every proxy uses the same rules and password (cluster-password), and an unchanged
+ * ACL SETUSER does not affect the user's connections (Redis 7.0, Valkey 8).
  */
 #include "proxy/upstream/login.h"
 
@@ -31,24 +28,24 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
-enum { OWN = 1, MAKE = 2, BECOME = 4 };
-enum { TRIES_MAX = 3, PUT_OFF_US = 100 * 1000, LINE_BYTES = 300 };
+enum { AUTH_ADMIN = 1, CREATE_USER = 2, AUTH_CLIENT = 4 };
+enum { TRIES_MAX = 3, RETRY_US = 100 * 1000, LINE_BYTES = 300 };
 
 struct kw_login {
-    unsigned awaited;  /* of OWN, MAKE, BECOME: not answered yet */
-    unsigned tries;    /* how often the node refused the user that it had just made */
-    bool made;         /* MAKE was sent in this attempt */
-    uint64_t again_us; /* when to try again; 0: an answer is awaited */
+    unsigned awaited;  /* bitmask of the steps that await a reply */
+    unsigned tries;    /* how often the node rejected the user right after creating it */
+    bool create_sent;  /* CREATE_USER was sent in this attempt */
+    uint64_t retry_us; /* when to retry; 0: waiting for a reply */
     size_t len;
-    char line[LINE_BYTES];  /* the reply that is being received, as far as it fits */
-    char cause[LINE_BYTES]; /* why MAKE was refused; "": it was not */
+    char line[LINE_BYTES];  /* the current reply, truncated to fit */
+    char cause[LINE_BYTES]; /* why CREATE_USER failed, or "" */
 };
 
 static const struct kw_limits *limits_of(const struct kw_link *link) {
     return kw_server_limits(link->worker->server);
 }
 
-/* Whether the link is to log in as the restricted user. */
+/* Returns true if the link should log in as the restricted user. */
 static bool wants_client_user(const struct kw_link *link) {
     return !kw_link_is_admin(link) && limits_of(link)->client_username[0] &&
            link->node->client_user != KW_CLIENT_USER_DENIED;
@@ -57,11 +54,11 @@ static bool wants_client_user(const struct kw_link *link) {
 void kw_login_new(struct kw_link *link) {
     const struct kw_limits *limits = limits_of(link);
     struct kw_node *node = link->node;
-    if (node->credentials != limits->credentials) {
-        node->credentials = limits->credentials;
+    if (node->credentials_version != limits->credentials_version) {
+        node->credentials_version = limits->credentials_version;
         node->client_user = KW_CLIENT_USER_UNKNOWN;
     }
-    link->credentials = limits->credentials;
+    link->credentials_version = limits->credentials_version;
     if (limits->cluster_password[0] || wants_client_user(link)) link->login = kw_calloc(1, sizeof(*link->login));
 }
 
@@ -77,20 +74,20 @@ static void finish(struct kw_link *link) {
     if (link->out.bytes) kw_link_mark_dirty(link);
 }
 
-/* Sends `text`, which has passwords, and frees it. A new connection takes so few bytes at once, or it fails. */
-static int say(struct kw_link *link, struct kw_str *text) {
+/* Sends `text`, then erases and frees it. So few bytes always fit a new connection's socket buffer. */
+static int send_secret(struct kw_link *link, struct kw_str *text) {
     int err = kw_stream_write_now(&link->stream, text->data, text->len);
     explicit_bzero(text->data, text->len);
     kw_str_deinit(text);
     return err;
 }
 
-static int become(struct kw_link *link) {
+static int send_client_auth(struct kw_link *link) {
     const struct kw_limits *limits = limits_of(link);
     struct kw_str text = {0};
     add_auth(&text, limits->client_username, limits->cluster_password);
-    link->login->awaited = BECOME;
-    return say(link, &text);
+    link->login->awaited = AUTH_CLIENT;
+    return send_secret(link, &text);
 }
 
 int kw_login_start(struct kw_link *link) {
@@ -98,37 +95,37 @@ int kw_login_start(struct kw_link *link) {
     struct kw_login *login = link->login;
     struct kw_str text = {0};
     bool restricted = wants_client_user(link);
-    bool known = restricted && link->node->client_user == KW_CLIENT_USER_MADE;
+    bool known = restricted && link->node->client_user == KW_CLIENT_USER_CREATED;
     login->awaited = 0;
-    login->again_us = 0;
-    login->made = restricted && !known;
+    login->retry_us = 0;
+    login->create_sent = restricted && !known;
     login->cause[0] = '\0';
-    if (known) return become(link);
+    if (known) return send_client_auth(link);
     if (limits->cluster_password[0]) {
         add_auth(&text, limits->cluster_username, limits->cluster_password);
-        login->awaited |= OWN;
+        login->awaited |= AUTH_ADMIN;
     }
-    if (login->made) {
-        kw_client_user_make(&text, limits->client_username, limits->cluster_password);
-        login->awaited |= MAKE;
+    if (login->create_sent) {
+        kw_client_user_append_setuser(&text, limits->client_username, limits->cluster_password);
+        login->awaited |= CREATE_USER;
     }
     if (!login->awaited) {
         finish(link);
         return 0;
     }
-    return say(link, &text);
+    return send_secret(link, &text);
 }
 
-static void start_again(struct kw_link *link) {
+static void restart_login(struct kw_link *link) {
     int err = kw_login_start(link);
     if (err) kw_link_close(link, uv_strerror(err));
 }
 
 /* Logged once for all nodes and workers, until the credentials change. */
-static void say_denied(const struct kw_link *link) {
-    static _Atomic unsigned said; /* `credentials` of the last such line, plus 1 */
+static void log_denied(const struct kw_link *link) {
+    static _Atomic unsigned logged; /* credentials version of the last warning, plus 1 */
     const struct kw_limits *limits = limits_of(link);
-    if (atomic_exchange(&said, limits->credentials + 1) == limits->credentials + 1) return;
+    if (atomic_exchange(&logged, limits->credentials_version + 1) == limits->credentials_version + 1) return;
     kw_log(KW_LOG_WARNING,
            "Cannot create ACL user '%s' on node %s (%s). Client scripts run there with all the permissions of "
            "'cluster-username'. Create the user on every node (see docs/security/model.md), or set "
@@ -136,21 +133,20 @@ static void say_denied(const struct kw_link *link) {
            limits->client_username, link->node->addr, link->login->cause);
 }
 
-static bool is_awaited(const struct kw_link *link) {
+static bool has_waiting_client(const struct kw_link *link) {
     const struct kw_request *req = link->head;
     while (req && !req->pipeline) req = req->link_next;
     return req || link->streaming;
 }
 
 /*
- * The node is busy (or loading) and has not made the restricted user. Clients that wait for this link get the node's
- * error, as on any other link. Their commands must not go as the configured user instead: they might run with its
- * rights once the node is free.
+ * Defers the login because a busy or loading node has not created the restricted user. Waiting clients get the node's
+ * error. Falling back to cluster-username would let their commands run with its permissions later.
  */
-static void put_off(struct kw_link *link) {
+static void defer_login(struct kw_link *link) {
     struct kw_login *login = link->login;
-    login->again_us = kw_worker_now_us(link->worker) + PUT_OFF_US;
-    if (link->kind == KW_LINK_PUSH || link->owner || !is_awaited(link)) return;
+    login->retry_us = kw_worker_now_us(link->worker) + RETRY_US;
+    if (link->kind == KW_LINK_PUSH || link->owner || !has_waiting_client(link)) return;
     size_t len = strlen(login->cause) + 3;
     struct kw_chunk *chunk = kw_chunk_new_try(link->worker->pool, len + 1);
     if (chunk) {
@@ -162,47 +158,47 @@ static void put_off(struct kw_link *link) {
     kw_link_close(link, "the node is busy");
 }
 
-/* The node has refused the login as the restricted user. */
-static void refused(struct kw_link *link) {
+/* Handles a rejected login as the restricted user. */
+static void on_client_auth_failed(struct kw_link *link) {
     struct kw_login *login = link->login;
     struct kw_node *node = link->node;
-    if (!login->made) {
+    if (!login->create_sent) {
         node->client_user = KW_CLIENT_USER_UNKNOWN;
-        start_again(link);
+        restart_login(link);
     } else if (strncmp(login->cause, "BUSY ", 5) == 0 || strncmp(login->cause, "LOADING ", 8) == 0) {
-        put_off(link);
+        defer_login(link);
     } else if (strncmp(login->cause, "NOAUTH ", 7) == 0) {
-        finish(link); /* the node answers every request with this error */
+        finish(link); /* the node returns this error for every request */
     } else if (login->cause[0]) {
-        say_denied(link);
+        log_denied(link);
         node->client_user = KW_CLIENT_USER_DENIED;
         finish(link);
     } else if (++login->tries < TRIES_MAX) {
-        start_again(link); /* somebody removed the user in between, or gave it another password */
+        restart_login(link); /* the user was just deleted or its password changed */
     } else {
         kw_link_close(link, "the node rejected the login of 'cluster-client-username'");
     }
 }
 
-static void answered(struct kw_link *link, char *line) {
+static void on_reply(struct kw_link *link, char *line) {
     struct kw_login *login = link->login;
     unsigned step = login->awaited & (~login->awaited + 1);
     bool ok = line[0] == '+';
     login->awaited &= ~step;
-    if (step == OWN && !ok) {
+    if (step == AUTH_ADMIN && !ok) {
         kw_node_errors_report(link->node, line, strlen(line));
-    } else if (step == MAKE && !ok) {
+    } else if (step == CREATE_USER && !ok) {
         memcpy(login->cause, line + 1, strlen(line));
-    } else if (step == BECOME && ok) {
-        link->node->client_user = KW_CLIENT_USER_MADE;
-    } else if (step == BECOME) {
-        refused(link);
+    } else if (step == AUTH_CLIENT && ok) {
+        link->node->client_user = KW_CLIENT_USER_CREATED;
+    } else if (step == AUTH_CLIENT) {
+        on_client_auth_failed(link);
         return;
     }
     if (login->awaited) return;
     int err = 0;
-    if (step != BECOME && login->made) {
-        err = become(link);
+    if (step != AUTH_CLIENT && login->create_sent) {
+        err = send_client_auth(link);
     } else {
         finish(link);
     }
@@ -225,10 +221,10 @@ void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
             kw_link_close(link, "the node sent invalid RESP");
             return;
         }
-        answered(link, line);
+        on_reply(link, line);
     }
 }
 
 void kw_login_tick(struct kw_link *link) {
-    if (link->login->again_us && kw_worker_now_us(link->worker) >= link->login->again_us) start_again(link);
+    if (link->login->retry_us && kw_worker_now_us(link->worker) >= link->login->retry_us) restart_login(link);
 }

@@ -1,9 +1,7 @@
 /*
- * A link's login at its node. Links that carry client traffic log in as the
- * restricted user (cluster/catalog/client_user.h), which is made where a node
- * does not have it. Administrative links log in as the configured user
- * (cluster-username). Requests leave only after the node has accepted the
- * login.
+ * Authenticates a link. Links for client traffic log in as the restricted user (cluster/catalog/client_user.h), which
+ * is created on nodes that lack it. Admin links log in as cluster-username. Requests are held until the login
+ * completes.
  */
 #ifndef KW_PROXY_UPSTREAM_LOGIN_H
 #define KW_PROXY_UPSTREAM_LOGIN_H
@@ -14,21 +12,21 @@
 
 struct kw_link;
 
-/* What is known of the restricted user at a node. */
+/* The state of the restricted user on a node. */
 enum kw_client_user {
     KW_CLIENT_USER_UNKNOWN,
-    KW_CLIENT_USER_MADE,
-    KW_CLIENT_USER_DENIED, /* the configured user may not make it, so all links log in as the configured user */
+    KW_CLIENT_USER_CREATED,
+    KW_CLIENT_USER_DENIED, /* it cannot be created, so all links use cluster-username */
 };
 
 /* Sets link->login for a new link, unless it needs no login. Free it with kw_free(). */
 void kw_login_new(struct kw_link *link);
 
-/* Begins the login of a link that has connected. 0, or a libuv error. */
+/* Starts the login on a connected link. Returns 0 or a libuv error. */
 int kw_login_start(struct kw_link *link);
-/* Takes what the node sends as long as link->login is set: all of it answers the login. */
+/* Processes the node's replies while link->login is set. */
 void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len);
-/* Tries again where a node was busy; called about ten times a second. */
+/* Retries a login that a busy node deferred. Call it about ten times per second. */
 void kw_login_tick(struct kw_link *link);
 
 #endif

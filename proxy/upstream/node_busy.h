@@ -1,9 +1,7 @@
 /*
- * A node that answers -BUSY runs a long script or function. It is alive, and what it refuses did not run. So requests
- * wait for its end, and one of them tries now and then. Once a node has been busy for five seconds, clients are told:
- * that is when a single Redis tells them, by its default busy-reply-threshold. Nodes behind Keyway may say it earlier.
- *
- * Worker's thread.
+ * A node that returns -BUSY is running a long script or function. It is alive, and the rejected command did not run. So
+ * requests wait, and one of them periodically probes the node. Clients get the error only after five seconds, the
+ * default busy-reply-threshold of a single Redis, even if the nodes use a lower one. Worker thread only.
  */
 #ifndef KW_PROXY_UPSTREAM_NODE_BUSY_H
 #define KW_PROXY_UPSTREAM_NODE_BUSY_H
@@ -16,19 +14,19 @@ struct kw_node;
 struct kw_request;
 
 struct kw_node_busy {
-    uint64_t since_us; /* since when it has been, as far as is known; 0: it is not busy */
-    uint64_t seen_us;  /* when it has last said so */
-    uint64_t try_us;   /* when the next request may try */
-    char text[96];     /* what it said, without "-" and CRLF */
+    uint64_t since_us; /* earliest known start; 0: not busy */
+    uint64_t seen_us;  /* time of the last BUSY reply */
+    uint64_t try_us;   /* when the next request may probe */
+    char text[96];     /* the error, without "-" and CRLF */
 };
 
-/* Whether the text (of an error reply) says that the node is busy. Scripts may answer other errors that begin so. */
-bool kw_node_busy_means(const char *text, size_t len);
+/* Returns true if the error means that the node is busy. Scripts can return other errors that start with BUSY. */
+bool kw_reply_is_node_busy(const char *text, size_t len);
 
-/* Takes such an error, the answer to `req`. True: the request is to wait; false: the client gets the error. */
-bool kw_node_busy_note(struct kw_node *node, const struct kw_request *req, const char *text, size_t len);
+/* Records a BUSY reply to `req`. Returns true if the request should wait, or false if the client gets the error. */
+bool kw_node_busy_record(struct kw_node *node, const struct kw_request *req, const char *text, size_t len);
 
-/* For a node with since_us: whether this request may be sent now. */
-bool kw_node_busy_lets(struct kw_node *node, const struct kw_request *req);
+/* Returns true if the request may be sent to the busy node now. */
+bool kw_node_busy_may_send(struct kw_node *node, const struct kw_request *req);
 
 #endif

@@ -1,7 +1,6 @@
 /*
- * Error replies that tell of a node's own trouble: its memory is full, it
- * cannot write to its disk. Clients get the error itself. They are also counted
- * and logged here, for those who run the node.
+ * Counts and logs error replies that indicate a problem on the node, such as full memory or a failed disk, so that
+ * operators see them. Clients still get the original error.
  */
 #ifndef KW_PROXY_UPSTREAM_NODE_ERRORS_H
 #define KW_PROXY_UPSTREAM_NODE_ERRORS_H
@@ -14,17 +13,17 @@ struct kw_node;
 
 enum { KW_NODE_ERRORS_MAX = 12 };
 
-/* Each worker counts for each node. */
+/* Counters per worker and node. */
 struct kw_node_errors {
     uint32_t counts[KW_NODE_ERRORS_MAX];
     uint32_t all;
 };
 
-/* Counts an error reply, given with its "-"; the tick logs it. False: the error is not about the node itself. */
-bool kw_node_errors_note(struct kw_node *node, const char *text, size_t len);
-/* Takes the error line for an internal command. If it is not about the node itself, logs it at once. */
+/* Counts an error reply, including its "-", for the next tick to log. Returns false if it is not a node problem. */
+bool kw_node_errors_record(struct kw_node *node, const char *text, size_t len);
+/* Does the same for an internal command's error, but logs any other error immediately. */
 void kw_node_errors_report(struct kw_node *node, const char *line, size_t len);
-/* Logs what was counted; called about ten times a second. */
+/* Logs and resets the counters. Call it about ten times per second. */
 void kw_node_errors_tick(struct kw_node *node);
 
 #endif

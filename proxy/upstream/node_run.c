@@ -9,7 +9,7 @@
 #include "base/resp/reader.h"
 #include "proxy/upstream/link.h"
 
-enum { DIGITS = 8, UNTOLD = 1 };
+enum { DIGITS = 8, UNKNOWN_RUN_ID = 1 };
 
 static void on_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
     static const char field[] = "\nrun_id:";
@@ -17,12 +17,12 @@ static void on_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, con
     const char *at = memmem(text, len, field, sizeof(field) - 1);
     if (!at && kw_resp_is_error(text, len, "BUSY")) return;
     if (at && text + len >= at + sizeof(field) - 1 + DIGITS) memcpy(digits, at + sizeof(field) - 1, DIGITS);
-    /* A node that does not say is always taken for the same process. */
+    /* A node that reports no run_id is always treated as the same process. */
     uint32_t run = (uint32_t)strtoul(digits, NULL, 16);
-    link->run = run ? run : UNTOLD;
+    link->run = run ? run : UNKNOWN_RUN_ID;
 }
 
-int kw_node_run_ask(struct kw_link *link) {
+int kw_link_query_run_id(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_reply};
     return link->run ? 0 : kw_link_send_command(link, &handler, "INFO server");
 }

@@ -1,4 +1,4 @@
-/* See rtt.h. A PING that is never answered needs no care: the node's last answers go stale. */
+/* Keeps a small ring of samples per node. A lost PING needs no timeout, because the samples simply go stale. */
 #include "proxy/upstream/rtt.h"
 
 #include <string.h>
@@ -7,21 +7,21 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
-enum { ASK_US = 1000 * 1000, STALE_US = 3 * ASK_US };
+enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US };
 
 static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_rtt *rtt = &link->node->rtt;
-    rtt->answered_us = kw_worker_now_us(link->worker);
-    uint64_t spent_us = rtt->answered_us - req->sent_us;
+    rtt->last_reply_us = kw_worker_now_us(link->worker);
+    uint64_t spent_us = rtt->last_reply_us - req->sent_us;
     rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
     rtt->next = (rtt->next + 1) % KW_RTT_KEPT;
 }
 
-static void ask(struct kw_node *node, uint64_t now_us) {
+static void send_ping(struct kw_node *node, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_pong};
-    node->rtt.ask_again_us = now_us + ASK_US;
+    node->rtt.next_ping_us = now_us + PING_INTERVAL_US;
     struct kw_link *link = kw_link_pick(node, node->serves_slots ? KW_LINK_SHARED : KW_LINK_REPLICA, 0);
-    /* Without memory the node's distance is unknown for a while, that is all. */
+    /* A failure only skips one sample. */
     if (link) (void)kw_link_send_command(link, &handler, "PING");
 }
 
@@ -29,18 +29,18 @@ void kw_rtt_tick(struct kw_worker *worker) {
     if (kw_server_limits(worker->server)->read_from != KW_READ_NEAREST || worker->draining) return;
     uint64_t now_us = kw_worker_now_us(worker);
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        bool choice = node->in_topology && !node->failed && (!node->serves_slots || node->replica_count > 0);
-        if (choice && now_us >= node->rtt.ask_again_us) ask(node, now_us);
+        bool candidate = node->in_topology && !node->failed && (!node->serves_slots || node->replica_count > 0);
+        if (candidate && now_us >= node->rtt.next_ping_us) send_ping(node, now_us);
     }
 }
 
-void kw_rtt_forget(struct kw_node *node) {
+void kw_rtt_reset(struct kw_node *node) {
     memset(&node->rtt, 0, sizeof(node->rtt));
 }
 
-bool kw_rtt_known(const struct kw_node *node, uint64_t *us) {
+bool kw_rtt_get(const struct kw_node *node, uint64_t *us) {
     const struct kw_rtt *rtt = &node->rtt;
-    if (!rtt->answered_us || kw_worker_now_us(node->worker) - rtt->answered_us > STALE_US) return false;
+    if (!rtt->last_reply_us || kw_worker_now_us(node->worker) - rtt->last_reply_us > STALE_US) return false;
     *us = UINT64_MAX;
     for (unsigned i = 0; i < KW_RTT_KEPT; i++) {
         if (rtt->us[i] && rtt->us[i] < *us) *us = rtt->us[i];

@@ -1,9 +1,7 @@
 /*
- * How far a node is, for `read-from nearest`: the quickest of its last answers
- * to PING. Each worker asks once a second by its own links, so that no client
- * pays for the measurement, and a node that was slow or away for a while is
- * found again. What clients ask is not measured: a slow command says nothing
- * of the distance. Worker's thread.
+ * Measures round-trip time for `read-from nearest`, as the minimum of the last few PINGs. Each worker pings once per
+ * second, so a node that was slow or down is picked up again. Client commands are not measured, because their duration
+ * does not reflect distance. Worker thread only.
  */
 #ifndef KW_PROXY_UPSTREAM_RTT_H
 #define KW_PROXY_UPSTREAM_RTT_H
@@ -17,19 +15,19 @@ struct kw_node;
 enum { KW_RTT_KEPT = 4 };
 
 struct kw_rtt {
-    uint32_t us[KW_RTT_KEPT]; /* the last answers; 0: none */
+    uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
     unsigned next;
-    uint64_t answered_us;  /* worker's clock; 0: never, or not since its connection failed */
-    uint64_t ask_again_us; /* worker's clock */
+    uint64_t last_reply_us; /* 0: no reply since the last connection failure */
+    uint64_t next_ping_us;
 };
 
-/* Asks the nodes whose turn it is; called about ten times a second. Does nothing but for `read-from nearest`. */
+/* Pings the nodes that are due, if `read-from` is nearest. Call it about ten times per second. */
 void kw_rtt_tick(struct kw_worker *worker);
 
-/* Forgets earlier answers, as the node could not be reached. */
-void kw_rtt_forget(struct kw_node *node);
+/* Discards the samples of an unreachable node. */
+void kw_rtt_reset(struct kw_node *node);
 
-/* How far the node is, in microseconds. False when it has not answered lately. */
-bool kw_rtt_known(const struct kw_node *node, uint64_t *us);
+/* Sets *us to the node's round-trip time. Returns false if it has not replied recently. */
+bool kw_rtt_get(const struct kw_node *node, uint64_t *us);
 
 #endif

@@ -1,9 +1,7 @@
 /*
- * Implements `script-kill-after`.
- *
- * SCRIPT KILL ends whatever script runs at the node. That is the first one on a link, or one of
- * another client that it waits for. So the node must have been silent, or busy, for as long as the limit says: then
- * either has run for that long.
+ * Implements `script-kill-after`. SCRIPT KILL stops whichever script is running, which may belong to another client. So
+ * it is sent only if the node has been unresponsive or busy for the entire limit, which means that the running script
+ * has exceeded it.
  */
 #include "base/base.h"
 #include "base/log.h"
@@ -13,7 +11,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
-/* For how long the node has done nothing else, as far as this worker knows. */
+/* Returns how long the node has been blocked, as far as this worker knows. */
 static uint64_t occupied_us(const struct kw_node *node, uint64_t now_us) {
     uint64_t since_us = node->busy.since_us;
     for (const struct kw_link *link = node->all; link && !node->busy.since_us; link = link->next) {
@@ -25,13 +23,13 @@ static uint64_t occupied_us(const struct kw_node *node, uint64_t now_us) {
 static void on_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
     static struct kw_log_limit limits[2];
     bool killed = text[0] == '+', written = kw_resp_is_error(text, len, "UNKILLABLE");
-    if (!killed && !written) return; /* it had just ended */
+    if (!killed && !written) return; /* the script had already finished */
     kw_log_limited(&limits[killed], KW_LOG_WARNING,
                    "A script on node %s exceeded 'script-kill-after' and %s. Run KEYWAY SCRIPTS for statistics.",
                    link->node->addr, killed ? "was killed" : "cannot be killed because it has already written");
 }
 
-void kw_script_kill_late(struct kw_link *link, uint64_t now_us) {
+void kw_script_kill_if_overdue(struct kw_link *link, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_reply};
     uint64_t limit_us = kw_server_limits(link->worker->server)->script_kill_us;
     const struct kw_request *req = limit_us ? kw_link_first_work(link) : NULL;

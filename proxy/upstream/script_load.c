@@ -1,4 +1,4 @@
-/* See script_load.h. */
+/* Tracks which scripts each link has loaded, and estimates when the node may have evicted them. */
 #include "proxy/upstream/script_load.h"
 
 #include "base/base.h"
@@ -15,7 +15,7 @@
 #include "proxy/upstream/script_seed.h"
 #include "proxy/upstream/upstream.h"
 
-enum { MAX_IDLE = 250 }; /* of eviction_clock(), after which a script is loaded again */
+enum { MAX_IDLE = 250 }; /* in eviction_clock() units; then the script is reloaded */
 
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t moment) {
     struct kw_str text = {0};
@@ -32,7 +32,7 @@ bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t
  */
 static uint64_t eviction_clock(struct kw_worker *worker) {
     if (!kw_command_accepts_newer()) return 0;
-    return worker->links.eval_calls + kw_scripts_moment(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
+    return worker->links.eval_calls + kw_scripts_sequence(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
 }
 
 static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t moment) {
@@ -53,10 +53,10 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
 }
 
 bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len) {
-    struct kw_arg word, head = kw_frame_head(&req->frame);
-    if (!head.data || !kw_request_word(head.data, head.len, 1, &word)) return false;
-    *sha1 = word.data;
-    *len = word.len;
+    struct kw_arg arg, head = kw_frame_head(&req->frame);
+    if (!head.data || !kw_request_peek_arg(head.data, head.len, 1, &arg)) return false;
+    *sha1 = arg.data;
+    *len = arg.len;
     return true;
 }
 
@@ -75,10 +75,10 @@ void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const 
     if (!head.data) return;
     struct kw_arg sha1;
     if (req->skip_total > 0) {
-        /* A transaction: the scripts that its own commands bring along are known by now. */
-        struct calls calls = {link, kw_scripts_moment(link->worker->server->scripts)};
+        /* A transaction: the scripts that its own commands define are registered by now. */
+        struct calls calls = {link, kw_scripts_sequence(link->worker->server->scripts)};
         kw_script_each_digest(head.data, head.len, ensure_call, &calls);
-    } else if (kw_request_word(head.data, head.len, 1, &sha1)) {
+    } else if (kw_request_peek_arg(head.data, head.len, 1, &sha1)) {
         ensure(link, sha1.data, sha1.len, req->moment);
     }
 }

@@ -1,10 +1,7 @@
 /*
- * Lets EVALSHA work at a node that does not know the script. Before a link
- * carries a digest for the first time, it sends SCRIPT LOAD with the script's
- * text, so that commands pipelined behind it keep their order. If the node has
- * lost the script since, it answers NOSCRIPT, and redirect.c loads the script
- * again. That retry comes after later commands, so a link also repeats SCRIPT LOAD
- * for a script that has been idle for long enough to be evicted.
+ * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
+ * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirect.c reloads
+ * it. That retry is out of order, so a link also reloads a script that has been idle long enough to be evicted.
  */
 #ifndef KW_PROXY_UPSTREAM_SCRIPT_LOAD_H
 #define KW_PROXY_UPSTREAM_SCRIPT_LOAD_H
@@ -16,19 +13,16 @@
 struct kw_link;
 struct kw_request;
 
-/*
- * Loads the scripts that `req` calls, as far as they are known, before it is queued on the link. `bytes` is its
- * frame; NULL: req->frame.
- */
+/* Loads the known scripts that `req` calls, before it is queued. `bytes` is its frame, or NULL for req->frame. */
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
 
 /* Queues everything that must precede a request with KW_REQF_RUNS_SCRIPTS, including the above. */
 void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
 
-/* Sends SCRIPT LOAD for a digest. False: no such script was known at `moment` (scripts.h), or no memory. */
+/* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `moment` (scripts.h), or if out of memory. */
 bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t moment);
 
-/* The digest that the request's frame names; borrowed. False: the frame does not tell. */
+/* Borrows the digest from the request's frame. Returns false if the frame has none. */
 bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len);
 
 #endif

@@ -1,10 +1,8 @@
 /*
  * While a client is in MONITOR, an ECHO precedes each script on its backend connection. The node's own MONITOR output
- * then shows whose script follows (see commands/monitor_scripts.h). The argument is
+ * then shows whose script follows (see commands/monitor_scripts.h). Worker thread only. The argument is
  *
- *   keyway-monitor:<run ID of the proxy>:<worker>:<database> <space> <kind>
- *
- * Worker's thread.
+ *   keyway-monitor:<run ID of the proxy>:<worker>:<database> <namespace> <kind>
  */
 #ifndef KW_PROXY_UPSTREAM_SCRIPT_MARKER_H
 #define KW_PROXY_UPSTREAM_SCRIPT_MARKER_H

@@ -1,4 +1,4 @@
-/* See script_seed.h. Each worker has its own node objects, so workers identify a node by a hash of its address. */
+/* Seeds the nodes' generators. Each worker has its own node objects, so nodes are identified by an address hash. */
 #include "proxy/upstream/script_seed.h"
 
 #include <stdatomic.h>

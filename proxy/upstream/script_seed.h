@@ -5,7 +5,7 @@
  * A seed that a script sets stays in effect for later scripts, as on a single server. Two nodes with the same seed
  * would produce the same values, so only the node that was seeded last keeps it. The previous one gets a random seed.
  *
- * Worker's thread.
+ * Worker thread only.
  */
 #ifndef KW_PROXY_UPSTREAM_SCRIPT_SEED_H
 #define KW_PROXY_UPSTREAM_SCRIPT_SEED_H

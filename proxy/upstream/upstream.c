@@ -1,6 +1,6 @@
 /*
- * Nodes of a worker and the choice of a link. A node that cannot be reached is
- * tried again after a growing pause; meanwhile requests for it wait.
+ * Manages a worker's nodes and their connection pools. An unreachable node is retried with exponential backoff, and its
+ * requests wait until then.
  */
 #include "proxy/upstream/upstream.h"
 
@@ -13,8 +13,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
-enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, HELD_US = 200 * 1000, NO_ROOM_US = 50 * 1000 };
-enum { PRIVATE_IDLE_MAX_TLS = 256 }; /* there a new link costs a handshake */
+enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, HELD_US = 200 * 1000, NO_FDS_BACKOFF_US = 50 * 1000 };
+enum { PRIVATE_IDLE_MAX_TLS = 256 }; /* a new TLS link costs a handshake */
 
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
@@ -36,7 +36,7 @@ void kw_node_set_name(struct kw_node *node, const char *name) {
 }
 
 /* Gives the node the lowest free row of the worker's table. Row 0 is never used. */
-static void take_index(struct kw_worker *worker, struct kw_node *node) {
+static void assign_index(struct kw_worker *worker, struct kw_node *node) {
     unsigned at = 1;
     while (at < worker->routes.node_table_size && worker->routes.node_table[at]) at++;
     if (at >= worker->routes.node_table_size) {
@@ -63,7 +63,7 @@ struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned
     node->addr = kw_strdup(addr);
     node->next = worker->nodes;
     worker->nodes = node;
-    take_index(worker, node);
+    assign_index(worker, node);
     return node;
 }
 
@@ -71,7 +71,7 @@ void kw_node_close_links(struct kw_node *node, const char *why) {
     while (node->all) kw_link_close(node->all, why);
 }
 
-static bool node_is_named(struct kw_worker *worker, const struct kw_node *node) {
+static bool is_request_target(struct kw_worker *worker, const struct kw_node *node) {
     for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++) {
         for (struct kw_request *req = worker->dispatch.irregular[at]->active_head; req; req = req->active_next) {
             if (req->target == node) return true;
@@ -80,9 +80,9 @@ static bool node_is_named(struct kw_worker *worker, const struct kw_node *node) 
     return false;
 }
 
-static void forget_successor(struct kw_worker *worker, const struct kw_node *gone) {
+static void clear_successor(struct kw_worker *worker, const struct kw_node *removed) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node->successor == gone) node->successor = NULL;
+        if (node->successor == removed) node->successor = NULL;
     }
 }
 
@@ -90,15 +90,15 @@ void kw_node_sweep(struct kw_worker *worker) {
     struct kw_node **at = &worker->nodes;
     while (*at) {
         struct kw_node *node = *at;
-        if (node->in_topology || node->all || node_is_named(worker, node)) {
+        if (node->in_topology || node->all || is_request_target(worker, node)) {
             at = &node->next;
             continue;
         }
         *at = node->next;
-        forget_successor(worker, node);
+        clear_successor(worker, node);
         worker->routes.node_table[node->index] = NULL;
         kw_free(node->replicas);
-        kw_str_deinit(&node->functions.best);
+        kw_str_deinit(&node->functions.largest_dump);
         kw_free(node->host);
         kw_free(node->addr);
         kw_free(node->alias);
@@ -110,9 +110,9 @@ static bool may_connect(const struct kw_node *node) {
     return kw_worker_now_us(node->worker) >= node->connect_not_before_us;
 }
 
-/* The link logged in with credentials that the settings have replaced since. */
+/* Returns true if the credentials have changed since the link logged in. */
 static bool is_outdated(const struct kw_link *link) {
-    return link->credentials != kw_server_limits(link->worker->server)->credentials;
+    return link->credentials_version != kw_server_limits(link->worker->server)->credentials_version;
 }
 
 static unsigned links_wanted(const struct kw_node *node) {
@@ -124,14 +124,14 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     if (count >= KW_LINKS_MAX || !may_connect(node)) return NULL;
     struct kw_link *link = kw_link_new(node, kind);
     node->links[kind][node->link_count[kind]++] = link;
-    /* Clients' next requests may now take another link than those in flight. */
+    /* A client's next request may now use a different link than those in flight. */
     if (count > 0) node->worker->routes.seq++;
     return link;
 }
 
 /*
- * Which of several links is a function of the client alone, as long as route_seq stays: all of a client's
- * requests for a node share one link, whatever the load, or their order would be lost.
+ * The choice depends only on the client while routes.seq is unchanged. All of a client's requests for a node must share
+ * one link to stay in order.
  */
 struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id) {
     struct kw_link **links = node->links[kind];
@@ -143,15 +143,15 @@ struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint6
         struct kw_link *link = links[(client_id + i) % count];
         if (!link->paused && !link->held) return link;
     }
-    /* All links wait for a slow client or a long script. The other clients get one more. */
+    /* Every link is waiting for a slow client or a long script, so open another. */
     struct kw_link *more = add_link(node, kind);
     if (more || count == 0) return more;
-    /* No link can be added. A link that is paused for its only client has to go on reading for the others. */
+    /* No link can be added, so a paused one must resume for the other clients. */
     node->worker->links.recheck_paused = true;
     return links[client_id % count];
 }
 
-/* Links that were added because others had to wait are closed when they are idle. */
+/* Closes an extra link once it is idle. */
 static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
     unsigned count = node->link_count[kind];
     if (count <= links_wanted(node)) return;
@@ -163,17 +163,17 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
 }
 
 /* Private links must not take the descriptors that shared links need. */
-static bool has_room(struct kw_node *node) {
+static bool has_spare_fd(struct kw_node *node) {
     struct kw_worker *worker = node->worker;
     uint64_t now_us = kw_worker_now_us(worker);
-    if (now_us < worker->links.no_room_until_us) return false;
-    if (kw_server_has_room(worker->server, uv_backend_fd(&worker->loop))) return true;
-    worker->links.no_room_until_us = now_us + NO_ROOM_US;
+    if (now_us < worker->links.no_fds_until_us) return false;
+    if (kw_server_can_open_link(worker->server, uv_backend_fd(&worker->loop))) return true;
+    worker->links.no_fds_until_us = now_us + NO_FDS_BACKOFF_US;
     snprintf(node->last_error, sizeof(node->last_error), "no file descriptor available for a dedicated connection");
     return false;
 }
 
-static void leave_idle(struct kw_link *link) {
+static void remove_from_idle(struct kw_link *link) {
     LIST_REMOVE(link, idle_entry);
     link->node->idle_private_count--;
     link->idle_since_us = 0;
@@ -183,11 +183,11 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
     struct kw_link *link;
     while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");
     if (link) {
-        leave_idle(link);
-    } else if (may_connect(node) && has_room(node)) {
+        remove_from_idle(link);
+    } else if (may_connect(node) && has_spare_fd(node)) {
         link = kw_link_new(node, KW_LINK_PRIVATE);
     }
-    if (link && link->resp != resp && kw_link_speak(link, resp)) {
+    if (link && link->resp != resp && kw_link_set_protocol(link, resp)) {
         kw_link_close(link, "out of memory");
         return NULL;
     }
@@ -212,7 +212,7 @@ struct kw_link *kw_link_new_raw(struct kw_node *node, const struct kw_link_owner
     return new_owned(node, KW_LINK_ADMIN, owner, owner_ref);
 }
 
-/* A client's reply is still to come. Replies to the proxy's own commands (UNWATCH, HELLO) do not matter. */
+/* Returns true if a client's reply is outstanding. Internal requests (UNWATCH, HELLO) do not count. */
 static bool is_used(const struct kw_link *link) {
     const struct kw_request *req = link->head;
     while (req && req->flags & KW_REQF_INTERNAL) req = req->link_next;
@@ -238,8 +238,8 @@ void kw_link_retire(struct kw_link *link) {
     if (!link->head) kw_link_close(link, "no longer needed");
 }
 
-/* Takes the link from the shared ones: new requests use others. */
-static void leave_shared(struct kw_link *link) {
+/* Removes the link from the shared pool, so that new requests use others. */
+static void remove_from_shared(struct kw_link *link) {
     struct kw_node *node = link->node;
     enum kw_link_kind kind = link->kind;
     for (unsigned i = 0; kind < KW_LINK_SHARED_KINDS && i < node->link_count[kind]; i++) {
@@ -250,10 +250,10 @@ static void leave_shared(struct kw_link *link) {
     node->worker->routes.seq++;
 }
 
-void kw_upstream_forget(struct kw_link *link) {
+void kw_upstream_remove_link(struct kw_link *link) {
     struct kw_node *node = link->node;
-    leave_shared(link);
-    if (link->idle_since_us) leave_idle(link);
+    remove_from_shared(link);
+    if (link->idle_since_us) remove_from_idle(link);
     if (link->prev) {
         link->prev->next = link->next;
     } else {
@@ -262,7 +262,7 @@ void kw_upstream_forget(struct kw_link *link) {
     if (link->next) link->next->prev = link->prev;
 }
 
-/* While a script runs for long, new requests take another link, where the node itself answers that it is busy. */
+/* During a long script, new requests use another link, on which the node can report that it is busy. */
 static void check_held(struct kw_link *link, uint64_t now_us) {
     const struct kw_request *req = kw_link_first_work(link);
     bool held = req && req->flags & KW_REQF_SCRIPT && now_us - req->sent_us > HELD_US;
@@ -273,16 +273,16 @@ static void check_held(struct kw_link *link, uint64_t now_us) {
 
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (!link->connected) {
-        bool late = now_us >= link->connect_deadline_us && !kw_handshakes_advance(link, now_us);
+        bool late = now_us >= link->connect_deadline_us && !kw_handshakes_is_progressing(link, now_us);
         if (late) kw_link_close(link, "connect timed out");
         return;
     }
     if (link->login) kw_login_tick(link);
     if (link->closing) return;
     if (link->kind < KW_LINK_SHARED_KINDS && !link->retiring && is_outdated(link)) {
-        leave_shared(link);
+        remove_from_shared(link);
         link->retiring = true;
-        add_link(link->node, link->kind); /* at once, so that the restricted user gets the new password at the node */
+        add_link(link->node, link->kind); /* immediately, to update the restricted user's password on the node */
     }
     if (link->idle_since_us && now_us - link->idle_since_us > PRIVATE_IDLE_US) {
         kw_link_close(link, "idle");
@@ -293,16 +293,17 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         return;
     }
     if (link->kind == KW_LINK_PRIVATE && link->streaming) {
-        /* A large value is being sent: the node must answer the probe before it, and then take the bytes. */
-        bool silent = link->head && (link->head->flags & KW_REQF_INTERNAL) && now_us - link->head->sent_us > timeout_us;
+        /* During an upload, the node must reply to the probe and then keep reading. */
+        bool probe_timed_out =
+            link->head && (link->head->flags & KW_REQF_INTERNAL) && now_us - link->head->sent_us > timeout_us;
         bool stuck = link->blocked_since_us && now_us - link->blocked_since_us > timeout_us;
-        if (silent || stuck) {
+        if (probe_timed_out || stuck) {
             kw_link_close(link, "the node stopped reading");
             return;
         }
     }
     check_held(link, now_us);
-    kw_script_kill_late(link, now_us);
+    kw_script_kill_if_overdue(link, now_us);
     kw_internal_resend_setup(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }

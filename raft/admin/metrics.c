@@ -9,11 +9,11 @@
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/maintenance.h"
 
-static uint64_t records(const struct kw_api *api, enum kw_meta_table table) {
+static uint64_t count_records(const struct kw_api *api, enum kw_meta_table table) {
     return kw_ptable_count(kw_api_table(api, table));
 }
 
-static uint64_t warnings(const struct kw_api *api) {
+static uint64_t count_warnings(const struct kw_api *api) {
     struct kw_api_list list = kw_api_warnings(api);
     kw_str_deinit(&list.items);
     return list.count;
@@ -21,11 +21,11 @@ static uint64_t warnings(const struct kw_api *api) {
 
 static uint64_t slots_to_move(const struct kw_api *api) {
     struct kw_ptable_item item;
-    struct kw_move_op op;
-    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_MOVE_KEY, &item) || !kw_api_op_runs(&item)) return 0;
-    if (!kw_move_op_parse(&op, item.value, item.value_len)) return 0;
-    uint64_t slots = op.total - op.moved - op.left;
-    kw_move_op_deinit(&op);
+    struct kw_migration_op op;
+    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) || !kw_api_op_is_running(&item)) return 0;
+    if (!kw_migration_op_parse(&op, item.value, item.value_len)) return 0;
+    uint64_t slots = op.total - op.moved - op.skipped;
+    kw_migration_op_deinit(&op);
     return slots;
 }
 
@@ -33,60 +33,60 @@ static uint64_t nodes_down(const struct kw_api *api, const struct kw_map *map) {
     uint64_t count = 0;
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
-        count += probe && (probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE);
+        count += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
     }
     return count;
 }
 
-static uint64_t members_connected(const struct kw_raft_node_facts *facts) {
+static uint64_t members_connected(const struct kw_raft_node_stats *stats) {
     uint64_t count = 0;
-    for (unsigned i = 0; i < facts->member_count; i++) count += facts->members[i].level > 0;
+    for (unsigned i = 0; i < stats->member_count; i++) count += stats->members[i].level > 0;
     return count;
 }
 
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
-    struct kw_raft_node_facts facts;
-    kw_raft_node_facts(api->raft_node, &facts);
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(api->raft_node, &stats);
     /* clang-format off */
     const struct kw_metric rows[] = {
-        {"keyway_meta_is_leader", KW_GAUGE, facts.role == KW_ROLE_LEADER, "1 if this node is the leader, otherwise 0."},
-        {"keyway_meta_has_leader", KW_GAUGE, facts.leader_id != 0, "1 if this node knows the current leader, otherwise 0."},
-        {"keyway_meta_term", KW_GAUGE, facts.term, "Current Raft term. Each election increases it."},
-        {"keyway_meta_members", KW_GAUGE, facts.member_count, "Members of the metadata service."},
-        {"keyway_meta_members_connected", KW_GAUGE, members_connected(&facts), "Members connected to this node, including itself. Only the leader needs all of them."},
-        {"keyway_meta_commit_index", KW_GAUGE, facts.commit_index, "Index of the last Raft log entry known to be committed."},
-        {"keyway_meta_applied_index", KW_GAUGE, facts.applied_index, "Index of the last Raft log entry applied on this node."},
-        {"keyway_meta_writes_total", KW_COUNTER, facts.submitted, "Records submitted to the Raft log."},
-        {"keyway_meta_writes_rejected_total", KW_COUNTER, facts.rejected, "Records rejected instead of being written to the Raft log."},
-        {"keyway_meta_writes_pending", KW_GAUGE, facts.queue_records, "Records waiting to be committed."},
-        {"keyway_meta_reads_total", KW_COUNTER, facts.reads, "Linearizable reads."},
-        {"keyway_meta_snapshots_total", KW_COUNTER, facts.snapshots, "Raft snapshots taken."},
+        {"keyway_meta_is_leader", KW_GAUGE, stats.role == KW_ROLE_LEADER, "1 if this node is the leader, otherwise 0."},
+        {"keyway_meta_has_leader", KW_GAUGE, stats.leader_id != 0, "1 if this node knows the current leader, otherwise 0."},
+        {"keyway_meta_term", KW_GAUGE, stats.term, "Current Raft term. Each election increases it."},
+        {"keyway_meta_members", KW_GAUGE, stats.member_count, "Members of the metadata service."},
+        {"keyway_meta_members_connected", KW_GAUGE, members_connected(&stats), "Members connected to this node, including itself. Only the leader needs all of them."},
+        {"keyway_meta_commit_index", KW_GAUGE, stats.commit_index, "Index of the last Raft log entry known to be committed."},
+        {"keyway_meta_applied_index", KW_GAUGE, stats.applied_index, "Index of the last Raft log entry applied on this node."},
+        {"keyway_meta_writes_total", KW_COUNTER, stats.submitted, "Records submitted to the Raft log."},
+        {"keyway_meta_writes_rejected_total", KW_COUNTER, stats.rejected, "Records rejected instead of being written to the Raft log."},
+        {"keyway_meta_writes_pending", KW_GAUGE, stats.queue_records, "Records waiting to be committed."},
+        {"keyway_meta_reads_total", KW_COUNTER, stats.reads, "Linearizable reads."},
+        {"keyway_meta_snapshots_total", KW_COUNTER, stats.snapshots, "Raft snapshots taken."},
         {"keyway_meta_state_bytes", KW_GAUGE, kw_meta_state_bytes(state), "Size of the replicated state."},
-        {"keyway_meta_disk_free_bytes", KW_GAUGE, facts.disk_free_bytes, "Free space on the file system of the data directory."},
+        {"keyway_meta_disk_free_bytes", KW_GAUGE, stats.disk_free_bytes, "Free space on the file system of the data directory."},
         {"keyway_meta_connected_clients", KW_GAUGE, api->session_count, "Open client connections, including those from proxies."},
         {"keyway_meta_requests_total", KW_COUNTER, api->commands, "Commands received."},
         {"keyway_meta_error_replies_total", KW_COUNTER, api->errors, "Error replies sent to clients."},
-        {"keyway_meta_locks", KW_GAUGE, records(api, KW_META_LOCKS), "Locks that have a holder or a waiter."},
-        {"keyway_meta_lock_claims", KW_GAUGE, records(api, KW_META_CLAIMS), "Holders and waiters across all locks."},
-        {"keyway_meta_proxies", KW_GAUGE, records(api, KW_META_PROXIES), "Registered proxies."},
+        {"keyway_meta_locks", KW_GAUGE, count_records(api, KW_META_LOCKS), "Locks that have a holder or a waiter."},
+        {"keyway_meta_lock_claims", KW_GAUGE, count_records(api, KW_META_CLAIMS), "Holders and waiters across all locks."},
+        {"keyway_meta_proxies", KW_GAUGE, count_records(api, KW_META_PROXIES), "Registered proxies."},
         {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the slot map."},
         {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the cluster."},
         {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that are unreachable from this metadata node."},
         {"keyway_meta_unavailable_slots", KW_GAUGE, kw_api_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
         {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
-        {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_tender_problem(kw_failover_tender(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
+        {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
-        {"keyway_meta_warnings", KW_GAUGE, warnings(api), "Active warnings, as listed by keyway-cli status."},
+        {"keyway_meta_warnings", KW_GAUGE, count_warnings(api), "Active warnings, as listed by keyway-cli status."},
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
     kw_quota_metrics(api, e);
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
                      "Time from submitting the first record of a log entry until a majority has it on disk.");
-    kw_expose_histogram(e, &facts.commit_times);
+    kw_expose_histogram(e, &stats.commit_times);
 }

@@ -1,4 +1,4 @@
-/* The content of `metrics-port`. It is this node's own state, so that it can be seen without a quorum, too. */
+/* Serves `metrics-port` from this node's local state, so that it also works without a quorum. */
 #include "base/status/site.h"
 
 #include "base/resp/json.h"
@@ -6,27 +6,27 @@
 #include "raft/commands/connection.h"
 #include "raft/commands/status.h"
 
-enum { BEHIND_MAX = 1024 }; /* committed entries that a ready node may not have applied yet */
+enum { APPLY_LAG_MAX = 1024 }; /* committed entries that a ready node may have left to apply */
 
-static enum kw_site_verdict admit(void *ctx, enum kw_site_content content, const struct kw_arg *user,
-                                  const struct kw_arg *password) {
+static enum kw_site_auth authorize(void *ctx, enum kw_site_content content, const struct kw_arg *user,
+                                   const struct kw_arg *password) {
     const struct kw_api *api = ctx;
     const char *for_metrics = api->options.settings->metrics_password;
-    if (kw_api_knows(api, user, password)) return KW_SITE_ADMITTED;
-    if (!for_metrics[0] || !kw_api_same_secret(for_metrics, password)) return KW_SITE_UNKNOWN;
-    return content == KW_SITE_METRICS ? KW_SITE_ADMITTED : KW_SITE_NOT_PERMITTED;
+    if (kw_api_check_credentials(api, user, password)) return KW_SITE_ALLOWED;
+    if (!for_metrics[0] || !kw_api_secret_equals(for_metrics, password)) return KW_SITE_UNAUTHENTICATED;
+    return content == KW_SITE_METRICS ? KW_SITE_ALLOWED : KW_SITE_FORBIDDEN;
 }
 
-static const char *unready(void *ctx) {
+static const char *not_ready_reason(void *ctx) {
     struct kw_api *api = ctx;
-    struct kw_raft_node_facts facts;
-    if (api->shut || !api->raft_node) return "stopping";
-    kw_raft_node_facts(api->raft_node, &facts);
-    if (facts.leader_id == 0) return "no leader";
-    return facts.commit_index > facts.applied_index + BEHIND_MAX ? "catching up" : NULL;
+    struct kw_raft_node_stats stats;
+    if (api->listeners_closed || !api->raft_node) return "stopping";
+    kw_raft_node_stats(api->raft_node, &stats);
+    if (stats.leader_id == 0) return "no leader";
+    return stats.commit_index > stats.applied_index + APPLY_LAG_MAX ? "catching up" : NULL;
 }
 
-static void gather(void *ctx, enum kw_site_content content, kw_site_gathered *done, void *arg) {
+static void gather(void *ctx, enum kw_site_content content, kw_site_gathered_fn *done, void *arg) {
     struct kw_api *api = ctx;
     if (api->raft_node && content == KW_SITE_PAGE) kw_api_reports_refresh(api);
     done(arg, api->raft_node != NULL);
@@ -54,7 +54,8 @@ static void write_status(void *ctx, json_t *json) {
 }
 
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {
-    static const struct kw_site_source source = {"keyway-meta", admit, unready, gather, write_metrics, write_status};
+    static const struct kw_site_source source = {"keyway-meta", authorize,     not_ready_reason,
+                                                 gather,        write_metrics, write_status};
     const struct kw_meta_settings *settings = api->options.settings;
     struct kw_site_options options = {
         .settings = &settings->metrics,

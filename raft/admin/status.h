@@ -1,6 +1,6 @@
 /*
- * What a metadata node shows on `metrics-port` (base/status/site.h), and the commands by which the pages of proxies
- * and of other nodes get their part. Thread of the loop.
+ * The metrics and status page of a metadata node (base/status/site.h), and the commands that supply data to the status
+ * pages of proxies and other nodes. Loop thread only.
  */
 #ifndef KW_RAFT_ADMIN_STATUS_H
 #define KW_RAFT_ADMIN_STATUS_H
@@ -22,7 +22,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e);
 kw_api_handler kw_api_overview;
 
 /* ---- reports.c */
-/* Asks for newer reports of the proxies. They come later. */
+/* Requests new reports from the proxies. They arrive asynchronously. */
 void kw_api_reports_refresh(struct kw_api *api);
 /* Returns the stored reports as a new JSON array. */
 json_t *kw_api_reports_json(const struct kw_api *api);

@@ -1,7 +1,7 @@
 /*
- * Opening and closing the API, its listeners, and its part in each loop turn: replies are written in the prepare phase,
- * before the loop waits again. It sends heartbeats to watchers; once a second it runs the features' periodic work
- * and gives memory back.
+ * Opens and closes the API and its listeners. Replies are flushed in the prepare phase of each loop iteration, before
+ * the loop blocks. Timers send heartbeats to watchers and, once per second, run the features' periodic work and release
+ * unused memory.
  */
 #include "raft/api/api.h"
 
@@ -43,16 +43,16 @@ static void on_prepare(uv_prepare_t *handle) {
     kw_api_flush(handle->data);
 }
 
-static void watch_leader(const struct kw_api *api) {
+static void check_leader(const struct kw_api *api) {
     static const char service[] = "metadata service";
     if (kw_raft_node_leader(api->raft_node, NULL) == 0) {
-        kw_trouble_lasts(
+        kw_warning_ongoing(
             service, LEADERLESS_MS,
             "No leader has been elected. Failover, slot migration, locks and configuration changes are unavailable. "
             "Make sure that a majority of the metadata nodes are running and can reach each other.");
         return;
     }
-    uint64_t lasted_ms = kw_trouble_end(service);
+    uint64_t lasted_ms = kw_warning_clear(service);
     if (lasted_ms)
         kw_log(KW_LOG_NOTICE, "%s: A leader is available again after %.1fs.", service, (double)lasted_ms / 1000);
 }
@@ -60,23 +60,23 @@ static void watch_leader(const struct kw_api *api) {
 static void on_tick(uv_timer_t *timer) {
     struct kw_api *api = timer->data;
     kw_pool_trim(api->pool);
-    kw_trouble_tick();
+    kw_warning_tick();
     kw_log_tick();
-    kw_api_unslow(api);
+    kw_api_unthrottle(api);
     if (!api->raft_node) return;
-    watch_leader(api);
+    check_leader(api);
     run_hooks(api, KW_API_ON_TICK);
 }
 
 static void on_heartbeat(uv_timer_t *timer) {
     struct kw_api *api = timer->data;
-    if (api->raft_node && api->watcher_count) kw_api_watch_alive(api);
+    if (api->raft_node && api->watcher_count) kw_api_watch_heartbeat(api);
 }
 
 static void on_connection(uv_stream_t *listener, int status) {
     struct kw_api *api = listener->data;
     if (status < 0) {
-        kw_trouble("clients", 1,
+        kw_warning("clients", 1,
                    "Cannot accept connections: %s. If the host is out of file descriptors or memory, free some or "
                    "raise the limit (ulimit -n, LimitNOFILE=, fs.file-max).",
                    uv_strerror(status));
@@ -85,7 +85,7 @@ static void on_connection(uv_stream_t *listener, int status) {
     kw_api_accept(api, listener, (uv_tcp_t *)listener >= api->listeners + api->plain_listener_count);
 }
 
-void kw_api_role(struct kw_api *api) {
+void kw_api_on_role_change(struct kw_api *api) {
     if (!api->raft_node) return;
     bool was_leading = api->leading;
     api->leading = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER;
@@ -161,18 +161,18 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
 }
 
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
-                  struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves) {
+                  struct kw_failover *failover, struct kw_leases *leases, struct kw_migration *migration) {
     api->raft_node = raft_node;
     api->observer = observer;
     api->failover = failover;
     api->leases = leases;
-    api->moves = moves;
+    api->migration = migration;
     if (leases) kw_leases_listen(leases, kw_api_lock_event, api);
     uv_prepare_start(&api->flush, on_prepare);
     uv_timer_start(&api->tick, on_tick, TICK_MS, TICK_MS);
     uv_timer_start(&api->heartbeat, on_heartbeat, KW_LEASE_ALIVE_MS, KW_LEASE_ALIVE_MS);
-    kw_api_applied(api);
-    kw_api_role(api);
+    kw_api_on_applied(api);
+    kw_api_on_role_change(api);
 }
 
 /* ---- closing */
@@ -184,7 +184,7 @@ void kw_api_unref(struct kw_api *api) {
     run_hooks(api, KW_API_ON_FREE);
     for (size_t i = 0; api->options.features[i]; i++) kw_free(api->feature_states[i]);
     kw_free(api->feature_states);
-    kw_free(api->table.rows);
+    kw_free(api->table.entries);
     kw_api_watchers_free(api->watchers);
     kw_str_deinit(&api->scratch);
     kw_pool_free(api->pool);
@@ -205,18 +205,18 @@ void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle) {
 }
 
 void kw_api_stop_accepting(struct kw_api *api) {
-    if (api->shut) return;
-    api->shut = true;
+    if (api->listeners_closed) return;
+    api->listeners_closed = true;
     for (unsigned i = 0; i < api->listener_count; i++) kw_api_close_handle(api, (uv_handle_t *)&api->listeners[i]);
 }
 
 void kw_api_stop_serving(struct kw_api *api) {
-    api->hushed = true;
+    api->stopped = true;
     api->raft_node = NULL;
     api->observer = NULL;
     api->failover = NULL;
     api->leases = NULL;
-    api->moves = NULL;
+    api->migration = NULL;
     run_hooks(api, KW_API_ON_STOP);
     for (struct kw_api_session *session = TAILQ_FIRST(&api->sessions); session; session = TAILQ_NEXT(session, link)) {
         kw_stream_read(&session->stream, false);

@@ -1,7 +1,6 @@
 /*
- * The API of a metadata node, in RESP2 and RESP3 (docs/reference/meta-commands.md). Clients read and write the
- * replicated state and watch the cluster map; ordinary Redis clients find the commands that they send to any server. On
- * the loop's thread.
+ * The RESP2 and RESP3 API of a metadata node (docs/reference/meta-commands.md). Clients read and write the replicated
+ * state and watch the slot map. The connection commands that Redis clients expect also work. Loop thread only.
  */
 #ifndef KW_RAFT_API_API_H
 #define KW_RAFT_API_API_H
@@ -22,28 +21,27 @@ struct kw_api_feature;
 
 struct kw_api_options {
     struct kw_config *cfg;                        /* borrowed */
-    const struct kw_meta_settings *settings;      /* borrowed; read when needed, so that changes hold at once */
+    const struct kw_meta_settings *settings;      /* borrowed; read on each use, so changes apply at once */
     const struct kw_api_feature *const *features; /* borrowed; NULL-terminated (see call.h) */
     void (*on_shutdown)(void *ctx);               /* a client sent SHUTDOWN */
     void *ctx;
 };
 
-/* Binds every address of `bind`, but accepts no clients yet. 0, or KW_EINVALID, KW_EIO with the reason in `why`. */
+/* Binds every address in `bind` without accepting yet. Returns 0, or KW_EINVALID or KW_EIO and sets `why`. */
 int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_options *options, char *why, size_t why_size);
-/* Begins to accept clients. All are borrowed until kw_api_stop_serving. */
+/* Starts accepting clients. The arguments are borrowed until kw_api_stop_serving(). */
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
-                  struct kw_failover *failover, struct kw_leases *leases, struct kw_moves *moves);
+                  struct kw_failover *failover, struct kw_leases *leases, struct kw_migration *migration);
 
-/* The replica's events: entries were applied; role, term or leader changed. */
-void kw_api_applied(struct kw_api *api);
-void kw_api_role(struct kw_api *api);
+/* Raft node events: entries were applied, or the role, term or leader changed. */
+void kw_api_on_applied(struct kw_api *api);
+void kw_api_on_role_change(struct kw_api *api);
 
-/* Accepts no new connections; those that are open are still served. */
+/* Stops accepting connections. Open connections are still served. */
 void kw_api_stop_accepting(struct kw_api *api);
-/* Reads no more requests and uses neither replica nor observer any more; replies that are ready still leave. */
+/* Stops reading requests and releases the Raft node and the observer. Completed replies are still sent. */
 void kw_api_stop_serving(struct kw_api *api);
-/* Writes what the sockets take at once, then closes all connections. `closed` runs from the loop, `api` is gone then.
- * */
+/* Flushes without blocking, then closes all connections. `closed` runs from the loop after `api` is freed. */
 void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx);
 
 #endif

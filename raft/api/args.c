@@ -1,11 +1,11 @@
-/* Parses arguments, and writes small parts of replies. Pure: no connection, no state. */
+/* Parses command arguments and formats parts of replies. No I/O. */
 #include <stdio.h>
 #include <string.h>
 
 #include "base/secret.h"
 #include "raft/api/api_internal.h"
 
-enum { SHOWN_MAX = 128 };
+enum { ECHO_LEN_MAX = 128 };
 
 bool kw_api_u64(const struct kw_arg *arg, uint64_t *out) {
     bool leading_zero = arg->len > 1 && arg->data[0] == '0';
@@ -30,7 +30,7 @@ bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZ
         out[i] = (unsigned char)(high << 4 | low);
         any |= out[i];
     }
-    return any != 0; /* all zero stands for none */
+    return any != 0; /* all zeros means no ID */
 }
 
 bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64_t *value) {
@@ -38,34 +38,35 @@ bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64
 }
 
 bool kw_api_parse_number(struct kw_api_call *call, size_t index, uint64_t max, uint64_t *value) {
-    return (kw_api_u64(&call->args[index], value) && *value <= max) || kw_api_syntax(call);
+    return (kw_api_u64(&call->args[index], value) && *value <= max) || kw_api_syntax_error(call);
 }
 
 bool kw_api_parse_flag(struct kw_api_call *call, size_t at, const char *keyword, bool *given) {
     *given = call->arg_count == at + 1 && kw_arg_is(&call->args[at], keyword);
-    return call->arg_count == at + *given || kw_api_syntax(call);
+    return call->arg_count == at + *given || kw_api_syntax_error(call);
 }
 
-bool kw_api_expect(struct kw_str *out, const struct kw_arg *words, size_t count, bool may_be_absent, uint64_t *expect) {
+bool kw_api_parse_expect(struct kw_str *out, const struct kw_arg *args, size_t count, bool may_be_absent,
+                         uint64_t *expect) {
     *expect = KW_EXPECT_ANY;
     if (count == 0) return true;
-    if (count != 2 || !kw_arg_is(&words[0], "expect")) return KW_API_REJECT(out, "ERR syntax error");
-    if (may_be_absent && kw_arg_is(&words[1], "absent")) {
+    if (count != 2 || !kw_arg_is(&args[0], "expect")) return KW_API_REJECT(out, "ERR syntax error");
+    if (may_be_absent && kw_arg_is(&args[1], "absent")) {
         *expect = KW_EXPECT_ABSENT;
         return true;
     }
-    if (kw_api_u64(&words[1], expect) && *expect != KW_EXPECT_ANY) return true;
+    if (kw_api_u64(&args[1], expect) && *expect != KW_EXPECT_ANY) return true;
     return KW_API_REJECT(out,
                          may_be_absent ? "ERR EXPECT requires a version or ABSENT" : "ERR EXPECT requires a version");
 }
 
-bool kw_api_table_find(struct kw_str *out, const struct kw_arg *word, enum kw_meta_table *table) {
+bool kw_api_table_find(struct kw_str *out, const struct kw_arg *arg, enum kw_meta_table *table) {
 #define X(name, text, key, value, count, level) " " text
     static const char names[] = KW_META_TABLES(X);
 #undef X
-    *table = kw_meta_table_find(word->data, word->len);
+    *table = kw_meta_table_find(arg->data, arg->len);
     if (*table != KW_META_TABLE_COUNT) return true;
-    return KW_API_REJECT(out, "ERR unknown table '%.*s'. Valid tables:%s", kw_api_shown(word), word->data, names);
+    return KW_API_REJECT(out, "ERR unknown table '%.*s'. Valid tables:%s", kw_api_echo_len(arg), arg->data, names);
 }
 
 bool kw_api_table_fits(struct kw_str *out, enum kw_meta_table table, const struct kw_arg *key,
@@ -85,16 +86,16 @@ bool kw_api_setting_is_public(struct kw_str *out, const struct kw_arg *name) {
     if (!kw_secret_name(name->data, name->len)) return true;
     return KW_API_REJECT(out,
                          "ERR '%.*s' is a secret and cannot be stored as a cluster-wide setting. Set it on each proxy",
-                         kw_api_shown(name), name->data);
+                         kw_api_echo_len(name), name->data);
 }
 
-int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name) {
+int kw_api_find_node(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name) {
     for (unsigned i = 0; i < map->node_count; i++) {
         if (kw_arg_is(name, map->nodes[i].id) || kw_arg_is(name, kw_api_node_address(&map->nodes[i]).text))
             return (int)i;
     }
     kw_str_resp_error(call->out, "ERR no such node '%.*s'. KEYWAY NODES lists the IDs and addresses",
-                      kw_api_shown(name), name->data);
+                      kw_api_echo_len(name), name->data);
     return -1;
 }
 
@@ -111,8 +112,8 @@ struct kw_record kw_api_record(enum kw_meta_table table, struct kw_arg key, cons
     };
 }
 
-int kw_api_shown(const struct kw_arg *arg) {
-    return (int)(arg->len < SHOWN_MAX ? arg->len : SHOWN_MAX);
+int kw_api_echo_len(const struct kw_arg *arg) {
+    return (int)(arg->len < ECHO_LEN_MAX ? arg->len : ECHO_LEN_MAX);
 }
 
 void kw_api_pair_bulk(struct kw_str *out, const char *name, const void *bytes, size_t len) {
@@ -135,11 +136,11 @@ struct kw_api_address kw_api_node_address(const struct kw_map_node *node) {
     return kw_api_host_port(node->host, node->port);
 }
 
-struct kw_api_address kw_api_leader_address(const struct kw_raft_node_facts *facts) {
-    return facts->leader_id ? kw_api_host_port(facts->leader.host, facts->leader.port) : (struct kw_api_address){""};
+struct kw_api_address kw_api_leader_address(const struct kw_raft_node_stats *stats) {
+    return stats->leader_id ? kw_api_host_port(stats->leader.host, stats->leader.port) : (struct kw_api_address){""};
 }
 
-struct kw_arg kw_api_word(const char **at, const char *end) {
+struct kw_arg kw_api_next_token(const char **at, const char *end) {
     while (*at < end && **at == ' ') (*at)++;
     const char *first = *at;
     while (*at < end && **at != ' ') (*at)++;
@@ -148,10 +149,10 @@ struct kw_arg kw_api_word(const char **at, const char *end) {
 
 struct kw_arg kw_api_proxy_address(const struct kw_ptable_item *proxy) {
     const char *at = proxy->value;
-    return kw_api_word(&at, at + proxy->value_len);
+    return kw_api_next_token(&at, at + proxy->value_len);
 }
 
-bool kw_api_syntax(struct kw_api_call *call) {
+bool kw_api_syntax_error(struct kw_api_call *call) {
     return KW_API_REJECT(call->out, "ERR syntax error");
 }
 

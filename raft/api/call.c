@@ -1,11 +1,10 @@
 /*
- * Passes reads and writes to the replica and turns its results into replies. On
- * the leader a read is confirmed by a quorum first; a write is submitted to the
- * log.
+ * Passes reads and writes to the Raft node and turns its results into replies. On the leader, a quorum confirms each
+ * read, and writes are submitted to the log.
  *
- * On any other node a read is answered from the node's own state, unless the client sent KEYWAY LINEAR. So is a read
- * that waited when leadership ended. A confirmed read may run later, on newer state: a client that sends many requests
- * and reads no replies then costs no memory for them.
+ * Other nodes serve reads from local state, unless the client sent KEYWAY LINEAR. The same applies to a read that was
+ * pending when leadership was lost. A confirmed read may run later, on newer state, so a client that pipelines requests
+ * without reading replies uses no memory for them.
  */
 #include <string.h>
 
@@ -29,9 +28,9 @@ bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const cha
     return kw_meta_state_get(kw_api_state(api), table, key, item);
 }
 
-/* ---- words */
+/* ---- error replies */
 
-static void say_not_leader(struct kw_api *api, struct kw_str *out) {
+static void reply_not_leader(struct kw_api *api, struct kw_str *out) {
     struct kw_meta_address address;
     uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, &address) : 0;
     if (leader == 0 || leader == (uint64_t)api->options.settings->id) {
@@ -41,9 +40,9 @@ static void say_not_leader(struct kw_api *api, struct kw_str *out) {
     kw_str_resp_error(out, "NOTLEADER %s", kw_api_host_port(address.host, address.port).text);
 }
 
-void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code) {
+void kw_api_raft_error(struct kw_api *api, struct kw_str *out, int code) {
     switch (code) {
-    case KW_ENOTLEADER: say_not_leader(api, out); break;
+    case KW_ENOTLEADER: reply_not_leader(api, out); break;
     case KW_ELIMIT:
         kw_str_resp_error(
             out, "BUSY the write queue or the disk of the metadata node is full. Nothing was written. Try again later");
@@ -65,9 +64,9 @@ void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code) {
     }
 }
 
-void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
+void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code) {
     uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, NULL) : 0;
-    bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: elected a moment ago */
+    bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: just elected */
     if (code == KW_ENOTLEADER && leaderless) {
         kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
                                "here or on another metadata node");
@@ -79,11 +78,11 @@ void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code) {
         kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
                                "safe to retry with the same REQ");
     } else {
-        kw_api_outcome(api, out, code);
+        kw_api_raft_error(api, out, code);
     }
 }
 
-void kw_api_refusal(struct kw_str *out, const struct kw_meta_result *result) {
+void kw_api_result_error(struct kw_str *out, const struct kw_meta_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
         kw_str_resp_error(out, "CONFLICT the current version is %llu", (unsigned long long)result->version);
@@ -109,11 +108,11 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
         .out = &pending->reply,
         .pending = pending,
     };
-    kw_api_call_bind(&call, pending->row);
-    pending->row->run(&call);
+    kw_api_call_bind(&call, pending->command);
+    pending->command->run(&call);
 }
 
-/* Confirmed or not: the reply is made when its turn has come and the client has room for it (kw_api_read_due). */
+/* Records the outcome only. The reply is built when it is next in order and the output has capacity. */
 static void on_read(void *ctx, int code, const struct kw_meta_result *result) {
     (void)result;
     struct kw_api_pending *pending = ctx;
@@ -122,30 +121,30 @@ static void on_read(void *ctx, int code, const struct kw_meta_result *result) {
     kw_api_pending_done(pending);
 }
 
-void kw_api_read_due(struct kw_api_pending *pending) {
+void kw_api_run_deferred_read(struct kw_api_pending *pending) {
     int code = pending->api->raft_node ? pending->code : KW_ECLOSED;
-    bool local = !pending->insist && code != KW_ECLOSED && code != KW_ELIMIT;
+    bool local = !pending->require_linear && code != KW_ECLOSED && code != KW_ELIMIT;
     pending->read_due = false;
     if (code == 0 || local) {
         run_read(pending, code == 0);
     } else {
-        bool locks = pending->row->flags & KW_API_LOCKS;
+        bool locks = pending->command->flags & KW_API_LOCKS;
         if (code == KW_ECLOSED) code = KW_ENOTLEADER;
-        (locks ? kw_api_lock_outcome : kw_api_outcome)(pending->api, &pending->reply, code);
+        (locks ? kw_api_lock_error : kw_api_raft_error)(pending->api, &pending->reply, code);
     }
 }
 
-void kw_api_call_read(struct kw_api_call *call, bool insist) {
+void kw_api_call_read(struct kw_api_call *call, bool require_linear) {
     struct kw_api *api = call->api;
-    insist = insist || (call->row->flags & KW_API_INSIST);
-    if (!insist && kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) {
-        call->row->run(call);
+    require_linear = require_linear || (call->command->flags & KW_API_LEADER_ONLY);
+    if (!require_linear && kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) {
+        call->command->run(call);
         return;
     }
     struct kw_api_pending *pending = kw_api_pending_new(call->session, call->argv, call->argc);
-    pending->row = call->row;
+    pending->command = call->command;
     pending->user = call->user;
-    pending->insist = insist;
+    pending->require_linear = require_linear;
     call->pending = pending;
     int err = kw_raft_node_read(api->raft_node, on_read, pending);
     if (err) on_read(pending, err, NULL);
@@ -155,19 +154,19 @@ void kw_api_call_read(struct kw_api_call *call, bool insist) {
 
 bool kw_api_require_leader(struct kw_api_call *call) {
     if (kw_raft_node_role(call->api->raft_node) == KW_ROLE_LEADER) return true;
-    say_not_leader(call->api, call->out);
+    reply_not_leader(call->api, call->out);
     return false;
 }
 
-struct kw_api_pending *kw_api_later(struct kw_api_call *call) {
+struct kw_api_pending *kw_api_defer(struct kw_api_call *call) {
     call->pending = kw_api_pending_new(call->session, NULL, 0);
     return call->pending;
 }
 
-struct kw_api_pending *kw_api_later_with(struct kw_api_call *call, void *own, void (*free_own)(void *own)) {
-    struct kw_api_pending *pending = kw_api_later(call);
-    pending->own = own;
-    pending->free_own = free_own;
+struct kw_api_pending *kw_api_defer_with(struct kw_api_call *call, void *data, void (*free_data)(void *data)) {
+    struct kw_api_pending *pending = kw_api_defer(call);
+    pending->data = data;
+    pending->free_data = free_data;
     return pending;
 }
 
@@ -175,9 +174,9 @@ void kw_api_on_submitted(void *ctx, int code, const struct kw_meta_result *resul
     struct kw_api_pending *pending = ctx;
     if (pending->session) {
         if (code) {
-            kw_api_outcome(pending->api, &pending->reply, code);
+            kw_api_raft_error(pending->api, &pending->reply, code);
         } else {
-            pending->answer(pending, result);
+            pending->on_result(pending, result);
         }
     }
     kw_api_pending_done(pending);
@@ -188,15 +187,17 @@ void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_ap
     if (!call->has_id) return;
     memcpy(out, call->request_id, KW_REQUEST_ID_SIZE);
     if (nth == 0) return;
-    /* Each record needs an id of its own, the same one when the request is repeated. A client may number its requests,
-     * so the id must not be that of its next one: hence the hash. */
+    /*
+     * Each record needs a distinct ID that is stable across retries. Clients may use sequential IDs, so hash instead of
+     * incrementing.
+     */
     uint64_t mix = kw_hash64(call->request_id, KW_REQUEST_ID_SIZE, nth);
     for (unsigned i = 0; i < sizeof(mix); i++) out[i] ^= (unsigned char)(mix >> (8 * i));
 }
 
-void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_answer *answer) {
-    struct kw_api_pending *pending = kw_api_later(call);
-    pending->answer = answer;
+void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_result_fn *on_result) {
+    struct kw_api_pending *pending = kw_api_defer(call);
+    pending->on_result = on_result;
     kw_api_request_id(record->request_id, call, 0);
     kw_api_submit_for(pending, record, kw_api_on_submitted);
 }
@@ -215,32 +216,32 @@ void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg 
 void kw_api_batch_release(struct kw_api_pending *pending) {
     if (--pending->waiting > 0) return;
     if (pending->session && pending->code) {
-        kw_api_outcome(pending->api, &pending->reply, pending->code);
+        kw_api_raft_error(pending->api, &pending->reply, pending->code);
     } else {
         kw_str_resp_int(&pending->reply, pending->count);
     }
     kw_api_pending_done(pending);
 }
 
-void kw_api_answer_ok(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+void kw_api_reply_ok(struct kw_api_pending *pending, const struct kw_meta_result *result) {
     if (result->code) {
-        kw_api_refusal(&pending->reply, result);
+        kw_api_result_error(&pending->reply, result);
     } else {
         kw_str_resp_simple(&pending->reply, "OK");
     }
 }
 
-void kw_api_answer_version(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+void kw_api_reply_version(struct kw_api_pending *pending, const struct kw_meta_result *result) {
     if (result->code) {
-        kw_api_refusal(&pending->reply, result);
+        kw_api_result_error(&pending->reply, result);
     } else {
         kw_str_resp_int(&pending->reply, (long long)result->version);
     }
 }
 
-void kw_api_answer_deleted(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+void kw_api_reply_deleted(struct kw_api_pending *pending, const struct kw_meta_result *result) {
     if (result->code && result->code != KW_EUNKNOWN) {
-        kw_api_refusal(&pending->reply, result);
+        kw_api_result_error(&pending->reply, result);
     } else {
         kw_str_resp_int(&pending->reply, result->code == 0);
     }

@@ -24,11 +24,11 @@
 
 enum {
     KW_API_READ_SIZE = 64 * 1024,
-    KW_API_BULK_MAX = 512 * 1024 * 1024,  /* of one argument: RESTORE sends a whole backup as one */
-    KW_API_OUTPUT_MAX = 64 * 1024 * 1024, /* unread bytes of one connection; more closes it */
-    KW_API_OUT_HIGH = 1024 * 1024,        /* unread bytes from which no more requests are taken */
-    KW_API_INFLIGHT_MAX = 1024,           /* requests of one connection that wait; no more are taken then */
-    KW_API_TAGS_MAX = 65536,              /* the same of a tagged connection; more are refused */
+    KW_API_BULK_MAX = 512 * 1024 * 1024,  /* per argument; RESTORE sends a backup as one */
+    KW_API_OUTPUT_MAX = 64 * 1024 * 1024, /* unread bytes at which a connection is closed */
+    KW_API_OUT_HIGH = 1024 * 1024,        /* unread bytes at which reading pauses */
+    KW_API_INFLIGHT_MAX = 1024,           /* pending requests at which reading pauses */
+    KW_API_TAGS_MAX = 65536,              /* pending requests per tagged connection; more are rejected */
 };
 
 struct kw_api_session;
@@ -38,35 +38,35 @@ struct kw_api_call;
 typedef void kw_api_handler(struct kw_api_call *call);
 
 enum kw_api_kind {
-    KW_API_LOCAL, /* needs no state, or this node's own */
-    KW_API_READ,  /* confirmed by the quorum first, where this node leads */
-    KW_API_WRITE, /* the leader's; the handler submits */
+    KW_API_LOCAL, /* uses only local state */
+    KW_API_READ,  /* on the leader, confirmed by a quorum first */
+    KW_API_WRITE, /* leader only; the handler submits a record */
     KW_API_GROUP, /* has subcommands */
 };
 enum {
-    KW_API_NO_AUTH = 1, /* also before authentication */
-    KW_API_IDLE = 2,    /* waits until everything before it is answered */
-    KW_API_INSIST = 4,  /* a read that only the leader answers */
-    KW_API_NO_ID = 8,   /* a write that cannot carry a request id */
-    KW_API_LOCKS = 16,  /* a read whose errors are those of LOCK */
-    KW_API_PARENT = 32, /* has subcommands, but also runs without one */
+    KW_API_NO_AUTH = 1,     /* allowed before authentication */
+    KW_API_BARRIER = 2,     /* waits for all earlier replies */
+    KW_API_LEADER_ONLY = 4, /* a read that only the leader serves */
+    KW_API_NO_ID = 8,       /* a write that cannot carry a request ID */
+    KW_API_LOCKS = 16,      /* a read that uses the error codes of LOCK */
+    KW_API_PARENT = 32,     /* has subcommands, but also runs without one */
 };
 
-/* A command. */
-struct kw_api_row {
-    const char *name; /* words joined by |, lower case */
-    int arity;        /* of all words; negative: at least so many */
+/* An entry in the command table. */
+struct kw_api_command {
+    const char *name; /* lowercase, with subcommands joined by | */
+    int arity;        /* includes the name; negative means a minimum */
     enum kw_api_kind kind;
     unsigned flags;
     kw_api_handler *run;
     int variant;      /* distinguishes commands that share a handler */
-    const char *args; /* for HELP: what follows the words */
+    const char *args; /* for HELP: the argument syntax */
     const char *help; /* for HELP; NULL: not shown */
 };
 
 /* The commands of all features, sorted by name. */
 struct kw_api_commands {
-    struct kw_api_row *rows; /* owned */
+    struct kw_api_command *entries; /* owned */
     size_t count;
 };
 
@@ -83,8 +83,8 @@ enum kw_api_event {
 
 /* A group of commands with private state. The hooks of an event run in the order of the feature list. */
 struct kw_api_feature {
-    const struct kw_api_row *rows;
-    size_t row_count;
+    const struct kw_api_command *commands;
+    size_t command_count;
     size_t state_size; /* bytes that the API allocates and zeroes; see kw_api_feature_state() */
     void (*hooks[KW_API_EVENT_COUNT])(struct kw_api *api);
 };
@@ -92,10 +92,10 @@ struct kw_api_feature {
 /* A session's subscription to pushes. */
 struct kw_api_watch {
     LIST_ENTRY(kw_api_session) link;
-    struct kw_map *sent; /* own reference: what this connection was sent last; NULL: nothing */
-    bool on;
-    bool leader_only;    /* told who leads, and nothing else ... */
-    bool hears_locks;    /* ... but events of locks */
+    struct kw_map *sent; /* owned reference: the last map sent, or NULL */
+    bool active;
+    bool leader_only;    /* receives only leader changes and, if subscribed, lock events */
+    bool lock_events;    /* subscribed to lock events */
     bool due;            /* the map changed while a long reply was being sent */
     unsigned topics_due; /* the same for the topics in watch.c, one bit each */
 };
@@ -107,64 +107,64 @@ struct kw_api_session {
     struct kw_api_session *dirty_next;
     uint64_t id;
     uint64_t since_ms, last_ms;
-    char *name, *lib_name, *lib_version; /* own; NULL: none */
-    const struct kw_api_row *last;
+    char *name, *lib_name, *lib_version; /* owned; may be NULL */
+    const struct kw_api_command *last;
     int resp;
     bool authenticated;
     bool no_evict;
     bool dirty;
     bool closing;
-    bool ending;              /* reads no more requests; closed when all replies are written */
-    bool paused;              /* not reading: too much waits */
-    uint64_t slowed_until_ms; /* uv_now; after a wrong secret; 0: not slowed */
-    bool held;                /* the next request waits until nothing is before it */
-    /* in */
+    bool close_after_reply;      /* reads no more requests; closed when all replies are written */
+    bool paused;                 /* reading is paused for backpressure */
+    uint64_t throttled_until_ms; /* uv_now() time; set after a wrong secret, otherwise 0 */
+    bool held;                   /* the next request waits for all earlier replies */
+    /* Input */
     struct kw_request_parse parse;
-    char *carry; /* own; a request that has not come whole, or must wait */
-    size_t carry_len, carry_cap;
-    /* what waits */
+    char *query_buf; /* owned; a partial or held request */
+    size_t query_len, query_cap;
+    /* Pending replies */
     struct kw_api_pending *head, *tail;
     unsigned pending_count;
-    size_t held_bytes; /* replies that wait for their turn */
-    /* out */
+    size_t held_bytes; /* complete replies queued after an incomplete one */
+    /* Output */
     struct kw_outq out;
     struct kw_api_watch watch;
     /* tagged.c */
     bool tagged;
-    uint64_t tag, tag_seed; /* of the request being run; from the connection's name */
-    struct kw_table tags;   /* pending replies, in place of the queue */
+    uint64_t tag, tag_seed; /* current request's tag; hash of the connection's name */
+    struct kw_table tags;   /* pending replies by tag; replaces the queue */
 };
 
-typedef void kw_api_answer(struct kw_api_pending *pending, const struct kw_meta_result *result);
+typedef void kw_api_result_fn(struct kw_api_pending *pending, const struct kw_meta_result *result);
 
-/* The reply of a request that is answered later. It keeps the request's place among the session's replies. */
+/* A deferred reply. It holds the request's position in the session's reply order. */
 struct kw_api_pending {
     struct kw_api_pending *next;
     struct kw_api *api;
-    struct kw_api_session *session; /* NULL: the client has gone */
+    struct kw_api_session *session; /* NULL after the client disconnects */
     bool done;
     bool client_left; /* the peer reported that no client will see the reply; see tagged.c */
     int resp;
     struct kw_str reply;
     struct kw_table_node tag_node; /* in a tagged session */
     uint64_t tag;
-    /* Of a write: turns the state machine's result into the reply. */
-    kw_api_answer *answer;
+    /* Writes: builds the reply from the state machine's result. */
+    kw_api_result_fn *on_result;
     unsigned waiting; /* records of a batch that are in flight */
     long long count;
-    int code; /* first failure; of a read: whether it is confirmed */
-    void *own;
-    void (*free_own)(void *own);
-    void (*left)(struct kw_api_pending *pending); /* the client has gone before there was a reply; NULL: no matter */
-    /* Of a read: the call, for when it is confirmed. */
-    const struct kw_api_row *row;
+    int code; /* first error; for a read, 0 if it was confirmed */
+    void *data;
+    void (*free_data)(void *data);
+    void (*on_client_left)(struct kw_api_pending *pending); /* optional; runs if the client disconnects first */
+    /* Reads: the call to run after confirmation. */
+    const struct kw_api_command *command;
     uint64_t user; /* as in struct kw_api_call */
-    bool insist;
-    bool read_due; /* confirmed (see `code`), not done yet */
-    /* Of a reply too long for memory: an image, sent piece by piece as the client reads. */
-    struct kw_meta_image *image; /* own */
+    bool require_linear;
+    bool read_due; /* confirmation finished (see `code`), but the read has not run */
+    /* Large replies: a snapshot image, streamed as the client reads. */
+    struct kw_meta_image *image; /* owned */
     size_t piece, piece_off;
-    bool begun;
+    bool streaming;
     size_t argc;
     struct kw_arg argv[];
 };
@@ -172,10 +172,10 @@ struct kw_api_pending {
 struct kw_api_call {
     struct kw_api *api;
     struct kw_api_session *session;
-    const struct kw_api_row *row;
-    const struct kw_arg *argv; /* all words; borrowed for the call */
+    const struct kw_api_command *command;
+    const struct kw_arg *argv; /* includes the command name; borrowed for the call */
     size_t argc;
-    const struct kw_arg *args; /* those behind the command's name */
+    const struct kw_arg *args; /* the arguments after the command name */
     size_t arg_count;
     int resp;
     uint64_t user; /* from KEYWAY AS: identifies the ACL user; 0: an administrator */
@@ -183,22 +183,22 @@ struct kw_api_call {
     bool has_id;
     unsigned char request_id[KW_REQUEST_ID_SIZE];
     struct kw_str *out;             /* the reply */
-    struct kw_api_pending *pending; /* set: the reply comes later, or (a confirmed read) goes here */
+    struct kw_api_pending *pending; /* set for a deferred reply or a confirmed read */
 };
 
 struct kw_api {
     uv_loop_t *loop;
-    uv_tcp_t listeners[2 * KW_BIND_MAX]; /* of port, then of tls-port */
+    uv_tcp_t listeners[2 * KW_BIND_MAX]; /* for `port`, then for `tls-port` */
     unsigned listener_count, plain_listener_count;
     uv_prepare_t flush;
-    uv_idle_t awake; /* active: the loop must not block, something is to be written */
+    uv_idle_t awake; /* keeps the loop from blocking while output is queued */
     uv_timer_t tick, heartbeat;
     struct kw_api_options options;
-    struct kw_raft_node *raft_node; /* borrowed; NULL: not yet, or not any more */
+    struct kw_raft_node *raft_node; /* borrowed; NULL while starting or stopping */
     struct kw_observer *observer;   /* borrowed */
     struct kw_failover *failover;   /* borrowed */
     struct kw_leases *leases;       /* borrowed */
-    struct kw_moves *moves;         /* borrowed */
+    struct kw_migration *migration; /* borrowed */
     struct kw_pool *pool;
     char *read_buffer;
     struct kw_arg *argv; /* scratch */
@@ -208,13 +208,13 @@ struct kw_api {
     struct kw_api_session *dirty;
     size_t session_count;
     unsigned references; /* one until kw_api_close(), plus sessions and handles that are closing */
-    bool shut, hushed;
+    bool listeners_closed, stopped;
     void (*closed)(void *ctx);
     void *closed_ctx;
     uint64_t next_id, started_ms;
     uint64_t connections, rejected, commands, errors, bytes_in, bytes_out, slow_closed, pushes;
     char run_id[41];
-    bool leading;           /* as of the last kw_api_role() */
+    bool leading;           /* as of the last kw_api_on_role_change() */
     long long metrics_port; /* 0: not listening */
     struct kw_api_commands table;
     void **feature_states;            /* owned; parallel to options.features */
@@ -228,20 +228,20 @@ void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature
 void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle);
 bool kw_api_needs_secret(const struct kw_api *api);
 
-/* ---- dispatch.c: pure */
+/* ---- dispatch.c: no I/O */
 /* Merges the commands of a NULL-terminated feature list. The caller frees table->rows. */
 void kw_api_commands_init(struct kw_api_commands *table, const struct kw_api_feature *const *features);
-/* Returns the command with the longest name that `words` begin with, or NULL. */
-const struct kw_api_row *kw_api_find(const struct kw_api_commands *table, const struct kw_arg *words, size_t count);
+/* Returns the command with the longest name that is a prefix of `args`, or NULL. */
+const struct kw_api_command *kw_api_find(const struct kw_api_commands *table, const struct kw_arg *args, size_t count);
 /*
- * Removes the prefixes AS, ID and LINEAR (which sets `insist`), finds the command and checks its arity. Returns false
- * after writing an error to call->out.
+ * Strips the AS, ID and LINEAR (which sets `require_linear`) prefixes, finds the command and checks its arity. Returns
+ * false after writing an error to call->out.
  */
-bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *call, bool *insist);
+bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *call, bool *require_linear);
 
 /* ---- session.c, output.c, tagged.c */
 /* Logs that the session sent a wrong secret, and delays its next request. */
-void kw_api_denied(struct kw_api_session *session);
+void kw_api_auth_failed(struct kw_api_session *session);
 /* Returns the bytes of replies that the client has not read yet. */
 size_t kw_api_unread_bytes(const struct kw_api_session *session);
 /* Derives a request ID from the tag of the current request. */
@@ -252,14 +252,14 @@ kw_api_handler kw_api_tagged;
 #define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
 /* Returns the version of the last script flush, or 0 if there was none. */
 uint64_t kw_api_scripts_flushed(const struct kw_api *api);
-void kw_api_watch_ask_reports(struct kw_api *api); /* see raft/admin/reports.c */
+void kw_api_watch_request_reports(struct kw_api *api); /* see raft/admin/reports.c */
 void kw_api_watch_stop(struct kw_api_session *session);
 kw_api_handler kw_api_watch, kw_api_events;
 
 /* ---- pending.c */
-/* Reserves the next place among the session's replies. Copies the arguments. */
+/* Reserves the next position in the session's reply order. Copies the arguments. */
 struct kw_api_pending *kw_api_pending_new(struct kw_api_session *session, const struct kw_arg *argv, size_t argc);
-/* The reply is complete, in pending->reply or pending->image. It leaves in its turn; `pending` may be freed by then. */
+/* Completes the reply in pending->reply or pending->image. It is sent in order. May free `pending`. */
 void kw_api_pending_done(struct kw_api_pending *pending);
 
 /* Returns true if the reply cannot reach a client anymore. */
@@ -277,31 +277,31 @@ bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const cha
 /* ---- call.c: writes */
 /* Returns false after writing a redirection unless this node is the leader. */
 bool kw_api_require_leader(struct kw_api_call *call);
-/* Makes the call's reply a pending one, to be completed by kw_api_pending_done. */
-struct kw_api_pending *kw_api_later(struct kw_api_call *call);
-/* The same, with the handler's state in pending->own. `free_own` runs when the reply is freed, and may be NULL. */
-struct kw_api_pending *kw_api_later_with(struct kw_api_call *call, void *own, void (*free_own)(void *own));
-/* Submits the record. `answer` makes the reply when it succeeds; errors are those of docs/reference/errors.md. */
-void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_answer *answer);
+/* Defers the call's reply until kw_api_pending_done(). */
+struct kw_api_pending *kw_api_defer(struct kw_api_call *call);
+/* Also stores handler state in pending->data. `free_data`, if not NULL, runs when the reply is freed. */
+struct kw_api_pending *kw_api_defer_with(struct kw_api_call *call, void *data, void (*free_data)(void *data));
+/* Submits the record. `on_result` builds the reply once it is applied. See docs/reference/errors.md for errors. */
+void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_result_fn *on_result);
 /* Submits a record for a pending reply. `done` runs exactly once with `pending`, possibly before this returns. */
 void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done);
-/* The usual `done`: completes the reply with the error, or with pending->answer. */
+/* The default `done` callback: completes the reply with the error, or through pending->on_result. */
 kw_raft_node_done kw_api_on_submitted;
 /* Deletes a record if it still has the version `expect`. Best effort: the outcome is not reported. */
 void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg key, uint64_t expect);
 /* Decrements pending->waiting. At 0, replies with the error in pending->code, or else with pending->count. */
 void kw_api_batch_release(struct kw_api_pending *pending);
-/* Writes the error for a code of the Raft node: the write did not happen, or may not have happened. */
-void kw_api_outcome(struct kw_api *api, struct kw_str *out, int code);
+/* Writes the error reply for a Raft node error code: the write failed or is in doubt. */
+void kw_api_raft_error(struct kw_api *api, struct kw_str *out, int code);
 /* The same, with the error codes of LOCK. */
-void kw_api_lock_outcome(struct kw_api *api, struct kw_str *out, int code);
-/* Writes the error for a result of the state machine that is not success. */
-void kw_api_refusal(struct kw_str *out, const struct kw_meta_result *result);
-/* The request id of the nth record of a call. Pure. */
+void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code);
+/* Writes the error reply for a record that the state machine rejected. */
+void kw_api_result_error(struct kw_str *out, const struct kw_meta_result *result);
+/* Derives the request ID of a call's nth record. No I/O. */
 void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_call *call, unsigned nth);
-kw_api_answer kw_api_answer_ok, kw_api_answer_version, kw_api_answer_deleted;
+kw_api_result_fn kw_api_reply_ok, kw_api_reply_version, kw_api_reply_deleted;
 
-/* ---- args.c: arguments. Pure. Functions that take `out` or `call` write an error when they fail. */
+/* ---- args.c: arguments. Functions that take `out` or `call` write an error when they fail. */
 bool kw_api_int(const struct kw_arg *arg, long long *out);
 bool kw_api_u64(const struct kw_arg *arg, uint64_t *out);
 bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]);
@@ -311,29 +311,30 @@ bool kw_api_parse_number(struct kw_api_call *call, size_t index, uint64_t max, u
 /* Parses an optional `keyword` as the last argument, at index `at`. */
 bool kw_api_parse_flag(struct kw_api_call *call, size_t at, const char *keyword, bool *given);
 /* Parses [EXPECT version|ABSENT]. */
-bool kw_api_expect(struct kw_str *out, const struct kw_arg *words, size_t count, bool may_be_absent, uint64_t *expect);
-bool kw_api_table_find(struct kw_str *out, const struct kw_arg *word, enum kw_meta_table *table);
+bool kw_api_parse_expect(struct kw_str *out, const struct kw_arg *args, size_t count, bool may_be_absent,
+                         uint64_t *expect);
+bool kw_api_table_find(struct kw_str *out, const struct kw_arg *name, enum kw_meta_table *table);
 /* Checks the sizes of a key and a value, which may be NULL. */
 bool kw_api_table_fits(struct kw_str *out, enum kw_meta_table table, const struct kw_arg *key,
                        const struct kw_arg *value);
 /* Checks that a setting may be stored cluster-wide. Secrets are never replicated. */
 bool kw_api_setting_is_public(struct kw_str *out, const struct kw_arg *name);
 /* Returns the index of the node with that ID or address, or -1. */
-int kw_api_node_named(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
+int kw_api_find_node(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
 /* Returns a PUT record, or a DELETE record if `value` is NULL. It borrows the bytes. */
 struct kw_record kw_api_record(enum kw_meta_table table, struct kw_arg key, const struct kw_arg *value,
                                uint64_t expect);
-/* The next word of blank separated text. */
-struct kw_arg kw_api_word(const char **at, const char *end);
-/* Returns the address of a proxy, which is the first word of its record. */
+/* Returns the next token of space-separated text and advances `at`. */
+struct kw_arg kw_api_next_token(const char **at, const char *end);
+/* Returns the address of a proxy, which is the first token of its record. */
 struct kw_arg kw_api_proxy_address(const struct kw_ptable_item *proxy);
 
-/* ---- args.c: replies. Pure. */
+/* ---- args.c: replies */
 /* Writes an error reply and evaluates to false. */
 #define KW_API_REJECT(out, ...) (kw_str_resp_error(out, __VA_ARGS__), false)
 /* Writes a syntax error and returns false. */
-bool kw_api_syntax(struct kw_api_call *call);
-int kw_api_shown(const struct kw_arg *arg); /* for "%.*s" in errors */
+bool kw_api_syntax_error(struct kw_api_call *call);
+int kw_api_echo_len(const struct kw_arg *arg); /* truncated length for "%.*s" in errors */
 void kw_api_pair_text(struct kw_str *out, const char *name, const char *value);
 void kw_api_pair_bulk(struct kw_str *out, const char *name, const void *bytes, size_t len);
 
@@ -344,7 +345,7 @@ struct kw_api_address {
 struct kw_api_address kw_api_host_port(const char *host, unsigned port);
 struct kw_api_address kw_api_node_address(const struct kw_map_node *node);
 /* The text is empty if there is no leader. */
-struct kw_api_address kw_api_leader_address(const struct kw_raft_node_facts *facts);
+struct kw_api_address kw_api_leader_address(const struct kw_raft_node_stats *stats);
 
 /* An array reply whose length is not known in advance. All zeros is empty. */
 struct kw_api_list {

@@ -1,7 +1,6 @@
 /*
- * Keeps replies in the order of the requests. A request that is answered later has a pending reply in its session's
- * queue; replies behind it wait there, too. A pending reply outlives its session when the replica has yet to answer:
- * kw_api_pending_done frees it in any case.
+ * Keeps replies in request order. A deferred reply stays in its session's queue, and later replies wait for it. A
+ * pending reply outlives its session until the Raft node completes it. kw_api_pending_done() then frees it.
  */
 #include <string.h>
 
@@ -10,7 +9,7 @@
 #include "raft/api/api_internal.h"
 
 static void pending_free(struct kw_api_pending *pending) {
-    if (pending->free_own) pending->free_own(pending->own);
+    if (pending->free_data) pending->free_data(pending->data);
     if (pending->image) kw_meta_image_free(pending->image);
     kw_str_deinit(&pending->reply);
     kw_free(pending);
@@ -50,7 +49,7 @@ static void count_error(const struct kw_api_pending *pending) {
 }
 
 static void run_read(struct kw_api_pending *pending) {
-    kw_api_read_due(pending);
+    kw_api_run_deferred_read(pending);
     pending->session->held_bytes += pending->reply.len;
     count_error(pending);
 }
@@ -58,10 +57,10 @@ static void run_read(struct kw_api_pending *pending) {
 void kw_api_pending_advance(struct kw_api_session *session) {
     while (!session->closing && session->head && session->head->done) {
         struct kw_api_pending *pending = session->head;
-        /* Reads and images go on when the client has read some. */
+        /* Backpressure: reads and images resume when the client has drained its output. */
         if (pending->read_due && kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return;
         if (pending->read_due) run_read(pending);
-        if (pending->image && !kw_api_stream(session)) return;
+        if (pending->image && !kw_api_stream_image(session)) return;
         session->head = pending->next;
         if (!session->head) session->tail = NULL;
         session->pending_count--;
@@ -70,15 +69,15 @@ void kw_api_pending_advance(struct kw_api_session *session) {
         pending_free(pending);
     }
     if (!session->closing && session->watch.due) kw_api_watch_resume(session);
-    if (!session->closing && (session->paused || session->held)) kw_api_mark(session);
+    if (!session->closing && (session->paused || session->held)) kw_api_mark_dirty(session);
 }
 
-/* Of a tagged session: the reply leaves now, whatever waits. */
+/* Sends the reply at once, because a tagged session does not preserve order. */
 static void send_tagged(struct kw_api_pending *pending) {
     struct kw_api_session *session = pending->session;
     kw_table_remove(&session->tags, &pending->tag_node);
     session->pending_count--;
-    if (pending->read_due) kw_api_read_due(pending);
+    if (pending->read_due) kw_api_run_deferred_read(pending);
     if (pending->image) {
         kw_str_clear(&pending->reply);
         kw_str_resp_error(&pending->reply, "ERR the reply is too large for a tagged connection");
@@ -130,11 +129,11 @@ static void orphan(struct kw_api_pending *pending) {
     pending->next = NULL;
     if (pending->done)
         pending_free(pending);
-    else if (pending->left)
-        pending->left(pending);
+    else if (pending->on_client_left)
+        pending->on_client_left(pending);
 }
 
-static void forget_tagged(struct kw_api_session *session) {
+static void detach_tagged(struct kw_api_session *session) {
     struct kw_table_node *next = kw_table_next(&session->tags, NULL);
     while (next) {
         struct kw_api_pending *pending = KW_CONTAINER_OF(next, struct kw_api_pending, tag_node);
@@ -145,8 +144,8 @@ static void forget_tagged(struct kw_api_session *session) {
     kw_table_deinit(&session->tags);
 }
 
-void kw_api_pending_forget(struct kw_api_session *session) {
-    if (session->tagged) forget_tagged(session);
+void kw_api_pending_detach_all(struct kw_api_session *session) {
+    if (session->tagged) detach_tagged(session);
     struct kw_api_pending *pending = session->head;
     session->head = session->tail = NULL;
     session->pending_count = 0;

@@ -1,7 +1,7 @@
 /*
- * A session: one connection from accept to close, and the parsing of its requests. A request that lies whole in the
- * read buffer is run there; a partial one is copied and completed later. Reading stops while the client has too many
- * pending requests or unread bytes, and while its next request must wait for earlier ones. Freed in the close callback.
+ * Owns a client connection from accept to close, and parses its requests. Complete requests run from the shared read
+ * buffer, and partial ones are copied. Reading pauses while the client has too many pending requests or unread bytes,
+ * or while its next request must wait for earlier ones. The session is freed in the close callback.
  */
 #include <limits.h>
 #include <stdio.h>
@@ -14,17 +14,22 @@
 #include "base/warning.h"
 #include "raft/api/api_internal.h"
 
-enum { KEEPALIVE_S = 60, UNKNOWN_BULK_MAX = 16384, UNKNOWN_ARGS_MAX = 10, CARRY_FIRST = 16 * 1024 };
-enum { ADDR_MAX = 80, DENIED_MS = 1000 };
+enum {
+    KEEPALIVE_S = 60,
+    UNAUTHENTICATED_BULK_MAX = 16384,
+    UNAUTHENTICATED_ARGS_MAX = 10,
+    QUERY_BUF_INITIAL = 16 * 1024
+};
+enum { ADDR_MAX = 80, AUTH_DELAY_MS = 1000 };
 enum { UNAUTHENTICATED_OUT_HIGH = 64 * 1024 }; /* KW_API_OUT_HIGH for a client that has not authenticated */
 
-static const size_t carry_max = 1024ULL * 1024 * 1024;
+static const size_t query_buf_max = 1024ULL * 1024 * 1024;
 
 static struct kw_request_limits limits_of(const struct kw_api_session *session) {
     return (struct kw_request_limits){
         .max_bulk_len = KW_API_BULK_MAX,
-        .max_multibulk = session->authenticated ? INT_MAX : UNKNOWN_ARGS_MAX,
-        .max_bulk_unauth = session->authenticated ? KW_API_BULK_MAX : UNKNOWN_BULK_MAX,
+        .max_multibulk = session->authenticated ? INT_MAX : UNAUTHENTICATED_ARGS_MAX,
+        .max_bulk_unauth = session->authenticated ? KW_API_BULK_MAX : UNAUTHENTICATED_BULK_MAX,
         .big_min = SIZE_MAX,
     };
 }
@@ -34,31 +39,31 @@ static void print_peer(const struct kw_api_session *session, char out[ADDR_MAX])
     kw_address_print((const struct sockaddr *)&peer, out, ADDR_MAX);
 }
 
-const char *kw_api_who(const struct kw_api_session *session) {
-    static char who[ADDR_MAX + 48];
+const char *kw_api_session_describe(const struct kw_api_session *session) {
+    static char description[ADDR_MAX + 48];
     char text[ADDR_MAX];
     print_peer(session, text);
-    snprintf(who, sizeof(who), "client id=%llu addr=%s", (unsigned long long)session->id, text);
-    return who;
+    snprintf(description, sizeof(description), "client id=%llu addr=%s", (unsigned long long)session->id, text);
+    return description;
 }
 
-void kw_api_denied(struct kw_api_session *session) {
+void kw_api_auth_failed(struct kw_api_session *session) {
     char text[ADDR_MAX], subject[ADDR_MAX + 16];
     print_peer(session, text);
     char *port = strrchr(text, ':');
     if (port) *port = '\0';
     snprintf(subject, sizeof(subject), "client %s", text);
-    kw_trouble(subject, 1,
+    kw_warning(subject, 1,
                "Authentication failed because the secret is wrong. Further attempts are delayed. If this is your proxy "
                "or keyway-cli, set 'meta-secret' or KEYWAY_SECRET to this node's 'secret'. Otherwise, block the client "
                "with 'bind' or a firewall.");
-    session->slowed_until_ms = uv_now(session->api->loop) + DENIED_MS;
+    session->throttled_until_ms = uv_now(session->api->loop) + AUTH_DELAY_MS;
 }
 
-/* ---- bytes in */
+/* ---- input */
 
-static bool too_much(const struct kw_api_session *session) {
-    return session->slowed_until_ms != 0 || (!session->tagged && session->pending_count >= KW_API_INFLIGHT_MAX) ||
+static bool must_pause(const struct kw_api_session *session) {
+    return session->throttled_until_ms != 0 || (!session->tagged && session->pending_count >= KW_API_INFLIGHT_MAX) ||
            kw_api_unread_bytes(session) >= (session->authenticated ? KW_API_OUT_HIGH : UNAUTHENTICATED_OUT_HIGH);
 }
 
@@ -66,17 +71,17 @@ static void protocol_error(struct kw_api_session *session, const char *text) {
     struct kw_str reply = {0};
     kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s.", (unsigned long long)session->id, text);
     kw_str_resp_error(&reply, "ERR Protocol error: %s", text);
-    session->ending = true;
+    session->close_after_reply = true;
     kw_api_reply(session, &reply);
     kw_str_deinit(&reply);
 }
 
-/* A web page can make a browser send requests here: they are recognised by their first word. */
-static bool is_http(const struct kw_arg *word) {
-    return kw_arg_is(word, "post") || kw_arg_is(word, "host:");
+/* Detects cross-protocol scripting: a web page can make a browser send HTTP requests to this port. */
+static bool is_http(const struct kw_arg *command) {
+    return kw_arg_is(command, "post") || kw_arg_is(command, "host:");
 }
 
-/* Runs the request that the parser has found. False: it must wait. */
+/* Runs the parsed request. Returns false if it must wait. */
 static bool run_frame(struct kw_api_session *session, const char *base) {
     struct kw_api *api = session->api;
     const struct kw_request_parse *parse = &session->parse;
@@ -92,16 +97,16 @@ static bool run_frame(struct kw_api_session *session, const char *base) {
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_WARNING,
                        "Closed %s: it sent an HTTP request. Point browsers and health checks at 'metrics-port'.",
-                       kw_api_who(session));
-        session->ending = true;
-        kw_api_mark(session);
+                       kw_api_session_describe(session));
+        session->close_after_reply = true;
+        kw_api_mark_dirty(session);
         return true;
     }
     return kw_api_run(session, api->argv, parse->argc);
 }
 
-/* Parses and runs one request. False when there is nothing more to do for now. */
-static bool take_one(struct kw_api_session *session, const char *base, size_t len, size_t *used) {
+/* Parses and runs one request. Returns false if no further progress is possible for now. */
+static bool process_request(struct kw_api_session *session, const char *base, size_t len, size_t *used) {
     struct kw_request_limits limits = limits_of(session);
     struct kw_request_parse *parse = &session->parse;
     switch (kw_request_parse(parse, &limits, base, len)) {
@@ -116,10 +121,10 @@ static bool take_one(struct kw_api_session *session, const char *base, size_t le
         return false;
     case KW_REQUEST_NOMEM:
         kw_log(KW_LOG_WARNING, "Closed %s: out of memory for its request. Free or add memory on this host.",
-               kw_api_who(session));
+               kw_api_session_describe(session));
         kw_api_close_session(session);
         return false;
-    case KW_REQUEST_BIG: /* big_min is beyond any size */
+    case KW_REQUEST_BIG: /* unreachable: big_min is SIZE_MAX */
     case KW_REQUEST_MORE: return false;
     }
     kw_request_parse_reset(parse);
@@ -127,49 +132,50 @@ static bool take_one(struct kw_api_session *session, const char *base, size_t le
 }
 
 /* Returns how many bytes were consumed. */
-static size_t take(struct kw_api_session *session, const char *base, size_t len) {
+static size_t process_input(struct kw_api_session *session, const char *base, size_t len) {
     size_t at = 0;
-    while (at < len && !session->closing && !session->ending) {
-        if (too_much(session)) break;
+    while (at < len && !session->closing && !session->close_after_reply) {
+        if (must_pause(session)) break;
         size_t used = 0;
-        bool more = take_one(session, base + at, len - at, &used);
+        bool more = process_request(session, base + at, len - at, &used);
         at += used;
         if (!more) break;
     }
-    return session->ending ? len : at;
+    return session->close_after_reply ? len : at;
 }
 
-static bool carry_reserve(struct kw_api_session *session, size_t room) {
-    size_t want = session->carry_len + room;
-    if (want <= session->carry_cap) return true;
-    if (want > carry_max) return false;
-    size_t cap = session->carry_cap ? session->carry_cap * 2 : CARRY_FIRST;
+static bool query_buf_reserve(struct kw_api_session *session, size_t extra) {
+    size_t want = session->query_len + extra;
+    if (want <= session->query_cap) return true;
+    if (want > query_buf_max) return false;
+    size_t cap = session->query_cap ? session->query_cap * 2 : QUERY_BUF_INITIAL;
     while (cap < want) cap *= 2;
-    char *grown = kw_realloc_try(session->carry, cap);
+    char *grown = kw_realloc_try(session->query_buf, cap);
     if (!grown) return false;
-    session->carry = grown;
-    session->carry_cap = cap;
+    session->query_buf = grown;
+    session->query_cap = cap;
     return true;
 }
 
-static void carry_drop(struct kw_api_session *session) {
-    kw_free(session->carry);
-    session->carry = NULL;
-    session->carry_len = session->carry_cap = 0;
+static void query_buf_free(struct kw_api_session *session) {
+    kw_free(session->query_buf);
+    session->query_buf = NULL;
+    session->query_len = session->query_cap = 0;
 }
 
-static void no_room(struct kw_api_session *session) {
-    kw_log(KW_LOG_WARNING, "Closed %s: its request is too large. Split it into smaller requests.", kw_api_who(session));
+static void close_oversized(struct kw_api_session *session) {
+    kw_log(KW_LOG_WARNING, "Closed %s: its request is too large. Split it into smaller requests.",
+           kw_api_session_describe(session));
     kw_api_close_session(session);
 }
 
-static void take_carried(struct kw_api_session *session) {
-    size_t used = take(session, session->carry, session->carry_len);
-    session->carry_len -= used;
-    if (session->carry_len == 0) {
-        carry_drop(session);
+static void process_buffered(struct kw_api_session *session) {
+    size_t used = process_input(session, session->query_buf, session->query_len);
+    session->query_len -= used;
+    if (session->query_len == 0) {
+        query_buf_free(session);
     } else if (used) {
-        memmove(session->carry, session->carry + used, session->carry_len);
+        memmove(session->query_buf, session->query_buf + used, session->query_len);
     }
 }
 
@@ -177,25 +183,25 @@ static struct kw_api_session *session_of(struct kw_stream *stream) {
     return KW_CONTAINER_OF(stream, struct kw_api_session, stream);
 }
 
-/* Behind a partial request there is always room: on_read sees to it. */
-static char *room(struct kw_stream *stream, size_t *size) {
+/* Returns the buffer to read into. on_read() always reserves capacity after a partial request. */
+static char *read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_api_session *session = session_of(stream);
-    *size = session->carry_len ? session->carry_cap - session->carry_len : KW_API_READ_SIZE;
-    return session->carry_len ? session->carry + session->carry_len : session->api->read_buffer;
+    *size = session->query_len ? session->query_cap - session->query_len : KW_API_READ_SIZE;
+    return session->query_len ? session->query_buf + session->query_len : session->api->read_buffer;
 }
 
-/* Runs what has come and keeps the rest. False: there is no room for that, and for what is to follow. */
-static bool take_read(struct kw_api_session *session, size_t len) {
-    if (session->carry_len) {
-        session->carry_len += len;
-        take_carried(session);
-        return session->carry_len == 0 || carry_reserve(session, CARRY_FIRST);
+/* Runs the complete requests and buffers the rest. Returns false if the buffer cannot grow. */
+static bool process_read(struct kw_api_session *session, size_t len) {
+    if (session->query_len) {
+        session->query_len += len;
+        process_buffered(session);
+        return session->query_len == 0 || query_buf_reserve(session, QUERY_BUF_INITIAL);
     }
-    size_t used = take(session, session->api->read_buffer, len);
+    size_t used = process_input(session, session->api->read_buffer, len);
     if (used == len) return true;
-    if (!carry_reserve(session, len - used + 1)) return false;
-    memcpy(session->carry, session->api->read_buffer + used, len - used);
-    session->carry_len = len - used;
+    if (!query_buf_reserve(session, len - used + 1)) return false;
+    memcpy(session->query_buf, session->api->read_buffer + used, len - used);
+    session->query_len = len - used;
     return true;
 }
 
@@ -203,12 +209,12 @@ static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_api_session *session = session_of(stream);
     session->api->bytes_in += len;
     session->last_ms = uv_now(session->api->loop);
-    if (session->ending) return;
-    bool fits = take_read(session, len);
+    if (session->close_after_reply) return;
+    bool fits = process_read(session, len);
     if (session->closing) return;
     if (!fits) {
-        no_room(session);
-    } else if (session->held || too_much(session)) {
+        close_oversized(session);
+    } else if (session->held || must_pause(session)) {
         session->paused = true;
         kw_stream_read(&session->stream, false);
     }
@@ -220,24 +226,24 @@ static void read_start(struct kw_api_session *session) {
 }
 
 void kw_api_resume(struct kw_api_session *session) {
-    if (!session->paused || session->ending || session->api->hushed || too_much(session)) return;
+    if (!session->paused || session->close_after_reply || session->api->stopped || must_pause(session)) return;
     if (session->held && session->head) return;
     session->held = false;
-    if (session->carry_len) take_carried(session);
-    if (!session->closing && !session->ending && !session->held && !too_much(session)) read_start(session);
+    if (session->query_len) process_buffered(session);
+    if (!session->closing && !session->close_after_reply && !session->held && !must_pause(session)) read_start(session);
 }
 
-void kw_api_unslow(struct kw_api *api) {
+void kw_api_unthrottle(struct kw_api *api) {
     struct kw_api_session *next;
     for (struct kw_api_session *session = TAILQ_FIRST(&api->sessions); session; session = next) {
         next = TAILQ_NEXT(session, link);
-        if (session->slowed_until_ms == 0 || uv_now(api->loop) < session->slowed_until_ms) continue;
-        session->slowed_until_ms = 0;
+        if (session->throttled_until_ms == 0 || uv_now(api->loop) < session->throttled_until_ms) continue;
+        session->throttled_until_ms = 0;
         kw_api_resume(session);
     }
 }
 
-/* ---- life */
+/* ---- lifecycle */
 
 static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
     kw_api_close_session(session_of(stream));
@@ -247,7 +253,7 @@ static void on_flushed(struct kw_stream *stream, int status) {
     if (status < 0) {
         kw_api_close_session(session_of(stream));
     } else {
-        kw_api_mark(session_of(stream));
+        kw_api_mark_dirty(session_of(stream));
     }
 }
 
@@ -259,7 +265,7 @@ static void on_closed(struct kw_stream *stream) {
     if (*at == session) *at = session->dirty_next;
     kw_outq_clear(&session->out, api->pool);
     kw_request_parse_deinit(&session->parse);
-    carry_drop(session);
+    query_buf_free(session);
     kw_free(session->name);
     kw_free(session->lib_name);
     kw_free(session->lib_version);
@@ -267,8 +273,8 @@ static void on_closed(struct kw_stream *stream) {
     kw_api_unref(api);
 }
 
-static const struct kw_stream_user stream_user = {
-    .room = room, .on_read = on_read, .on_end = on_end, .on_flushed = on_flushed, .on_closed = on_closed};
+static const struct kw_stream_ops stream_user = {
+    .alloc = read_buffer, .on_read = on_read, .on_end = on_end, .on_flushed = on_flushed, .on_closed = on_closed};
 
 void kw_api_close_session(struct kw_api_session *session) {
     struct kw_api *api = session->api;
@@ -277,16 +283,16 @@ void kw_api_close_session(struct kw_api_session *session) {
     TAILQ_REMOVE(&api->sessions, session, link);
     api->session_count--;
     kw_api_watch_stop(session);
-    kw_api_pending_forget(session);
+    kw_api_pending_detach_all(session);
     kw_stream_close(&session->stream);
 }
 
-static void on_refused(uv_handle_t *handle) {
+static void on_rejected_closed(uv_handle_t *handle) {
     kw_api_unref(handle->data);
     kw_free(handle);
 }
 
-static void refuse(struct kw_api *api, uv_stream_t *listener, bool tls) {
+static void reject_connection(struct kw_api *api, uv_stream_t *listener, bool tls) {
     static const char text[] = "-ERR max number of clients reached\r\n";
     uv_tcp_t *tcp = kw_calloc(1, sizeof(*tcp));
     uv_buf_t buf = uv_buf_init((char *)text, sizeof(text) - 1);
@@ -295,16 +301,16 @@ static void refuse(struct kw_api *api, uv_stream_t *listener, bool tls) {
     api->references++;
     api->rejected++;
     if (uv_accept(listener, (uv_stream_t *)tcp) == 0 && !tls) uv_try_write((uv_stream_t *)tcp, &buf, 1);
-    uv_close((uv_handle_t *)tcp, on_refused);
+    uv_close((uv_handle_t *)tcp, on_rejected_closed);
 }
 
 void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls) {
     if ((long long)api->session_count >= api->options.settings->maxclients) {
-        kw_trouble("clients", 1,
+        kw_warning("clients", 1,
                    "Rejected a connection because 'maxclients' (%lld) was reached. Check the connections with `CLIENT "
                    "LIST`, or raise 'maxclients'.",
                    api->options.settings->maxclients);
-        refuse(api, listener, tls);
+        reject_connection(api, listener, tls);
         return;
     }
     struct kw_api_session *session = kw_calloc(1, sizeof(*session));

@@ -1,13 +1,11 @@
 /*
- * Pushes of the cluster map. A change is encoded once for all watchers that had
- * the same map before (as a rule all of them) and queued for them in the turn
- * that applied it; they share the bytes. A watcher that reconnects with a
- * version that is still kept gets only the difference.
+ * Pushes the slot map to watchers. Each change is encoded once per previous map (usually one for all watchers), and the
+ * shared bytes are queued in the loop iteration that applied it. A watcher that reconnects with a retained version gets
+ * only a diff.
  *
  * Watchers are also notified when one of the topics below changes, and of lock events if they subscribed to those.
  *
- * A push leaves between two replies, never within one. While a backup is being
- * sent pushes wait; then the newest map is pushed.
+ * Pushes are sent only between replies. They are deferred while a backup is streamed, and then the newest map is sent.
  */
 #include <string.h>
 
@@ -18,7 +16,7 @@
 #include "raft/api/api_internal.h"
 #include "raft/leader/handover.h"
 
-enum { MAPS_KEPT = 8 }; /* older maps, so that a watcher that reconnects can get a diff */
+enum { MAPS_RETAINED = 8 }; /* older maps, so that a watcher that reconnects can get a diff */
 
 /* A push for a topic carries only a version. The watcher fetches the data itself. */
 enum topic {
@@ -29,31 +27,31 @@ enum topic {
      * then hold back only the writes that replicas must confirm, and respond once those in flight are confirmed.
      */
     FENCE,
-    FLUSH,    /* the scripts were flushed; proxies drop theirs and confirm with PROXY FLUSHED */
-    FAMILIES, /* the key families, or a change to them */
-    USERS,    /* proxies also fetch the users whenever they connect */
-    MOVE,     /* a slot migration started or ended, which SCAN must know */
-    REPORT,   /* requests a report for the status page; not repeated if it was missed */
+    FLUSH,     /* the scripts were flushed; proxies drop theirs and confirm with PROXY FLUSHED */
+    FAMILIES,  /* the key families, or a change to them */
+    USERS,     /* proxies also fetch the users whenever they connect */
+    MIGRATION, /* a slot migration started or ended, which SCAN must know */
+    REPORT,    /* requests a report for the status page; not repeated if it was missed */
     TOPIC_COUNT,
 };
 
 /* A push frame, without its first byte, which depends on the client's protocol. */
 struct encoded {
     struct encoded *next;
-    struct kw_map *from;    /* own reference; NULL: the whole */
-    struct kw_chunk *frame; /* own reference */
+    struct kw_map *from;    /* owned reference; NULL for the full map */
+    struct kw_chunk *frame; /* owned reference */
 };
 
 /* The watchers, and what they were last sent. */
 struct kw_api_watchers {
     LIST_HEAD(, kw_api_session) sessions;
-    struct kw_map *map, *older[MAPS_KEPT]; /* owned references */
+    struct kw_map *map, *older[MAPS_RETAINED]; /* owned references */
     unsigned older_next;
     struct encoded *encoded; /* of `map` */
     uint64_t leader;
     uint64_t versions[TOPIC_COUNT];
     size_t record_counts[TOPIC_COUNT]; /* reveal deletions */
-    uint64_t move_record_version;
+    uint64_t migration_version;
     struct kw_failover_op fence; /* all zeros if no primary is fenced */
     size_t lock_subscribers;
     struct kw_str lock_events; /* RESP3 pushes that are not sent yet */
@@ -61,11 +59,11 @@ struct kw_api_watchers {
 
 static void encoded_drop(struct kw_api_watchers *watchers) {
     while (watchers->encoded) {
-        struct encoded *one = watchers->encoded;
-        watchers->encoded = one->next;
-        kw_map_unref(one->from);
-        kw_chunk_unref(one->frame);
-        kw_free(one);
+        struct encoded *entry = watchers->encoded;
+        watchers->encoded = entry->next;
+        kw_map_unref(entry->from);
+        kw_chunk_unref(entry->frame);
+        kw_free(entry);
     }
 }
 
@@ -96,19 +94,19 @@ static struct kw_chunk *encode(struct kw_api *api, struct kw_map *from) {
     return chunk;
 }
 
-/* The frame for a watcher that has the map `from` (NULL: none), made when first needed. Borrowed; NULL: no memory. */
+/* Returns the cached push (borrowed) for a watcher that has the map `from` or NULL. Returns NULL if out of memory. */
 static struct kw_chunk *frame_for(struct kw_api *api, struct kw_map *from) {
-    for (struct encoded *one = api->watchers->encoded; one; one = one->next) {
-        if (one->from == from) return one->frame;
+    for (struct encoded *entry = api->watchers->encoded; entry; entry = entry->next) {
+        if (entry->from == from) return entry->frame;
     }
     struct kw_chunk *frame = encode(api, from);
     if (!frame) return NULL;
-    struct encoded *one = kw_calloc(1, sizeof(*one));
-    /* Where a difference would be longer, this is the whole map, kept under `from` too. */
-    one->from = from ? kw_map_ref(from) : NULL;
-    one->frame = frame;
-    one->next = api->watchers->encoded;
-    api->watchers->encoded = one;
+    struct encoded *entry = kw_calloc(1, sizeof(*entry));
+    /* If a diff would be longer, the frame holds the full map. It is still cached under `from`. */
+    entry->from = from ? kw_map_ref(from) : NULL;
+    entry->frame = frame;
+    entry->next = api->watchers->encoded;
+    api->watchers->encoded = entry;
     return frame;
 }
 
@@ -117,9 +115,9 @@ static void send_frame(struct kw_api_session *session, struct kw_chunk *frame) {
     if (kw_api_send_chunk(session, frame)) session->api->pushes++;
 }
 
-/* Between the pieces of a reply there is no room for a push. */
+/* Returns true while a reply is being streamed. A push cannot interrupt it. */
 static bool in_long_reply(const struct kw_api_session *session) {
-    return session->head && session->head->begun;
+    return session->head && session->head->streaming;
 }
 
 static void push_map(struct kw_api_session *session) {
@@ -137,18 +135,18 @@ static void push_map(struct kw_api_session *session) {
 }
 
 /*
- * Followers learn that an entry is committed from the leader's next message, which may be the next heartbeat. Their
- * watchers should not wait for that: an empty entry is sent at once.
+ * Followers learn of a commit from the leader's next message, which may be a heartbeat. Submit a no-op entry so that
+ * their watchers do not have to wait for it.
  */
-static void tell_followers(struct kw_api *api) {
-    struct kw_record nothing = {.type = KW_RECORD_NOP};
-    if (kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER) kw_raft_node_submit(api->raft_node, &nothing, NULL, NULL);
+static void notify_followers(struct kw_api *api) {
+    struct kw_record nop = {.type = KW_RECORD_NOP};
+    if (kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER) kw_raft_node_submit(api->raft_node, &nop, NULL, NULL);
 }
 
 static void push_topic(struct kw_api_session *session, enum topic topic) {
     static const char *const names[TOPIC_COUNT] = {
-        [CONFIG] = "config", [FENCE] = "fence", [FLUSH] = "flush",  [FAMILIES] = "families",
-        [USERS] = "users",   [MOVE] = "move",   [REPORT] = "report"};
+        [CONFIG] = "config", [FENCE] = "fence",    [FLUSH] = "flush",  [FAMILIES] = "families",
+        [USERS] = "users",   [MIGRATION] = "move", [REPORT] = "report"};
     const struct kw_api_watchers *watchers = session->api->watchers;
     bool planned = topic == FENCE && watchers->versions[FENCE] && watchers->fence.reason == KW_FAILOVER_PLANNED;
     struct kw_str frame = {0};
@@ -176,7 +174,7 @@ static void broadcast(struct kw_api *api, enum topic topic) {
     }
 }
 
-void kw_api_watch_ask_reports(struct kw_api *api) {
+void kw_api_watch_request_reports(struct kw_api *api) {
     broadcast(api, REPORT);
 }
 
@@ -186,7 +184,7 @@ static void publish(struct kw_api *api, enum topic topic, uint64_t version, size
     if (version == watchers->versions[topic] && record_count == watchers->record_counts[topic]) return;
     watchers->versions[topic] = version;
     watchers->record_counts[topic] = record_count;
-    tell_followers(api);
+    notify_followers(api);
     broadcast(api, topic);
 }
 
@@ -204,22 +202,22 @@ static void publish_fence(struct kw_api *api) {
     publish(api, FENCE, fenced ? item.version : 0, 0);
 }
 
-/* FNV-1a. The last leg stays until the end. Moves of the same name go the same way. */
-static uint32_t move_id(const struct kw_move_op *op) {
-    const struct kw_move_leg *last = &op->legs[op->leg_count - 1];
+/* Derives an ID that is stable during a migration, from its slot count and last transfer (FNV-1a). Never 0. */
+static uint32_t migration_id(const struct kw_migration_op *op) {
+    const struct kw_migration_transfer *last = &op->transfers[op->transfer_count - 1];
     uint32_t name = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
     return name ? name : 1;
 }
 
-static void publish_move(struct kw_api *api) {
-    struct kw_move_op op = {0};
+static void publish_migration(struct kw_api *api) {
+    struct kw_migration_op op = {0};
     struct kw_ptable_item item;
-    kw_api_lookup(api, KW_META_OPERATIONS, KW_MOVE_KEY, &item);
-    if (item.version == api->watchers->move_record_version) return;
-    api->watchers->move_record_version = item.version;
-    bool runs = kw_handover_read(&op, kw_api_state(api)) && op.step != KW_MOVE_ENDED;
-    if (!runs || op.leg_count > 0) publish(api, MOVE, runs ? move_id(&op) : 0, 0);
-    kw_move_op_deinit(&op);
+    kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
+    if (item.version == api->watchers->migration_version) return;
+    api->watchers->migration_version = item.version;
+    bool runs = kw_handover_read(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
+    if (!runs || op.transfer_count > 0) publish(api, MIGRATION, runs ? migration_id(&op) : 0, 0);
+    kw_migration_op_deinit(&op);
 }
 
 static void publish_map(struct kw_api *api) {
@@ -229,8 +227,8 @@ static void publish_map(struct kw_api *api) {
     if (watchers->map) {
         kw_map_unref(watchers->older[watchers->older_next]);
         watchers->older[watchers->older_next] = watchers->map;
-        watchers->older_next = (watchers->older_next + 1) % MAPS_KEPT;
-        tell_followers(api);
+        watchers->older_next = (watchers->older_next + 1) % MAPS_RETAINED;
+        notify_followers(api);
     }
     watchers->map = kw_map_ref(map);
     encoded_drop(watchers);
@@ -244,7 +242,7 @@ static void publish_lock_events(struct kw_api *api) {
     if (events.len == 0) return;
     api->watchers->lock_events = (struct kw_str){0};
     FOR_EACH_WATCHER (session, api) {
-        if (session->watch.hears_locks) kw_api_send(session, events.data, events.len);
+        if (session->watch.lock_events) kw_api_send(session, events.data, events.len);
     }
     kw_str_deinit(&events);
 }
@@ -255,14 +253,14 @@ uint64_t kw_api_scripts_flushed(const struct kw_api *api) {
 }
 
 /* The map precedes the fence: when a fence is lifted, proxies must already know the new primary. */
-void kw_api_applied(struct kw_api *api) {
+void kw_api_on_applied(struct kw_api *api) {
     if (!api->raft_node) return;
     publish_table(api, CONFIG, KW_META_CONFIG);
     publish(api, FLUSH, kw_api_scripts_flushed(api), 0);
     publish_table(api, FAMILIES, KW_META_FAMILIES);
     publish(api, USERS, kw_ptable_newest(kw_api_table(api, KW_META_USERS)), 0);
     publish_map(api);
-    publish_move(api);
+    publish_migration(api);
     publish_fence(api);
     publish_lock_events(api);
 }
@@ -280,8 +278,9 @@ void kw_api_watch_resume(struct kw_api_session *session) {
 static const char *lock_event_name(const struct kw_lock_event *event) {
     const struct kw_claim *claim = event->claim;
     if (!claim || claim->token == 0) return NULL;
-    if (event->kind == KW_CLAIM_HOLDS) return claim->token == claim->version ? "granted" : NULL; /* else: renewed */
-    if (event->kind != KW_CLAIM_ENDED) return NULL;
+    /* otherwise renewed */
+    if (event->kind == KW_CLAIM_HOLDS) return claim->token == claim->version ? "granted" : NULL;
+    if (event->kind != KW_CLAIM_REMOVED) return NULL;
     if (event->op == KW_LOCK_END) return "expired";
     return event->op == KW_LOCK_FORCE ? "lost" : "released";
 }
@@ -289,10 +288,10 @@ static const char *lock_event_name(const struct kw_lock_event *event) {
 /* Events occur in the middle of a state change, where no connection may be closed. They are sent after the change. */
 void kw_api_lock_event(void *ctx, const struct kw_lock_event *event) {
     struct kw_api_watchers *watchers = ((struct kw_api *)ctx)->watchers;
-    const char *what = watchers->lock_subscribers ? lock_event_name(event) : NULL;
-    if (!what) return;
+    const char *event_name = watchers->lock_subscribers ? lock_event_name(event) : NULL;
+    if (!event_name) return;
     struct kw_str text = {0};
-    kw_str_printf(&text, "%s %llu ", what, (unsigned long long)event->claim->token);
+    kw_str_printf(&text, "%s %llu ", event_name, (unsigned long long)event->claim->token);
     kw_str_append(&text, event->claim->owner, event->claim->owner_len);
     kw_str_resp_push(&watchers->lock_events, 3, 4);
     kw_api_pair_text(&watchers->lock_events, "keyway", "lock");
@@ -308,32 +307,32 @@ void kw_api_events(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR KEYWAY EVENTS requires a tagged RESP3 connection");
         return;
     }
-    if (!session->watch.hears_locks) call->api->watchers->lock_subscribers++;
-    session->watch.hears_locks = true;
+    if (!session->watch.lock_events) call->api->watchers->lock_subscribers++;
+    session->watch.lock_events = true;
     kw_str_resp_simple(call->out, "OK");
 }
 
-/* ---- signs of life */
+/* ---- heartbeats */
 
-static struct kw_chunk *alive_frame(struct kw_api *api) {
-    struct kw_raft_node_facts facts;
+static struct kw_chunk *heartbeat_frame(struct kw_api *api) {
+    struct kw_raft_node_stats stats;
     struct kw_str frame = {0};
-    kw_raft_node_facts(api->raft_node, &facts);
-    api->watchers->leader = facts.leader_id;
+    kw_raft_node_stats(api->raft_node, &stats);
+    api->watchers->leader = stats.leader_id;
     kw_str_append_text(&frame, "6\r\n");
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_text(&frame, "alive");
     kw_str_resp_int(&frame, (long long)kw_meta_state_index(kw_api_state(api)));
-    kw_str_resp_int(&frame, (long long)facts.leader_id);
-    kw_str_resp_text(&frame, kw_api_leader_address(&facts).text);
-    kw_str_resp_int(&frame, (long long)facts.term);
+    kw_str_resp_int(&frame, (long long)stats.leader_id);
+    kw_str_resp_text(&frame, kw_api_leader_address(&stats).text);
+    kw_str_resp_int(&frame, (long long)stats.term);
     struct kw_chunk *chunk = chunk_of(api, &frame);
     kw_str_deinit(&frame);
     return chunk;
 }
 
-void kw_api_watch_alive(struct kw_api *api) {
-    struct kw_chunk *frame = alive_frame(api);
+void kw_api_watch_heartbeat(struct kw_api *api) {
+    struct kw_chunk *frame = heartbeat_frame(api);
     if (!frame) return;
     FOR_EACH_WATCHER (session, api) {
         if (!in_long_reply(session)) send_frame(session, frame);
@@ -342,14 +341,14 @@ void kw_api_watch_alive(struct kw_api *api) {
 }
 
 void kw_api_watch_role(struct kw_api *api) {
-    if (kw_raft_node_leader(api->raft_node, NULL) != api->watchers->leader) kw_api_watch_alive(api);
+    if (kw_raft_node_leader(api->raft_node, NULL) != api->watchers->leader) kw_api_watch_heartbeat(api);
 }
 
-/* ---- who watches */
+/* ---- subscriptions */
 
-static struct kw_map *kept_version(const struct kw_api *api, uint64_t version) {
+static struct kw_map *find_retained_map(const struct kw_api *api, uint64_t version) {
     if (api->watchers->map->version == version) return api->watchers->map;
-    for (unsigned i = 0; i < MAPS_KEPT; i++) {
+    for (unsigned i = 0; i < MAPS_RETAINED; i++) {
         if (api->watchers->older[i] && api->watchers->older[i]->version == version) return api->watchers->older[i];
     }
     return NULL;
@@ -357,8 +356,8 @@ static struct kw_map *kept_version(const struct kw_api *api, uint64_t version) {
 
 static void watch_start(struct kw_api_session *session) {
     struct kw_api *api = session->api;
-    if (session->watch.on) return;
-    session->watch.on = true;
+    if (session->watch.active) return;
+    session->watch.active = true;
     LIST_INSERT_HEAD(&api->watchers->sessions, session, watch.link);
     api->watcher_count++;
 }
@@ -368,10 +367,10 @@ void kw_api_watch_stop(struct kw_api_session *session) {
     kw_map_unref(session->watch.sent);
     session->watch.sent = NULL;
     session->watch.due = false;
-    if (!session->watch.on) return;
-    session->watch.on = false;
-    api->watchers->lock_subscribers -= session->watch.hears_locks;
-    session->watch.hears_locks = false;
+    if (!session->watch.active) return;
+    session->watch.active = false;
+    api->watchers->lock_subscribers -= session->watch.lock_events;
+    session->watch.lock_events = false;
     api->watcher_count--;
     LIST_REMOVE(session, watch.link);
 }
@@ -384,12 +383,12 @@ void kw_api_watchers_free(struct kw_api_watchers *watchers) {
     encoded_drop(watchers);
     kw_str_deinit(&watchers->lock_events);
     kw_map_unref(watchers->map);
-    for (unsigned i = 0; i < MAPS_KEPT; i++) kw_map_unref(watchers->older[i]);
+    for (unsigned i = 0; i < MAPS_RETAINED; i++) kw_map_unref(watchers->older[i]);
     kw_free(watchers);
 }
 
-static void push_alive(struct kw_api_session *session) {
-    struct kw_chunk *alive = session->closing ? NULL : alive_frame(session->api);
+static void push_heartbeat(struct kw_api_session *session) {
+    struct kw_chunk *alive = session->closing ? NULL : heartbeat_frame(session->api);
     if (!alive) return;
     send_frame(session, alive);
     kw_chunk_unref(alive);
@@ -398,7 +397,7 @@ static void push_alive(struct kw_api_session *session) {
 void kw_api_watch_leader(struct kw_api_session *session) {
     session->watch.leader_only = true;
     watch_start(session);
-    push_alive(session);
+    push_heartbeat(session);
 }
 
 /* WATCH [VERSION v] */
@@ -406,27 +405,27 @@ void kw_api_watch(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
     uint64_t version = 0;
     if (call->arg_count != 0 && !(call->arg_count == 2 && kw_arg_is(&call->args[0], "version"))) {
-        kw_api_syntax(call);
+        kw_api_syntax_error(call);
         return;
     }
     if (call->arg_count == 2 && !kw_api_u64(&call->args[1], &version)) {
         kw_str_resp_error(call->out, "ERR VERSION requires a slot map version");
         return;
     }
-    struct kw_map *has = call->arg_count ? kept_version(call->api, version) : NULL;
+    struct kw_map *has = call->arg_count ? find_retained_map(call->api, version) : NULL;
     kw_map_unref(session->watch.sent);
     session->watch.sent = has ? kw_map_ref(has) : NULL;
     kw_str_resp_simple(call->out, "OK");
     kw_api_reply(session, call->out);
-    kw_str_clear(call->out); /* it is on its way, before what follows */
+    kw_str_clear(call->out); /* already queued, ahead of the pushes */
     if (session->closing) return;
     watch_start(session);
     push_map(session);
-    push_alive(session);
+    push_heartbeat(session);
     push_topic(session, CONFIG);
     push_topic(session, FLUSH);
     push_topic(session, FAMILIES);
-    push_topic(session, MOVE);
-    /* Also where there is none: the watcher may have missed the end of one while it was not connected. */
+    push_topic(session, MIGRATION);
+    /* Push even if no node is fenced: the fence may have been lifted while the watcher was disconnected. */
     push_topic(session, FENCE);
 }

@@ -1,4 +1,4 @@
-/* See meta_calls.h. A callback may send a new command: so a list is emptied before its callbacks run. */
+/* Completes, requeues and expires calls. A callback may send a command, so calls are unlinked before it runs. */
 #include "raft/client/meta_calls.h"
 
 #include "base/alloc.h"
@@ -6,25 +6,26 @@
 #include "base/error.h"
 #include "base/str.h"
 
-struct kw_meta_call *kw_meta_calls_take(struct kw_meta_call_list *list) {
+struct kw_meta_call *kw_meta_calls_pop(struct kw_meta_call_list *list) {
     struct kw_meta_call *call = TAILQ_FIRST(list);
     if (call) TAILQ_REMOVE(list, call, entry);
     return call;
 }
 
-/* The caller's function, at most once. */
-static void answer(struct kw_meta_calls *calls, struct kw_meta_call *call, int err, const char *reply, size_t len) {
+/* Runs the caller's callback at most once. */
+static void invoke_callback(struct kw_meta_calls *calls, struct kw_meta_call *call, int err, const char *reply,
+                            size_t len) {
     kw_meta_client_reply_fn *fn = call->fn;
     if (!fn) return;
     call->fn = NULL;
-    KW_ASSERT(calls->asks > 0);
-    calls->asks--;
+    KW_ASSERT(calls->outstanding > 0);
+    calls->outstanding--;
     fn(call->ctx, err, reply, len);
 }
 
 void kw_meta_call_finish(struct kw_meta_calls *calls, struct kw_meta_call *call, int err, const char *reply,
                          size_t len) {
-    answer(calls, call, err, reply, len);
+    invoke_callback(calls, call, err, reply, len);
     kw_str_deinit(&call->frame);
     kw_free(call);
 }
@@ -39,7 +40,7 @@ static void fail_calls(struct kw_meta_calls *calls, struct kw_meta_call_list *li
         TAILQ_REMOVE(list, call, entry);
         TAILQ_INSERT_TAIL(&failed, call, entry);
     }
-    while ((call = kw_meta_calls_take(&failed))) {
+    while ((call = kw_meta_calls_pop(&failed))) {
         kw_meta_call_finish(calls, call, call->may_have_run ? in_doubt : KW_EUNREACHABLE, NULL, 0);
     }
 }
@@ -49,7 +50,7 @@ void kw_meta_calls_lost(struct kw_meta_calls *calls) {
     struct kw_meta_call *call;
     /* Backward, so that the retries keep their order and precede the calls that were never sent. */
     while ((call = TAILQ_LAST(&calls->sent, kw_meta_call_list))) {
-        struct kw_meta_call_list *to = call->fn && call->repeatable ? &calls->waiting : &failed;
+        struct kw_meta_call_list *to = call->fn && call->idempotent ? &calls->waiting : &failed;
         call->may_have_run = true;
         TAILQ_REMOVE(&calls->sent, call, entry);
         TAILQ_INSERT_HEAD(to, call, entry);
@@ -57,25 +58,25 @@ void kw_meta_calls_lost(struct kw_meta_calls *calls) {
     fail_calls(calls, &failed, UINT64_MAX, KW_ELINKLOST);
 }
 
-void kw_meta_calls_give_up(struct kw_meta_calls *calls) {
+void kw_meta_calls_fail_waiting(struct kw_meta_calls *calls) {
     fail_calls(calls, &calls->waiting, UINT64_MAX, KW_ELINKLOST);
 }
 
 void kw_meta_calls_abandon(struct kw_meta_calls *calls) {
     for (struct kw_meta_call *call = TAILQ_FIRST(&calls->sent); call; call = TAILQ_NEXT(call, entry)) {
-        answer(calls, call, KW_ELINKLOST, NULL, 0);
+        invoke_callback(calls, call, KW_ELINKLOST, NULL, 0);
     }
-    kw_meta_calls_give_up(calls);
+    kw_meta_calls_fail_waiting(calls);
 }
 
 void kw_meta_calls_expire(struct kw_meta_calls *calls, uint64_t now_ms) {
     for (struct kw_meta_call *call = TAILQ_FIRST(&calls->sent); call; call = TAILQ_NEXT(call, entry)) {
-        if (now_ms >= call->deadline_ms) answer(calls, call, KW_ETIMEOUT, NULL, 0);
+        if (now_ms >= call->deadline_ms) invoke_callback(calls, call, KW_ETIMEOUT, NULL, 0);
     }
     fail_calls(calls, &calls->waiting, now_ms, KW_ETIMEOUT);
 }
 
-static uint64_t least_due(const struct kw_meta_call_list *list, uint64_t due) {
+static uint64_t earliest_deadline(const struct kw_meta_call_list *list, uint64_t due) {
     for (const struct kw_meta_call *call = TAILQ_FIRST(list); call; call = TAILQ_NEXT(call, entry)) {
         if (call->fn && call->deadline_ms < due) due = call->deadline_ms;
     }
@@ -83,9 +84,9 @@ static uint64_t least_due(const struct kw_meta_call_list *list, uint64_t due) {
 }
 
 uint64_t kw_meta_calls_due_ms(const struct kw_meta_calls *calls) {
-    return least_due(&calls->waiting, least_due(&calls->sent, UINT64_MAX));
+    return earliest_deadline(&calls->waiting, earliest_deadline(&calls->sent, UINT64_MAX));
 }
 
 bool kw_meta_calls_awaited(const struct kw_meta_calls *calls) {
-    return least_due(&calls->sent, UINT64_MAX) != UINT64_MAX;
+    return earliest_deadline(&calls->sent, UINT64_MAX) != UINT64_MAX;
 }

@@ -1,4 +1,4 @@
-/* See meta_frame.h. Only the conversion to RESP2 allocates, for its output. */
+/* Parses frames from the metadata service in place. Only the RESP2 conversion allocates, for its output. */
 #include "raft/client/meta_frame.h"
 
 #include <string.h>
@@ -14,7 +14,7 @@ static bool next_text(struct kw_resp_cursor *c, struct kw_arg *out) {
     return true;
 }
 
-/* An integer, or a string of digits. */
+/* Reads an integer or a string of digits. */
 static bool next_number(struct kw_resp_cursor *c, uint64_t *out) {
     struct kw_resp_item item;
     if (!kw_resp_next(c, &item) || item.null || (item.type != ':' && item.type != '$')) return false;
@@ -48,7 +48,7 @@ static const struct push_type {
     {"alive", "nil", KW_META_PUSH_ALIVE},    {"lock", "bt", KW_META_PUSH_LOCK},
     {"map", "ntb", KW_META_PUSH_MAP},        {"fence", "nb", KW_META_PUSH_FENCE},
     {"leaving", "nb", KW_META_PUSH_LEAVING}, {"flush", "n", KW_META_PUSH_FLUSH},
-    {"move", "n", KW_META_PUSH_MOVE},        {"report", "", KW_META_PUSH_REPORT},
+    {"move", "n", KW_META_PUSH_MIGRATION},   {"report", "", KW_META_PUSH_REPORT},
     {"config", "", KW_META_PUSH_CONFIG},     {"families", "", KW_META_PUSH_FAMILIES},
     {"users", "", KW_META_PUSH_USERS},
 };
@@ -67,20 +67,20 @@ static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const 
 int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) {
     struct kw_resp_cursor c = {frame, frame + len};
     struct kw_resp_item head;
-    struct kw_arg subject, what;
+    struct kw_arg subject, topic;
     *out = (struct kw_meta_push){.kind = KW_META_PUSH_OTHER};
     if (!kw_resp_next(&c, &head) || head.type != '>' || head.count < 1 || !next_text(&c, &subject)) return KW_EPROTOCOL;
     if (!kw_arg_equals(subject, "keyway")) return 0;
-    if (head.count < 2 || !next_text(&c, &what)) return KW_EPROTOCOL;
+    if (head.count < 2 || !next_text(&c, &topic)) return KW_EPROTOCOL;
     for (size_t i = 0; i < KW_ARRAY_LEN(push_types); i++) {
-        if (kw_arg_equals(what, push_types[i].name)) return parse_push(out, &c, &push_types[i], head.count - 2);
+        if (kw_arg_equals(topic, push_types[i].name)) return parse_push(out, &c, &push_types[i], head.count - 2);
     }
     return 0;
 }
 
 /* ---- replies ---- */
 
-/* Puts the cursor before the value of `name` in a map whose header was read; false: it has none. */
+/* Advances to the value of `name` in a map whose header was read. Returns false if it is missing. */
 static bool find_field(struct kw_resp_cursor *c, const struct kw_resp_item *map, const char *name) {
     if (map->type != '%') return false;
     for (uint64_t i = 0; i < map->count; i += 2) {

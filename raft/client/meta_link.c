@@ -1,8 +1,7 @@
 /*
- * See meta_link.h. The link dials, sends the greeting, and reads. A value that arrives in one piece is passed on in
- * place. Others are collected up to KW_META_CLIENT_REPLY_MAX, and longer ones are skipped. Resolving, connecting,
- * reading and parsing can fail, which on_end reports once. The link is freed when its stream has closed, or at once if
- * it has none.
+ * Connects to a metadata node, sends the greeting and reads. A value that arrives in one read is passed on in place.
+ * Others are buffered up to KW_META_CLIENT_REPLY_MAX, and longer ones are skipped. on_end reports a DNS, connect, read
+ * or parse error once. The link is freed when its stream has closed, or at once if it has none.
  */
 #include "raft/client/meta_link.h"
 
@@ -25,17 +24,17 @@ struct kw_meta_link {
     const struct kw_meta_link_hooks *hooks;
     void *ctx;
     const char *secret;
-    char *host;           /* own */
-    struct kw_dial *dial; /* while it connects */
-    struct kw_dial_memory memory;
+    char *host;           /* owned */
+    struct kw_dial *dial; /* set while connecting */
+    struct kw_dial_history memory;
     struct kw_stream stream;
-    bool streams; /* there is a stream, to be closed */
+    bool has_stream; /* `stream` is initialized and must be closed */
     bool open;
     bool awaits_hello, awaits_guard; /* replies to the greeting */
     bool ended;                      /* on_end was called */
-    bool closing;                    /* hooks are silent */
+    bool closing;                    /* no more hooks run */
     struct kw_reply_scan scan;
-    struct kw_str partial; /* own; the beginning of a value */
+    struct kw_str partial; /* owned; an incomplete value */
     bool dropping;         /* the value being read is too large */
     char buffer[READ_SIZE];
 };
@@ -50,14 +49,14 @@ enum kw_meta_guard kw_meta_guard_get(void) {
     return atomic_load(&guard_policy);
 }
 
-static void end(struct kw_meta_link *link, int err, const char *why) {
+static void fail_link(struct kw_meta_link *link, int err, const char *why) {
     if (link->closing || link->ended) return;
     link->ended = true;
     link->open = false;
     link->hooks->on_end(link->ctx, err, why);
 }
 
-/* ---- the greeting ---- */
+/* ---- greeting ---- */
 
 static void send_greeting(struct kw_meta_link *link) {
     struct kw_str out = {0};
@@ -93,18 +92,18 @@ static void dispatch(struct kw_meta_link *link, const char *bytes, size_t len) {
     if (!is_push && !link->awaits_hello && !link->awaits_guard) {
         link->hooks->on_reply(link->ctx, bytes, len);
     } else if (!bytes) {
-        end(link, KW_ELIMIT, is_push ? "received an oversized push message" : "received an oversized reply");
+        fail_link(link, KW_ELIMIT, is_push ? "received an oversized push message" : "received an oversized reply");
     } else if (!is_push) {
         on_greeting_reply(link, bytes, len);
     } else if (kw_meta_push_parse(&push, bytes, len) == 0) {
         link->hooks->on_push(link->ctx, &push);
     } else {
-        end(link, KW_EPROTOCOL, "received a malformed push message");
+        fail_link(link, KW_EPROTOCOL, "received a malformed push message");
     }
 }
 
-/* A whole value, or its last piece. */
-static void hand_over(struct kw_meta_link *link, const char *piece, size_t len) {
+/* Dispatches a value, given all of it or its last piece. */
+static void complete_value(struct kw_meta_link *link, const char *piece, size_t len) {
     if (link->dropping || link->partial.len + len > KW_META_CLIENT_REPLY_MAX) {
         link->dropping = false;
         dispatch(link, NULL, 0);
@@ -118,7 +117,7 @@ static void hand_over(struct kw_meta_link *link, const char *piece, size_t len) 
     if (link->partial.cap > KEEP_MAX) kw_str_deinit(&link->partial);
 }
 
-static void keep_piece(struct kw_meta_link *link, const char *piece, size_t len) {
+static void buffer_piece(struct kw_meta_link *link, const char *piece, size_t len) {
     if (!link->dropping && link->partial.len + len > KW_META_CLIENT_REPLY_MAX) {
         link->dropping = true;
         kw_str_deinit(&link->partial);
@@ -126,20 +125,20 @@ static void keep_piece(struct kw_meta_link *link, const char *piece, size_t len)
     if (!link->dropping) kw_str_append(&link->partial, piece, len);
 }
 
-static void take_bytes(struct kw_meta_link *link, const char *at, size_t len) {
+static void process_input(struct kw_meta_link *link, const char *at, size_t len) {
     while (len > 0 && !link->closing && !link->ended) {
         size_t used = 0;
         switch (kw_reply_scan(&link->scan, at, len, &used)) {
-        case KW_REPLY_MORE: keep_piece(link, at, len); return;
-        case KW_REPLY_DONE: hand_over(link, at, used); break;
-        case KW_REPLY_ERROR: end(link, KW_EPROTOCOL, "received data that is not valid RESP"); return;
+        case KW_REPLY_MORE: buffer_piece(link, at, len); return;
+        case KW_REPLY_DONE: complete_value(link, at, used); break;
+        case KW_REPLY_ERROR: fail_link(link, KW_EPROTOCOL, "received data that is not valid RESP"); return;
         }
         at += used;
         len -= used;
     }
 }
 
-static char *room(struct kw_stream *stream, size_t *size) {
+static char *read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_meta_link *link = KW_CONTAINER_OF(stream, struct kw_meta_link, stream);
     *size = sizeof(link->buffer);
     return link->buffer;
@@ -147,12 +146,12 @@ static char *room(struct kw_stream *stream, size_t *size) {
 
 static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_meta_link *link = KW_CONTAINER_OF(stream, struct kw_meta_link, stream);
-    take_bytes(link, link->buffer, len);
+    process_input(link, link->buffer, len);
 }
 
 static void on_stream_end(struct kw_stream *stream, int err) {
     struct kw_meta_link *link = KW_CONTAINER_OF(stream, struct kw_meta_link, stream);
-    end(link, KW_ELINKLOST, err == UV_EOF ? "connection closed by the node" : kw_stream_strerror(stream, err));
+    fail_link(link, KW_ELINKLOST, err == UV_EOF ? "connection closed by the node" : kw_stream_strerror(stream, err));
 }
 
 /* ---- connecting, closing ---- */
@@ -167,19 +166,19 @@ static void on_stream_closed(struct kw_stream *stream) {
     free_link(KW_CONTAINER_OF(stream, struct kw_meta_link, stream));
 }
 
-static const struct kw_stream_user stream_user = {
-    .room = room, .on_read = on_read, .on_end = on_stream_end, .on_closed = on_stream_closed};
+static const struct kw_stream_ops stream_user = {
+    .alloc = read_buffer, .on_read = on_read, .on_end = on_stream_end, .on_closed = on_stream_closed};
 
-static void on_dialled(void *ctx, int fd, int err) {
+static void on_dialed(void *ctx, int fd, int err) {
     struct kw_meta_link *link = ctx;
     link->dial = NULL;
     if (fd >= 0) {
         kw_stream_init(&link->stream, link->loop, &stream_user);
-        link->streams = true;
+        link->has_stream = true;
         err = kw_stream_open_to(&link->stream, fd, KW_TLS_META, link->host);
     }
     if (err != 0) {
-        end(link, KW_EUNREACHABLE, link->memory.unresolved ? "cannot resolve the hostname" : uv_strerror(err));
+        fail_link(link, KW_EUNREACHABLE, link->memory.unresolved ? "cannot resolve the hostname" : uv_strerror(err));
         return;
     }
     link->open = true;
@@ -191,14 +190,14 @@ struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const struct kw_meta_nod
                                        unsigned attempt, const struct kw_meta_link_hooks *hooks, void *ctx) {
     struct kw_meta_link *link = kw_calloc(1, sizeof(*link));
     struct kw_dial_options options = {
-        .host = node->host, .port = node->port, .keepalive_s = KEEPALIVE_S, .memory = &link->memory};
+        .host = node->host, .port = node->port, .keepalive_s = KEEPALIVE_S, .history = &link->memory};
     link->loop = loop;
     link->host = kw_strdup(node->host);
     link->secret = secret;
     link->hooks = hooks;
     link->ctx = ctx;
-    link->memory.turn = attempt;
-    link->dial = kw_dial_start(loop, &options, on_dialled, link);
+    link->memory.next_index = attempt;
+    link->dial = kw_dial_start(loop, &options, on_dialed, link);
     return link;
 }
 
@@ -207,14 +206,14 @@ void kw_meta_link_close(struct kw_meta_link *link) {
     link->closing = true;
     link->open = false;
     if (link->dial) kw_dial_cancel(link->dial);
-    if (link->streams) {
+    if (link->has_stream) {
         kw_stream_close(&link->stream);
     } else {
         free_link(link);
     }
 }
 
-/* ---- the rest ---- */
+/* ---- sending ---- */
 
 int kw_meta_link_send(struct kw_meta_link *link, const void *bytes, size_t len) {
     if (!link->open) return KW_EUNREACHABLE;

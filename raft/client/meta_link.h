@@ -51,13 +51,13 @@ struct kw_meta_link_hooks {
 struct kw_meta_link *kw_meta_link_open(uv_loop_t *loop, const struct kw_meta_node *node, const char *secret,
                                        unsigned attempt, const struct kw_meta_link_hooks *hooks, void *ctx);
 
-/* Sends a copy. 0, KW_ELIMIT (the node does not read), KW_EUNREACHABLE (not open). */
+/* Sends a copy of the bytes. Returns 0, KW_ELIMIT (the node is not reading) or KW_EUNREACHABLE (not open). */
 int kw_meta_link_send(struct kw_meta_link *link, const void *bytes, size_t len);
 
-/* The own end of the connection, without a port; "" where not known. */
+/* Writes the local address of the connection without the port, or "" if it is unknown. */
 void kw_meta_link_local_host(const struct kw_meta_link *link, char *out, size_t size);
 
-/* No hook runs from now on, and the link is gone for the caller. What was sent and has not left is dropped. */
+/* Closes and frees the link. No more hooks run, and unsent bytes are dropped. */
 void kw_meta_link_close(struct kw_meta_link *link);
 
 #endif

@@ -1,4 +1,4 @@
-/* See meta_nodes.h. A fixed array; what peers name beyond it is left out. */
+/* Keeps the addresses of metadata nodes in a fixed array. Addresses beyond its capacity are ignored. */
 #include "raft/client/meta_nodes.h"
 
 #include <stdio.h>
@@ -28,7 +28,7 @@ int kw_meta_nodes_init(struct kw_meta_nodes *nodes, const char *text) {
     char why[160];
     struct kw_seed *seeds;
     int count = kw_seeds_parse(&seeds, text, why, sizeof(why));
-    nodes->count = nodes->at = 0;
+    nodes->count = nodes->current = 0;
     if (count < 0) {
         kw_log(KW_LOG_WARNING, "Invalid metadata node addresses: %s.", why);
         return count;
@@ -56,33 +56,33 @@ int kw_meta_nodes_learn(struct kw_meta_nodes *nodes, const char *address, size_t
 }
 
 void kw_meta_nodes_members_begin(struct kw_meta_nodes *nodes) {
-    for (unsigned i = 0; i < nodes->count; i++) nodes->list[i].named = false;
+    for (unsigned i = 0; i < nodes->count; i++) nodes->list[i].listed = false;
 }
 
 void kw_meta_nodes_member(struct kw_meta_nodes *nodes, const char *address, size_t len) {
     int index = kw_meta_nodes_learn(nodes, address, len);
-    if (index >= 0) nodes->list[index].named = true;
+    if (index >= 0) nodes->list[index].listed = true;
 }
 
 void kw_meta_nodes_members_end(struct kw_meta_nodes *nodes) {
-    unsigned kept = 0, at = nodes->at;
+    unsigned kept = 0, at = nodes->current;
     bool any = false;
-    for (unsigned i = 0; i < nodes->count; i++) any = any || nodes->list[i].named;
-    if (!any) return; /* an answer without members is no list */
+    for (unsigned i = 0; i < nodes->count; i++) any = any || nodes->list[i].listed;
+    if (!any) return; /* ignore a reply without members */
     for (unsigned i = 0; i < nodes->count; i++) {
-        if (!nodes->list[i].configured && !nodes->list[i].named && i != at) continue;
-        if (i == at) nodes->at = kept;
+        if (!nodes->list[i].configured && !nodes->list[i].listed && i != at) continue;
+        if (i == at) nodes->current = kept;
         nodes->list[kept++] = nodes->list[i];
     }
     nodes->count = kept;
 }
 
 void kw_meta_nodes_advance(struct kw_meta_nodes *nodes) {
-    nodes->at = (nodes->at + 1) % nodes->count;
+    nodes->current = (nodes->current + 1) % nodes->count;
 }
 
 const struct kw_meta_node *kw_meta_nodes_current(const struct kw_meta_nodes *nodes) {
-    return &nodes->list[nodes->at];
+    return &nodes->list[nodes->current];
 }
 
 void kw_meta_nodes_avoid(struct kw_meta_nodes *nodes, unsigned index, uint64_t now_ms) {

@@ -1,21 +1,19 @@
 /*
- * KEYWAY ATTACH and DETACH: the service takes over an existing Redis Cluster,
- * or forgets it. ATTACH makes the first map from the text of CLUSTER NODES; the
- * observer keeps it up to date. Each error says what to do.
+ * KEYWAY ATTACH and DETACH: start or stop managing an existing Redis Cluster. ATTACH builds the first slot map from
+ * CLUSTER NODES output, and the observer keeps it up to date.
  */
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/migration/operation.h"
-#include "raft/commands/features.h"
 #include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/maintenance.h"
 
-static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg *text) {
+static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct kw_arg *text) {
     struct kw_topo_view *view;
-    /* A node that has met no other does not know its own address: it is taken to be on this machine. */
+    /* A node that has met no other node does not know its address. Assume that it is on this host. */
     int err = kw_topo_view_parse(&view, text->data, text->len, "127.0.0.1");
     if (err) {
         kw_str_resp_error(call->out, "ERR cannot parse the argument as CLUSTER NODES output: %s", kw_error_text(err));
@@ -44,13 +42,13 @@ static struct kw_map *map_of_text(struct kw_api_call *call, const struct kw_arg 
 struct detach {
     struct kw_record record;
     bool report;
-    struct kw_str map;      /* own; the value of `record`, if it attaches a cluster */
-    struct kw_str failures; /* own; a RESP array */
+    struct kw_str map;      /* owned; the value of `record`, if it attaches a cluster */
+    struct kw_str failures; /* owned; a RESP array */
 };
 
-static bool migration_runs(const struct kw_api *api) {
+static bool is_migration_running(const struct kw_api *api) {
     struct kw_ptable_item item;
-    return kw_api_lookup(api, KW_META_OPERATIONS, KW_MOVE_KEY, &item) && kw_api_op_runs(&item);
+    return kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) && kw_api_op_is_running(&item);
 }
 
 /* Deletes all stored Redis settings, so that they never reach another cluster. */
@@ -61,17 +59,17 @@ static void clear_node_config(struct kw_api *api) {
     }
 }
 
-static void detach_free(void *own) {
-    struct detach *detach = own;
+static void detach_free(void *data) {
+    struct detach *detach = data;
     kw_str_deinit(&detach->failures);
     kw_str_deinit(&detach->map);
     kw_free(detach);
 }
 
-static void answer_detached(struct kw_api_pending *pending, const struct kw_meta_result *result) {
-    const struct detach *detach = pending->own;
+static void reply_detached(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+    const struct detach *detach = pending->data;
     if (result->code || !detach->report) {
-        kw_api_answer_version(pending, result);
+        kw_api_reply_version(pending, result);
     } else {
         kw_str_append(&pending->reply, detach->failures.data, detach->failures.len);
     }
@@ -79,12 +77,12 @@ static void answer_detached(struct kw_api_pending *pending, const struct kw_meta
 
 static void on_released(void *ctx, const struct kw_str *failures) {
     struct kw_api_pending *pending = ctx;
-    struct detach *detach = pending->own;
+    struct detach *detach = pending->data;
     struct kw_api *api = pending->api;
     if (!failures || !api->raft_node) {
         kw_str_resp_error(&pending->reply,
                           "ERR the leader changed, or another DETACH or REPLACE is running. Try again");
-    } else if (detach->record.type == KW_RECORD_DETACH && migration_runs(api)) {
+    } else if (detach->record.type == KW_RECORD_DETACH && is_migration_running(api)) {
         kw_str_resp_error(&pending->reply, MIGRATION_RUNNING);
     } else {
         kw_str_append(&detach->failures, failures->data, failures->len);
@@ -103,24 +101,24 @@ static void on_released(void *ctx, const struct kw_str *failures) {
  */
 static void release_cluster(struct kw_api_call *call, const struct kw_map *fresh, bool report) {
     struct detach *detach = kw_calloc(1, sizeof(*detach));
-    struct kw_api_pending *pending = kw_api_later_with(call, detach, detach_free);
+    struct kw_api_pending *pending = kw_api_defer_with(call, detach, detach_free);
     if (fresh) kw_map_encode(&detach->map, fresh);
     detach->record = (struct kw_record){
         .type = fresh ? KW_RECORD_MAP : KW_RECORD_DETACH, .value = detach->map.data, .value_len = detach->map.len};
     detach->report = report;
-    pending->answer = answer_detached;
+    pending->on_result = reply_detached;
     kw_api_request_id(detach->record.request_id, call, 0);
-    kw_tender_release(kw_failover_tender(call->api->failover), !fresh, on_released, pending);
+    kw_maintenance_release(kw_failover_maintenance(call->api->failover), !fresh, on_released, pending);
 }
 
 /* ATTACH text [REPLACE] */
 static void handle_attach(struct kw_api_call *call) {
     bool replace;
     if (!kw_api_parse_flag(call, 1, "replace", &replace) || !kw_api_require_leader(call)) return;
-    const struct kw_map *now = kw_api_slot_map(call->api);
-    struct kw_map *fresh = map_of_text(call, &call->args[0]);
+    const struct kw_map *current = kw_api_slot_map(call->api);
+    struct kw_map *fresh = parse_cluster_nodes(call, &call->args[0]);
     if (!fresh) return;
-    bool other = now->node_count > 0 && !kw_map_shares_a_node(now, fresh);
+    bool other = current->node_count > 0 && !kw_map_shares_a_node(current, fresh);
     if (other && !replace) {
         kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
     } else if (other) {
@@ -129,9 +127,9 @@ static void handle_attach(struct kw_api_call *call) {
         struct kw_str bytes = {0};
         kw_map_encode(&bytes, fresh);
         struct kw_record record = {
-            .type = KW_RECORD_MAP, .expect = now->version, .value = bytes.data, .value_len = bytes.len};
-        if (now->node_count == 0) clear_node_config(call->api);
-        kw_api_submit(call, &record, kw_api_answer_version);
+            .type = KW_RECORD_MAP, .expect = current->version, .value = bytes.data, .value_len = bytes.len};
+        if (current->node_count == 0) clear_node_config(call->api);
+        kw_api_submit(call, &record, kw_api_reply_version);
         kw_str_deinit(&bytes);
     }
     kw_map_unref(fresh);
@@ -143,7 +141,7 @@ static void handle_detach(struct kw_api_call *call) {
     if (!kw_api_parse_flag(call, 0, "report", &report) || !kw_api_require_leader(call)) return;
     if (kw_api_slot_map(call->api)->node_count == 0 && !call->has_id) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
-    } else if (migration_runs(call->api)) {
+    } else if (is_migration_running(call->api)) {
         kw_str_resp_error(call->out, MIGRATION_RUNNING);
     } else {
         release_cluster(call, NULL, report);
@@ -151,9 +149,9 @@ static void handle_detach(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"keyway|attach", -3, KW_API_WRITE, 0, handle_attach, 0, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
     {"keyway|detach", -2, KW_API_WRITE, 0, handle_detach, 0, "[REPORT]", "Detach the cluster from the metadata service. REPORT returns the nodes whose settings could not be restored."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_attach_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_attach_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -1,8 +1,7 @@
 /*
- * KEYWAY BACKUP and RESTORE. A backup is an image of the present state, sent
- * piece by piece, so that a large one needs no memory. RESTORE checks the whole
- * backup, then submits it in parts, one log entry each; the last part puts it
- * into effect and raises the recovery epoch by one.
+ * KEYWAY BACKUP and RESTORE. A backup is a snapshot image of the current state, streamed to bound memory use. RESTORE
+ * validates the backup, then submits it in parts, one per log entry. The last part activates it and increments the
+ * recovery epoch.
  */
 #include <string.h>
 
@@ -32,17 +31,17 @@ struct restore {
     char bytes[];
 };
 
-static void restore_free(void *own) {
-    struct restore *restore = own;
+static void restore_free(void *data) {
+    struct restore *restore = data;
     kw_str_deinit(&restore->scratch);
     kw_free(restore);
 }
 
 static void on_part(void *ctx, int code, const struct kw_meta_result *result);
 
-/* Submits the next part. False: there is none. */
+/* Submits the next part. Returns false if none is left. */
 static bool submit_part(struct kw_api_pending *pending) {
-    struct restore *restore = pending->own;
+    struct restore *restore = pending->data;
     struct kw_record record = {0};
     kw_str_clear(&restore->scratch);
     if (!kw_meta_restore_part(&record, &restore->scratch, restore->bytes, restore->len, restore->next)) return false;
@@ -54,7 +53,7 @@ static bool submit_part(struct kw_api_pending *pending) {
 static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code) {
-        kw_api_outcome(pending->api, &pending->reply, code);
+        kw_api_raft_error(pending->api, &pending->reply, code);
     } else if (result->code) {
         kw_str_resp_error(
             &pending->reply,
@@ -70,16 +69,16 @@ static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
 
 /* Returns true unless a connected member is too old for `level`. A new service reaches it once all have connected. */
 static bool may_reach_level(const struct kw_api *api, unsigned level) {
-    struct kw_raft_node_facts facts;
-    kw_raft_node_facts(api->raft_node, &facts);
-    for (unsigned i = 0; i < facts.member_count; i++) {
-        if (facts.members[i].level != 0 && facts.members[i].level < level) return false;
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(api->raft_node, &stats);
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        if (stats.members[i].level != 0 && stats.members[i].level < level) return false;
     }
     return true;
 }
 
-/* Whether the bytes can be loaded: tried on a state that is thrown away. */
-static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
+/* Validates a backup by loading it into a scratch state. Returns false after writing an error. */
+static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes) {
     char why[256] = "";
     struct kw_meta_state *scratch = kw_meta_state_new();
     int err = kw_meta_state_load(scratch, bytes->data, bytes->len, why, sizeof(why));
@@ -94,7 +93,7 @@ static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
         kw_str_resp_error(call->out, "BUSY a restore needs all metadata nodes to be connected. Nothing was written. "
                                      "Start any that are down, and try again");
     } else if (ahead) {
-        kw_api_outcome(call->api, call->out, KW_EOLDMEMBER);
+        kw_api_raft_error(call->api, call->out, KW_EOLDMEMBER);
     }
     return err == 0 && !ahead;
 }
@@ -102,13 +101,13 @@ static bool judge(struct kw_api_call *call, const struct kw_arg *bytes) {
 static void handle_restore(struct kw_api_call *call) {
     const struct kw_arg *bytes = &call->args[0];
     if (!kw_api_require_leader(call)) return;
-    /* With a request id this may be a repetition of a RESTORE that succeeded. */
+    /* With a request ID, this may be a retry of a RESTORE that succeeded. */
     if (!call->has_id && !kw_meta_state_accepts_restore(kw_api_state(call->api))) {
         kw_str_resp_error(call->out,
                           "ERR the metadata service already contains data. Restore into a new, empty service");
         return;
     }
-    if (!judge(call, bytes)) return;
+    if (!validate_backup(call, bytes)) return;
     struct restore *restore = kw_malloc_try(sizeof(*restore) + bytes->len);
     if (!restore) {
         kw_str_resp_error(call->out, "ERR out of memory");
@@ -117,7 +116,7 @@ static void handle_restore(struct kw_api_call *call) {
     *restore = (struct restore){.origin.has_id = call->has_id, .len = bytes->len};
     memcpy(restore->origin.request_id, call->request_id, sizeof(call->request_id));
     memcpy(restore->bytes, bytes->data, bytes->len);
-    struct kw_api_pending *pending = kw_api_later_with(call, restore, restore_free);
+    struct kw_api_pending *pending = kw_api_defer_with(call, restore, restore_free);
     if (!submit_part(pending)) on_part(pending, KW_EPROTOCOL, NULL);
 }
 
@@ -134,10 +133,10 @@ static void handle_initialized(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
-    {"keyway|backup", 2, KW_API_READ, KW_API_INSIST, handle_backup, 0, "", "Return a backup of all metadata, for use with RESTORE."},
+static const struct kw_api_command commands[] = {
+    {"keyway|backup", 2, KW_API_READ, KW_API_LEADER_ONLY, handle_backup, 0, "", "Return a backup of all metadata, for use with RESTORE."},
     {"keyway|initialized", 2, KW_API_LOCAL, 0, handle_initialized, 0, "", "Return OK if a cluster was ever attached or a backup was restored. Used by proxies."},
     {"keyway|restore", 3, KW_API_WRITE, 0, handle_restore, 0, "<bytes>", "Restore a backup into a new, empty metadata service."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_backup_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_backup_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

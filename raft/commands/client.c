@@ -1,4 +1,4 @@
-/* CLIENT: names and the list of connections, in the form of Redis 7.0. */
+/* CLIENT: connection names, flags and the connection list, in the format of Redis 7.0. */
 #include <netinet/in.h>
 #include <stdio.h>
 
@@ -6,7 +6,6 @@
 #include "base/base.h"
 #include "base/net/address.h"
 #include "raft/commands/connection.h"
-#include "raft/commands/features.h"
 
 enum { ADDR_MAX = 80 };
 
@@ -39,10 +38,10 @@ static void handle_client_setname(struct kw_api_call *call) {
 }
 
 static void handle_client_setinfo(struct kw_api_call *call) {
-    const struct kw_arg *what = &call->argv[2];
-    bool is_name = kw_arg_is(what, "lib-name");
-    if (!is_name && !kw_arg_is(what, "lib-ver")) {
-        kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", kw_api_shown(what), what->data);
+    const struct kw_arg *attribute = &call->argv[2];
+    bool is_name = kw_arg_is(attribute, "lib-name");
+    if (!is_name && !kw_arg_is(attribute, "lib-ver")) {
+        kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", kw_api_echo_len(attribute), attribute->data);
     } else if (!kw_arg_is_visible(&call->argv[3])) {
         kw_str_resp_error(call->out, "ERR %s cannot contain spaces, newlines or special characters.",
                           is_name ? "lib-name" : "lib-ver");
@@ -57,10 +56,10 @@ enum client_flag { NO_EVICT, NO_TOUCH };
 static void handle_client_flag(struct kw_api_call *call) {
     bool on = kw_arg_is(&call->argv[2], "on");
     if (!on && !kw_arg_is(&call->argv[2], "off")) {
-        kw_api_syntax(call);
+        kw_api_syntax_error(call);
         return;
     }
-    if (call->row->variant == NO_EVICT) call->session->no_evict = on; /* NO-TOUCH has no effect here */
+    if (call->command->variant == NO_EVICT) call->session->no_evict = on; /* NO-TOUCH has no effect here */
     kw_str_resp_simple(call->out, "OK");
 }
 
@@ -74,19 +73,19 @@ static void describe(const struct kw_api_session *session, struct kw_str *out) {
     kw_address_print((const struct sockaddr *)&peer, peer_text, ADDR_MAX);
     kw_address_print((const struct sockaddr *)&local, local_text, ADDR_MAX);
     snprintf(flags, sizeof(flags), "%s%s",
-             session->watch.on   ? "P"
-             : session->no_evict ? ""
-                                 : "N",
+             session->watch.active ? "P"
+             : session->no_evict   ? ""
+                                   : "N",
              session->no_evict ? "e" : "");
     kw_str_printf(out, "id=%llu addr=%s laddr=%s fd=%d name=%s age=%llu idle=%llu flags=%s db=0 sub=%d psub=0 ssub=0 ",
                   (unsigned long long)session->id, peer_text, local_text, fd, session->name ? session->name : "",
                   (unsigned long long)(now - session->since_ms) / 1000,
-                  (unsigned long long)(now - session->last_ms) / 1000, flags, session->watch.on);
+                  (unsigned long long)(now - session->last_ms) / 1000, flags, session->watch.active);
     kw_str_printf(out,
                   "multi=-1 qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu "
                   "events=%s cmd=%s user=default redir=-1 resp=%d lib-name=%s lib-ver=%s\n",
-                  session->carry_len, session->pending_count, kw_api_unread_bytes(session),
-                  sizeof(*session) + session->carry_cap + kw_api_unread_bytes(session),
+                  session->query_len, session->pending_count, kw_api_unread_bytes(session),
+                  sizeof(*session) + session->query_cap + kw_api_unread_bytes(session),
                   session->stream.writing ? "rw" : "r", session->last ? session->last->name : "NULL", session->resp,
                   session->lib_name ? session->lib_name : "", session->lib_version ? session->lib_version : "");
 }
@@ -98,7 +97,7 @@ static void handle_client_info(struct kw_api_call *call) {
     kw_str_deinit(&line);
 }
 
-static bool asked_for(const struct kw_api_call *call, uint64_t id, bool *bad) {
+static bool matches_id(const struct kw_api_call *call, uint64_t id, bool *bad) {
     if (call->argc == 2) return true;
     bool found = false;
     for (size_t i = 3; i < call->argc; i++) {
@@ -115,22 +114,22 @@ static void handle_client_list(struct kw_api_call *call) {
     bool by_id = call->argc > 3 && kw_arg_is(&call->argv[2], "id");
     bool bad = false;
     if (call->argc > 2 && !by_type && !by_id) {
-        kw_api_syntax(call);
+        kw_api_syntax_error(call);
         return;
     }
     bool pubsub = by_type && kw_arg_is(&call->argv[3], "pubsub");
-    bool nobody = by_type && (kw_arg_is(&call->argv[3], "master") || kw_arg_is(&call->argv[3], "replica") ||
-                              kw_arg_is(&call->argv[3], "slave"));
-    if (by_type && !pubsub && !nobody && !kw_arg_is(&call->argv[3], "normal")) {
-        kw_str_resp_error(call->out, "ERR Unknown client type '%.*s'", kw_api_shown(&call->argv[3]),
+    bool match_none = by_type && (kw_arg_is(&call->argv[3], "master") || kw_arg_is(&call->argv[3], "replica") ||
+                                  kw_arg_is(&call->argv[3], "slave"));
+    if (by_type && !pubsub && !match_none && !kw_arg_is(&call->argv[3], "normal")) {
+        kw_str_resp_error(call->out, "ERR Unknown client type '%.*s'", kw_api_echo_len(&call->argv[3]),
                           call->argv[3].data);
         return;
     }
     struct kw_str text = {0};
-    const struct kw_api_session *one;
-    TAILQ_FOREACH_REVERSE (one, &call->api->sessions, kw_api_sessions, link) {
-        bool wanted = by_type ? !nobody && one->watch.on == pubsub : asked_for(call, one->id, &bad);
-        if (wanted) describe(one, &text);
+    const struct kw_api_session *client;
+    TAILQ_FOREACH_REVERSE (client, &call->api->sessions, kw_api_sessions, link) {
+        bool wanted = by_type ? !match_none && client->watch.active == pubsub : matches_id(call, client->id, &bad);
+        if (wanted) describe(client, &text);
     }
     if (bad) {
         kw_str_resp_error(call->out, "ERR Invalid client ID");
@@ -141,7 +140,7 @@ static void handle_client_list(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"client", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"client|getname", 2, KW_API_LOCAL, 0, handle_client_getname, 0, NULL, NULL},
     {"client|id", 2, KW_API_LOCAL, 0, handle_client_id, 0, NULL, NULL},
@@ -153,4 +152,4 @@ static const struct kw_api_row rows[] = {
     {"client|setname", 3, KW_API_LOCAL, 0, handle_client_setname, 0, NULL, NULL},
 };
 /* clang-format on */
-const struct kw_api_feature kw_client_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_client_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

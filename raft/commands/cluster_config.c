@@ -1,8 +1,6 @@
 /*
- * KEYWAY CONFIG: cluster-wide settings, which every proxy applies. Only a proxy
- * knows which values are valid: the service stores what a proxy has checked,
- * and shows which proxies have applied it, from what they said at their last
- * registration.
+ * KEYWAY CONFIG: cluster-wide settings, which every proxy applies. Only a proxy can validate a value. The service
+ * stores validated values and reports which proxies had applied them as of their last registration.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -13,15 +11,16 @@
 #include "raft/commands/features.h"
 #include "raft/state/bytes.h"
 
-/* ---- who has it */
+/* ---- proxy acknowledgments */
 
 /*
- * What a proxy reported of a setting, in "name=version;name!version why;...": = applied, ! refused. Empty: nothing
- * about this version.
+ * Returns a proxy's report on this version of a setting, or an empty string. Reports have the form
+ * "name=version;name!version reason;...", where = means applied and ! means rejected.
  */
-static struct kw_arg said_of(const struct kw_ptable_item *proxy, const struct kw_ptable_item *setting, bool *applied) {
+static struct kw_arg find_report(const struct kw_ptable_item *proxy, const struct kw_ptable_item *setting,
+                                 bool *applied) {
     const char *at = proxy->value, *end = at + proxy->value_len;
-    for (int i = 0; i < 4; i++) kw_api_word(&at, end); /* address, version, workers, map */
+    for (int i = 0; i < 4; i++) kw_api_next_token(&at, end); /* address, version, workers, map */
     while (at < end && *at == ' ') at++;
     while (at < end) {
         const char *stop = memchr(at, ';', (size_t)(end - at));
@@ -36,8 +35,8 @@ static struct kw_arg said_of(const struct kw_ptable_item *proxy, const struct kw
     return (struct kw_arg){"", 0};
 }
 
-/* The addresses of the proxies that have the setting, or those that do not, each with the reason. */
-static void tell_proxies(struct kw_api_call *call, const struct kw_ptable_item *setting, bool that_have_it) {
+/* Writes the addresses of the proxies that have applied the setting, or of those that have not, with the reason. */
+static void write_proxies(struct kw_api_call *call, const struct kw_ptable_item *setting, bool want_applied) {
     const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_ptable_item proxy;
     struct kw_api_list list = {0};
@@ -45,13 +44,13 @@ static void tell_proxies(struct kw_api_call *call, const struct kw_ptable_item *
     for (uint64_t cursor = 0; kw_ptable_next(proxies, &cursor, &proxy);) {
         struct kw_arg address = kw_api_proxy_address(&proxy);
         bool applied = false;
-        struct kw_arg said = said_of(&proxy, setting, &applied);
-        if (applied != that_have_it) continue;
-        const char *why = said.len ? memchr(said.data, ' ', said.len) : NULL;
+        struct kw_arg report = find_report(&proxy, setting, &applied);
+        if (applied != want_applied) continue;
+        const char *why = report.len ? memchr(report.data, ' ', report.len) : NULL;
         kw_str_clear(&line);
         kw_str_append(&line, address.data, address.len);
         if (why) {
-            kw_str_printf(&line, ":%.*s", (int)(said.data + said.len - why), why);
+            kw_str_printf(&line, ":%.*s", (int)(report.data + report.len - why), why);
         } else if (!applied) {
             kw_str_append_text(&line, ": no response yet");
         }
@@ -66,9 +65,9 @@ static void describe(struct kw_api_call *call, const struct kw_ptable_item *sett
     kw_api_pair_bulk(call->out, "value", setting->value, setting->value_len);
     kw_str_resp_named_int(call->out, "version", (long long)setting->version);
     kw_str_resp_text(call->out, "applied");
-    tell_proxies(call, setting, true);
+    write_proxies(call, setting, true);
     kw_str_resp_text(call->out, "missing");
-    tell_proxies(call, setting, false);
+    write_proxies(call, setting, false);
 }
 
 /* ---- GET: sorted by name, each name once */
@@ -87,20 +86,21 @@ static int by_key(const void *a, const void *b) {
 
 static bool is_literal(const struct kw_arg *pattern) {
     for (size_t i = 0; i < pattern->len; i++) {
-        if (strchr("*?[\\", pattern->data[i])) return false; /* a NUL, too: the long way serves it as well */
+        if (strchr("*?[\\", pattern->data[i])) return false; /* also for NUL, which the glob path handles */
     }
     return true;
 }
 
 static void handle_config_get(struct kw_api_call *call) {
     const struct kw_ptable *table = kw_api_table(call->api, KW_META_CONFIG);
-    size_t room = kw_ptable_count(table), count = 0;
-    struct kw_ptable_item *items = kw_calloc(room + 1, sizeof(*items));
+    size_t capacity = kw_ptable_count(table), count = 0;
+    struct kw_ptable_item *items = kw_calloc(capacity + 1, sizeof(*items));
     if (call->arg_count == 1 && is_literal(&call->args[0])) {
         count = kw_ptable_get(table, call->args[0].data, call->args[0].len, &items[0]);
     } else {
         uint64_t cursor = 0;
-        while (count < room && kw_ptable_next(table, &cursor, &items[count])) count += matches_any(call, &items[count]);
+        while (count < capacity && kw_ptable_next(table, &cursor, &items[count]))
+            count += matches_any(call, &items[count]);
     }
     if (count) qsort(items, count, sizeof(*items), by_key);
     kw_str_resp_map(call->out, call->resp, count);
@@ -113,8 +113,8 @@ static void handle_config_get(struct kw_api_call *call) {
 
 /* ---- SET, DEL */
 
-/* Writes the error that names a proxy which could check the setting. */
-static void say_ask_a_proxy(struct kw_api_call *call) {
+/* Writes an error that refers the client to a proxy, which can validate the setting. */
+static void reply_use_proxy(struct kw_api_call *call) {
     const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_ptable_item item;
     uint64_t cursor = 0;
@@ -130,20 +130,20 @@ static void say_ask_a_proxy(struct kw_api_call *call) {
                       (int)address.len, address.data);
 }
 
-/* SET name value CHECKED: a proxy adds the last word after it has checked the value. */
+/* SET name value CHECKED. A proxy appends CHECKED after validating the value. */
 static void handle_config_set(struct kw_api_call *call) {
     const struct kw_arg *name = &call->args[0], *value = &call->args[1];
     bool checked;
     if (!kw_api_parse_flag(call, 2, "checked", &checked)) return;
     if (!checked) {
-        say_ask_a_proxy(call);
+        reply_use_proxy(call);
     } else if (kw_api_setting_is_public(call->out, name) && kw_api_table_fits(call->out, KW_META_CONFIG, name, value)) {
         struct kw_record record = kw_api_record(KW_META_CONFIG, *name, value, KW_EXPECT_ANY);
-        kw_api_submit(call, &record, kw_api_answer_ok);
+        kw_api_submit(call, &record, kw_api_reply_ok);
     }
 }
 
-/* One record a key, in one entry as a rule; the answer is how many there were, or the first failure. */
+/* Runs once per key. The reply is the number of deleted keys, or the first error. */
 static void on_key_deleted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code && !pending->code) pending->code = code;
@@ -155,8 +155,8 @@ static void handle_config_del(struct kw_api_call *call) {
     for (size_t i = 0; i < call->arg_count; i++) {
         if (!kw_api_table_fits(call->out, KW_META_CONFIG, &call->args[i], NULL)) return;
     }
-    struct kw_api_pending *pending = kw_api_later(call);
-    pending->waiting = (unsigned)call->arg_count + 1; /* one more until all are submitted */
+    struct kw_api_pending *pending = kw_api_defer(call);
+    pending->waiting = (unsigned)call->arg_count + 1; /* extra reference until all are submitted */
     for (size_t i = 0; i < call->arg_count; i++) {
         struct kw_record record = kw_api_record(KW_META_CONFIG, call->args[i], NULL, KW_EXPECT_ANY);
         kw_api_request_id(record.request_id, call, (unsigned)i);
@@ -166,11 +166,11 @@ static void handle_config_del(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"keyway|config", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|config|del", -4, KW_API_WRITE, 0, handle_config_del, 0, "<key> [<key> ...]", "Delete cluster-wide settings."},
     {"keyway|config|get", -4, KW_API_READ, 0, handle_config_get, 0, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},
     {"keyway|config|set", -5, KW_API_WRITE, 0, handle_config_set, 0, "<key> <value>", "Change a setting on all proxies. Send this command to a proxy, which validates the value."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_cluster_config_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_cluster_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -1,5 +1,4 @@
-/* CONFIG GET, SET, REWRITE and RESETSTAT: the settings of this process (base/config/config.h). KEYWAY CONFIG has the
- * cluster-wide ones. */
+/* CONFIG GET, SET, REWRITE and RESETSTAT for this process's settings. See cluster_config.c for cluster-wide ones. */
 #include <string.h>
 
 #include "raft/commands/features.h"
@@ -41,14 +40,14 @@ static void handle_config_rewrite(struct kw_api_call *call) {
     }
 }
 
-/* Measuring the longest turn of the loop begins anew. */
+/* Resets the longest loop iteration statistic. */
 static void handle_config_resetstat(struct kw_api_call *call) {
-    kw_raft_node_turn_reset(call->api->raft_node);
+    kw_raft_node_loop_stats_reset(call->api->raft_node);
     kw_str_resp_simple(call->out, "OK");
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"config", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"config|get", -3, KW_API_LOCAL, 0, handle_config_get, 0, NULL, NULL},
     {"config|resetstat", 2, KW_API_LOCAL, 0, handle_config_resetstat, 0, NULL, NULL},
@@ -56,4 +55,4 @@ static const struct kw_api_row rows[] = {
     {"config|set", -4, KW_API_LOCAL, 0, handle_config_set, 0, NULL, NULL},
 };
 /* clang-format on */
-const struct kw_api_feature kw_config_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

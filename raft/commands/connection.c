@@ -1,11 +1,10 @@
-/* Commands about the connection itself, in Redis's words: PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT; SHUTDOWN. */
+/* PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and SHUTDOWN, with the same replies as Redis. */
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
 #include "raft/commands/connection.h"
-#include "raft/commands/features.h"
 
 static void handle_ping(struct kw_api_call *call) {
     if (call->argc > 2) {
@@ -32,8 +31,7 @@ static void handle_select(struct kw_api_call *call) {
     }
 }
 
-/* Takes the same time wherever the two differ. */
-bool kw_api_same_secret(const char *secret, const struct kw_arg *given) {
+bool kw_api_secret_equals(const char *secret, const struct kw_arg *given) {
     size_t len = strlen(secret);
     unsigned char differ = len != given->len;
     for (size_t i = 0; i < given->len; i++) {
@@ -42,19 +40,19 @@ bool kw_api_same_secret(const char *secret, const struct kw_arg *given) {
     return differ == 0;
 }
 
-bool kw_api_knows(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
+bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
     bool ok = user->len == 7 && memcmp(user->data, "default", 7) == 0;
     if (kw_api_needs_secret(api)) {
-        const char *also = api->options.settings->secret_also;
-        bool other = also && also[0] && kw_api_same_secret(also, password);
-        ok = (kw_api_same_secret(api->options.settings->secret, password) || other) && ok;
+        const char *alternate = api->options.settings->secret_also;
+        bool other = alternate && alternate[0] && kw_api_secret_equals(alternate, password);
+        ok = (kw_api_secret_equals(api->options.settings->secret, password) || other) && ok;
     }
     return ok;
 }
 
 static bool login(struct kw_api_call *call, const struct kw_arg *user, const struct kw_arg *password) {
-    if (!kw_api_knows(call->api, user, password)) {
-        kw_api_denied(call->session);
+    if (!kw_api_check_credentials(call->api, user, password)) {
+        kw_api_auth_failed(call->session);
         return KW_API_REJECT(call->out, "WRONGPASS invalid username-password pair or user is disabled.");
     }
     call->session->authenticated = true;
@@ -62,13 +60,13 @@ static bool login(struct kw_api_call *call, const struct kw_arg *user, const str
 }
 
 static void handle_auth(struct kw_api_call *call) {
-    static const struct kw_arg only_user = {"default", 7};
+    static const struct kw_arg default_user = {"default", 7};
     if (call->argc > 3) {
-        kw_api_syntax(call);
+        kw_api_syntax_error(call);
     } else if (call->argc == 2 && !kw_api_needs_secret(call->api)) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
-    } else if (login(call, call->argc == 3 ? &call->argv[1] : &only_user, &call->argv[call->argc - 1])) {
+    } else if (login(call, call->argc == 3 ? &call->argv[1] : &default_user, &call->argv[call->argc - 1])) {
         kw_str_resp_simple(call->out, "OK");
     }
 }
@@ -86,19 +84,19 @@ static void hello_reply(struct kw_api_call *call) {
     kw_str_resp_array(call->out, 0);
 }
 
-/* AUTH, SETNAME at argv[*i], done at once, as Redis does them; false after an error was written. */
+/* Applies the AUTH or SETNAME option at argv[*i] immediately, as Redis does. Returns false after writing an error. */
 static bool hello_option(struct kw_api_call *call, size_t *i) {
-    const struct kw_arg *word = &call->argv[*i];
+    const struct kw_arg *arg = &call->argv[*i];
     size_t more = call->argc - 1 - *i;
-    if (kw_arg_is(word, "auth") && more >= 2) {
+    if (kw_arg_is(arg, "auth") && more >= 2) {
         *i += 2;
-        return login(call, word + 1, word + 2);
+        return login(call, arg + 1, arg + 2);
     }
-    if (kw_arg_is(word, "setname") && more >= 1) {
+    if (kw_arg_is(arg, "setname") && more >= 1) {
         *i += 1;
-        return kw_api_set_client_name(call, word + 1);
+        return kw_api_set_client_name(call, arg + 1);
     }
-    return KW_API_REJECT(call->out, "ERR Syntax error in HELLO option '%.*s'", kw_api_shown(word), word->data);
+    return KW_API_REJECT(call->out, "ERR Syntax error in HELLO option '%.*s'", kw_api_echo_len(arg), arg->data);
 }
 
 /* HELLO [protover [AUTH user password] [SETNAME name]] */
@@ -138,34 +136,34 @@ static void handle_reset(struct kw_api_call *call) {
 
 static void handle_quit(struct kw_api_call *call) {
     kw_str_resp_simple(call->out, "OK");
-    call->session->ending = true;
+    call->session->close_after_reply = true;
 }
 
 static void handle_shutdown(struct kw_api_call *call) {
     for (size_t i = 1; i < call->argc; i++) {
-        const struct kw_arg *word = &call->argv[i];
-        if (kw_arg_is(word, "nosave") || kw_arg_is(word, "save") || kw_arg_is(word, "now")) continue;
-        kw_api_syntax(call);
+        const struct kw_arg *arg = &call->argv[i];
+        if (kw_arg_is(arg, "nosave") || kw_arg_is(arg, "save") || kw_arg_is(arg, "now")) continue;
+        kw_api_syntax_error(call);
         return;
     }
     kw_log(KW_LOG_NOTICE, "Received SHUTDOWN from client id=%llu.", (unsigned long long)call->session->id);
-    call->session->ending = true; /* as with Redis, the end of the connection is the answer */
+    call->session->close_after_reply = true; /* as in Redis, close without a reply */
     call->api->options.on_shutdown(call->api->options.ctx);
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
-    {"auth", -2, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_auth, 0, NULL, NULL},
+static const struct kw_api_command commands[] = {
+    {"auth", -2, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_auth, 0, NULL, NULL},
     {"echo", 2, KW_API_LOCAL, 0, handle_echo, 0, NULL, NULL},
-    {"hello", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_hello, 0, NULL, NULL},
+    {"hello", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_hello, 0, NULL, NULL},
     {"keyway|events", 2, KW_API_LOCAL, 0, kw_api_events, 0, "", "Subscribe to lock events. Requires a tagged RESP3 connection."},
-    {"keyway|tagged", 3, KW_API_LOCAL, KW_API_IDLE, kw_api_tagged, 0, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
-    {"keyway|watch", -2, KW_API_LOCAL, KW_API_IDLE, kw_api_watch, 0, "[VERSION <version>]", "Subscribe to the slot map. It is pushed now and after every change."},
+    {"keyway|tagged", 3, KW_API_LOCAL, KW_API_BARRIER, kw_api_tagged, 0, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
+    {"keyway|watch", -2, KW_API_LOCAL, KW_API_BARRIER, kw_api_watch, 0, "[VERSION <version>]", "Subscribe to the slot map. It is pushed now and after every change."},
     {"ping", -1, KW_API_LOCAL, 0, handle_ping, 0, NULL, NULL},
-    {"quit", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_quit, 0, NULL, NULL},
-    {"reset", 1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_IDLE, handle_reset, 0, NULL, NULL},
+    {"quit", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_quit, 0, NULL, NULL},
+    {"reset", 1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_reset, 0, NULL, NULL},
     {"select", 2, KW_API_LOCAL, 0, handle_select, 0, NULL, NULL},
-    {"shutdown", -1, KW_API_LOCAL, KW_API_IDLE, handle_shutdown, 0, NULL, NULL},
+    {"shutdown", -1, KW_API_LOCAL, KW_API_BARRIER, handle_shutdown, 0, NULL, NULL},
 };
 /* clang-format on */
-const struct kw_api_feature kw_connection_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_connection_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

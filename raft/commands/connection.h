@@ -5,9 +5,9 @@
 #include "raft/api/call.h"
 
 /* Compares in constant time. */
-bool kw_api_same_secret(const char *secret, const struct kw_arg *given);
+bool kw_api_secret_equals(const char *secret, const struct kw_arg *given);
 /* Returns true if AUTH accepts these credentials. */
-bool kw_api_knows(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password);
+bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password);
 /* Sets the name of the calling client. Returns false after writing an error. */
 bool kw_api_set_client_name(struct kw_api_call *call, const struct kw_arg *name);
 

@@ -8,7 +8,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "raft/commands/features.h"
 
 enum { CHECK_TIMEOUT_MS = 2000 };
 
@@ -119,7 +118,7 @@ static void handle_check(struct kw_api_call *call) {
     uint64_t port;
     if (call->args[0].len == 0 || call->args[0].len > KW_TOPO_HOST_MAX || !kw_api_u64(&call->args[1], &port) ||
         port == 0 || port > UINT16_MAX) {
-        kw_api_syntax(call);
+        kw_api_syntax_error(call);
         return;
     }
     if (!call->api->failover) {
@@ -128,7 +127,7 @@ static void handle_check(struct kw_api_call *call) {
     }
     snprintf(host, sizeof(host), "%.*s", (int)call->args[0].len, call->args[0].data);
     struct check *check = kw_calloc(1, sizeof(*check));
-    check->pending = kw_api_later(call);
+    check->pending = kw_api_defer(call);
     check->auth = kw_failover_auth(call->api->failover);
     check->manages_failover = call->api->options.settings->failover;
     struct kw_control_link_options options = {
@@ -154,9 +153,9 @@ static void handle_access(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"keyway|access", 5, KW_API_WRITE, KW_API_NO_ID, handle_access, 0, "<id> <count> <text>", "Report that Redis nodes reject a metadata node or deny it commands."},
     {"keyway|check", 4, KW_API_LOCAL, 0, handle_check, 0, "<host> <port>", "Check whether this metadata node can log in to a Redis node and run the commands that it needs."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_health_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_health_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

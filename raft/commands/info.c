@@ -1,6 +1,5 @@
 /*
- * INFO in Redis's form: what this process is, who is connected, and all that
- * the replica counts. Answered from this node's own state, on any node.
+ * INFO in Redis's format: process details, client statistics and Raft counters. Every node serves it from local state.
  */
 #include <string.h>
 #include <sys/utsname.h>
@@ -54,10 +53,10 @@ static void print_memory(struct kw_api *api, struct kw_str *out) {
                   kw_pool_bytes(api->pool));
 }
 
-static void print_members(const struct kw_raft_node_facts *facts, struct kw_str *out) {
-    kw_str_printf(out, "members:%u\r\n", facts->member_count);
-    for (unsigned i = 0; i < facts->member_count; i++) {
-        const struct kw_raft_node_member *member = &facts->members[i];
+static void print_members(const struct kw_raft_node_stats *stats, struct kw_str *out) {
+    kw_str_printf(out, "members:%u\r\n", stats->member_count);
+    for (unsigned i = 0; i < stats->member_count; i++) {
+        const struct kw_raft_node_member *member = &stats->members[i];
         struct kw_api_address address = kw_api_host_port(member->peer.address.host, member->peer.address.port);
         kw_str_printf(out, "member%u:id=%llu,address=%s,raft_port=%u,voter=%d,match_index=%llu\r\n", i,
                       (ull)member->peer.id, address.text, member->peer.address.raft_port, member->voter,
@@ -66,48 +65,48 @@ static void print_members(const struct kw_raft_node_facts *facts, struct kw_str 
 }
 
 static void print_raft(struct kw_api *api, struct kw_str *out) {
-    struct kw_raft_node_facts facts;
-    kw_raft_node_facts(api->raft_node, &facts);
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(api->raft_node, &stats);
     const struct {
         const char *name;
         uint64_t value;
     } numbers[] = {
-        {"node_id", facts.id},
-        {"leader_id", facts.leader_id},
-        {"term", facts.term},
-        {"commit_index", facts.commit_index},
-        {"applied_index", facts.applied_index},
-        {"last_index", facts.last_index},
-        {"snapshot_index", facts.snapshot_index},
+        {"node_id", stats.id},
+        {"leader_id", stats.leader_id},
+        {"term", stats.term},
+        {"commit_index", stats.commit_index},
+        {"applied_index", stats.applied_index},
+        {"last_index", stats.last_index},
+        {"snapshot_index", stats.snapshot_index},
         {"format_level", kw_meta_state_level(kw_api_state(api))},
         {"recovery_epoch", kw_meta_state_recovery_epoch(kw_api_state(api))},
         {"map_version", kw_api_slot_map(api)->version},
-        {"records_submitted", facts.submitted},
-        {"records_rejected", facts.rejected},
-        {"entries", facts.entries},
-        {"reads", facts.reads},
-        {"barriers", facts.barriers},
-        {"read_rounds", facts.rounds},
-        {"snapshots", facts.snapshots},
-        {"elections", facts.elections},
-        {"queue_records", facts.queue_records},
-        {"queue_bytes", facts.queue_bytes},
-        {"disk_free_bytes", facts.disk_free_bytes},
-        {"refused_peers", facts.refused_peers},
-        {"longest_turn_us", facts.longest_turn_us},
-        {"longest_turn_cpu_us", facts.longest_turn_cpu_us},
+        {"records_submitted", stats.submitted},
+        {"records_rejected", stats.rejected},
+        {"entries", stats.entries},
+        {"reads", stats.reads},
+        {"barriers", stats.barriers},
+        {"read_rounds", stats.rounds},
+        {"snapshots", stats.snapshots},
+        {"elections", stats.elections},
+        {"queue_records", stats.queue_records},
+        {"queue_bytes", stats.queue_bytes},
+        {"disk_free_bytes", stats.disk_free_bytes},
+        {"refused_peers", stats.rejected_peers},
+        {"longest_turn_us", stats.longest_iteration_us},
+        {"longest_turn_cpu_us", stats.longest_iteration_cpu_us},
     };
     kw_str_printf(out, "# Raft\r\ncluster_name:%s\r\nrole:%s\r\nleader_address:%s\r\n",
-                  api->options.settings->cluster_name, kw_raft_node_role_name(facts.role),
-                  kw_api_leader_address(&facts).text);
+                  api->options.settings->cluster_name, kw_raft_node_role_name(stats.role),
+                  kw_api_leader_address(&stats).text);
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         kw_str_printf(out, "%s:%llu\r\n", numbers[i].name, (ull)numbers[i].value);
     }
-    /* By their numbers in docs/decisions/0007-libraft-guard.md. */
-    for (size_t i = 0; i < KW_ARRAY_LEN(facts.guard); i++) {
-        kw_str_printf(out, "guard_rule_%zu:%llu\r\n", i + 1, (ull)facts.guard[i]);
+    /* The rules are numbered as in docs/decisions/0007-libraft-guard.md. */
+    for (size_t i = 0; i < KW_ARRAY_LEN(stats.guard); i++) {
+        kw_str_printf(out, "guard_rule_%zu:%llu\r\n", i + 1, (ull)stats.guard[i]);
     }
-    print_members(&facts, out);
+    print_members(&stats, out);
 }
 
 static void print_keyspace(struct kw_api *api, struct kw_str *out) {
@@ -127,11 +126,11 @@ static const struct {
     {"raft", print_raft},     {"keyspace", print_keyspace},
 };
 
-static bool wanted(const struct kw_api_call *call, const char *section) {
+static bool is_requested(const struct kw_api_call *call, const char *section) {
     for (size_t i = 1; i < call->argc; i++) {
-        const struct kw_arg *word = &call->argv[i];
-        if (kw_arg_is(word, section) || kw_arg_is(word, "all") || kw_arg_is(word, "default") ||
-            kw_arg_is(word, "everything"))
+        const struct kw_arg *arg = &call->argv[i];
+        if (kw_arg_is(arg, section) || kw_arg_is(arg, "all") || kw_arg_is(arg, "default") ||
+            kw_arg_is(arg, "everything"))
             return true;
     }
     return call->argc == 1;
@@ -140,7 +139,7 @@ static bool wanted(const struct kw_api_call *call, const char *section) {
 static void handle_info(struct kw_api_call *call) {
     struct kw_str text = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(sections); i++) {
-        if (!wanted(call, sections[i].name)) continue;
+        if (!is_requested(call, sections[i].name)) continue;
         if (text.len) kw_str_append(&text, "\r\n", 2);
         sections[i].print(call->api, &text);
     }
@@ -149,8 +148,8 @@ static void handle_info(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"info", -1, KW_API_LOCAL, 0, handle_info, 0, NULL, NULL},
 };
 /* clang-format on */
-const struct kw_api_feature kw_info_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_info_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

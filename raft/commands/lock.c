@@ -1,13 +1,12 @@
 /*
- * LOCK and SESSION commands that change something (raft/state/lock.h says what the state machine makes of them).
+ * The LOCK and SESSION commands that modify state. raft/state/lock.h defines their semantics.
  *
- * The happy path: the words become a request, it is submitted as a record, and its result is the reply. A request that
- * would change nothing, such as the poll for a lock that is taken, does not enter the log: once a majority has
- * confirmed that the state is current, it is answered from there. Not so behind earlier requests of the same
- * connection, which may be about the same lock.
+ * Normally the arguments are parsed into a request and submitted as a record, whose result is the reply. A request that
+ * would change nothing, such as polling a held lock, bypasses the log and is served as a linearizable read. That
+ * shortcut is not used while the connection has earlier pending requests, which may involve the same lock.
  *
- * A client that waits has a pending reply until the claim leaves the queue (raft/leader/leases.h). If the client goes,
- * its claims end at once, or, where it can repeat the request by its REQ, after some time to do so. A grant is
+ * A waiting client has a pending reply until its claim leaves the queue (raft/leader/leases.h). If the client
+ * disconnects, its claims are dropped at once, or after a grace period if it can retry with its REQ. A grant is
  * withdrawn only while it is provisional, which the state machine decides. LOCK CHECK is here because it confirms
  * grants.
  */
@@ -31,34 +30,34 @@ static struct lock_state *state_of(const struct kw_api *api) {
     return kw_api_feature_state(api, &kw_lock_feature);
 }
 
-/* A request under way. */
+/* A request in flight. */
 struct lock_call {
     size_t reserved;     /* bytes of 'lock-quota', while its record is in flight */
-    struct kw_str value; /* of its record; owner and names are read from here */
+    struct kw_str value; /* the record's value; holds the owner and names */
     unsigned char id[KW_REQUEST_ID_SIZE];
     bool has_id;
-    bool has_req; /* the client can send it again */
+    bool has_req; /* the client can retry it */
     enum kw_lock_op op;
     bool tagged;      /* it came from a proxy */
     uint64_t attempt; /* ACQUIRE: as in the request */
-    uint64_t claim;   /* ACQUIRE: of the first lock */
-    bool waits;       /* leases know of it */
+    uint64_t claim;   /* ACQUIRE: claim ID of the first lock */
+    bool waits;       /* registered with kw_leases_await() */
 };
 
-static void lock_call_free(void *own) {
-    struct lock_call *lock = own;
+static void lock_call_free(void *data) {
+    struct lock_call *lock = data;
     kw_str_deinit(&lock->value);
     kw_free(lock);
 }
 
-static void read_back(const struct lock_call *lock, struct kw_lock_request *request) {
+static void decode_request(const struct lock_call *lock, struct kw_lock_request *request) {
     bool ok = kw_lock_request_read(request, lock->value.data, lock->value.len);
     KW_ASSERT(ok);
 }
 
-/* ---- words ---- */
+/* ---- error replies ---- */
 
-static void say_refused(struct kw_str *out, const struct kw_meta_result *result) {
+static void reply_rejected(struct kw_str *out, const struct kw_meta_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
         kw_str_resp_error(out, "ERR this owner already holds or is waiting for some of these locks through a different "
@@ -84,35 +83,35 @@ static void say_refused(struct kw_str *out, const struct kw_meta_result *result)
     }
 }
 
-/* ---- clients that have gone ---- */
+/* ---- disconnected clients ---- */
 
-/* How long claims stay for a client that may come back and ask again. */
-static uint64_t return_ms(const struct kw_api_pending *pending) {
-    const struct lock_call *lock = pending->own;
-    return lock->has_req || (lock->has_id && !pending->client_left) ? KW_LEASES_RETURN_MS : 0;
+/* Returns how long to keep the claims of a client that may reconnect and retry. */
+static uint64_t grace_period_ms(const struct kw_api_pending *pending) {
+    const struct lock_call *lock = pending->data;
+    return lock->has_req || (lock->has_id && !pending->client_left) ? KW_LEASES_GRACE_MS : 0;
 }
 
 /* Gives up the wait or grant of a request whose client is gone. */
 static void abandon(struct kw_api_pending *pending) {
-    const struct lock_call *lock = pending->own;
+    const struct lock_call *lock = pending->data;
     struct kw_api *api = pending->api;
     struct kw_claim claim;
     if (!api->raft_node || !api->leases || !kw_claim_read(kw_api_state(api), lock->claim, &claim)) return;
     /* A proxy that only lost its connection resends the attempt, and may already have passed the grant on. */
     bool attempt_over = !lock->tagged || pending->client_left;
     if (claim.token && (!attempt_over || claim.attempt != lock->attempt)) return;
-    kw_leases_abandon(api->leases, lock->claim, return_ms(pending));
+    kw_leases_abandon(api->leases, lock->claim, grace_period_ms(pending));
 }
 
-static void on_left(struct kw_api_pending *pending) {
-    struct lock_call *lock = pending->own;
-    if (!lock->waits) return; /* the replica's answer is still to come */
+static void on_client_left(struct kw_api_pending *pending) {
+    struct lock_call *lock = pending->data;
+    if (!lock->waits) return; /* the Raft node has not completed it yet */
     lock->waits = false;
-    if (pending->api->leases && kw_leases_leave(pending->api->leases, lock->claim, pending)) abandon(pending);
+    if (pending->api->leases && kw_leases_cancel_wait(pending->api->leases, lock->claim, pending)) abandon(pending);
     kw_api_pending_done(pending);
 }
 
-/* ---- answers ---- */
+/* ---- replies ---- */
 
 static void reply_token(struct kw_api_pending *pending, uint64_t token) {
     if (token)
@@ -126,15 +125,15 @@ static bool depends_on_other_attempt(const struct lock_call *lock, const struct 
     return claim->count == 1 && claim->attempt != 0 && claim->attempt != lock->attempt;
 }
 
-static void on_wait_over(void *ctx, int code) {
+static void on_wait_done(void *ctx, int code) {
     struct kw_api_pending *pending = ctx;
-    struct lock_call *lock = pending->own;
+    struct lock_call *lock = pending->data;
     struct kw_claim claim;
     lock->waits = false;
     if (code == KW_ECONFLICT) {
         kw_str_resp_error(&pending->reply, "ERR this request was superseded by a later request from the same owner");
     } else if (code) {
-        kw_api_lock_outcome(pending->api, &pending->reply, code);
+        kw_api_lock_error(pending->api, &pending->reply, code);
     } else {
         bool found = kw_claim_read(kw_api_state(pending->api), lock->claim, &claim);
         reply_token(pending, found && !depends_on_other_attempt(lock, &claim) ? claim.token : 0);
@@ -142,58 +141,58 @@ static void on_wait_over(void *ctx, int code) {
     kw_api_pending_done(pending);
 }
 
-/* Whether the owner has what this request was given when it was sent for the first time. */
+/* Returns true if the owner still holds the grant from the first execution of this request. */
 static bool still_holds(const struct kw_api_pending *pending, uint64_t token) {
-    const struct lock_call *lock = pending->own;
+    const struct lock_call *lock = pending->data;
     struct kw_claim claim;
     return pending->api->raft_node && kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) &&
            claim.token == token;
 }
 
-/* False: the reply comes later. */
-static bool answer_acquire(struct kw_api_pending *pending, const struct kw_meta_result *result) {
-    struct lock_call *lock = pending->own;
+/* Returns false if the reply is deferred until the wait ends. */
+static bool reply_acquire(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+    struct lock_call *lock = pending->data;
     struct kw_api *api = pending->api;
     if (kw_api_pending_is_abandoned(pending)) {
         if (result->version) abandon(pending);
     } else if (result->version & KW_LOCK_WAITS) {
         if (api->leases) {
             lock->waits = true;
-            kw_leases_await(api->leases, lock->claim, on_wait_over, pending);
+            kw_leases_await(api->leases, lock->claim, on_wait_done, pending);
             return false;
         }
-        kw_api_lock_outcome(api, &pending->reply, KW_ECLOSED);
+        kw_api_lock_error(api, &pending->reply, KW_ECLOSED);
     } else {
-        reply_token(pending, result->known && !still_holds(pending, result->version) ? 0 : result->version);
+        reply_token(pending, result->duplicate && !still_holds(pending, result->version) ? 0 : result->version);
     }
     return true;
 }
 
-static void answer_count(struct kw_api_pending *pending, uint64_t version) {
-    enum kw_lock_op op = ((struct lock_call *)pending->own)->op;
-    bool yes_or_no = op == KW_LOCK_RENEW || op == KW_LOCK_CANCEL;
+static void reply_count(struct kw_api_pending *pending, uint64_t version) {
+    enum kw_lock_op op = ((struct lock_call *)pending->data)->op;
+    bool is_boolean = op == KW_LOCK_RENEW || op == KW_LOCK_CANCEL;
     if (op == KW_LOCK_CHECK || op == KW_LOCK_ACQUIRE)
         reply_token(pending, version);
     else
-        kw_str_resp_int(&pending->reply, yes_or_no ? version > 0 : (long long)version);
+        kw_str_resp_int(&pending->reply, is_boolean ? version > 0 : (long long)version);
 }
 
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    state_of(pending->api)->bytes_reserved -= ((struct lock_call *)pending->own)->reserved;
+    state_of(pending->api)->bytes_reserved -= ((struct lock_call *)pending->data)->reserved;
     if (code) {
-        kw_api_lock_outcome(pending->api, &pending->reply, code);
+        kw_api_lock_error(pending->api, &pending->reply, code);
     } else if (result->code) {
-        say_refused(&pending->reply, result);
-    } else if (((struct lock_call *)pending->own)->op != KW_LOCK_ACQUIRE) {
-        answer_count(pending, result->version);
-    } else if (!answer_acquire(pending, result)) {
+        reply_rejected(&pending->reply, result);
+    } else if (((struct lock_call *)pending->data)->op != KW_LOCK_ACQUIRE) {
+        reply_count(pending, result->version);
+    } else if (!reply_acquire(pending, result)) {
         return;
     }
     kw_api_pending_done(pending);
 }
 
-/* ---- on the way ---- */
+/* ---- submission ---- */
 
 static kw_raft_node_done on_confirmed;
 
@@ -203,11 +202,11 @@ static bool tracks_attempts(const struct kw_api *api) {
 
 /* Returns false after writing an error. A repeated request stores nothing, and must get its first reply. */
 static bool reserve_quota(struct kw_api_pending *pending) {
-    struct lock_call *lock = pending->own;
+    struct lock_call *lock = pending->data;
     struct kw_lock_request request;
     lock->reserved = 0;
-    if (lock->has_id && kw_meta_state_knows(kw_api_state(pending->api), lock->id)) return true;
-    read_back(lock, &request);
+    if (lock->has_id && kw_meta_state_has_request(kw_api_state(pending->api), lock->id)) return true;
+    decode_request(lock, &request);
     size_t *in_flight = &state_of(pending->api)->bytes_reserved;
     if (!kw_quota_admit_locks(pending->api, &request, *in_flight, &lock->reserved, &pending->reply)) return false;
     *in_flight += lock->reserved;
@@ -215,7 +214,7 @@ static bool reserve_quota(struct kw_api_pending *pending) {
 }
 
 static void submit(struct kw_api_pending *pending) {
-    struct lock_call *lock = pending->own;
+    struct lock_call *lock = pending->data;
     if (!reserve_quota(pending)) {
         kw_api_pending_done(pending);
         return;
@@ -229,39 +228,39 @@ static void submit(struct kw_api_pending *pending) {
     if (err) on_submitted(pending, err, NULL);
 }
 
-/* Whether the answer is there without the log. Who repeats a request wants its first answer. */
-static bool is_idle(const struct kw_api *api, const struct lock_call *lock, const struct kw_lock_request *request) {
+/* Returns true if the request can be served without the log. A retry must get its original reply. */
+static bool is_noop(const struct kw_api *api, const struct lock_call *lock, const struct kw_lock_request *request) {
     const struct kw_meta_state *state = kw_api_state(api);
     /* The log must record this REQ, or a delayed copy could release a later acquisition by the same owner. */
     if (lock->op == KW_LOCK_RELEASE && lock->has_req) return false;
-    return kw_lock_is_idle(state, request) && !(lock->has_id && kw_meta_state_knows(state, lock->id));
+    return kw_lock_is_noop(state, request) && !(lock->has_id && kw_meta_state_has_request(state, lock->id));
 }
 
-/* The state is current: is there still nothing to do? */
+/* Runs after the read is confirmed. Submits the request if it is no longer a no-op. */
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    struct lock_call *lock = pending->own;
+    struct lock_call *lock = pending->data;
     struct kw_lock_request request;
     (void)result;
-    read_back(lock, &request);
+    decode_request(lock, &request);
     if (code || !pending->api->raft_node) {
-        kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
-    } else if (!kw_api_pending_is_abandoned(pending) && !is_idle(pending->api, lock, &request)) {
+        kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+    } else if (!kw_api_pending_is_abandoned(pending) && !is_noop(pending->api, lock, &request)) {
         submit(pending);
         return;
     } else {
-        answer_count(pending, lock->op == KW_LOCK_CHECK ? kw_lock_token(kw_api_state(pending->api), &request) : 0);
+        reply_count(pending, lock->op == KW_LOCK_CHECK ? kw_lock_token(kw_api_state(pending->api), &request) : 0);
     }
     kw_api_pending_done(pending);
 }
 
-/* A renewal or the like may run twice, and needs none. */
-static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_api_lock_words *words,
+/* Assigns the request ID. Idempotent operations such as renewals do not need one. */
+static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_api_lock_args *parsed,
                    const struct kw_api_session *session) {
-    bool counts = op == KW_LOCK_ACQUIRE || op == KW_LOCK_RELEASE || op == KW_SESSION_OPEN;
-    kw_api_lock_id(lock->id, words);
-    lock->has_req = words->req.len > 0;
-    lock->has_id = lock->has_req || (session->tagged && counts);
+    bool needs_id = op == KW_LOCK_ACQUIRE || op == KW_LOCK_RELEASE || op == KW_SESSION_OPEN;
+    kw_api_lock_id(lock->id, parsed);
+    lock->has_req = parsed->req.len > 0;
+    lock->has_id = lock->has_req || (session->tagged && needs_id);
     if (lock->has_id && !lock->has_req) kw_api_tag_id(lock->id, session);
 }
 
@@ -280,22 +279,22 @@ static void identify_sender(const struct kw_api_call *call, struct kw_lock_reque
     if (request->session || request->op == KW_SESSION_OPEN) request->user = call->user ? call->user : KW_LOCK_ADMIN;
 }
 
-static void run(struct kw_api_call *call) {
-    enum kw_lock_op op = (enum kw_lock_op)call->row->variant;
-    struct kw_api_lock_words words;
-    if (!kw_api_lock_read(call->out, op, call->args, call->arg_count, &words)) return;
+static void handle_lock_command(struct kw_api_call *call) {
+    enum kw_lock_op op = (enum kw_lock_op)call->command->variant;
+    struct kw_api_lock_args parsed;
+    if (!kw_api_lock_parse(call->out, op, call->args, call->arg_count, &parsed)) return;
     struct lock_call *lock = kw_calloc(1, sizeof(*lock));
-    identify_sender(call, &words.request);
-    kw_lock_request_write(&lock->value, &words.request);
-    set_id(lock, op, &words, call->session);
+    identify_sender(call, &parsed.request);
+    kw_lock_request_write(&lock->value, &parsed.request);
+    set_id(lock, op, &parsed, call->session);
     lock->op = op;
     lock->tagged = call->session->tagged;
-    lock->attempt = words.request.attempt;
-    if (op == KW_LOCK_ACQUIRE) lock->claim = kw_claim_id(&words.request.names[0], &words.request.owner);
-    bool idle = !call->session->head && is_idle(call->api, lock, &words.request);
-    struct kw_api_pending *pending = kw_api_later_with(call, lock, lock_call_free);
-    pending->left = on_left;
-    if (!idle) {
+    lock->attempt = parsed.request.attempt;
+    if (op == KW_LOCK_ACQUIRE) lock->claim = kw_claim_id(&parsed.request.names[0], &parsed.request.owner);
+    bool noop = !call->session->head && is_noop(call->api, lock, &parsed.request);
+    struct kw_api_pending *pending = kw_api_defer_with(call, lock, lock_call_free);
+    pending->on_client_left = on_client_left;
+    if (!noop) {
         submit(pending);
         return;
     }
@@ -304,18 +303,18 @@ static void run(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"lock", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"lock|acquire", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_ACQUIRE, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
-    {"lock|cancel", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_CANCEL, "<name> [<name> ...] OWNER <owner>", "Cancel an owner's pending request for a lock."},
-    {"lock|check", 5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_CHECK, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
-    {"lock|force", -3, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_FORCE, "<name> [<name> ...]", "Release a lock regardless of its owners. Return the number of holders removed."},
-    {"lock|release", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_RELEASE, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Release a lock. Return 1, or 0 if the owner did not hold it."},
-    {"lock|renew", -5, KW_API_WRITE, KW_API_NO_ID, run, KW_LOCK_RENEW, "<name> [<name> ...] OWNER <owner> PX <ms>", "Reset a lock's lease to the given duration. Return 1, or 0 if the owner no longer holds the lock."},
+    {"lock|acquire", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_ACQUIRE, "<name> [<name> ...] OWNER <owner> PX <ms> [WAIT <ms>] [SHARED | LIMIT <n>] [SESSION <id>] [REQ <id>] [KEEPALIVE CONNECTION]", "Acquire one or more locks atomically. Return the fencing token, or nil if another owner holds a lock. KEEPALIVE requires a proxy."},
+    {"lock|cancel", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_CANCEL, "<name> [<name> ...] OWNER <owner>", "Cancel an owner's pending request for a lock."},
+    {"lock|check", 5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_CHECK, "<name> OWNER <owner>", "Return the owner's fencing token, or nil if the owner does not hold the lock."},
+    {"lock|force", -3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_FORCE, "<name> [<name> ...]", "Release a lock regardless of its owners. Return the number of holders removed."},
+    {"lock|release", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_RELEASE, "<name> [<name> ...] OWNER <owner> [ALL] [REQ <id>]", "Release a lock. Return 1, or 0 if the owner did not hold it."},
+    {"lock|renew", -5, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_LOCK_RENEW, "<name> [<name> ...] OWNER <owner> PX <ms>", "Reset a lock's lease to the given duration. Return 1, or 0 if the owner no longer holds the lock."},
     {"session", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"session|close", 3, KW_API_WRITE, KW_API_NO_ID, run, KW_SESSION_CLOSE, "<id>", "Close a session and release its locks. Return 1, or 0 if the session does not exist."},
-    {"session|keep", -3, KW_API_WRITE, KW_API_NO_ID, run, KW_SESSION_KEEP, "<id> [PX <ms>]", "Renew a session and all its locks. Return 1, or 0 if the session has expired."},
-    {"session|open", -4, KW_API_WRITE, KW_API_NO_ID, run, KW_SESSION_OPEN, "PX <ms> [REQ <id>]", "Open a session, which shares one lease among many locks. Return its ID."},
+    {"session|close", 3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_CLOSE, "<id>", "Close a session and release its locks. Return 1, or 0 if the session does not exist."},
+    {"session|keep", -3, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_KEEP, "<id> [PX <ms>]", "Renew a session and all its locks. Return 1, or 0 if the session has expired."},
+    {"session|open", -4, KW_API_WRITE, KW_API_NO_ID, handle_lock_command, KW_SESSION_OPEN, "PX <ms> [REQ <id>]", "Open a session, which shares one lease among many locks. Return its ID."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_lock_feature = {rows, KW_ARRAY_LEN(rows), sizeof(struct lock_state), {0}};
+const struct kw_api_feature kw_lock_feature = {commands, KW_ARRAY_LEN(commands), sizeof(struct lock_state), {0}};

@@ -1,4 +1,4 @@
-/* The words of LOCK and SESSION commands. Pure: no connection, no state. */
+/* Parses and validates the arguments of LOCK and SESSION commands. No I/O. */
 #include <string.h>
 
 #include "base/base.h"
@@ -7,7 +7,7 @@
 #include "raft/state/hash.h"
 
 enum {
-    OWNER = 1, /* which options a command has */
+    OWNER = 1, /* option flags */
     PX = 2,
     WAIT = 4,
     SHARED = 8,
@@ -15,7 +15,7 @@ enum {
     SESSION = 32,
     REQ = 64,
     ALL = 128,
-    QUEUE_MAX = 16384, /* that wait for one lock */
+    QUEUE_MAX = 16384, /* waiters per lock */
     REQ_MAX = 128,     /* bytes */
 };
 
@@ -24,10 +24,10 @@ enum {
 #define AT(member) offsetof(struct kw_lock_request, member)
 /* SESSION is last, because it also describes the first argument of SESSION KEEP and CLOSE. */
 static const struct option {
-    const char *word;
+    const char *name;
     unsigned option;
-    size_t member; /* where its number goes, if it takes one */
-    uint64_t least, most;
+    size_t member; /* offset of its numeric field, if it has one */
+    uint64_t min, max;
 } options[] = {
     {"owner", OWNER, 0, 0, 0},
     {"req", REQ, 0, 0, 0},
@@ -57,7 +57,7 @@ static const struct command {
 
 /* ---- names ---- */
 
-/* Keeps them sorted: the same locks are the same request, in whatever order they are named. */
+/* Inserts a name in sorted order, so that the order of the arguments does not affect the request. */
 static bool add_name(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *name) {
     unsigned at = request->name_count;
     if (name->len == 0 || name->len > KW_LOCK_NAME_MAX) {
@@ -77,8 +77,9 @@ static bool add_name(struct kw_str *out, struct kw_lock_request *request, const 
     return true;
 }
 
-/* The first word is a name whatever it is; the names end before OWNER. Returns how many there are, 0 after an error. */
-static size_t take_names(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *args, size_t count) {
+/* Parses the names up to OWNER. The first argument is always a name. Returns their count, or 0 after an error. */
+static size_t parse_names(struct kw_str *out, struct kw_lock_request *request, const struct kw_arg *args,
+                          size_t count) {
     size_t at = 0;
     while (at < count && (at == 0 || !kw_arg_is(&args[at], "owner"))) {
         if (!add_name(out, request, &args[at++])) return 0;
@@ -88,58 +89,59 @@ static size_t take_names(struct kw_str *out, struct kw_lock_request *request, co
 
 /* ---- options ---- */
 
-static bool take_number(struct kw_str *out, struct kw_lock_request *request, const struct option *row,
-                        const struct kw_arg *arg) {
+static bool parse_number(struct kw_str *out, struct kw_lock_request *request, const struct option *row,
+                         const struct kw_arg *arg) {
     uint64_t value;
-    if (!kw_api_u64(arg, &value) || value < row->least || value > row->most) {
-        return KW_API_REJECT(out, "ERR %s must be between %llu and %llu", row->word, (unsigned long long)row->least,
-                             (unsigned long long)row->most);
+    if (!kw_api_u64(arg, &value) || value < row->min || value > row->max) {
+        return KW_API_REJECT(out, "ERR %s must be between %llu and %llu", row->name, (unsigned long long)row->min,
+                             (unsigned long long)row->max);
     }
     memcpy((char *)request + row->member, &value, sizeof(value));
     return true;
 }
 
-static bool take_text(struct kw_str *out, struct kw_arg *to, const char *what, size_t most, const struct kw_arg *arg) {
+static bool parse_text(struct kw_str *out, struct kw_arg *to, const char *label, size_t max_len,
+                       const struct kw_arg *arg) {
     *to = *arg;
-    if (arg->len > 0 && arg->len <= most) return true;
-    return KW_API_REJECT(out, "ERR the %s must be 1 to %zu bytes long", what, most);
+    if (arg->len > 0 && arg->len <= max_len) return true;
+    return KW_API_REJECT(out, "ERR the %s must be 1 to %zu bytes long", label, max_len);
 }
 
-/* Returns NULL if the word is not an option. */
-static const struct option *find_option(const struct kw_arg *word) {
+/* Returns NULL if the argument is not an option. */
+static const struct option *find_option(const struct kw_arg *arg) {
     for (size_t i = 0; i < KW_ARRAY_LEN(options); i++) {
-        if (kw_arg_is(word, options[i].word)) return &options[i];
+        if (kw_arg_is(arg, options[i].name)) return &options[i];
     }
     return NULL;
 }
 
-/* False after an error was written. `value` is the word behind the option. */
-static bool take_option(struct kw_str *out, struct kw_api_lock_words *words, const struct option *row,
-                        const struct kw_arg *value) {
+/* Parses one option, whose argument is `value`. Returns false after writing an error. */
+static bool parse_option(struct kw_str *out, struct kw_api_lock_args *parsed, const struct option *row,
+                         const struct kw_arg *value) {
     switch (row->option) {
-    case SHARED: words->request.kind = KW_LOCK_SHARED; return true;
-    case ALL: words->request.all = 1; return true;
-    case OWNER: return take_text(out, &words->request.owner, "owner", KW_LOCK_OWNER_MAX, value);
-    case REQ: return take_text(out, &words->req, "REQ ID", REQ_MAX, value);
-    default: return take_number(out, &words->request, row, value);
+    case SHARED: parsed->request.kind = KW_LOCK_SHARED; return true;
+    case ALL: parsed->request.release_all = 1; return true;
+    case OWNER: return parse_text(out, &parsed->request.owner, "owner", KW_LOCK_OWNER_MAX, value);
+    case REQ: return parse_text(out, &parsed->req, "REQ ID", REQ_MAX, value);
+    default: return parse_number(out, &parsed->request, row, value);
     }
 }
 
-static bool take_options(struct kw_str *out, const struct command *command, const struct kw_arg *args, size_t count,
-                         struct kw_api_lock_words *words, unsigned *given) {
+static bool parse_options(struct kw_str *out, const struct command *command, const struct kw_arg *args, size_t count,
+                          struct kw_api_lock_args *parsed, unsigned *given) {
     for (size_t at = 0; at < count; at++) {
         const struct option *row = find_option(&args[at]);
         unsigned option = row ? row->option & command->options & ~*given : 0;
-        bool alone = option & (SHARED | ALL);
-        if (option == 0 || (!alone && at + 1 == count)) return KW_API_REJECT(out, "ERR syntax error");
+        bool is_flag = option & (SHARED | ALL);
+        if (option == 0 || (!is_flag && at + 1 == count)) return KW_API_REJECT(out, "ERR syntax error");
         *given |= option;
-        if (!take_option(out, words, row, alone ? NULL : &args[++at])) return false;
+        if (!parse_option(out, parsed, row, is_flag ? NULL : &args[++at])) return false;
     }
     return true;
 }
 
-/* What no option says by itself. */
-static bool judge(struct kw_str *out, enum kw_lock_op op, struct kw_lock_request *request, unsigned given) {
+/* Checks for required and conflicting options. */
+static bool check_options(struct kw_str *out, enum kw_lock_op op, struct kw_lock_request *request, unsigned given) {
     if (commands[op].needed & ~given) return KW_API_REJECT(out, "ERR syntax error");
     if (op != KW_LOCK_ACQUIRE) return true;
     if (!(given & (PX | SESSION)))
@@ -149,27 +151,27 @@ static bool judge(struct kw_str *out, enum kw_lock_op op, struct kw_lock_request
     return true;
 }
 
-bool kw_api_lock_read(struct kw_str *out, enum kw_lock_op op, const struct kw_arg *args, size_t count,
-                      struct kw_api_lock_words *words) {
+bool kw_api_lock_parse(struct kw_str *out, enum kw_lock_op op, const struct kw_arg *args, size_t count,
+                       struct kw_api_lock_args *parsed) {
     const struct command *command = &commands[op];
     size_t used = 0;
     unsigned given = 0;
-    *words = (struct kw_api_lock_words){.request = {.op = op}};
-    if (op == KW_LOCK_ACQUIRE) words->request.queue_max = QUEUE_MAX;
+    *parsed = (struct kw_api_lock_args){.request = {.op = op}};
+    if (op == KW_LOCK_ACQUIRE) parsed->request.queue_max = QUEUE_MAX;
     if (command->names) {
-        used = take_names(out, &words->request, args, count);
+        used = parse_names(out, &parsed->request, args, count);
         if (used == 0) return false;
     } else if (op != KW_SESSION_OPEN) {
-        if (!take_number(out, &words->request, &options[KW_ARRAY_LEN(options) - 1], &args[used++])) return false;
+        if (!parse_number(out, &parsed->request, &options[KW_ARRAY_LEN(options) - 1], &args[used++])) return false;
     }
-    return take_options(out, command, args + used, count - used, words, &given) &&
-           judge(out, op, &words->request, given);
+    return parse_options(out, command, args + used, count - used, parsed, &given) &&
+           check_options(out, op, &parsed->request, given);
 }
 
-void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_lock_words *words) {
-    const struct kw_lock_request *request = &words->request;
+void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_lock_args *parsed) {
+    const struct kw_lock_request *request = &parsed->request;
     memset(out, 0, KW_REQUEST_ID_SIZE);
-    if (words->req.len == 0) return;
+    if (parsed->req.len == 0) return;
     uint64_t seed = request->op;
     /* Two users that pick the same REQ must get different sessions. */
     if (request->op == KW_SESSION_OPEN && request->user > KW_LOCK_ADMIN) seed ^= request->user;
@@ -177,6 +179,6 @@ void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_l
     for (unsigned i = 0; i < request->name_count; i++) {
         seed = kw_hash64(request->names[i].data, request->names[i].len, seed);
     }
-    kw_put64(out, kw_hash64(words->req.data, words->req.len, seed) | 1); /* all zero stands for none */
-    kw_put64(out + 8, kw_hash64(words->req.data, words->req.len, ~seed));
+    kw_put64(out, kw_hash64(parsed->req.data, parsed->req.len, seed) | 1); /* all zeros means no ID */
+    kw_put64(out + 8, kw_hash64(parsed->req.data, parsed->req.len, ~seed));
 }

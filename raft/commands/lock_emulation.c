@@ -1,13 +1,13 @@
 /*
- * KEYWAY RECIPE: one command of a lock library, for a proxy (raft/state/emulation/emulation.h says what becomes of it).
+ * KEYWAY RECIPE: runs one command of a lock library for a proxy. raft/state/emulation/emulation.h has the semantics.
  *
- * The happy path is that of LOCK (lock.c): what changes something is submitted as a record; what does not, such as the
- * poll for a lock that is taken, is answered from the state once a majority has confirmed that it is current.
+ * As with LOCK (lock.c), a command that changes state is submitted as a record. One that does not, such as polling a
+ * held lock, is served as a linearizable read.
  *
- * A proxy repeats a request under its id until it has an answer. When its client has left, what was taken for it is
- * given back. Messages that a script has published go to the Redis nodes from here.
+ * A proxy retries a request under the same ID until it gets a reply. If its client has disconnected, locks acquired for
+ * it are released. Messages that a script publishes are forwarded to the Redis nodes from here.
  *
- * Every trial run and submission waits for its turn in the scheduler (scheduler.h).
+ * Every trial run and submission goes through the scheduler (scheduler.h).
  */
 #include <string.h>
 
@@ -22,83 +22,83 @@
 
 struct emulation {
     struct kw_scheduler scheduler;
-    uint64_t stood_ms, since_ms; /* the state's clock and this node's at the same moment; since_ms is 0 if unknown */
+    uint64_t base_ms, since_ms; /* the state's clock and this node's at the same moment; since_ms is 0 if unknown */
 };
 
 static struct emulation *state_of(const struct kw_api *api) {
     return kw_api_feature_state(api, &kw_lock_emulation_feature);
 }
 
-/* A request under way. */
-struct recipe_call {
-    struct kw_str value; /* of its record */
+/* A request in flight. */
+struct emulation_call {
+    struct kw_str value; /* the record's value */
     unsigned char id[KW_REQUEST_ID_SIZE];
     bool has_id;
-    bool pipelined; /* it follows unanswered requests of its connection, so a trial run could miss their writes */
+    bool pipelined; /* earlier requests are pending, so a trial run could miss their writes */
     struct kw_job job;
 };
 
-/* Of one call at a time: it is large. */
-static struct kw_recipe_request request;
+/* Scratch space for one call at a time. Too large for the stack. */
+static struct kw_emulation_request request;
 
-static void recipe_call_free(void *own) {
-    struct recipe_call *call = own;
+static void emulation_call_free(void *data) {
+    struct emulation_call *call = data;
     kw_str_deinit(&call->value);
     kw_free(call);
 }
 
 static void finish(struct kw_api_pending *pending) {
-    struct recipe_call *call = pending->own;
+    struct emulation_call *call = pending->data;
     kw_job_finish(&call->job);
     kw_api_pending_done(pending);
 }
 
 /* ---- time ---- */
 
-/* The clock of the state, as it goes on while this node leads. */
+/* Returns the replicated clock, extrapolated by the time that has passed on this leader. */
 static uint64_t now_ms(struct kw_api *api) {
     struct emulation *emulation = state_of(api);
-    uint64_t stood = kw_recipe_clock(kw_api_state(api)), now = kw_clock_ms();
-    if (stood == 0) return kw_clock_wall_us() / 1000;
-    if (emulation->since_ms == 0 || emulation->stood_ms + (now - emulation->since_ms) < stood) {
+    uint64_t state_ms = kw_emulation_clock(kw_api_state(api)), now = kw_clock_ms();
+    if (state_ms == 0) return kw_clock_wall_us() / 1000;
+    if (emulation->since_ms == 0 || emulation->base_ms + (now - emulation->since_ms) < state_ms) {
         emulation->since_ms = now;
-        emulation->stood_ms = stood;
+        emulation->base_ms = state_ms;
     }
-    return emulation->stood_ms + (now - emulation->since_ms);
+    return emulation->base_ms + (now - emulation->since_ms);
 }
 
 static void on_role(struct kw_api *api) {
     state_of(api)->since_ms = 0;
 }
 
-static void submit_alone(struct kw_api *api, enum kw_recipe_op op, const unsigned char *id) {
+static void submit_internal(struct kw_api *api, enum kw_emulation_op op, const unsigned char *id) {
     struct kw_str value = {0};
-    request = (struct kw_recipe_request){.op = op, .now_ms = now_ms(api)};
+    request = (struct kw_emulation_request){.op = op, .now_ms = now_ms(api)};
     if (id) memcpy(request.id, id, sizeof(request.id));
-    kw_recipe_request_write(&value, &request);
-    struct kw_record record = {.type = KW_RECORD_RECIPE, .value = value.data, .value_len = value.len};
+    kw_emulation_request_write(&value, &request);
+    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
     kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
     kw_str_deinit(&value);
 }
 
 /* Advances the replicated clock, so that keys expire. */
 static void on_tick(struct kw_api *api) {
-    if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER || !kw_recipe_needs_time(kw_api_state(api))) return;
-    submit_alone(api, KW_RECIPE_TICK, NULL);
+    if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER || !kw_emulation_needs_time(kw_api_state(api))) return;
+    submit_internal(api, KW_EMULATION_TICK, NULL);
 }
 
-/* ---- answers ---- */
+/* ---- replies ---- */
 
-static void publish(struct kw_api *api, const struct kw_recipe_answer *answer) {
-    if (answer->message_count == 0) return;
-    struct kw_resp_cursor messages = {answer->messages.data, answer->messages.data + answer->messages.len};
+static void publish(struct kw_api *api, const struct kw_emulation_reply *stored) {
+    if (stored->message_count == 0) return;
+    struct kw_resp_cursor messages = {stored->messages.data, stored->messages.data + stored->messages.len};
     struct kw_resp_item channel, text;
     while (kw_resp_next(&messages, &channel) && kw_resp_next(&messages, &text)) {
         kw_failover_publish(api->failover, &channel.at, &text.at);
     }
 }
 
-/* The reply is RESP2, in which only nil has another form. */
+/* Appends a stored RESP2 reply. Only nil needs converting for RESP3. */
 static void append_reply(struct kw_str *out, const struct kw_arg *reply, int resp) {
     for (const char *at = reply->data, *end = at + reply->len; at < end;) {
         const char *next = (const char *)memchr(at, '\n', (size_t)(end - at)) + 1;
@@ -116,8 +116,8 @@ static void submit(struct kw_api_pending *pending);
 
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    struct recipe_call *call = pending->own;
-    struct kw_recipe_answer answer;
+    struct emulation_call *call = pending->data;
+    struct kw_emulation_reply stored;
     struct kw_api *api = pending->api;
     if (!code && result->code == KW_ELIMIT) { /* its log entry reached the work limit first */
         submit(pending);
@@ -125,40 +125,40 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
     }
     if (!code) kw_job_charge(&call->job, result->work);
     if (code) {
-        kw_api_lock_outcome(api, &pending->reply, code);
+        kw_api_lock_error(api, &pending->reply, code);
     } else if (result->code) {
-        kw_api_refusal(&pending->reply, result);
-    } else if (!api->raft_node || !kw_recipe_answer(kw_api_state(api), result->version, &answer)) {
+        kw_api_result_error(&pending->reply, result);
+    } else if (!api->raft_node || !kw_emulation_reply(kw_api_state(api), result->version, &stored)) {
         kw_str_resp_error(&pending->reply, "INDOUBT the command was applied, but its reply is no longer stored");
     } else {
-        publish(api, &answer);
-        append_reply(&pending->reply, &answer.reply, pending->resp);
-        bool left = pending->client_left && call->has_id;
-        bool safe = kw_meta_state_level(kw_api_state(api)) >= KW_RECIPE_CONFIRM_LEVEL;
-        if (left && safe && answer.took) submit_alone(api, KW_RECIPE_TAKE_BACK, call->id);
+        publish(api, &stored);
+        append_reply(&pending->reply, &stored.reply, pending->resp);
+        bool canceled = pending->client_left && call->has_id;
+        bool safe = kw_meta_state_level(kw_api_state(api)) >= KW_EMULATION_CONFIRM_LEVEL;
+        if (canceled && safe && stored.revocable) submit_internal(api, KW_EMULATION_ROLLBACK, call->id);
     }
     finish(pending);
 }
 
-/* ---- on the way ---- */
+/* ---- submission ---- */
 
 static void submit(struct kw_api_pending *pending) {
-    struct recipe_call *call = pending->own;
-    struct kw_record record = {.type = KW_RECORD_RECIPE, .value = call->value.data, .value_len = call->value.len};
+    struct emulation_call *call = pending->data;
+    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = call->value.data, .value_len = call->value.len};
     if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
     kw_api_submit_for(pending, &record, on_submitted);
 }
 
 /* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
-static bool is_idle(struct kw_api *api, struct recipe_call *call, struct kw_str *out) {
+static bool is_noop(struct kw_api *api, struct emulation_call *call, struct kw_str *out) {
     uint64_t work;
     if (!api->raft_node || kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) return false;
     const struct kw_meta_state *state = kw_api_state(api);
-    if (call->has_id && kw_meta_state_knows(state, call->id)) return false;
-    bool ok = kw_recipe_request_read(&request, call->value.data, call->value.len);
+    if (call->has_id && kw_meta_state_has_request(state, call->id)) return false;
+    bool ok = kw_emulation_request_read(&request, call->value.data, call->value.len);
     KW_ASSERT(ok);
     request.now_ms = now_ms(api);
-    bool idle = kw_recipe_look(state, &request, out, &work);
+    bool idle = kw_emulation_dry_run(state, &request, out, &work);
     kw_job_charge(&call->job, work);
     return idle;
 }
@@ -169,7 +169,7 @@ static void run_confirmed(void *ctx) {
     struct kw_str reply = {0};
     if (kw_api_pending_is_abandoned(pending)) {
         finish(pending);
-    } else if (is_idle(pending->api, pending->own, &reply)) {
+    } else if (is_noop(pending->api, pending->data, &reply)) {
         append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
         finish(pending);
     } else {
@@ -180,10 +180,10 @@ static void run_confirmed(void *ctx) {
 
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    struct recipe_call *call = pending->own;
+    struct emulation_call *call = pending->data;
     (void)result;
     if (code) {
-        kw_api_lock_outcome(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+        kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
         finish(pending);
         return;
     }
@@ -193,9 +193,9 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_result *resul
 
 static void run_first(void *ctx) {
     struct kw_api_pending *pending = ctx;
-    struct recipe_call *call = pending->own;
+    struct emulation_call *call = pending->data;
     struct kw_str reply = {0};
-    bool idle = !call->pipelined && is_idle(pending->api, call, &reply);
+    bool idle = !call->pipelined && is_noop(pending->api, call, &reply);
     kw_str_deinit(&reply);
     if (!idle) {
         submit(pending);
@@ -206,11 +206,11 @@ static void run_first(void *ctx) {
 }
 
 /* Removes USER and its value from the arguments. Returns the name, which is never empty. */
-static struct kw_arg take_user(struct kw_api_call *call) {
+static struct kw_arg strip_user(struct kw_api_call *call) {
     struct kw_arg user = {"default", 7};
     if (call->arg_count < 4 || !kw_arg_is(&call->args[0], "user")) return user;
     if (call->args[1].len > 0) user = call->args[1];
-    if (user.len > KW_RECIPE_USER_MAX) user.len = KW_RECIPE_USER_MAX;
+    if (user.len > KW_EMULATION_USER_MAX) user.len = KW_EMULATION_USER_MAX;
     call->args += 2;
     call->arg_count -= 2;
     return user;
@@ -218,45 +218,46 @@ static struct kw_arg take_user(struct kw_api_call *call) {
 
 static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
     const struct kw_meta_settings *settings = api->options.settings;
-    if (kw_raft_node_level(api->raft_node) < KW_RECIPE_LIMITS_LEVEL) return;
+    if (kw_raft_node_level(api->raft_node) < KW_EMULATION_LIMITS_LEVEL) return;
     request.user = *user;
-    request.quota = (struct kw_recipe_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
+    request.quota =
+        (struct kw_emulation_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
 }
 
-/* Reads the words to the present request. False after an error was written. */
+/* Parses the arguments into `request` and encodes it to `value`. Returns false after writing an error. */
 static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
     uint64_t db;
-    if (!kw_api_u64(&call->args[0], &db) || db >= KW_RECIPE_DATABASES)
+    if (!kw_api_u64(&call->args[0], &db) || db >= KW_EMULATION_DATABASES)
         return KW_API_REJECT(call->out, "ERR DB index is out of range");
-    request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
+    request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
     set_quota(call->api, user);
     size_t count = call->arg_count - 1;
-    if (count <= KW_RECIPE_WORDS_MAX) {
-        memcpy(request.words, call->args + 1, count * sizeof(*request.words));
-        request.count = (unsigned)count;
-        kw_recipe_request_write(value, &request);
-        if (value->len <= KW_RECIPE_BYTES_MAX) return true;
+    if (count <= KW_EMULATION_ARGS_MAX) {
+        memcpy(request.argv, call->args + 1, count * sizeof(*request.argv));
+        request.argc = (unsigned)count;
+        kw_emulation_request_write(value, &request);
+        if (value->len <= KW_EMULATION_BYTES_MAX) return true;
     }
     return KW_API_REJECT(call->out, "ERR a command on the lock prefix is limited to %d arguments and %d bytes",
-                         KW_RECIPE_WORDS_MAX, KW_RECIPE_BYTES_MAX);
+                         KW_EMULATION_ARGS_MAX, KW_EMULATION_BYTES_MAX);
 }
 
-/* KEYWAY RECIPE [USER name] database word [word ...] */
-static void handle_recipe(struct kw_api_call *call) {
+/* KEYWAY RECIPE [USER name] database command [arg ...] */
+static void handle_emulated_command(struct kw_api_call *call) {
     struct kw_str value = {0};
-    const struct kw_arg user = take_user(call);
+    const struct kw_arg user = strip_user(call);
     if (!read_request(call, &user, &value)) {
         kw_str_deinit(&value);
         return;
     }
-    struct recipe_call *own = kw_calloc(1, sizeof(*own));
-    own->value = value;
-    own->has_id = call->has_id;
-    memcpy(own->id, call->request_id, sizeof(own->id));
-    own->pipelined = call->session->head != NULL;
-    struct kw_api_pending *pending = kw_api_later_with(call, own, recipe_call_free);
-    own->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
-    if (kw_job_add(&state_of(call->api)->scheduler, &own->job, &user)) return;
+    struct emulation_call *data = kw_calloc(1, sizeof(*data));
+    data->value = value;
+    data->has_id = call->has_id;
+    memcpy(data->id, call->request_id, sizeof(data->id));
+    data->pipelined = call->session->head != NULL;
+    struct kw_api_pending *pending = kw_api_defer_with(call, data, emulation_call_free);
+    data->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
+    if (kw_job_add(&state_of(call->api)->scheduler, &data->job, &user)) return;
     kw_str_resp_error(&pending->reply, "BUSY too many commands of this user are waiting on the lock prefix. No changes "
                                        "were made. Try again later");
     finish(pending);
@@ -279,12 +280,12 @@ static void on_free(struct kw_api *api) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
-    {"keyway|recipe", -4, KW_API_WRITE, 0, handle_recipe, 0, "[USER <name>] <database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
+static const struct kw_api_command commands[] = {
+    {"keyway|recipe", -4, KW_API_WRITE, 0, handle_emulated_command, 0, "[USER <name>] <database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_lock_emulation_feature = {rows,
-                                                         KW_ARRAY_LEN(rows),
+const struct kw_api_feature kw_lock_emulation_feature = {commands,
+                                                         KW_ARRAY_LEN(commands),
                                                          sizeof(struct emulation),
                                                          {[KW_API_ON_OPEN] = on_open,
                                                           [KW_API_ON_ROLE] = on_role,

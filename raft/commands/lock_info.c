@@ -1,7 +1,6 @@
 /* LOCK INFO, LOCK LIST, SESSION LIST and KEYWAY HOLDERS. These are linearizable reads, which only the leader serves. */
 
 #include "base/base.h"
-#include "raft/commands/features.h"
 #include "raft/commands/locks.h"
 
 enum { SHOWN_MAX = 100, COUNT = 100, COUNT_MAX = 1000, LISTED_MAX = 128 };
@@ -23,7 +22,7 @@ static void print_claim(struct kw_api_call *call, const struct kw_claim *claim) 
     kw_str_resp_named_int(call->out, "session", (long long)claim->session);
 }
 
-/* The first SHOWN_MAX of a list. */
+/* Writes up to SHOWN_MAX claims of a list. */
 static void print_claims(struct kw_api_call *call, const char *name, uint64_t count, uint64_t first) {
     struct kw_claim claim;
     uint64_t id = first, left = count < SHOWN_MAX ? count : SHOWN_MAX;
@@ -89,14 +88,14 @@ static void handle_lock_holders(struct kw_api_call *call) {
 
 /* ---- LIST ---- */
 
-/* [cursor [COUNT n]]; false after an error was written. */
-static bool list_args(struct kw_api_call *call, uint64_t *cursor, long long *count) {
+/* Parses [cursor [COUNT n]]. Returns false after writing an error. */
+static bool parse_list_args(struct kw_api_call *call, uint64_t *cursor, long long *count) {
     *cursor = 0;
     *count = COUNT;
     if (call->arg_count > 0 && !kw_api_u64(&call->args[0], cursor))
         return KW_API_REJECT(call->out, "ERR invalid cursor");
     bool counted = call->arg_count == 3 && kw_arg_is(&call->args[1], "count") && kw_api_int(&call->args[2], count);
-    if ((call->arg_count > 1 && !counted) || *count < 1) return kw_api_syntax(call);
+    if ((call->arg_count > 1 && !counted) || *count < 1) return kw_api_syntax_error(call);
     if (*count > COUNT_MAX) *count = COUNT_MAX;
     return true;
 }
@@ -121,7 +120,7 @@ static void handle_lock_list(struct kw_api_call *call) {
     struct kw_lock lock;
     uint64_t cursor;
     long long count;
-    if (!list_args(call, &cursor, &count)) return;
+    if (!parse_list_args(call, &cursor, &count)) return;
     for (; count > 0 && kw_lock_next(kw_api_state(call->api), &cursor, &name, &lock); count--, page.count++) {
         kw_api_lock_row(call, &page.items, &name, &lock);
     }
@@ -133,7 +132,7 @@ static void handle_session_list(struct kw_api_call *call) {
     struct kw_lock_session session;
     uint64_t cursor, id;
     long long count, scanned = 0;
-    if (!list_args(call, &cursor, &count)) return;
+    if (!parse_list_args(call, &cursor, &count)) return;
     /* Other users' sessions count toward COUNT, which bounds the work of one call. */
     for (; scanned < count && kw_lock_session_next(kw_api_state(call->api), &cursor, &id, &session); scanned++) {
         if (call->user && !kw_lock_session_allows(&session, call->user)) continue;
@@ -147,11 +146,11 @@ static void handle_session_list(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
-    {"keyway|holders", 4, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_lock_holders, 0, "<name> <token>", "Return the fencing tokens of a lock's holders, or nil if the token is not among them. Used by proxies."},
-    {"lock|info", 3, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_lock_info, 0, "<name>", "Return the holders and waiters of a lock."},
-    {"lock|list", -2, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_lock_list, 0, "[<cursor> [COUNT <n>]]", "Iterate over the locks, returning the name, kind, holders and waiters of each."},
-    {"session|list", -2, KW_API_READ, KW_API_INSIST | KW_API_LOCKS, handle_session_list, 0, "[<cursor> [COUNT <n>]]", "Iterate over the sessions, returning the ID, lease in milliseconds and lock count of each."},
+static const struct kw_api_command commands[] = {
+    {"keyway|holders", 4, KW_API_READ, KW_API_LEADER_ONLY | KW_API_LOCKS, handle_lock_holders, 0, "<name> <token>", "Return the fencing tokens of a lock's holders, or nil if the token is not among them. Used by proxies."},
+    {"lock|info", 3, KW_API_READ, KW_API_LEADER_ONLY | KW_API_LOCKS, handle_lock_info, 0, "<name>", "Return the holders and waiters of a lock."},
+    {"lock|list", -2, KW_API_READ, KW_API_LEADER_ONLY | KW_API_LOCKS, handle_lock_list, 0, "[<cursor> [COUNT <n>]]", "Iterate over the locks, returning the name, kind, holders and waiters of each."},
+    {"session|list", -2, KW_API_READ, KW_API_LEADER_ONLY | KW_API_LOCKS, handle_session_list, 0, "[<cursor> [COUNT <n>]]", "Iterate over the sessions, returning the ID, lease in milliseconds and lock count of each."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_lock_info_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_lock_info_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

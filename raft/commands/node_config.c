@@ -6,7 +6,6 @@
 #include "cluster/topology/node_config.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/commands/features.h"
 #include "raft/commands/health.h"
 #include "raft/failover/maintenance.h"
 
@@ -34,7 +33,7 @@ static void on_written(void *ctx, int code, const struct kw_meta_result *result)
 
 /* Submits a record for each name. A PUT takes its value from the argument after the name. */
 static void write_settings(struct kw_api_call *call, enum kw_record_type type) {
-    struct kw_api_pending *pending = kw_api_later(call);
+    struct kw_api_pending *pending = kw_api_defer(call);
     struct kw_str name = {0};
     bool has_values = type == KW_RECORD_PUT;
     pending->waiting = 1; /* until all are submitted */
@@ -59,13 +58,13 @@ static void handle_set(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     const struct kw_map *map = kw_meta_state_map(state);
     if (call->arg_count % 2) {
-        kw_api_syntax(call);
+        kw_api_syntax_error(call);
         return;
     }
     for (size_t i = 0; i < call->arg_count; i += 2) {
         if (kw_node_config_is_storable(&call->args[i])) continue;
         kw_str_resp_error(call->out, "ERR '%.*s' is a secret or a per-node setting and cannot be stored",
-                          kw_api_shown(&call->args[i]), call->args[i].data);
+                          kw_api_echo_len(&call->args[i]), call->args[i].data);
         return;
     }
     if (!kw_api_require_leader(call)) return;
@@ -84,7 +83,7 @@ static void handle_del(struct kw_api_call *call) {
 void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list) {
     for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_KINDS; kind++) {
         struct kw_str message = {0};
-        if (kw_tender_problem(kw_failover_tender(api->failover), kind, &message))
+        if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
             kw_api_list_printf(list, "%s", message.data);
         kw_str_deinit(&message);
     }
@@ -97,7 +96,7 @@ static void handle_problems(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"keyway|nodeconfig", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|nodeconfig|del", -4, KW_API_WRITE, 0, handle_del, 0, "<name> [<name> ...]", "Forget stored Redis settings. The nodes keep their current values."},
     {"keyway|nodeconfig|list", 3, KW_API_READ, 0, handle_list, 0, "", "Return the Redis settings that are reapplied to nodes that restart or join."},
@@ -105,4 +104,4 @@ static const struct kw_api_row rows[] = {
     {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_node_config_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_node_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

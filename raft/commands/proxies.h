@@ -4,7 +4,7 @@
 
 #include "raft/api/call.h"
 
-/* What a proxy can acknowledge, each with a version. */
+/* The versioned events that a proxy acknowledges. */
 enum kw_proxy_ack {
     KW_PROXY_FENCED,  /* it no longer uses the primary that this failover replaces */
     KW_PROXY_FLUSHED, /* it has carried out this script flush */
@@ -20,16 +20,16 @@ bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack);
 bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version);
 /* Returns true if every recently seen proxy has acknowledged that script flush. */
 bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version);
-/* A proxy reads the families, and so has to agree to changes from now on. Returns how many others there are. */
-size_t kw_api_proxy_begins(struct kw_api *api, const struct kw_arg *id);
-/* Appends the proxies that have not agreed to that phase of a change. */
-void kw_api_proxies_disagree(struct kw_api *api, uint64_t version, struct kw_api_list *list);
+/* Records that a proxy has read the families and must acknowledge changes. Returns the number of other proxies. */
+size_t kw_api_proxy_starting(struct kw_api *api, const struct kw_arg *id);
+/* Appends the proxies that have not acknowledged that phase of a change. */
+void kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw_api_list *list);
 
 /* ---- families.c */
-uint64_t kw_api_families_version(const struct kw_api *api); /* of those in force; 0: none were ever set */
-/* A proxy is forgotten because it is silent. It may serve clients still. */
-void kw_api_families_lost(struct kw_api *api, const struct kw_ptable_item *proxy);
-/* The proxy is back, or has ended; `address`: another one is there now; NULL: nobody. */
-void kw_api_families_found(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address);
+uint64_t kw_api_families_version(const struct kw_api *api); /* of the active families; 0 if never set */
+/* Records that a proxy's registration expired. It may still be serving clients. */
+void kw_api_families_mark_unreachable(struct kw_api *api, const struct kw_ptable_item *proxy);
+/* Clears that record for proxy `id`, and for any proxy at `address` (may be NULL), which has been replaced. */
+void kw_api_families_clear_unreachable(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address);
 
 #endif

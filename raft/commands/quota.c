@@ -1,4 +1,4 @@
-/* See quota.h. The largest values of the settings are derived from the largest backup that can be restored. */
+/* Enforces and reports storage quotas. Their upper bounds derive from the largest backup that can be restored. */
 #include "raft/commands/quota.h"
 
 #include "base/base.h"
@@ -12,8 +12,8 @@
 #define WRITE_QUEUE_BYTES_MAX   (64 * MIB) /* scripts that were admitted but are not applied yet */
 #define OTHER_BYTES_MAX         (16 * MIB) /* slot map, users, settings, request IDs and the overhead of the caches */
 
-_Static_assert(KW_LOCK_QUOTA_MAX + KW_PREFIX_QUOTA_MAX + KW_PREFIX_QUOTA_MAX / KW_RECIPE_RESERVE_DIVISOR +
-                       KW_RECIPE_ANSWER_BYTES_MAX + (uint64_t)KW_RECIPE_SCRIPTS_MAX * KW_RECIPE_VALUE_MAX +
+_Static_assert(KW_LOCK_QUOTA_MAX + KW_PREFIX_QUOTA_MAX + KW_PREFIX_QUOTA_MAX / KW_EMULATION_RESERVE_DIVISOR +
+                       KW_EMULATION_CACHE_BYTES_MAX + (uint64_t)KW_EMULATION_SCRIPTS_MAX * KW_EMULATION_VALUE_MAX +
                        SHARED_SCRIPT_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <=
                    KW_API_BULK_MAX,
                "a backup must fit when every quota and cache is full");
@@ -78,10 +78,10 @@ void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_meta_settings *settings = api->options.settings;
     struct kw_str subject = {0};
     struct kw_arg user;
-    uint64_t user_bytes = kw_recipe_largest_user(kw_api_state(api), &user);
+    uint64_t user_bytes = kw_emulation_largest_user(kw_api_state(api), &user);
     kw_str_printf(&subject, "The lock prefix keys of user '%.*s'", (int)user.len, user.data);
     warn(list, "Locks and sessions", lock_bytes(api), settings->lock_quota, "lock-quota");
-    warn(list, "The keys on the lock prefix", kw_recipe_stored_bytes(kw_api_state(api)), settings->prefix_quota,
+    warn(list, "The keys on the lock prefix", kw_emulation_stored_bytes(kw_api_state(api)), settings->prefix_quota,
          "lock-prefix-quota");
     warn(list, subject.data, user_bytes, settings->prefix_user_quota, "lock-prefix-user-quota");
     kw_str_deinit(&subject);
@@ -95,9 +95,9 @@ void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition
     const struct kw_metric rows[] = {
         {"keyway_meta_lock_bytes", KW_GAUGE, lock_bytes(api), "Storage used by locks and sessions."},
         {"keyway_meta_lock_quota_bytes", KW_GAUGE, (uint64_t)settings->lock_quota, "The lock-quota setting."},
-        {"keyway_meta_lock_prefix_bytes", KW_GAUGE, kw_recipe_stored_bytes(state), "Storage used by keys on the lock prefix."},
+        {"keyway_meta_lock_prefix_bytes", KW_GAUGE, kw_emulation_stored_bytes(state), "Storage used by keys on the lock prefix."},
         {"keyway_meta_lock_prefix_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_quota, "The lock-prefix-quota setting."},
-        {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_recipe_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
+        {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_emulation_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
         {"keyway_meta_lock_prefix_user_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_user_quota, "The lock-prefix-user-quota setting."},
     };
     /* clang-format on */

@@ -1,4 +1,4 @@
-/* A queue exists while its user has jobs. It is in the scheduler's list while one of them may run. */
+/* Round-robin job scheduler. A queue exists while its user has jobs, and is listed while one of them can run. */
 #include "raft/commands/scheduler.h"
 
 #include <string.h>
@@ -8,8 +8,8 @@
 #include "raft/state/emulation/emulation.h"
 
 enum {
-    WINDOW_WORK = 3 * KW_RECIPE_WORK_MAX, /* expected work of one user's jobs in progress */
-    INITIAL_WORK = WINDOW_WORK / 16,      /* expected of a user without a history */
+    WINDOW_WORK = 3 * KW_EMULATION_WORK_MAX, /* expected work of one user's jobs in progress */
+    INITIAL_WORK = WINDOW_WORK / 16,         /* expected of a user without a history */
     DECAY_DIVISOR = 16,
     JOB_OVERHEAD = 1024, /* bytes */
     QUEUE_BYTES_MAX = 32 * 1024 * 1024,
@@ -66,7 +66,7 @@ static void run_jobs(struct kw_scheduler *scheduler) {
     if (scheduler->running) return;
     scheduler->running = true;
     while (!STAILQ_EMPTY(&scheduler->runnable) &&
-           (scheduler->turn_work < KW_RECIPE_BATCH_WORK || scheduler->draining)) {
+           (scheduler->iteration_work < KW_EMULATION_BATCH_WORK || scheduler->draining)) {
         struct kw_job *job = take_job(scheduler);
         if (job) job->run(job->ctx);
     }
@@ -75,9 +75,9 @@ static void run_jobs(struct kw_scheduler *scheduler) {
 
 static void on_idle(uv_idle_t *idle) {
     struct kw_scheduler *scheduler = KW_CONTAINER_OF(idle, struct kw_scheduler, idle);
-    scheduler->turn_work = 0;
+    scheduler->iteration_work = 0;
     run_jobs(scheduler);
-    if (STAILQ_EMPTY(&scheduler->runnable) && scheduler->turn_work == 0) uv_idle_stop(idle);
+    if (STAILQ_EMPTY(&scheduler->runnable) && scheduler->iteration_work == 0) uv_idle_stop(idle);
 }
 
 void kw_scheduler_init(struct kw_scheduler *scheduler, uv_loop_t *loop) {
@@ -133,7 +133,7 @@ void kw_job_charge(struct kw_job *job, uint64_t work) {
     struct kw_job_queue *queue = job->queue;
     queue->expected_work -= queue->expected_work / DECAY_DIVISOR;
     if (queue->expected_work < work) queue->expected_work = work;
-    queue->scheduler->turn_work += work;
+    queue->scheduler->iteration_work += work;
     wake(queue->scheduler);
 }
 

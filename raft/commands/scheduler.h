@@ -2,7 +2,7 @@
  * Shares the leader's event loop among the users of the lock prefix. Each user has a queue of jobs, and the queues are
  * served round robin. Two limits keep heartbeats, failovers and other users' locks responsive during a flood:
  *
- * - One iteration of the event loop runs jobs only until they have used KW_RECIPE_BATCH_WORK work units.
+ * - One iteration of the event loop runs jobs only until they have used KW_EMULATION_BATCH_WORK work units.
  * - The more work a user's recent jobs took, the fewer of them may be in progress, down to one. This bounds the work
  *   that waits in the Raft log ahead of other records.
  *
@@ -35,7 +35,7 @@ struct kw_scheduler {
     uv_idle_t idle; /* the owner closes this handle */
     struct kw_table queues;
     STAILQ_HEAD(, kw_job_queue) runnable; /* the queues that have a runnable job */
-    uint64_t turn_work;                   /* units used in this iteration of the loop */
+    uint64_t iteration_work;              /* units used in this iteration of the loop */
     bool running, draining;
 };
 

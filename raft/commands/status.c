@@ -2,11 +2,10 @@
 
 #include "raft/commands/status.h"
 #include "base/base.h"
-#include "raft/commands/features.h"
 #include "raft/commands/health.h"
 #include "raft/failover/cross_slot.h"
 
-bool kw_api_op_runs(const struct kw_ptable_item *item) {
+bool kw_api_op_is_running(const struct kw_ptable_item *item) {
     return !kw_starts_with(item->value, item->value_len, "move ended");
 }
 
@@ -15,7 +14,7 @@ unsigned kw_api_op_count(const struct kw_api *api) {
     struct kw_ptable_item item;
     uint64_t cursor = 0;
     unsigned count = 0;
-    while (kw_ptable_next(table, &cursor, &item)) count += kw_api_op_runs(&item);
+    while (kw_ptable_next(table, &cursor, &item)) count += kw_api_op_is_running(&item);
     return count;
 }
 
@@ -50,15 +49,15 @@ static void status_cross_slot(struct kw_api_call *call) {
 }
 
 void kw_api_status(struct kw_api_call *call) {
-    struct kw_raft_node_facts facts;
-    kw_raft_node_facts(call->api->raft_node, &facts);
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(call->api->raft_node, &stats);
     kw_str_resp_map(call->out, call->resp, 23);
-    kw_str_resp_named_int(call->out, "id", (long long)facts.id);
+    kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_api_pair_text(call->out, "role",
-                     kw_raft_node_role_name(facts.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : facts.role));
-    kw_str_resp_named_int(call->out, "term", (long long)facts.term);
-    kw_str_resp_named_int(call->out, "leader", (long long)facts.leader_id);
-    kw_api_pair_text(call->out, "leader_address", kw_api_leader_address(&facts).text);
+                     kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
+    kw_str_resp_named_int(call->out, "term", (long long)stats.term);
+    kw_str_resp_named_int(call->out, "leader", (long long)stats.leader_id);
+    kw_api_pair_text(call->out, "leader_address", kw_api_leader_address(&stats).text);
     kw_api_pair_text(call->out, "consistency", call->linear ? "linearizable" : "local");
     kw_api_pair_text(call->out, "cluster", call->api->options.settings->cluster_name);
     kw_str_resp_named_int(call->out, "recovery_epoch",
@@ -76,18 +75,19 @@ void kw_api_status(struct kw_api_call *call) {
     struct kw_api_list warnings = kw_api_warnings(call->api);
     kw_api_list_write(&warnings, call->out);
     kw_str_resp_text(call->out, "members");
-    kw_api_members(&facts, call->out, call->resp);
+    kw_api_members(&stats, call->out, call->resp);
 }
 
-/* Adds what only the leader knows to the recorded text. */
-static void add_detail(struct kw_api_call *call, const char *text, size_t len, bool moves) {
+/* Writes the recorded text of an operation, plus the progress that only the leader knows. */
+static void add_detail(struct kw_api_call *call, const char *text, size_t len, bool is_migration) {
     struct kw_str detail = {0};
-    const char *alarm = moves ? kw_moves_alarm(call->api->moves) : kw_failover_step_error(call->api->failover);
-    unsigned long long keys = moves ? kw_moves_keys(call->api->moves) : 0;
+    const char *alarm =
+        is_migration ? kw_migration_alarm(call->api->migration) : kw_failover_step_error(call->api->failover);
+    unsigned long long keys = is_migration ? kw_migration_keys(call->api->migration) : 0;
     if (keys) kw_str_printf(&detail, "now=%llu ", keys);
-    unsigned pace = moves ? kw_moves_pace(call->api->moves) : 100;
+    unsigned pace = is_migration ? kw_migration_pace(call->api->migration) : 100;
     if (pace < 100) kw_str_printf(&detail, "pace=%u ", pace);
-    if (moves && kw_moves_is_failing(call->api->moves)) kw_str_append_text(&detail, "failing=1 ");
+    if (is_migration && kw_migration_is_failing(call->api->migration)) kw_str_append_text(&detail, "failing=1 ");
     kw_str_append(&detail, text, len);
     if (alarm) kw_str_printf(&detail, " waits=%s", alarm);
     kw_api_pair_bulk(call->out, "detail", detail.data, detail.len);
@@ -104,9 +104,9 @@ void kw_api_ops(struct kw_api_call *call) {
     if (!kw_api_parse_flag(call, 0, "ended", &ended)) return;
     kw_str_resp_array(call->out, ended ? kw_ptable_count(table) - running : running);
     while (kw_ptable_next(table, &cursor, &item)) {
-        if (kw_api_op_runs(&item) == ended) continue;
+        if (kw_api_op_is_running(&item) == ended) continue;
         const char *at = item.value, *end = at + item.value_len;
-        struct kw_arg kind = kw_api_word(&at, end), step = kw_api_word(&at, end);
+        struct kw_arg kind = kw_api_next_token(&at, end), step = kw_api_next_token(&at, end);
         if (at < end) at++;
         kw_str_resp_map(call->out, call->resp, 4);
         kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
@@ -117,9 +117,9 @@ void kw_api_ops(struct kw_api_call *call) {
 }
 
 /* clang-format off */
-static const struct kw_api_row rows[] = {
+static const struct kw_api_command commands[] = {
     {"keyway|ops", -2, KW_API_READ, 0, kw_api_ops, 0, "[ENDED]", "List the running operations. ENDED returns the result of the last slot migration instead."},
     {"keyway|status", 2, KW_API_READ, 0, kw_api_status, 0, "", "Return this node's role, the members of the service, cluster totals and warnings."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_status_feature = {rows, KW_ARRAY_LEN(rows), 0, {0}};
+const struct kw_api_feature kw_status_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -1,9 +1,9 @@
 /*
- * What will hurt when the next Redis node dies. Each kind of fault is a row of a table with its words for one node, for
- * several, and what to do. KEYWAY STATUS has one sentence a kind, however many nodes it is true of; KEYWAY SHARDS has
- * what is true of a shard's own nodes.
+ * Finds conditions that put data or availability at risk when a Redis node fails. A table holds the singular text,
+ * plural text and advice for each kind of fault. KEYWAY STATUS reports one message per kind, and KEYWAY SHARDS reports
+ * the faults of each shard's nodes.
  *
- * What is not known yet is no fault. Nor is it one of a replica that its primary is down: the failover will say.
+ * Unknown state is not a fault. A replica is not checked while its primary is down, because failover reports that.
  */
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -14,33 +14,44 @@
 #include "raft/failover/cross_slot.h"
 
 enum {
-    FAR_BEHIND = 8 * 1024 * 1024, /* bytes that a replica lacks of what its primary had a second earlier */
-    UNLINKED_MS = 10000,          /* a shorter time without a link is how every copy begins */
-    NAMED_MAX = 4,                /* nodes that a sentence names; the others are counted */
+    LAG_BYTES_MAX = 8 * 1024 * 1024, /* bytes behind the primary's offset of a second earlier */
+    UNLINKED_MS = 10000,             /* every sync starts with a shorter link outage */
+    LISTED_MAX = 4,                  /* nodes listed per message; the rest are counted */
 };
 
-enum fault { NO_REPLICA, NO_ANSWER, ASTRAY, COPYING, NO_LINK, BEHIND, NOT_SAVED, NO_MODULE, FAULTS };
+enum fault {
+    NO_REPLICA,
+    NO_REACHABLE_REPLICA,
+    NOT_REPLICATING,
+    SYNCING,
+    NO_LINK,
+    LAGGING,
+    NO_PERSISTENCE,
+    NO_MODULE,
+    FAULT_COUNT
+};
 
-static const struct words {
-    const char *one, *several, *advice;
-} words[FAULTS] = {
+static const struct fault_text {
+    const char *singular, *plural, *advice;
+} fault_text[FAULT_COUNT] = {
     [NO_REPLICA] =
         {"has no replica", "have no replica",
          "Failover is not possible without one. Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`."},
-    [NO_ANSWER] = {"has no reachable replica", "have no reachable replica",
-                   "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
-    [ASTRAY] = {"has rejoined but is not yet replicating from the new primary",
-                "have rejoined but are not yet replicating from the new primaries",
-                "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then run "
-                "`FLUSHALL` and `CLUSTER REPLICATE` on it."},
-    [COPYING] = {"is still syncing from its primary", "are still syncing from their primaries",
+    [NO_REACHABLE_REPLICA] =
+        {"has no reachable replica", "have no reachable replica",
+         "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
+    [NOT_REPLICATING] = {"has rejoined but is not yet replicating from the new primary",
+                         "have rejoined but are not yet replicating from the new primaries",
+                         "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then run "
+                         "`FLUSHALL` and `CLUSTER REPLICATE` on it."},
+    [SYNCING] = {"is still syncing from its primary", "are still syncing from their primaries",
                  "A replica cannot be promoted until the sync completes."},
     [NO_LINK] = {"has no replication link to its primary", "have no replication link to their primaries",
                  "New writes will be lost if the primary fails. Check the replica's log. A common cause is a wrong "
                  "'masterauth'."},
-    [BEHIND] = {"is far behind its primary", "are far behind their primaries",
-                "Unreplicated writes will be lost if the primary fails. Check the replica's CPU, disk and network."},
-    [NOT_SAVED] =
+    [LAGGING] = {"is far behind its primary", "are far behind their primaries",
+                 "Unreplicated writes will be lost if the primary fails. Check the replica's CPU, disk and network."},
+    [NO_PERSISTENCE] =
         {"has persistence disabled", "have persistence disabled",
          "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node."},
     [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
@@ -56,11 +67,11 @@ struct finding {
 struct findings {
     const struct kw_api *api;
     const struct kw_map *map;
-    struct finding *list; /* own; room for three of each node */
+    struct finding *list; /* owned; capacity for three per node */
     size_t count;
 };
 
-/* ---- finding */
+/* ---- checks */
 
 static void add(struct findings *all, enum fault fault, unsigned node) {
     all->list[all->count++] = (struct finding){fault, node};
@@ -70,21 +81,21 @@ static bool is_up(const struct kw_probe *probe) {
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms;
 }
 
-static void look_at_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
+static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
     if (!is_up(probe) || !is_up(primary)) return;
     if (!kw_node_info_is_replica(&probe->info)) {
-        add(all, ASTRAY, node);
+        add(all, NOT_REPLICATING, node);
     } else if (probe->info.syncing || probe->info.loading) {
-        add(all, COPYING, node);
+        add(all, SYNCING, node);
     } else if (probe->unlinked_ms) {
         if (kw_clock_ms() - probe->unlinked_ms >= UNLINKED_MS) add(all, NO_LINK, node);
-    } else if (primary->offset_before - probe->info.offset > FAR_BEHIND) {
-        add(all, BEHIND, node);
+    } else if (primary->previous_offset - probe->info.offset > LAG_BYTES_MAX) {
+        add(all, LAGGING, node);
     }
 }
 
-static void look_at_shard(struct findings *all, unsigned shard) {
+static void check_shard(struct findings *all, unsigned shard) {
     const struct kw_map *map = all->map;
     const struct kw_probe *primary = kw_failover_probe(all->api->failover, map->nodes[shard].id);
     unsigned replicas = 0, down = 0;
@@ -92,14 +103,14 @@ static void look_at_shard(struct findings *all, unsigned shard) {
         if (map->nodes[i].primary || map->nodes[i].primary_index != (int)shard) continue;
         const struct kw_probe *probe = kw_failover_probe(all->api->failover, map->nodes[i].id);
         replicas++;
-        down += probe && (probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE);
-        look_at_replica(all, i, primary);
+        down += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
+        check_replica(all, i, primary);
         if (kw_cross_slot_excludes(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
     }
     if (kw_cross_slot_excludes(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
     if (replicas == 0) add(all, NO_REPLICA, shard);
-    if (replicas > 0 && down == replicas) add(all, NO_ANSWER, shard);
-    if (is_up(primary) && !primary->info.appending && primary->save_points < 0) add(all, NOT_SAVED, shard);
+    if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);
+    if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);
 }
 
 static void findings_init(struct findings *all, const struct kw_api *api) {
@@ -108,33 +119,33 @@ static void findings_init(struct findings *all, const struct kw_api *api) {
     all->list = kw_calloc(3 * (size_t)map->node_count + 1, sizeof(*all->list));
 }
 
-static void look_at_all(struct findings *all) {
+static void check_all_shards(struct findings *all) {
     const struct kw_map *map = all->map;
     bool *owns = kw_calloc(map->node_count + 1, sizeof(*owns));
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] >= 0) owns[map->owner[slot]] = true;
     }
     for (unsigned i = 0; i < map->node_count && !map->standalone; i++) {
-        if (owns[i]) look_at_shard(all, i);
+        if (owns[i]) check_shard(all, i);
     }
     kw_free(owns);
 }
 
-/* ---- saying */
+/* ---- messages */
 
-/* "10.0.0.1:6379, 10.0.0.2:6379 and 3 others have no replica: ..."; nothing where it is true of no node. */
+/* Appends a message like "10.0.0.1:6379, 10.0.0.2:6379 and 3 more have no replica. ..." if any node has the fault. */
 static void warn_fault(struct kw_api_list *list, const struct findings *all, enum fault fault) {
     struct kw_str nodes = {0};
     size_t count = 0;
     for (size_t i = 0; i < all->count; i++) {
-        if (all->list[i].fault != fault || count++ >= NAMED_MAX) continue;
+        if (all->list[i].fault != fault || count++ >= LISTED_MAX) continue;
         kw_str_printf(&nodes, "%s%s", count > 1 ? ", " : "",
                       kw_api_node_address(&all->map->nodes[all->list[i].node]).text);
     }
     if (count == 0) return;
-    if (count > NAMED_MAX) kw_str_printf(&nodes, " and %zu more", count - NAMED_MAX);
-    kw_api_list_printf(list, "%s %s. %s", nodes.data, count > 1 ? words[fault].several : words[fault].one,
-                       words[fault].advice);
+    if (count > LISTED_MAX) kw_str_printf(&nodes, " and %zu more", count - LISTED_MAX);
+    kw_api_list_printf(list, "%s %s. %s", nodes.data, count > 1 ? fault_text[fault].plural : fault_text[fault].singular,
+                       fault_text[fault].advice);
     kw_str_deinit(&nodes);
 }
 
@@ -170,7 +181,7 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
     }
     warn_failover_running(list, api);
     for (unsigned i = 0; (text = kw_failover_loss(api->failover, i)); i++) kw_api_list_printf(list, "%s", text);
-    text = kw_moves_alarm(api->moves);
+    text = kw_migration_alarm(api->migration);
     if (text) kw_api_list_printf(list, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", text);
 }
 
@@ -178,11 +189,11 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     struct findings all;
     struct kw_api_list list = {0};
     findings_init(&all, api);
-    look_at_all(&all);
+    check_all_shards(&all);
     warn_operations(&list, api);
     kw_api_disabled_features(api, &list);
     kw_api_node_problems(api, &list);
-    for (enum fault fault = 0; fault < FAULTS; fault++) warn_fault(&list, &all, fault);
+    for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
     kw_quota_warnings(api, &list);
     kw_free(all.list);
     return list;
@@ -192,10 +203,10 @@ void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw
     struct findings all;
     struct kw_api_list list = {0};
     findings_init(&all, api);
-    if (!all.map->standalone) look_at_shard(&all, primary);
+    if (!all.map->standalone) check_shard(&all, primary);
     for (size_t i = 0; i < all.count; i++) {
         kw_api_list_printf(&list, "%s %s", kw_api_node_address(&all.map->nodes[all.list[i].node]).text,
-                           words[all.list[i].fault].one);
+                           fault_text[all.list[i].fault].singular);
     }
     kw_api_list_write(&list, out);
     kw_free(all.list);

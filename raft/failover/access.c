@@ -1,9 +1,9 @@
 /*
- * See failover.h. Decides what the service may do, given the access that the Redis nodes grant it (access.h), and
- * describes what is missing.
+ * Decides what the service may do, given the access that the Redis nodes grant it (access.h), and describes what is
+ * missing.
  *
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
- * automatic failover there, and enables Redis Cluster's own failover on the nodes that let it.
+ * automatic failover there, and enables Redis Cluster's own failover on the nodes that allow it.
  */
 #include <string.h>
 
@@ -18,14 +18,14 @@ enum {
 };
 
 static bool is_down(const struct kw_probe *probe) {
-    return probe->health == KW_HEALTH_SILENT || probe->health == KW_HEALTH_GONE;
+    return probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE;
 }
 
 /* ---- delegation */
 
 /* Settings that were applied before CONFIG was revoked stay in effect until the node restarts. */
 static unsigned not_needed(const struct kw_failover *failover, const struct kw_probe *probe) {
-    return kw_tender_has_configured(failover->tender, probe) ? KW_CAN_CONFIGURE : 0;
+    return kw_maintenance_has_configured(failover->maintenance, probe) ? KW_CAN_CONFIGURE : 0;
 }
 
 static bool prevents_failover(const struct kw_failover *failover, unsigned node) {
@@ -36,14 +36,14 @@ static bool prevents_failover(const struct kw_failover *failover, unsigned node)
 
 void kw_failover_mark_delegated(struct kw_failover *failover) {
     const struct kw_map *map = failover->map;
-    for (unsigned i = 0; i < map->node_count; i++) failover->memories[i].delegated = false;
+    for (unsigned i = 0; i < map->node_count; i++) failover->node_states[i].delegated = false;
     for (unsigned i = 0; i < map->node_count && kw_failover_enabled(failover); i++) {
         int primary = map->nodes[i].primary_index;
-        if (primary >= 0 && prevents_failover(failover, i)) failover->memories[primary].delegated = true;
+        if (primary >= 0 && prevents_failover(failover, i)) failover->node_states[primary].delegated = true;
     }
     for (unsigned i = 0; i < map->node_count; i++) {
         int primary = map->nodes[i].primary_index;
-        if (primary >= 0) failover->memories[i].delegated = failover->memories[primary].delegated;
+        if (primary >= 0) failover->node_states[i].delegated = failover->node_states[primary].delegated;
     }
 }
 
@@ -52,7 +52,7 @@ enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover
     if (!kw_failover_enabled(failover)) return KW_FAILOVER_BY_REDIS;
     if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
     if (kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
-    if (!failover->memories[node].delegated && !prevents_failover(failover, (unsigned)node))
+    if (!failover->node_states[node].delegated && !prevents_failover(failover, (unsigned)node))
         return KW_FAILOVER_BY_KEYWAY;
     /* An election must not race with a promotion that is in flight. */
     return failover->op_version ? KW_FAILOVER_UNDECIDED : KW_FAILOVER_BY_REDIS;
@@ -68,7 +68,8 @@ void kw_failover_restrict(const struct kw_failover *failover, unsigned index, st
     if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
     node->needs_module =
         kw_cross_slot_is_enabled(kw_failover_state(failover)) && !(manual && reason == KW_FAILOVER_FORCED);
-    node->restricted = manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->memories[index].delegated;
+    node->restricted =
+        manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->node_states[index].delegated;
 }
 
 /* ---- descriptions */
@@ -107,7 +108,7 @@ static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *f
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (probe && probe->health == KW_HEALTH_UP) return NULL;
-        if (probe && probe->never_replied && probe->health == KW_HEALTH_SILENT) found = probe;
+        if (probe && probe->never_replied && probe->health == KW_HEALTH_UNRESPONSIVE) found = probe;
     }
     return found;
 }
@@ -116,12 +117,12 @@ bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *
     const struct kw_probe *probe = kw_failover_probe(failover, id);
     if (!probe) return false;
     int node = kw_map_find(failover->map, id);
-    if (node >= 0 && failover->memories[node].process.restarted) return true;
-    if (probe->health == KW_HEALTH_SILENT && probe->never_replied) return !find_protocol_mismatch(failover);
+    if (node >= 0 && failover->node_states[node].process.restarted) return true;
+    if (probe->health == KW_HEALTH_UNRESPONSIVE && probe->never_replied) return !find_protocol_mismatch(failover);
     return is_down(probe) || (probe->info_ms && probe->info.loading);
 }
 
-/* What one metadata node lacks. */
+/* The access problems of one metadata node. */
 struct survey {
     const struct kw_probe *rejecting, *denying, *misconfigured; /* the first node of each kind */
     unsigned rejections, denials, down;
@@ -140,7 +141,7 @@ static struct survey take_survey(const struct kw_failover *failover) {
         } else if (kw_access_denies(&probe->access, survey.capabilities)) {
             if (survey.denials++ == 0) survey.denying = probe;
         } else if (kw_failover_enabled(failover) &&
-                   kw_tender_has_problem(failover->tender, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
+                   kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
             survey.misconfigured = probe;
         }
     }
@@ -187,9 +188,9 @@ unsigned kw_failover_describe_access(const struct kw_failover *failover, struct 
 void kw_failover_log_access(const struct kw_failover *failover) {
     struct kw_str text = {0};
     if (kw_failover_describe_access(failover, &text) > 0) {
-        kw_trouble_lasts("Redis access", LOG_GRACE_MS, "Failover is impaired: this node %s", text.data);
+        kw_warning_ongoing("Redis access", LOG_GRACE_MS, "Failover is impaired: this node %s", text.data);
     } else {
-        kw_trouble_end("Redis access");
+        kw_warning_clear("Redis access");
     }
     kw_str_deinit(&text);
 }
@@ -198,29 +199,29 @@ void kw_failover_log_access(const struct kw_failover *failover) {
 static void describe_follower(const struct kw_failover *failover, const struct kw_raft_node_member *member,
                               struct kw_str *out) {
     const struct kw_vote *vote = kw_votes_find(&failover->votes, member->peer.id);
-    uint64_t heard_ms = vote && vote->at_ms > failover->leads_since_ms ? vote->at_ms : failover->leads_since_ms;
+    uint64_t last_vote_ms = vote && vote->at_ms > failover->leader_since_ms ? vote->at_ms : failover->leader_since_ms;
     if (!member->voter || member->level == 0) return;
-    if (kw_clock_ms() - heard_ms >= VOTE_OVERDUE_MS) {
+    if (kw_clock_ms() - last_vote_ms >= VOTE_OVERDUE_MS) {
         kw_str_append_text(out, "is not reporting to the leader, so it does not count toward the majority that a "
                                 "failover needs. Check that it can reach the leader's client port.");
-    } else if (vote && vote->at_ms >= failover->leads_since_ms && vote->problem.len) {
+    } else if (vote && vote->at_ms >= failover->leader_since_ms && vote->problem.len) {
         kw_str_append(out, vote->problem.data, vote->problem.len);
     }
 }
 
 unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out) {
-    struct kw_raft_node_facts facts;
+    struct kw_raft_node_stats stats;
     unsigned count = 0;
     if (!failover || !failover->prober) return 0;
-    kw_raft_node_facts(failover->options.raft_node, &facts);
-    for (unsigned i = 0; i < facts.member_count; i++) {
+    kw_raft_node_stats(failover->options.raft_node, &stats);
+    for (unsigned i = 0; i < stats.member_count; i++) {
         struct kw_str text = {0};
-        kw_str_printf(&text, "Metadata node %llu ", (unsigned long long)facts.members[i].peer.id);
+        kw_str_printf(&text, "Metadata node %llu ", (unsigned long long)stats.members[i].peer.id);
         size_t subject_len = text.len;
-        if (facts.members[i].peer.id == facts.id) {
+        if (stats.members[i].peer.id == stats.id) {
             kw_failover_describe_access(failover, &text);
-        } else if (failover->leads) {
-            describe_follower(failover, &facts.members[i], &text);
+        } else if (failover->is_leader) {
+            describe_follower(failover, &stats.members[i], &text);
         }
         count += text.len > subject_len;
         if (out && text.len > subject_len) kw_str_resp_text(out, text.data);

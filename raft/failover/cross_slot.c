@@ -1,4 +1,4 @@
-/* See cross_slot.h. The nodes list their modules in the INFO that the prober reads every second. */
+/* Maintains the replicated cross-slot latch, from the module lists in the INFO that the prober reads every second. */
 #include "raft/failover/cross_slot.h"
 
 #include <string.h>
@@ -13,7 +13,7 @@ enum {
     UNDECIDED_MS = 3000 /* how long proxies hold cross-slot writes while a node has not reported */
 };
 
-/* What keeps the latch from turning on. The last two often resolve within moments. */
+/* The reasons why the latch cannot turn on. The last two often resolve within moments. */
 enum obstacle { NO_OBSTACLE, NO_CLUSTER, TURNED_OFF, NO_MODULE, NOT_REPORTED, OLD_SERVICE };
 
 static bool has_value(const struct kw_ptable_item *item, const char *lowercase) {
@@ -65,7 +65,7 @@ static enum obstacle find_obstacle(const struct kw_failover *failover, const str
 
 static bool all_primaries_lack_module(const struct kw_failover *failover) {
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        if (failover->memories[i].slots && !lacks_module(kw_failover_probe_at(failover, i))) return false;
+        if (failover->node_states[i].slots && !lacks_module(kw_failover_probe_at(failover, i))) return false;
     }
     return true;
 }

@@ -1,10 +1,10 @@
 /*
- * Happy path, from the death of a primary: the prober's news and the followers' votes arrive; look() makes a picture of
- * the world for the plan, and act() does the step that it names. Its answer causes the next look. One step is under way
- * at a time, except that questions (ASK) do not keep others waiting.
+ * The failover control loop. Probe results and follower votes trigger evaluate(), which builds the planner's input, and
+ * execute_step() runs the step that the planner chooses. Its reply triggers the next evaluation. Only one step runs at
+ * a time, but polls of the nodes do not block other steps.
  *
- * What can fail: a step's answer may not come (the link is lost, leadership is lost). Then the next look decides anew
- * from what is committed and what the nodes say.
+ * A reply may never arrive if the connection or the leadership is lost. The next evaluation then starts again from the
+ * committed state and the state that the nodes report.
  */
 #include "raft/failover/internal.h"
 
@@ -22,39 +22,41 @@
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
 
-enum { TICK_MS = 250, ANSWER_MS = 100, AGAIN_MS = 20, ALARM_GRACE_MS = 300, STEP_PATIENCE_MS = 10000 };
+enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, STUCK_STEP_MS = 10000 };
 enum {
-    OUTSEEN_MS = 2000,         /* a vote may be older than what the leader sees */
+    BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
     TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
 };
 
-void kw_failover_done_step(struct kw_failover *failover, bool good) {
+void kw_failover_step_done(struct kw_failover *failover, bool ok) {
     failover->busy = false;
-    kw_task_schedule(&failover->task, good ? 0 : AGAIN_MS);
+    kw_task_schedule(&failover->task, ok ? 0 : RETRY_MS);
 }
 
-/* ---- the picture */
+/* ---- planning */
 
-static const char *name_of(const struct kw_map_node *node) {
+static const char *node_name(const struct kw_map_node *node) {
     static char text[2][KW_TOPO_HOST_MAX + 16];
-    static unsigned turn;
-    char *to = text[turn++ % 2];
+    static unsigned next_buffer;
+    char *to = text[next_buffer++ % 2];
     snprintf(to, sizeof(text[0]), "%s:%u", node->host, node->port);
     return to;
 }
 
-/* Adds up what the metadata nodes say of each Redis node; returns how many of them vote. Own. */
+/*
+ * Tallies the votes for each Redis node and sets `voters` to the number of voting members. The caller frees the result.
+ */
 static struct kw_vote_count *count_votes(const struct kw_failover *failover, uint64_t now, unsigned *voters) {
     const struct kw_map *map = failover->map;
     struct kw_vote_count *counts = kw_calloc(map->node_count + 1, sizeof(*counts));
-    struct kw_raft_node_facts facts;
-    kw_raft_node_facts(failover->options.raft_node, &facts);
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(failover->options.raft_node, &stats);
     *voters = 0;
-    for (unsigned i = 0; i < facts.member_count; i++) {
-        if (!facts.members[i].voter) continue;
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        if (!stats.members[i].voter) continue;
         (*voters)++;
-        if (facts.members[i].peer.id != facts.id) {
-            kw_votes_count(&failover->votes, facts.members[i].peer.id, map, counts, now);
+        if (stats.members[i].peer.id != stats.id) {
+            kw_votes_count(&failover->votes, stats.members[i].peer.id, map, counts, now);
             continue;
         }
         for (unsigned n = 0; n < map->node_count; n++) {
@@ -65,25 +67,25 @@ static struct kw_vote_count *count_votes(const struct kw_failover *failover, uin
     return counts;
 }
 
-/* Brings the majority's opinion of each node up to date. */
-static void judge_nodes(struct kw_failover *failover, uint64_t now) {
+/* Updates each node's health from the majority vote. */
+static void update_health(struct kw_failover *failover, uint64_t now) {
     static const char *const names[] = {
         [KW_HEALTH_UNKNOWN] = "in an unknown state",
         [KW_HEALTH_UP] = "up",
-        [KW_HEALTH_SILENT] = "unresponsive",
+        [KW_HEALTH_UNRESPONSIVE] = "unresponsive",
         [KW_HEALTH_GONE] = "down",
     };
     unsigned voters;
     struct kw_vote_count *counts = count_votes(failover, now, &voters);
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        struct kw_failover_memory *memory = &failover->memories[i];
-        enum kw_health health = kw_votes_judge(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
-        if (memory->process.restarted) health = KW_HEALTH_GONE;
-        if (health == memory->health) continue;
-        memory->health = health;
-        memory->health_ms = now;
-        kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", name_of(&failover->map->nodes[i]), names[health]);
+        struct kw_failover_node_state *node_state = &failover->node_states[i];
+        enum kw_health health = kw_votes_verdict(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
+        if (node_state->process.restarted) health = KW_HEALTH_GONE;
+        if (health == node_state->health) continue;
+        node_state->health = health;
+        node_state->health_ms = now;
+        kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", node_name(&failover->map->nodes[i]), names[health]);
     }
     kw_free(counts);
 }
@@ -92,19 +94,19 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        const struct kw_failover_memory *memory = &failover->memories[i];
+        const struct kw_failover_node_state *node_state = &failover->node_states[i];
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
-            .slots = memory->slots,
-            .health = memory->health,
-            .health_ms = memory->health_ms,
-            .relieved_ms = memory->relieved_ms,
-            .asked_ms = probe ? probe->asked_ms : 0,
-            .info = probe && probe->info_ms && !memory->misled ? &probe->info : NULL,
+            .slots = node_state->slots,
+            .health = node_state->health,
+            .health_ms = node_state->health_ms,
+            .took_over_ms = node_state->relieved_ms,
+            .queried_ms = probe ? probe->queried_ms : 0,
+            .info = probe && probe->info_ms && !node_state->wrong_shard ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
-            .history = memory->process.run_id[0] ? memory->process.history : NULL,
-            .restarted = memory->process.restarted,
+            .history = node_state->process.run_id[0] ? node_state->process.history : NULL,
+            .restarted = node_state->process.restarted,
         };
         kw_failover_restrict(failover, i, &nodes[i]);
     }
@@ -114,7 +116,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
  * A restarted primary stays once too few replicas have its earlier data to form a quorum. Until then it has too few
  * replicas of its own to acknowledge a durable write, so the two outcomes exclude each other.
  */
-static void accept_restarts(struct kw_failover *failover, const struct kw_failover_world *world) {
+static void accept_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
     for (unsigned i = 0; i < world->count; i++) {
         const struct kw_failover_node *node = &world->nodes[i];
         if (!node->restarted || !node->info || kw_witness_quorum_is_possible(world, i)) continue;
@@ -123,17 +125,17 @@ static void accept_restarts(struct kw_failover *failover, const struct kw_failov
         kw_log(KW_LOG_WARNING,
                "failover: Primary %s restarted, and too few replicas still have its earlier data to replace it. Any "
                "writes that it had not saved to disk are lost.",
-               name_of(&failover->map->nodes[i]));
+               node_name(&failover->map->nodes[i]));
     }
 }
 
 static void review_restarts(struct kw_failover *failover) {
     bool any = false;
     kw_failover_track_processes(failover);
-    for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->memories[i].process.restarted;
-    if (!any || !failover->leads || !failover->prober) return;
+    for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->node_states[i].process.restarted;
+    if (!any || !failover->is_leader || !failover->prober) return;
     struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
-    struct kw_failover_world world = {.nodes = nodes,
+    struct kw_failover_input world = {.nodes = nodes,
                                       .count = failover->map->node_count,
                                       .durable = kw_durability_weakest(kw_failover_state(failover))};
     fill_nodes(failover, nodes);
@@ -141,33 +143,33 @@ static void review_restarts(struct kw_failover *failover) {
     kw_free(nodes);
 }
 
-static void act(struct kw_failover *failover, const struct kw_failover_next *next) {
+static void execute_step(struct kw_failover *failover, const struct kw_failover_next *next) {
     const struct kw_map_node *node = &failover->map->nodes[next->node];
-    failover->doing = *next;
+    failover->step = *next;
     switch (next->action) {
     case KW_DO_NOTHING: break;
     case KW_DO_ALARM:
         kw_str_clear(&failover->alarm);
-        kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", name_of(node), next->why);
-        kw_trouble_lasts(
+        kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", node_name(node), next->why);
+        kw_warning_ongoing(
             "failover", ALARM_GRACE_MS,
             "Cannot fail over from %s: %s. The shard may be unavailable. Run `keyway-cli status` for details.",
-            name_of(node), next->why);
+            node_name(node), next->why);
         break;
-    case KW_DO_ASK: kw_prober_ask(failover->prober, node->id); break;
-    case KW_DO_ASK_ALL:
+    case KW_DO_QUERY: kw_prober_query(failover->prober, node->id); break;
+    case KW_DO_QUERY_REPLICAS:
         for (unsigned i = 0; i < failover->map->node_count; i++) {
             const struct kw_map_node *replica = &failover->map->nodes[i];
             if (replica->primary_index == (int)next->node && !replica->primary) {
-                kw_prober_ask(failover->prober, replica->id);
+                kw_prober_query(failover->prober, replica->id);
             }
         }
-        kw_task_schedule(&failover->task, ANSWER_MS);
+        kw_task_schedule(&failover->task, POLL_WAIT_MS);
         break;
     case KW_DO_RECORD: failover->busy = kw_failover_record_op(failover, &next->op); break;
     case KW_DO_FINISH: failover->busy = kw_failover_finish(failover, next->node); break;
     case KW_DO_CANCEL:
-        failover->cancelled = next->why;
+        failover->cancel_reason = next->why;
         failover->busy = kw_failover_record_op(failover, NULL);
         break;
     case KW_DO_TAKEOVER: failover->busy = kw_failover_take_over(failover); break;
@@ -179,25 +181,28 @@ static void act(struct kw_failover *failover, const struct kw_failover_next *nex
     if (next->wait_ms) kw_task_schedule(&failover->task, next->wait_ms);
 }
 
-/* A proxy that cannot be told anything has seen for itself that it is cut off when its lease is over. */
+/*
+ * The fence holds once all proxies have acknowledged it, or once the lease of an unreachable proxy must have expired.
+ */
 static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
-    bool told = failover->options.fenced(failover->options.ctx, failover->op_version);
-    if (!told && now - progress->since_ms < kw_lease_ms(failover->options.election_ms)) return;
+    bool acknowledged = failover->options.fenced(failover->options.ctx, failover->op_version);
+    if (!acknowledged && now - progress->since_ms < kw_lease_ms(failover->options.election_ms)) return;
     progress->fenced_ms = now;
 }
 
-static void look(struct kw_failover *failover) {
-    if (!failover->leads || !failover->prober || failover->busy || failover->foreign || !kw_failover_enabled(failover))
+static void evaluate(struct kw_failover *failover) {
+    if (!failover->is_leader || !failover->prober || failover->busy || failover->op_unsupported ||
+        !kw_failover_enabled(failover))
         return;
     struct kw_failover_next next;
     uint64_t now = kw_clock_ms();
-    judge_nodes(failover, now);
+    update_health(failover, now);
     struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
     fill_nodes(failover, nodes);
     check_fence(failover, now);
-    struct kw_failover_world world = {
+    struct kw_failover_input world = {
         .now_ms = now,
         .ended_ms = failover->ended_ms,
         .highest_epoch = failover->map->highest_epoch,
@@ -205,96 +210,97 @@ static void look(struct kw_failover *failover) {
         .count = failover->map->node_count,
         .durable = kw_durability_weakest(kw_failover_state(failover)),
         .op = failover->op_version ? &failover->op : NULL,
-        .move_first = failover->op_version && kw_handover_comes_first(kw_failover_state(failover), &failover->op),
+        .awaits_migration =
+            failover->op_version && kw_handover_blocks_failover(kw_failover_state(failover), &failover->op),
         .progress = failover->progress,
     };
     kw_failover_plan(&next, &world);
-    act(failover, &next);
+    execute_step(failover, &next);
     if (next.action != KW_DO_ALARM) {
-        kw_trouble_end("failover");
+        kw_warning_clear("failover");
         kw_str_clear(&failover->alarm);
     }
     kw_free(nodes);
 }
 
-/* ---- what was committed */
+/* ---- committed operations */
 
 static void log_begin(const struct kw_failover *failover) {
     const struct kw_failover_op *op = &failover->op;
     int from = kw_map_find(failover->map, op->from), to = kw_map_find(failover->map, op->to);
     if (from < 0) return;
-    const char *name = name_of(&failover->map->nodes[from]), *why = kw_failover_reason_text(op->reason);
+    const char *name = node_name(&failover->map->nodes[from]), *why = kw_failover_reason_text(op->reason);
     if (op->step == KW_FAILOVER_PROMOTE && to >= 0) {
         kw_log(KW_LOG_WARNING, "failover: Primary %s is %s. Promoting %s.", name, why,
-               name_of(&failover->map->nodes[to]));
+               node_name(&failover->map->nodes[to]));
     } else {
         kw_log(KW_LOG_WARNING, "failover: Primary %s is %s.", name, why);
     }
 }
 
-static void count_lost(struct kw_failover *failover, int from, int to) {
+static void track_lost_writes(struct kw_failover *failover, int from, int to) {
     const struct kw_map_node *old = &failover->map->nodes[from];
     const struct kw_probe *probe = kw_failover_probe(failover, old->id);
     if (!probe || failover->op.reason == KW_FAILOVER_PLANNED) return;
-    kw_lost_begin(failover->lost, old, &failover->map->nodes[to], &probe->info);
+    kw_lost_writes_track(failover->lost_writes, old, &failover->map->nodes[to], &probe->info);
 }
 
-/* The operation is over: by FINISH, when the map has another primary, or by CANCEL. */
-static void conclude(struct kw_failover *failover) {
+/* Handles the end of an operation: success if the map has the new primary, otherwise cancellation. */
+static void on_op_ended(struct kw_failover *failover) {
     int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
     bool done = from >= 0 && kw_map_owns_slots(failover->map, to) && !kw_map_owns_slots(failover->map, from);
     struct kw_str why = {0};
     if (done) {
         failover->ended_ms = kw_clock_ms();
-        if (failover->op.reason == KW_FAILOVER_SILENT) failover->memories[to].relieved_ms = failover->ended_ms;
-        kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", name_of(&failover->map->nodes[to]),
-               name_of(&failover->map->nodes[from]));
-        memcpy(failover->memories[from].successor, failover->op.to, sizeof(failover->op.to));
-        count_lost(failover, from, to);
+        if (failover->op.reason == KW_FAILOVER_UNRESPONSIVE) failover->node_states[to].relieved_ms = failover->ended_ms;
+        kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", node_name(&failover->map->nodes[to]),
+               node_name(&failover->map->nodes[from]));
+        memcpy(failover->node_states[from].successor, failover->op.to, sizeof(failover->op.to));
+        track_lost_writes(failover, from, to);
     } else {
         /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
         if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED)
             kw_failover_accept_restart(failover, (unsigned)from);
-        kw_str_append_text(&why, failover->cancelled ? failover->cancelled : "another leader canceled it");
+        kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
     }
-    kw_failover_answer_all(failover, failover->op.from, why.data);
+    kw_failover_complete_requests(failover, failover->op.from, why.data);
     kw_str_deinit(&why);
-    failover->cancelled = NULL;
+    failover->cancel_reason = NULL;
 }
 
-/* Proxies that have left the old primary stay away from it while the steps change. */
+/* Returns the fence time to carry over. Proxies stay fenced from the old primary across steps. */
 static uint64_t still_fenced(const struct kw_failover *failover, const struct kw_failover_op *before) {
     bool same = strcmp(before->from, failover->op.from) == 0;
     return same && before->reason != KW_FAILOVER_PLANNED ? failover->progress.fenced_ms : 0;
 }
 
-void kw_failover_take_op(struct kw_failover *failover) {
+void kw_failover_load_op(struct kw_failover *failover) {
     struct kw_ptable_item item;
     struct kw_failover_op before = failover->op;
-    bool there = kw_meta_state_get(kw_failover_state(failover), KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
+    bool exists = kw_meta_state_get(kw_failover_state(failover), KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
     if (item.version == failover->op_version) return;
-    bool was = failover->op_version != 0;
+    bool had_op = failover->op_version != 0;
     failover->op_version = item.version;
-    failover->foreign = there && !kw_failover_op_parse(&failover->op, item.value, item.value_len);
-    if (!there) {
-        if (was && failover->leads) conclude(failover);
+    failover->op_unsupported = exists && !kw_failover_op_parse(&failover->op, item.value, item.value_len);
+    if (!exists) {
+        if (had_op && failover->is_leader) on_op_ended(failover);
         failover->op = (struct kw_failover_op){0};
-    } else if (failover->foreign) {
+    } else if (failover->op_unsupported) {
         kw_log(KW_LOG_WARNING,
                "failover: Ignoring an operation that this version does not support. Upgrade this metadata node.");
-    } else if (failover->leads) {
+    } else if (failover->is_leader) {
         log_begin(failover);
     }
     kw_str_clear(&failover->step_error);
     failover->progress = (struct kw_failover_progress){.since_ms = kw_clock_ms(),
-                                                       .fenced_ms = was ? still_fenced(failover, &before) : 0};
+                                                       .fenced_ms = had_op ? still_fenced(failover, &before) : 0};
 }
 
-/* ---- news */
+/* ---- events */
 
-static void vote(struct kw_failover *failover) {
+static void send_vote(struct kw_failover *failover) {
     struct kw_str problem = {0}, text = {0};
     unsigned inaccessible = kw_failover_describe_access(failover, &problem);
     if (problem.len) kw_reporter_send_problem(failover->reporter, inaccessible, problem.data);
@@ -311,22 +317,22 @@ static void vote(struct kw_failover *failover) {
  * The leader can promote only a replica that it reaches. If another metadata node reaches more Redis nodes for a while,
  * that one should lead. If the transfer fails, it is retried later.
  */
-static void compare_sight(struct kw_failover *failover) {
+static void check_reachability(struct kw_failover *failover) {
     if (!kw_failover_enabled(failover)) return;
     struct kw_str problem = {0};
     unsigned down = kw_failover_describe_access(failover, &problem), fewer;
     kw_str_deinit(&problem);
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_SILENT);
+        down += probe && (probe->health == KW_HEALTH_GONE || probe->health == KW_HEALTH_UNRESPONSIVE);
     }
     uint64_t now = kw_clock_ms(), other = kw_votes_best(&failover->votes, now, &fewer);
     if (!other || fewer >= down) {
-        failover->outseen_ms = 0;
+        failover->better_peer_ms = 0;
         return;
     }
-    if (!failover->outseen_ms) failover->outseen_ms = now;
-    if (now - failover->outseen_ms < OUTSEEN_MS) return;
+    if (!failover->better_peer_ms) failover->better_peer_ms = now;
+    if (now - failover->better_peer_ms < BETTER_PEER_MS) return;
     if (failover->transfer_ms && now - failover->transfer_ms < TRANSFER_PAUSE_MS) return;
     failover->transfer_ms = now;
     kw_log(KW_LOG_WARNING,
@@ -339,41 +345,41 @@ static void compare_sight(struct kw_failover *failover) {
 /* The failover continues, but clients that wait for it get the node's error. */
 static void report_stuck_step(struct kw_failover *failover) {
     struct kw_str why = {0};
-    if (!kw_failover_step_error(failover) || kw_clock_ms() - failover->step_error_ms < STEP_PATIENCE_MS) return;
+    if (!kw_failover_step_error(failover) || kw_clock_ms() - failover->step_error_ms < STUCK_STEP_MS) return;
     kw_str_printf(&why, "%s. The leader keeps retrying", failover->step_error.data);
-    kw_failover_answer_all(failover, failover->op.from, why.data);
+    kw_failover_complete_requests(failover, failover->op.from, why.data);
     kw_str_deinit(&why);
 }
 
-static void on_soon(uv_timer_t *timer) {
+static void on_task_timer(uv_timer_t *timer) {
     struct kw_failover *failover = timer->data;
     review_restarts(failover);
-    if (failover->leads) {
-        compare_sight(failover);
+    if (failover->is_leader) {
+        check_reachability(failover);
         kw_failover_mark_delegated(failover);
         kw_cross_slot_review(failover);
-        kw_tender_tick(failover->tender);
+        kw_maintenance_tick(failover->maintenance);
         report_stuck_step(failover);
-        kw_failover_bring_back(failover, kw_clock_ms());
-        look(failover);
+        kw_failover_rejoin_nodes(failover, kw_clock_ms());
+        evaluate(failover);
     } else {
-        vote(failover);
+        send_vote(failover);
     }
 }
 
-void kw_failover_news(void *ctx, const struct kw_probe *probe KW_UNUSED) {
+void kw_failover_on_probe(void *ctx, const struct kw_probe *probe KW_UNUSED) {
     kw_task_schedule(&((struct kw_failover *)ctx)->task, 0);
 }
 
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len) {
     if (!failover) return;
-    kw_votes_take(&failover->votes, voter, text, len, kw_clock_ms());
+    kw_votes_record(&failover->votes, voter, text, len, kw_clock_ms());
     kw_task_schedule(&failover->task, 0);
 }
 
 void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
                                const struct kw_arg *text) {
-    if (failover) kw_votes_take_problem(&failover->votes, voter, inaccessible, text->data, text->len);
+    if (failover) kw_votes_record_problem(&failover->votes, voter, inaccessible, text->data, text->len);
 }
 
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
@@ -382,46 +388,46 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
 
 static void on_tick(uv_timer_t *timer) {
     kw_failover_log_access(timer->data);
-    kw_failover_news(timer->data, NULL);
+    kw_failover_on_probe(timer->data, NULL);
 }
 
 void kw_failover_update(struct kw_failover *failover) {
     if (!failover || failover->task.closing) return;
-    bool leads = kw_raft_node_role(failover->options.raft_node) == KW_ROLE_LEADER;
-    kw_failover_take_map(failover);
-    if (leads != failover->leads) {
-        failover->leads = leads;
-        failover->leads_since_ms = kw_clock_ms();
-        failover->outseen_ms = failover->transfer_ms = 0;
+    bool is_leader = kw_raft_node_role(failover->options.raft_node) == KW_ROLE_LEADER;
+    kw_failover_load_map(failover);
+    if (is_leader != failover->is_leader) {
+        failover->is_leader = is_leader;
+        failover->leader_since_ms = kw_clock_ms();
+        failover->better_peer_ms = failover->transfer_ms = 0;
         failover->ended_ms = kw_clock_ms();
-        failover->op_version = 0; /* to be taken up anew */
-        failover->foreign = false;
+        failover->op_version = 0; /* force a reload */
+        failover->op_unsupported = false;
         for (unsigned i = 0; i < failover->map->node_count; i++) {
-            struct kw_failover_memory *memory = &failover->memories[i];
-            *memory = (struct kw_failover_memory){.slots = memory->slots, .process = memory->process};
+            struct kw_failover_node_state *node_state = &failover->node_states[i];
+            *node_state = (struct kw_failover_node_state){.slots = node_state->slots, .process = node_state->process};
         }
-        kw_tender_follow(failover->tender, leads ? failover->map : NULL);
-        if (!leads) kw_lost_keep(failover->lost, NULL);
-        if (!leads)
-            kw_failover_answer_all(failover, NULL,
-                                   "this node is no longer the leader. Check KEYWAY OPS on the new leader");
+        kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
+        if (!is_leader) kw_lost_writes_prune(failover->lost_writes, NULL);
+        if (!is_leader)
+            kw_failover_complete_requests(failover, NULL,
+                                          "this node is no longer the leader. Check KEYWAY OPS on the new leader");
     }
     kw_reporter_follow(failover->reporter);
-    kw_failover_take_op(failover);
+    kw_failover_load_op(failover);
     kw_task_schedule(&failover->task, 0);
 }
 
 const char *kw_failover_alarm(const struct kw_failover *failover) {
-    return failover && failover->leads && failover->alarm.len ? failover->alarm.data : NULL;
+    return failover && failover->is_leader && failover->alarm.len ? failover->alarm.data : NULL;
 }
 
 const char *kw_failover_step_error(const struct kw_failover *failover) {
-    bool failing = failover && failover->leads && failover->op_version && failover->step_error.len;
+    bool failing = failover && failover->is_leader && failover->op_version && failover->step_error.len;
     return failing ? failover->step_error.data : NULL;
 }
 
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth) {
-    return failover && failover->leads ? kw_lost_text(failover->lost, nth) : NULL;
+    return failover && failover->is_leader ? kw_lost_writes_message(failover->lost_writes, nth) : NULL;
 }
 
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id) {
@@ -434,7 +440,7 @@ int kw_failover_command(const struct kw_failover *failover, const char *id, kw_c
                                         : KW_EUNREACHABLE;
 }
 
-/* ---- life */
+/* ---- lifecycle */
 
 static void destroy(void *owner) {
     struct kw_failover *failover = owner;
@@ -442,7 +448,7 @@ static void destroy(void *owner) {
     kw_str_deinit(&failover->alarm);
     kw_str_deinit(&failover->step_error);
     kw_map_unref(failover->map);
-    kw_free(failover->memories);
+    kw_free(failover->node_states);
     kw_free(failover);
 }
 
@@ -451,13 +457,13 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     failover->loop = loop;
     failover->options = *options;
     failover->reporter = kw_reporter_new(loop, options->raft_node, options->secret);
-    failover->lost = kw_lost_new(loop, options->auth, options->keep_lost);
-    failover->tender = kw_tender_new(loop, failover, &failover->options);
+    failover->lost_writes = kw_lost_writes_new(loop, options->auth, options->keep_lost);
+    failover->maintenance = kw_maintenance_new(loop, failover, &failover->options);
     failover->map = kw_map_empty();
-    failover->memories = kw_calloc(1, sizeof(*failover->memories));
+    failover->node_states = kw_calloc(1, sizeof(*failover->node_states));
     uv_timer_init(loop, &failover->tick);
     failover->tick.data = failover;
-    kw_task_init(&failover->task, loop, options->raft_node, on_soon, destroy, failover);
+    kw_task_init(&failover->task, loop, options->raft_node, on_task_timer, destroy, failover);
     uv_timer_start(&failover->tick, on_tick, TICK_MS, TICK_MS);
     return failover;
 }
@@ -479,12 +485,12 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx) {
     failover->task.refs += failover->prober ? 2 : 1; /* for the prober and for `tick` */
     kw_task_close(&failover->task, closed, ctx);
-    kw_failover_answer_all(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
+    kw_failover_complete_requests(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
     if (failover->prober) kw_prober_close(failover->prober, kw_task_unref, &failover->task);
     failover->prober = NULL;
-    kw_tender_free(failover->tender);
-    failover->tender = NULL;
+    kw_maintenance_free(failover->maintenance);
+    failover->maintenance = NULL;
     kw_reporter_free(failover->reporter);
-    kw_lost_free(failover->lost);
+    kw_lost_writes_free(failover->lost_writes);
     uv_close((uv_handle_t *)&failover->tick, on_timer_closed);
 }

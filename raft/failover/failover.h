@@ -1,9 +1,9 @@
 /*
- * Failover. Every metadata node watches the Redis nodes and votes; the leader does what cluster/failover/plan.h says is
- * next, one step at a time, and records the steps, so that the next leader goes on where it stopped. The Redis nodes
- * elect nobody themselves meanwhile (maintenance.h).
+ * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
+ * cluster/failover/plan.h chooses, one at a time, and records them so that a new leader can resume. Redis Cluster's own
+ * elections are disabled (maintenance.h).
  *
- * Thread of the loop.
+ * Loop thread only.
  */
 #ifndef KW_RAFT_FAILOVER_FAILOVER_H
 #define KW_RAFT_FAILOVER_FAILOVER_H
@@ -24,42 +24,42 @@ struct kw_raft_node;
 struct kw_failover_options {
     struct kw_raft_node *raft_node;          /* borrowed */
     const char *secret;                      /* of the metadata service; borrowed */
-    const struct kw_control_link_auth *auth; /* towards the Redis nodes; borrowed */
-    const bool *enabled;                     /* borrowed, as the next: settings that may change */
+    const struct kw_control_link_auth *auth; /* for the Redis nodes; borrowed */
+    const bool *enabled;                     /* this and the next two are borrowed, mutable settings */
     const bool *keep_lost;
     const long long *down_after_ms;
     unsigned election_ms; /* see store/node.h */
-    /* Whether no proxy sends requests to the primary that the operation of that version replaces. */
+    /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);
     void *ctx;
 };
 
 struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options);
 /*
- * From here on `failover` may be NULL: nothing happens then. To be called after entries were applied, the role changed,
- * or a proxy has stopped sending.
+ * Call this after entries were applied, the role changed, or a proxy acknowledged a fence. This and the following
+ * functions do nothing if `failover` is NULL.
  */
 void kw_failover_update(struct kw_failover *failover);
 
-/* What another metadata node says (votes.h). */
+/* Records the vote of another metadata node (votes.h). */
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len);
 
 /*
- * Has `to` (NULL: the best replica) take the place of the primary `from`. `force`: also when that does not answer, and
- * without waiting until the replica has everything. `done` runs once, perhaps at once, with NULL or with why it did not
- * happen.
+ * Replaces the primary `from` with `to`, or with the best replica if `to` is NULL. `force` proceeds even if the primary
+ * is unreachable, without waiting for the replica to catch up. `done` runs once, possibly inline, with NULL on success
+ * or the reason for the failure.
  */
 typedef void kw_failover_done(void *ctx, const char *why);
 void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
                          kw_failover_done *done, void *ctx);
 
 /*
- * Why a dead primary stays without a successor, for people; NULL: there is none such, or this node does not lead.
- * Borrowed until the next turn.
+ * Returns why a failed primary cannot be replaced, or NULL if there is none or this node is not the leader. Borrowed
+ * until the next loop iteration.
  */
 const char *kw_failover_alarm(const struct kw_failover *failover);
 
-/* Records a follower's access problem, as described by kw_votes_take_problem. `text` is copied. */
+/* Records a follower's access problem, as described by kw_votes_record_problem. `text` is copied. */
 void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
                                const struct kw_arg *text);
 
@@ -98,7 +98,7 @@ bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *
 /* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
 
-/* Returns the error with which a node rejects the running failover, or NULL. Borrowed until the next turn. */
+/* Returns the error with which a node rejects the running failover, or NULL. Valid for this loop iteration. */
 const char *kw_failover_step_error(const struct kw_failover *failover);
 
 /*
@@ -108,20 +108,20 @@ const char *kw_failover_step_error(const struct kw_failover *failover);
  */
 unsigned kw_durability_weakest(const struct kw_meta_state *state);
 
-/* What was lost in failovers: see lost_writes.h. */
+/* Returns the nth message about writes lost in failovers, or NULL. See lost_writes.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 
-/* What this node knows of a Redis node; NULL: nothing. Borrowed until the next turn. */
+/* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
 
-/* Publishes at a Redis node that is connected, for all of them. Where there is none the message is lost. */
+/* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
 
-/* Sends a command on the connection by which the node is watched; as kw_prober_command. */
+/* Sends a command on the node's monitoring connection, as kw_prober_command() does. */
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv);
 
-/* Nothing but `closed` runs afterwards: from the loop, when all memory is freed. Those who wait are told at once. */
+/* Fails pending requests at once. Afterward only `closed` runs, from the loop, when all memory is freed. */
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx);
 
 #endif

@@ -1,4 +1,4 @@
-/* What failover.c (what is next, and the news), failover/steps.c and manual.c (those who want one) share. */
+/* The state and functions that the files in raft/failover share. */
 #ifndef KW_RAFT_FAILOVER_INTERNAL_H
 #define KW_RAFT_FAILOVER_INTERNAL_H
 
@@ -25,15 +25,15 @@ struct kw_failover_process {
     uint64_t save_ms;                /* when this node last submitted that record */
 };
 
-/* What this leader remembers of a Redis node. */
-struct kw_failover_memory {
-    enum kw_health health; /* by the majority */
+/* The leader's in-memory state for one Redis node. */
+struct kw_failover_node_state {
+    enum kw_health health; /* as determined by a majority vote */
     uint64_t health_ms, relieved_ms;
     struct kw_failover_process process;
-    unsigned slots;                     /* that it owns by the map */
-    uint64_t astray_ms;                 /* since when it does not follow its successor; 0: it does, or has none */
-    char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has a copy of that shard; else "" */
-    bool misled;                        /* ... it has followed another shard meanwhile, and may have the keys of that */
+    unsigned slots;                     /* number of slots that it owns in the map */
+    uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */
+    char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has synced from that shard, or "" */
+    bool wrong_shard;                   /* it has followed another shard since, and may hold that shard's keys */
     bool delegated;                     /* failover of its shard is left to Redis Cluster (failover/access.c) */
 };
 
@@ -41,34 +41,34 @@ struct kw_failover {
     struct kw_task task;
     uv_loop_t *loop;
     struct kw_failover_options options;
-    struct kw_prober *prober; /* own; NULL: no cluster is attached */
+    struct kw_prober *prober; /* owned; NULL if no cluster is attached */
     struct kw_reporter *reporter;
-    struct kw_lost *lost;     /* own */
-    struct kw_tender *tender; /* own; NULL while closing */
+    struct kw_lost_writes *lost_writes; /* owned */
+    struct kw_maintenance *maintenance; /* owned; NULL while closing */
     struct kw_votes votes;
-    uint64_t outseen_ms;  /* since when another node reaches more Redis nodes than this leader; 0: none does */
-    uint64_t transfer_ms; /* when this leader last tried to transfer the leadership; 0: never */
+    uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
+    uint64_t transfer_ms;    /* when this leader last tried to transfer the leadership; 0: never */
     uv_timer_t tick;
-    struct kw_map *map; /* own reference; `memories` belong to its nodes */
-    struct kw_failover_memory *memories;
+    struct kw_map *map; /* owned reference; `node_states` is parallel to its nodes */
+    struct kw_failover_node_state *node_states;
     struct kw_failover_op op;
-    uint64_t op_version; /* of its record; 0: none runs */
-    bool foreign;        /* a newer version wrote it: it is left to others */
+    uint64_t op_version; /* version of its record; 0 if no failover is running */
+    bool op_unsupported; /* written by a newer version, so this node ignores it */
     struct kw_failover_progress progress;
-    struct kw_failover_next doing; /* the step that is under way */
-    uint64_t doing_ms;             /* since when */
-    uint64_t doing_version;        /* for which operation */
+    struct kw_failover_next step; /* the step in progress */
+    uint64_t step_started_ms;     /* when it started */
+    uint64_t step_op_version;     /* the operation that it belongs to */
     bool busy;
     uint64_t ended_ms;
     LIST_HEAD(, kw_failover_waiter) waiters;
-    const char *cancelled;    /* why the last operation was given up; static */
-    struct kw_str alarm;      /* own; "": there is none */
-    struct kw_str step_error; /* own; the last error reply in the running operation, empty if there is none */
-    uint64_t step_error_ms;   /* when the first one arrived */
-    uint64_t leads_since_ms;
+    const char *cancel_reason; /* static; why the last operation was canceled */
+    struct kw_str alarm;       /* owned; empty if there is none */
+    struct kw_str step_error;  /* owned; the running operation's last error reply, or empty */
+    uint64_t step_error_ms;    /* when the first one arrived */
+    uint64_t leader_since_ms;
     uint64_t cross_slot_undecided_ms; /* since when the cross-slot record has been absent; 0: it exists */
     bool saving_cross_slot;           /* a write of that record is in flight */
-    bool leads;
+    bool is_leader;
 };
 
 static inline bool kw_failover_enabled(const struct kw_failover *failover) {
@@ -79,23 +79,23 @@ static inline const struct kw_meta_state *kw_failover_state(const struct kw_fail
     return kw_raft_node_state(failover->options.raft_node);
 }
 
-/* Returns the probe of the node at that index of the map, or NULL. Borrowed until the next turn. */
+/* Returns the probe of the node at that index of the map, or NULL. Valid for this loop iteration. */
 static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failover *failover, unsigned index) {
     return kw_failover_probe(failover, failover->map->nodes[index].id);
 }
 
-/* Reads the operation that is committed, if it has changed. */
-void kw_failover_take_op(struct kw_failover *failover);
+/* Reloads the committed operation if it has changed. */
+void kw_failover_load_op(struct kw_failover *failover);
 
-/* The prober has news. `ctx`: the failover. */
-void kw_failover_news(void *ctx, const struct kw_probe *probe);
+/* Schedules the next step after a probe has changed. `ctx` is the failover. */
+void kw_failover_on_probe(void *ctx, const struct kw_probe *probe);
 
-/* ---- the Redis nodes */
+/* ---- Redis nodes */
 
-/* Watches those of the committed map, if that has changed. */
-void kw_failover_take_map(struct kw_failover *failover);
-/* Replaced primaries that are back become replicas (rejoin.c). */
-void kw_failover_bring_back(struct kw_failover *failover, uint64_t now);
+/* Starts monitoring the nodes of the committed map, if it has changed. */
+void kw_failover_load_map(struct kw_failover *failover);
+/* Turns replaced primaries that have returned into replicas (rejoin.c). */
+void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
 
 /* ---- restarted primaries (restart.c) */
 
@@ -120,37 +120,37 @@ unsigned kw_failover_describe_access(const struct kw_failover *failover, struct 
 /* Logs the start and the end of such a problem. Call it regularly. */
 void kw_failover_log_access(const struct kw_failover *failover);
 
-/* ---- steps; a bool says whether the step is under way */
+/* ---- steps; a bool result is true if the step was started */
 
-/* The step is over. What did not succeed is not tried again at once. */
-void kw_failover_done_step(struct kw_failover *failover, bool good);
+/* Finishes the current step and schedules the next one, after a short delay if it failed. */
+void kw_failover_step_done(struct kw_failover *failover, bool ok);
 /*
  * Submits the change from the committed operation `before` to `after`, with `map` unless that is NULL. A NULL operation
- * stands for no failover. Every change of step goes through here, and must satisfy kw_failover_op_may_follow(). Returns
- * as kw_task_submit() does.
+ * means no failover. Every change of step goes through here, and must satisfy kw_failover_op_may_follow(). Returns as
+ * kw_task_submit() does.
  */
 int kw_failover_transition(struct kw_failover *failover, const struct kw_failover_op *before,
                            const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
                            void *ctx);
 /* Commits the planner's next operation, or cancels the running one if `op` is NULL. */
 bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
-/* Commits the map in which node `to` is the primary, and the end of the operation. */
+/* Commits the map in which node `to` is the primary, and deletes the operation. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
 /*
- * Promotes `replica`. `fn` gets an integer when the replica had missed so many slots. It has no effect when it arrives
- * late (KW_FAILOVER_EXPIRE_MS), or where the node was started anew: it may have lost its data. 0, or as
- * kw_prober_command.
+ * Promotes `replica`. An integer reply is the number of slots that the replica had missed. The script does nothing if
+ * it arrives after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
+ * kw_prober_command() does.
  */
 int kw_takeover_send(struct kw_prober *prober, const char *replica, const struct kw_meta_state *state,
                      kw_control_link_reply_fn *fn, void *ctx);
-/* TAKEOVER, once a majority has confirmed that this node leads. */
+/* Sends TAKEOVER after a quorum has confirmed that this node is the leader. */
 bool kw_failover_take_over(struct kw_failover *failover);
 
-/* ---- those who asked for a failover */
+/* ---- manual failover requests */
 
-/* Answers those whose operation has begun; with `from` only those of that primary. `why` NULL: it is done. */
-void kw_failover_answer_all(struct kw_failover *failover, const char *from, const char *why);
+/* Completes the requests whose operation has started, only for primary `from` if given. `why` is NULL on success. */
+void kw_failover_complete_requests(struct kw_failover *failover, const char *from, const char *why);
 
 #endif

@@ -1,7 +1,6 @@
 /*
- * See lost_writes.h. Each case has two links: one to the successor, which says where its own history begins, and one to
- * the old primary. That one is asked again until it says that it is a replica: then no write can follow any more, and
- * it is time to keep what it has.
+ * Each case has two connections. The new primary reports where its replication history begins. The old primary is
+ * polled until it becomes a replica. It then accepts no more writes, and its data can be preserved.
  *
  * A case is freed when its timer has closed.
  */
@@ -20,213 +19,215 @@
 #include "cluster/failover/loss.h"
 
 enum {
-    CASES_MAX = 16,    /* the oldest make room */
-    AGAIN_MS = 1,      /* a thawed primary is a replica after 3 to 90 ms */
-    LOADING_MS = 100,  /* between two questions to a node that reads its files */
-    ASKED_MAX = 5000,  /* questions to one that says neither yes nor no */
-    SHOWN_MS = 3600000 /* how long people are told */
+    CASES_MAX = 16,         /* the oldest are evicted */
+    POLL_MS = 1,            /* a resumed primary becomes a replica in 3 to 90 ms */
+    LOADING_MS = 100,       /* poll interval while a node is loading */
+    POLLS_MAX = 5000,       /* polls without a final result */
+    REPORT_TTL_MS = 3600000 /* how long a loss is reported */
 };
 
-struct end {
+struct peer {
     struct loss_case *owner;
-    struct kw_control_link *link; /* own */
-    struct kw_node_info info;     /* what the node said last; no role: nothing */
+    struct kw_control_link *link; /* owned */
+    struct kw_node_info info;     /* latest INFO; the role is empty before the first */
 };
 
 struct loss_case {
     LIST_ENTRY(loss_case) entry;
-    struct kw_lost *lost;
+    struct kw_lost_writes *lost;
     char id[KW_TOPO_ID_LEN + 1]; /* of the old primary */
     char from[KW_TOPO_HOST_MAX + 16], to[KW_TOPO_HOST_MAX + 16];
-    struct kw_node_info last; /* what the old primary said while it was one */
-    struct end old, fresh;
-    uv_timer_t again;
-    struct kw_loss loss; /* as the log has told */
-    uint64_t told_ms;    /* 0: not yet */
+    struct kw_node_info last; /* last INFO of the old primary before its demotion */
+    struct peer old, successor;
+    uv_timer_t poll_timer;
+    struct kw_loss loss;  /* as last logged */
+    uint64_t reported_ms; /* 0: not logged yet */
     char text[2 * KW_TOPO_HOST_MAX + 300];
-    unsigned asked;
-    bool keeping; /* the old primary was told to keep its data */
-    bool over;
+    unsigned polls;
+    bool preserving; /* the command to preserve its data is in flight */
+    bool finished;
 };
 
-struct kw_lost {
+struct kw_lost_writes {
     uv_loop_t *loop;
     const struct kw_control_link_auth *auth;
     const bool *keep;
-    LIST_HEAD(, loss_case) cases; /* own; the newest first */
+    LIST_HEAD(, loss_case) cases; /* owned; newest first */
 };
 
-/* ---- a case ends */
+/* ---- finishing a case */
 
 static void on_timer_closed(uv_handle_t *timer) {
     kw_free(timer->data);
 }
 
-static void hang_up(struct end *end) {
-    struct kw_control_link *link = end->link;
-    end->link = NULL;
+static void disconnect(struct peer *peer) {
+    struct kw_control_link *link = peer->link;
+    peer->link = NULL;
     if (link) kw_control_link_close(link, NULL, NULL);
 }
 
-/* Nothing more can be found out. What was found is still shown. */
-static void finish(struct loss_case *one) {
-    one->over = true;
-    uv_timer_stop(&one->again);
-    hang_up(&one->old);
-    hang_up(&one->fresh);
+/* Stops polling. The result is still reported. */
+static void finish(struct loss_case *item) {
+    item->finished = true;
+    uv_timer_stop(&item->poll_timer);
+    disconnect(&item->old);
+    disconnect(&item->successor);
 }
 
-static void forget(struct loss_case *one) {
-    LIST_REMOVE(one, entry);
-    finish(one);
-    uv_close((uv_handle_t *)&one->again, on_timer_closed);
+static void remove_case(struct loss_case *item) {
+    LIST_REMOVE(item, entry);
+    finish(item);
+    uv_close((uv_handle_t *)&item->poll_timer, on_timer_closed);
 }
 
-/* ---- what the nodes say */
+/* ---- polling */
 
-static void tell(struct loss_case *one, const struct kw_loss *loss) {
-    static const char *const words[] = {
-        [KW_LOSS_UNKNOWN] = "", [KW_LOSS_AT_LEAST] = "at least ", [KW_LOSS_ABOUT] = "about ", [KW_LOSS_EXACT] = ""};
-    bool news = loss->bytes > 0 && (loss->bytes != one->loss.bytes || loss->how != one->loss.how);
-    if (!news || loss->how < one->loss.how) return;
-    one->loss = *loss;
-    one->told_ms = kw_clock_ms();
-    snprintf(one->text, sizeof(one->text),
+static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
+    static const char *const qualifiers[] = {[KW_LOSS_UNKNOWN] = "",
+                                             [KW_LOSS_AT_LEAST] = "at least ",
+                                             [KW_LOSS_APPROXIMATE] = "about ",
+                                             [KW_LOSS_EXACT] = ""};
+    bool changed = loss->bytes > 0 && (loss->bytes != item->loss.bytes || loss->accuracy != item->loss.accuracy);
+    if (!changed || loss->accuracy < item->loss.accuracy) return;
+    item->loss = *loss;
+    item->reported_ms = kw_clock_ms();
+    snprintf(item->text, sizeof(item->text),
              "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. To prevent this, "
              "set 'durable' on the proxies.",
-             one->from, words[loss->how], loss->bytes, one->to);
-    kw_log(KW_LOG_WARNING, "failover: %s", one->text);
+             item->from, qualifiers[loss->accuracy], loss->bytes, item->to);
+    kw_log(KW_LOG_WARNING, "failover: %s", item->text);
 }
 
-static void on_kept(void *ctx, const redisReply *reply) {
-    struct loss_case *one = ctx;
-    one->keeping = false; /* without a reply the link is lost: it is asked anew */
-    if (one->over || !reply) return;
+static void on_preserved(void *ctx, const redisReply *reply) {
+    struct loss_case *item = ctx;
+    item->preserving = false; /* if the connection was lost, polling restarts */
+    if (item->finished || !reply) return;
     if (reply->type == REDIS_REPLY_ERROR) {
-        kw_log(KW_LOG_WARNING, "failover: Cannot preserve the lost writes on %s: %.100s", one->from, reply->str);
+        kw_log(KW_LOG_WARNING, "failover: Cannot preserve the lost writes on %s: %.100s", item->from, reply->str);
     } else {
-        kw_log(KW_LOG_WARNING, "failover: Preserving the old data of %s in its appendonlydir directory.", one->from);
+        kw_log(KW_LOG_WARNING, "failover: Preserving the old data of %s in its appendonlydir directory.", item->from);
     }
-    finish(one);
+    finish(item);
 }
 
 /*
- * An append-only file is deleted when the successor's data has come, unless the node is told not to. Without one, the
- * node writes its data to such a file now: a dump.rdb would be overwritten. False: there is nothing to keep.
+ * Preserves the old primary's data. A resync deletes the AOF unless garbage collection is disabled. A node without an
+ * AOF writes one now, because dump.rdb would be overwritten. Returns false if there is nothing to preserve.
  */
-static bool keep(struct loss_case *one, const struct kw_loss *loss) {
-    const char *spare[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *save[] = {"BGREWRITEAOF"};
-    const struct kw_node_info *info = &one->old.info;
-    bool there = info->appending || loss->how == KW_LOSS_EXACT;
-    if (!*one->lost->keep || loss->bytes == 0 || !there) return false;
-    const char **argv = info->appending ? spare : save;
-    int argc = info->appending ? KW_ARRAY_LEN(spare) : KW_ARRAY_LEN(save);
-    one->keeping = kw_control_link_command(one->old.link, on_kept, one, argc, argv, NULL) == 0;
-    return one->keeping;
+static bool keep(struct loss_case *item, const struct kw_loss *loss) {
+    const char *disable_gc[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *save[] = {"BGREWRITEAOF"};
+    const struct kw_node_info *info = &item->old.info;
+    bool has_old_data = info->aof_enabled || loss->accuracy == KW_LOSS_EXACT;
+    if (!*item->lost->keep || loss->bytes == 0 || !has_old_data) return false;
+    const char **argv = info->aof_enabled ? disable_gc : save;
+    int argc = info->aof_enabled ? KW_ARRAY_LEN(disable_gc) : KW_ARRAY_LEN(save);
+    item->preserving = kw_control_link_command(item->old.link, on_preserved, item, argc, argv, NULL) == 0;
+    return item->preserving;
 }
 
-static void on_again(uv_timer_t *timer);
+static void on_poll_timer(uv_timer_t *timer);
 
-static void consider(struct loss_case *one) {
+static void evaluate(struct loss_case *item) {
     struct kw_loss loss;
-    if (!one->fresh.info.role[0]) return;
-    bool final = kw_loss_count(&loss, &one->last, &one->old.info, &one->fresh.info);
-    /* While the old primary may still write, the number would only be the first of several. */
-    if (final || !one->old.info.role[0]) tell(one, &loss);
-    if (loss.how == KW_LOSS_EXACT) one->last = one->old.info; /* it may have the successor's data before the next */
-    if (final && keep(one, &loss)) return;
-    if (final || one->asked++ >= ASKED_MAX) finish(one);
+    if (!item->successor.info.role[0]) return;
+    bool final = kw_loss_estimate(&loss, &item->last, &item->old.info, &item->successor.info);
+    /* Do not report an interim count while the old primary may still accept writes. */
+    if (final || !item->old.info.role[0]) report_loss(item, &loss);
+    if (loss.accuracy == KW_LOSS_EXACT) item->last = item->old.info; /* it may resync before the next poll */
+    if (final && keep(item, &loss)) return;
+    if (final || item->polls++ >= POLLS_MAX) finish(item);
 }
 
 static void on_info(void *ctx, const redisReply *reply) {
-    struct end *end = ctx;
-    struct loss_case *one = end->owner;
-    if (one->over || one->keeping || !reply) return;
-    if (reply->type != REDIS_REPLY_STRING || !kw_node_info_parse(&end->info, reply->str, reply->len)) return;
-    consider(one);
-    if (!one->over && !one->keeping && end == &one->old) {
-        uv_update_time(one->lost->loop);
-        uv_timer_start(&one->again, on_again, end->info.loading ? LOADING_MS : AGAIN_MS, 0);
+    struct peer *peer = ctx;
+    struct loss_case *item = peer->owner;
+    if (item->finished || item->preserving || !reply) return;
+    if (reply->type != REDIS_REPLY_STRING || !kw_node_info_parse(&peer->info, reply->str, reply->len)) return;
+    evaluate(item);
+    if (!item->finished && !item->preserving && peer == &item->old) {
+        uv_update_time(item->lost->loop);
+        uv_timer_start(&item->poll_timer, on_poll_timer, peer->info.loading ? LOADING_MS : POLL_MS, 0);
     }
 }
 
-static void ask(struct end *end) {
+static void request_info(struct peer *peer) {
     const char *argv[] = {"INFO"};
-    if (end->link) (void)kw_control_link_command(end->link, on_info, end, 1, argv, NULL);
+    if (peer->link) (void)kw_control_link_command(peer->link, on_info, peer, 1, argv, NULL);
 }
 
-static void on_again(uv_timer_t *timer) {
-    struct loss_case *one = timer->data;
-    ask(&one->old);
+static void on_poll_timer(uv_timer_t *timer) {
+    struct loss_case *item = timer->data;
+    request_info(&item->old);
 }
 
 static void on_up(void *ctx) {
-    ask(ctx);
+    request_info(ctx);
 }
 
-/* ---- a case begins */
+/* ---- starting a case */
 
 /* The link reconnects indefinitely, because a dead primary may be started hours later. */
-static void call(struct loss_case *one, struct end *end, const struct kw_map_node *node) {
+static void connect_peer(struct loss_case *item, struct peer *peer, const struct kw_map_node *node) {
     struct kw_control_link_options options = {
         .host = node->host,
         .port = node->port,
-        .auth = one->lost->auth,
-        .connect_timeout_ms = INT_MAX, /* a frozen node answers when it wakes up */
+        .auth = item->lost->auth,
+        .connect_timeout_ms = INT_MAX, /* a frozen node replies when it resumes */
         .any_reply = true,
         .on_up = on_up,
-        .ctx = end,
+        .ctx = peer,
     };
-    end->owner = one;
-    end->link = kw_control_link_new(one->lost->loop, &options);
+    peer->owner = item;
+    peer->link = kw_control_link_new(item->lost->loop, &options);
 }
 
-void kw_lost_begin(struct kw_lost *lost, const struct kw_map_node *from, const struct kw_map_node *to,
-                   const struct kw_node_info *last) {
-    struct loss_case *one = kw_calloc(1, sizeof(*one)), *older = LIST_FIRST(&lost->cases);
+void kw_lost_writes_track(struct kw_lost_writes *lost, const struct kw_map_node *from, const struct kw_map_node *to,
+                          const struct kw_node_info *last) {
+    struct loss_case *item = kw_calloc(1, sizeof(*item)), *older = LIST_FIRST(&lost->cases);
     for (unsigned count = 1; older; count++) {
         struct loss_case *next = LIST_NEXT(older, entry);
-        if (strcmp(older->id, from->id) == 0 || count >= CASES_MAX) forget(older);
+        if (strcmp(older->id, from->id) == 0 || count >= CASES_MAX) remove_case(older);
         older = next;
     }
-    one->lost = lost;
-    one->last = *last;
-    LIST_INSERT_HEAD(&lost->cases, one, entry);
-    memcpy(one->id, from->id, sizeof(one->id));
-    snprintf(one->from, sizeof(one->from), "%s:%u", from->host, from->port);
-    snprintf(one->to, sizeof(one->to), "%s:%u", to->host, to->port);
-    uv_timer_init(lost->loop, &one->again);
-    one->again.data = one;
-    call(one, &one->fresh, to);
-    call(one, &one->old, from);
+    item->lost = lost;
+    item->last = *last;
+    LIST_INSERT_HEAD(&lost->cases, item, entry);
+    memcpy(item->id, from->id, sizeof(item->id));
+    snprintf(item->from, sizeof(item->from), "%s:%u", from->host, from->port);
+    snprintf(item->to, sizeof(item->to), "%s:%u", to->host, to->port);
+    uv_timer_init(lost->loop, &item->poll_timer);
+    item->poll_timer.data = item;
+    connect_peer(item, &item->successor, to);
+    connect_peer(item, &item->old, from);
 }
 
-void kw_lost_keep(struct kw_lost *lost, const struct kw_map *map) {
-    for (struct loss_case *one = LIST_FIRST(&lost->cases), *next; one; one = next) {
-        next = LIST_NEXT(one, entry);
-        if (!map || kw_map_find(map, one->id) < 0) forget(one);
+void kw_lost_writes_prune(struct kw_lost_writes *lost, const struct kw_map *map) {
+    for (struct loss_case *item = LIST_FIRST(&lost->cases), *next; item; item = next) {
+        next = LIST_NEXT(item, entry);
+        if (!map || kw_map_find(map, item->id) < 0) remove_case(item);
     }
 }
 
-const char *kw_lost_text(const struct kw_lost *lost, unsigned nth) {
-    for (const struct loss_case *one = LIST_FIRST(&lost->cases); one; one = LIST_NEXT(one, entry)) {
-        bool shown = one->told_ms && kw_clock_ms() - one->told_ms < SHOWN_MS;
-        if (shown && nth-- == 0) return one->text;
+const char *kw_lost_writes_message(const struct kw_lost_writes *lost, unsigned nth) {
+    for (const struct loss_case *item = LIST_FIRST(&lost->cases); item; item = LIST_NEXT(item, entry)) {
+        bool shown = item->reported_ms && kw_clock_ms() - item->reported_ms < REPORT_TTL_MS;
+        if (shown && nth-- == 0) return item->text;
     }
     return NULL;
 }
 
-/* ---- life */
+/* ---- lifecycle */
 
-struct kw_lost *kw_lost_new(uv_loop_t *loop, const struct kw_control_link_auth *auth, const bool *keep) {
-    struct kw_lost *lost = kw_calloc(1, sizeof(*lost));
+struct kw_lost_writes *kw_lost_writes_new(uv_loop_t *loop, const struct kw_control_link_auth *auth, const bool *keep) {
+    struct kw_lost_writes *lost = kw_calloc(1, sizeof(*lost));
     lost->loop = loop;
     lost->auth = auth;
     lost->keep = keep;
     return lost;
 }
 
-void kw_lost_free(struct kw_lost *lost) {
-    kw_lost_keep(lost, NULL);
+void kw_lost_writes_free(struct kw_lost_writes *lost) {
+    kw_lost_writes_prune(lost, NULL);
     kw_free(lost);
 }

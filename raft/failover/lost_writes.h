@@ -1,9 +1,9 @@
 /*
- * What replaced primaries had acknowledged and their successors never got. It is gone, and nobody else says so: Redis
- * only drops it. For each such primary a question waits until it is back, in the socket of a frozen one, too. It is
- * answered between the last write and the copy of the successor's data that ends the old history.
+ * Detects and reports acknowledged writes that a replaced primary never replicated. Redis discards them silently. An
+ * INFO request stays pending until the old primary returns, even in the socket of a frozen process. The reply arrives
+ * after its last write and before the resync that overwrites its history.
  *
- * Thread of the loop.
+ * Loop thread only.
  */
 #ifndef KW_RAFT_FAILOVER_LOST_WRITES_H
 #define KW_RAFT_FAILOVER_LOST_WRITES_H
@@ -14,25 +14,21 @@
 #include "cluster/topology/node_info.h"
 #include "raft/state/map.h"
 
-struct kw_lost;
+struct kw_lost_writes;
 
-/*
- * `auth`: towards the Redis nodes. `keep`: whether nodes shall keep on their disks what their successors never got.
- * Both are borrowed.
- */
-struct kw_lost *kw_lost_new(uv_loop_t *loop, const struct kw_control_link_auth *auth, const bool *keep);
+/* `auth` is for the Redis nodes. If `*keep` is set, nodes preserve the lost writes on disk. Both are borrowed. */
+struct kw_lost_writes *kw_lost_writes_new(uv_loop_t *loop, const struct kw_control_link_auth *auth, const bool *keep);
 
-/* `to` has taken the place of `from`, which said `last` some time before. */
-void kw_lost_begin(struct kw_lost *lost, const struct kw_map_node *from, const struct kw_map_node *to,
-                   const struct kw_node_info *last);
+/* Starts tracking after `to` has replaced `from`. `last` is the latest INFO of `from`. */
+void kw_lost_writes_track(struct kw_lost_writes *lost, const struct kw_map_node *from, const struct kw_map_node *to,
+                          const struct kw_node_info *last);
 
-/* Forgets all nodes that are not in the map; NULL: all. */
-void kw_lost_keep(struct kw_lost *lost, const struct kw_map *map);
+/* Stops tracking the nodes that are not in `map`, or all nodes if it is NULL. */
+void kw_lost_writes_prune(struct kw_lost_writes *lost, const struct kw_map *map);
 
-/* A sentence about the nth loss, for an hour after it was found; NULL: there are no more. Borrowed until the next turn.
- */
-const char *kw_lost_text(const struct kw_lost *lost, unsigned nth);
+/* Returns the message for the nth loss found in the last hour, or NULL. Valid for this loop iteration. */
+const char *kw_lost_writes_message(const struct kw_lost_writes *lost, unsigned nth);
 
-void kw_lost_free(struct kw_lost *lost);
+void kw_lost_writes_free(struct kw_lost_writes *lost);
 
 #endif

@@ -1,5 +1,5 @@
 /*
- * See maintenance.h. A node runs one step at a time, and advance() selects the next one:
+ * Each Redis node runs one step at a time, and advance() selects the next one:
  *
  *   managed settings: INFO and CONFIG GET, then CONFIG SET, then CONFIG REWRITE if the file needs to be restored
  *   stored settings:  one CONFIG SET per setting, so that a rejected setting does not block the others
@@ -54,7 +54,7 @@ struct due_setting {
     bool sent; /* its reply is outstanding */
 };
 
-/* What is known about one server process. A restart resets it. */
+/* The known state of one server process. A restart resets it. */
 struct process_state {
     char run_id[KW_RUN_ID_LEN + 1];
     enum mode mode;
@@ -64,7 +64,7 @@ struct process_state {
     bool stored_applied;     /* the last step for the stored settings succeeded */
     bool aof_deferred;       /* see may_enable_aof() */
     uint64_t stored_version; /* stored settings up to this version are either applied or in `due` */
-    struct due_setting *due; /* own; in the order in which they are sent */
+    struct due_setting *due; /* owned; in the order in which they are sent */
     size_t due_count;
     uint64_t mode_retry_ms, mode_check_ms, stored_retry_ms, probe_due_ms;
     unsigned probe_failures; /* consecutive */
@@ -72,33 +72,33 @@ struct process_state {
 
 struct node {
     struct kw_table_node entry; /* by ID */
-    struct kw_tender *tender;
+    struct kw_maintenance *maint;
     char id[KW_TOPO_ID_LEN + 1];
     char address[KW_TOPO_HOST_MAX + 16];
-    int slot;                     /* one that it owns; -1: none */
-    struct kw_control_link *link; /* own; NULL: none */
+    int slot;                     /* any slot that it owns, or -1 */
+    struct kw_control_link *link; /* owned; may be NULL */
     bool in_map, reconnect, closing;
     bool release_pending;
     uint64_t catch_up_until_ms, hold_until_ms, save_retry_ms;
     struct process_state process;
-    struct kw_str problems[KW_PROBLEM_KINDS]; /* own; the node's errors, empty if there is none */
+    struct kw_str problems[KW_PROBLEM_KINDS]; /* owned; the node's errors, empty if there is none */
 
     /* The running step. */
     void (*finish)(struct node *node); /* NULL: idle */
-    unsigned pending;                  /* replies */
+    unsigned pending;                  /* outstanding replies */
     bool interrupted;                  /* the connection failed or the node was busy */
     char error[ERROR_SIZE];            /* the first error reply */
     enum mode target_mode;
     bool target_held;
-    struct kw_str info; /* own */
+    struct kw_str info; /* owned */
 };
 
-struct kw_tender {
+struct kw_maintenance {
     uv_loop_t *loop;
     const struct kw_failover *failover;
     const struct kw_failover_options *options;
     struct kw_table nodes;
-    kw_tender_released_fn *released; /* NULL: no release is running */
+    kw_maintenance_released_fn *released; /* NULL: no release is running */
     void *released_ctx;
     bool release_waits; /* also for nodes that are not known to be running */
     uint64_t release_deadline_ms, sweep_ms;
@@ -107,15 +107,15 @@ struct kw_tender {
 };
 
 static void advance(struct node *node);
-static void check_release(struct kw_tender *tender);
+static void check_release(struct kw_maintenance *maint);
 
-static struct node *next_node(const struct kw_tender *tender, const struct node *node) {
-    struct kw_table_node *entry = kw_table_next(&tender->nodes, node ? &node->entry : NULL);
+static struct node *next_node(const struct kw_maintenance *maint, const struct node *node) {
+    struct kw_table_node *entry = kw_table_next(&maint->nodes, node ? &node->entry : NULL);
     return entry ? KW_CONTAINER_OF(entry, struct node, entry) : NULL;
 }
 
-static struct node *find_node(const struct kw_tender *tender, const char *id) {
-    struct kw_table_node *entry = kw_table_find(&tender->nodes, id, strlen(id));
+static struct node *find_node(const struct kw_maintenance *maint, const char *id) {
+    struct kw_table_node *entry = kw_table_find(&maint->nodes, id, strlen(id));
     return entry ? KW_CONTAINER_OF(entry, struct node, entry) : NULL;
 }
 
@@ -151,15 +151,15 @@ static void set_problem(struct node *node, enum kw_node_problem kind, const char
     if (error) kw_str_printf(problem, "%.*s", ERROR_SIZE, error);
 }
 
-void kw_tender_report(struct kw_tender *tender, const char *id, enum kw_node_problem kind, const char *error) {
-    struct node *node = find_node(tender, id);
+void kw_maintenance_report(struct kw_maintenance *maint, const char *id, enum kw_node_problem kind, const char *error) {
+    struct node *node = find_node(maint, id);
     if (node) set_problem(node, kind, error);
 }
 
-unsigned kw_tender_problem(const struct kw_tender *tender, enum kw_node_problem kind, struct kw_str *message) {
+unsigned kw_maintenance_problem(const struct kw_maintenance *maint, enum kw_node_problem kind, struct kw_str *message) {
     const struct node *first = NULL;
     unsigned count = 0;
-    for (const struct node *node = tender ? next_node(tender, NULL) : NULL; node; node = next_node(tender, node)) {
+    for (const struct node *node = maint ? next_node(maint, NULL) : NULL; node; node = next_node(maint, node)) {
         if (node->problems[kind].len && count++ == 0) first = node;
     }
     if (!first || !message) return count;
@@ -169,15 +169,15 @@ unsigned kw_tender_problem(const struct kw_tender *tender, enum kw_node_problem 
     return count;
 }
 
-bool kw_tender_has_problem(const struct kw_tender *tender, const char *id, enum kw_node_problem kind) {
-    const struct node *node = find_node(tender, id);
+bool kw_maintenance_has_problem(const struct kw_maintenance *maint, const char *id, enum kw_node_problem kind) {
+    const struct node *node = find_node(maint, id);
     return node && node->problems[kind].len > 0;
 }
 
 /* ---- progress records */
 
-static const struct kw_ptable *stored_settings(const struct kw_tender *tender) {
-    return kw_meta_state_table(kw_raft_node_state(tender->options->raft_node), KW_META_NODE_CONFIG);
+static const struct kw_ptable *stored_settings(const struct kw_maintenance *maint) {
+    return kw_meta_state_table(kw_raft_node_state(maint->options->raft_node), KW_META_NODE_CONFIG);
 }
 
 static size_t progress_key(char key[PROGRESS_KEY_SIZE], const char *id) {
@@ -185,11 +185,11 @@ static size_t progress_key(char key[PROGRESS_KEY_SIZE], const char *id) {
 }
 
 /* Appends what follows the run ID in the node's record. Returns false if there is no record for its current process. */
-static bool read_progress(const struct kw_tender *tender, const struct kw_probe *probe, struct kw_str *out) {
+static bool read_progress(const struct kw_maintenance *maint, const struct kw_probe *probe, struct kw_str *out) {
     char key[PROGRESS_KEY_SIZE];
     struct kw_ptable_item item;
     size_t run_id_len = strlen(probe->info.run_id);
-    if (run_id_len == 0 || !kw_ptable_get(stored_settings(tender), key, progress_key(key, probe->id), &item))
+    if (run_id_len == 0 || !kw_ptable_get(stored_settings(maint), key, progress_key(key, probe->id), &item))
         return false;
     if (item.value_len <= run_id_len || memcmp(item.value, probe->info.run_id, run_id_len) != 0) return false;
     kw_str_append(out, (const char *)item.value + run_id_len, item.value_len - run_id_len);
@@ -205,9 +205,9 @@ static void load_progress(struct node *node, const struct kw_probe *probe) {
     struct process_state *process = &node->process;
     struct kw_str text = {0};
     char *rest;
-    if (!read_progress(node->tender, probe, &text)) return;
+    if (!read_progress(node->maint, probe, &text)) return;
     process->configured = strtoull(text.data, &rest, 10) != 0;
-    process->stored_version = kw_ptable_newest(stored_settings(node->tender));
+    process->stored_version = kw_ptable_newest(stored_settings(node->maint));
     for (uint64_t version; (version = strtoull(rest, &rest, 10)) != 0;) add_due(process, version, false);
     kw_str_deinit(&text);
 }
@@ -226,57 +226,57 @@ static void save_progress(struct node *node) {
     }
     progress_key(key, node->id);
     struct kw_record record = kw_record_set(KW_META_NODE_CONFIG, key, value.data, value.len, KW_EXPECT_ANY);
-    bool saved = kw_ptable_get(stored_settings(node->tender), key, record.key_len, &item) &&
+    bool saved = kw_ptable_get(stored_settings(node->maint), key, record.key_len, &item) &&
                  item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0;
     if (!saved) {
         node->save_retry_ms = kw_clock_ms() + SAVE_RETRY_MS;
-        (void)kw_raft_node_submit(node->tender->options->raft_node, &record, NULL, NULL);
+        (void)kw_raft_node_submit(node->maint->options->raft_node, &record, NULL, NULL);
     }
     kw_str_deinit(&value);
 }
 
 /* Deletes the records of nodes that have left the map. */
-static void sweep_progress(struct kw_tender *tender) {
+static void sweep_progress(struct kw_maintenance *maint) {
     const size_t prefix_len = strlen(KW_NODE_PROGRESS_PREFIX);
     struct kw_ptable_item item;
-    if (kw_clock_ms() < tender->sweep_ms) return;
-    tender->sweep_ms = kw_clock_ms() + SAVE_RETRY_MS;
-    for (uint64_t cursor = 0; kw_ptable_next(stored_settings(tender), &cursor, &item);) {
+    if (kw_clock_ms() < maint->sweep_ms) return;
+    maint->sweep_ms = kw_clock_ms() + SAVE_RETRY_MS;
+    for (uint64_t cursor = 0; kw_ptable_next(stored_settings(maint), &cursor, &item);) {
         if (!kw_node_config_is_progress_key(item.key, item.key_len)) continue;
-        if (kw_table_find(&tender->nodes, (const char *)item.key + prefix_len, item.key_len - prefix_len)) continue;
+        if (kw_table_find(&maint->nodes, (const char *)item.key + prefix_len, item.key_len - prefix_len)) continue;
         struct kw_record record = {.type = KW_RECORD_DELETE,
                                    .table = KW_META_NODE_CONFIG,
                                    .expect = item.version,
                                    .key = item.key,
                                    .key_len = item.key_len};
-        (void)kw_raft_node_submit(tender->options->raft_node, &record, NULL, NULL);
+        (void)kw_raft_node_submit(maint->options->raft_node, &record, NULL, NULL);
     }
 }
 
 static void on_state_current(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
-    struct kw_tender *tender = ctx;
-    if (tender->freed) {
-        kw_free(tender);
+    struct kw_maintenance *maint = ctx;
+    if (maint->freed) {
+        kw_free(maint);
         return;
     }
-    tender->state = !code && next_node(tender, NULL) ? STATE_CURRENT : STATE_STALE;
-    if (tender->state == STATE_CURRENT) kw_tender_tick(tender);
+    maint->state = !code && next_node(maint, NULL) ? STATE_CURRENT : STATE_STALE;
+    if (maint->state == STATE_CURRENT) kw_maintenance_tick(maint);
 }
 
 /* A new leader may not have applied the latest progress records yet. Returns true once it has. */
-static bool await_state(struct kw_tender *tender) {
-    if (tender->state == STATE_STALE && next_node(tender, NULL) &&
-        kw_raft_node_read(tender->options->raft_node, on_state_current, tender) == 0) {
-        tender->state = STATE_AWAITED;
+static bool await_state(struct kw_maintenance *maint) {
+    if (maint->state == STATE_STALE && next_node(maint, NULL) &&
+        kw_raft_node_read(maint->options->raft_node, on_state_current, maint) == 0) {
+        maint->state = STATE_AWAITED;
     }
-    return tender->state == STATE_CURRENT;
+    return maint->state == STATE_CURRENT;
 }
 
-bool kw_tender_has_configured(const struct kw_tender *tender, const struct kw_probe *probe) {
-    const struct node *node = find_node(tender, probe->id);
+bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const struct kw_probe *probe) {
+    const struct node *node = find_node(maint, probe->id);
     struct kw_str text = {0};
     if (node && strcmp(node->process.run_id, probe->info.run_id) == 0) return node->process.configured;
-    bool configured = read_progress(tender, probe, &text) && strtoull(text.data, NULL, 10) != 0;
+    bool configured = read_progress(maint, probe, &text) && strtoull(text.data, NULL, 10) != 0;
     kw_str_deinit(&text);
     return configured;
 }
@@ -324,7 +324,7 @@ static void after_reply(struct node *node) {
     complete_command(node);
     if (node->closing || node->finish) return;
     advance(node);
-    check_release(node->tender);
+    check_release(node->maint);
 }
 
 static void on_plain_reply(void *ctx, const redisReply *reply) {
@@ -347,7 +347,7 @@ static void finish_mode_change(struct node *node) {
     struct process_state *process = &node->process;
     bool restoring = node->target_mode == MODE_RESTORED;
     /* With 'failover no', the service does not need CONFIG on a node that it has never changed. */
-    if (restoring && process->mode == MODE_UNKNOWN && !process->rewrite_pending && !*node->tender->options->enabled)
+    if (restoring && process->mode == MODE_UNKNOWN && !process->rewrite_pending && !*node->maint->options->enabled)
         node->error[0] = '\0';
     if (record_outcome(node, KW_PROBLEM_MANAGED_SETTINGS, &process->mode_retry_ms)) {
         process->mode = node->target_mode;
@@ -474,7 +474,7 @@ static void apply_stored_setting(struct node *node, const struct kw_probe *probe
 
 /* Rebuilds the list of due settings, which drops those that were changed or deleted in the meantime. */
 static void begin_stored(struct node *node, const struct kw_probe *probe) {
-    const struct kw_ptable *table = stored_settings(node->tender);
+    const struct kw_ptable *table = stored_settings(node->maint);
     struct process_state *process = &node->process, before = *process;
     struct kw_ptable_item item;
     begin_step(node, finish_stored);
@@ -494,8 +494,7 @@ static bool needs_stored(const struct node *node, const struct kw_probe *probe, 
     const struct process_state *process = &node->process;
     if (now_ms < process->stored_retry_ms) return false;
     if (!process->stored_applied || (process->aof_deferred && may_enable_aof(probe))) return true;
-    return now_ms < node->catch_up_until_ms &&
-           kw_ptable_newest(stored_settings(node->tender)) > process->stored_version;
+    return now_ms < node->catch_up_until_ms && kw_ptable_newest(stored_settings(node->maint)) > process->stored_version;
 }
 
 /* ---- script probe */
@@ -525,21 +524,21 @@ static void begin_probe(struct node *node) {
 
 /* Returns NULL if the node is not known to be running. */
 static const struct kw_probe *running_probe(const struct node *node) {
-    const struct kw_probe *probe = kw_failover_probe(node->tender->failover, node->id);
+    const struct kw_probe *probe = kw_failover_probe(node->maint->failover, node->id);
     return probe && probe->info_ms ? probe : NULL;
 }
 
 static void advance(struct node *node) {
-    const struct kw_tender *tender = node->tender;
+    const struct kw_maintenance *maint = node->maint;
     const struct kw_probe *probe = running_probe(node);
     if (!probe || node->finish || node->reconnect || !node->link || !kw_control_link_is_up(node->link)) return;
     uint64_t now_ms = kw_clock_ms();
-    bool releasing = tender->released || now_ms < node->hold_until_ms;
-    enum kw_failover_mode wanted = releasing ? KW_FAILOVER_BY_REDIS : kw_failover_wanted_mode(tender->failover, probe);
+    bool releasing = maint->released || now_ms < node->hold_until_ms;
+    enum kw_failover_mode wanted = releasing ? KW_FAILOVER_BY_REDIS : kw_failover_wanted_mode(maint->failover, probe);
     enum mode mode = wanted == KW_FAILOVER_BY_KEYWAY ? MODE_MANAGED : MODE_RESTORED;
     /* Anyone with CONFIG SET can undo a managed setting, even through a proxy. */
     bool recheck = mode == MODE_MANAGED && now_ms >= node->process.mode_check_ms;
-    bool held = mode == MODE_MANAGED && kw_failover_wants_hold(tender->failover, node->id);
+    bool held = mode == MODE_MANAGED && kw_failover_wants_hold(maint->failover, node->id);
     recheck |= held != node->process.held;
     bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending || recheck);
     if (change && now_ms >= node->process.mode_retry_ms) {
@@ -568,17 +567,17 @@ static void connect_to(struct node *node, const struct kw_probe *probe) {
     struct kw_control_link_options options = {
         .host = probe->host,
         .port = probe->port,
-        .auth = node->tender->options->auth,
+        .auth = node->maint->options->auth,
         .command_timeout_ms = COMMAND_TIMEOUT_MS,
         .any_reply = true, /* a node that is loading its data already accepts CONFIG */
         .on_up = on_link_up,
         .ctx = node,
     };
     disconnect(node);
-    node->link = kw_control_link_new(node->tender->loop, &options);
+    node->link = kw_control_link_new(node->maint->loop, &options);
 }
 
-static void note_new_process(struct node *node, const struct kw_probe *probe) {
+static void on_new_process(struct node *node, const struct kw_probe *probe) {
     if (node->process.run_id[0]) node->catch_up_until_ms = kw_clock_ms() + CATCH_UP_MS;
     kw_free(node->process.due);
     node->process = (struct process_state){.probe_due_ms = kw_clock_ms() + PROBE_INTERVAL_MS};
@@ -587,36 +586,36 @@ static void note_new_process(struct node *node, const struct kw_probe *probe) {
     node->reconnect = true; /* without waiting for the old connection's backoff */
 }
 
-void kw_tender_tick(struct kw_tender *tender) {
-    bool current = await_state(tender);
-    for (struct node *node = next_node(tender, NULL); node && current; node = next_node(tender, node)) {
+void kw_maintenance_tick(struct kw_maintenance *maint) {
+    bool current = await_state(maint);
+    for (struct node *node = next_node(maint, NULL); node && current; node = next_node(maint, node)) {
         const struct kw_probe *probe = running_probe(node);
         if (!probe) continue;
-        if (strcmp(node->process.run_id, probe->info.run_id) != 0) note_new_process(node, probe);
+        if (strcmp(node->process.run_id, probe->info.run_id) != 0) on_new_process(node, probe);
         if (node->reconnect || !node->link) connect_to(node, probe);
         save_progress(node);
         advance(node);
     }
-    if (current) sweep_progress(tender);
-    check_release(tender);
+    if (current) sweep_progress(maint);
+    check_release(maint);
 }
 
 /* ---- release */
 
-static void end_release(struct kw_tender *tender, const struct kw_str *failures) {
-    kw_tender_released_fn *released = tender->released;
-    tender->released = NULL;
-    for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
+static void end_release(struct kw_maintenance *maint, const struct kw_str *failures) {
+    kw_maintenance_released_fn *released = maint->released;
+    maint->released = NULL;
+    for (struct node *node = next_node(maint, NULL); node; node = next_node(maint, node)) {
         node->release_pending = false;
         node->hold_until_ms = kw_clock_ms() + RELEASE_HOLD_MS;
     }
-    if (released) released(tender->released_ctx, failures);
+    if (released) released(maint->released_ctx, failures);
 }
 
-static void list_unrestored(const struct kw_tender *tender, struct kw_str *out) {
+static void list_unrestored(const struct kw_maintenance *maint, struct kw_str *out) {
     struct kw_str items = {0}, text = {0};
     size_t count = 0;
-    for (const struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
+    for (const struct node *node = next_node(maint, NULL); node; node = next_node(maint, node)) {
         const struct kw_str *problem = &node->problems[KW_PROBLEM_MANAGED_SETTINGS];
         if (!node->release_pending && !problem->len) continue;
         kw_str_clear(&text);
@@ -635,38 +634,39 @@ static void list_unrestored(const struct kw_tender *tender, struct kw_str *out) 
     kw_str_deinit(&text);
 }
 
-static void check_release(struct kw_tender *tender) {
+static void check_release(struct kw_maintenance *maint) {
     struct kw_str failures = {0};
-    if (!tender->released) return;
-    for (const struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
-        bool awaited = node->release_pending && (tender->release_waits || running_probe(node));
-        if (awaited && kw_clock_ms() < tender->release_deadline_ms) return;
+    if (!maint->released) return;
+    for (const struct node *node = next_node(maint, NULL); node; node = next_node(maint, node)) {
+        bool awaited = node->release_pending && (maint->release_waits || running_probe(node));
+        if (awaited && kw_clock_ms() < maint->release_deadline_ms) return;
     }
-    list_unrestored(tender, &failures);
-    end_release(tender, &failures);
+    list_unrestored(maint, &failures);
+    end_release(maint, &failures);
     kw_str_deinit(&failures);
 }
 
-void kw_tender_release(struct kw_tender *tender, bool wait_for_all, kw_tender_released_fn *done, void *ctx) {
-    if (!tender || tender->released) {
+void kw_maintenance_release(struct kw_maintenance *maint, bool wait_for_all, kw_maintenance_released_fn *done,
+                            void *ctx) {
+    if (!maint || maint->released) {
         done(ctx, NULL);
         return;
     }
-    tender->released = done;
-    tender->released_ctx = ctx;
-    tender->release_waits = wait_for_all;
-    tender->release_deadline_ms = kw_clock_ms() + RELEASE_TIMEOUT_MS;
-    for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) {
+    maint->released = done;
+    maint->released_ctx = ctx;
+    maint->release_waits = wait_for_all;
+    maint->release_deadline_ms = kw_clock_ms() + RELEASE_TIMEOUT_MS;
+    for (struct node *node = next_node(maint, NULL); node; node = next_node(maint, node)) {
         node->release_pending = true;
         node->process.mode_retry_ms = 0;
     }
-    kw_tender_tick(tender);
+    kw_maintenance_tick(maint);
 }
 
 /* ---- the set of nodes */
 
 static void remove_node(struct node *node) {
-    kw_table_remove(&node->tender->nodes, &node->entry);
+    kw_table_remove(&node->maint->nodes, &node->entry);
     disconnect(node);
     for (size_t i = 0; i < KW_PROBLEM_KINDS; i++) kw_str_deinit(&node->problems[i]);
     kw_str_deinit(&node->info);
@@ -674,16 +674,16 @@ static void remove_node(struct node *node) {
     kw_free(node);
 }
 
-static struct node *follow_node(struct kw_tender *tender, const struct kw_map_node *entry, bool joined) {
-    struct node *node = find_node(tender, entry->id);
+static struct node *sync_node(struct kw_maintenance *maint, const struct kw_map_node *entry, bool joined) {
+    struct node *node = find_node(maint, entry->id);
     char address[sizeof(node->address)];
     if (!node) {
         node = kw_calloc(1, sizeof(*node));
-        node->tender = tender;
+        node->maint = maint;
         node->catch_up_until_ms = joined ? kw_clock_ms() + CATCH_UP_MS : 0;
-        node->release_pending = tender->released != NULL;
+        node->release_pending = maint->released != NULL;
         snprintf(node->id, sizeof(node->id), "%s", entry->id);
-        kw_table_add(&tender->nodes, &node->entry, node->id, strlen(node->id));
+        kw_table_add(&maint->nodes, &node->entry, node->id, strlen(node->id));
     }
     snprintf(address, sizeof(address), "%s:%u", entry->host, entry->port);
     if (strcmp(address, node->address) != 0) node->reconnect = true;
@@ -693,10 +693,10 @@ static struct node *follow_node(struct kw_tender *tender, const struct kw_map_no
     return node;
 }
 
-static void follow_map(struct kw_tender *tender, const struct kw_map *map) {
-    bool joined = next_node(tender, NULL) != NULL;
+static void sync_nodes(struct kw_maintenance *maint, const struct kw_map *map) {
+    bool joined = next_node(maint, NULL) != NULL;
     struct node **nodes = (struct node **)kw_calloc(map->node_count + 1, sizeof(struct node *));
-    for (unsigned i = 0; i < map->node_count; i++) nodes[i] = follow_node(tender, &map->nodes[i], joined);
+    for (unsigned i = 0; i < map->node_count; i++) nodes[i] = sync_node(maint, &map->nodes[i], joined);
     for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] >= 0) nodes[map->owner[slot]]->slot = slot;
     }
@@ -706,30 +706,30 @@ static void follow_map(struct kw_tender *tender, const struct kw_map *map) {
     kw_free((void *)nodes);
 }
 
-void kw_tender_follow(struct kw_tender *tender, const struct kw_map *map) {
+void kw_maintenance_set_map(struct kw_maintenance *maint, const struct kw_map *map) {
     struct node *next;
-    for (struct node *node = next_node(tender, NULL); node; node = next_node(tender, node)) node->in_map = false;
-    if (!map && tender->state == STATE_CURRENT) tender->state = STATE_STALE;
-    if (map && !map->standalone) follow_map(tender, map);
-    for (struct node *node = next_node(tender, NULL); node; node = next) {
-        next = next_node(tender, node);
+    for (struct node *node = next_node(maint, NULL); node; node = next_node(maint, node)) node->in_map = false;
+    if (!map && maint->state == STATE_CURRENT) maint->state = STATE_STALE;
+    if (map && !map->standalone) sync_nodes(maint, map);
+    for (struct node *node = next_node(maint, NULL); node; node = next) {
+        next = next_node(maint, node);
         if (!node->in_map) remove_node(node);
     }
-    if (!next_node(tender, NULL)) end_release(tender, NULL);
+    if (!next_node(maint, NULL)) end_release(maint, NULL);
 }
 
-struct kw_tender *kw_tender_new(uv_loop_t *loop, const struct kw_failover *failover,
-                                const struct kw_failover_options *options) {
-    struct kw_tender *tender = kw_calloc(1, sizeof(*tender));
-    tender->loop = loop;
-    tender->failover = failover;
-    tender->options = options;
-    return tender;
+struct kw_maintenance *kw_maintenance_new(uv_loop_t *loop, const struct kw_failover *failover,
+                                          const struct kw_failover_options *options) {
+    struct kw_maintenance *maint = kw_calloc(1, sizeof(*maint));
+    maint->loop = loop;
+    maint->failover = failover;
+    maint->options = options;
+    return maint;
 }
 
-void kw_tender_free(struct kw_tender *tender) {
-    kw_tender_follow(tender, NULL);
-    kw_table_deinit(&tender->nodes);
-    tender->freed = true;
-    if (tender->state != STATE_AWAITED) kw_free(tender);
+void kw_maintenance_free(struct kw_maintenance *maint) {
+    kw_maintenance_set_map(maint, NULL);
+    kw_table_deinit(&maint->nodes);
+    maint->freed = true;
+    if (maint->state != STATE_AWAITED) kw_free(maint);
 }

@@ -1,4 +1,4 @@
-/* See failover.h: those who asked for a failover are answered when it has ended. */
+/* Manual failover. Records the requested operation and completes the request when the operation ends or fails. */
 #include <stdio.h>
 #include <string.h>
 
@@ -12,31 +12,31 @@ struct kw_failover_waiter {
     char from[KW_TOPO_ID_LEN + 1];
     kw_failover_done *done;
     void *ctx;
-    bool begun; /* its operation is committed: the end of that is the answer */
+    bool started; /* its operation is committed, and will complete it */
 };
 
-static void answer(struct kw_failover_waiter *waiter, const char *why) {
+static void complete_request(struct kw_failover_waiter *waiter, const char *why) {
     LIST_REMOVE(waiter, entry);
     waiter->done(waiter->ctx, why);
     kw_free(waiter);
 }
 
-void kw_failover_answer_all(struct kw_failover *failover, const char *from, const char *why) {
+void kw_failover_complete_requests(struct kw_failover *failover, const char *from, const char *why) {
     struct kw_failover_waiter *next;
     for (struct kw_failover_waiter *waiter = LIST_FIRST(&failover->waiters); waiter; waiter = next) {
         next = LIST_NEXT(waiter, entry);
-        if (waiter->begun && (!from || strcmp(waiter->from, from) == 0)) answer(waiter, why);
+        if (waiter->started && (!from || strcmp(waiter->from, from) == 0)) complete_request(waiter, why);
     }
 }
 
-static void on_asked(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_request_committed(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover_waiter *waiter = ctx;
     struct kw_failover *failover = waiter->failover;
     if (!code) code = result->code;
     if (code) {
-        answer(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));
+        complete_request(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));
     } else {
-        waiter->begun = true;
+        waiter->started = true;
     }
     kw_task_unref(&failover->task);
 }
@@ -77,6 +77,6 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
     bool blocked =
         failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;
     const struct kw_failover_op *before = force && blocked && failover->op_version ? &failover->op : NULL;
-    int err = kw_failover_transition(failover, before, &op, NULL, on_asked, waiter);
-    if (err) answer(waiter, kw_error_text(err));
+    int err = kw_failover_transition(failover, before, &op, NULL, on_request_committed, waiter);
+    if (err) complete_request(waiter, kw_error_text(err));
 }

@@ -1,7 +1,7 @@
 /*
- * A replaced primary that is back follows its successor by itself, as Redis has it, but not where its slots have gone
- * to several others meanwhile: then it stays a primary without slots, and its shard lacks a replica that the map names.
- * So the leader makes it one. Or it follows a new shard that has got some of its slots, and is turned back.
+ * Returns a replaced primary to its shard. Redis normally makes it a replica of its successor. If its slots have since
+ * moved to several shards, it stays a primary without slots, so the leader makes it a replica. If it follows a new
+ * shard that received some of its slots, the leader redirects it.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -10,20 +10,19 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "cluster/topology/lock_module.h"
 #include "lua/scripts/embedded.h"
 #include "raft/failover/internal.h"
 #include "raft/leader/expiry.h"
 #include "raft/leader/handover.h"
 
-enum { EXPIRE_MS = 500, ASTRAY_MS = 1000 };
+enum { EXPIRE_MS = 500, REJOIN_DELAY_MS = 1000 };
 
 static bool is_primary(const struct kw_probe *probe) {
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && !kw_node_info_is_replica(&probe->info);
 }
 
 /* Returns true if the map lists the node as a replica of a reachable primary, but it reports the primary role. */
-static bool is_astray(const struct kw_failover *failover, unsigned index) {
+static bool is_stray_primary(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (node->primary || node->primary_index < 0) return false;
     return is_primary(kw_failover_probe(failover, node->id)) &&
@@ -31,25 +30,25 @@ static bool is_astray(const struct kw_failover *failover, unsigned index) {
 }
 
 struct attempt {
-    struct kw_tender *tender;
+    struct kw_maintenance *maint;
     char id[KW_TOPO_ID_LEN + 1];
 };
 
-static void on_answer(void *ctx, const redisReply *reply) {
+static void on_reply(void *ctx, const redisReply *reply) {
     struct attempt *attempt = ctx;
     if (reply && reply->type == REDIS_REPLY_ERROR)
-        kw_tender_report(attempt->tender, attempt->id, KW_PROBLEM_REJOIN, reply->str);
+        kw_maintenance_report(attempt->maint, attempt->id, KW_PROBLEM_REJOIN, reply->str);
     kw_free(attempt);
 }
 
 static void send_attempt(const struct kw_failover *failover, const char *id, int argc, const char **argv) {
     struct attempt *attempt = kw_calloc(1, sizeof(*attempt));
-    attempt->tender = failover->tender;
+    attempt->maint = failover->maintenance;
     snprintf(attempt->id, sizeof(attempt->id), "%s", id);
-    if (kw_prober_command(failover->prober, id, on_answer, attempt, argc, argv, NULL)) kw_free(attempt);
+    if (kw_prober_command(failover->prober, id, on_reply, attempt, argc, argv, NULL)) kw_free(attempt);
 }
 
-/* Empties such a node, if it owns no slot, and makes it the replica that the map lists. Repeat while it is astray. */
+/* Flushes such a node, if it owns no slots, and makes it the replica that the map lists. Safe to repeat. */
 static void rejoin(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index],
                              *primary = &failover->map->nodes[node->primary_index];
@@ -59,15 +58,15 @@ static void rejoin(const struct kw_failover *failover, unsigned index) {
     snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
     const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset};
-    static struct kw_log_limit limit; /* it may refuse for a while */
+    static struct kw_log_limit limit; /* the node may reject it for a while */
     kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
                    node->host, node->port, primary->host, primary->port);
     send_attempt(failover, node->id, KW_ARRAY_LEN(argv), argv);
-    kw_prober_ask(failover->prober, node->id);
+    kw_prober_query(failover->prober, node->id);
 }
 
-/* Returns true if the node has copied `primary`, which may have died since. */
-static bool has_copy(const struct kw_failover *failover, unsigned index, unsigned primary) {
+/* Returns true if the node has synced from `primary`, which may have died since. */
+static bool has_synced(const struct kw_failover *failover, unsigned index, unsigned primary) {
     const struct kw_probe *one = kw_failover_probe_at(failover, index);
     const struct kw_probe *other = kw_failover_probe_at(failover, primary);
     return one && other && kw_node_info_is_replica(&one->info) && !kw_node_info_is_replica(&other->info) &&
@@ -77,51 +76,48 @@ static bool has_copy(const struct kw_failover *failover, unsigned index, unsigne
 /* Makes a replica follow `primary`. */
 static void redirect(const struct kw_failover *failover, unsigned index, unsigned primary) {
     static struct kw_log_limit limit;
-    const struct kw_map_node *node = &failover->map->nodes[index], *home = &failover->map->nodes[primary];
+    const struct kw_map_node *node = &failover->map->nodes[index], *target = &failover->map->nodes[primary];
     const struct kw_probe *probe = kw_failover_probe(failover, node->id);
     char expiry[24];
-    const char *argv[] = {"EVAL", kw_lua_failover_replicate, "0", expiry, home->id};
-    if (!probe || probe->health != KW_HEALTH_UP || !is_primary(kw_failover_probe(failover, home->id))) return;
+    const char *argv[] = {"EVAL", kw_lua_failover_replicate, "0", expiry, target->id};
+    if (!probe || probe->health != KW_HEALTH_UP || !is_primary(kw_failover_probe(failover, target->id))) return;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
     kw_log_limited(&limit, KW_LOG_NOTICE,
                    "failover: Node %s:%u has rejoined in the wrong shard. Making it a replica of %s:%u.", node->host,
-                   node->port, home->host, home->port);
+                   node->port, target->host, target->port);
     send_attempt(failover, node->id, KW_ARRAY_LEN(argv), argv);
 }
 
-/*
- * Watches a replaced primary until it is a replica of its own shard. Returns the primary of that shard while it follows
- * another one; else -1.
- */
-static int way_home(struct kw_failover *failover, unsigned index) {
-    struct kw_failover_memory *memory = &failover->memories[index];
+/* Tracks a replaced primary until it has synced. Returns its shard's primary if it follows another one, or else -1. */
+static int find_redirect_target(struct kw_failover *failover, unsigned index) {
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
     const struct kw_map *map = failover->map;
-    int home = kw_handover_primary(map, memory->successor), follows = map->nodes[index].primary_index;
-    if (home < 0 || memory->slots > 0 || has_copy(failover, index, (unsigned)home)) {
-        memory->successor[0] = '\0';
-        memory->misled = false;
+    int target = kw_handover_primary(map, node_state->successor), follows = map->nodes[index].primary_index;
+    if (target < 0 || node_state->slots > 0 || has_synced(failover, index, (unsigned)target)) {
+        node_state->successor[0] = '\0';
+        node_state->wrong_shard = false;
         return -1;
     }
-    return follows >= 0 && follows != home && follows != (int)index ? home : -1;
+    return follows >= 0 && follows != target && follows != (int)index ? target : -1;
 }
 
-/* Where what was lost is to be kept, people decide what becomes of the node's data. */
-void kw_failover_bring_back(struct kw_failover *failover, uint64_t now) {
-    bool free = failover->leads && failover->prober && kw_failover_enabled(failover) && !failover->op_version;
-    for (unsigned i = 0; free && i < failover->map->node_count; i++) {
-        struct kw_failover_memory *memory = &failover->memories[i];
-        int home = memory->successor[0] ? way_home(failover, i) : -1;
-        if (home < 0 && !is_astray(failover, i)) {
-            kw_tender_report(failover->tender, failover->map->nodes[i].id, KW_PROBLEM_REJOIN, NULL);
-            memory->astray_ms = 0;
-        } else if (!memory->astray_ms) {
-            memory->astray_ms = now;
-        } else if (now - memory->astray_ms >= ASTRAY_MS && home >= 0) {
-            memory->astray_ms = now;
-            memory->misled = true;
-            redirect(failover, i, (unsigned)home);
-        } else if (now - memory->astray_ms >= ASTRAY_MS && !*failover->options.keep_lost) {
-            memory->astray_ms = now;
+/* With 'keep-lost', a stray primary is not flushed. The operator decides what to do with its data. */
+void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now) {
+    bool can_act = failover->is_leader && failover->prober && kw_failover_enabled(failover) && !failover->op_version;
+    for (unsigned i = 0; can_act && i < failover->map->node_count; i++) {
+        struct kw_failover_node_state *node_state = &failover->node_states[i];
+        int target = node_state->successor[0] ? find_redirect_target(failover, i) : -1;
+        if (target < 0 && !is_stray_primary(failover, i)) {
+            kw_maintenance_report(failover->maintenance, failover->map->nodes[i].id, KW_PROBLEM_REJOIN, NULL);
+            node_state->detached_ms = 0;
+        } else if (!node_state->detached_ms) {
+            node_state->detached_ms = now;
+        } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS && target >= 0) {
+            node_state->detached_ms = now;
+            node_state->wrong_shard = true;
+            redirect(failover, i, (unsigned)target);
+        } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS && !*failover->options.keep_lost) {
+            node_state->detached_ms = now;
             rejoin(failover, i);
         }
     }

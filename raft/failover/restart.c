@@ -68,23 +68,23 @@ void kw_failover_track_processes(struct kw_failover *failover) {
     bool compares = kw_durability_weakest(state) && kw_failover_enabled(failover);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        struct kw_failover_process *process = &failover->memories[i].process;
+        struct kw_failover_process *process = &failover->node_states[i].process;
         struct kw_ptable_item item;
         char key[sizeof(KEY_PREFIX) + KW_TOPO_ID_LEN];
         snprintf(key, sizeof(key), KEY_PREFIX "%s", failover->map->nodes[i].id);
         kw_meta_state_get(state, KW_META_FAMILIES, key, &item);
         if (item.version != process->version) load_process(process, &item);
-        if (compares && probe && failover->memories[i].slots) {
+        if (compares && probe && failover->node_states[i].slots) {
             observe_process(process, probe);
         } else {
             *process = (struct kw_failover_process){.version = process->version, .save_ms = process->save_ms};
         }
-        if (failover->leads) save_process(failover, process, key, &item);
+        if (failover->is_leader) save_process(failover, process, key, &item);
     }
 }
 
 void kw_failover_accept_restart(struct kw_failover *failover, unsigned index) {
-    struct kw_failover_process *process = &failover->memories[index].process;
+    struct kw_failover_process *process = &failover->node_states[index].process;
     process->run_id[0] = process->history[0] = '\0';
     process->restarted = false;
 }
@@ -96,7 +96,7 @@ bool kw_failover_is_replacing(const struct kw_failover *failover, const char *id
 bool kw_failover_wants_hold(const struct kw_failover *failover, const char *id) {
     int node = kw_map_find(failover->map, id);
     int primary = node < 0 ? -1 : failover->map->nodes[node].primary_index;
-    if (primary < 0 || !failover->memories[primary].process.suspect) return false;
+    if (primary < 0 || !failover->node_states[primary].process.suspect) return false;
     /* The replicas that were not chosen are released early, so that they can follow the new primary at once. */
     return node == primary || !kw_failover_is_replacing(failover, failover->map->nodes[primary].id) ||
            strcmp(failover->op.to, id) == 0;

@@ -1,4 +1,4 @@
-/* See failover.h: the steps of a failover, as records and as commands to the Redis nodes. */
+/* Executes the steps of a failover, as Raft records and as commands to the Redis nodes. A failed step is retried. */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
 
@@ -10,13 +10,13 @@
 #include "raft/failover/internal.h"
 #include "raft/leader/expiry.h"
 
-enum { ANSWER_MS = 100 };
+enum { CONFIRM_TIMEOUT_MS = 100 };
 
 static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover *failover = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_NOTICE, "failover: Cannot record a step: %s.", kw_error_text(code));
-    kw_failover_done_step(failover, code == 0);
+    kw_failover_step_done(failover, code == 0);
     kw_task_unref(&failover->task);
 }
 
@@ -39,7 +39,7 @@ bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failove
     return kw_failover_transition(failover, before, op, NULL, on_recorded, failover) == 0;
 }
 
-/* The observer may have seen the new primary first. Then its map does not say whose place that one has taken. */
+/* Makes the old primary a replica. If the observer saw the new primary first, its map does not record that relation. */
 static void demote(struct kw_map *map, const char *id, unsigned to, bool dead) {
     int old = kw_map_find(map, id);
     if (old < 0 || old == (int)to || kw_map_owns_slots(map, old) || !map->nodes[old].primary) return;
@@ -59,42 +59,42 @@ bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
     return sent;
 }
 
-/* What `to` says of itself in CLUSTER NODES. */
-static void take_view(struct kw_failover *failover, const redisReply *reply) {
+/* Records the role, slots and epoch that the new primary reports in CLUSTER NODES. */
+static void record_view(struct kw_failover *failover, const redisReply *reply) {
     struct kw_topo_view *view;
     if (reply->type != REDIS_REPLY_STRING || kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1")) return;
     failover->progress.primary = kw_topo_view_self_primary(view);
     kw_topo_view_self_claims(view, &failover->progress.slots, &failover->progress.epoch);
     failover->progress.highest_epoch = kw_topo_view_highest_epoch(view);
-    failover->progress.view_ms = failover->doing_ms;
+    failover->progress.view_ms = failover->step_started_ms;
     if (!failover->progress.first_view_ms) failover->progress.first_view_ms = kw_clock_ms();
     kw_topo_view_free(view);
 }
 
-static void note_step_error(struct kw_failover *failover, const char *error) {
+static void record_step_error(struct kw_failover *failover, const char *error) {
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING, "failover: A Redis node rejected a step: %.200s", error);
-    if (failover->doing_version != failover->op_version || failover->doing.node >= failover->map->node_count) return;
-    const struct kw_map_node *node = &failover->map->nodes[failover->doing.node];
+    if (failover->step_op_version != failover->op_version || failover->step.node >= failover->map->node_count) return;
+    const struct kw_map_node *node = &failover->map->nodes[failover->step.node];
     if (!failover->step_error.len) failover->step_error_ms = kw_clock_ms();
     kw_str_clear(&failover->step_error);
     kw_str_printf(&failover->step_error, "node %s:%u rejected a step (%.200s)", node->host, node->port, error);
 }
 
-static void on_answer(void *ctx, const redisReply *reply) {
+static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_failover *failover = ctx;
     struct kw_failover_progress *progress = &failover->progress;
     if (failover->task.closing) return;
-    bool good = reply && reply->type != REDIS_REPLY_ERROR;
-    if (reply && !good) note_step_error(failover, reply->str);
-    bool counts = good && failover->doing_version == failover->op_version;
-    switch (counts ? failover->doing.action : KW_DO_NOTHING) {
+    bool ok = reply && reply->type != REDIS_REPLY_ERROR;
+    if (reply && !ok) record_step_error(failover, reply->str);
+    bool current = ok && failover->step_op_version == failover->op_version;
+    switch (current ? failover->step.action : KW_DO_NOTHING) {
     case KW_DO_PAUSE:
-        progress->paused_ms = failover->doing_ms;
-        progress->held_ms = kw_clock_ms();
+        progress->paused_ms = failover->step_started_ms;
+        progress->pause_confirmed_ms = kw_clock_ms();
         break;
     case KW_DO_RESUME: progress->resumed = true; break;
-    case KW_DO_VIEW: take_view(failover, reply); break;
+    case KW_DO_VIEW: record_view(failover, reply); break;
     case KW_DO_TAKEOVER:
         if (reply->type != REDIS_REPLY_INTEGER) break;
         kw_log(KW_LOG_NOTICE, "failover: Assigned the new primary %lld slot%s of its shard that it did not know about.",
@@ -102,7 +102,7 @@ static void on_answer(void *ctx, const redisReply *reply) {
         break;
     default: break;
     }
-    kw_failover_done_step(failover, good);
+    kw_failover_step_done(failover, ok);
 }
 
 static bool send_bump(struct kw_failover *failover, const char *id) {
@@ -111,44 +111,42 @@ static bool send_bump(struct kw_failover *failover, const char *id) {
     const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
     if (!probe) return false;
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
-    return kw_prober_command(failover->prober, id, on_answer, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+    return kw_prober_command(failover->prober, id, on_reply, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
     const char *pause[] = {"CLIENT", "PAUSE", "7000", "WRITE"}; /* KW_FAILOVER_HOLD_MS */
     const char *resume[] = {"CLIENT", "UNPAUSE"}, *view[] = {"CLUSTER", "NODES"};
     struct kw_failover_progress *progress = &failover->progress;
-    failover->doing_ms = kw_clock_ms();
-    failover->doing_version = failover->op_version;
-    if (action == KW_DO_BUMP) progress->bumped_ms = failover->doing_ms;
-    if (action == KW_DO_TAKEOVER) progress->tried_ms = failover->doing_ms;
+    failover->step_started_ms = kw_clock_ms();
+    failover->step_op_version = failover->op_version;
+    if (action == KW_DO_BUMP) progress->bumped_ms = failover->step_started_ms;
+    if (action == KW_DO_TAKEOVER) progress->takeover_ms = failover->step_started_ms;
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
     if (action == KW_DO_BUMP) return send_bump(failover, id);
     if (action == KW_DO_TAKEOVER)
-        return kw_takeover_send(failover->prober, id, kw_failover_state(failover), on_answer, failover) == 0;
+        return kw_takeover_send(failover->prober, id, kw_failover_state(failover), on_reply, failover) == 0;
     const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;
-    return kw_failover_command(failover, id, on_answer, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
+    return kw_failover_command(failover, id, on_reply, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
 }
 
 static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     uint64_t version = failover->op_version;
     if (failover->task.closing) code = KW_ECLOSED;
-    if (!code) kw_failover_take_op(failover);
-    bool still = !code && failover->leads && version == failover->op_version &&
-                 kw_clock_ms() - failover->doing_ms < ANSWER_MS; /* what the plan knew may not hold for longer */
-    if (!still || !kw_failover_send_step(failover, failover->op.to, KW_DO_TAKEOVER))
-        kw_failover_done_step(failover, false);
+    if (!code) kw_failover_load_op(failover);
+    bool valid =
+        !code && failover->is_leader && version == failover->op_version &&
+        kw_clock_ms() - failover->step_started_ms < CONFIRM_TIMEOUT_MS; /* the plan's input goes stale after that */
+    if (!valid || !kw_failover_send_step(failover, failover->op.to, KW_DO_TAKEOVER))
+        kw_failover_step_done(failover, false);
     kw_task_unref(&failover->task);
 }
 
-/*
- * A leader that is new, or was stopped for a while, may not know the latest record. Before it does what cannot be
- * undone a majority has to confirm that it leads.
- */
+/* A new or recently paused leader may have a stale record. Confirm leadership before this irreversible step. */
 bool kw_failover_take_over(struct kw_failover *failover) {
     KW_ASSERT(failover->op_version && failover->op.step == KW_FAILOVER_PROMOTE);
-    failover->doing_ms = kw_clock_ms();
+    failover->step_started_ms = kw_clock_ms();
     if (kw_raft_node_read(failover->options.raft_node, on_confirmed, failover)) return false;
     failover->task.refs++;
     return true;

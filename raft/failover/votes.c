@@ -1,4 +1,4 @@
-/* See votes.h. */
+/* Stores the latest vote of each metadata node and tallies the recent ones. Parsing stops at malformed text. */
 #include "raft/failover/votes.h"
 
 #include <string.h>
@@ -10,7 +10,7 @@ enum { VALID_MS = 1000 };
 static const char gone[] = "gone ", silent[] = "silent ";
 
 void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health) {
-    if (health != KW_HEALTH_GONE && health != KW_HEALTH_SILENT) return;
+    if (health != KW_HEALTH_GONE && health != KW_HEALTH_UNRESPONSIVE) return;
     kw_str_printf(text, "%s%s ", health == KW_HEALTH_GONE ? gone : silent, id);
 }
 
@@ -25,7 +25,7 @@ static struct kw_vote *entry_for(struct kw_votes *votes, uint64_t voter) {
     for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
         struct kw_vote *at = &votes->list[i];
         if (at->voter == voter) return at;
-        if (!to || at->at_ms < to->at_ms) to = at; /* the oldest: of a member that has left, or free */
+        if (!to || at->at_ms < to->at_ms) to = at; /* unused, or from a removed member */
     }
     to->voter = voter;
     kw_str_clear(&to->text);
@@ -33,8 +33,8 @@ static struct kw_vote *entry_for(struct kw_votes *votes, uint64_t voter) {
     return to;
 }
 
-void kw_votes_take_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
-                           size_t len) {
+void kw_votes_record_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
+                             size_t len) {
     struct kw_vote *vote = entry_for(votes, voter);
     clear_problem(vote);
     kw_str_append(&vote->problem, text, len);
@@ -49,7 +49,7 @@ const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter
     return NULL;
 }
 
-void kw_votes_take(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
+void kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
     struct kw_vote *to = entry_for(votes, voter);
     if (!to->problem_renewed) clear_problem(to);
     to->problem_renewed = false;
@@ -68,7 +68,7 @@ void kw_votes_clear(struct kw_votes *votes) {
 
 void kw_vote_count(struct kw_vote_count *count, enum kw_health health) {
     count->gone += health == KW_HEALTH_GONE;
-    count->down += health == KW_HEALTH_GONE || health == KW_HEALTH_SILENT;
+    count->down += health == KW_HEALTH_GONE || health == KW_HEALTH_UNRESPONSIVE;
 }
 
 static void count_text(const struct kw_str *text, const struct kw_map *map, struct kw_vote_count *counts) {
@@ -81,7 +81,7 @@ static void count_text(const struct kw_str *text, const struct kw_map *map, stru
         memcpy(copy, id, KW_TOPO_ID_LEN);
         at = id + KW_TOPO_ID_LEN + 1;
         int index = kw_map_find(map, copy);
-        if (index >= 0) kw_vote_count(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_SILENT);
+        if (index >= 0) kw_vote_count(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_UNRESPONSIVE);
     }
 }
 
@@ -91,11 +91,11 @@ void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct k
     if (vote && now_ms - vote->at_ms <= VALID_MS && vote->text.len) count_text(&vote->text, map, counts);
 }
 
-/* Two words for each node that is down. */
-static unsigned down_in(const struct kw_str *text) {
-    unsigned blanks = 0;
-    for (size_t i = 0; i < text->len; i++) blanks += text->data[i] == ' ';
-    return blanks / 2;
+/* Counts the down nodes in a vote, which has two tokens for each. */
+static unsigned count_down(const struct kw_str *text) {
+    unsigned spaces = 0;
+    for (size_t i = 0; i < text->len; i++) spaces += text->data[i] == ' ';
+    return spaces / 2;
 }
 
 uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down) {
@@ -103,16 +103,16 @@ uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *
     for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
         const struct kw_vote *vote = &votes->list[i];
         if (!vote->voter || now_ms - vote->at_ms > VALID_MS) continue;
-        unsigned of_this = down_in(&vote->text) + vote->inaccessible;
-        if (best && of_this >= *down) continue;
+        unsigned total = count_down(&vote->text) + vote->inaccessible;
+        if (best && total >= *down) continue;
         best = vote->voter;
-        *down = of_this;
+        *down = total;
     }
     return best;
 }
 
-enum kw_health kw_votes_judge(const struct kw_vote_count *count, unsigned voters, enum kw_health own) {
+enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned voters, enum kw_health local) {
     if (count->gone * 2 > voters) return KW_HEALTH_GONE;
-    if (count->down * 2 > voters) return KW_HEALTH_SILENT;
-    return own == KW_HEALTH_UP ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
+    if (count->down * 2 > voters) return KW_HEALTH_UNRESPONSIVE;
+    return local == KW_HEALTH_UP ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
 }

@@ -1,6 +1,6 @@
 /*
- * What the metadata nodes say about the health of the Redis nodes. A node counts as down when a majority of the voters
- * says so: one observer alone may be the one that is cut off. Only the leader has votes. Pure.
+ * The metadata nodes' votes on the health of the Redis nodes. A node is down only if a majority of the voters agree,
+ * because a single observer may itself be partitioned. Only the leader collects votes. No I/O.
  */
 #ifndef KW_RAFT_FAILOVER_VOTES_H
 #define KW_RAFT_FAILOVER_VOTES_H
@@ -14,9 +14,9 @@
 #include "raft/store/address.h"
 
 struct kw_vote {
-    uint64_t voter;        /* id of the metadata node; 0: this place is free */
-    uint64_t at_ms;        /* monotonic: when it came */
-    struct kw_str text;    /* own; see kw_vote_add */
+    uint64_t voter;        /* metadata node ID; 0 if the entry is unused */
+    uint64_t at_ms;        /* monotonic arrival time */
+    struct kw_str text;    /* owned; see kw_vote_add() */
     struct kw_str problem; /* owned; what impairs the voter's access to the Redis nodes; empty if nothing does */
     unsigned inaccessible; /* the number of Redis nodes that are up, but reject the voter or deny it commands */
     bool problem_renewed;  /* since the previous vote */
@@ -29,29 +29,29 @@ struct kw_votes {
 /* Adds a node that is down to the text of a vote: "gone ID " or "silent ID ". */
 void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health);
 
-/* Takes the vote of a metadata node in place of its last one. */
-void kw_votes_take(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
+/* Replaces a metadata node's previous vote. */
+void kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
 /* Records a voter's access problem. A voter repeats it before each vote, so a vote without one clears it. */
-void kw_votes_take_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text, size_t len);
+void kw_votes_record_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
+                             size_t len);
 /* Returns the voter's last vote, borrowed until the next change, or NULL. */
 const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter);
 void kw_votes_clear(struct kw_votes *votes);
 
-/* How many metadata nodes say that a Redis node is down, and how many of those that its process has ended. */
+/* The number of voters that report a Redis node as down, and how many of them saw its process exit. */
 struct kw_vote_count {
     unsigned down, gone;
 };
 void kw_vote_count(struct kw_vote_count *count, enum kw_health health);
 
-/* Adds what that voter said of each node of the map to its count. A vote that is older than a second does not count. */
+/* Adds a voter's reports to the counts of the map's nodes. Ignores a vote that is older than one second. */
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
                     struct kw_vote_count *counts, uint64_t now_ms);
 
-/* Who says of the fewest nodes that they are down or inaccessible, and of how many. 0: nobody has voted lately. */
+/* Returns the recent voter with the fewest down or inaccessible nodes, or 0. Sets `down` to that number. */
 uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down);
 
-/* The health by the majority. Where that does not say that the node is down, UP if this one can reach it (`own`), else
- * UNKNOWN. */
-enum kw_health kw_votes_judge(const struct kw_vote_count *count, unsigned voters, enum kw_health own);
+/* Returns the majority's verdict if the node is down. Otherwise returns UP if `local` is UP, or else UNKNOWN. */
+enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned voters, enum kw_health local);
 
 #endif

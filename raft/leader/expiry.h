@@ -1,7 +1,7 @@
 /*
- * Commands that must not take effect late. A command may wait in the socket of a frozen node, or on the way, until the
- * cluster has changed. So it is sent in a script that compares the node's own clock with the time given here. See
- * lua/scripts/deadline.lua.
+ * Deadlines for commands that must not take effect late. A command can be delayed in the network, or in the socket of a
+ * frozen node, until the cluster has changed. It is therefore wrapped in a script that checks a deadline against the
+ * node's clock (lua/scripts/deadline.lua).
  */
 #ifndef KW_RAFT_LEADER_EXPIRY_H
 #define KW_RAFT_LEADER_EXPIRY_H
@@ -11,10 +11,10 @@
 #include "base/clock.h"
 #include "cluster/topology/prober.h"
 
-/* The time of the node's clock, in microseconds, that is `ms` from now. A little early, if its INFO was slow. */
+/* Returns the time `ms` from now on the node's clock, in microseconds. Errs early if its INFO reply was slow. */
 static inline long long kw_expiry_us(const struct kw_probe *probe, unsigned ms) {
     if (!probe->info.time_us) return INT64_MAX;
-    return probe->info.time_us + (long long)(kw_clock_ms() - probe->told_ms + ms) * 1000;
+    return probe->info.time_us + (long long)(kw_clock_ms() - probe->replied_ms + ms) * 1000;
 }
 
 #endif

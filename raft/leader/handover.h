@@ -1,6 +1,6 @@
 /*
- * A replica is promoted while slots of its shard are on their way to another one. What has to happen in the
- * same moment stands in the script that promotes it (takeover.c).
+ * Coordinates a failover with a slot migration in the same shard. The promotion script (raft/failover/takeover.c)
+ * passes the migrating slots to the new primary atomically.
  */
 #ifndef KW_RAFT_LEADER_HANDOVER_H
 #define KW_RAFT_LEADER_HANDOVER_H
@@ -13,28 +13,28 @@
 #include "raft/state/map.h"
 #include "raft/state/state.h"
 
-/* The move that is recorded. False: there is none, or a newer version wrote it. `op` is the caller's to deinit. */
-bool kw_handover_read(struct kw_move_op *op, const struct kw_meta_state *state);
+/* Reads the recorded migration. Returns false if there is none or a newer version wrote it. The caller deinits `op`. */
+bool kw_handover_read(struct kw_migration_op *op, const struct kw_meta_state *state);
 
-/* The primary of the shard that the node belongs, or belonged, to; -1: the map does not know it. */
+/* Returns the index of the current primary of the node's shard, or -1 if it is unknown. */
 int kw_handover_primary(const struct kw_map *map, const char *id);
 
 /*
- * What the script that promotes `replica` (takeover.c) has to know of slots of its shard that are on their way:
+ * Describes the migrating slots of the shard of `replica` for the promotion script:
  *
- *   "open ID SLOT ..."   some of their keys are at node ID already. Not for Valkey, whose replicas know it
- *   "claim ID SLOT ..."  node ID has all keys, and may own them
+ *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
+ *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
  *   "none - "            there are no such slots
  *
- * `gone` are slots whose owner may not be that of the map any more.
+ * Sets `uncertain` to the slots whose owner may differ from the map.
  */
-void kw_handover_print(struct kw_str *out, struct kw_slot_set *gone, const struct kw_meta_state *state,
+void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_meta_state *state,
                        const char *replica, bool valkey);
 
 /*
- * Whether a planned failover has to wait, because slots of its shard are changing their owner this very moment. Its
- * two nodes would disagree on them; then the old primary does not follow the new one, but drops its keys.
+ * Returns true if a planned failover must wait because slots of its shard are changing owner. Its two nodes would
+ * disagree on those slots, and the old primary would drop its keys instead of following the new one.
  */
-bool kw_handover_comes_first(const struct kw_meta_state *state, const struct kw_failover_op *failover);
+bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover);
 
 #endif

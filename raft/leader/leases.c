@@ -1,13 +1,12 @@
 /*
- * Deadlines are rows of a heap, the earliest first. A row belongs to one sign of life: a later one adds a row, and the
- * old row is dropped when its time comes, or when such rows are more than half of the heap. So an event costs an
- * addition to the heap, and nothing is looked up while the state is in the middle of a change.
+ * Deadlines are kept in a min-heap with lazy deletion. Each renewal adds an entry, and stale entries are dropped when
+ * they are due or when they dominate the heap. An event therefore costs one insertion, and needs no lookup in the
+ * middle of a state change.
  *
  * Expiry is paced by the number of claims that it ends. Many leases can be due at once, for example after an election,
  * and applying them together would delay heartbeats on every member for longer than the election timeout.
  *
- * What can fail: an END record does not come through, because the leader is replaced or the log is full. Its row stays
- * for another try.
+ * An END record can fail if the leader changes or the log is full. Its entry stays in the heap for a retry.
  */
 #include "raft/leader/leases.h"
 
@@ -21,10 +20,10 @@
 #include "raft/store/node.h"
 
 enum {
-    AGAIN_MS = 1000,       /* until an END is tried once more */
-    RUN_MAX = 1024,        /* a turn stops after it has checked this many deadlines, or expired this many claims */
+    RETRY_MS = 1000,       /* before an END record is retried */
+    RUN_MAX = 1024,        /* deadlines checked, or claims expired, per timer run */
     EXPIRIES_PER_MS = 128, /* claims; applying them takes about half of that time */
-    FEW = 1024,            /* rows that are never worth tidying up */
+    COMPACT_MIN = 1024,    /* a smaller heap is never compacted */
     HEAP_CHILDREN = 2,
 };
 
@@ -32,61 +31,61 @@ enum {
 #define VERSION_MASK ((UINT64_C(1) << 62) - 1)
 
 enum deadline_kind {
-    LEASE, /* a new leader gives it anew */
+    LEASE, /* restarted by a new leader */
     SESSION,
-    WAIT, /* of a client that waits */
-    LEFT, /* its client is gone: see kw_leases_abandon() */
+    WAIT,      /* a waiting client's timeout */
+    ABANDONED, /* its client is gone; see kw_leases_abandon() */
 };
 
 struct deadline {
     uint64_t due_ms;
     uint64_t id;
-    uint64_t version : 62; /* of the sign of life (KW_META_NUMBER_MAX is lower) */
+    uint64_t version : 62; /* of the renewal; KW_META_NUMBER_MAX fits */
     uint64_t kind : 2;     /* enum deadline_kind */
 };
 
-/* A client that waits. */
+/* A waiting client. */
 struct wait {
     struct kw_table_node node;
     uint64_t id;
     kw_leases_done *done;
     void *ctx;
     int code;
-    bool answered;
-    struct wait *next; /* among the answered */
+    bool completed;
+    struct wait *next; /* in the completed list */
 };
 
-/* A claim that joined its queue, or left it. */
-struct news {
-    uint64_t waiter; /* the claim by which its client knows it */
+/* A claim that joined or left its queue. */
+struct change {
+    uint64_t waiter; /* the claim ID that its client waits on */
     uint64_t id, version;
     bool joined;
-    bool inherited; /* by an entry of an earlier leader */
+    bool inherited; /* caused by an earlier leader's log entry */
 };
 
 struct kw_leases {
     uv_timer_t timer;
     struct kw_raft_node *raft_node; /* borrowed */
-    struct deadline *heap;          /* own */
+    struct deadline *heap;          /* owned */
     size_t count, cap;
-    struct news *news; /* own; since the last turn's end */
-    size_t news_count, news_cap;
+    struct change *changes; /* owned; since the last kw_leases_update() */
+    size_t change_count, change_cap;
     struct kw_table waits;
-    struct wait *answered; /* own */
-    uint64_t led_since_ms;
-    uint64_t armed_ms;  /* when the timer ends; 0: it does not run */
+    struct wait *completed; /* owned */
+    uint64_t leader_since_ms;
+    uint64_t armed_ms;  /* when the timer fires; 0 if it is stopped */
     uint64_t resume_ms; /* the timer does not fire before this time */
-    bool leads;
-    bool replaced; /* another state was loaded: everything is to be noted anew */
+    bool is_leader;
+    bool replaced; /* the state was replaced, so the heap must be rebuilt */
     kw_lock_event_fn *listener;
     void *listener_ctx;
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
 
-/* ---- the heap ---- */
+/* ---- heap ---- */
 
-static void sink(struct kw_leases *leases, size_t at) {
+static void sift_down(struct kw_leases *leases, size_t at) {
     struct deadline moved = leases->heap[at];
     for (size_t child; (child = at * HEAP_CHILDREN + 1) < leases->count; at = child) {
         if (child + 1 < leases->count && leases->heap[child + 1].due_ms < leases->heap[child].due_ms) child++;
@@ -96,64 +95,65 @@ static void sink(struct kw_leases *leases, size_t at) {
     leases->heap[at] = moved;
 }
 
-static void push(struct kw_leases *leases, struct deadline row) {
+static void push(struct kw_leases *leases, struct deadline entry) {
     if (leases->count == leases->cap) {
         leases->cap = leases->cap ? leases->cap * 2 : 64;
         leases->heap = kw_realloc(leases->heap, leases->cap * sizeof(*leases->heap));
     }
     size_t at = leases->count++;
-    for (; at > 0 && leases->heap[(at - 1) / HEAP_CHILDREN].due_ms > row.due_ms; at = (at - 1) / HEAP_CHILDREN) {
+    for (; at > 0 && leases->heap[(at - 1) / HEAP_CHILDREN].due_ms > entry.due_ms; at = (at - 1) / HEAP_CHILDREN) {
         leases->heap[at] = leases->heap[(at - 1) / HEAP_CHILDREN];
     }
-    leases->heap[at] = row;
+    leases->heap[at] = entry;
 }
 
 static struct deadline pop(struct kw_leases *leases) {
     struct deadline first = leases->heap[0];
     leases->heap[0] = leases->heap[--leases->count];
-    if (leases->count) sink(leases, 0);
+    if (leases->count) sift_down(leases, 0);
     return first;
 }
 
-static void order(struct kw_leases *leases) {
-    for (size_t at = leases->count / HEAP_CHILDREN; at-- > 0;) sink(leases, at);
+static void heapify(struct kw_leases *leases) {
+    for (size_t at = leases->count / HEAP_CHILDREN; at-- > 0;) sift_down(leases, at);
 }
 
-/* ---- signs of life ---- */
+/* ---- deadlines ---- */
 
-/* One more millisecond, since the clock cuts off what is less. */
-static void note(struct kw_leases *leases, enum deadline_kind kind, uint64_t id, uint64_t version, uint64_t ms) {
+/* Adds a deadline `ms` from now, plus 1 ms because the clock truncates. */
+static void add_deadline(struct kw_leases *leases, enum deadline_kind kind, uint64_t id, uint64_t version,
+                         uint64_t ms) {
     if (ms == 0 || ms > FOREVER_MS) return;
     push(leases, (struct deadline){
                      .due_ms = kw_clock_ms() + ms + 1, .id = id, .version = version & VERSION_MASK, .kind = kind});
 }
 
-static void add_news(struct kw_leases *leases, struct news news) {
-    if (leases->news_count == leases->news_cap) {
-        leases->news_cap = leases->news_cap ? leases->news_cap * 2 : 64;
-        leases->news = kw_realloc(leases->news, leases->news_cap * sizeof(*leases->news));
+static void add_change(struct kw_leases *leases, struct change change) {
+    if (leases->change_count == leases->change_cap) {
+        leases->change_cap = leases->change_cap ? leases->change_cap * 2 : 64;
+        leases->changes = kw_realloc(leases->changes, leases->change_cap * sizeof(*leases->changes));
     }
-    leases->news[leases->news_count++] = news;
+    leases->changes[leases->change_count++] = change;
 }
 
 static void on_event(void *ctx, const struct kw_lock_event *event) {
     struct kw_leases *leases = ctx;
     switch (event->kind) {
-    case KW_CLAIM_HOLDS: note(leases, LEASE, event->id, event->version, event->ms); break;
-    case KW_CLAIM_WAITS: note(leases, WAIT, event->id, event->version, event->ms); break;
-    case KW_SESSION_LIVES: note(leases, SESSION, event->id, event->version, event->ms); break;
-    case KW_CLAIM_ENDED: break;
+    case KW_CLAIM_HOLDS: add_deadline(leases, LEASE, event->id, event->version, event->ms); break;
+    case KW_CLAIM_WAITS: add_deadline(leases, WAIT, event->id, event->version, event->ms); break;
+    case KW_SESSION_RENEWED: add_deadline(leases, SESSION, event->id, event->version, event->ms); break;
+    case KW_CLAIM_REMOVED: break;
     case KW_LOCKS_REPLACED: leases->replaced = true; break;
     }
     if (leases->listener) leases->listener(leases->listener_ctx, event);
-    if (event->waiter && leases->leads) {
+    if (event->waiter && leases->is_leader) {
         bool joined = event->kind == KW_CLAIM_WAITS;
-        bool inherited = !kw_raft_node_applies_own(leases->raft_node);
-        add_news(leases, (struct news){event->waiter, event->id, event->version, joined, inherited});
+        bool inherited = !kw_raft_node_applying_local(leases->raft_node);
+        add_change(leases, (struct change){event->waiter, event->id, event->version, joined, inherited});
     }
 }
 
-static void note_all(struct kw_leases *leases) {
+static void rebuild_deadlines(struct kw_leases *leases) {
     const struct kw_meta_state *state = kw_raft_node_state(leases->raft_node);
     struct kw_lock_session session;
     struct kw_claim claim;
@@ -162,52 +162,52 @@ static void note_all(struct kw_leases *leases) {
     leases->count = 0;
     for (uint64_t cursor = 0; kw_claim_next(state, &cursor, &claim);) {
         if (claim.token)
-            note(leases, LEASE, claim.id, claim.version, claim.ttl_ms);
+            add_deadline(leases, LEASE, claim.id, claim.version, claim.ttl_ms);
         else
-            note(leases, WAIT, claim.id, claim.version, leases->leads ? KW_LEASES_RETURN_MS : claim.wait_ms);
+            add_deadline(leases, WAIT, claim.id, claim.version, leases->is_leader ? KW_LEASES_GRACE_MS : claim.wait_ms);
     }
     for (uint64_t cursor = 0; kw_lock_session_next(state, &cursor, &id, &session);) {
-        note(leases, SESSION, id, session.version, session.ttl_ms);
+        add_deadline(leases, SESSION, id, session.version, session.ttl_ms);
     }
 }
 
-/* Whether nothing was heard since; `ms` is how long the lease is. */
-static bool is_last_sign(const struct kw_leases *leases, const struct deadline *row, uint64_t *ms) {
+/* Returns true if the claim or session has not changed since the deadline was set. Sets `ms` to its lease. */
+static bool is_current(const struct kw_leases *leases, const struct deadline *entry, uint64_t *ms) {
     const struct kw_meta_state *state = kw_raft_node_state(leases->raft_node);
     struct kw_lock_session session;
     struct kw_claim claim;
-    if (row->kind == SESSION) {
-        bool there = kw_lock_session_read(state, row->id, &session);
-        *ms = there ? session.ttl_ms : 0;
-        return there && session.version == row->version;
+    if (entry->kind == SESSION) {
+        bool exists = kw_lock_session_read(state, entry->id, &session);
+        *ms = exists ? session.ttl_ms : 0;
+        return exists && session.version == entry->version;
     }
-    bool there = kw_claim_read(state, row->id, &claim);
-    *ms = there ? claim.ttl_ms : 0;
-    return there && claim.version == row->version;
+    bool exists = kw_claim_read(state, entry->id, &claim);
+    *ms = exists ? claim.ttl_ms : 0;
+    return exists && claim.version == entry->version;
 }
 
-static void tidy(struct kw_leases *leases) {
+static void compact(struct kw_leases *leases) {
     const struct kw_meta_state *state = kw_raft_node_state(leases->raft_node);
     size_t live = kw_ptable_count(kw_meta_state_table(state, KW_META_CLAIMS)) +
                   kw_ptable_count(kw_meta_state_table(state, KW_META_SESSIONS));
     size_t kept = 0;
     uint64_t ms;
-    if (leases->count < FEW || leases->count < live * 3) return;
+    if (leases->count < COMPACT_MIN || leases->count < live * 3) return;
     for (size_t i = 0; i < leases->count; i++) {
-        if (is_last_sign(leases, &leases->heap[i], &ms)) leases->heap[kept++] = leases->heap[i];
+        if (is_current(leases, &leases->heap[i], &ms)) leases->heap[kept++] = leases->heap[i];
     }
     leases->count = kept;
-    order(leases);
+    heapify(leases);
 }
 
-/* ---- what is over ---- */
+/* ---- expiry ---- */
 
-static void end_all(struct kw_leases *leases, struct kw_lock_request *request) {
+static void submit_ends(struct kw_leases *leases, struct kw_lock_request *request) {
     if (request->end_count == 0) return;
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    kw_raft_node_submit(leases->raft_node, &record, NULL, NULL); /* if it fails the rows come again */
+    kw_raft_node_submit(leases->raft_node, &record, NULL, NULL); /* on failure, the deadlines fire again */
     kw_str_deinit(&value);
     request->end_count = 0;
 }
@@ -218,10 +218,10 @@ struct expiries {
     uint64_t cost; /* the number of claims and sessions that they name, including the claims of those sessions */
 };
 
-static uint64_t expiry_cost(const struct kw_leases *leases, const struct deadline *row) {
+static uint64_t expiry_cost(const struct kw_leases *leases, const struct deadline *entry) {
     struct kw_lock_session session;
     bool is_session =
-        row->kind == SESSION && kw_lock_session_read(kw_raft_node_state(leases->raft_node), row->id, &session);
+        entry->kind == SESSION && kw_lock_session_read(kw_raft_node_state(leases->raft_node), entry->id, &session);
     return is_session ? 1 + session.claims : 1;
 }
 
@@ -235,29 +235,30 @@ static struct kw_lock_request *record_for_abandoned(const struct kw_leases *leas
     return wait_find(leases, claim.lead ? claim.lead : id) ? NULL : &due->ends;
 }
 
-/* A row whose time has come. */
-static void judge(struct kw_leases *leases, struct deadline row, uint64_t now, struct expiries *due) {
+/* Expires a deadline that is due, unless it is stale or was extended by a leader change. */
+static void expire_deadline(struct kw_leases *leases, struct deadline entry, uint64_t now, struct expiries *due) {
     uint64_t ms;
-    if (!is_last_sign(leases, &row, &ms)) return;
-    bool anew = row.kind == LEASE || row.kind == SESSION;
-    if (anew && now <= leases->led_since_ms + ms) {
-        row.due_ms = leases->led_since_ms + ms + 1;
-        push(leases, row);
+    if (!is_current(leases, &entry, &ms)) return;
+    bool restarts = entry.kind == LEASE || entry.kind == SESSION;
+    if (restarts && now <= leases->leader_since_ms + ms) {
+        entry.due_ms = leases->leader_since_ms + ms + 1;
+        push(leases, entry);
         return;
     }
-    struct kw_lock_request *request = row.kind == LEFT ? record_for_abandoned(leases, row.id, due) : &due->ends;
+    struct kw_lock_request *request =
+        entry.kind == ABANDONED ? record_for_abandoned(leases, entry.id, due) : &due->ends;
     if (!request) return;
-    request->ends[request->end_count++] = (struct kw_lock_end){row.id, row.version, row.kind == SESSION};
-    due->cost += expiry_cost(leases, &row);
-    if (request->end_count == KW_LOCK_ENDS_MAX) end_all(leases, request);
-    row.due_ms = now + AGAIN_MS;
-    push(leases, row);
+    request->ends[request->end_count++] = (struct kw_lock_end){entry.id, entry.version, entry.kind == SESSION};
+    due->cost += expiry_cost(leases, &entry);
+    if (request->end_count == KW_LOCK_ENDS_MAX) submit_ends(leases, request);
+    entry.due_ms = now + RETRY_MS;
+    push(leases, entry);
 }
 
 static void on_timer(uv_timer_t *timer);
 
-static void arm(struct kw_leases *leases) {
-    uint64_t due = leases->leads && leases->count ? leases->heap[0].due_ms : 0;
+static void arm_timer(struct kw_leases *leases) {
+    uint64_t due = leases->is_leader && leases->count ? leases->heap[0].due_ms : 0;
     if (due && due < leases->resume_ms) due = leases->resume_ms;
     if (due == leases->armed_ms) return;
     leases->armed_ms = due;
@@ -274,36 +275,35 @@ static void on_timer(uv_timer_t *timer) {
     uint64_t now = kw_clock_ms();
     leases->armed_ms = 0;
     for (unsigned i = 0; i < RUN_MAX && due.cost < RUN_MAX && leases->count && leases->heap[0].due_ms <= now; i++) {
-        judge(leases, pop(leases), now, &due);
+        expire_deadline(leases, pop(leases), now, &due);
     }
-    end_all(leases, &due.ends);
-    end_all(leases, &due.withdrawals);
+    submit_ends(leases, &due.ends);
+    submit_ends(leases, &due.withdrawals);
     leases->resume_ms = now + due.cost / EXPIRIES_PER_MS;
-    arm(leases);
+    arm_timer(leases);
 }
 
-/* ---- clients that wait ---- */
+/* ---- waiting clients ---- */
 
 static struct wait *wait_find(const struct kw_leases *leases, uint64_t id) {
     struct kw_table_node *node = kw_table_find(&leases->waits, &id, sizeof(id));
     return node ? KW_CONTAINER_OF(node, struct wait, node) : NULL;
 }
 
-/* Its client is told at the end of kw_leases_update. */
-static void wait_over(struct kw_leases *leases, struct wait *wait, int code) {
-    if (wait->answered) return;
-    wait->answered = true;
+/* Marks a wait as completed. Its callback runs from notify_completed(). */
+static void complete_wait(struct kw_leases *leases, struct wait *wait, int code) {
+    if (wait->completed) return;
+    wait->completed = true;
     wait->code = code;
-    wait->next = leases->answered;
-    leases->answered = wait;
+    wait->next = leases->completed;
+    leases->completed = wait;
 }
 
-/* Each stays in the table until its turn: a claim may have been woken twice, and clients may leave from within `done`.
- */
-static void tell_answered(struct kw_leases *leases) {
+/* Each wait stays in the table until its callback runs: it may complete twice, and `done` may cancel other waits. */
+static void notify_completed(struct kw_leases *leases) {
     struct wait *wait;
-    while ((wait = leases->answered)) {
-        leases->answered = wait->next;
+    while ((wait = leases->completed)) {
+        leases->completed = wait->next;
         if (wait_find(leases, wait->id) == wait) kw_table_remove(&leases->waits, &wait->node);
         if (wait->done) wait->done(wait->ctx, wait->code);
         kw_free(wait);
@@ -311,28 +311,27 @@ static void tell_answered(struct kw_leases *leases) {
 }
 
 /*
- * Clients whose claims have left the queue are told. A claim of a client that nobody knows here, since it spoke with
- * the leader before this one, does not wait for long, nor keep a lock for its whole lease; unless that leader may have
- * told it of the grant.
+ * Completes the waits of claims that left the queue. A claim without a client on this leader is abandoned after the
+ * grace period, unless an earlier leader may have reported its grant.
  */
-static void serve_news(struct kw_leases *leases) {
-    for (size_t i = 0; i < leases->news_count; i++) {
-        const struct news *news = &leases->news[i];
-        struct wait *wait = wait_find(leases, news->waiter);
-        if (wait && !news->joined)
-            wait_over(leases, wait, 0);
-        else if (!wait && (news->joined || !news->inherited))
-            note(leases, LEFT, news->id, news->version, KW_LEASES_RETURN_MS);
+static void process_changes(struct kw_leases *leases) {
+    for (size_t i = 0; i < leases->change_count; i++) {
+        const struct change *change = &leases->changes[i];
+        struct wait *wait = wait_find(leases, change->waiter);
+        if (wait && !change->joined)
+            complete_wait(leases, wait, 0);
+        else if (!wait && (change->joined || !change->inherited))
+            add_deadline(leases, ABANDONED, change->id, change->version, KW_LEASES_GRACE_MS);
     }
-    leases->news_count = 0;
-    tell_answered(leases);
+    leases->change_count = 0;
+    notify_completed(leases);
 }
 
-static void end_waits(struct kw_leases *leases, int code) {
+static void fail_waits(struct kw_leases *leases, int code) {
     for (struct kw_table_node *node = NULL; (node = kw_table_next(&leases->waits, node));) {
-        wait_over(leases, KW_CONTAINER_OF(node, struct wait, node), code);
+        complete_wait(leases, KW_CONTAINER_OF(node, struct wait, node), code);
     }
-    tell_answered(leases);
+    notify_completed(leases);
 }
 
 void kw_leases_await(struct kw_leases *leases, uint64_t id, kw_leases_done *done, void *ctx) {
@@ -340,7 +339,7 @@ void kw_leases_await(struct kw_leases *leases, uint64_t id, kw_leases_done *done
     struct kw_claim claim;
     if (before) {
         kw_table_remove(&leases->waits, &before->node);
-        wait_over(leases, before, KW_ECONFLICT);
+        complete_wait(leases, before, KW_ECONFLICT);
     }
     struct wait *wait = kw_calloc(1, sizeof(*wait));
     wait->id = id;
@@ -348,50 +347,50 @@ void kw_leases_await(struct kw_leases *leases, uint64_t id, kw_leases_done *done
     wait->ctx = ctx;
     kw_table_add(&leases->waits, &wait->node, &wait->id, sizeof(wait->id));
     bool waits = kw_claim_read(kw_raft_node_state(leases->raft_node), id, &claim) && claim.token == 0;
-    if (!waits) add_news(leases, (struct news){.waiter = id});
+    if (!waits) add_change(leases, (struct change){.waiter = id});
 }
 
 void kw_leases_abandon(struct kw_leases *leases, uint64_t id, uint64_t ms) {
     struct kw_claim claim;
     if (!kw_claim_read(kw_raft_node_state(leases->raft_node), id, &claim)) return;
-    note(leases, LEFT, id, claim.version, ms ? ms : 1);
-    arm(leases);
+    add_deadline(leases, ABANDONED, id, claim.version, ms ? ms : 1);
+    arm_timer(leases);
 }
 
-bool kw_leases_leave(struct kw_leases *leases, uint64_t id, const void *ctx) {
+bool kw_leases_cancel_wait(struct kw_leases *leases, uint64_t id, const void *ctx) {
     struct wait *wait = wait_find(leases, id);
-    bool last = wait && wait->ctx == ctx; /* otherwise another request has taken the wait over */
-    if (last && !wait->answered) {
+    bool last = wait && wait->ctx == ctx; /* otherwise another request has superseded it */
+    if (last && !wait->completed) {
         kw_table_remove(&leases->waits, &wait->node);
         kw_free(wait);
     }
-    for (wait = leases->answered; wait; wait = wait->next) {
+    for (wait = leases->completed; wait; wait = wait->next) {
         if (wait->ctx == ctx) wait->done = NULL;
     }
     return last;
 }
 
-/* ---- life ---- */
+/* ---- lifecycle ---- */
 
-static void lead(struct kw_leases *leases) {
-    uint64_t until = kw_clock_ms() + KW_LEASES_RETURN_MS;
-    leases->led_since_ms = kw_clock_ms();
+static void on_elected(struct kw_leases *leases) {
+    uint64_t until = kw_clock_ms() + KW_LEASES_GRACE_MS;
+    leases->leader_since_ms = kw_clock_ms();
     for (size_t i = 0; i < leases->count; i++) {
-        struct deadline *row = &leases->heap[i];
-        if (row->kind == WAIT && row->due_ms > until) row->due_ms = until;
+        struct deadline *entry = &leases->heap[i];
+        if (entry->kind == WAIT && entry->due_ms > until) entry->due_ms = until;
     }
-    order(leases);
+    heapify(leases);
 }
 
 void kw_leases_update(struct kw_leases *leases, bool leader) {
-    bool began = leader && !leases->leads, ended = !leader && leases->leads;
-    leases->leads = leader;
-    if (leases->replaced) note_all(leases);
-    if (began) lead(leases);
-    serve_news(leases);
-    if (ended) end_waits(leases, KW_EINDOUBT);
-    tidy(leases);
-    arm(leases);
+    bool began = leader && !leases->is_leader, ended = !leader && leases->is_leader;
+    leases->is_leader = leader;
+    if (leases->replaced) rebuild_deadlines(leases);
+    if (began) on_elected(leases);
+    process_changes(leases);
+    if (ended) fail_waits(leases, KW_EINDOUBT);
+    compact(leases);
+    arm_timer(leases);
 }
 
 void kw_leases_listen(struct kw_leases *leases, kw_lock_event_fn *fn, void *ctx) {
@@ -418,7 +417,7 @@ static void on_closed(uv_handle_t *handle) {
     void (*closed)(void *) = leases->closed;
     void *ctx = leases->closed_ctx;
     kw_free(leases->heap);
-    kw_free(leases->news);
+    kw_free(leases->changes);
     kw_table_deinit(&leases->waits);
     kw_free(leases);
     if (closed) closed(ctx);
@@ -428,6 +427,6 @@ void kw_leases_close(struct kw_leases *leases, void (*closed)(void *ctx), void *
     leases->closed = closed;
     leases->closed_ctx = ctx;
     kw_raft_node_listen(leases->raft_node, NULL, NULL);
-    end_waits(leases, KW_ECLOSED);
+    fail_waits(leases, KW_ECLOSED);
     uv_close((uv_handle_t *)&leases->timer, on_closed);
 }

@@ -1,11 +1,10 @@
 /*
- * Discovery runs while this node leads and a cluster is attached. Each topology that it publishes is compared with the
- * recorded map; where they differ the new map is submitted, on condition that the recorded one has not changed
- * meanwhile. One submission at a time; after a conflict, or a change meanwhile, the two are compared again.
+ * Compares each topology from discovery with the recorded map. If they differ, it submits the new map as a
+ * compare-and-swap on the recorded version. Only one submission is in flight, and the comparison is repeated after a
+ * conflict or a concurrent change.
  *
- * What can fail: the submission (then another leader observes the nodes and
- * submits the same); the nodes, which discovery reports as part of the
- * topology.
+ * If a submission fails because leadership was lost, the next leader observes and submits the same change. Discovery
+ * reports failed nodes as part of the topology.
  */
 #include "raft/leader/observer.h"
 
@@ -23,26 +22,26 @@
 struct kw_observer {
     uv_loop_t *loop;
     struct kw_raft_node *raft_node; /* borrowed */
-    struct kw_discovery *discovery; /* own; NULL: not observing */
-    char *user, *password;          /* own */
+    struct kw_discovery *discovery; /* owned; NULL if not observing */
+    char *user, *password;          /* owned */
     bool submitting;
     bool closing;
-    struct kw_map *begun_with; /* own reference: the map whose nodes were asked first */
-    struct kw_topology *seen;  /* own reference; what was published last */
-    /* What was compared last, and is not compared again: own references. */
-    struct kw_map *judged_map;
-    struct kw_topology *judged_seen;
-    uint64_t overtaken;          /* version of what was seen last before somebody else wrote the map; 0: nobody has */
-    struct kw_topology *written; /* own reference: the topology that was committed last */
-    uint64_t written_version;    /* the map that it became */
-    unsigned open;               /* closes under way */
+    struct kw_map *seed_map;  /* owned reference: the map that seeded discovery */
+    struct kw_topology *seen; /* owned reference: the latest topology */
+    /* Owned references to the last pair that was compared, which is not compared again. */
+    struct kw_map *compared_map;
+    struct kw_topology *compared_seen;
+    uint64_t stale_version;      /* version of `seen` when another writer changed the map, or 0 */
+    struct kw_topology *written; /* owned reference: the last topology committed */
+    uint64_t written_version;    /* version of the resulting map */
+    unsigned open;               /* closes in progress */
     void (*closed)(void *ctx);
     void *ctx;
 };
 
-static void look(struct kw_observer *observer);
+static void reconcile(struct kw_observer *observer);
 
-/* ---- what may be believed */
+/* ---- validation */
 
 static bool shares_a_node(const struct kw_map *map, const struct kw_topology *seen) {
     for (unsigned i = 0; i < seen->node_count; i++) {
@@ -52,20 +51,19 @@ static bool shares_a_node(const struct kw_map *map, const struct kw_topology *se
 }
 
 /*
- * True when a slot would go from an owner with a higher epoch to one with a lower. `always` false: only if the recorded
- * owner, still a member, does not answer: then only nodes that have missed a change answer, such as a primary that is
- * cut off from its cluster.
+ * Returns true if a slot would move to an owner with a lower epoch. Unless `always` is set, this counts only if the
+ * recorded owner is an unreachable member. The reachable nodes, such as a partitioned primary, then missed a change.
  */
-static bool goes_back(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh,
-                      bool always) {
+static bool regresses_epoch(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh,
+                            bool always) {
     int before_owner = -1, before_fresh = -1;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         int owner = map->owner[slot], next = fresh->owner[slot];
         if (owner < 0 || next < 0 || (owner == before_owner && next == before_fresh)) continue;
         before_owner = owner;
         before_fresh = next;
-        const struct kw_map_node *recorded = &map->nodes[owner], *told = &fresh->nodes[next];
-        if (strcmp(recorded->id, told->id) == 0 || told->config_epoch >= recorded->config_epoch) continue;
+        const struct kw_map_node *recorded = &map->nodes[owner], *reported = &fresh->nodes[next];
+        if (strcmp(recorded->id, reported->id) == 0 || reported->config_epoch >= recorded->config_epoch) continue;
         if (always) return true;
         int index = kw_topology_find_id(seen, recorded->id);
         if (index >= 0 && !seen->nodes[index].reachable) return true;
@@ -73,19 +71,20 @@ static bool goes_back(const struct kw_map *map, const struct kw_topology *seen, 
     return false;
 }
 
-const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh) {
+const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_topology *seen,
+                                      const struct kw_map *fresh) {
     unsigned reachable = 0;
     for (unsigned i = 0; i < seen->node_count; i++) reachable += seen->nodes[i].reachable;
     if (reachable == 0) return "no Redis node is reachable";
     if (seen->owned_slots == 0) return "no slot has an owner";
     if (!seen->standalone && !shares_a_node(map, seen)) return "the nodes belong to a different cluster";
-    if (goes_back(map, seen, fresh, false)) return "all reachable nodes missed the latest change";
+    if (regresses_epoch(map, seen, fresh, false)) return "all reachable nodes missed the latest change";
     return NULL;
 }
 
 /*
- * A replaced primary that is back may call itself one for a while, with the epoch that it had. It stays the replica
- * that the map has made it, and the leader sees to it that this comes true (rejoin.c).
+ * A replaced primary that returns may briefly report its old role and epoch. Keep it as the replica that the map
+ * records. rejoin.c enforces that role.
  */
 static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
     for (unsigned i = 0; i < fresh->node_count; i++) {
@@ -102,13 +101,13 @@ static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
     }
 }
 
-/* ---- writing what changed */
+/* ---- submitting changes */
 
-static void remember(struct kw_observer *observer, struct kw_map *map, struct kw_topology *seen) {
-    struct kw_map *old_map = observer->judged_map;
-    struct kw_topology *old_seen = observer->judged_seen;
-    observer->judged_map = map ? kw_map_ref(map) : NULL;
-    observer->judged_seen = seen ? kw_topology_ref(seen) : NULL;
+static void set_compared(struct kw_observer *observer, struct kw_map *map, struct kw_topology *seen) {
+    struct kw_map *old_map = observer->compared_map;
+    struct kw_topology *old_seen = observer->compared_seen;
+    observer->compared_map = map ? kw_map_ref(map) : NULL;
+    observer->compared_seen = seen ? kw_topology_ref(seen) : NULL;
     kw_map_unref(old_map);
     kw_topology_unref(old_seen);
 }
@@ -117,7 +116,7 @@ static void free_when_done(struct kw_observer *observer) {
     if (!observer->closing || observer->open > 0 || observer->submitting) return;
     void (*closed)(void *) = observer->closed;
     void *ctx = observer->ctx;
-    remember(observer, NULL, NULL);
+    set_compared(observer, NULL, NULL);
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
     kw_free(observer->user);
@@ -139,14 +138,14 @@ static void on_written(void *ctx, int code, const struct kw_meta_result *result)
                        kw_error_text(code ? code : result->code));
         kw_topology_unref(observer->written);
         observer->written = NULL;
-        /* A map that the state machine refused as invalid is not submitted again. */
-        if (code || result->code == KW_ECONFLICT) remember(observer, NULL, NULL);
+        /* A map that the state machine rejected as invalid is not resubmitted. */
+        if (code || result->code == KW_ECONFLICT) set_compared(observer, NULL, NULL);
     } else {
         observer->written_version = result->version;
         kw_log(KW_LOG_NOTICE, "observer: The cluster topology changed. The slot map is now at version %llu.",
                (unsigned long long)result->version);
     }
-    if (!code) look(observer);
+    if (!code) reconcile(observer);
 }
 
 static void submit(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
@@ -159,40 +158,40 @@ static void submit(struct kw_observer *observer, const struct kw_map *map, const
         kw_topology_unref(observer->written);
         observer->written = kw_topology_ref(observer->seen);
     } else {
-        remember(observer, NULL, NULL); /* the next change tries again */
+        set_compared(observer, NULL, NULL); /* retry on the next change */
     }
     kw_str_deinit(&bytes);
 }
 
-static void look(struct kw_observer *observer) {
+static void reconcile(struct kw_observer *observer) {
     struct kw_topology *seen = observer->seen;
     if (!observer->discovery || !seen || observer->submitting) return;
     struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
-    KW_ASSERT(map); /* an empty one where no cluster is attached */
-    if (map == observer->judged_map && seen == observer->judged_seen) return;
-    remember(observer, map, seen);
+    KW_ASSERT(map); /* empty if no cluster is attached */
+    if (map == observer->compared_map && seen == observer->compared_seen) return;
+    set_compared(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
     keep_replaced(map, fresh);
-    const char *refusal = kw_observer_refusal(map, seen, fresh);
-    if (seen->version == observer->overtaken && goes_back(map, seen, fresh, true)) {
+    const char *reason = kw_observer_reject_reason(map, seen, fresh);
+    if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
         kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */
-    } else if (refusal) {
+    } else if (reason) {
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_NOTICE, "observer: Ignoring the topology that the Redis nodes report: %s.",
-                       refusal);
+                       reason);
     } else if ((seen != observer->written || map->version != observer->written_version) && !kw_map_equal(map, fresh)) {
         submit(observer, map, fresh);
     }
     kw_map_unref(fresh);
 }
 
-/* ---- observing */
+/* ---- discovery */
 
 static void on_topology(void *ctx, struct kw_topology *topo) {
     struct kw_observer *observer = ctx;
     kw_topology_unref(observer->seen);
     observer->seen = kw_topology_ref(topo);
-    look(observer);
+    reconcile(observer);
 }
 
 static void add_seed(struct kw_str *seeds, const struct kw_map_node *node, unsigned *count) {
@@ -201,7 +200,7 @@ static void add_seed(struct kw_str *seeds, const struct kw_map_node *node, unsig
     (*count)++;
 }
 
-/* Primaries first: where there is no room for all, they know the others. */
+/* Lists primaries first. If the seed limit is reached, they lead to the other nodes. */
 static void seeds_of(const struct kw_map *map, struct kw_str *seeds) {
     unsigned count = 0;
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -233,7 +232,7 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
     } else {
         kw_log(KW_LOG_NOTICE, "observer: Monitoring %u Redis node%s.", map->node_count,
                map->node_count == 1 ? "" : "s");
-        observer->begun_with = kw_map_ref(map);
+        observer->seed_map = kw_map_ref(map);
         kw_discovery_start(observer->discovery);
     }
     kw_str_deinit(&seeds);
@@ -253,39 +252,39 @@ static void stop(struct kw_observer *observer) {
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
     observer->seen = observer->written = NULL;
-    observer->overtaken = 0;
-    kw_map_unref(observer->begun_with);
-    observer->begun_with = NULL;
-    remember(observer, NULL, NULL);
+    observer->stale_version = 0;
+    kw_map_unref(observer->seed_map);
+    observer->seed_map = NULL;
+    set_compared(observer, NULL, NULL);
     if (!observer->closing) kw_log(KW_LOG_NOTICE, "observer: stopped");
 }
 
-/* Whether the recorded map is now of another cluster than the one that is observed. */
-static bool watches_another(const struct kw_observer *observer, const struct kw_map *map) {
+/* Returns true if the recorded map now belongs to a different cluster than the observed one. */
+static bool observes_other_cluster(const struct kw_observer *observer, const struct kw_map *map) {
     if (!observer->discovery) return false;
     if (observer->seen && !observer->seen->standalone) return !shares_a_node(map, observer->seen);
-    return !kw_map_shares_a_node(map, observer->begun_with);
+    return !kw_map_shares_a_node(map, observer->seed_map);
 }
 
-/* After a failover the map is newer than what was seen: discovery takes it into account at once. */
-static void note_change(struct kw_observer *observer, struct kw_map *map) {
-    if (!observer->discovery || map == observer->judged_map || map->version == observer->written_version) return;
-    struct kw_topo_view *view = observer->judged_map ? kw_map_view(map) : NULL;
+/* After a failover, the map is newer than the observed topology, so pass it to discovery as a hint. */
+static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
+    if (!observer->discovery || map == observer->compared_map || map->version == observer->written_version) return;
+    struct kw_topo_view *view = observer->compared_map ? kw_map_view(map) : NULL;
     if (!view) return;
-    observer->overtaken = observer->seen ? observer->seen->version : 0;
+    observer->stale_version = observer->seen ? observer->seen->version : 0;
     kw_discovery_hint(observer->discovery, view);
 }
 
 void kw_observer_update(struct kw_observer *observer, bool leader) {
     struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
     bool wanted = leader && map->node_count > 0;
-    if (!wanted || watches_another(observer, map)) stop(observer);
+    if (!wanted || observes_other_cluster(observer, map)) stop(observer);
     if (wanted && !observer->discovery) start(observer, map);
-    note_change(observer, map);
-    look(observer);
+    hint_map_change(observer, map);
+    reconcile(observer);
 }
 
-/* ---- life */
+/* ---- lifecycle */
 
 struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
                                     const char *password) {
@@ -313,7 +312,7 @@ void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), 
     observer->closing = true;
     observer->closed = closed;
     observer->ctx = ctx;
-    observer->open++; /* until all closes are begun, so that `closed` runs from the loop */
+    observer->open++; /* hold a reference while the closes are started */
     stop(observer);
     on_part_closed(observer);
 }

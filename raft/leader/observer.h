@@ -1,11 +1,10 @@
 /*
- * The observer records what changes at the Redis nodes without Keyway's doing, or while failover is off. While this
- * node leads and a cluster is attached, it asks the Redis nodes for their roles and slots
- * (cluster/topology/discovery.h) and submits each change as a new map. On a follower, or with no cluster, it has no
- * connections.
+ * Records topology changes that Keyway did not make, including those made while failover is off. While this node is the
+ * leader and a cluster is attached, it polls the Redis nodes for their roles and slots (cluster/topology/discovery.h)
+ * and submits each change as a new map. Otherwise it has no connections.
  *
- * Not every topology may replace the map: one without a reachable node, without slots, of another cluster, or of an
- * older epoch is ignored. Everything on the loop's thread.
+ * A topology is ignored if it has no reachable node, has no slots, belongs to another cluster or has an older epoch.
+ * Loop thread only.
  */
 #ifndef KW_RAFT_LEADER_OBSERVER_H
 #define KW_RAFT_LEADER_OBSERVER_H
@@ -20,21 +19,22 @@
 struct kw_observer;
 struct kw_raft_node;
 
-/* `replica` is borrowed. User and password: "" for none; copied. */
+/* `raft_node` is borrowed. `user` and `password` are copied, and may be "". */
 struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
                                     const char *password);
 
-/* To be called after entries were applied or the role changed: starts, stops, or compares anew. */
+/* Starts, stops or re-evaluates. Call this after entries were applied or the role changed. */
 void kw_observer_update(struct kw_observer *observer, bool leader);
 void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password);
 
-/* Asks the nodes again soon: somebody may be waiting for a change to show. `observer` may be NULL. */
+/* Polls the nodes again soon, for a client that waits for a change. `observer` may be NULL. */
 void kw_observer_refresh(struct kw_observer *observer);
 
-/* No callback but `closed` runs afterwards; `observer` is gone then. */
+/* Frees the observer. Only `closed` runs afterward. */
 void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx);
 
-/* Why a topology must not replace the map; NULL: it may. Pure. */
-const char *kw_observer_refusal(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh);
+/* Returns why a topology must not replace the map, or NULL if it may. No I/O. */
+const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_topology *seen,
+                                      const struct kw_map *fresh);
 
 #endif

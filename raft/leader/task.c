@@ -1,4 +1,4 @@
-/* See task.h. */
+/* The step timer, Raft submissions and reference counting that the failover and the migration share. */
 #include "raft/leader/task.h"
 
 #include "base/base.h"

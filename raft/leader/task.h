@@ -1,5 +1,5 @@
 /*
- * What the failover and the migration have in common: a timer that runs the next step, writes to the Raft log, and a
+ * Shared by the failover and the migration: a timer that runs the next step, writes to the Raft log, and a
  * reference count that keeps the owner alive until its last callback has run. Loop thread.
  */
 #ifndef KW_RAFT_LEADER_TASK_H

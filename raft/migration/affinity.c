@@ -1,89 +1,90 @@
-/* See affinity.h. */
+/* Tracks co-located slots in a fixed array and plans their migrations. New slots are ignored while it is full. */
 #include "raft/migration/affinity.h"
 
 #include <string.h>
 
 #include "raft/leader/handover.h"
 
-enum { REST_MS = 60 * 1000, SLOTS_FOR_A_GUEST = 100 };
+enum { COOLDOWN_MS = 60 * 1000, SLOTS_PER_COLOCATED = 100 };
 
-static struct kw_guest *guest_of(struct kw_together *together, unsigned slot) {
-    for (unsigned i = 0; i < together->count; i++) {
-        if (together->guests[i].slot == slot) return &together->guests[i];
+static struct kw_colocated_slot *find_entry(struct kw_affinity_table *affinity, unsigned slot) {
+    for (unsigned i = 0; i < affinity->count; i++) {
+        if (affinity->entries[i].slot == slot) return &affinity->entries[i];
     }
     return NULL;
 }
 
-static unsigned anchor_of(struct kw_together *together, unsigned slot) {
-    const struct kw_guest *guest = guest_of(together, slot);
-    return guest ? guest->anchor : slot;
+static unsigned anchor_of(struct kw_affinity_table *affinity, unsigned slot) {
+    const struct kw_colocated_slot *entry = find_entry(affinity, slot);
+    return entry ? entry->anchor : slot;
 }
 
-/* Makes the slot a guest, or hears that it is one still. False: it belongs to another group. */
-static bool join(struct kw_together *together, const struct kw_map *map, unsigned slot, unsigned anchor,
+/* Adds the slot to the anchor's group, or refreshes its entry. Returns false if it belongs to another group. */
+static bool join(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot, unsigned anchor,
                  uint64_t now_ms) {
-    struct kw_guest *guest = guest_of(together, slot);
+    struct kw_colocated_slot *entry = find_entry(affinity, slot);
     struct kw_slot_set taken = {0};
-    kw_together_slots(together, &taken);
-    if (!kw_slot_set_has(&taken, slot) && together->count < KW_TOGETHER_MAX) {
-        guest = &together->guests[together->count++];
-        *guest = (struct kw_guest){.slot = (uint16_t)slot, .anchor = (uint16_t)anchor};
-        memcpy(guest->home, map->nodes[map->owner[slot]].id, sizeof(guest->home));
+    kw_affinity_slots(affinity, &taken);
+    if (!kw_slot_set_has(&taken, slot) && affinity->count < KW_AFFINITY_SLOTS_MAX) {
+        entry = &affinity->entries[affinity->count++];
+        *entry = (struct kw_colocated_slot){.slot = (uint16_t)slot, .anchor = (uint16_t)anchor};
+        memcpy(entry->home, map->nodes[map->owner[slot]].id, sizeof(entry->home));
     }
-    if (!guest || guest->anchor != anchor) return false;
-    guest->heard_ms = now_ms;
+    if (!entry || entry->anchor != anchor) return false;
+    entry->reported_ms = now_ms;
     return true;
 }
 
-void kw_together_hear(struct kw_together *together, const struct kw_map *map, unsigned slot, unsigned anchor,
-                      uint64_t now_ms) {
+void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot, unsigned anchor,
+                        uint64_t now_ms) {
     if (slot == anchor || map->node_count == 0 || map->owner[slot] < 0 || map->owner[anchor] < 0) return;
-    if (join(together, map, slot, anchor_of(together, anchor), now_ms)) return;
-    /* Once two are together, nobody sees any more which has the large value. */
-    if (anchor_of(together, anchor) == slot) (void)join(together, map, anchor, slot, now_ms);
+    if (join(affinity, map, slot, anchor_of(affinity, anchor), now_ms)) return;
+    /* Once two slots are co-located, proxies cannot tell which has the large value, so accept either order. */
+    if (anchor_of(affinity, anchor) == slot) (void)join(affinity, map, anchor, slot, now_ms);
 }
 
-static bool has_room(const struct kw_together *together, const struct kw_map *map, int shard, unsigned coming) {
+static bool has_capacity(const struct kw_affinity_table *affinity, const struct kw_map *map, int shard,
+                         unsigned incoming) {
     unsigned slots = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) slots += map->owner[slot] == shard;
-    for (unsigned i = 0; i < together->count; i++) {
-        const struct kw_guest *guest = &together->guests[i];
-        coming += map->owner[guest->slot] == shard && kw_handover_primary(map, guest->home) != shard;
+    for (unsigned i = 0; i < affinity->count; i++) {
+        const struct kw_colocated_slot *entry = &affinity->entries[i];
+        incoming += map->owner[entry->slot] == shard && kw_handover_primary(map, entry->home) != shard;
     }
-    return coming * SLOTS_FOR_A_GUEST <= slots;
+    return incoming * SLOTS_PER_COLOCATED <= slots;
 }
 
-/* One move has one way. False: this is another. */
-static bool add_move(struct kw_move_op *op, const char *from, const char *to, unsigned slot) {
-    if (op->leg_count == 0) kw_move_op_add(op, from, to);
-    if (strcmp(op->legs[0].from, from) != 0 || strcmp(op->legs[0].to, to) != 0) return false;
-    kw_slot_set_add(&op->legs[0].slots, slot);
+/* Adds a slot to the migration. Returns false if its source or target differs from the existing transfer. */
+static bool add_to_migration(struct kw_migration_op *op, const char *from, const char *to, unsigned slot) {
+    if (op->transfer_count == 0) kw_migration_op_add(op, from, to);
+    if (strcmp(op->transfers[0].from, from) != 0 || strcmp(op->transfers[0].to, to) != 0) return false;
+    kw_slot_set_add(&op->transfers[0].slots, slot);
     op->total++;
     return true;
 }
 
-bool kw_together_plan(struct kw_together *together, const struct kw_map *map, uint64_t apart_ms, uint64_t now_ms,
-                      struct kw_move_op *op) {
-    if (map->node_count == 0) together->count = 0;
-    for (unsigned i = together->count; i-- > 0;) {
-        struct kw_guest *guest = &together->guests[i];
-        bool leaves = now_ms - guest->heard_ms >= apart_ms;
-        int from = map->owner[guest->slot];
-        int to = leaves ? kw_handover_primary(map, guest->home) : map->owner[guest->anchor];
-        if (from >= 0 && to >= 0 && from != to && (leaves || now_ms >= guest->rests_ms)) {
-            /* A shard without slots is about to leave. */
-            bool goes = leaves ? kw_map_owns_slots(map, to) : has_room(together, map, to, op->total + 1);
-            if (goes && !add_move(op, map->nodes[from].id, map->nodes[to].id, guest->slot)) continue;
-            guest->rests_ms = now_ms + REST_MS;
+bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
+                      struct kw_migration_op *op) {
+    if (map->node_count == 0) affinity->count = 0;
+    for (unsigned i = affinity->count; i-- > 0;) {
+        struct kw_colocated_slot *entry = &affinity->entries[i];
+        bool expired = now_ms - entry->reported_ms >= ttl_ms;
+        int from = map->owner[entry->slot];
+        int to = expired ? kw_handover_primary(map, entry->home) : map->owner[entry->anchor];
+        if (from >= 0 && to >= 0 && from != to && (expired || now_ms >= entry->cooldown_until_ms)) {
+            /* A shard without slots is about to be removed. */
+            bool allowed = expired ? kw_map_owns_slots(map, to) : has_capacity(affinity, map, to, op->total + 1);
+            if (allowed && !add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) continue;
+            entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
         }
-        if (leaves) *guest = together->guests[--together->count];
+        if (expired) *entry = affinity->entries[--affinity->count];
     }
     return op->total > 0;
 }
 
-void kw_together_slots(const struct kw_together *together, struct kw_slot_set *slots) {
-    for (unsigned i = 0; i < together->count; i++) {
-        kw_slot_set_add(slots, together->guests[i].slot);
-        kw_slot_set_add(slots, together->guests[i].anchor);
+void kw_affinity_slots(const struct kw_affinity_table *affinity, struct kw_slot_set *slots) {
+    for (unsigned i = 0; i < affinity->count; i++) {
+        kw_slot_set_add(slots, affinity->entries[i].slot);
+        kw_slot_set_add(slots, affinity->entries[i].anchor);
     }
 }

@@ -1,13 +1,13 @@
 /*
- * Slots that keep meeting come to one shard, where work over them needs no locks. Proxies say which slot meets which
- * anchor (proxy/txn/affinity.c). That slot is a guest: it goes where its anchor is, also after that has moved, and
- * home again when nobody has spoken of it for a while.
+ * Co-locates slots that are often accessed together, so that operations on them need no cross-shard locks. Proxies
+ * report a slot and its anchor (proxy/txn/affinity.c). The slot follows its anchor, even if that migrates, and returns
+ * to its home shard when the reports stop.
  *
- * A guest keeps its anchor, and an anchor is nobody's guest: so no slot goes back and forth. A shard has no more guests
- * from elsewhere than a hundredth of its slots. Only the leader knows all this: the next one hears of it again within
- * seconds, and takes the shard where it finds a guest for its home.
+ * A co-located slot keeps its anchor, and an anchor never follows another slot, so slots cannot oscillate. Such slots
+ * make up at most 1% of a shard. The state is in the leader's memory only. A new leader relearns it within seconds, and
+ * treats each slot's current shard as its home.
  *
- * Pure. Times are monotonic milliseconds.
+ * No I/O. Times are monotonic milliseconds.
  */
 #ifndef KW_RAFT_MIGRATION_AFFINITY_H
 #define KW_RAFT_MIGRATION_AFFINITY_H
@@ -18,27 +18,27 @@
 #include "cluster/migration/operation.h"
 #include "raft/state/map.h"
 
-enum { KW_TOGETHER_MAX = 1024 };
+enum { KW_AFFINITY_SLOTS_MAX = 1024 };
 
-struct kw_together {
-    struct kw_guest {
+struct kw_affinity_table {
+    struct kw_colocated_slot {
         uint16_t slot, anchor;
-        char home[KW_TOPO_ID_LEN + 1]; /* a node of its shard */
-        uint64_t heard_ms;
-        uint64_t rests_ms; /* until then it does not move again */
-    } guests[KW_TOGETHER_MAX];
+        char home[KW_TOPO_ID_LEN + 1]; /* a node of its original shard */
+        uint64_t reported_ms;
+        uint64_t cooldown_until_ms; /* it is not migrated again before this time */
+    } entries[KW_AFFINITY_SLOTS_MAX];
     unsigned count;
 };
 
-/* A proxy has seen these two meet. */
-void kw_together_hear(struct kw_together *together, const struct kw_map *map, unsigned slot, unsigned anchor,
-                      uint64_t now_ms);
+/* Records a proxy's report that `slot` and `anchor` were accessed together. */
+void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot, unsigned anchor,
+                        uint64_t now_ms);
 
-/* Plans the next move into `op`, which is empty. `apart_ms`: after such silence a guest leaves. False: none is due. */
-bool kw_together_plan(struct kw_together *together, const struct kw_map *map, uint64_t apart_ms, uint64_t now_ms,
-                      struct kw_move_op *op);
+/* Plans the next migration into the empty `op`. An entry expires after `ttl_ms`. Returns false if none is due. */
+bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
+                      struct kw_migration_op *op);
 
-/* Adds guests and anchors to `slots`. */
-void kw_together_slots(const struct kw_together *together, struct kw_slot_set *slots);
+/* Adds the co-located slots and their anchors to `slots`. */
+void kw_affinity_slots(const struct kw_affinity_table *affinity, struct kw_slot_set *slots);
 
 #endif

@@ -1,4 +1,4 @@
-/* See calls.h. lua/scripts/migration/prologue.lua describes the content of the spare. */
+/* Builds migration commands and script calls. lua/scripts/migration/prologue.lua describes the spare's content. */
 #include "raft/migration/calls.h"
 
 #include <stdio.h>
@@ -15,45 +15,45 @@
 static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_MEASURE] = kw_lua_migration_measure, [KW_SCRIPT_BEGIN] = kw_lua_migration_begin,
     [KW_SCRIPT_MARK] = kw_lua_migration_mark,       [KW_SCRIPT_EMPTY] = kw_lua_migration_empty,
-    [KW_SCRIPT_SEND] = kw_lua_migration_send,       [KW_SCRIPT_EXACT] = kw_lua_migration_fix_expiry,
+    [KW_SCRIPT_SEND] = kw_lua_migration_send,       [KW_SCRIPT_FIX_EXPIRY] = kw_lua_migration_fix_expiry,
     [KW_SCRIPT_TOUCH] = kw_lua_migration_touch,     [KW_SCRIPT_CLEAR] = kw_lua_migration_clear,
     [KW_SCRIPT_REPAIR] = kw_lua_migration_repair,   [KW_SCRIPT_TAKE] = kw_lua_migration_take,
     [KW_SCRIPT_BUMP] = kw_lua_failover_bump_epoch,  [KW_SCRIPT_MARKER] = kw_lua_migration_marker,
 };
 
-/* ---- a command */
+/* ---- commands */
 
-void kw_move_call_deinit(struct kw_move_call *call) {
+void kw_migration_call_deinit(struct kw_migration_call *call) {
     kw_str_deinit(&call->bytes);
     kw_free(call->lens);
-    *call = (struct kw_move_call){0};
+    *call = (struct kw_migration_call){0};
 }
 
-void kw_move_call_word(struct kw_move_call *call, const void *word, size_t len) {
-    if ((call->count & (call->count + 1)) == 0) { /* room for twice as many, and one */
+void kw_migration_call_arg(struct kw_migration_call *call, const void *arg, size_t len) {
+    if ((call->count & (call->count + 1)) == 0) { /* grow by doubling */
         call->lens = kw_realloc(call->lens, (2 * (size_t)call->count + 2) * sizeof(*call->lens));
     }
-    kw_str_append(&call->bytes, word, len);
+    kw_str_append(&call->bytes, arg, len);
     call->lens[call->count++] = len;
 }
 
-void kw_move_call_text(struct kw_move_call *call, const char *text) {
-    kw_move_call_word(call, text, strlen(text));
+void kw_migration_call_text(struct kw_migration_call *call, const char *text) {
+    kw_migration_call_arg(call, text, strlen(text));
 }
 
-void kw_move_call_number(struct kw_move_call *call, long long number) {
+void kw_migration_call_number(struct kw_migration_call *call, long long number) {
     char text[24];
     snprintf(text, sizeof(text), "%lld", number);
-    kw_move_call_text(call, text);
+    kw_migration_call_text(call, text);
 }
 
-void kw_move_call_slots(struct kw_move_call *call, const struct kw_slot_set *slots) {
+void kw_migration_call_slots(struct kw_migration_call *call, const struct kw_slot_set *slots) {
     unsigned slot = kw_slot_set_next(slots, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) kw_move_call_number(call, slot);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) kw_migration_call_number(call, slot);
 }
 
-int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
-                      void *ctx) {
+int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
+                           void *ctx) {
     const char **argv = (const char **)kw_calloc(call->count, sizeof(char *));
     const char *at = call->bytes.data;
     for (unsigned i = 0; i < call->count; i++) {
@@ -62,56 +62,57 @@ int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, k
     }
     int err = kw_control_link_command(link, fn, ctx, (int)call->count, argv, call->lens);
     kw_free((void *)argv);
-    kw_move_call_deinit(call);
+    kw_migration_call_deinit(call);
     return err;
 }
 
-/* ---- the scripts and their words */
+/* ---- scripts and their arguments */
 
-void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, const struct kw_probe *node) {
-    kw_move_call_text(call, "EVAL");
+void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_script script,
+                              const struct kw_probe *node) {
+    kw_migration_call_text(call, "EVAL");
     struct kw_str text = {0};
     /* These two run before the window is marked, when the module may still reject keyed calls in its slots. */
     if (node->info.has_module && (script == KW_SCRIPT_MEASURE || script == KW_SCRIPT_BEGIN))
         kw_str_append_text(&text, kw_lua_migration_enter);
     kw_str_append_text(&text, scripts[script]);
-    kw_move_call_word(call, text.data, text.len);
+    kw_migration_call_arg(call, text.data, text.len);
     kw_str_deinit(&text);
-    kw_move_call_text(call, "0");
-    kw_move_call_number(call, kw_expiry_us(node, KW_MOVE_EXPIRE_MS));
+    kw_migration_call_text(call, "0");
+    kw_migration_call_number(call, kw_expiry_us(node, KW_MIGRATION_EXPIRE_MS));
 }
 
-void kw_move_spare(char out[40], unsigned first_slot) {
-    /* As the token of a lock that has no name. */
+void kw_migration_spare_key(char out[40], unsigned first_slot) {
+    /* Use the fencing token key of a lock with an empty name. */
     snprintf(out, 40, "keyway:fence:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(first_slot));
 }
 
-void kw_move_call_login(struct kw_move_call *call, const struct kw_control_link_auth *auth) {
+void kw_migration_call_login(struct kw_migration_call *call, const struct kw_control_link_auth *auth) {
     enum { SLOWLOG_SHOWS = 128 };
-    struct kw_str words = {0};
-    kw_str_printf(&words, "%*s", SLOWLOG_SHOWS, "");
+    struct kw_str login = {0};
+    kw_str_printf(&login, "%*s", SLOWLOG_SHOWS, "");
     if (auth && auth->password && auth->password[0]) {
         bool named = auth->user && auth->user[0];
-        kw_str_printf(&words, named ? "\nAUTH2\n%s\n%s" : "\nAUTH%s\n%s", named ? auth->user : "", auth->password);
+        kw_str_printf(&login, named ? "\nAUTH2\n%s\n%s" : "\nAUTH%s\n%s", named ? auth->user : "", auth->password);
     }
-    kw_move_call_word(call, words.data, words.len);
-    kw_str_deinit(&words);
+    kw_migration_call_arg(call, login.data, login.len);
+    kw_str_deinit(&login);
 }
 
-unsigned kw_move_call_repairs(struct kw_move_call *call, const redisReply *spare, const char *run) {
+unsigned kw_migration_call_repairs(struct kw_migration_call *call, const redisReply *spare, const char *run) {
     const redisReply *state = spare->type == REDIS_REPLY_ARRAY ? kw_redis_map_get(spare, "") : NULL;
-    const char *blank = state && state->type == REDIS_REPLY_STRING ? strchr(state->str, ' ') : NULL;
-    if (!blank) return 0;
-    bool same = strlen(run) == (size_t)(blank - state->str) && memcmp(state->str, run, strlen(run)) == 0;
-    long failed = strtol(blank + 1, NULL, 10);
+    const char *separator = state && state->type == REDIS_REPLY_STRING ? strchr(state->str, ' ') : NULL;
+    if (!separator) return 0;
+    bool same = strlen(run) == (size_t)(separator - state->str) && memcmp(state->str, run, strlen(run)) == 0;
+    long failed = strtol(separator + 1, NULL, 10);
     unsigned count = 0;
     for (size_t i = 0; i + 1 < spare->elements; i += 2) {
         const redisReply *key = spare->element[i], *value = spare->element[i + 1];
         bool in_part = (long)kw_slot_of_key(key->str, key->len) == failed;
         if (key->len == 0 || (same && !in_part)) continue;
-        kw_move_call_text(call, in_part ? "failed" : "lost");
-        kw_move_call_word(call, key->str, key->len);
-        kw_move_call_word(call, value->str, value->len);
+        kw_migration_call_text(call, in_part ? "failed" : "lost");
+        kw_migration_call_arg(call, key->str, key->len);
+        kw_migration_call_arg(call, value->str, value->len);
         count++;
     }
     return count;

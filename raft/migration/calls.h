@@ -1,11 +1,11 @@
 /*
- * What is said to the two primaries while slots move between them, in terms of one window of slots.
+ * Builds the commands that migrate one window of slots between two primaries.
  *
- * MIGRATE deletes a key as soon as the target has it. If the target died in the next moment, its replica would lack the
- * key. So it is told to copy, and the source keeps each value in a hash, the spare, until a replica of the target has
- * it, too. The spare lies in the window's first slot, under a name that clients do not see in SCAN (KW_MOVE_SPARE).
+ * MIGRATE normally deletes a key once the target has it, so the key would be lost if the target died before replicating
+ * it. Keys are therefore copied, and the source keeps each value in a hash, the spare, until a replica of the target
+ * has it. The spare is in the window's first slot, under a name that SCAN hides from clients.
  *
- * Pure, but for the calls' own memory.
+ * Only kw_migration_call_send() performs I/O.
  */
 #ifndef KW_RAFT_MIGRATION_CALLS_H
 #define KW_RAFT_MIGRATION_CALLS_H
@@ -18,50 +18,49 @@
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/prober.h"
 
-/* A command that is being written. */
-struct kw_move_call {
-    struct kw_str bytes; /* own; the words, one behind the other */
-    size_t *lens;        /* own */
+/* A command under construction. */
+struct kw_migration_call {
+    struct kw_str bytes; /* owned; the concatenated arguments */
+    size_t *lens;        /* owned */
     unsigned count;
 };
 
-void kw_move_call_deinit(struct kw_move_call *call);
-void kw_move_call_word(struct kw_move_call *call, const void *word, size_t len);
-void kw_move_call_text(struct kw_move_call *call, const char *text);
-void kw_move_call_number(struct kw_move_call *call, long long number);
-void kw_move_call_slots(struct kw_move_call *call, const struct kw_slot_set *slots);
-/* As kw_control_link_command; the call is freed. */
-int kw_move_call_send(struct kw_move_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx);
+void kw_migration_call_deinit(struct kw_migration_call *call);
+void kw_migration_call_arg(struct kw_migration_call *call, const void *arg, size_t len);
+void kw_migration_call_text(struct kw_migration_call *call, const char *text);
+void kw_migration_call_number(struct kw_migration_call *call, long long number);
+void kw_migration_call_slots(struct kw_migration_call *call, const struct kw_slot_set *slots);
+/* Sends the command as kw_control_link_command() does, and frees the call. */
+int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
+                           void *ctx);
 
-enum kw_move_script {
-    KW_SCRIPT_MEASURE, /* keys, of one slot, slots: slot, its keys, largest, its name, one of a database, ... */
-    KW_SCRIPT_BEGIN,   /* spare, run id of the target: what of the spare it may lack */
-    KW_SCRIPT_MARK,    /* target ID or "", then slot, tag, ...: see migration/steps.c; marks all if none has locks */
-    KW_SCRIPT_EMPTY,   /* on the target: slots; returns those that have no keys there */
-    KW_SCRIPT_SEND,    /* spare, run id, host, port, ms, keys, bytes, login, slots: see send.c */
-    KW_SCRIPT_EXACT,   /* at the target: by how many ms they may be wrong, key, its expiry, ... */
-    KW_SCRIPT_TOUCH,   /* at the target: spare; a write that leaves nothing behind */
-    KW_SCRIPT_CLEAR,   /* spare, slots: how many keys are left */
-    KW_SCRIPT_REPAIR,  /* at the target: spare, then state, key, value of the spare, ... */
-    KW_SCRIPT_TAKE,    /* at the target: its id, slots; it owns them, and tells all others */
-    KW_SCRIPT_BUMP,    /* at the target: it gets the highest epoch */
-    KW_SCRIPT_MARKER,  /* on the target: a marker (lua/rewrite/events.h); returns 1 if a proxy has received it */
+enum kw_migration_script {
+    KW_SCRIPT_MEASURE,    /* key limits, slots; returns each slot's key count and largest key */
+    KW_SCRIPT_BEGIN,      /* spare, target run ID; returns spare entries that the target may lack */
+    KW_SCRIPT_MARK,       /* target ID or "", then slot, tag, ...: see migration/steps.c; marks all if none has locks */
+    KW_SCRIPT_EMPTY,      /* on the target: slots; returns those that have no keys there */
+    KW_SCRIPT_SEND,       /* spare, run ID, host, port, ms, keys, bytes, login, slots; see send.c */
+    KW_SCRIPT_FIX_EXPIRY, /* on the target: tolerance in ms, then key, expiry, ... */
+    KW_SCRIPT_TOUCH,      /* on the target: spare; a write with no lasting effect */
+    KW_SCRIPT_CLEAR,      /* spare, slots; returns the number of remaining keys */
+    KW_SCRIPT_REPAIR,     /* on the target: spare, then state, key, value, ... */
+    KW_SCRIPT_TAKE,       /* on the target: its ID, slots; claims and announces them */
+    KW_SCRIPT_BUMP,       /* on the target: takes the highest epoch */
+    KW_SCRIPT_MARKER,     /* on the target: a marker (lua/rewrite/events.h); returns 1 if a proxy has received it */
     KW_SCRIPTS,
 };
 
-/* EVAL with the script and the time after which it does nothing; its other words follow. */
-void kw_move_call_script(struct kw_move_call *call, enum kw_move_script script, const struct kw_probe *node);
+/* Starts an EVAL with the script and its deadline. The caller appends the other arguments. */
+void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_script script,
+                              const struct kw_probe *node);
 
-/* The name of the spare of a window. */
-void kw_move_spare(char out[40], unsigned first_slot);
+/* Formats the key name of a window's spare. */
+void kw_migration_spare_key(char out[40], unsigned first_slot);
 
-/* How a node logs in at its peer, for SEND. The words stand where SLOWLOG does not show them. */
-void kw_move_call_login(struct kw_move_call *call, const struct kw_control_link_auth *auth);
+/* Appends the credentials that SEND uses on the target, padded so that SLOWLOG truncates them. */
+void kw_migration_call_login(struct kw_migration_call *call, const struct kw_control_link_auth *auth);
 
-/*
- * Writes REPAIR's words from the answer of BEGIN; `run`: the target's process now. Returns how many keys there are to
- * repair.
- */
-unsigned kw_move_call_repairs(struct kw_move_call *call, const redisReply *spare, const char *run);
+/* Appends REPAIR's arguments from BEGIN's reply. `run` is the target's run ID. Returns the number of keys to repair. */
+unsigned kw_migration_call_repairs(struct kw_migration_call *call, const redisReply *spare, const char *run);
 
 #endif

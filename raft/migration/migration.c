@@ -1,9 +1,9 @@
 /*
- * Happy path: look() makes a picture of the world for the plan, and act() does the step that it names: a record, or
- * commands to the nodes (migration/steps.c). When all are answered, the progress is noted and the next look follows.
+ * The migration control loop. evaluate() builds the planner's input, and execute_step() runs the chosen step: a Raft
+ * record, or commands to the nodes (steps.c). When all replies have arrived, the next evaluation follows.
  *
- * What can fail: an answer may be an error, or never come. Then nothing is believed any more: after the time in which
- * what was sent may still take effect, the window is begun anew from what the nodes say.
+ * An error or a missing reply discards all unrecorded progress. Once the commands in flight have expired, the window
+ * restarts from the state that the nodes report.
  */
 #include "raft/migration/internal.h"
 
@@ -19,378 +19,379 @@
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
 
-enum { AGAIN_MS = 20, ALARM_GRACE_MS = 1000, LINK_MS = 2000, TOGETHER_MS = 1000 };
+enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
-/* ---- links to the two primaries */
+/* ---- connections to the two primaries */
 
 static void on_up(void *ctx) {
-    kw_task_schedule(&((struct kw_moves *)ctx)->task, 0);
+    kw_task_schedule(&((struct kw_migration *)ctx)->task, 0);
 }
 
-/* The link is to the present primary of the shard of `node`; none where that is not known. */
-static void follow(struct kw_moves *moves, struct kw_move_end *end, const char *node) {
-    const struct kw_map *map = kw_moves_map(moves);
+/* Connects to the current primary of the shard of `node`, or disconnects if that is unknown. */
+static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *node) {
+    const struct kw_map *map = kw_migration_map(mig);
     int index = node ? kw_handover_primary(map, node) : -1;
     const char *id = index >= 0 ? map->nodes[index].id : "";
-    if (strcmp(id, end->id) == 0) return;
-    if (end->link) kw_control_link_close(end->link, NULL, NULL);
-    end->link = NULL;
-    snprintf(end->id, sizeof(end->id), "%s", id);
+    if (strcmp(id, peer->id) == 0) return;
+    if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
+    peer->link = NULL;
+    snprintf(peer->id, sizeof(peer->id), "%s", id);
     if (index < 0) return;
     struct kw_control_link_options options = {
         .host = map->nodes[index].host,
         .port = map->nodes[index].port,
-        .auth = moves->options.auth,
-        .command_timeout_ms = LINK_MS,
+        .auth = mig->options.auth,
+        .command_timeout_ms = COMMAND_TIMEOUT_MS,
         .on_up = on_up,
-        .ctx = moves,
+        .ctx = mig,
     };
-    end->link = kw_control_link_new(moves->task.timer.loop, &options);
+    peer->link = kw_control_link_new(mig->task.timer.loop, &options);
 }
 
-static bool is_up(const struct kw_moves *moves, const struct kw_move_end *end) {
-    const struct kw_probe *probe = kw_moves_probe(moves, end);
-    return probe && probe->health == KW_HEALTH_UP && probe->info_ms && end->link && kw_control_link_is_up(end->link);
+static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    const struct kw_probe *probe = kw_migration_probe(mig, peer);
+    return probe && probe->health == KW_HEALTH_UP && probe->info_ms && peer->link && kw_control_link_is_up(peer->link);
 }
 
-/* Whether a failover runs that replaces this primary. */
-static bool fails_over(const struct kw_moves *moves, const struct kw_move_end *end) {
+/* Returns true if a running failover is replacing this primary. */
+static bool is_failing_over(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     struct kw_failover_op op;
     struct kw_ptable_item item;
-    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
-    return moves->failover && kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
-           kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, end->id) == 0;
+    const struct kw_meta_state *state = kw_raft_node_state(mig->options.raft_node);
+    return mig->failover && kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
+           kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, peer->id) == 0;
 }
 
-/* ---- the end of a step */
+/* ---- step completion */
 
-void kw_moves_doubt(struct kw_moves *moves) {
-    moves->progress = (struct kw_move_progress){.quiet_ms = kw_clock_ms() + KW_MOVE_EXPIRE_MS};
+void kw_migration_reset_progress(struct kw_migration *mig) {
+    mig->progress = (struct kw_migration_progress){.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MS};
 }
 
 /* tests/chaos/steps.py has its breakpoint here. */
-__attribute__((noinline, used)) void kw_moves_done_step(struct kw_moves *moves, unsigned pause_ms) {
-    moves->busy = false;
-    kw_task_schedule(&moves->task, pause_ms);
+__attribute__((noinline, used)) void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms) {
+    mig->busy = false;
+    kw_task_schedule(&mig->task, pause_ms);
 }
 
 /* ---- records */
 
 static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
-    struct kw_moves *moves = ctx;
+    struct kw_migration *mig = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_VERBOSE, "migration: Cannot record a step: %s.", kw_error_text(code));
-    kw_moves_done_step(moves, code ? AGAIN_MS : 0);
-    kw_task_unref(&moves->task);
+    kw_migration_step_done(mig, code ? RETRY_MS : 0);
+    kw_task_unref(&mig->task);
 }
 
 /* Submits the operation, atomically with `map` unless that is NULL. */
-static bool record(struct kw_moves *moves, const struct kw_move_op *op, const struct kw_map *map) {
+static bool record(struct kw_migration *mig, const struct kw_migration_op *op, const struct kw_map *map) {
     struct kw_str text = {0};
-    kw_move_op_print(&text, op);
-    uint64_t expect = moves->op_version ? moves->op_version : KW_EXPECT_ABSENT;
-    struct kw_record put = kw_record_set(KW_META_OPERATIONS, KW_MOVE_KEY, text.data, text.len, expect);
-    bool sent = kw_task_submit(&moves->task, &put, map, kw_moves_map(moves)->version, on_recorded, moves) == 0;
+    kw_migration_op_print(&text, op);
+    uint64_t expect = mig->op_version ? mig->op_version : KW_EXPECT_ABSENT;
+    struct kw_record put = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, expect);
+    bool sent = kw_task_submit(&mig->task, &put, map, kw_migration_map(mig)->version, on_recorded, mig) == 0;
     kw_str_deinit(&text);
     return sent;
 }
 
-/* The shards are named by their present primaries: an older one may leave the cluster. */
-static void rename_ends(const struct kw_moves *moves, struct kw_move_op *op) {
-    if (op->leg_count == 0) return;
-    memcpy(op->legs[0].from, moves->from.id, sizeof(moves->from.id));
-    memcpy(op->legs[0].to, moves->to.id, sizeof(moves->to.id));
+/* Identifies the shards by their current primaries, because a former one may leave the cluster. */
+static void update_peer_ids(const struct kw_migration *mig, struct kw_migration_op *op) {
+    if (op->transfer_count == 0) return;
+    memcpy(op->transfers[0].from, mig->from.id, sizeof(mig->from.id));
+    memcpy(op->transfers[0].to, mig->to.id, sizeof(mig->to.id));
 }
 
-static bool record_next(struct kw_moves *moves) {
-    struct kw_move_op next;
+static bool record_next(struct kw_migration *mig) {
+    struct kw_migration_op next;
     struct kw_map *map = NULL;
-    int to = kw_map_find(kw_moves_map(moves), moves->to.id);
-    kw_move_op_copy(&next, &moves->op);
-    rename_ends(moves, &next);
+    int to = kw_map_find(kw_migration_map(mig), mig->to.id);
+    kw_migration_op_copy(&next, &mig->op);
+    update_peer_ids(mig, &next);
     switch (next.step) {
-    case KW_MOVE_READY:
-        if (kw_slot_set_count(&moves->refused)) {
-            kw_move_op_refuse(&next, &moves->refused, moves->why);
+    case KW_MIGRATION_READY:
+        if (kw_slot_set_count(&mig->skipped)) {
+            kw_migration_op_skip(&next, &mig->skipped, mig->why);
             kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
         }
-        next.window = moves->fit;
-        /* The window comes from a node's reply, so it may name slots that no remaining leg has. */
-        if (next.leg_count == 0 || kw_slot_set_count(&next.window) == 0) {
-            kw_move_op_transition(&next, KW_MOVE_READY);
+        next.window = mig->next_window;
+        /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
+        if (next.transfer_count == 0 || kw_slot_set_count(&next.window) == 0) {
+            kw_migration_op_transition(&next, KW_MIGRATION_READY);
         } else {
-            kw_move_op_transition(&next, moves->atomic ? KW_MOVE_ATOMIC : KW_MOVE_OPEN);
+            kw_migration_op_transition(&next, mig->atomic ? KW_MIGRATION_ATOMIC : KW_MIGRATION_OPEN);
         }
         break;
-    case KW_MOVE_OPEN:
-        kw_move_op_transition(&next, KW_MOVE_CLAIM);
-        next.keys += moves->keys;
+    case KW_MIGRATION_OPEN:
+        kw_migration_op_transition(&next, KW_MIGRATION_CLAIM);
+        next.keys += mig->keys;
         break;
     default:
-        if (moves->progress.unable) {
-            kw_move_op_transition(&next, KW_MOVE_READY);
+        if (mig->progress.atomic_failed) {
+            kw_migration_op_transition(&next, KW_MIGRATION_READY);
             break;
         }
-        map = kw_map_move(kw_moves_map(moves), &next.window, (unsigned)to, moves->epoch);
-        kw_move_op_done(&next, next.step == KW_MOVE_ATOMIC ? moves->fit_keys : 0);
+        map = kw_map_move(kw_migration_map(mig), &next.window, (unsigned)to, mig->epoch);
+        kw_migration_op_finish_window(&next, next.step == KW_MIGRATION_ATOMIC ? mig->window_keys : 0);
         break;
     }
-    bool sent = record(moves, &next, map);
+    bool sent = record(mig, &next, map);
     kw_map_unref(map);
-    kw_move_op_deinit(&next);
+    kw_migration_op_deinit(&next);
     return sent;
 }
 
-static bool finish(struct kw_moves *moves, const char *why) {
-    struct kw_move_op ended;
-    kw_move_op_copy(&ended, &moves->op);
-    kw_move_op_end(&ended, why);
-    bool sent = record(moves, &ended, NULL);
-    kw_move_op_deinit(&ended);
+static bool finish(struct kw_migration *mig, const char *why) {
+    struct kw_migration_op ended;
+    kw_migration_op_copy(&ended, &mig->op);
+    kw_migration_op_finish(&ended, why);
+    bool sent = record(mig, &ended, NULL);
+    kw_migration_op_deinit(&ended);
     return sent;
 }
 
-/* ---- the next step */
+/* ---- planning */
 
 /* Returns why steps are being repeated without progress, or NULL. A retry passes through steps that succeed. */
-static const char *stall_reason(struct kw_moves *moves) {
-    struct kw_move_stall *stall = &moves->stall;
+static const char *stall_reason(struct kw_migration *mig) {
+    struct kw_migration_stall *stall = &mig->stall;
     if (kw_clock_ms() - stall->last_ms >= STALL_MEMORY_MS) stall->first_ms = 0;
     return stall->first_ms && stall->last_ms - stall->first_ms >= STALL_GRACE_MS ? stall->reason : NULL;
 }
 
-static void act(struct kw_moves *moves, const struct kw_move_next *next) {
-    bool waits =
-        next->action == KW_MOVE_WAIT || (next->action == KW_MOVE_CONFIRM && moves->doing.action == KW_MOVE_CONFIRM);
-    moves->doing = *next;
-    moves->doing_us = kw_clock_us();
-    moves->alarm = waits && next->why ? next->why : stall_reason(moves);
-    if (moves->alarm) {
-        kw_trouble_lasts("migration", ALARM_GRACE_MS,
-                         "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", moves->alarm);
+static void execute_step(struct kw_migration *mig, const struct kw_migration_next *next) {
+    bool waits = next->action == KW_MIGRATION_WAIT ||
+                 (next->action == KW_MIGRATION_CONFIRM && mig->step.action == KW_MIGRATION_CONFIRM);
+    mig->step = *next;
+    mig->step_started_us = kw_clock_us();
+    mig->alarm = waits && next->why ? next->why : stall_reason(mig);
+    if (mig->alarm) {
+        kw_warning_ongoing("migration", ALARM_GRACE_MS,
+                           "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", mig->alarm);
     } else {
-        kw_trouble_end("migration");
+        kw_warning_clear("migration");
     }
-    if (next->action == KW_MOVE_WAIT) {
-        if (next->wait_ms) kw_task_schedule(&moves->task, next->wait_ms);
+    if (next->action == KW_MIGRATION_WAIT) {
+        if (next->wait_ms) kw_task_schedule(&mig->task, next->wait_ms);
         return;
     }
-    moves->busy = true;
-    if (next->action == KW_MOVE_RECORD || next->action == KW_MOVE_FINISH) {
-        bool sent = next->action == KW_MOVE_RECORD ? record_next(moves) : finish(moves, next->why);
-        if (!sent) kw_moves_done_step(moves, AGAIN_MS);
+    mig->busy = true;
+    if (next->action == KW_MIGRATION_RECORD || next->action == KW_MIGRATION_FINISH) {
+        bool sent = next->action == KW_MIGRATION_RECORD ? record_next(mig) : finish(mig, next->why);
+        if (!sent) kw_migration_step_done(mig, RETRY_MS);
     } else {
-        kw_moves_act(moves);
+        kw_migration_run_step(mig);
     }
 }
 
-/* A replica would say so only when it is a primary; then it drops keys. */
+/* Checks memory in advance, because a replica enforces maxmemory only after promotion, and then evicts keys. */
 static bool is_full(const struct kw_probe *probe) {
     return probe && probe->info.maxmemory && probe->info.used_memory > probe->info.maxmemory / 10 * 9;
 }
 
-static bool target_owns(const struct kw_moves *moves) {
-    const struct kw_map *map = kw_moves_map(moves);
-    int target = kw_map_find(map, moves->to.id);
-    unsigned slot = kw_slot_set_next(&moves->op.window, 0);
+static bool target_owns(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int target = kw_map_find(map, mig->to.id);
+    unsigned slot = kw_slot_set_next(&mig->op.window, 0);
     while (slot < KW_SLOT_COUNT && target >= 0 && map->owner[slot] == target) {
-        slot = kw_slot_set_next(&moves->op.window, slot + 1);
+        slot = kw_slot_set_next(&mig->op.window, slot + 1);
     }
     return slot == KW_SLOT_COUNT;
 }
 
-/* A shard whose primary has lost all slots to another, unnoticed by a failover of ours, is where they are now. */
-static const char *source_of(const struct kw_moves *moves) {
-    const struct kw_map *map = kw_moves_map(moves);
-    const struct kw_move_leg *leg = &moves->op.legs[0];
-    int source = kw_handover_primary(map, leg->from), now = map->owner[kw_slot_set_next(&leg->slots, 0)];
-    bool gone = !kw_map_owns_slots(map, source) && now >= 0 && now != kw_handover_primary(map, leg->to);
-    return gone ? map->nodes[now].id : leg->from;
+/* Returns the source. If it lost all slots in a failover that Keyway did not run, returns their current owner. */
+static const char *source_of(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    const struct kw_migration_transfer *transfer = &mig->op.transfers[0];
+    int source = kw_handover_primary(map, transfer->from), now = map->owner[kw_slot_set_next(&transfer->slots, 0)];
+    bool gone = !kw_map_owns_slots(map, source) && now >= 0 && now != kw_handover_primary(map, transfer->to);
+    return gone ? map->nodes[now].id : transfer->from;
 }
 
 /* Returns the probe of the current primary of the shard that the node `id` belongs to, or NULL. */
-static const struct kw_probe *primary_probe(const struct kw_moves *moves, const char *id) {
-    const struct kw_map *map = kw_moves_map(moves);
+static const struct kw_probe *primary_probe(const struct kw_migration *mig, const char *id) {
+    const struct kw_map *map = kw_migration_map(mig);
     int primary = kw_handover_primary(map, id);
-    return primary >= 0 ? kw_failover_probe(moves->options.failover, map->nodes[primary].id) : NULL;
+    return primary >= 0 ? kw_failover_probe(mig->options.failover, map->nodes[primary].id) : NULL;
 }
 
-/* Checks all legs, so that an operation that cannot finish is rejected before it moves the first slot. */
-static bool formats_differ(const struct kw_moves *moves) {
-    for (unsigned i = 0; i < moves->op.leg_count; i++) {
-        const struct kw_probe *source = primary_probe(moves, moves->op.legs[i].from);
-        const struct kw_probe *target = primary_probe(moves, moves->op.legs[i].to);
+/* Checks all transfers, so that an operation that cannot finish is rejected before the first slot migrates. */
+static bool formats_differ(const struct kw_migration *mig) {
+    for (unsigned i = 0; i < mig->op.transfer_count; i++) {
+        const struct kw_probe *source = primary_probe(mig, mig->op.transfers[i].from);
+        const struct kw_probe *target = primary_probe(mig, mig->op.transfers[i].to);
         if (source && target && !kw_node_info_reads_dumps(&target->info, &source->info)) return true;
     }
     return false;
 }
 
-/* No move runs. Whoever has asked for the last one gets time to read how it ended. */
-static void bring_together(struct kw_moves *moves) {
-    struct kw_move_op op = {0};
-    uint64_t now_ms = kw_clock_ms(), apart_ms = (uint64_t)*moves->options.together_s * 1000;
-    kw_task_schedule(&moves->task, TOGETHER_MS);
-    if (moves->failover || now_ms - moves->step_ms < TOGETHER_MS) return;
-    if (kw_together_plan(&moves->together, kw_moves_map(moves), apart_ms, now_ms, &op)) {
+/* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
+static void plan_affinity(struct kw_migration *mig) {
+    struct kw_migration_op op = {0};
+    uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
+    kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
+    if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS) return;
+    if (kw_affinity_plan(&mig->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
-        moves->busy = record(moves, &op, NULL);
-        moves->unasked = op.legs[0].slots;
+        mig->busy = record(mig, &op, NULL);
+        mig->automatic = op.transfers[0].slots;
     }
-    kw_move_op_deinit(&op);
+    kw_migration_op_deinit(&op);
 }
 
-static void look(struct kw_moves *moves) {
-    if (!moves->leads || moves->busy || moves->task.closing) return;
-    const struct kw_move_op *op = moves->op_version ? &moves->op : NULL;
-    bool runs = op && op->step != KW_MOVE_ENDED && op->leg_count > 0;
-    struct kw_move_next next;
-    follow(moves, &moves->from, runs ? source_of(moves) : NULL);
-    follow(moves, &moves->to, runs ? op->legs[0].to : NULL);
-    struct kw_move_world world = {
+static void evaluate(struct kw_migration *mig) {
+    if (!mig->is_leader || mig->busy || mig->task.closing) return;
+    const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
+    bool runs = op && op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
+    struct kw_migration_next next;
+    connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
+    connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
+    struct kw_migration_input world = {
         .now_ms = kw_clock_ms(),
         .op = op,
-        .nodes_known = moves->from.link && moves->to.link,
-        .source_up = is_up(moves, &moves->from),
-        .target_up = is_up(moves, &moves->to),
-        .target_full = is_full(kw_moves_probe(moves, &moves->to)),
-        .target_lacks_module = kw_cross_slot_excludes(moves->options.failover, moves->to.id),
-        .formats_differ = runs && op->step == KW_MOVE_READY && formats_differ(moves),
-        .owned = runs && target_owns(moves),
-        .failover = moves->failover != 0,
-        .of_target = fails_over(moves, &moves->to),
-        .break_ms = kw_pace_wait_ms(&moves->pace, kw_clock_us()),
-        .progress = moves->progress,
+        .nodes_known = mig->from.link && mig->to.link,
+        .source_up = is_up(mig, &mig->from),
+        .target_up = is_up(mig, &mig->to),
+        .target_full = is_full(kw_migration_probe(mig, &mig->to)),
+        .target_lacks_module = kw_cross_slot_excludes(mig->options.failover, mig->to.id),
+        .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
+        .owned = runs && target_owns(mig),
+        .failover = mig->failover != 0,
+        .target_failover = is_failing_over(mig, &mig->to),
+        .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
+        .progress = mig->progress,
     };
-    kw_move_plan(&next, &world);
-    act(moves, &next);
-    if (moves->together.count && (!op || op->step == KW_MOVE_ENDED)) bring_together(moves);
+    kw_migration_plan(&next, &world);
+    execute_step(mig, &next);
+    if (mig->affinity.count && (!op || op->step == KW_MIGRATION_ENDED)) plan_affinity(mig);
 }
 
-static void on_soon(uv_timer_t *timer) {
-    look(timer->data);
+static void on_task_timer(uv_timer_t *timer) {
+    evaluate(timer->data);
 }
 
-/* ---- what was committed */
+/* ---- committed operations */
 
-static void log_change(const struct kw_moves *moves, const struct kw_move_op *before) {
-    const struct kw_move_op *op = &moves->op;
-    if (!moves->leads || before->step == op->step) return;
-    if (op->step == KW_MOVE_ENDED) {
+static void log_change(const struct kw_migration *mig, const struct kw_migration_op *before) {
+    const struct kw_migration_op *op = &mig->op;
+    if (!mig->is_leader || before->step == op->step) return;
+    if (op->step == KW_MIGRATION_ENDED) {
         kw_log(KW_LOG_NOTICE, "migration: Finished after migrating %u of %u slot%s and %llu key%s%s%s.", op->moved,
                op->total, op->total == 1 ? "" : "s", op->keys, op->keys == 1 ? "" : "s", op->why[0] ? ": " : "",
                op->why);
-    } else if (before->step == KW_MOVE_ENDED) {
+    } else if (before->step == KW_MIGRATION_ENDED) {
         kw_log(KW_LOG_NOTICE, "migration: Migrating %u slot%s.", op->total, op->total == 1 ? "" : "s");
     }
 }
 
-static void take_op(struct kw_moves *moves) {
-    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
+static void load_op(struct kw_migration *mig) {
+    const struct kw_meta_state *state = kw_raft_node_state(mig->options.raft_node);
     struct kw_ptable_item item;
-    struct kw_move_op before = moves->op;
-    bool there = kw_meta_state_get(state, KW_META_OPERATIONS, KW_MOVE_KEY, &item);
-    if (item.version == moves->op_version) return;
-    bool known = kw_handover_read(&moves->op, state);
-    if (!known) moves->op = (struct kw_move_op){.step = KW_MOVE_ENDED};
-    if (there && !known)
+    struct kw_migration_op before = mig->op;
+    bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
+    if (item.version == mig->op_version) return;
+    bool known = kw_handover_read(&mig->op, state);
+    if (!known) mig->op = (struct kw_migration_op){.step = KW_MIGRATION_ENDED};
+    if (exists && !known)
         kw_log(KW_LOG_WARNING,
                "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
-    if (moves->op_version == 0) before.step = KW_MOVE_ENDED;
-    moves->op_version = item.version;
-    log_change(moves, &before);
-    if (before.step == KW_MOVE_ENDED) kw_pace_begin(&moves->pace, kw_clock_us());
-    if (moves->op.step == KW_MOVE_ENDED) {
-        moves->survey.begun = 0;
-        moves->unasked = (struct kw_slot_set){0};
+    if (mig->op_version == 0) before.step = KW_MIGRATION_ENDED;
+    mig->op_version = item.version;
+    log_change(mig, &before);
+    if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
+    if (mig->op.step == KW_MIGRATION_ENDED) {
+        mig->atomic_state.attempts = 0;
+        mig->automatic = (struct kw_slot_set){0};
     }
-    if (before.step != moves->op.step || moves->op.step == KW_MOVE_READY) { /* cancelling does not disturb a window */
-        uint64_t quiet_ms = moves->progress.quiet_ms;
-        moves->progress = (struct kw_move_progress){.quiet_ms = quiet_ms};
-        moves->step_ms = kw_clock_ms();
-        moves->stall = (struct kw_move_stall){0};
-        moves->alarm = NULL;
-        moves->spare[0] = '\0';
-        moves->keys = 0;
+    if (before.step != mig->op.step || mig->op.step == KW_MIGRATION_READY) { /* canceling does not affect a window */
+        uint64_t quiet_ms = mig->progress.quiet_ms;
+        mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
+        mig->phase_started_ms = kw_clock_ms();
+        mig->stall = (struct kw_migration_stall){0};
+        mig->alarm = NULL;
+        mig->spare[0] = '\0';
+        mig->keys = 0;
     }
-    kw_move_op_deinit(&before);
+    kw_migration_op_deinit(&before);
 }
 
-/* Before and after a failover the nodes are asked anew. */
-static void take_failover(struct kw_moves *moves) {
-    const struct kw_meta_state *state = kw_raft_node_state(moves->options.raft_node);
+/* Resets the progress when a failover starts or ends, so that the nodes are queried again. */
+static void load_failover(struct kw_migration *mig) {
+    const struct kw_meta_state *state = kw_raft_node_state(mig->options.raft_node);
     struct kw_ptable_item item;
     struct kw_failover_op op;
-    bool there = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
-    if (there && kw_failover_op_parse(&op, item.value, item.value_len)) there = !kw_handover_comes_first(state, &op);
-    if (there != (moves->failover != 0)) kw_moves_doubt(moves);
-    moves->failover = there ? item.version : 0;
+    bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
+    if (exists && kw_failover_op_parse(&op, item.value, item.value_len))
+        exists = !kw_handover_blocks_failover(state, &op);
+    if (exists != (mig->failover != 0)) kw_migration_reset_progress(mig);
+    mig->failover = exists ? item.version : 0;
 }
 
-void kw_moves_update(struct kw_moves *moves) {
-    if (!moves) return;
-    bool leads = kw_raft_node_role(moves->options.raft_node) == KW_ROLE_LEADER;
-    if (leads != moves->leads) {
-        moves->leads = leads;
-        moves->together.count = 0;
-        kw_pace_begin(&moves->pace, kw_clock_us());
-        kw_moves_doubt(moves); /* the leader before may have sent something */
+void kw_migration_update(struct kw_migration *mig) {
+    if (!mig) return;
+    bool is_leader = kw_raft_node_role(mig->options.raft_node) == KW_ROLE_LEADER;
+    if (is_leader != mig->is_leader) {
+        mig->is_leader = is_leader;
+        mig->affinity.count = 0;
+        kw_pace_begin(&mig->pace, kw_clock_us());
+        kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
     }
-    take_op(moves);
-    take_failover(moves);
-    kw_task_schedule(&moves->task, 0);
+    load_op(mig);
+    load_failover(mig);
+    kw_task_schedule(&mig->task, 0);
 }
 
-const char *kw_moves_alarm(const struct kw_moves *moves) {
-    return moves && moves->leads && moves->alarm && moves->alarm[0] ? moves->alarm : NULL;
+const char *kw_migration_alarm(const struct kw_migration *mig) {
+    return mig && mig->is_leader && mig->alarm && mig->alarm[0] ? mig->alarm : NULL;
 }
 
-bool kw_moves_is_failing(const struct kw_moves *moves) {
-    return moves && kw_moves_alarm(moves) == moves->stall.reason && moves->stall.rejected;
+bool kw_migration_is_failing(const struct kw_migration *mig) {
+    return mig && kw_migration_alarm(mig) == mig->stall.reason && mig->stall.rejected;
 }
 
-unsigned long long kw_moves_keys(const struct kw_moves *moves) {
-    return moves && moves->leads && moves->op.step == KW_MOVE_OPEN ? moves->keys : 0;
+unsigned long long kw_migration_keys(const struct kw_migration *mig) {
+    return mig && mig->is_leader && mig->op.step == KW_MIGRATION_OPEN ? mig->keys : 0;
 }
 
-void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor) {
-    if (!moves || !moves->leads || *moves->options.together_s == 0) return;
-    kw_together_hear(&moves->together, kw_moves_map(moves), slot, anchor, kw_clock_ms());
-    kw_task_schedule(&moves->task, AGAIN_MS); /* its fellows are heard of at the same moment */
+void kw_migration_report_coaccess(struct kw_migration *mig, unsigned slot, unsigned anchor) {
+    if (!mig || !mig->is_leader || *mig->options.affinity_ttl_s == 0) return;
+    kw_affinity_record(&mig->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
+    kw_task_schedule(&mig->task, RETRY_MS); /* wait for related reports, which arrive together */
 }
 
-void kw_moves_hear_latency(struct kw_moves *moves, const struct kw_pace_report *report) {
-    if (moves) kw_pace_observe(&moves->pace, moves->options.limits, report, kw_clock_us());
+void kw_migration_report_latency(struct kw_migration *mig, const struct kw_pace_report *report) {
+    if (mig) kw_pace_observe(&mig->pace, mig->options.limits, report, kw_clock_us());
 }
 
-unsigned kw_moves_pace(const struct kw_moves *moves) {
-    return moves ? kw_pace_speed(&moves->pace, moves->options.limits, kw_clock_us()) : 100;
+unsigned kw_migration_pace(const struct kw_migration *mig) {
+    return mig ? kw_pace_speed(&mig->pace, mig->options.limits, kw_clock_us()) : 100;
 }
 
-void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots) {
-    if (moves) kw_together_slots(&moves->together, slots);
+void kw_migration_colocated_slots(const struct kw_migration *mig, struct kw_slot_set *slots) {
+    if (mig) kw_affinity_slots(&mig->affinity, slots);
 }
 
-/* ---- life */
+/* ---- lifecycle */
 
 static void destroy(void *owner) {
-    struct kw_moves *moves = owner;
-    kw_move_call_deinit(&moves->repairs);
-    kw_move_op_deinit(&moves->op);
-    kw_free(moves);
+    struct kw_migration *mig = owner;
+    kw_migration_call_deinit(&mig->repairs);
+    kw_migration_op_deinit(&mig->op);
+    kw_free(mig);
 }
 
-struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *options) {
-    struct kw_moves *moves = kw_calloc(1, sizeof(*moves));
-    moves->options = *options;
-    moves->from.moves = moves->to.moves = moves;
-    kw_task_init(&moves->task, loop, options->raft_node, on_soon, destroy, moves);
-    return moves;
+struct kw_migration *kw_migration_new(uv_loop_t *loop, const struct kw_migration_options *options) {
+    struct kw_migration *mig = kw_calloc(1, sizeof(*mig));
+    mig->options = *options;
+    mig->from.migration = mig->to.migration = mig;
+    kw_task_init(&mig->task, loop, options->raft_node, on_task_timer, destroy, mig);
+    return mig;
 }
 
-void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx) {
-    kw_task_close(&moves->task, closed, ctx);
-    follow(moves, &moves->from, NULL);
-    follow(moves, &moves->to, NULL);
+void kw_migration_close(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx) {
+    kw_task_close(&mig->task, closed, ctx);
+    connect_peer(mig, &mig->from, NULL);
+    connect_peer(mig, &mig->to, NULL);
 }

@@ -1,9 +1,9 @@
 /*
- * Slots on their way to other shards. The leader does what cluster/migration/plan.h says is next, and records the
- * steps, so that the next leader goes on where it stopped. A failover comes first; the move goes on after it. An
- * operation begins when its record is written (raft/commands/migration.c).
+ * Slot migration. The leader executes the steps that cluster/migration/plan.h chooses, and records them so that a new
+ * leader can resume. A failover takes priority, and the migration continues afterward. An operation starts when its
+ * record is written (raft/commands/migration.c).
  *
- * Thread of the loop.
+ * Loop thread only.
  */
 #ifndef KW_RAFT_MIGRATION_MIGRATION_H
 #define KW_RAFT_MIGRATION_MIGRATION_H
@@ -15,39 +15,38 @@
 #include "cluster/topology/control_link.h"
 
 struct kw_failover;
-struct kw_moves;
+struct kw_migration;
 struct kw_raft_node;
 
-struct kw_moves_options {
-    struct kw_raft_node *raft_node;          /* borrowed, as all others */
-    struct kw_failover *failover;            /* it watches the nodes; closed after the moves, or in the same turn */
-    const struct kw_control_link_auth *auth; /* towards the Redis nodes */
-    const long long *together_s;             /* the setting move-together-for; read each time */
-    const struct kw_pace_limits *limits;     /* read each time */
+struct kw_migration_options {
+    struct kw_raft_node *raft_node;          /* borrowed, like all other fields */
+    struct kw_failover *failover;            /* monitors the nodes; must not be closed earlier */
+    const struct kw_control_link_auth *auth; /* for the Redis nodes */
+    const long long *affinity_ttl_s;         /* 'move-together-for'; read on each use */
+    const struct kw_pace_limits *limits;     /* read on each use */
 };
 
-struct kw_moves *kw_moves_new(uv_loop_t *loop, const struct kw_moves_options *options);
-/* To be called after entries were applied or the role changed. `moves` may be NULL. */
-void kw_moves_update(struct kw_moves *moves);
+struct kw_migration *kw_migration_new(uv_loop_t *loop, const struct kw_migration_options *options);
+/* Call this after entries were applied or the role changed. `mig` may be NULL. */
+void kw_migration_update(struct kw_migration *mig);
 
-/* What the operation waits for, for people; NULL: it goes on, or this node does not lead. Borrowed until the next turn.
- */
-const char *kw_moves_alarm(const struct kw_moves *moves);
+/* Returns why the migration is stalled, or NULL if it is not or this node is a follower. Valid for this iteration. */
+const char *kw_migration_alarm(const struct kw_migration *mig);
 /* Returns true if the alarm is about a step that a node keeps rejecting. */
-bool kw_moves_is_failing(const struct kw_moves *moves);
-/* Keys of the window under way that have moved; the record has those before it. */
-unsigned long long kw_moves_keys(const struct kw_moves *moves);
+bool kw_migration_is_failing(const struct kw_migration *mig);
+/* Returns the keys migrated in the current window. The record counts those of earlier windows. */
+unsigned long long kw_migration_keys(const struct kw_migration *mig);
 
-/* Nothing but `closed` runs afterwards: from the loop, when all memory is freed. */
-void kw_moves_close(struct kw_moves *moves, void (*closed)(void *ctx), void *ctx);
+/* Closes the migration. Afterward only `closed` runs, from the loop, when all memory is freed. */
+void kw_migration_close(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx);
 
-/* A proxy says that these slots keep meeting: see affinity.h. `moves` may be NULL, here and below. */
-void kw_moves_hear_meeting(struct kw_moves *moves, unsigned slot, unsigned anchor);
-/* A proxy reports its latency: see kw_pace_observe. */
-void kw_moves_hear_latency(struct kw_moves *moves, const struct kw_pace_report *report);
-/* Percent of the full pace. */
-unsigned kw_moves_pace(const struct kw_moves *moves);
-/* Adds the slots that are kept together to `slots`. */
-void kw_moves_kept_together(const struct kw_moves *moves, struct kw_slot_set *slots);
+/* Records that two slots were accessed together (affinity.h). `mig` may be NULL, here and below. */
+void kw_migration_report_coaccess(struct kw_migration *mig, unsigned slot, unsigned anchor);
+/* Records a proxy's latency report. See kw_pace_observe(). */
+void kw_migration_report_latency(struct kw_migration *mig, const struct kw_pace_report *report);
+/* Returns the current speed as a percentage of full speed. */
+unsigned kw_migration_pace(const struct kw_migration *mig);
+/* Adds the co-located slots and their anchors to `slots`. */
+void kw_migration_colocated_slots(const struct kw_migration *mig, struct kw_slot_set *slots);
 
 #endif

@@ -1,7 +1,6 @@
 /*
- * Little-endian numbers on every machine, and a reader over untrusted bytes
- * that never runs past their end: once something was missing it is `bad` and
- * returns zeros. Inline only; nothing can fail.
+ * Little-endian integer encoding, and a bounds-checked reader for untrusted input. After a short read, the reader sets
+ * `bad` and returns zeros.
  */
 #ifndef KW_RAFT_STATE_BYTES_H
 #define KW_RAFT_STATE_BYTES_H
@@ -26,7 +25,7 @@ static inline void kw_bytes_put(void *bytes, unsigned size, uint64_t value) {
     for (unsigned i = 0; i < size; i++) at[i] = (unsigned char)(value >> (8 * i));
 }
 
-/* Compilers turn each into one load. */
+/* Compilers reduce each of these to a single load. */
 static inline uint16_t kw_get16(const void *bytes) {
     const unsigned char *at = bytes;
     return (uint16_t)(at[0] | at[1] << 8);
@@ -64,7 +63,7 @@ static inline bool kw_bytes_equal(const struct kw_arg *a, const void *b, size_t 
     return a->len == b_len && (b_len == 0 || memcmp(a->data, b, b_len) == 0);
 }
 
-/* Appends a number of `size` bytes (at most 8). */
+/* Appends an integer of `size` bytes (at most 8). */
 static inline void kw_str_append_number(struct kw_str *str, unsigned size, uint64_t value) {
     unsigned char bytes[8];
     kw_bytes_put(bytes, size, value);
@@ -73,7 +72,7 @@ static inline void kw_str_append_number(struct kw_str *str, unsigned size, uint6
 
 struct kw_reader {
     const unsigned char *at, *end;
-    bool bad; /* something was not there */
+    bool bad; /* a read failed; never cleared */
 };
 
 static inline struct kw_reader kw_reader_of(const void *bytes, size_t len) {
@@ -84,7 +83,7 @@ static inline size_t kw_reader_left(const struct kw_reader *reader) {
     return (size_t)(reader->end - reader->at);
 }
 
-/* The next `len` bytes, or NULL where there are not so many. */
+/* Consumes `len` bytes. Returns NULL if fewer remain. */
 static inline const unsigned char *kw_reader_take(struct kw_reader *reader, size_t len) {
     if (reader->bad || kw_reader_left(reader) < len) {
         reader->bad = true;
@@ -95,7 +94,7 @@ static inline const unsigned char *kw_reader_take(struct kw_reader *reader, size
     return at;
 }
 
-/* A number of `size` bytes (at most 8). */
+/* Reads an integer of `size` bytes (at most 8). */
 static inline uint64_t kw_reader_number(struct kw_reader *reader, unsigned size) {
     const unsigned char *at = kw_reader_take(reader, size);
     return at ? kw_bytes_get(at, size) : 0;

@@ -1,10 +1,10 @@
 /*
- * One entry of the log:
+ * Encodes and decodes log entries:
  *
- *   "KE", u8 format, u8 0, u32 bytes of the records, u32 records, u32 checksum of all but this field,
- *   u64 time in ms; the records; zeros to a multiple of eight
+ *   "KE", u8 format, u8 0, u32 length of the records, u32 record count, u32 checksum of all other fields,
+ *   u64 time in ms, the records, zero padding to a multiple of 8 bytes
  *
- * Nothing of an entry is used before its checksum was verified.
+ * The checksum is verified before any record is read.
  */
 #include <string.h>
 
@@ -14,25 +14,25 @@
 #include "raft/state/hash.h"
 #include "raft/state/record.h"
 
-enum { HEADER = 24, SUM_AT = 12, FORMAT = 1, ALIGN = 8 };
+enum { HEADER = 24, CHECKSUM_AT = 12, FORMAT = 1, ALIGN = 8 };
 
-static const char mark[2] = {'K', 'E'};
+static const char magic[2] = {'K', 'E'};
 
 static size_t padded(size_t len) {
     return (len + ALIGN - 1) / ALIGN * ALIGN;
 }
 
-/* Of the header's other fields and of the records; the padding is known to be zero. */
-static uint32_t entry_sum(const unsigned char *entry, size_t body) {
-    uint64_t head = kw_hash64(entry, SUM_AT, kw_get64(entry + SUM_AT + 4));
+/* Covers the other header fields and the records. The padding is checked separately. */
+static uint32_t entry_checksum(const unsigned char *entry, size_t body) {
+    uint64_t head = kw_hash64(entry, CHECKSUM_AT, kw_get64(entry + CHECKSUM_AT + 4));
     return (uint32_t)kw_hash64(entry + HEADER, body, head);
 }
 
 void kw_entry_begin(struct kw_str *entry, uint64_t time_ms) {
     kw_str_clear(entry);
-    kw_str_append(entry, mark, sizeof(mark));
+    kw_str_append(entry, magic, sizeof(magic));
     kw_str_append_number(entry, 2, FORMAT);
-    kw_str_append_number(entry, 8, 0); /* length and count, once known */
+    kw_str_append_number(entry, 8, 0); /* length and count, filled in later */
     kw_str_append_number(entry, 4, 0); /* the checksum */
     kw_str_append_number(entry, 8, time_ms);
 }
@@ -45,12 +45,12 @@ void kw_entry_end(struct kw_str *entry, unsigned record_count) {
     unsigned char *bytes = (unsigned char *)entry->data;
     kw_put32(bytes + 4, (uint32_t)body);
     kw_put32(bytes + 8, record_count);
-    kw_put32(bytes + SUM_AT, entry_sum(bytes, body));
+    kw_put32(bytes + CHECKSUM_AT, entry_checksum(bytes, body));
 }
 
 int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len) {
     const unsigned char *entry = bytes;
-    if (len < HEADER || memcmp(entry, mark, sizeof(mark)) != 0) return KW_EPROTOCOL;
+    if (len < HEADER || memcmp(entry, magic, sizeof(magic)) != 0) return KW_EPROTOCOL;
     if (entry[2] != FORMAT || entry[3] != 0) return KW_EUNKNOWN;
     size_t body = kw_get32(entry + 4);
     if (body > len - HEADER || padded(HEADER + body) != len) return KW_EPROTOCOL;
@@ -58,14 +58,15 @@ int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len)
         if (entry[i] != 0) return KW_EPROTOCOL;
     }
     reader->left = kw_get32(entry + 8);
-    if (kw_get32(entry + SUM_AT) != entry_sum(entry, body) || reader->left > KW_RECORD_BATCH_MAX) return KW_EPROTOCOL;
+    if (kw_get32(entry + CHECKSUM_AT) != entry_checksum(entry, body) || reader->left > KW_RECORD_BATCH_MAX)
+        return KW_EPROTOCOL;
     reader->at = entry + HEADER;
     reader->end = reader->at + body;
-    reader->time_ms = kw_get64(entry + SUM_AT + 4);
+    reader->time_ms = kw_get64(entry + CHECKSUM_AT + 4);
     return 0;
 }
 
-/* Of the records a LEVEL alone says it; it stands before all that need it. */
+/* Only a LEVEL record carries the version, and it precedes all records that need it. */
 uint32_t kw_entry_since(const void *bytes, size_t len) {
     struct kw_entry_reader reader;
     struct kw_record record;

@@ -1,6 +1,6 @@
 /*
- * The records of a GROUP stand in its value one behind the other, encoded as in an entry. Only writes can be among
- * them, each of something else, so that what they expect can be judged before the first one is done.
+ * Decodes GROUP records, whose value is a sequence of encoded records. All must be writes to distinct targets, so that
+ * every precondition can be checked before the first write.
  */
 #include <string.h>
 
@@ -11,7 +11,7 @@ int kw_group_next(const struct kw_record *group, size_t *at, struct kw_record *o
     const unsigned char *bytes = group->value;
     size_t used = 0;
     if (*at == group->value_len) return 0;
-    if (bytes[*at] == KW_RECORD_GROUP) return KW_EPROTOCOL; /* never one within another */
+    if (bytes[*at] == KW_RECORD_GROUP) return KW_EPROTOCOL; /* groups do not nest */
     int rc = kw_record_decode(out, bytes + *at, group->value_len - *at, &used);
     *at += used;
     return rc == 0 ? 1 : rc;

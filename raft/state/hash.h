@@ -1,9 +1,7 @@
 /*
- * The hash of the replicated state: of keys (which page a record lies on) and
- * of pages, entries and maps (has a byte changed?). It is part of the formats
- * on disk: it must never change. It has no secret key, so that every member
- * gets the same pages. So a client that may write can make keys collide, which
- * slows only their page. Not cryptographic. Pure; any thread.
+ * The hash function of the replicated state. It assigns keys to pages, and checksums pages, entries and maps. It is
+ * part of the on-disk format and must never change. It is unkeyed so that all members build the same pages. A client
+ * with write access can therefore force collisions, which slow only the affected page. Not cryptographic. Thread-safe.
  */
 #ifndef KW_RAFT_STATE_HASH_H
 #define KW_RAFT_STATE_HASH_H

@@ -1,4 +1,4 @@
-/* The levels that there are. A row never changes once it was released. */
+/* The table of format levels. A row never changes after its release. */
 #include "raft/state/level.h"
 
 #include <stdio.h>
@@ -7,23 +7,23 @@
 #include "base/base.h"
 
 static const uint32_t first_version[] = {
-    [1] = 0,        [2] = 0x000100, /* the records GROUP and LEVEL, snapshots that know their level */
-    [3] = 0x000100, /* locks: the record LOCK, the table claims; locks and sessions are written by it alone */
-    [4] = 0x000100, /* recipes: the record RECIPE, and its tables */
-    [5] = 0x000100, /* the table users */
-    [6] = 0x000100, /* grant withdrawal, owners, work budgets, the token floor, and the table node-config */
+    [1] = 0,        [2] = 0x000100, /* GROUP and LEVEL records; snapshots store their level */
+    [3] = 0x000100,                 /* LOCK records and the claims table; only LOCK writes locks and sessions */
+    [4] = 0x000100,                 /* lock emulation records and tables */
+    [5] = 0x000100,                 /* the users table */
+    [6] = 0x000100, /* grant withdrawal, owners, work budgets, the token floor, and the node-config table */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 
-static unsigned reads = KW_FORMAT_LEVEL;
+static unsigned supported_level = KW_FORMAT_LEVEL;
 
 unsigned kw_format_level(void) {
-    return reads;
+    return supported_level;
 }
 
-void kw_format_pretend(const char *level) {
+void kw_format_cap_level(const char *level) {
     long wanted = level ? strtol(level, NULL, 10) : 0;
-    if (wanted >= 1 && wanted <= KW_FORMAT_LEVEL) reads = (unsigned)wanted;
+    if (wanted >= 1 && wanted <= KW_FORMAT_LEVEL) supported_level = (unsigned)wanted;
 }
 
 uint32_t kw_format_since(unsigned level) {

@@ -1,8 +1,7 @@
 /*
- * Format levels: which records and snapshots a metadata node can read. Level 1 is all that was there before levels
- * were. What is new belongs to a higher one and is written only once every member has said that it reads it
- * (raft/store/node_level.c); older formats always stay readable. See
- * docs/decisions/0009-format-levels.md. Pure.
+ * Format levels define which records and snapshots a metadata node can read. Level 1 is the original format. A new
+ * format gets a higher level and is written only after every member reports support for it (raft/store/node_level.c).
+ * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
  */
 #ifndef KW_RAFT_STATE_LEVEL_H
 #define KW_RAFT_STATE_LEVEL_H
@@ -10,20 +9,24 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KW_FORMAT_LEVEL = 6 }; /* the highest that this build reads; a new one has a row in level.c */
+enum { KW_FORMAT_LEVEL = 6 }; /* highest level that this build supports; each has a row in level.c */
 
-/* The level that this process reads. */
+/* Returns the highest level that this process supports. */
 unsigned kw_format_level(void);
 
-/* For tests of upgrades: the process reads no more than `level`, like a build of that time. Before it reads anything.
- * NULL, or no level that there is: as it was. */
-void kw_format_pretend(const char *level);
+/*
+ * Caps the supported level to simulate an older build in upgrade tests. Call it before reading any data. Ignores NULL
+ * and unknown levels.
+ */
+void kw_format_cap_level(const char *level);
 
-/* The first version of Keyway that reads a level: 0x010203 is 1.2.3. It travels with what needs that level, so that a
- * version that cannot read it can say which one does. 0: level 1, or not known. */
+/*
+ * Returns the first Keyway version that supports a level (0x010203 is 1.2.3), or 0 for level 1 and unknown levels. It
+ * is stored with the data, so that an older version can report which version is required.
+ */
 uint32_t kw_format_since(unsigned level);
 
-/* "it was written by a newer version: run Keyway 1.2.3 or newer on this node", for the end of an error. */
+/* Formats the end of an error message that names the required version. */
 void kw_format_advice(char *out, size_t size, uint32_t since);
 
 #endif

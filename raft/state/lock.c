@@ -1,4 +1,4 @@
-/* What each request does. Requests were checked before (kw_lock_request_read); none fails halfway. See lock.h. */
+/* Applies lock and session requests. kw_lock_request_read has validated them, and none can fail halfway. */
 #include "raft/state/lock.h"
 
 #include <string.h>
@@ -8,19 +8,20 @@
 #include "raft/state/bytes.h"
 #include "raft/state/lock_internal.h"
 
-/* ---- taking ---- */
+/* ---- acquire ---- */
 
-/* What the owner has at the locks that it asks for. */
-struct standing {
+/* The owner's existing claims on the requested locks. */
+struct existing {
     unsigned claims;
-    bool together;         /* all of them came from one request */
-    struct kw_claim first; /* when there are claims */
+    bool same_request;     /* all came from one request */
+    struct kw_claim first; /* valid if claims > 0 */
 };
 
-static int look(const struct kw_meta_state *state, const struct kw_lock_request *request, struct standing *standing) {
+static int find_existing(const struct kw_meta_state *state, const struct kw_lock_request *request,
+                         struct existing *existing) {
     uint64_t ids[KW_LOCK_NAMES_MAX];
-    standing->claims = 0;
-    standing->together = true;
+    existing->claims = 0;
+    existing->same_request = true;
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_claim claim;
         ids[i] = kw_claim_id(&request->names[i], &request->owner);
@@ -29,9 +30,9 @@ static int look(const struct kw_meta_state *state, const struct kw_lock_request 
         }
         if (!kw_claim_read(state, ids[i], &claim)) continue;
         if (!kw_claim_is(&claim, &request->names[i], &request->owner)) return KW_EINVALID;
-        if (standing->claims++ == 0) standing->first = claim;
-        bool same_wait = claim.token != 0 || claim.version == standing->first.version;
-        if (claim.token != standing->first.token || !same_wait) standing->together = false;
+        if (existing->claims++ == 0) existing->first = claim;
+        bool same_wait = claim.token != 0 || claim.version == existing->first.version;
+        if (claim.token != existing->first.token || !same_wait) existing->same_request = false;
     }
     return 0;
 }
@@ -107,8 +108,8 @@ static void confirm_others(struct kw_meta_state *state, const struct kw_lock_req
     }
 }
 
-static void take_again(struct kw_meta_state *state, struct kw_claim *claim, const struct kw_lock_request *request,
-                       unsigned nth, bool repeated) {
+static void reacquire_claim(struct kw_meta_state *state, struct kw_claim *claim, const struct kw_lock_request *request,
+                            unsigned nth, bool repeated) {
     if (tracks_attempts(state))
         extend(state, claim, request);
     else
@@ -122,19 +123,21 @@ static void take_again(struct kw_meta_state *state, struct kw_claim *claim, cons
     }
 }
 
-/* The owner has claims at these locks: it takes them once more, or its wait over. `repeated`: the claims already
- * count this request. */
+/*
+ * Handles an owner with existing claims: reenters the locks or takes over the wait. If `repeated`, the claims already
+ * count this request.
+ */
 static void acquire_again(struct kw_meta_state *state, const struct kw_record *record,
-                          const struct kw_lock_request *request, const struct standing *standing, bool repeated,
+                          const struct kw_lock_request *request, const struct existing *existing, bool repeated,
                           struct kw_meta_result *result) {
-    const struct kw_claim *first = &standing->first;
+    const struct kw_claim *first = &existing->first;
     bool waits = first->token == 0;
-    if (standing->claims != request->name_count || !standing->together || first->kind != request->kind ||
+    if (existing->claims != request->name_count || !existing->same_request || first->kind != request->kind ||
         (waits && count_siblings(state, first) != request->name_count)) {
         result->code = KW_ECONFLICT;
         return;
     }
-    if (waits && request->wait_ms == 0) return; /* it only asks whether it has it */
+    if (waits && request->wait_ms == 0) return; /* a non-waiting attempt leaves the wait unchanged */
     if (tracks_attempts(state)) result->code = check_extend(state, request);
     if (result->code) return;
     confirm_others(state, request, repeated);
@@ -142,30 +145,30 @@ static void acquire_again(struct kw_meta_state *state, const struct kw_record *r
     for (unsigned i = 0; i < request->name_count; i++) {
         struct kw_claim claim;
         kw_claim_find(state, &request->names[i], &request->owner, &claim);
-        take_again(state, &claim, request, i, repeated);
+        reacquire_claim(state, &claim, request, i, repeated);
         set_request_id(&claim, record);
         claim.version = version;
         kw_claim_write(state, &claim);
-        kw_claim_tell(state, waits ? KW_CLAIM_WAITS : KW_CLAIM_HOLDS, &claim, 0);
+        kw_claim_notify(state, waits ? KW_CLAIM_WAITS : KW_CLAIM_HOLDS, &claim, 0);
     }
     result->version = waits ? KW_LOCK_WAITS | version : first->token;
 }
 
-static bool has_room(const struct kw_meta_state *state, enum kw_meta_table table, unsigned more) {
+static bool has_capacity(const struct kw_meta_state *state, enum kw_meta_table table, unsigned more) {
     return kw_ptable_count(state->tables[table]) + more <= kw_meta_tables[table].count_max;
 }
 
-/* Whether the service and the session have room for the claims. */
-static int find_room(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+/* Returns 0 if the tables and the session have capacity for the claims, or else the result code. */
+static int check_capacity(const struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_lock_session session;
     unsigned more = request->name_count;
-    if (!has_room(state, KW_META_CLAIMS, more) || !has_room(state, KW_META_LOCKS, more)) return KW_ELIMIT;
+    if (!has_capacity(state, KW_META_CLAIMS, more) || !has_capacity(state, KW_META_LOCKS, more)) return KW_ELIMIT;
     if (request->session == 0) return 0;
     if (!kw_lock_session_read(state, request->session, &session)) return KW_EUNKNOWN;
     return session.claims + session.standby + more <= KW_SESSION_CLAIMS_MAX ? 0 : KW_ELIMIT;
 }
 
-/* Whether all locks are free; `queue` is the longest of their queues. */
+/* Returns true if all locks are free. Sets `queue` to the longest queue length. */
 static bool all_free(const struct kw_meta_state *state, const struct kw_lock_request *request, uint64_t *queue) {
     bool free = true;
     *queue = 0;
@@ -183,8 +186,8 @@ static void copy_text(char *to, size_t *len, const struct kw_arg *from) {
     *len = from->len;
 }
 
-/* The claim at the nth lock, which the owner gets at once when it is free. */
-static void make_claim(struct kw_claim *claim, const struct kw_record *record, const struct kw_lock_request *request,
+/* Initializes the claim on the nth lock, as a holder if `free` is set and otherwise as a waiter. */
+static void claim_init(struct kw_claim *claim, const struct kw_record *record, const struct kw_lock_request *request,
                        unsigned nth, uint64_t version, bool free) {
     const struct kw_arg *name = &request->names[nth];
     memset(claim, 0, offsetof(struct kw_claim, name));
@@ -207,18 +210,18 @@ static void make_claim(struct kw_claim *claim, const struct kw_record *record, c
 
 static void acquire(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
                     struct kw_meta_result *result) {
-    struct standing standing;
+    struct existing existing;
     struct kw_claim claim;
     uint64_t queue;
-    result->code = look(state, request, &standing);
+    result->code = find_existing(state, request, &existing);
     if (result->code) return;
-    if (standing.claims) {
-        acquire_again(state, record, request, &standing, is_repeated(&standing.first, record), result);
+    if (existing.claims) {
+        acquire_again(state, record, request, &existing, is_repeated(&existing.first, record), result);
         return;
     }
     bool free = all_free(state, request, &queue);
     if (!free && request->wait_ms == 0) return;
-    result->code = find_room(state, request);
+    result->code = check_capacity(state, request);
     if (result->code == 0 && !free && queue >= request->queue_max) {
         *result = (struct kw_meta_result){.code = KW_ELIMIT, .version = queue};
     }
@@ -226,13 +229,13 @@ static void acquire(struct kw_meta_state *state, const struct kw_record *record,
     uint64_t version = kw_meta_next_version(state);
     result->version = free ? version : KW_LOCK_WAITS | version;
     for (unsigned i = 0; i < request->name_count; i++) {
-        make_claim(&claim, record, request, i, version, free);
+        claim_init(&claim, record, request, i, version, free);
         kw_claim_add(state, &claim);
-        kw_claim_tell(state, free ? KW_CLAIM_HOLDS : KW_CLAIM_WAITS, &claim, 0);
+        kw_claim_notify(state, free ? KW_CLAIM_HOLDS : KW_CLAIM_WAITS, &claim, 0);
     }
 }
 
-/* ---- keeping and giving back ---- */
+/* ---- renew and release ---- */
 
 static uint64_t renew(struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_claim claim;
@@ -246,7 +249,7 @@ static uint64_t renew(struct kw_meta_state *state, const struct kw_lock_request 
         claim.version = version;
         if (claim.ttl_ms && request->ttl_ms) claim.ttl_ms = request->ttl_ms;
         kw_claim_write(state, &claim);
-        kw_claim_tell(state, KW_CLAIM_HOLDS, &claim, 0);
+        kw_claim_notify(state, KW_CLAIM_HOLDS, &claim, 0);
     }
     return request->name_count;
 }
@@ -275,10 +278,10 @@ static uint64_t release(struct kw_meta_state *state, const struct kw_record *rec
         kw_meta_next_version(state);
         count += claim.token != 0;
         if (tracks_attempts(state) && is_repeated(&claim, record)) continue;
-        if (claim.token && claim.count > 1 && !request->all)
+        if (claim.token && claim.count > 1 && !request->release_all)
             release_once(state, record, &claim);
         else
-            kw_claim_end(state, &claim);
+            kw_claim_remove(state, &claim);
     }
     return count;
 }
@@ -289,7 +292,7 @@ static uint64_t cancel(struct kw_meta_state *state, const struct kw_lock_request
         struct kw_claim claim;
         if (!kw_claim_find(state, &request->names[i], &request->owner, &claim) || claim.token) continue;
         kw_meta_next_version(state);
-        kw_claim_end(state, &claim);
+        kw_claim_remove(state, &claim);
         count++;
     }
     return count;
@@ -302,40 +305,40 @@ static uint64_t force(struct kw_meta_state *state, const struct kw_lock_request 
         struct kw_claim claim;
         while (kw_lock_read(state, &request->names[i], &lock) && kw_claim_read(state, lock.first_holder, &claim)) {
             kw_meta_next_version(state);
-            kw_claim_end(state, &claim);
+            kw_claim_remove(state, &claim);
             count++;
         }
     }
     return count;
 }
 
-/* ---- sessions, and what is over ---- */
+/* ---- sessions and expiry ---- */
 
-static void session_tell(const struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session) {
-    const struct kw_lock_event event = {KW_SESSION_LIVES, id, session->version, session->ttl_ms, 0, NULL,
+static void session_notify(const struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session) {
+    const struct kw_lock_event event = {KW_SESSION_RENEWED, id, session->version, session->ttl_ms, 0, NULL,
                                         state->lock_op};
     if (state->listener) state->listener(state->listener_ctx, &event);
 }
 
 static void session_open(struct kw_meta_state *state, const struct kw_lock_request *request,
                          struct kw_meta_result *result) {
-    if (!has_room(state, KW_META_SESSIONS, 1)) {
+    if (!has_capacity(state, KW_META_SESSIONS, 1)) {
         result->code = KW_ELIMIT;
         return;
     }
     result->version = kw_meta_next_version(state);
     struct kw_lock_session session = {.version = result->version, .ttl_ms = request->ttl_ms, .user = request->user};
     kw_lock_session_write(state, result->version, &session);
-    session_tell(state, result->version, &session);
+    session_notify(state, result->version, &session);
 }
 
-static uint64_t session_keep(struct kw_meta_state *state, const struct kw_lock_request *request) {
+static uint64_t session_renew(struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_lock_session session;
     if (!kw_lock_session_read(state, request->session, &session)) return 0;
     session.version = kw_meta_next_version(state);
     if (request->ttl_ms) session.ttl_ms = request->ttl_ms;
     kw_lock_session_write(state, request->session, &session);
-    session_tell(state, request->session, &session);
+    session_notify(state, request->session, &session);
     return 1;
 }
 
@@ -345,23 +348,23 @@ static bool session_end(struct kw_meta_state *state, uint64_t id) {
     if (!kw_lock_session_read(state, id, &session)) return false;
     kw_meta_next_version(state);
     while (kw_claim_read(state, session.newest, &claim)) {
-        if (!kw_claim_promote_standby(state, &claim)) kw_claim_end(state, &claim);
+        if (!kw_claim_promote_standby(state, &claim)) kw_claim_remove(state, &claim);
         kw_lock_session_read(state, id, &session);
     }
     kw_lock_delete_record(state, KW_META_SESSIONS, id);
     return true;
 }
 
-static bool end_one(struct kw_meta_state *state, const struct kw_lock_end *end) {
+static bool expire_one(struct kw_meta_state *state, const struct kw_lock_end *end) {
     struct kw_lock_session session;
     struct kw_claim claim;
     if (end->session) {
-        bool over = kw_lock_session_read(state, end->id, &session) && session.version == end->version;
-        return over && session_end(state, end->id);
+        bool unchanged = kw_lock_session_read(state, end->id, &session) && session.version == end->version;
+        return unchanged && session_end(state, end->id);
     }
     if (!kw_claim_read(state, end->id, &claim) || claim.version != end->version) return false;
     kw_meta_next_version(state);
-    kw_claim_end(state, &claim);
+    kw_claim_remove(state, &claim);
     return true;
 }
 
@@ -369,12 +372,12 @@ static bool end_one(struct kw_meta_state *state, const struct kw_lock_end *end) 
 static uint64_t end_all(struct kw_meta_state *state, const struct kw_lock_request *request) {
     uint64_t count = 0;
     for (unsigned i = 0; i < request->end_count; i++) {
-        count += (request->op == KW_LOCK_END ? end_one : kw_grant_withdraw)(state, &request->ends[i]);
+        count += (request->op == KW_LOCK_END ? expire_one : kw_grant_withdraw)(state, &request->ends[i]);
     }
     return count;
 }
 
-/* ---- what the state machine calls ---- */
+/* ---- state machine entry points ---- */
 
 /* Returns false and sets the error if the request is above the format level or names another user's session. */
 static bool admit(const struct kw_meta_state *state, const struct kw_lock_request *request,
@@ -404,7 +407,7 @@ void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, 
     case KW_LOCK_END:
     case KW_LOCK_WITHDRAW: result->version = end_all(state, &request); break;
     case KW_SESSION_OPEN: session_open(state, &request, result); break;
-    case KW_SESSION_KEEP: result->version = session_keep(state, &request); break;
+    case KW_SESSION_KEEP: result->version = session_renew(state, &request); break;
     case KW_SESSION_CLOSE: result->version = session_end(state, request.session); break;
     }
     kw_lock_settle(state);
@@ -413,26 +416,27 @@ void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, 
 /* Serves the retry of an ACQUIRE that was granted or queued. The result is 0 if the owner has since lost the claims. */
 static void resume(struct kw_meta_state *state, const struct kw_record *record, const struct kw_lock_request *request,
                    struct kw_meta_result *result) {
-    struct standing standing;
+    struct existing existing;
     uint64_t cached = result->version;
     bool queued = cached & KW_LOCK_WAITS;
     result->version = 0;
-    if (!admit(state, request, result) || look(state, request, &standing) != 0 || standing.claims == 0) return;
-    if (!queued && standing.first.token != cached) return;
+    if (!admit(state, request, result) || find_existing(state, request, &existing) != 0 || existing.claims == 0) return;
+    if (!queued && existing.first.token != cached) return;
     /* A queued request has no token to identify its claims by. If in doubt, count it again. */
-    acquire_again(state, record, request, &standing, !queued || is_repeated(&standing.first, record), result);
+    acquire_again(state, record, request, &existing, !queued || is_repeated(&existing.first, record), result);
 }
 
 /* The rule below KW_LOCK_ATTEMPT_LEVEL, which old logs need. */
 static void resume_legacy(struct kw_meta_state *state, const struct kw_record *record,
                           const struct kw_lock_request *request) {
     struct kw_meta_result ignored = {0};
-    struct standing standing;
-    if (!admit(state, request, &ignored) || look(state, request, &standing) != 0 || standing.claims == 0) return;
-    if (is_repeated(&standing.first, record)) acquire_again(state, record, request, &standing, true, &ignored);
+    struct existing existing;
+    if (!admit(state, request, &ignored) || find_existing(state, request, &existing) != 0 || existing.claims == 0)
+        return;
+    if (is_repeated(&existing.first, record)) acquire_again(state, record, request, &existing, true, &ignored);
 }
 
-bool kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+bool kw_lock_apply_retry(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     struct kw_lock_request request;
     if (!kw_lock_request_read(&request, record->value, record->value_len) || request.op != KW_LOCK_ACQUIRE) return true;
     if (!tracks_attempts(state)) {
@@ -444,7 +448,7 @@ bool kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record,
     return true;
 }
 
-void kw_lock_begin(struct kw_meta_state *state) {
+void kw_lock_clear_tables(struct kw_meta_state *state) {
     static const enum kw_meta_table tables[] = {KW_META_LOCKS, KW_META_SESSIONS};
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
         kw_ptable_free(state->tables[tables[i]]);
@@ -452,7 +456,7 @@ void kw_lock_begin(struct kw_meta_state *state) {
     }
 }
 
-void kw_lock_replaced(const struct kw_meta_state *state) {
+void kw_lock_notify_replaced(const struct kw_meta_state *state) {
     const struct kw_lock_event event = {.kind = KW_LOCKS_REPLACED};
     if (state->listener) state->listener(state->listener_ctx, &event);
 }
@@ -462,7 +466,7 @@ void kw_lock_listen(struct kw_meta_state *state, kw_lock_event_fn *fn, void *ctx
     state->listener_ctx = ctx;
 }
 
-/* ---- what needs no log ---- */
+/* ---- read-only requests ---- */
 
 static bool has_claim(const struct kw_meta_state *state, const struct kw_lock_request *request) {
     for (unsigned i = 0; i < request->name_count; i++) {
@@ -482,7 +486,7 @@ static bool has_provisional_grant(const struct kw_meta_state *state, const struc
     return kw_claim_find(state, &request->names[0], &request->owner, &claim) && claim.token && claim.attempt;
 }
 
-bool kw_lock_is_idle(const struct kw_meta_state *state, const struct kw_lock_request *request) {
+bool kw_lock_is_noop(const struct kw_meta_state *state, const struct kw_lock_request *request) {
     struct kw_lock_session session;
     uint64_t queue;
     if (request->op == KW_LOCK_CHECK) return !has_provisional_grant(state, request);

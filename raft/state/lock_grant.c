@@ -42,7 +42,7 @@ bool kw_grant_withdraw(struct kw_meta_state *state, const struct kw_lock_end *en
     invalidate_result(state, &claim);
     for (uint64_t id = end->id; confirm_next(state, &id, &claim);) {
         if (claim.count == 1) {
-            kw_claim_end(state, &claim);
+            kw_claim_remove(state, &claim);
             continue;
         }
         claim.count--;

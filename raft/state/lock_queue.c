@@ -1,9 +1,9 @@
 /*
- * The two lists of a lock, and who is next. The queue is first come, first served: a claim is granted when it stands at
- * the head of the queue and the holders admit it, one for several locks when that is so at all of them. So nobody is
- * overtaken for ever, and two such claims cannot wait for each other: they stand in the same order everywhere.
+ * The holder list and FIFO wait queue of each lock. A claim is granted when it is first in the queue and compatible
+ * with the holders. A multi-lock wait needs this on all its locks. Waiters therefore cannot starve, and multi-lock
+ * waits cannot deadlock, because they have the same order in every queue.
  *
- * Each step touches a claim, its neighbours and its lock, however long the lists are.
+ * Each step touches only a claim, its neighbors and its lock, regardless of list length.
  */
 #include <string.h>
 
@@ -11,13 +11,13 @@
 #include "raft/state/bytes.h"
 #include "raft/state/lock_internal.h"
 
-/* By which claim its client knows a wait. */
+/* Returns the ID of the claim that identifies the wait to its client. */
 static uint64_t waiter_of(const struct kw_claim *claim) {
     return claim->lead ? claim->lead : claim->id;
 }
 
-void kw_claim_tell(const struct kw_meta_state *state, enum kw_lock_event_kind kind, const struct kw_claim *claim,
-                   uint64_t waiter) {
+void kw_claim_notify(const struct kw_meta_state *state, enum kw_lock_event_kind kind, const struct kw_claim *claim,
+                     uint64_t waiter) {
     if (!state->listener) return;
     const struct kw_lock_event event = {
         .kind = kind,
@@ -82,8 +82,8 @@ static void leave_list(struct kw_meta_state *state, struct kw_lock *lock, const 
 
 static void join_session(struct kw_meta_state *state, struct kw_claim *claim) {
     struct kw_lock_session session;
-    bool there = kw_lock_session_read(state, claim->session, &session);
-    KW_ASSERT(there);
+    bool found = kw_lock_session_read(state, claim->session, &session);
+    KW_ASSERT(found);
     claim->older = session.newest;
     claim->newer = 0;
     if (claim->older) kw_claim_set(state, claim->older, offsetof(struct kw_claim, newer), claim->id);
@@ -94,8 +94,8 @@ static void join_session(struct kw_meta_state *state, struct kw_claim *claim) {
 
 static void leave_session(struct kw_meta_state *state, const struct kw_claim *claim) {
     struct kw_lock_session session;
-    bool there = kw_lock_session_read(state, claim->session, &session);
-    KW_ASSERT(there);
+    bool found = kw_lock_session_read(state, claim->session, &session);
+    KW_ASSERT(found);
     if (claim->older) kw_claim_set(state, claim->older, offsetof(struct kw_claim, newer), claim->newer);
     if (claim->newer)
         kw_claim_set(state, claim->newer, offsetof(struct kw_claim, older), claim->older);
@@ -173,15 +173,15 @@ bool kw_claim_promote_standby(struct kw_meta_state *state, struct kw_claim *clai
     return false;
 }
 
-/* ---- leaving ---- */
+/* ---- removal ---- */
 
-/* Has kw_lock_settle look at that lock. */
-static void stir(struct kw_meta_state *state, const struct kw_arg *name) {
-    kw_str_append_number(&state->stirred, 2, name->len);
-    kw_str_append(&state->stirred, name->data, name->len);
+/* Marks a lock for kw_lock_settle. */
+static void mark_dirty(struct kw_meta_state *state, const struct kw_arg *name) {
+    kw_str_append_number(&state->dirty_locks, 2, name->len);
+    kw_str_append(&state->dirty_locks, name->data, name->len);
 }
 
-void kw_claim_end(struct kw_meta_state *state, const struct kw_claim *of) {
+void kw_claim_remove(struct kw_meta_state *state, const struct kw_claim *of) {
     uint64_t first = of->id, id = first;
     do {
         struct kw_claim claim;
@@ -195,39 +195,39 @@ void kw_claim_end(struct kw_meta_state *state, const struct kw_claim *of) {
         for (unsigned i = 0; i < KW_CLAIM_STANDBY_MAX; i++) take_standby(state, &claim.standby[i]);
         kw_lock_delete_record(state, KW_META_CLAIMS, id);
         kw_lock_write(state, &name, &lock);
-        kw_claim_tell(state, KW_CLAIM_ENDED, &claim, claim.token ? 0 : waiter_of(&claim));
-        stir(state, &name);
+        kw_claim_notify(state, KW_CLAIM_REMOVED, &claim, claim.token ? 0 : waiter_of(&claim));
+        mark_dirty(state, &name);
         id = claim.sibling;
     } while (id && id != first);
 }
 
-/* ---- who is next ---- */
+/* ---- granting ---- */
 
-static bool admits(const struct kw_lock *lock, uint64_t kind, uint64_t limit) {
+static bool is_compatible(const struct kw_lock *lock, uint64_t kind, uint64_t limit) {
     if (lock->holders == 0) return true;
     if (lock->kind != kind || kind == KW_LOCK_EXCLUSIVE) return false;
     return kind == KW_LOCK_SHARED || lock->holders < limit;
 }
 
 bool kw_lock_is_free(const struct kw_lock *lock, uint64_t kind, uint64_t limit) {
-    return lock->waiters == 0 && admits(lock, kind, limit);
+    return lock->waiters == 0 && is_compatible(lock, kind, limit);
 }
 
-/* Whether the others of its wait could go, too. */
-static bool siblings_may_go(const struct kw_meta_state *state, const struct kw_claim *of) {
+/* Returns true if the other claims of the same wait can also be granted. */
+static bool siblings_grantable(const struct kw_meta_state *state, const struct kw_claim *of) {
     for (uint64_t id = of->sibling; id && id != of->id;) {
         struct kw_claim claim;
         struct kw_lock lock;
         kw_claim_load(state, id, &claim);
         struct kw_arg name = kw_claim_name(&claim);
         kw_lock_read(state, &name, &lock);
-        if (lock.first_waiter != id || !admits(&lock, claim.kind, claim.limit)) return false;
+        if (lock.first_waiter != id || !is_compatible(&lock, claim.kind, claim.limit)) return false;
         id = claim.sibling;
     }
     return true;
 }
 
-/* From the queue to the holders, at all locks of the wait. */
+/* Moves every claim of a wait from the queue to the holders. */
 static void grant(struct kw_meta_state *state, uint64_t first) {
     uint64_t version = kw_meta_next_version(state), id = first;
     do {
@@ -245,28 +245,28 @@ static void grant(struct kw_meta_state *state, uint64_t first) {
         join_holders(state, &lock, &claim);
         kw_claim_write(state, &claim);
         kw_lock_write(state, &name, &lock);
-        kw_claim_tell(state, KW_CLAIM_HOLDS, &claim, waiter);
-        if (id) stir(state, &name); /* the next one there may be of the same kind */
+        kw_claim_notify(state, KW_CLAIM_HOLDS, &claim, waiter);
+        if (id) mark_dirty(state, &name); /* the next waiter may be compatible too */
     } while (id && id != first);
 }
 
-static void serve(struct kw_meta_state *state, const struct kw_arg *name) {
+static void grant_waiters(struct kw_meta_state *state, const struct kw_arg *name) {
     struct kw_lock lock;
     while (kw_lock_read(state, name, &lock) && lock.waiters > 0) {
         struct kw_claim claim;
         kw_claim_load(state, lock.first_waiter, &claim);
-        if (!admits(&lock, claim.kind, claim.limit) || !siblings_may_go(state, &claim)) return;
+        if (!is_compatible(&lock, claim.kind, claim.limit) || !siblings_grantable(state, &claim)) return;
         grant(state, claim.id);
     }
 }
 
 void kw_lock_settle(struct kw_meta_state *state) {
     char text[KW_LOCK_NAME_MAX];
-    for (size_t at = 0; at < state->stirred.len;) {
-        struct kw_arg name = {text, kw_get16(state->stirred.data + at)};
-        memcpy(text, state->stirred.data + at + 2, name.len); /* serving may add more */
+    for (size_t at = 0; at < state->dirty_locks.len;) {
+        struct kw_arg name = {text, kw_get16(state->dirty_locks.data + at)};
+        memcpy(text, state->dirty_locks.data + at + 2, name.len); /* granting can reallocate the list */
         at += 2 + name.len;
-        serve(state, &name);
+        grant_waiters(state, &name);
     }
-    kw_str_clear(&state->stirred);
+    kw_str_clear(&state->dirty_locks);
 }

@@ -1,6 +1,6 @@
 /*
- * The value of a LOCK record: the numbers of the request (numbers.h), u8 names, u8 ends, u8 bytes of the owner, the
- * owner; per name u16 bytes and the name; per end u8 session, u64 id, u64 version.
+ * Encodes and validates the value of a LOCK record: the numeric fields (numbers.h), u8 name count, u8 end count, u8
+ * owner length, owner; per name, u16 length and name; per end, u8 session, u64 ID, u64 version.
  */
 #include <string.h>
 
@@ -9,13 +9,13 @@
 #include "raft/state/numbers.h"
 
 #define AT(member) offsetof(struct kw_lock_request, member)
-static const struct kw_numbers form = {
-    10,
-    {AT(op), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(session), AT(queue_max), AT(all), AT(attempt), AT(user)}};
+static const struct kw_numbers layout = {10,
+                                         {AT(op), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(session),
+                                          AT(queue_max), AT(release_all), AT(attempt), AT(user)}};
 #undef AT
 
 void kw_lock_request_write(struct kw_str *out, const struct kw_lock_request *request) {
-    kw_numbers_write(out, &form, request);
+    kw_numbers_write(out, &layout, request);
     kw_str_append_number(out, 1, request->name_count);
     kw_str_append_number(out, 1, request->end_count);
     kw_str_append_number(out, 1, request->owner.len);
@@ -52,9 +52,9 @@ static void read_lists(struct kw_reader *reader, struct kw_lock_request *request
     }
 }
 
-/* What an operation is about. */
+/* The fields that each operation takes. */
 static const struct {
-    unsigned char names, owner, ends, session, ttl; /* 1: must be there, 2: may be there */
+    unsigned char names, owner, ends, session, ttl; /* 0: forbidden, 1: required, 2: optional */
 } needs[] = {
     [KW_LOCK_ACQUIRE] = {1, 1, 0, 2, 2}, [KW_LOCK_RENEW] = {1, 1, 0, 0, 2},    [KW_LOCK_RELEASE] = {1, 1, 0, 0, 0},
     [KW_LOCK_CANCEL] = {1, 1, 0, 0, 0},  [KW_LOCK_FORCE] = {1, 0, 0, 0, 0},    [KW_LOCK_END] = {0, 0, 1, 0, 0},
@@ -62,11 +62,11 @@ static const struct {
     [KW_LOCK_CHECK] = {1, 1, 0, 0, 0},   [KW_LOCK_WITHDRAW] = {0, 0, 1, 0, 0},
 };
 
-static bool as_needed(unsigned need, uint64_t there) {
-    return need == 2 || (there != 0) == need;
+static bool meets_rule(unsigned need, uint64_t value) {
+    return need == 2 || (value != 0) == need;
 }
 
-static bool names_are_sound(const struct kw_lock_request *request) {
+static bool names_are_valid(const struct kw_lock_request *request) {
     for (unsigned i = 0; i < request->name_count; i++) {
         const struct kw_arg *name = &request->names[i];
         if (name->len == 0 || name->len > KW_LOCK_NAME_MAX) return false;
@@ -77,20 +77,20 @@ static bool names_are_sound(const struct kw_lock_request *request) {
     return true;
 }
 
-static bool is_sound(const struct kw_lock_request *request) {
+static bool is_valid(const struct kw_lock_request *request) {
     if (request->op == 0 || request->op >= KW_ARRAY_LEN(needs)) return false;
     bool limited = request->kind == KW_LOCK_COUNTING;
-    return as_needed(needs[request->op].names, request->name_count) &&
-           as_needed(needs[request->op].owner, request->owner.len) && request->owner.len <= KW_LOCK_OWNER_MAX &&
-           as_needed(needs[request->op].ends, request->end_count) &&
-           as_needed(needs[request->op].session, request->session) &&
-           as_needed(needs[request->op].ttl, request->ttl_ms) && request->kind <= KW_LOCK_COUNTING &&
-           limited == (request->limit > 0) && request->all <= 1 && names_are_sound(request);
+    return meets_rule(needs[request->op].names, request->name_count) &&
+           meets_rule(needs[request->op].owner, request->owner.len) && request->owner.len <= KW_LOCK_OWNER_MAX &&
+           meets_rule(needs[request->op].ends, request->end_count) &&
+           meets_rule(needs[request->op].session, request->session) &&
+           meets_rule(needs[request->op].ttl, request->ttl_ms) && request->kind <= KW_LOCK_COUNTING &&
+           limited == (request->limit > 0) && request->release_all <= 1 && names_are_valid(request);
 }
 
 bool kw_lock_request_read(struct kw_lock_request *request, const void *bytes, size_t len) {
     struct kw_reader reader = kw_reader_of(bytes, len);
-    kw_numbers_read(&reader, &form, request);
+    kw_numbers_read(&reader, &layout, request);
     read_lists(&reader, request);
-    return !reader.bad && kw_reader_left(&reader) == 0 && is_sound(request);
+    return !reader.bad && kw_reader_left(&reader) == 0 && is_valid(request);
 }

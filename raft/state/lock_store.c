@@ -1,13 +1,11 @@
 /*
- * Records of the three tables that locks have:
+ * Stores lock state in three tables:
  *
- *   locks     name -> the numbers of struct kw_lock
- *   claims    u64 id -> the numbers of struct kw_claim, [u8 0, the standby sessions], u8 bytes of the owner, the
- *             owner, the name
- *   sessions  u64 id -> the numbers of struct kw_lock_session
+ *   locks     name -> the fields of struct kw_lock
+ *   claims    u64 ID -> the fields of struct kw_claim, [u8 0, standby sessions], u8 owner length, owner, name
+ *   sessions  u64 ID -> the fields of struct kw_lock_session
  *
- * The version of a record in its table is that of the last sign of life: whoever changes a neighbour in a list keeps
- * it.
+ * A claim or session has the version of its last request or renewal. Updating list links does not change it.
  */
 #include <string.h>
 
@@ -21,21 +19,21 @@
 enum { ID_SIZE = 8, SEED = 0x6c6f636b /* "lock" */ };
 
 #define AT(member) offsetof(struct kw_claim, member)
-static const struct kw_numbers claim_form = {
+static const struct kw_numbers claim_layout = {
     16,
     {AT(token), AT(kind), AT(limit), AT(ttl_ms), AT(wait_ms), AT(count), AT(prev), AT(next), AT(sibling), AT(session),
      AT(older), AT(newer), AT(request_id[0]), AT(request_id[1]), AT(lead), AT(attempt)},
 };
-static const struct kw_numbers standby_form = {
+static const struct kw_numbers standby_layout = {
     KW_CLAIM_STANDBY_MAX,
     {AT(standby[0]), AT(standby[1]), AT(standby[2]), AT(standby[3]), AT(standby[4]), AT(standby[5]), AT(standby[6])}};
 #undef AT
 #define AT(member) offsetof(struct kw_lock, member)
-static const struct kw_numbers lock_form = {
+static const struct kw_numbers lock_layout = {
     6, {AT(kind), AT(holders), AT(first_holder), AT(waiters), AT(first_waiter), AT(last_waiter)}};
 #undef AT
 #define AT(member) offsetof(struct kw_lock_session, member)
-static const struct kw_numbers session_form = {5, {AT(ttl_ms), AT(claims), AT(newest), AT(standby), AT(user)}};
+static const struct kw_numbers session_layout = {5, {AT(ttl_ms), AT(claims), AT(newest), AT(standby), AT(user)}};
 #undef AT
 
 /* ---- reading ---- */
@@ -59,11 +57,11 @@ bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const 
 
 bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) {
     struct kw_reader reader = kw_reader_of(item->value, item->value_len);
-    kw_numbers_read(&reader, &claim_form, claim);
+    kw_numbers_read(&reader, &claim_layout, claim);
     memset(claim->standby, 0, sizeof(claim->standby));
     claim->owner_len = (size_t)kw_reader_number(&reader, 1);
     if (claim->owner_len == 0) {
-        kw_numbers_read(&reader, &standby_form, claim);
+        kw_numbers_read(&reader, &standby_layout, claim);
         claim->owner_len = (size_t)kw_reader_number(&reader, 1);
     }
     const unsigned char *owner = kw_reader_take(&reader, claim->owner_len);
@@ -80,20 +78,20 @@ bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item) 
 
 bool kw_lock_decode(struct kw_lock *lock, const struct kw_ptable_item *item) {
     struct kw_reader reader = kw_reader_of(item->value, item->value_len);
-    kw_numbers_read(&reader, &lock_form, lock);
+    kw_numbers_read(&reader, &lock_layout, lock);
     return !reader.bad && kw_reader_left(&reader) == 0;
 }
 
 bool kw_lock_session_decode(struct kw_lock_session *session, uint64_t *id, const struct kw_ptable_item *item) {
     struct kw_reader reader = kw_reader_of(item->value, item->value_len);
-    kw_numbers_read(&reader, &session_form, session);
+    kw_numbers_read(&reader, &session_layout, session);
     session->version = item->version;
     if (item->key_len != ID_SIZE) return false;
     *id = kw_get64(item->key);
     return !reader.bad && kw_reader_left(&reader) == 0;
 }
 
-/* Before their level the tables hold what people wrote by hand. */
+/* Below KW_LOCK_LEVEL, these tables can hold arbitrary user data, which is ignored. */
 static bool find(const struct kw_meta_state *state, enum kw_meta_table table, const void *key, size_t len,
                  struct kw_ptable_item *item) {
     return state->level >= KW_LOCK_LEVEL && kw_ptable_get(state->tables[table], key, len, item);
@@ -168,7 +166,7 @@ bool kw_lock_session_next(const struct kw_meta_state *state, uint64_t *cursor, u
     return next(state, KW_META_SESSIONS, cursor, &item) && kw_lock_session_decode(session, id, &item);
 }
 
-bool kw_lock_has_table(unsigned table) {
+bool kw_lock_owns_table(unsigned table) {
     return table == KW_META_LOCKS || table == KW_META_CLAIMS || table == KW_META_SESSIONS;
 }
 
@@ -183,17 +181,17 @@ static void put_id(struct kw_meta_state *state, enum kw_meta_table table, uint64
 void kw_lock_delete_record(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id) {
     unsigned char key[ID_SIZE];
     kw_put64(key, id);
-    bool there = kw_ptable_delete(state->tables[table], key, sizeof(key));
-    KW_ASSERT(there);
+    bool found = kw_ptable_delete(state->tables[table], key, sizeof(key));
+    KW_ASSERT(found);
 }
 
 void kw_claim_write(struct kw_meta_state *state, const struct kw_claim *claim) {
     static const uint64_t no_standby[KW_CLAIM_STANDBY_MAX];
     kw_str_clear(&state->scratch);
-    kw_numbers_write(&state->scratch, &claim_form, claim);
+    kw_numbers_write(&state->scratch, &claim_layout, claim);
     if (memcmp(claim->standby, no_standby, sizeof(no_standby)) != 0) {
         kw_str_append_number(&state->scratch, 1, 0);
-        kw_numbers_write(&state->scratch, &standby_form, claim);
+        kw_numbers_write(&state->scratch, &standby_layout, claim);
     }
     kw_str_append_number(&state->scratch, 1, claim->owner_len);
     kw_str_append(&state->scratch, claim->owner, claim->owner_len);
@@ -230,12 +228,12 @@ void kw_lock_write(struct kw_meta_state *state, const struct kw_arg *name, const
         return;
     }
     kw_str_clear(&state->scratch);
-    kw_numbers_write(&state->scratch, &lock_form, lock);
+    kw_numbers_write(&state->scratch, &lock_layout, lock);
     kw_ptable_put(table, name->data, name->len, state->scratch.data, state->scratch.len, state->clock);
 }
 
 void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session) {
     kw_str_clear(&state->scratch);
-    kw_numbers_write(&state->scratch, &session_form, session);
+    kw_numbers_write(&state->scratch, &session_layout, session);
     put_id(state, KW_META_SESSIONS, id, session->version);
 }

@@ -1,6 +1,5 @@
 /*
- * The map as an object: memory, construction, validity, comparison. Whoever
- * makes a map holds the first reference; giving back the last one frees it.
+ * Creates, validates and compares slot maps. The creator holds the first reference, and the last unref frees the map.
  */
 #include "raft/state/map.h"
 
@@ -95,7 +94,7 @@ static bool id_valid(const char *id) {
     return id[KW_TOPO_ID_LEN] == '\0';
 }
 
-/* Whether the host can be written in a line of CLUSTER NODES. */
+/* Returns true if the host can appear in a CLUSTER NODES line. */
 static bool host_valid(const char *host) {
     for (const char *c = host; *c; c++) {
         if (*c <= ' ' || *c > '~' || *c == ',' || *c == '@') return false;
@@ -165,7 +164,7 @@ struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t ep
     for (unsigned i = 0; i < fresh->node_count; i++) {
         if (fresh->nodes[i].primary_index != from) continue;
         fresh->nodes[i].primary_index = (int)to;
-        fresh->nodes[i].config_epoch = epoch; /* as CLUSTER NODES says of replicas: older views do not count any more */
+        fresh->nodes[i].config_epoch = epoch; /* as in CLUSTER NODES; supersedes older views */
     }
     if (from >= 0 && from != (int)to) {
         fresh->nodes[from].primary = false;

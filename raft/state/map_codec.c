@@ -1,14 +1,13 @@
 /*
- * A map as bytes:
+ * Encodes and decodes slot maps:
  *
  *   "KWMP", u8 format, u8 flags (1: standalone), u16 nodes, u64 version, u64 highest epoch
- *   nodes: 40 bytes id, u8 flags (1: primary, 2: failed), u16 port, u16 its primary + 1 (0: unknown), u64 epoch,
+ *   nodes: 40-byte ID, u8 flags (1: primary, 2: failed), u16 port, u16 primary index + 1 (0: unknown), u64 epoch,
  *          u8 host length, host
- *   slots, in order: runs of u16 slots, u16 owner + 1 (0: none)
+ *   slots, run-length encoded: u16 slots, u16 owner + 1 (0: none)
  *   u64 checksum
  *
- * One map has one encoding: neighbouring runs differ. Lengths are checked
- * before anything is allocated by them.
+ * The encoding is canonical: adjacent runs have different owners. Lengths are validated before any allocation.
  */
 #include <string.h>
 
@@ -19,16 +18,16 @@
 
 enum { FORMAT = 1, FLAG_STANDALONE = 1, FLAG_PRIMARY = 1, FLAG_FAILED = 2, SEED = 0x6d6170 /* "map" */ };
 
-static const char mark[4] = {'K', 'W', 'M', 'P'};
+static const char magic[4] = {'K', 'W', 'M', 'P'};
 
 void kw_map_seal(struct kw_str *out, size_t start) {
-    kw_str_append_number(out, KW_MAP_SUM, kw_hash64(out->data + start, out->len - start, SEED));
+    kw_str_append_number(out, KW_MAP_CHECKSUM_SIZE, kw_hash64(out->data + start, out->len - start, SEED));
 }
 
 int kw_map_open(struct kw_reader *reader, const void *bytes, size_t len, const char expected[4], unsigned format) {
-    if (len < KW_MAP_SUM) return KW_EPROTOCOL;
-    *reader = kw_reader_of(bytes, len - KW_MAP_SUM);
-    if (kw_get64(reader->end) != kw_hash64(bytes, len - KW_MAP_SUM, SEED)) return KW_EPROTOCOL;
+    if (len < KW_MAP_CHECKSUM_SIZE) return KW_EPROTOCOL;
+    *reader = kw_reader_of(bytes, len - KW_MAP_CHECKSUM_SIZE);
+    if (kw_get64(reader->end) != kw_hash64(bytes, len - KW_MAP_CHECKSUM_SIZE, SEED)) return KW_EPROTOCOL;
     const unsigned char *start = kw_reader_take(reader, 4);
     uint64_t found = kw_reader_number(reader, 1);
     if (!start || memcmp(start, expected, 4) != 0 || found == 0) return KW_EPROTOCOL;
@@ -66,7 +65,7 @@ bool kw_map_decode_node(struct kw_map_node *node, struct kw_reader *reader) {
 void kw_map_encode(struct kw_str *out, const struct kw_map *map) {
     size_t start = out->len;
     KW_ASSERT(map->node_count <= KW_TOPO_NODES_MAX);
-    kw_str_append(out, mark, sizeof(mark));
+    kw_str_append(out, magic, sizeof(magic));
     kw_str_append_number(out, 1, FORMAT);
     kw_str_append_number(out, 1, map->standalone ? FLAG_STANDALONE : 0);
     kw_str_append_number(out, 2, map->node_count);
@@ -82,20 +81,20 @@ void kw_map_encode(struct kw_str *out, const struct kw_map *map) {
 }
 
 static bool decode_slots(struct kw_map *map, struct kw_reader *reader) {
-    int before = -2;
+    int prev_owner = -2;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT;) {
         unsigned count = (unsigned)kw_reader_number(reader, 2);
         int owner = (int)kw_reader_number(reader, 2) - 1;
-        if (count == 0 || count > KW_SLOT_COUNT - slot || owner == before || owner > INT16_MAX) return false;
+        if (count == 0 || count > KW_SLOT_COUNT - slot || owner == prev_owner || owner > INT16_MAX) return false;
         for (unsigned end = slot + count; slot < end; slot++) map->owner[slot] = (int16_t)owner;
-        before = owner;
+        prev_owner = owner;
     }
     return kw_reader_left(reader) == 0 && !reader->bad;
 }
 
 int kw_map_decode(struct kw_map **out, const void *bytes, size_t len) {
     struct kw_reader reader;
-    int rc = kw_map_open(&reader, bytes, len, mark, FORMAT);
+    int rc = kw_map_open(&reader, bytes, len, magic, FORMAT);
     if (rc != 0) return rc;
     unsigned flags = (unsigned)kw_reader_number(&reader, 1), nodes = (unsigned)kw_reader_number(&reader, 2);
     if (flags > FLAG_STANDALONE || nodes > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;

@@ -1,15 +1,13 @@
 /*
- * The difference of two maps, for proxies that have the older one:
+ * Encodes and applies the diff between two maps, for proxies that have the older one:
  *
- *   "KWMD", u8 format, u8 flags (1: standalone), u16 nodes gone, u16 nodes new or changed, u16 runs of slots
- *   u64 version it starts at, u64 version it leads to, u64 highest epoch, u64 checksum of the older, of the newer map
- *   u16 place in the older map of each node that is gone; the new and changed nodes (map_codec.c);
- *   runs: u16 first slot, u16 slots, u16 owner + 1 in the newer map
+ *   "KWMD", u8 format, u8 flags (1: standalone), u16 removed nodes, u16 new or changed nodes, u16 slot runs
+ *   u64 old version, u64 new version, u64 highest epoch, u64 old map's checksum, u64 new map's checksum
+ *   u16 old index of each removed node; the new and changed nodes (map_codec.c)
+ *   runs: u16 first slot, u16 slots, u16 owner + 1 in the new map
  *   u64 checksum
  *
- * Nodes are identified by their id: another place in the list is no change of a
- * node or of its slots. The checksums prove that the difference was applied to
- * the right map and gave the right one.
+ * Nodes are matched by ID, so a shifted index is not a change. The map checksums verify both the base and the result.
  */
 #include <string.h>
 
@@ -19,60 +17,60 @@
 
 enum { FORMAT = 1, FLAG_STANDALONE = 1 };
 
-static const char mark[4] = {'K', 'W', 'M', 'D'};
+static const char magic[4] = {'K', 'W', 'M', 'D'};
 
 struct head {
-    unsigned flags, gone, changed, runs;
+    unsigned flags, removed, changed, runs;
     uint64_t from_version, version, highest_epoch, from_sum, sum;
 };
 
-enum { COUNTS_AT = 6 }; /* from its start */
+enum { COUNTS_AT = 6 }; /* offset in the diff */
 
-/* The checksum at the end of a map's encoding; it identifies the map. */
-static uint64_t map_sum(const struct kw_map *map) {
+/* Returns the checksum of the map's encoding, which identifies the map. */
+static uint64_t map_checksum(const struct kw_map *map) {
     struct kw_str bytes = {0};
     kw_map_encode(&bytes, map);
-    uint64_t sum = kw_get64(bytes.data + bytes.len - KW_MAP_SUM);
+    uint64_t sum = kw_get64(bytes.data + bytes.len - KW_MAP_CHECKSUM_SIZE);
     kw_str_deinit(&bytes);
     return sum;
 }
 
-/* Where each node of `from` is in `to`; -1: gone. Both are sorted by id. Own. */
-static int *places(const struct kw_map *from, const struct kw_map *to) {
-    int *place = kw_malloc(from->node_count * sizeof(*place));
+/* Maps each node index in `from` to its index in `to`, or -1 if removed. The caller frees the array. */
+static int *map_indexes(const struct kw_map *from, const struct kw_map *to) {
+    int *new_index = kw_malloc(from->node_count * sizeof(*new_index));
     unsigned j = 0;
     for (unsigned i = 0; i < from->node_count; i++) {
         while (j < to->node_count && strcmp(to->nodes[j].id, from->nodes[i].id) < 0) j++;
         bool same = j < to->node_count && strcmp(to->nodes[j].id, from->nodes[i].id) == 0;
-        place[i] = same ? (int)j : -1;
+        new_index[i] = same ? (int)j : -1;
     }
-    return place;
+    return new_index;
 }
 
-static int moved(const int *place, int index) {
-    return index < 0 ? -1 : place[index];
+static int remap(const int *new_index, int index) {
+    return index < 0 ? -1 : new_index[index];
 }
 
-/* ---- making one ---- */
+/* ---- encoding ---- */
 
-static unsigned write_gone(struct kw_str *out, const struct kw_map *from, const int *place) {
-    unsigned gone = 0;
+static unsigned write_removed(struct kw_str *out, const struct kw_map *from, const int *new_index) {
+    unsigned removed_count = 0;
     for (unsigned i = 0; i < from->node_count; i++) {
-        if (place[i] >= 0) continue;
+        if (new_index[i] >= 0) continue;
         kw_str_append_number(out, 2, i);
-        gone++;
+        removed_count++;
     }
-    return gone;
+    return removed_count;
 }
 
 static unsigned write_changed(struct kw_str *out, const struct kw_map *from, const struct kw_map *to,
-                              const int *place) {
+                              const int *new_index) {
     unsigned changed = 0, i = 0;
     for (unsigned j = 0; j < to->node_count; j++) {
-        while (i < from->node_count && place[i] < (int)j) i++;
-        if (i < from->node_count && place[i] == (int)j) {
+        while (i < from->node_count && new_index[i] < (int)j) i++;
+        if (i < from->node_count && new_index[i] == (int)j) {
             struct kw_map_node was = from->nodes[i];
-            was.primary_index = moved(place, was.primary_index);
+            was.primary_index = remap(new_index, was.primary_index);
             if (kw_map_node_equal(&was, &to->nodes[j])) continue;
         }
         kw_map_encode_node(out, &to->nodes[j]);
@@ -81,12 +79,13 @@ static unsigned write_changed(struct kw_str *out, const struct kw_map *from, con
     return changed;
 }
 
-static unsigned write_runs(struct kw_str *out, const struct kw_map *from, const struct kw_map *to, const int *place) {
+static unsigned write_runs(struct kw_str *out, const struct kw_map *from, const struct kw_map *to,
+                           const int *new_index) {
     unsigned runs = 0;
     for (unsigned slot = 0, first; slot < KW_SLOT_COUNT;) {
         int owner = to->owner[slot];
         for (first = slot; slot < KW_SLOT_COUNT; slot++) {
-            if (to->owner[slot] != owner || moved(place, from->owner[slot]) == owner) break;
+            if (to->owner[slot] != owner || remap(new_index, from->owner[slot]) == owner) break;
         }
         if (slot == first) {
             slot++;
@@ -101,43 +100,43 @@ static unsigned write_runs(struct kw_str *out, const struct kw_map *from, const 
 }
 
 bool kw_map_diff(struct kw_str *out, const struct kw_map *from, const struct kw_map *to) {
-    struct kw_str whole = {0};
+    struct kw_str full = {0};
     size_t start = out->len;
-    int *place = places(from, to);
+    int *new_index = map_indexes(from, to);
 
-    kw_map_encode(&whole, to);
-    kw_str_append(out, mark, sizeof(mark));
+    kw_map_encode(&full, to);
+    kw_str_append(out, magic, sizeof(magic));
     kw_str_append_number(out, 1, FORMAT);
     kw_str_append_number(out, 1, to->standalone ? FLAG_STANDALONE : 0);
-    kw_str_append_number(out, 6, 0); /* the counts, once known */
+    kw_str_append_number(out, 6, 0); /* counts, filled in later */
     kw_str_append_number(out, 8, from->version);
     kw_str_append_number(out, 8, to->version);
     kw_str_append_number(out, 8, to->highest_epoch);
-    kw_str_append_number(out, 8, map_sum(from));
-    kw_str_append_number(out, 8, kw_get64(whole.data + whole.len - KW_MAP_SUM));
-    unsigned gone = write_gone(out, from, place);
-    unsigned changed = write_changed(out, from, to, place);
-    unsigned runs = write_runs(out, from, to, place);
-    kw_put16(out->data + start + COUNTS_AT, (uint16_t)gone);
+    kw_str_append_number(out, 8, map_checksum(from));
+    kw_str_append_number(out, 8, kw_get64(full.data + full.len - KW_MAP_CHECKSUM_SIZE));
+    unsigned removed_count = write_removed(out, from, new_index);
+    unsigned changed = write_changed(out, from, to, new_index);
+    unsigned runs = write_runs(out, from, to, new_index);
+    kw_put16(out->data + start + COUNTS_AT, (uint16_t)removed_count);
     kw_put16(out->data + start + COUNTS_AT + 2, (uint16_t)changed);
     kw_put16(out->data + start + COUNTS_AT + 4, (uint16_t)runs);
     kw_map_seal(out, start);
 
-    bool shorter = out->len - start < whole.len;
+    bool shorter = out->len - start < full.len;
     if (!shorter) {
         out->len = start;
         out->data[start] = '\0';
     }
-    kw_str_deinit(&whole);
-    kw_free(place);
+    kw_str_deinit(&full);
+    kw_free(new_index);
     return shorter;
 }
 
-/* ---- following one ---- */
+/* ---- patching ---- */
 
 static int read_head(struct head *head, struct kw_reader *reader) {
     head->flags = (unsigned)kw_reader_number(reader, 1);
-    head->gone = (unsigned)kw_reader_number(reader, 2);
+    head->removed = (unsigned)kw_reader_number(reader, 2);
     head->changed = (unsigned)kw_reader_number(reader, 2);
     head->runs = (unsigned)kw_reader_number(reader, 2);
     head->from_version = kw_reader_number(reader, 8);
@@ -148,31 +147,31 @@ static int read_head(struct head *head, struct kw_reader *reader) {
     return reader->bad || head->flags > FLAG_STANDALONE ? KW_EPROTOCOL : 0;
 }
 
-/* Marks the nodes of `from` that go. Their places stand in rising order. */
-static bool read_gone(bool *goes, const struct kw_map *from, unsigned count, struct kw_reader *reader) {
+/* Marks the removed nodes of `from`. Their indexes must be ascending. */
+static bool read_removed(bool *removed, const struct kw_map *from, unsigned count, struct kw_reader *reader) {
     int before = -1;
     for (unsigned i = 0; i < count; i++) {
-        int place = (int)kw_reader_number(reader, 2);
-        if (place <= before || place >= (int)from->node_count) return false;
-        goes[place] = true;
-        before = place;
+        int index = (int)kw_reader_number(reader, 2);
+        if (index <= before || index >= (int)from->node_count) return false;
+        removed[index] = true;
+        before = index;
     }
     return !reader->bad;
 }
 
 /*
- * The node list of the new map: those of `from` that stay and those that came or changed, in the order of their ids.
- * The changed ones know their primary's new place, the others their primary's old one: `old` remembers which.
+ * Merges the remaining nodes of `from` with the new and changed ones, in ID order. Sets `old` for unchanged nodes,
+ * whose `primary_index` still refers to the old map.
  */
-static bool merge_nodes(struct kw_map *map, bool *old, const struct kw_map *from, const bool *goes,
+static bool merge_nodes(struct kw_map *map, bool *old, const struct kw_map *from, const bool *removed,
                         const struct kw_map_node *changed, unsigned changed_count) {
-    unsigned count = 0, room = map->node_count, i = 0, j = 0;
+    unsigned count = 0, capacity = map->node_count, i = 0, j = 0;
     while (i < from->node_count || j < changed_count) {
         int order = i == from->node_count ? 1 : j == changed_count ? -1 : strcmp(from->nodes[i].id, changed[j].id);
-        bool keep = order < 0 && !goes[i];
-        if (order <= 0 && goes[i] && order == 0) return false; /* gone and changed at once */
+        bool keep = order < 0 && !removed[i];
+        if (order <= 0 && removed[i] && order == 0) return false; /* both removed and changed */
         if (keep || order >= 0) {
-            if (count == room) return false;
+            if (count == capacity) return false;
             old[count] = keep;
             map->nodes[count++] = keep ? from->nodes[i] : changed[j];
         }
@@ -193,47 +192,47 @@ static bool read_runs(struct kw_map *map, unsigned count, struct kw_reader *read
     return !reader->bad && kw_reader_left(reader) == 0;
 }
 
-/* Memory that following a difference needs beside the map. */
+/* Temporary arrays for applying a diff. */
 struct scratch {
-    bool *goes, *old;
+    bool *removed, *old;
     struct kw_map_node *changed;
-    int *place;
+    int *new_index;
 };
 
-static bool follow(struct kw_map *map, const struct kw_map *from, const struct head *head, struct scratch *s,
-                   struct kw_reader *reader) {
-    if (!read_gone(s->goes, from, head->gone, reader)) return false;
+static bool apply_diff(struct kw_map *map, const struct kw_map *from, const struct head *head, struct scratch *s,
+                       struct kw_reader *reader) {
+    if (!read_removed(s->removed, from, head->removed, reader)) return false;
     for (unsigned i = 0; i < head->changed; i++) {
         if (!kw_map_decode_node(&s->changed[i], reader)) return false;
     }
-    if (!merge_nodes(map, s->old, from, s->goes, s->changed, head->changed)) return false;
-    s->place = places(from, map);
+    if (!merge_nodes(map, s->old, from, s->removed, s->changed, head->changed)) return false;
+    s->new_index = map_indexes(from, map);
     for (unsigned i = 0; i < map->node_count; i++) {
-        if (s->old[i]) map->nodes[i].primary_index = moved(s->place, map->nodes[i].primary_index);
+        if (s->old[i]) map->nodes[i].primary_index = remap(s->new_index, map->nodes[i].primary_index);
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        map->owner[slot] = (int16_t)moved(s->place, from->owner[slot]);
+        map->owner[slot] = (int16_t)remap(s->new_index, from->owner[slot]);
     }
     return read_runs(map, head->runs, reader) && kw_map_valid(map);
 }
 
 static int patch(struct kw_map **out, const struct kw_map *from, const struct head *head, struct kw_reader *reader) {
-    unsigned room = from->node_count + head->changed;
-    struct kw_map *map = kw_map_new_try(room);
-    struct scratch s = {kw_calloc_try(from->node_count, sizeof(*s.goes)), kw_calloc_try(room, sizeof(*s.old)),
+    unsigned capacity = from->node_count + head->changed;
+    struct kw_map *map = kw_map_new_try(capacity);
+    struct scratch s = {kw_calloc_try(from->node_count, sizeof(*s.removed)), kw_calloc_try(capacity, sizeof(*s.old)),
                         kw_calloc_try(head->changed, sizeof(*s.changed)), NULL};
     int rc = KW_ENOMEM;
 
-    if (map && s.goes && s.old && s.changed) {
+    if (map && s.removed && s.old && s.changed) {
         map->version = head->version;
         map->highest_epoch = head->highest_epoch;
         map->standalone = head->flags & FLAG_STANDALONE;
-        rc = follow(map, from, head, &s, reader) && map_sum(map) == head->sum ? 0 : KW_EPROTOCOL;
+        rc = apply_diff(map, from, head, &s, reader) && map_checksum(map) == head->sum ? 0 : KW_EPROTOCOL;
     }
-    kw_free(s.goes);
+    kw_free(s.removed);
     kw_free(s.old);
     kw_free(s.changed);
-    kw_free(s.place);
+    kw_free(s.new_index);
     if (rc != 0) {
         kw_map_unref(map);
         return rc;
@@ -245,10 +244,10 @@ static int patch(struct kw_map **out, const struct kw_map *from, const struct he
 int kw_map_patch(struct kw_map **out, const struct kw_map *from, const void *bytes, size_t len) {
     struct kw_reader reader;
     struct head head;
-    int rc = kw_map_open(&reader, bytes, len, mark, FORMAT);
+    int rc = kw_map_open(&reader, bytes, len, magic, FORMAT);
     if (rc == 0) rc = read_head(&head, &reader);
     if (rc != 0) return rc;
-    if (head.from_version != from->version || head.from_sum != map_sum(from)) return KW_EINVALID;
+    if (head.from_version != from->version || head.from_sum != map_checksum(from)) return KW_EINVALID;
     if (head.changed > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;
     return patch(out, from, &head, &reader);
 }

@@ -1,25 +1,22 @@
-/*
- * The map as the CLUSTER NODES reply that the node `self` would give, so that
- * the parser of nodes' views can read maps as well.
- */
+/* Formats the slot map as a CLUSTER NODES reply, so that the topology parser can read maps too. */
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "raft/state/map.h"
 
-/* Slots next to each other with one owner. */
+/* Consecutive slots with the same owner. */
 struct run {
     unsigned first, last;
-    int next; /* run of the same owner; -1: none */
+    int next; /* the owner's next run, or -1 */
 };
 
-/* All runs with an owner; `*head` gets each node's first. Both own. */
+/* Returns all owned runs, and sets `*head` to each node's first run. The caller frees both arrays. */
 static struct run *find_runs(const struct kw_map *map, int **head) {
     struct run *runs = kw_malloc(KW_SLOT_COUNT * sizeof(*runs));
     int count = 0;
     *head = kw_malloc(map->node_count * sizeof(**head));
     for (unsigned i = 0; i < map->node_count; i++) (*head)[i] = -1;
-    for (unsigned end = KW_SLOT_COUNT, slot; end > 0; end = slot) { /* backwards, so that lists run forwards */
+    for (unsigned end = KW_SLOT_COUNT, slot; end > 0; end = slot) { /* backward, so the lists are ascending */
         int owner = map->owner[end - 1];
         for (slot = end - 1; slot > 0 && map->owner[slot - 1] == owner;) slot--;
         if (owner < 0) continue;
@@ -58,7 +55,7 @@ struct kw_topo_view *kw_map_view(const struct kw_map *map) {
     struct kw_str text = {0};
     if (map->version == 0 || map->node_count == 0) return NULL;
     kw_map_nodes_text(&text, map, 0);
-    /* The node's own address, so that the parser replaces nothing. */
+    /* Pass the node's own address, so that the parser substitutes nothing. */
     int err = kw_topo_view_parse(&view, text.data, text.len, map->nodes[0].host);
     if (err) {
         kw_log(KW_LOG_WARNING,

@@ -1,32 +1,32 @@
-/* u16 mask, then each number in groups of seven bits, the lowest first; the top bit says that more follow. */
+/* Encodes a u16 mask, then each nonzero field as a LEB128 varint: seven bits per byte, least significant first. */
 #include "raft/state/numbers.h"
 
 enum { GROUP_BITS = 7, GROUP_MASK = 127, MORE = 128, GROUPS_MAX = 10, MASK_SIZE = 2 };
 
-static size_t write_number(unsigned char *at, uint64_t value) {
+static size_t write_varint(unsigned char *at, uint64_t value) {
     size_t len = 0;
     for (; value > GROUP_MASK; value >>= GROUP_BITS) at[len++] = (unsigned char)(value | MORE);
     at[len++] = (unsigned char)value;
     return len;
 }
 
-void kw_numbers_write(struct kw_str *out, const struct kw_numbers *form, const void *from) {
+void kw_numbers_write(struct kw_str *out, const struct kw_numbers *layout, const void *from) {
     unsigned char bytes[MASK_SIZE + KW_NUMBERS_MAX * GROUPS_MAX];
     size_t len = MASK_SIZE;
     unsigned mask = 0;
-    for (unsigned i = 0; i < form->count; i++) {
+    for (unsigned i = 0; i < layout->count; i++) {
         uint64_t value;
-        memcpy(&value, (const char *)from + form->at[i], sizeof(value));
+        memcpy(&value, (const char *)from + layout->offsets[i], sizeof(value));
         if (value == 0) continue;
         mask |= 1U << i;
-        len += write_number(bytes + len, value);
+        len += write_varint(bytes + len, value);
     }
     kw_put16(bytes, (uint16_t)mask);
     kw_str_append(out, bytes, len);
 }
 
-/* A number that is zero, or has more groups than it needs, is none: it would have a second form. */
-static uint64_t read_number(struct kw_reader *reader) {
+/* Rejects zero and overlong varints, which keeps the encoding canonical. */
+static uint64_t read_varint(struct kw_reader *reader) {
     uint64_t value = 0;
     for (unsigned i = 0; i < GROUPS_MAX; i++) {
         const unsigned char *at = kw_reader_take(reader, 1);
@@ -40,11 +40,11 @@ static uint64_t read_number(struct kw_reader *reader) {
     return 0;
 }
 
-void kw_numbers_read(struct kw_reader *reader, const struct kw_numbers *form, void *to) {
+void kw_numbers_read(struct kw_reader *reader, const struct kw_numbers *layout, void *to) {
     unsigned mask = (unsigned)kw_reader_number(reader, MASK_SIZE);
-    if (mask >> form->count) reader->bad = true;
-    for (unsigned i = 0; i < form->count; i++) {
-        uint64_t value = !reader->bad && (mask >> i & 1) ? read_number(reader) : 0;
-        memcpy((char *)to + form->at[i], &value, sizeof(value));
+    if (mask >> layout->count) reader->bad = true;
+    for (unsigned i = 0; i < layout->count; i++) {
+        uint64_t value = !reader->bad && (mask >> i & 1) ? read_varint(reader) : 0;
+        memcpy((char *)to + layout->offsets[i], &value, sizeof(value));
     }
 }

@@ -1,13 +1,10 @@
 /*
- * Pages are grouped in chunks of 16; both have a reference count. An image
- * holds references to chunks, so that making one touches one counter for 16
- * pages. The first change in a shared chunk copies the chunk, whose pages are
- * shared from then on; the first change of a shared page copies the page. A
- * page may be changed in place when neither it nor its chunk is shared.
+ * Pages are grouped in chunks of 16, and both are reference-counted. An image references chunks, so taking one updates
+ * one counter per 16 pages. The first write to a shared chunk copies the chunk, which makes its pages shared. The first
+ * write to a shared page copies the page. Otherwise pages are modified in place.
  *
- * The counts fall with release order and are read with acquire order before a
- * page is written: so another thread's reads of an image happen before the
- * write.
+ * Counts are decremented with release ordering and read with acquire ordering before a write, so another thread's reads
+ * of an image happen before that write.
  */
 #include "raft/state/pages.h"
 
@@ -21,33 +18,33 @@
 #include "raft/state/hash.h"
 
 enum {
-    CHUNK = 16,            /* pages in one: the first change in it after a freeze counts up so many, all over memory */
-    ALLOC_STEP = 256,      /* the allocator's own, for pages of one to two KiB */
-    PAGE_MARK = 0x45474150 /* "PAGE" */
+    CHUNK = 16,             /* pages per chunk; copying a chunk updates this many scattered counters */
+    ALLOC_STEP = 256,       /* the allocator's size class step for 1 to 2 KiB */
+    PAGE_MAGIC = 0x45474150 /* "PAGE" */
 };
 
 struct page {
     _Atomic unsigned refs;
-    uint32_t room;        /* bytes behind `wire` */
+    uint32_t capacity;    /* size of `wire` in bytes */
     unsigned char wire[]; /* header and content */
 };
 
 struct kw_pages_chunk {
     _Atomic unsigned refs;
-    struct kw_piece page[CHUNK]; /* `base` is the wire of a page; NULL: none */
+    struct kw_pattern_part page[CHUNK]; /* `base` points to a page's `wire`, or is NULL */
 };
 
 /* ---- one page ---- */
 
-static struct page *page_of(const struct kw_piece *piece) {
+static struct page *page_of(const struct kw_pattern_part *piece) {
     return KW_CONTAINER_OF((unsigned char *)(uintptr_t)piece->base, struct page, wire);
 }
 
 static size_t page_bytes(const struct page *page) {
-    return offsetof(struct page, wire) + page->room;
+    return offsetof(struct page, wire) + page->capacity;
 }
 
-/* Bytes to allocate for a page with that much content. */
+/* Returns the allocation size of a page with `content` bytes. */
 static size_t page_size(size_t content) {
     KW_ASSERT(content <= UINT32_MAX / 2);
     size_t size = offsetof(struct page, wire) + KW_PAGE_HEADER + content;
@@ -56,14 +53,14 @@ static size_t page_size(size_t content) {
 
 static void page_set_len(struct page *page, size_t len) {
     kw_put32(page->wire, (uint32_t)len);
-    kw_put32(page->wire + 4, PAGE_MARK);
+    kw_put32(page->wire + 4, PAGE_MAGIC);
 }
 
-/* Makes raw memory of page_size(len) bytes a page. */
+/* Initializes page_size(len) bytes of memory as a page. */
 static struct page *page_init(void *memory, size_t len) {
     struct page *page = memory;
     atomic_init(&page->refs, 1);
-    page->room = (uint32_t)(page_size(len) - offsetof(struct page, wire));
+    page->capacity = (uint32_t)(page_size(len) - offsetof(struct page, wire));
     page_set_len(page, len);
     return page;
 }
@@ -76,9 +73,9 @@ static void page_unref(struct page *page) {
     if (atomic_fetch_sub_explicit(&page->refs, 1, memory_order_acq_rel) == 1) kw_free(page);
 }
 
-static uint64_t page_sum(const unsigned char *wire) {
+static uint64_t page_checksum(const unsigned char *wire) {
     size_t len = kw_get32(wire);
-    return kw_hash64(wire + KW_PAGE_HEADER, len, PAGE_MARK);
+    return kw_hash64(wire + KW_PAGE_HEADER, len, PAGE_MAGIC);
 }
 
 /* ---- chunks ---- */
@@ -99,8 +96,8 @@ static struct kw_pages_chunk *chunk_copy(const struct kw_pages_chunk *from) {
     return chunk;
 }
 
-/* The place of a page, in a chunk that is the list's alone. */
-static struct kw_piece *place_to_write(struct kw_pages *pages, size_t nth) {
+/* Returns a page's entry, copying its chunk first if that is shared. */
+static struct kw_pattern_part *writable_entry(struct kw_pages *pages, size_t nth) {
     struct kw_pages_chunk **chunk = &pages->chunks[nth / CHUNK];
     if (atomic_load_explicit(&(*chunk)->refs, memory_order_acquire) > 1) {
         struct kw_pages_chunk *copy = chunk_copy(*chunk);
@@ -110,9 +107,9 @@ static struct kw_piece *place_to_write(struct kw_pages *pages, size_t nth) {
     return &(*chunk)->page[nth % CHUNK];
 }
 
-static void place_set(struct kw_piece *place, const struct page *page, size_t len) {
-    place->base = page->wire;
-    place->len = KW_PAGE_HEADER + len;
+static void entry_set(struct kw_pattern_part *entry, const struct page *page, size_t len) {
+    entry->base = page->wire;
+    entry->len = KW_PAGE_HEADER + len;
 }
 
 /* ---- the list ---- */
@@ -125,17 +122,17 @@ void kw_pages_deinit(struct kw_pages *pages) {
 
 const unsigned char *kw_pages_read(const struct kw_pages *pages, size_t nth, size_t *len) {
     KW_ASSERT(nth < pages->count);
-    const struct kw_piece *piece = &pages->chunks[nth / CHUNK]->page[nth % CHUNK];
+    const struct kw_pattern_part *piece = &pages->chunks[nth / CHUNK]->page[nth % CHUNK];
     *len = piece->len - KW_PAGE_HEADER;
     return (const unsigned char *)piece->base + KW_PAGE_HEADER;
 }
 
-/* Reallocates a page that is not shared; keeps as much of its content as fits. */
+/* Reallocates an unshared page, preserving the content that fits. */
 static struct page *resize(struct kw_pages *pages, struct page *page, size_t content) {
     size_t size = page_size(content);
-    pages->heap += size - page_bytes(page);
+    pages->heap_bytes += size - page_bytes(page);
     page = kw_realloc(page, size);
-    page->room = (uint32_t)(size - offsetof(struct page, wire));
+    page->capacity = (uint32_t)(size - offsetof(struct page, wire));
     return page;
 }
 
@@ -147,69 +144,69 @@ static struct page *copy_with_gap(struct kw_pages *pages, struct page *from, siz
     unsigned char *content = page->wire + KW_PAGE_HEADER;
     memcpy(content, source, at);
     memcpy(content + at + fresh, source + at + old, len - at - old);
-    pages->heap += page_bytes(page) - page_bytes(from);
+    pages->heap_bytes += page_bytes(page) - page_bytes(from);
     page_unref(from);
     return page;
 }
 
-static struct page *make_gap(struct kw_pages *pages, struct page *page, size_t len, size_t at, size_t old,
+static struct page *open_gap(struct kw_pages *pages, struct page *page, size_t len, size_t at, size_t old,
                              size_t fresh) {
     size_t after = len - old + fresh, needed = KW_PAGE_HEADER + after;
-    if (needed > page->room) page = resize(pages, page, after);
+    if (needed > page->capacity) page = resize(pages, page, after);
     unsigned char *content = page->wire + KW_PAGE_HEADER;
     if (old != fresh) memmove(content + at + fresh, content + at + old, len - at - old);
-    if (needed * 2 + ALLOC_STEP < page->room) page = resize(pages, page, after);
+    if (needed * 2 + ALLOC_STEP < page->capacity) page = resize(pages, page, after);
     page_set_len(page, after);
     return page;
 }
 
 unsigned char *kw_pages_edit(struct kw_pages *pages, size_t nth, size_t at, size_t old, size_t fresh) {
     KW_ASSERT(nth < pages->count);
-    struct kw_piece *place = place_to_write(pages, nth);
-    struct page *page = page_of(place);
-    size_t len = place->len - KW_PAGE_HEADER;
+    struct kw_pattern_part *entry = writable_entry(pages, nth);
+    struct page *page = page_of(entry);
+    size_t len = entry->len - KW_PAGE_HEADER;
     KW_ASSERT(at <= len && old <= len - at);
 
     bool shared = atomic_load_explicit(&page->refs, memory_order_acquire) > 1;
-    page = shared ? copy_with_gap(pages, page, len, at, old, fresh) : make_gap(pages, page, len, at, old, fresh);
-    place_set(place, page, len - old + fresh);
+    page = shared ? copy_with_gap(pages, page, len, at, old, fresh) : open_gap(pages, page, len, at, old, fresh);
+    entry_set(entry, page, len - old + fresh);
     return page->wire + KW_PAGE_HEADER + at;
 }
 
 void kw_pages_seal(struct kw_pages *pages, size_t nth) {
     struct page *page = page_of(&pages->chunks[nth / CHUNK]->page[nth % CHUNK]);
-    kw_put64(page->wire + 8, page_sum(page->wire));
+    kw_put64(page->wire + 8, page_checksum(page->wire));
 }
 
-/* Makes room for one more chunk where the last is full. False: no memory. */
+/* Allocates a chunk if the last one is full. Returns false if out of memory. */
 static bool reserve(struct kw_pages *pages) {
     size_t chunk = pages->count / CHUNK;
     if (pages->count % CHUNK > 0) return true;
-    if (chunk == pages->chunk_room) {
-        size_t room = chunk ? chunk * 2 : 4;
-        void *grown = kw_realloc_try((void *)pages->chunks, room * sizeof(struct kw_pages_chunk *));
+    if (chunk == pages->chunk_capacity) {
+        size_t capacity = chunk ? chunk * 2 : 4;
+        void *grown = kw_realloc_try((void *)pages->chunks, capacity * sizeof(struct kw_pages_chunk *));
         if (!grown) return false;
-        pages->heap += (room - chunk) * sizeof(struct kw_pages_chunk *);
+        pages->heap_bytes += (capacity - chunk) * sizeof(struct kw_pages_chunk *);
         pages->chunks = grown;
-        pages->chunk_room = room;
+        pages->chunk_capacity = capacity;
     }
     struct kw_pages_chunk *fresh = kw_calloc_try(1, sizeof(*fresh));
     if (!fresh) return false;
     atomic_init(&fresh->refs, 1);
     pages->chunks[chunk] = fresh;
-    pages->heap += sizeof(*fresh);
+    pages->heap_bytes += sizeof(*fresh);
     return true;
 }
 
 static void append(struct kw_pages *pages, struct page *page, size_t len) {
-    place_set(place_to_write(pages, pages->count), page, len);
+    entry_set(writable_entry(pages, pages->count), page, len);
     pages->count++;
-    pages->heap += page_bytes(page);
+    pages->heap_bytes += page_bytes(page);
 }
 
 unsigned char *kw_pages_push(struct kw_pages *pages, size_t len) {
-    bool room = reserve(pages);
-    KW_ASSERT(room);
+    bool reserved = reserve(pages);
+    KW_ASSERT(reserved);
     struct page *page = page_new(len);
     append(pages, page, len);
     return page->wire + KW_PAGE_HEADER;
@@ -218,17 +215,17 @@ unsigned char *kw_pages_push(struct kw_pages *pages, size_t len) {
 void kw_pages_drop(struct kw_pages *pages, size_t nth) {
     KW_ASSERT(nth < pages->count);
     size_t last = pages->count - 1;
-    struct kw_piece *from = place_to_write(pages, last), *to = place_to_write(pages, nth);
+    struct kw_pattern_part *from = writable_entry(pages, last), *to = writable_entry(pages, nth);
     struct page *dropped = page_of(to);
 
-    pages->heap -= page_bytes(dropped);
+    pages->heap_bytes -= page_bytes(dropped);
     page_unref(dropped);
     *to = *from;
-    *from = (struct kw_piece){0};
+    *from = (struct kw_pattern_part){0};
     pages->count--;
     if (pages->count % CHUNK == 0) {
         chunk_unref(pages->chunks[pages->count / CHUNK]);
-        pages->heap -= sizeof(struct kw_pages_chunk);
+        pages->heap_bytes -= sizeof(struct kw_pages_chunk);
     }
 }
 
@@ -244,7 +241,7 @@ void kw_pages_freeze(const struct kw_pages *pages, struct kw_pages_image *image)
     }
 }
 
-void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_piece *pieces) {
+void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_pattern_part *pieces) {
     for (size_t done = 0; done < image->count; done += CHUNK) {
         size_t n = image->count - done < CHUNK ? image->count - done : CHUNK;
         memcpy(pieces + done, image->chunks[done / CHUNK]->page, n * sizeof(*pieces));
@@ -259,9 +256,9 @@ void kw_pages_image_deinit(struct kw_pages_image *image) {
 
 static int load_page(struct kw_pages *pages, struct kw_reader *reader) {
     const unsigned char *wire = kw_reader_take(reader, KW_PAGE_HEADER);
-    if (!wire || kw_get32(wire + 4) != PAGE_MARK) return KW_EPROTOCOL;
+    if (!wire || kw_get32(wire + 4) != PAGE_MAGIC) return KW_EPROTOCOL;
     size_t len = kw_get32(wire);
-    if (len > UINT32_MAX / 2 || !kw_reader_take(reader, len) || kw_get64(wire + 8) != page_sum(wire)) {
+    if (len > UINT32_MAX / 2 || !kw_reader_take(reader, len) || kw_get64(wire + 8) != page_checksum(wire)) {
         return KW_EPROTOCOL;
     }
     void *memory = kw_malloc_try(page_size(len));

@@ -1,10 +1,8 @@
 /*
- * Pages: a list of byte blocks with copy-on-write: the current state and its
- * images share them until one is changed. A page's bytes in memory are its
- * bytes in a snapshot: a header with length and checksum, then the content.
+ * A list of copy-on-write pages, shared between the live state and its snapshot images. A page has the same layout in
+ * memory and in a snapshot: a header with length and checksum, then the content.
  *
- * One thread changes a list; another may read and free its images. Only
- * kw_pages_load can run out of memory.
+ * One thread modifies a list, and another may read and free its images. Only kw_pages_load reports allocation failure.
  */
 #ifndef KW_RAFT_STATE_PAGES_H
 #define KW_RAFT_STATE_PAGES_H
@@ -13,49 +11,49 @@
 
 #include "raft/state/table.h"
 
-enum { KW_PAGE_HEADER = 16 }; /* bytes: u32 length of the content, u32 mark, u64 checksum of the content */
+enum { KW_PAGE_HEADER = 16 }; /* bytes: u32 content length, u32 magic, u64 content checksum */
 
 struct kw_pages_chunk;
 
 struct kw_pages {
-    struct kw_pages_chunk **chunks; /* own; of a few pages each */
-    size_t chunk_room;
-    size_t count; /* pages */
-    size_t heap;  /* bytes of heap */
+    struct kw_pages_chunk **chunks; /* owned; each holds several pages */
+    size_t chunk_capacity;
+    size_t count;      /* pages */
+    size_t heap_bytes; /* allocated bytes */
 };
 
-void kw_pages_deinit(struct kw_pages *pages); /* images live on */
+void kw_pages_deinit(struct kw_pages *pages); /* images remain valid */
 
-/* The content of a page; borrowed until the next change of that page. */
+/* Returns a page's content, which is borrowed until the page changes. */
 const unsigned char *kw_pages_read(const struct kw_pages *pages, size_t nth, size_t *len);
 
 /*
- * Puts `fresh` bytes of room in the place of the `old` bytes at `at` and returns where the room begins; the caller
- * fills it, and calls kw_pages_seal once done with the page.
+ * Replaces the `old` bytes at offset `at` with a gap of `fresh` bytes, and returns the gap. The caller fills it, then
+ * calls kw_pages_seal.
  */
 unsigned char *kw_pages_edit(struct kw_pages *pages, size_t nth, size_t at, size_t old, size_t fresh);
 void kw_pages_seal(struct kw_pages *pages, size_t nth); /* writes the checksum */
 
-/* A new last page with room for `len` bytes, to be filled and sealed. */
+/* Appends a page of `len` bytes, which the caller fills and seals. */
 unsigned char *kw_pages_push(struct kw_pages *pages, size_t len);
-/* Puts the last page in the place of page `nth` (which is dropped). The list is one shorter. */
+/* Removes page `nth` and moves the last page to its position. */
 void kw_pages_drop(struct kw_pages *pages, size_t nth);
 
-/* What the list was when it was frozen. */
+/* An immutable snapshot of the list. */
 struct kw_pages_image {
-    struct kw_pages_chunk **chunks; /* own */
+    struct kw_pages_chunk **chunks; /* owned */
     size_t count;                   /* pages */
 };
 
-/* Takes a reference a chunk of pages. */
+/* Creates an image by taking one reference per chunk. */
 void kw_pages_freeze(const struct kw_pages *pages, struct kw_pages_image *image);
-/* Writes its `image->count` pieces to `pieces`. */
-void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_piece *pieces);
+/* Writes `image->count` pieces to `pieces`. */
+void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_pattern_part *pieces);
 void kw_pages_image_deinit(struct kw_pages_image *image); /* any thread */
 
 /*
- * Reads `count` pages from `bytes` into an empty list. 0 with the bytes read in `*used`; KW_EPROTOCOL when they are cut
- * or changed, KW_ENOMEM; the list is to be given back by kw_pages_deinit in any case.
+ * Loads `count` pages into an empty list and sets `*used` to the bytes consumed. Returns 0, KW_EPROTOCOL if they are
+ * truncated or corrupt, or KW_ENOMEM. Call kw_pages_deinit even after a failure.
  */
 int kw_pages_load(struct kw_pages *pages, size_t count, const void *bytes, size_t len, size_t *used);
 

@@ -1,14 +1,12 @@
 /*
- * One record:
+ * Encodes, decodes and validates records:
  *
- *   u8 type, u8 version, u16 flags, u32 bytes that follow
- *   [16 bytes request id]           where the flag says so
- *   [u64 expect] [u16 table, u16 key length, key] [value: the rest]
+ *   u8 type, u8 version, u16 flags, u32 length of the rest
+ *   [16-byte request ID, if flagged]
+ *   [u64 expect] [u16 table, u16 key length, key] [value: the remaining bytes]
  *
- * A row of `layouts` says which parts a type has, and the format level that a
- * service must have to write it (level.h). A new type, or a new version of one,
- * is a new row of a new level; rows are never removed. Bytes are decoded in
- * place.
+ * Each row of `layouts` lists the parts of a type and the format level required to write it (level.h). A new type or
+ * version adds a row with a new level. Rows are never removed. Decoding does not copy.
  */
 #include "raft/state/record.h"
 
@@ -36,7 +34,7 @@ struct layout {
     unsigned parts;
 };
 
-/* Per type and version; the newest version of a type comes last. */
+/* One row per type and version. The newest version of a type comes last. */
 static const struct layout layouts[] = {
     {KW_RECORD_PUT, 1, 1, PART_EXPECT | PART_KEY | PART_VALUE},
     {KW_RECORD_DELETE, 1, 1, PART_EXPECT | PART_KEY},
@@ -47,10 +45,10 @@ static const struct layout layouts[] = {
     {KW_RECORD_GROUP, 1, 2, PART_VALUE},
     {KW_RECORD_LEVEL, 1, 2, PART_VALUE},
     {KW_RECORD_LOCK, 1, 3, PART_VALUE},
-    {KW_RECORD_RECIPE, 1, 4, PART_VALUE},
+    {KW_RECORD_EMULATION, 1, 4, PART_VALUE},
 };
 
-/* The row of a type in that version (0: the newest) that a format level has. NULL: none. */
+/* Returns the layout for a type and version (0: the newest) at a format level, or NULL. */
 static const struct layout *layout_find(unsigned type, unsigned version, unsigned level) {
     const struct layout *found = NULL;
     for (size_t i = 0; i < KW_ARRAY_LEN(layouts); i++) {
@@ -80,7 +78,7 @@ bool kw_record_has_id(const struct kw_record *record) {
     return memcmp(record->request_id, none, sizeof(none)) != 0;
 }
 
-/* Of the types whose value has a form of its own. */
+/* Validates the value of the types that have a structured one. */
 static int check_value(const struct kw_record *record) {
     struct kw_record parts[KW_GROUP_MAX];
     unsigned level, count;
@@ -90,12 +88,12 @@ static int check_value(const struct kw_record *record) {
         struct kw_lock_request request;
         return kw_lock_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
     }
-    if (record->type == KW_RECORD_RECIPE) {
-        struct kw_recipe_request request;
-        return kw_recipe_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
+    if (record->type == KW_RECORD_EMULATION) {
+        struct kw_emulation_request request;
+        return kw_emulation_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
     }
-    bool sound = record->type != KW_RECORD_LEVEL || kw_record_level_read(record, &level, &since);
-    return sound ? 0 : KW_EINVALID;
+    bool valid = record->type != KW_RECORD_LEVEL || kw_record_level_read(record, &level, &since);
+    return valid ? 0 : KW_EINVALID;
 }
 
 int kw_record_check(const struct kw_record *record) {
@@ -111,7 +109,7 @@ int kw_record_check(const struct kw_record *record) {
     return fits ? check_value(record) : KW_EINVALID;
 }
 
-/* In that version (0: the newest). */
+/* A `version` of 0 means the newest. */
 static bool part_allowed(const struct kw_record *record, unsigned version, unsigned level) {
     const struct layout *layout = layout_find((unsigned)record->type, version, level);
     return layout && (!(layout->parts & PART_KEY) || record->table < kw_meta_table_count(level));
@@ -137,7 +135,7 @@ void kw_record_encode(struct kw_str *out, const struct kw_record *record, unsign
     kw_str_append_number(out, 1, layout->type);
     kw_str_append_number(out, 1, layout->version);
     kw_str_append_number(out, 2, id ? FLAG_REQUEST_ID : 0);
-    kw_str_append_number(out, 4, 0); /* the length, once known */
+    kw_str_append_number(out, 4, 0); /* length, filled in later */
     if (id) kw_str_append(out, record->request_id, sizeof(record->request_id));
     if (layout->parts & PART_EXPECT) kw_str_append_number(out, 8, record->expect);
     if (layout->parts & PART_KEY) {
@@ -184,8 +182,8 @@ bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint3
     return *level > 1;
 }
 
-/* Whether a record tells of others from the future. */
-static bool is_ahead(const struct kw_record *record) {
+/* Returns true if the record announces or contains a format that this process does not support. */
+static bool needs_newer_format(const struct kw_record *record) {
     struct kw_record part;
     unsigned level;
     uint32_t since;
@@ -210,5 +208,5 @@ int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_
     *used = HEADER + body_len;
     struct kw_reader parts = {body, body + body_len, false};
     int rc = decode_body(out, layout, flags, &parts);
-    return rc == 0 && is_ahead(out) ? KW_EUNKNOWN : rc;
+    return rc == 0 && needs_newer_format(out) ? KW_EUNKNOWN : rc;
 }

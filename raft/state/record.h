@@ -1,9 +1,7 @@
 /*
- * Records: versioned commands to the state machine. A log entry is a batch of
- * them. Here they are encoded and decoded; the bytes are untrusted (another
- * version may have written them). Pure; any thread. record.c has the
- * layout, and tests/unit/raft/records/ a sample of each type and version that ever was:
- * those stay readable for ever.
+ * Records are versioned commands for the state machine, and a log entry is a batch of records. The decoder treats its
+ * input as untrusted, because another version may have written it. No I/O; thread-safe. record.c describes the layout.
+ * tests/unit/raft/records/ has a sample of every type and version, and all must remain readable.
  */
 #ifndef KW_RAFT_STATE_RECORD_H
 #define KW_RAFT_STATE_RECORD_H
@@ -17,28 +15,29 @@
 #include "raft/state/level.h"
 
 enum {
-    KW_RECORD_BATCH_MAX = 512,              /* records of one entry that can be read; the replica writes fewer */
-    KW_RECORD_ENTRY_MAX = 1024 * 1024,      /* bytes of one entry; a single record may be larger */
-    KW_RECORD_BYTES_MAX = 16 * 1024 * 1024, /* bytes of one record */
-    KW_GROUP_MAX = 32                       /* records of one GROUP */
+    KW_RECORD_BATCH_MAX = 512,              /* records per entry that readers accept */
+    KW_RECORD_ENTRY_MAX = 1024 * 1024,      /* bytes per entry; a single record may exceed this */
+    KW_RECORD_BYTES_MAX = 16 * 1024 * 1024, /* bytes per record */
+    KW_GROUP_MAX = 32                       /* records per GROUP */
 };
 
-/* The tables of the state, and what may stand in them. X(NAME, "name", key bytes, value bytes, records, format level).
- * A new table stands at the end and has a new level. */
+/*
+ * The tables and their limits: X(NAME, "name", key bytes, value bytes, records, format level). Add new tables at the
+ * end, with a new level.
+ */
 #define KW_META_TABLES(X)                                                                                              \
-    X(CONFIG, "config", 256, 64 * 1024, 10000, 1)          /* cluster-wide settings */                                 \
-    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000, 1) /* sha1 -> text, and function libraries */                  \
-    X(FAMILIES, "families", 256, 64 * 1024, 1000000, 1)    /* co-location rules */                                     \
-    X(PROXIES, "proxies", 64, 4096, 10000, 1)              /* proxy id -> address, version */                          \
-    X(OPERATIONS, "operations", 64, 64 * 1024, 1000, 1)    /* running failovers and slot moves, with their step */     \
-    X(SESSIONS, "sessions", 128, 4096, 10000000, 1)        /* leases */                                                \
-    X(LOCKS, "locks", 1024, 4096, 10000000, 1)             /* name -> its holders and queue (lock.h) */                \
-    X(CLAIMS, "claims", 8, 1024, 20000000, 3)              /* what one owner has at one lock */                        \
-    X(RECIPE_KEYS, "recipe-keys", 1025, 65801, 2000000,                                                                \
-      4) /* what lock libraries write (state/emulation/emulation.h) */                                                 \
-    X(RECIPE_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> text of their scripts */                       \
-    X(RECIPE_ANSWERS, "recipe-answers", 8, 524288, 65537, 4) /* the replies that they got last */                      \
-    X(USERS, "users", 64, 1024 * 1024, 1, 5)                 /* the rules of all, with digests of passwords */         \
+    X(CONFIG, "config", 256, 64 * 1024, 10000, 1)               /* cluster-wide settings */                            \
+    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000, 1)      /* sha1 -> text, and function libraries */             \
+    X(FAMILIES, "families", 256, 64 * 1024, 1000000, 1)         /* co-location rules */                                \
+    X(PROXIES, "proxies", 64, 4096, 10000, 1)                   /* proxy id -> address, version */                     \
+    X(OPERATIONS, "operations", 64, 64 * 1024, 1000, 1)         /* running failovers and migrations */                 \
+    X(SESSIONS, "sessions", 128, 4096, 10000000, 1)             /* leases */                                           \
+    X(LOCKS, "locks", 1024, 4096, 10000000, 1)                  /* name -> holders and queue (lock.h) */               \
+    X(CLAIMS, "claims", 8, 1024, 20000000, 3)                   /* one per owner and lock */                           \
+    X(EMULATION_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* keys of lock libraries (emulation/emulation.h) */   \
+    X(EMULATION_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> script */                                   \
+    X(EMULATION_REPLIES, "recipe-answers", 8, 524288, 65537, 4) /* the reply cache */                                  \
+    X(USERS, "users", 64, 1024 * 1024, 1, 5)                    /* ACL rules and password hashes */                    \
     X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000,                                                               \
       6) /* Redis setting -> value, and progress (failover/maintenance.c) */
 
@@ -50,16 +49,16 @@ enum kw_meta_table {
 };
 
 enum kw_record_type {
-    KW_RECORD_PUT = 1, /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT, or the version it must have */
-    KW_RECORD_DELETE = 2,  /* table, key; `expect` as above */
-    KW_RECORD_MAP = 3,     /* the cluster map (map.h) in `value`; `expect`: version of the map that it replaces */
-    KW_RECORD_DETACH = 4,  /* forget the cluster: the map becomes empty; `expect` as MAP */
-    KW_RECORD_RESTORE = 5, /* a part of a backup: only on a state that nothing else was written to (state_restore) */
-    KW_RECORD_NOP = 6,     /* nothing; for measuring and for a leader's first entry */
-    KW_RECORD_GROUP = 7,   /* all or nothing: `value` is 1 to KW_GROUP_MAX records of the first four types, encoded */
-    KW_RECORD_LEVEL = 8,   /* what needs this format level may follow (kw_record_level); of the replica alone */
-    KW_RECORD_LOCK = 9,    /* a request about locks (lock.h) in `value` */
-    KW_RECORD_RECIPE = 10, /* a command of a lock library (state/emulation/emulation.h) in `value` */
+    KW_RECORD_PUT = 1,        /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT or the required version */
+    KW_RECORD_DELETE = 2,     /* table, key; `expect` as above */
+    KW_RECORD_MAP = 3,        /* `value` is the slot map (map.h); `expect`: the current map version */
+    KW_RECORD_DETACH = 4,     /* clears the slot map; `expect` as for MAP */
+    KW_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (state_restore.c) */
+    KW_RECORD_NOP = 6,        /* for benchmarks and a leader's first entry */
+    KW_RECORD_GROUP = 7,      /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
+    KW_RECORD_LEVEL = 8,      /* raises the format level; submitted only by the Raft node itself */
+    KW_RECORD_LOCK = 9,       /* `value` is a lock request (lock.h) */
+    KW_RECORD_EMULATION = 10, /* `value` is a lock emulation request (emulation/emulation.h) */
 };
 
 #define KW_EXPECT_ANY    UINT64_MAX
@@ -69,7 +68,7 @@ enum { KW_REQUEST_ID_SIZE = 16 };
 
 struct kw_record {
     enum kw_record_type type;
-    unsigned char request_id[KW_REQUEST_ID_SIZE]; /* all zero: none. The same id again gets the first answer again */
+    unsigned char request_id[KW_REQUEST_ID_SIZE]; /* idempotency key; all zeros for none */
     unsigned table;                               /* enum kw_meta_table; PUT, DELETE */
     uint64_t expect;
     const void *key; /* borrowed */
@@ -91,54 +90,52 @@ static inline struct kw_record kw_record_set(enum kw_meta_table table, const cha
 }
 
 /*
- * Whether the record may be written: 0; KW_EINVALID for a type or table that there is not, an empty or too long key, a
- * value that is too long. For callers that make records from a client's arguments.
+ * Validates a record, such as one built from client arguments. Returns 0, or KW_EINVALID for an unknown type or table,
+ * an empty or oversized key, or an oversized or malformed value.
  */
 int kw_record_check(const struct kw_record *record);
-/* Whether a service may write the record where that format level is in force. */
+/* Returns true if the record may be written at this format level. */
 bool kw_record_allowed(const struct kw_record *record, unsigned level);
 bool kw_record_has_id(const struct kw_record *record);
 
-/* Name, and limits, of a table. */
+/* The name and limits of a table. */
 struct kw_meta_table_limits {
     const char *name;
     size_t key_max, value_max, count_max;
     unsigned level;
 };
 extern const struct kw_meta_table_limits kw_meta_tables[KW_META_TABLE_COUNT];
-/* The table of that name (letters in any case), or KW_META_TABLE_COUNT. */
+/* Returns the table with this name (case-insensitive), or KW_META_TABLE_COUNT. */
 enum kw_meta_table kw_meta_table_find(const char *name, size_t len);
-/* How many tables there are at a format level: the first ones. */
+/* Returns the number of tables that exist at a format level. They are always the first ones. */
 unsigned kw_meta_table_count(unsigned level);
 
-/* Appends the record in the newest version that the format level has. It must be one that kw_record_check and
- * kw_record_allowed allow. */
+/* Appends the record in the newest version that `level` allows. It must pass kw_record_check and kw_record_allowed. */
 void kw_record_encode(struct kw_str *out, const struct kw_record *record, unsigned level);
 
 /*
- * Reads one record; its fields point into `bytes`. 0 with `*used`; KW_EPROTOCOL for bytes that are no record;
- * KW_EUNKNOWN for a type or version from the future, for a GROUP with such a record, and for a LEVEL above what this
- * process reads.
+ * Decodes one record, whose fields then point into `bytes`, and sets `*used`. Returns 0, KW_EPROTOCOL if it is
+ * malformed, or KW_EUNKNOWN for an unsupported type, version or LEVEL, also inside a GROUP.
  */
 int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_t *used);
 
 /*
- * The records of a GROUP; what they point to is in its value. Next: 1, 0 at the end, or the error of kw_record_decode;
- * `*at` starts at 0. Read: all at once, and whether they can be a group: 0, or KW_EINVALID where there is none or one
- * too many, one is no write or not valid or has a request id, or two write the same.
+ * Decode the records of a GROUP, which point into its value. kw_group_next starts with `*at` = 0, and returns 1, 0 at
+ * the end, or a decoding error. kw_group_read decodes all and returns 0, or KW_EINVALID if there are none or too many,
+ * if one is invalid, not a write or has a request ID, or if two have the same target.
  */
 int kw_group_next(const struct kw_record *group, size_t *at, struct kw_record *out);
 int kw_group_read(struct kw_record parts[KW_GROUP_MAX], unsigned *count, const struct kw_record *group);
 
-/* The LEVEL record for a format level; `value` is what it points to. And back: false where it is none. */
+/* Build and parse a LEVEL record, which borrows `value`. Parsing returns false for any other record. */
 enum { KW_LEVEL_VALUE = 8 };
 struct kw_record kw_record_level(unsigned char value[KW_LEVEL_VALUE], unsigned level);
 bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint32_t *since);
 
 /*
- * An entry: begin (empties `entry`), add encoded records, end (pads with zeros to a multiple of 8 as libraft wants,
- * fills in count and checksum). `time_ms` is data for the state machine: the leader's wall clock, which is
- * the floor for versions when the format level rises or a backup is restored.
+ * To build an entry, call begin (which clears `entry`), append encoded records, and call end. That pads to a multiple
+ * of 8 bytes for libraft, and fills in the count and checksum. `time_ms` is the leader's wall clock, which is the floor
+ * for versions when the format level rises or a backup is restored.
  */
 void kw_entry_begin(struct kw_str *entry, uint64_t time_ms);
 void kw_entry_end(struct kw_str *entry, unsigned record_count);
@@ -148,11 +145,11 @@ struct kw_entry_reader {
     unsigned left; /* records */
     uint64_t time_ms;
 };
-/* 0, KW_EPROTOCOL (cut, checksum, padding), KW_EUNKNOWN (version). */
+/* Returns 0, KW_EPROTOCOL (truncated or corrupt) or KW_EUNKNOWN (newer format). */
 int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len);
-/* The next record: 1, 0 at the end, or the error of kw_record_decode. */
+/* Reads the next record. Returns 1, 0 at the end, or the error of kw_record_decode. */
 int kw_entry_next(struct kw_entry_reader *reader, struct kw_record *out);
-/* Of an entry that cannot be read (KW_EUNKNOWN): the first version that can (kw_format_since); 0: it does not say. */
+/* Returns the first version that can read an entry that failed with KW_EUNKNOWN, or 0 if it is unknown. */
 uint32_t kw_entry_since(const void *bytes, size_t len);
 
 #endif

@@ -1,8 +1,6 @@
 /*
- * Rows of 25 bytes (id, version, code) fill the pages as a ring. An
- * open-addressing index finds the row of an id; it is rebuilt from the rows and
- * not part of a snapshot. Codes are stored as numbers of their own, which stay
- * when the table of errors changes.
+ * The pages form a ring buffer of 25-byte rows (ID, version, code). An open-addressing index maps IDs to rows; it is
+ * rebuilt on load. Error codes are stored as stable numbers that are independent of the error table.
  */
 #include "raft/state/requests.h"
 
@@ -16,10 +14,10 @@
 
 enum { ROW = KW_REQUEST_ID_SIZE + 9, PAGE_ROWS = 64, INDEX_MIN = 64, SEED = 0x6964 /* "id" */ };
 
-/* More cannot have come about. */
+/* A snapshot with a higher count is invalid. */
 #define ADDED_MAX (UINT64_MAX / 4)
 
-/* The place in this list is the number in a snapshot: only to be appended to. */
+/* Snapshots store indexes into this array, so only append to it. */
 static const int codes[] = {0, KW_ECONFLICT, KW_ELIMIT, KW_EINVALID, KW_EUNKNOWN};
 
 static unsigned code_number(int code) {
@@ -56,24 +54,24 @@ void kw_requests_row(const struct kw_requests *requests, size_t nth, const unsig
 
 /* ---- the index ---- */
 
-static size_t home(const struct kw_requests *requests, const unsigned char *id) {
-    return (size_t)kw_hash64(id, KW_REQUEST_ID_SIZE, SEED) & (requests->index_room - 1);
+static size_t index_start(const struct kw_requests *requests, const unsigned char *id) {
+    return (size_t)kw_hash64(id, KW_REQUEST_ID_SIZE, SEED) & (requests->index_capacity - 1);
 }
 
-/* Where an id stands in the index, or the free place where it would. */
-static size_t index_place(const struct kw_requests *requests, const unsigned char *id) {
-    size_t at = home(requests, id);
+/* Returns the index position of `id`, or the free position where it belongs. */
+static size_t index_probe(const struct kw_requests *requests, const unsigned char *id) {
+    size_t at = index_start(requests, id);
     while (requests->index[at] && memcmp(row_at(requests, requests->index[at] - 1), id, KW_REQUEST_ID_SIZE) != 0) {
-        at = (at + 1) & (requests->index_room - 1);
+        at = (at + 1) & (requests->index_capacity - 1);
     }
     return at;
 }
 
-/* Moves later entries up into the hole, so that no search ends too early. */
+/* Backward-shift deletion: moves later entries into the hole, so that no probe stops early. */
 static void index_remove(struct kw_requests *requests, size_t hole) {
-    size_t mask = requests->index_room - 1;
+    size_t mask = requests->index_capacity - 1;
     for (size_t at = (hole + 1) & mask; requests->index[at]; at = (at + 1) & mask) {
-        size_t from = home(requests, row_at(requests, requests->index[at] - 1));
+        size_t from = index_start(requests, row_at(requests, requests->index[at] - 1));
         if (((at - from) & mask) < ((at - hole) & mask)) continue;
         requests->index[hole] = requests->index[at];
         hole = at;
@@ -81,22 +79,22 @@ static void index_remove(struct kw_requests *requests, size_t hole) {
     requests->index[hole] = 0;
 }
 
-/* Makes an index for `rows` rows, of which those that are there are entered. False: an id is there twice. */
+/* Rebuilds the index with capacity for `rows` rows. Returns false on a duplicate ID. */
 static bool index_build(struct kw_requests *requests, size_t rows) {
-    size_t room = INDEX_MIN;
-    while (room < rows * 2) room *= 2;
+    size_t capacity = INDEX_MIN;
+    while (capacity < rows * 2) capacity *= 2;
     kw_free(requests->index);
-    requests->index = kw_calloc(room, sizeof(*requests->index));
-    requests->index_room = room;
+    requests->index = kw_calloc(capacity, sizeof(*requests->index));
+    requests->index_capacity = capacity;
     for (size_t row = 0; row < kw_requests_count(requests); row++) {
-        size_t at = index_place(requests, row_at(requests, row));
+        size_t at = index_probe(requests, row_at(requests, row));
         if (requests->index[at]) return false;
         requests->index[at] = (uint32_t)row + 1;
     }
     return true;
 }
 
-/* ---- what others call ---- */
+/* ---- public API ---- */
 
 void kw_requests_deinit(struct kw_requests *requests) {
     kw_pages_deinit(&requests->pages);
@@ -105,12 +103,12 @@ void kw_requests_deinit(struct kw_requests *requests) {
 }
 
 size_t kw_requests_bytes(const struct kw_requests *requests) {
-    return requests->pages.heap + requests->index_room * sizeof(*requests->index);
+    return requests->pages.heap_bytes + requests->index_capacity * sizeof(*requests->index);
 }
 
 bool kw_requests_find(const struct kw_requests *requests, const unsigned char *id, struct kw_meta_result *result) {
     if (requests->added == 0) return false;
-    size_t at = index_place(requests, id);
+    size_t at = index_probe(requests, id);
     if (!requests->index[at]) return false;
     row_read(row_at(requests, requests->index[at] - 1), result);
     return true;
@@ -133,21 +131,21 @@ static void row_write(struct kw_requests *requests, size_t row, const unsigned c
 }
 
 void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result) {
-    uint32_t entry = requests->added ? requests->index[index_place(requests, id)] : 0;
+    uint32_t entry = requests->added ? requests->index[index_probe(requests, id)] : 0;
     if (entry) row_write(requests, entry - 1, id, result);
 }
 
 void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result) {
     size_t count = kw_requests_count(requests), row = (size_t)(requests->added % KW_REQUESTS_MAX);
-    if (count == KW_REQUESTS_MAX) index_remove(requests, index_place(requests, row_at(requests, row)));
+    if (count == KW_REQUESTS_MAX) index_remove(requests, index_probe(requests, row_at(requests, row)));
     size_t after = count < KW_REQUESTS_MAX ? count + 1 : count;
-    if (after * 2 > requests->index_room) {
+    if (after * 2 > requests->index_capacity) {
         bool built = index_build(requests, after);
         KW_ASSERT(built);
     }
     row_write(requests, row, id, result);
     requests->added++;
-    size_t at = index_place(requests, id);
+    size_t at = index_probe(requests, id);
     KW_ASSERT(!requests->index[at]);
     requests->index[at] = (uint32_t)row + 1;
 }

@@ -1,13 +1,10 @@
 /*
- * Applies entries. The whole entry is decoded before its first record is
- * applied, so that a bad one changes nothing. Each record then gets a result:
- * the remembered one where its request id is known (requests.h), otherwise that
- * of the functions for its type: one that judges, one that writes. So a group is
- * judged as a whole before its first record is written.
+ * Applies log entries. An entry is fully decoded before its first record is applied, so an invalid entry changes
+ * nothing. A record with a known request ID gets its cached result (requests.h). Any other record goes through the
+ * check function and then the write function of its type. A group is checked in full before its first write.
  *
- * Versions count writes and are never below the index of the entry: so two
- * writes of one entry have different versions. They start at the wall clock when
- * a service is created or restored, so no version is used again after a loss.
+ * Versions count writes and are never below the entry's index, so two writes in one entry have different versions. They
+ * start at the wall clock when a service is created or restored, so no version is reused after data loss.
  */
 #include "raft/state/state.h"
 
@@ -19,18 +16,18 @@
 
 void kw_meta_state_init(struct kw_meta_state *state) {
     *state = (struct kw_meta_state){.map = kw_map_empty(), .parts = kw_ptable_new(), .level = 1};
-    state->recipe_usage = kw_ptable_new();
+    state->emulation_usage = kw_ptable_new();
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) state->tables[i] = kw_ptable_new();
 }
 
 void kw_meta_state_deinit(struct kw_meta_state *state) {
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) kw_ptable_free(state->tables[i]);
     kw_ptable_free(state->parts);
-    kw_ptable_free(state->recipe_usage);
+    kw_ptable_free(state->emulation_usage);
     kw_requests_deinit(&state->requests);
     kw_map_unref(state->map);
     kw_str_deinit(&state->scratch);
-    kw_str_deinit(&state->stirred);
+    kw_str_deinit(&state->dirty_locks);
 }
 
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh) {
@@ -39,7 +36,7 @@ void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fr
     fresh->listener_ctx = state->listener_ctx;
     kw_meta_state_deinit(state);
     *state = *fresh;
-    kw_lock_replaced(state);
+    kw_lock_notify_replaced(state);
 }
 
 struct kw_meta_state *kw_meta_state_new(void) {
@@ -54,7 +51,7 @@ void kw_meta_state_free(struct kw_meta_state *state) {
     kw_free(state);
 }
 
-bool kw_meta_state_knows(const struct kw_meta_state *state, const unsigned char *request_id) {
+bool kw_meta_state_has_request(const struct kw_meta_state *state, const unsigned char *request_id) {
     struct kw_meta_result result;
     return kw_requests_find(&state->requests, request_id, &result);
 }
@@ -133,22 +130,24 @@ static void note_write(struct kw_meta_state *state, bool counts) {
 /* ---- tables ---- */
 
 /*
- * What is done with a type of record: `judge` finds out whether it can be done, and changes nothing; NULL: always.
- * `group` is the number of records that are done together: a table must have room for all. `write` does it;
- * NULL: nothing.
+ * The handlers of a record type; either may be NULL. `check` tests the preconditions without changing anything, and
+ * `write` applies the record. `group` is the number of records applied together, all of which must fit in the table.
  */
-typedef void judge_fn(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+typedef void check_fn(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                       struct kw_meta_result *result);
 typedef void write_fn(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 
-/* Whether what the record expects holds; the version that stands there (0: none) in `result`. Nobody writes the tables
- * of locks past their rules. */
+/*
+ * Compares `expect` with the current version (0 if absent), which it stores in `result`. Rejects direct writes to the
+ * lock and emulation tables.
+ */
 static bool expectation_holds(const struct kw_meta_state *state, const struct kw_record *record,
                               struct kw_meta_result *result) {
     struct kw_ptable_item item;
-    bool there = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &item);
-    result->version = there ? item.version : 0;
-    if ((state->level >= KW_LOCK_LEVEL && kw_lock_has_table(record->table)) || kw_recipe_has_table(record->table)) {
+    bool found = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &item);
+    result->version = found ? item.version : 0;
+    if ((state->level >= KW_LOCK_LEVEL && kw_lock_owns_table(record->table)) ||
+        kw_emulation_owns_table(record->table)) {
         *result = (struct kw_meta_result){.code = KW_EINVALID};
         return false;
     }
@@ -157,7 +156,7 @@ static bool expectation_holds(const struct kw_meta_state *state, const struct kw
     return false;
 }
 
-static void judge_put(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+static void check_put(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                       struct kw_meta_result *result) {
     size_t count = kw_ptable_count(state->tables[record->table]);
     if (!expectation_holds(state, record, result)) return;
@@ -171,7 +170,7 @@ static void write_put(struct kw_meta_state *state, const struct kw_record *recor
     note_write(state, !is_automatic(state, record));
 }
 
-static void judge_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+static void check_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                          struct kw_meta_result *result) {
     (void)group;
     if (expectation_holds(state, record, result) && result->version == 0) result->code = KW_EUNKNOWN;
@@ -183,35 +182,35 @@ static void write_delete(struct kw_meta_state *state, const struct kw_record *re
     note_write(state, !is_automatic(state, record));
 }
 
-/* ---- the map ---- */
+/* ---- slot map ---- */
 
-static void judge_detach(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+static void check_detach(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                          struct kw_meta_result *result) {
     (void)group;
     result->version = state->map->version;
     if (record->expect != state->map->version) result->code = KW_ECONFLICT;
 }
 
-/* NULL: the record has none that could stand here. */
+/* Returns NULL if the record's map is invalid or empty. */
 static struct kw_map *map_of(const struct kw_record *record) {
     struct kw_map *map = NULL;
     int rc = kw_map_decode(&map, record->value, record->value_len);
-    KW_ASSERT(rc != KW_ENOMEM); /* one member must not come to another result than the others */
+    KW_ASSERT(rc != KW_ENOMEM); /* members must not diverge */
     if (rc == 0 && map->node_count > 0) return map;
     kw_map_unref(map);
     return NULL;
 }
 
-static void judge_map(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+static void check_map(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                       struct kw_meta_result *result) {
-    judge_detach(state, record, group, result);
+    check_detach(state, record, group, result);
     if (result->code) return;
     struct kw_map *map = map_of(record);
     if (!map) *result = (struct kw_meta_result){.code = KW_EINVALID};
     kw_map_unref(map);
 }
 
-/* Takes over the reference to `map`. */
+/* Takes ownership of the reference to `map`. */
 static void replace_map(struct kw_meta_state *state, struct kw_map *map, struct kw_meta_result *result) {
     if (map->highest_epoch < state->map->highest_epoch) map->highest_epoch = state->map->highest_epoch;
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -233,14 +232,14 @@ static void write_detach(struct kw_meta_state *state, const struct kw_record *re
     replace_map(state, kw_map_empty(), result);
 }
 
-/* ---- levels, groups, locks and nothing ---- */
+/* ---- levels, groups and locks ---- */
 
-/* Not a write of the service's data: a backup can still be restored. */
+/* Does not count as a write, so a backup can still be restored. */
 static void write_level(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     unsigned level = 0;
     uint32_t since;
     kw_record_level_read(record, &level, &since);
-    if (state->level < KW_LOCK_LEVEL && level >= KW_LOCK_LEVEL) kw_lock_begin(state);
+    if (state->level < KW_LOCK_LEVEL && level >= KW_LOCK_LEVEL) kw_lock_clear_tables(state);
     if (state->level < level) {
         state->level = level;
         uint64_t floor = kw_meta_version_floor(state);
@@ -255,39 +254,40 @@ static void write_lock(struct kw_meta_state *state, const struct kw_record *reco
     if (state->clock != before) note_write(state, true);
 }
 
-static void write_recipe(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
-    kw_recipe_apply(state, record, result);
+static void write_emulation(struct kw_meta_state *state, const struct kw_record *record,
+                            struct kw_meta_result *result) {
+    kw_emulation_apply(state, record, result);
     state->entry_work += result->work;
     note_write(state, true);
 }
 
-static judge_fn judge_group;
+static check_fn check_group;
 static write_fn write_group;
 
 static const struct action {
-    judge_fn *judge;
+    check_fn *check;
     write_fn *write;
 } actions[] = {
-    [KW_RECORD_PUT] = {judge_put, write_put},
-    [KW_RECORD_DELETE] = {judge_delete, write_delete},
-    [KW_RECORD_MAP] = {judge_map, write_map},
-    [KW_RECORD_DETACH] = {judge_detach, write_detach},
+    [KW_RECORD_PUT] = {check_put, write_put},
+    [KW_RECORD_DELETE] = {check_delete, write_delete},
+    [KW_RECORD_MAP] = {check_map, write_map},
+    [KW_RECORD_DETACH] = {check_detach, write_detach},
     [KW_RECORD_RESTORE] = {NULL, kw_meta_apply_restore},
     [KW_RECORD_NOP] = {NULL, NULL},
-    [KW_RECORD_GROUP] = {judge_group, write_group},
+    [KW_RECORD_GROUP] = {check_group, write_group},
     [KW_RECORD_LEVEL] = {NULL, write_level},
     [KW_RECORD_LOCK] = {NULL, write_lock},
-    [KW_RECORD_RECIPE] = {NULL, write_recipe},
+    [KW_RECORD_EMULATION] = {NULL, write_emulation},
 };
 
-/* No two records of a group write the same, so what holds for each of them now holds when its turn comes. */
-static void judge_group(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+/* The records of a group have distinct targets, so one write cannot invalidate the check of another. */
+static void check_group(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                         struct kw_meta_result *result) {
     struct kw_record parts[KW_GROUP_MAX];
     kw_group_read(parts, &group, record);
     for (unsigned i = 0; i < group && result->code == 0; i++) {
         *result = (struct kw_meta_result){0};
-        actions[parts[i].type].judge(state, &parts[i], group, result);
+        actions[parts[i].type].check(state, &parts[i], group, result);
         if (result->code) result->version = i;
     }
 }
@@ -301,14 +301,14 @@ static void write_group(struct kw_meta_state *state, const struct kw_record *rec
 
 /* ---- entries ---- */
 
-/* A record above the level in force, which only a LEVEL may be, does what it did at members that did not know it. */
+/* Rejects records above the active level, except LEVEL, to match members that do not know them. */
 static int check_record(const struct kw_meta_state *state, const struct kw_record *record) {
     bool allowed = record->type == KW_RECORD_LEVEL || kw_record_allowed(record, state->level);
     return allowed ? kw_record_check(record) : KW_EINVALID;
 }
 
 static void repeat_lock(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
-    if (kw_lock_repeat(state, record, result)) return;
+    if (kw_lock_apply_retry(state, record, result)) return;
     *result = (struct kw_meta_result){0};
     write_lock(state, record, result);
     kw_requests_replace(&state->requests, record->request_id, result);
@@ -320,18 +320,18 @@ static void apply_record(struct kw_meta_state *state, const struct kw_record *re
     struct kw_meta_result known;
     *result = (struct kw_meta_result){0};
     if (id && kw_requests_find(&state->requests, record->request_id, result)) {
-        result->known = true;
+        result->duplicate = true;
         if (record->type == KW_RECORD_LOCK && state->level >= KW_LOCK_LEVEL) repeat_lock(state, record, result);
         return;
     }
-    if (record->type == KW_RECORD_RECIPE && kw_recipe_must_wait(state, record)) {
+    if (record->type == KW_RECORD_EMULATION && kw_emulation_must_wait(state, record)) {
         result->code = KW_ELIMIT;
         return;
     }
     result->code = check_record(state, record);
-    if (result->code == 0 && action->judge) action->judge(state, record, 1, result);
+    if (result->code == 0 && action->check) action->check(state, record, 1, result);
     if (result->code == 0 && action->write) action->write(state, record, result);
-    /* A restored backup may bring the id of the very record that restored it. */
+    /* A restored backup can contain the ID of the record that restored it. */
     if (id && !kw_requests_find(&state->requests, record->request_id, &known)) {
         kw_requests_add(&state->requests, record->request_id, result);
     }

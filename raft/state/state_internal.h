@@ -1,4 +1,4 @@
-/* The body of the state, shared by applying, images and restoring; not for others. */
+/* The private definition of the state machine, shared by the apply, snapshot and restore code. */
 #ifndef KW_RAFT_STATE_STATE_INTERNAL_H
 #define KW_RAFT_STATE_STATE_INTERNAL_H
 
@@ -9,7 +9,7 @@
 #include "raft/state/requests.h"
 #include "raft/state/state.h"
 
-/* Higher numbers cannot have come about: a snapshot that has one is refused, and nothing overflows. */
+/* Snapshots with higher counters are rejected, so that no counter can overflow. */
 #define KW_META_NUMBER_MAX (UINT64_MAX / 4)
 
 /* The format level from which versions start at the wall clock, and writes that proxies make do not block a restore. */
@@ -17,29 +17,29 @@ enum { KW_RECOVERY_LEVEL = 6 };
 
 struct kw_meta_state {
     struct kw_ptable *tables[KW_META_TABLE_COUNT];
-    struct kw_ptable *parts; /* of a backup that is coming in: u32 number -> bytes */
+    struct kw_ptable *parts; /* backup being restored: u32 part number -> bytes */
     uint64_t parts_total;    /* bytes of that backup */
     struct kw_requests requests;
     struct kw_map *map;
     uint64_t index;
     uint64_t recovery_epoch;
-    uint64_t clock; /* version given last */
-    unsigned level; /* format level: of the records that follow, and of snapshots */
-    bool touched;   /* something was written: it is too late to restore */
+    uint64_t clock; /* last version issued */
+    unsigned level; /* format level of later records and of snapshots */
+    bool touched;   /* a write has ruled out a restore */
     /* Not replicated. */
     kw_lock_event_fn *listener; /* NULL: none */
     void *listener_ctx;
-    struct kw_ptable *recipe_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
-    uint64_t entry_work;            /* work units that the current entry has used */
-    uint64_t entry_ms;              /* the leader's wall clock, as stored in the entry being applied */
-    uint64_t lock_op;               /* the request being applied, for the listener */
-    struct kw_str scratch;          /* a value that is being written */
-    struct kw_str stirred;          /* locks that a claim has left (lock_queue.c); empty between requests */
+    struct kw_ptable *emulation_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
+    uint64_t entry_work;               /* work units that the current entry has used */
+    uint64_t entry_ms;                 /* the leader's wall clock, as stored in the entry being applied */
+    uint64_t lock_op;                  /* the request being applied, for the listener */
+    struct kw_str scratch;             /* buffer for encoding a value */
+    struct kw_str dirty_locks;         /* locks that lost a claim (lock_queue.c); empty between requests */
 };
 
 void kw_meta_state_init(struct kw_meta_state *state);
 void kw_meta_state_deinit(struct kw_meta_state *state);
-/* Puts `fresh`, which is gone then, in the place of what is in `state`; the listener stays. */
+/* Moves `fresh` into `state`, keeping the listener. `fresh` must not be used afterward. */
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh);
 
 /* Issues the version of the next write. */
@@ -55,33 +55,33 @@ static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
  */
 uint64_t kw_meta_version_floor(const struct kw_meta_state *state);
 
-/* The entry of a RESTORE record at `index`. */
+/* Applies a RESTORE record. */
 void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
-/* Whether the parts of a backup in a loaded snapshot are consistent. */
+/* Returns true if the backup parts in a loaded snapshot are consistent. */
 bool kw_meta_parts_valid(const struct kw_meta_state *state);
 /* Drops the parts of an incomplete backup. */
 void kw_meta_drop_parts(struct kw_meta_state *state);
 
-/* lock.c: what a LOCK record does. */
+/* Applies a LOCK record. */
 void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 /* Handles a record whose request ID is cached. `result` holds the cached result, and is updated to what the owner has
  * now. Returns false if the request was rejected or withdrawn, and must be applied again. */
-bool kw_lock_repeat(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
-/* The tables of locks are empty from now on: until their format level people could write there by hand. */
-void kw_lock_begin(struct kw_meta_state *state);
+bool kw_lock_apply_retry(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
+/* Clears the lock tables, which users could write directly below KW_LOCK_LEVEL. */
+void kw_lock_clear_tables(struct kw_meta_state *state);
 /* Adds `delta` to the token and the version of every claim. The state's clock must have advanced by as much. */
 void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta);
-/* Tells the listener that another state was loaded. */
-void kw_lock_replaced(const struct kw_meta_state *state);
-/* lock_check.c: whether the locks of a loaded snapshot can have come about. */
+/* Notifies the listener that another state was loaded. */
+void kw_lock_notify_replaced(const struct kw_meta_state *state);
+/* Validates the lock state of a loaded snapshot. */
 bool kw_lock_state_valid(const struct kw_meta_state *state);
 
-/* state/emulation/apply.c: what a RECIPE record does, and whether what a snapshot has of them can have come about. */
-void kw_recipe_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
-bool kw_recipe_state_valid(const struct kw_meta_state *state);
-/* Returns true if a RECIPE record must be skipped because the current entry has reached its work limit. */
-bool kw_recipe_must_wait(const struct kw_meta_state *state, const struct kw_record *record);
-/* Fills the empty `recipe_usage` of a state that was just loaded and validated. */
-void kw_recipe_usage_rebuild(struct kw_meta_state *state);
+/* Apply an emulation record, and validate the emulation tables of a loaded snapshot. */
+void kw_emulation_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
+bool kw_emulation_state_valid(const struct kw_meta_state *state);
+/* Returns true if an emulation record must be skipped because the current entry has reached its work limit. */
+bool kw_emulation_must_wait(const struct kw_meta_state *state, const struct kw_record *record);
+/* Fills the empty `emulation_usage` of a state that was just loaded and validated. */
+void kw_emulation_usage_rebuild(struct kw_meta_state *state);
 
 #endif

@@ -1,14 +1,12 @@
 /*
- * Restores a backup from parts of one record each:
+ * Restores a backup from a sequence of records, each with one part:
  *
- *   u32 part, u32 parts, u64 bytes in all, the bytes of this part
+ *   u32 part number, u32 part count, u64 total size, data
  *
- * The parts are collected in a table, which is part of snapshots, too. When the
- * last one has come the image is loaded like a snapshot and replaces the state.
- * Part 0 begins anew. A part that is invalid or out of order ends the attempt.
+ * Parts accumulate in a table that snapshots include. After the last part, the image is loaded like a snapshot and
+ * replaces the state. Part 0 restarts the restore, and an invalid or out-of-order part aborts it.
  *
- * Not taken from the backup: the proxies, which register anew, and the position
- * in the log. Remembered results of requests are kept from both.
+ * The log index and the proxy registrations are not restored. The deduplication caches of both states are merged.
  */
 #include <string.h>
 
@@ -20,7 +18,7 @@
 
 enum { PART_BYTES = 512 * 1024, PART_HEADER = 16 };
 
-/* No backup of the service is larger. */
+/* Upper bound on the size of a backup. */
 #define TOTAL_MAX (UINT64_C(1) << 40)
 
 struct part {
@@ -69,7 +67,7 @@ void kw_meta_drop_parts(struct kw_meta_state *state) {
     state->parts_total = 0;
 }
 
-static void keep_part(struct kw_meta_state *state, const struct part *part) {
+static void store_part(struct kw_meta_state *state, const struct part *part) {
     unsigned char key[4];
     kw_put32(key, (uint32_t)part->nth);
     kw_ptable_put(state->parts, key, sizeof(key), part->bytes, part->len, 0);
@@ -94,20 +92,20 @@ bool kw_meta_parts_valid(const struct kw_meta_state *state) {
     return true;
 }
 
-/* The backup in one piece, own. All parts are there. */
+/* Concatenates all parts into a buffer that the caller frees. */
 static unsigned char *join_parts(const struct kw_meta_state *state) {
     unsigned char *bytes = kw_malloc((size_t)state->parts_total);
     for (uint64_t nth = 0; nth < parts_of(state->parts_total); nth++) {
         struct kw_ptable_item item;
-        bool there = find_part(state, nth, &item);
-        KW_ASSERT(there);
+        bool found = find_part(state, nth, &item);
+        KW_ASSERT(found);
         memcpy(bytes + nth * PART_BYTES, item.value, item.value_len);
     }
     return bytes;
 }
 
-/* Keeps the results that this service has given: a repeated RESTORE must not be refused. */
-static void carry_requests(struct kw_meta_state *to, const struct kw_meta_state *from) {
+/* Keeps this service's cached results, so that a retried RESTORE is not rejected. */
+static void merge_requests(struct kw_meta_state *to, const struct kw_meta_state *from) {
     for (size_t i = 0; i < kw_requests_count(&from->requests); i++) {
         const unsigned char *id;
         struct kw_meta_result result, known;
@@ -124,13 +122,13 @@ static uint64_t skip_lost_versions(uint64_t saved, uint64_t floor) {
     return saved < floor ? floor : saved + KW_META_RESTORE_GAP;
 }
 
-/* Puts the loaded backup in the place of the state. */
-static void take_over(struct kw_meta_state *state, struct kw_meta_state *backup) {
+/* Replaces the state with the loaded backup. */
+static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *backup) {
     struct kw_ptable *proxies = state->tables[KW_META_PROXIES];
     state->tables[KW_META_PROXIES] = backup->tables[KW_META_PROXIES];
     backup->tables[KW_META_PROXIES] = proxies;
     backup->index = state->index;
-    if (backup->level < KW_LOCK_LEVEL && state->level >= KW_LOCK_LEVEL) kw_lock_begin(backup);
+    if (backup->level < KW_LOCK_LEVEL && state->level >= KW_LOCK_LEVEL) kw_lock_clear_tables(backup);
     backup->level = state->level;
     backup->recovery_epoch++;
     uint64_t floor = kw_meta_version_floor(state), saved_clock = backup->clock;
@@ -143,7 +141,7 @@ static void take_over(struct kw_meta_state *state, struct kw_meta_state *backup)
     if (backup->map->version > 0) backup->map->version = skip_lost_versions(backup->map->version, floor);
     backup->touched = true;
     kw_meta_drop_parts(backup);
-    carry_requests(backup, state);
+    merge_requests(backup, state);
     kw_meta_state_replace(state, backup);
 }
 
@@ -153,13 +151,13 @@ static bool restore(struct kw_meta_state *state) {
     unsigned char *bytes = join_parts(state);
     kw_meta_state_init(&backup);
     int rc = kw_meta_state_load(&backup, bytes, (size_t)state->parts_total, why, sizeof(why));
-    KW_ASSERT(rc != KW_ENOMEM); /* one member must not come to another result than the others */
+    KW_ASSERT(rc != KW_ENOMEM); /* members must not diverge */
     kw_free(bytes);
-    if (rc != 0 || backup.level > state->level) { /* a member that could not load it comes to the same */
+    if (rc != 0 || backup.level > state->level) { /* same result as on a member that cannot load it */
         kw_meta_state_deinit(&backup);
         return false;
     }
-    take_over(state, &backup);
+    activate_backup(state, &backup);
     return true;
 }
 
@@ -172,7 +170,7 @@ void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *
     bool ok = read_part(&part, record);
     if (ok && part.nth == 0) kw_meta_drop_parts(state);
     ok = ok && part.nth == kw_ptable_count(state->parts) && (part.nth == 0 || part.total == state->parts_total);
-    if (ok) keep_part(state, &part);
+    if (ok) store_part(state, &part);
     if (ok && part.nth + 1 == part.parts) ok = restore(state);
     if (!ok) {
         kw_meta_drop_parts(state);

@@ -1,13 +1,10 @@
 /*
- * Linear hashing: buckets are split one by one as the table grows and joined
- * again as it shrinks, so that no operation touches more than a few pages. The
- * number of buckets follows from the bytes in them. Items lie packed, in order
- * of insertion. A large record has a page of its own, to which a small item
- * refers by number; when a large page is removed, the last one takes its
- * number.
+ * Linear hashing: buckets are split one at a time as the table grows and merged as it shrinks, so no operation touches
+ * more than a few pages. The bucket count depends on the stored bytes. Items are packed in insertion order. A large
+ * record has its own page, which a small item references by number. When a large page is removed, the last one takes
+ * its number.
  *
- * Nothing fails. Each operation updates the checksums of the pages that it
- * changed, so that an image can be taken at any time.
+ * No operation fails. Each updates the checksums of the pages that it changed, so an image can be taken at any time.
  */
 #include "raft/state/table.h"
 
@@ -20,15 +17,15 @@
 #include "raft/state/table_internal.h"
 
 enum {
-    FULL = 1280,          /* bytes a bucket, on average, above which one is split */
-    SPARSE = 480,         /* below which two are joined */
-    STEPS_MAX = 2,        /* splits or joins for one change */
-    CURSOR_NTH = 32,      /* bits of a cursor that count the items of a bucket */
+    FULL = 1280,          /* average bytes per bucket above which one is split */
+    SPARSE = 480,         /* average below which two are merged */
+    STEPS_MAX = 2,        /* splits or merges per change */
+    CURSOR_NTH = 32,      /* cursor bits for the position in a bucket */
     HASH_SEED = 0x6b6579, /* "key" */
 };
 
-/* Where a key is, or would be. */
-struct spot {
+/* The position of a key, or where it would be inserted. */
+struct position {
     bool found;
     size_t bucket, at; /* offset on its page */
     uint64_t hash;
@@ -107,7 +104,7 @@ uint64_t kw_ptable_mask(size_t buckets) {
     return mask;
 }
 
-/* Reads an item of a valid page as a record. */
+/* Returns the record for an item of a valid page. */
 static struct kw_ptable_item item_record(const struct kw_ptable *table, const struct kw_item *item) {
     if (!item->large) return item->plain;
     struct kw_ptable_item record;
@@ -122,57 +119,57 @@ static uint64_t item_hash(const struct kw_item *item) {
     return item->large ? item->hash : kw_ptable_hash(item->plain.key, item->plain.key_len);
 }
 
-static bool item_is(const struct kw_ptable *table, const struct kw_item *item, const struct spot *spot, const void *key,
-                    size_t key_len, struct kw_ptable_item *record) {
-    if (item->large ? item->hash != spot->hash : item->plain.key_len != key_len) return false;
+static bool item_is(const struct kw_ptable *table, const struct kw_item *item, const struct position *pos,
+                    const void *key, size_t key_len, struct kw_ptable_item *record) {
+    if (item->large ? item->hash != pos->hash : item->plain.key_len != key_len) return false;
     *record = item_record(table, item);
     return record->key_len == key_len && (key_len == 0 || memcmp(record->key, key, key_len) == 0);
 }
 
-static void find(const struct kw_ptable *table, const void *key, size_t key_len, struct spot *spot) {
-    spot->found = false;
-    spot->hash = kw_ptable_hash(key, key_len);
-    spot->bucket = kw_ptable_bucket(table, spot->hash);
+static void find(const struct kw_ptable *table, const void *key, size_t key_len, struct position *pos) {
+    pos->found = false;
+    pos->hash = kw_ptable_hash(key, key_len);
+    pos->bucket = kw_ptable_bucket(table, pos->hash);
     size_t len;
-    const unsigned char *page = kw_pages_read(&table->buckets, spot->bucket, &len);
-    for (spot->at = 0; spot->at < len; spot->at += spot->item.size) {
-        bool ok = kw_item_read(&spot->item, page + spot->at, len - spot->at);
+    const unsigned char *page = kw_pages_read(&table->buckets, pos->bucket, &len);
+    for (pos->at = 0; pos->at < len; pos->at += pos->item.size) {
+        bool ok = kw_item_read(&pos->item, page + pos->at, len - pos->at);
         KW_ASSERT(ok);
-        spot->found = item_is(table, &spot->item, spot, key, key_len, &spot->record);
-        if (spot->found) return;
+        pos->found = item_is(table, &pos->item, pos, key, key_len, &pos->record);
+        if (pos->found) return;
     }
 }
 
-/* Splits the next bucket in turn. Items keep their order. */
+/* Splits the next bucket. Items keep their order. */
 static void split(struct kw_ptable *table) {
     size_t fresh = table->buckets.count, len;
     table->mask = kw_ptable_mask(fresh + 1);
     size_t from = fresh & (size_t)(table->mask >> 1);
     const unsigned char *page = kw_pages_read(&table->buckets, from, &len);
-    unsigned char *stay = kw_malloc(len), *go = kw_malloc(len);
-    size_t stay_len = 0, go_len = 0;
+    unsigned char *kept = kw_malloc(len), *moved = kw_malloc(len);
+    size_t kept_len = 0, moved_len = 0;
     struct kw_item item;
     for (size_t at = 0; at < len && kw_item_read(&item, page + at, len - at); at += item.size) {
-        bool goes = (item_hash(&item) & table->mask) == fresh;
-        memcpy(goes ? go + go_len : stay + stay_len, page + at, item.size);
-        *(goes ? &go_len : &stay_len) += item.size;
+        bool moves = (item_hash(&item) & table->mask) == fresh;
+        memcpy(moves ? moved + moved_len : kept + kept_len, page + at, item.size);
+        *(moves ? &moved_len : &kept_len) += item.size;
     }
-    KW_ASSERT(stay_len + go_len == len);
-    copy(kw_pages_push(&table->buckets, go_len), go, go_len);
+    KW_ASSERT(kept_len + moved_len == len);
+    copy(kw_pages_push(&table->buckets, moved_len), moved, moved_len);
     kw_pages_seal(&table->buckets, fresh);
-    copy(kw_pages_edit(&table->buckets, from, 0, len, stay_len), stay, stay_len);
+    copy(kw_pages_edit(&table->buckets, from, 0, len, kept_len), kept, kept_len);
     kw_pages_seal(&table->buckets, from);
-    kw_free(stay);
-    kw_free(go);
+    kw_free(kept);
+    kw_free(moved);
 }
 
-/* Joins the last bucket with the one that it was split from. */
-static void join(struct kw_ptable *table) {
+/* Merges the last bucket into the one that it was split from. */
+static void merge(struct kw_ptable *table) {
     size_t last = table->buckets.count - 1, to = last & (size_t)(table->mask >> 1), len, to_len;
     kw_pages_read(&table->buckets, to, &to_len);
     kw_pages_read(&table->buckets, last, &len);
-    unsigned char *room = kw_pages_edit(&table->buckets, to, to_len, 0, len);
-    copy(room, kw_pages_read(&table->buckets, last, &len), len);
+    unsigned char *gap = kw_pages_edit(&table->buckets, to, to_len, 0, len);
+    copy(gap, kw_pages_read(&table->buckets, last, &len), len);
     kw_pages_seal(&table->buckets, to);
     kw_pages_drop(&table->buckets, last);
     table->mask = kw_ptable_mask(last);
@@ -182,27 +179,27 @@ static void balance(struct kw_ptable *table) {
     for (int step = 0; step < STEPS_MAX && table->bytes > table->buckets.count * FULL; step++) split(table);
     for (int step = 0; step < STEPS_MAX && table->buckets.count > 1 && table->bytes < table->buckets.count * SPARSE;
          step++) {
-        join(table);
+        merge(table);
     }
 }
 
-/* Replaces what is at the spot (nothing: at its page's end) by `size` bytes, which the caller writes and seals. */
-static unsigned char *replace(struct kw_ptable *table, const struct spot *spot, size_t size) {
-    size_t old = spot->found ? spot->item.size : 0;
+/* Resizes the item at `pos` to `size` bytes, or appends one if none was found. The caller fills and seals it. */
+static unsigned char *replace(struct kw_ptable *table, const struct position *pos, size_t size) {
+    size_t old = pos->found ? pos->item.size : 0;
     table->bytes += size - old;
-    return kw_pages_edit(&table->buckets, spot->bucket, spot->at, old, size);
+    return kw_pages_edit(&table->buckets, pos->bucket, pos->at, old, size);
 }
 
 /* ---- large records ---- */
 
-/* Has the item that refers to the large page `number` refer to `now`. */
-static void renumber(struct kw_ptable *table, uint32_t number, uint32_t now) {
+/* Repoints the reference to large page `number` at page `new_number`. */
+static void renumber(struct kw_ptable *table, uint32_t number, uint32_t new_number) {
     struct kw_ptable_item record = item_record(table, &(struct kw_item){.large = true, .number = number});
-    struct spot spot;
-    find(table, record.key, record.key_len, &spot);
-    KW_ASSERT(spot.found && spot.item.large && spot.item.number == number);
-    write_reference(replace(table, &spot, KW_ITEM_LARGE_SIZE), spot.hash, now);
-    kw_pages_seal(&table->buckets, spot.bucket);
+    struct position pos;
+    find(table, record.key, record.key_len, &pos);
+    KW_ASSERT(pos.found && pos.item.large && pos.item.number == number);
+    write_reference(replace(table, &pos, KW_ITEM_LARGE_SIZE), pos.hash, new_number);
+    kw_pages_seal(&table->buckets, pos.bucket);
 }
 
 /* Removes a large page. The caller replaces the item that refers to it. */
@@ -212,23 +209,23 @@ static void drop_large(struct kw_ptable *table, uint32_t number) {
     kw_pages_drop(&table->large, number);
 }
 
-static void put_large(struct kw_ptable *table, const struct spot *spot, const struct kw_ptable_item *item) {
+static void put_large(struct kw_ptable *table, const struct position *pos, const struct kw_ptable_item *item) {
     size_t size = KW_LARGE_HEADER + item->key_len + item->value_len, old;
-    if (spot->found && spot->item.large) {
-        kw_pages_read(&table->large, spot->item.number, &old);
-        write_large(kw_pages_edit(&table->large, spot->item.number, 0, old, size), item);
-        kw_pages_seal(&table->large, spot->item.number);
+    if (pos->found && pos->item.large) {
+        kw_pages_read(&table->large, pos->item.number, &old);
+        write_large(kw_pages_edit(&table->large, pos->item.number, 0, old, size), item);
+        kw_pages_seal(&table->large, pos->item.number);
         return;
     }
     size_t number = table->large.count;
     KW_ASSERT(number < UINT32_MAX);
     write_large(kw_pages_push(&table->large, size), item);
     kw_pages_seal(&table->large, number);
-    write_reference(replace(table, spot, KW_ITEM_LARGE_SIZE), spot->hash, (uint32_t)number);
-    kw_pages_seal(&table->buckets, spot->bucket);
+    write_reference(replace(table, pos, KW_ITEM_LARGE_SIZE), pos->hash, (uint32_t)number);
+    kw_pages_seal(&table->buckets, pos->bucket);
 }
 
-/* ---- what others call ---- */
+/* ---- public API ---- */
 
 struct kw_ptable *kw_ptable_new(void) {
     struct kw_ptable *table = kw_calloc(1, sizeof(*table));
@@ -249,7 +246,7 @@ size_t kw_ptable_count(const struct kw_ptable *table) {
 }
 
 size_t kw_ptable_bytes(const struct kw_ptable *table) {
-    return sizeof(*table) + table->buckets.heap + table->large.heap;
+    return sizeof(*table) + table->buckets.heap_bytes + table->large.heap_bytes;
 }
 
 uint64_t kw_ptable_newest(const struct kw_ptable *table) {
@@ -257,10 +254,10 @@ uint64_t kw_ptable_newest(const struct kw_ptable *table) {
 }
 
 bool kw_ptable_get(const struct kw_ptable *table, const void *key, size_t key_len, struct kw_ptable_item *out) {
-    struct spot spot;
-    find(table, key, key_len, &spot);
-    if (spot.found) *out = spot.record;
-    return spot.found;
+    struct position pos;
+    find(table, key, key_len, &pos);
+    if (pos.found) *out = pos.record;
+    return pos.found;
 }
 
 bool kw_ptable_put(struct kw_ptable *table, const void *key, size_t key_len, const void *value, size_t value_len,
@@ -268,35 +265,35 @@ bool kw_ptable_put(struct kw_ptable *table, const void *key, size_t key_len, con
     KW_ASSERT(key_len <= KW_KEY_MAX && value_len <= KW_VALUE_MAX);
     const struct kw_ptable_item item = {key, key_len, value, value_len, version};
     size_t size = KW_ITEM_HEADER + key_len + value_len;
-    struct spot spot;
+    struct position pos;
 
-    find(table, key, key_len, &spot);
+    find(table, key, key_len, &pos);
     if (size > KW_ITEM_SMALL_MAX) {
-        put_large(table, &spot, &item);
+        put_large(table, &pos, &item);
     } else {
-        if (spot.found && spot.item.large) drop_large(table, spot.item.number);
-        write_small(replace(table, &spot, size), &item);
-        kw_pages_seal(&table->buckets, spot.bucket);
+        if (pos.found && pos.item.large) drop_large(table, pos.item.number);
+        write_small(replace(table, &pos, size), &item);
+        kw_pages_seal(&table->buckets, pos.bucket);
     }
-    if (!spot.found) table->count++;
+    if (!pos.found) table->count++;
     if (version > table->newest) table->newest = version;
     balance(table);
-    return spot.found;
+    return pos.found;
 }
 
 bool kw_ptable_delete(struct kw_ptable *table, const void *key, size_t key_len) {
-    struct spot spot;
-    find(table, key, key_len, &spot);
-    if (!spot.found) return false;
-    if (spot.item.large) drop_large(table, spot.item.number);
-    replace(table, &spot, 0);
-    kw_pages_seal(&table->buckets, spot.bucket);
+    struct position pos;
+    find(table, key, key_len, &pos);
+    if (!pos.found) return false;
+    if (pos.item.large) drop_large(table, pos.item.number);
+    replace(table, &pos, 0);
+    kw_pages_seal(&table->buckets, pos.bucket);
     table->count--;
     balance(table);
     return true;
 }
 
-/* A cursor counts items, not bytes, so that one from a stranger cannot lead into the middle of an item. */
+/* The cursor counts items, not bytes, so that an untrusted cursor cannot point into the middle of an item. */
 bool kw_ptable_next(const struct kw_ptable *table, uint64_t *cursor, struct kw_ptable_item *out) {
     uint64_t nth = *cursor & ((UINT64_C(1) << CURSOR_NTH) - 1);
     for (uint64_t bucket = *cursor >> CURSOR_NTH; bucket < table->buckets.count; bucket++, nth = 0) {

@@ -1,9 +1,7 @@
 /*
- * Writes a table as an image and loads it again. The bytes: a header with a
- * checksum, the pages of the buckets, the pages of the large records. Each page
- * has its checksum already, so making an image computes only that of the
- * header. Loading checks all that the operations rely on: each key is there
- * once and in its bucket, and each large page is referred to once.
+ * Serializes and loads a table image: a checksummed header, the bucket pages, then the large-record pages. Pages
+ * already carry checksums, so taking an image computes only the header's. Loading verifies the invariants: each key
+ * appears once and in the right bucket, and each large page is referenced once.
  */
 #include <stdlib.h>
 
@@ -14,10 +12,10 @@
 #include "raft/state/hash.h"
 #include "raft/state/table_internal.h"
 
-/* u32 mark, u32 format, u32 buckets, u32 large pages, u64 records, u64 newest version, u64 checksum of these */
-enum { HEADER = 40, HEADER_SUMMED = 32, MARK = 0x4c42544b /* "KTBL" */, FORMAT = 1 };
+/* u32 magic, u32 format, u32 buckets, u32 large pages, u64 records, u64 newest version, u64 header checksum */
+enum { HEADER = 40, HEADER_SUMMED = 32, MAGIC = 0x4c42544b /* "KTBL" */, FORMAT = 1 };
 
-enum { FEW_ITEMS = 64 }; /* of a page, whose hashes are compared each with each */
+enum { FEW_ITEMS = 64 }; /* up to this many items per page are compared pairwise */
 
 struct kw_ptable_image {
     unsigned char header[HEADER];
@@ -27,13 +25,13 @@ struct kw_ptable_image {
 struct kw_ptable_image *kw_ptable_freeze(struct kw_ptable *table) {
     struct kw_ptable_image *image = kw_malloc(sizeof(*image));
     KW_ASSERT(table->buckets.count <= UINT32_MAX);
-    kw_put32(image->header, MARK);
+    kw_put32(image->header, MAGIC);
     kw_put32(image->header + 4, FORMAT);
     kw_put32(image->header + 8, (uint32_t)table->buckets.count);
     kw_put32(image->header + 12, (uint32_t)table->large.count);
     kw_put64(image->header + 16, table->count);
     kw_put64(image->header + 24, table->newest);
-    kw_put64(image->header + HEADER_SUMMED, kw_hash64(image->header, HEADER_SUMMED, MARK));
+    kw_put64(image->header + HEADER_SUMMED, kw_hash64(image->header, HEADER_SUMMED, MAGIC));
 
     kw_pages_freeze(&table->buckets, &image->buckets);
     kw_pages_freeze(&table->large, &image->large);
@@ -44,8 +42,8 @@ size_t kw_ptable_image_count(const struct kw_ptable_image *image) {
     return 1 + image->buckets.count + image->large.count;
 }
 
-void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_piece *pieces) {
-    pieces[0] = (struct kw_piece){image->header, HEADER};
+void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_pattern_part *pieces) {
+    pieces[0] = (struct kw_pattern_part){image->header, HEADER};
     kw_pages_image_pieces(&image->buckets, pieces + 1);
     kw_pages_image_pieces(&image->large, pieces + 1 + image->buckets.count);
 }
@@ -56,41 +54,41 @@ void kw_ptable_image_free(struct kw_ptable_image *image) {
     kw_free(image);
 }
 
-/* ---- back ---- */
+/* ---- loading ---- */
 
-struct loading {
+struct loader {
     struct kw_ptable *table;
-    unsigned char *referred; /* own; per large page */
+    unsigned char *referenced; /* owned; one flag per large page */
     size_t references;
     size_t items;
-    const char *wrong; /* what is not as it must be */
+    const char *error; /* the reason for a failure */
 };
 
-static bool refuse(struct loading *l, const char *wrong) {
-    l->wrong = wrong;
+static bool reject(struct loader *l, const char *error) {
+    l->error = error;
     return false;
 }
 
-/* One item of bucket `bucket`: its record in `*record`, its hash in `*hash`. */
-static bool check_item(struct loading *l, size_t bucket, const struct kw_item *item, struct kw_ptable_item *record,
+/* Validates an item of `bucket`, and returns its record and hash. */
+static bool check_item(struct loader *l, size_t bucket, const struct kw_item *item, struct kw_ptable_item *record,
                        uint64_t *hash) {
     *record = item->plain;
     if (item->large) {
         size_t len;
-        if (item->number >= l->table->large.count) return refuse(l, "reference to a missing page");
-        if (l->referred[item->number]) return refuse(l, "duplicate reference to a page");
-        l->referred[item->number] = 1;
+        if (item->number >= l->table->large.count) return reject(l, "reference to a missing page");
+        if (l->referenced[item->number]) return reject(l, "duplicate reference to a page");
+        l->referenced[item->number] = 1;
         l->references++;
         const unsigned char *page = kw_pages_read(&l->table->large, item->number, &len);
-        if (!kw_item_read_large(record, page, len)) return refuse(l, "large record with inconsistent lengths");
+        if (!kw_item_read_large(record, page, len)) return reject(l, "large record with inconsistent lengths");
         if (KW_ITEM_HEADER + record->key_len + record->value_len <= KW_ITEM_SMALL_MAX) {
-            return refuse(l, "small record on a large-record page");
+            return reject(l, "small record on a large-record page");
         }
     }
     *hash = kw_ptable_hash(record->key, record->key_len);
-    if (item->large && *hash != item->hash) return refuse(l, "reference to another key's page");
-    if (kw_ptable_bucket(l->table, *hash) != bucket) return refuse(l, "record in the wrong bucket");
-    if (record->version > l->table->newest) return refuse(l, "record version is ahead of the table");
+    if (item->large && *hash != item->hash) return reject(l, "reference to another key's page");
+    if (kw_ptable_bucket(l->table, *hash) != bucket) return reject(l, "record in the wrong bucket");
+    if (record->version > l->table->newest) return reject(l, "record version is ahead of the table");
     return true;
 }
 
@@ -99,8 +97,8 @@ static int by_key(const void *a, const void *b) {
     return kw_bytes_compare(one->key, one->key_len, other->key, other->key_len);
 }
 
-/* Whether a key is there twice. Pages of many items exist only where keys collide. */
-static bool has_double(struct kw_ptable_item *records, const uint64_t *hashes, size_t count) {
+/* Returns true if a key appears twice. A page has many items only when hashes collide. */
+static bool has_duplicate(struct kw_ptable_item *records, const uint64_t *hashes, size_t count) {
     if (count > FEW_ITEMS) {
         qsort(records, count, sizeof(*records), by_key);
         for (size_t i = 1; i < count; i++) {
@@ -116,7 +114,7 @@ static bool has_double(struct kw_ptable_item *records, const uint64_t *hashes, s
     return false;
 }
 
-/* Counts a page's items; false when they do not fill it. */
+/* Counts a page's items. Returns false unless they fill it exactly. */
 static bool count_items(const unsigned char *page, size_t len, size_t *count) {
     struct kw_item item;
     size_t at = 0;
@@ -124,7 +122,7 @@ static bool count_items(const unsigned char *page, size_t len, size_t *count) {
     return at == len;
 }
 
-static int check_bucket(struct loading *l, size_t bucket) {
+static int check_bucket(struct loader *l, size_t bucket) {
     struct kw_ptable_item few_records[FEW_ITEMS], *records = few_records;
     uint64_t few_hashes[FEW_ITEMS], *hashes = few_hashes;
     size_t len, count;
@@ -132,7 +130,7 @@ static int check_bucket(struct loading *l, size_t bucket) {
     int rc = KW_EPROTOCOL;
 
     if (!count_items(page, len, &count)) {
-        l->wrong = "page with inconsistent record lengths";
+        l->error = "page with inconsistent record lengths";
         return rc;
     }
     if (count > FEW_ITEMS) {
@@ -149,8 +147,8 @@ static int check_bucket(struct loading *l, size_t bucket) {
             goto done;
         }
     }
-    if (has_double(records, hashes, count)) {
-        l->wrong = "duplicate key";
+    if (has_duplicate(records, hashes, count)) {
+        l->error = "duplicate key";
         goto done;
     }
     l->items += count;
@@ -162,32 +160,32 @@ done:
     return rc;
 }
 
-static int check_records(struct loading *l) {
+static int check_records(struct loader *l) {
     for (size_t i = 0; i < l->table->buckets.count; i++) {
         int rc = check_bucket(l, i);
         if (rc != 0) return rc;
     }
-    l->wrong = "unreferenced page";
+    l->error = "unreferenced page";
     if (l->references != l->table->large.count) return KW_EPROTOCOL;
-    l->wrong = "record count does not match the header";
+    l->error = "record count does not match the header";
     return l->items == l->table->count ? 0 : KW_EPROTOCOL;
 }
 
-/* Header and pages; the records are checked afterwards. */
-static int load_pages(struct loading *l, const unsigned char *bytes, size_t len, size_t *used) {
+/* Loads the header and pages. The records are validated afterward. */
+static int load_pages(struct loader *l, const unsigned char *bytes, size_t len, size_t *used) {
     struct kw_ptable *table = l->table;
-    l->wrong = "truncated header";
+    l->error = "truncated header";
     if (len < HEADER) return KW_EPROTOCOL;
-    l->wrong = "corrupt header";
-    if (kw_get32(bytes) != MARK || kw_get64(bytes + HEADER_SUMMED) != kw_hash64(bytes, HEADER_SUMMED, MARK)) {
+    l->error = "corrupt header";
+    if (kw_get32(bytes) != MAGIC || kw_get64(bytes + HEADER_SUMMED) != kw_hash64(bytes, HEADER_SUMMED, MAGIC)) {
         return KW_EPROTOCOL;
     }
-    l->wrong = "table has a newer format";
+    l->error = "table has a newer format";
     if (kw_get32(bytes + 4) != FORMAT) return KW_EUNKNOWN;
     size_t buckets = kw_get32(bytes + 8), large = kw_get32(bytes + 12), part;
     table->newest = kw_get64(bytes + 24);
     table->count = (size_t)kw_get64(bytes + 16);
-    l->wrong = "corrupt or truncated page";
+    l->error = "corrupt or truncated page";
     if (buckets == 0 || buckets + large > (len - HEADER) / KW_PAGE_HEADER) return KW_EPROTOCOL;
 
     *used = HEADER;
@@ -202,17 +200,17 @@ static int load_pages(struct loading *l, const unsigned char *bytes, size_t len,
 }
 
 int kw_ptable_load(struct kw_ptable **out, const void *bytes, size_t len, size_t *used, char *why, size_t why_size) {
-    struct loading l = {.wrong = ""};
+    struct loader l = {.error = ""};
     l.table = kw_calloc_try(1, sizeof(*l.table));
     int rc = l.table ? load_pages(&l, bytes, len, used) : KW_ENOMEM;
     if (rc == 0) {
-        l.referred = kw_calloc_try(l.table->large.count, 1);
-        rc = l.referred ? check_records(&l) : KW_ENOMEM;
-        kw_free(l.referred);
+        l.referenced = kw_calloc_try(l.table->large.count, 1);
+        rc = l.referenced ? check_records(&l) : KW_ENOMEM;
+        kw_free(l.referenced);
     }
     if (rc != 0) {
         kw_ptable_free(l.table);
-        return kw_error_explain(rc, why, why_size, "%s", rc == KW_ENOMEM ? kw_error_text(rc) : l.wrong);
+        return kw_error_explain(rc, why, why_size, "%s", rc == KW_ENOMEM ? kw_error_text(rc) : l.error);
     }
     *out = l.table;
     return 0;

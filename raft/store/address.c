@@ -1,6 +1,4 @@
-/*
- * Reads and prints addresses of metadata nodes. A text is accepted whole or not at all; an error comes with its reason.
- */
+/* Parses and formats metadata node addresses and peer lists. Every parse error includes a reason. */
 #include "raft/store/address.h"
 
 #include <stdbool.h>
@@ -14,14 +12,14 @@ enum { PORT_MAX = 65535, QUOTED_MAX = 80 };
 
 static const char separators[] = ", \t\r\n";
 
-static int refuse(char *why, size_t why_size, const char *text, size_t len, const char *reason) {
+static int parse_error(char *why, size_t why_size, const char *text, size_t len, const char *reason) {
     int shown = (int)(len > QUOTED_MAX ? QUOTED_MAX : len);
     return kw_error_explain(KW_EINVALID, why, why_size, "'%.*s': %s", shown, text, reason);
 }
 
 static bool host_char(char c, bool bracketed) {
-    bool word = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
-    return word || c == '.' || c == '-' || c == '_' || (bracketed && (c == ':' || c == '%'));
+    bool alnum = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
+    return alnum || c == '.' || c == '-' || c == '_' || (bracketed && (c == ':' || c == '%'));
 }
 
 static bool host_valid(const char *host, size_t len, bool bracketed) {
@@ -32,7 +30,7 @@ static bool host_valid(const char *host, size_t len, bool bracketed) {
     return true;
 }
 
-/* Returns the number from 1 to `max` that the text consists of, or 0. */
+/* Parses a decimal number from 1 to `max`. Returns 0 if it is invalid. */
 static size_t number_parse(const char *at, const char *end, size_t max) {
     for (const char *digit = at; digit < end; digit++) {
         if (*digit < '0' || *digit > '9') return 0;
@@ -41,8 +39,8 @@ static size_t number_parse(const char *at, const char *end, size_t max) {
     return number <= max ? number : 0;
 }
 
-/* Where the host ends and its colon begins; NULL: nowhere. */
-static const char *host_cut(const char *text, const char *end, bool bracketed) {
+/* Returns the colon that follows the host, or NULL. */
+static const char *find_host_end(const char *text, const char *end, bool bracketed) {
     if (!bracketed) return memchr(text, ':', (size_t)(end - text));
     const char *close = memchr(text, ']', (size_t)(end - text));
     return close && close + 1 < end && close[1] == ':' ? close + 1 : NULL;
@@ -51,21 +49,23 @@ static const char *host_cut(const char *text, const char *end, bool bracketed) {
 int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t len, char *why, size_t why_size) {
     const char *end = text + len;
     bool bracketed = len > 0 && text[0] == '[';
-    const char *colon = host_cut(text, end, bracketed);
-    if (!colon) return refuse(why, why_size, text, len, "expected host:port");
+    const char *colon = find_host_end(text, end, bracketed);
+    if (!colon) return parse_error(why, why_size, text, len, "expected host:port");
     const char *host = bracketed ? text + 1 : text;
     size_t host_len = (size_t)(colon - host) - (bracketed ? 1 : 0);
-    if (!host_valid(host, host_len, bracketed)) return refuse(why, why_size, text, len, "invalid host");
+    if (!host_valid(host, host_len, bracketed)) return parse_error(why, why_size, text, len, "invalid host");
 
     const char *second = memchr(colon + 1, ':', (size_t)(end - colon) - 1);
     unsigned port = (unsigned)number_parse(colon + 1, second ? second : end, PORT_MAX);
     unsigned raft_port = second ? (unsigned)number_parse(second + 1, end, PORT_MAX) : port + KW_META_RAFT_PORT_OFFSET;
-    if (port == 0 || raft_port == 0) return refuse(why, why_size, text, len, "the port must be between 1 and 65535");
+    if (port == 0 || raft_port == 0)
+        return parse_error(why, why_size, text, len, "the port must be between 1 and 65535");
     if (raft_port > PORT_MAX) {
-        return refuse(why, why_size, text, len,
-                      "the default Raft port (port + 10000) exceeds 65535, so use host:port:raftport");
+        return parse_error(why, why_size, text, len,
+                           "the default Raft port (port + 10000) exceeds 65535, so use host:port:raftport");
     }
-    if (raft_port == port) return refuse(why, why_size, text, len, "the Raft port must differ from the client port");
+    if (raft_port == port)
+        return parse_error(why, why_size, text, len, "the Raft port must differ from the client port");
 
     memcpy(out->host, host, host_len);
     out->host[host_len] = '\0';
@@ -75,25 +75,25 @@ int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t 
 }
 
 void kw_meta_address_print(const struct kw_meta_address *address, char out[KW_META_ADDRESS_SIZE]) {
-    const char *form = strchr(address->host, ':') ? "[%s]:%u:%u" : "%s:%u:%u";
-    snprintf(out, KW_META_ADDRESS_SIZE, form, address->host, address->port, address->raft_port);
+    const char *format = strchr(address->host, ':') ? "[%s]:%u:%u" : "%s:%u:%u";
+    snprintf(out, KW_META_ADDRESS_SIZE, format, address->host, address->port, address->raft_port);
 }
 
-/* True when both would listen on one port of one host. */
+/* Returns true if the addresses share a host and a port. */
 static bool collides(const struct kw_meta_address *a, const struct kw_meta_address *b) {
     if (strcmp(a->host, b->host) != 0) return false;
     return a->port == b->port || a->raft_port == b->raft_port || a->port == b->raft_port || a->raft_port == b->port;
 }
 
-static int peer_parse(struct kw_meta_peer *out, const char *word, size_t len, char *why, size_t why_size) {
-    const char *equals = memchr(word, '=', len);
-    if (!equals) return refuse(why, why_size, word, len, "expected id=host:port");
-    out->id = number_parse(word, equals, SIZE_MAX - 1);
-    if (out->id == 0) return refuse(why, why_size, word, len, "the ID must be a positive integer");
-    return kw_meta_address_parse(&out->address, equals + 1, len - (size_t)(equals + 1 - word), why, why_size);
+static int peer_parse(struct kw_meta_peer *out, const char *token, size_t len, char *why, size_t why_size) {
+    const char *equals = memchr(token, '=', len);
+    if (!equals) return parse_error(why, why_size, token, len, "expected id=host:port");
+    out->id = number_parse(token, equals, SIZE_MAX - 1);
+    if (out->id == 0) return parse_error(why, why_size, token, len, "the ID must be a positive integer");
+    return kw_meta_address_parse(&out->address, equals + 1, len - (size_t)(equals + 1 - token), why, why_size);
 }
 
-static const char *clash(const struct kw_meta_peer *list, int count, const struct kw_meta_peer *peer) {
+static const char *find_conflict(const struct kw_meta_peer *list, int count, const struct kw_meta_peer *peer) {
     for (int i = 0; i < count; i++) {
         if (list[i].id == peer->id) return "duplicate ID";
         if (collides(&list[i].address, &peer->address)) return "duplicate address";
@@ -108,12 +108,12 @@ int kw_meta_peers_parse(struct kw_meta_peer out[KW_META_PEERS_MAX], const char *
         struct kw_meta_peer peer = {0};
         int code = peer_parse(&peer, at, len, why, why_size);
         if (code) return code;
-        const char *reason = clash(out, count, &peer);
+        const char *reason = find_conflict(out, count, &peer);
         if (!reason && count == KW_META_PEERS_MAX) reason = "too many peers (the maximum is 9)";
-        if (reason) return refuse(why, why_size, at, len, reason);
+        if (reason) return parse_error(why, why_size, at, len, reason);
         out[count++] = peer;
         at += len;
     }
-    if (count == 0) return refuse(why, why_size, text, strlen(text), "expected id=host:port ...");
+    if (count == 0) return parse_error(why, why_size, text, strlen(text), "expected id=host:port ...");
     return count;
 }

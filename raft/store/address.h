@@ -1,7 +1,6 @@
 /*
- * A metadata node's address: host, client port (RESP) and raft port. As text, in the
- * configuration and in raft's own configuration: "host:port" or "host:port:raftport", an IPv6 host in brackets; the
- * raft port is the client port + 10000 unless it is said. Pure; any thread.
+ * The address of a metadata node: host, client port (RESP) and Raft port. The text form is "host:port[:raftport]", with
+ * IPv6 hosts in brackets. The Raft port defaults to the client port + 10000. No I/O; thread-safe.
  */
 #ifndef KW_RAFT_STORE_ADDRESS_H
 #define KW_RAFT_STORE_ADDRESS_H
@@ -22,12 +21,14 @@ struct kw_meta_peer {
     struct kw_meta_address address;
 };
 
-/* 0, or KW_EINVALID with the reason in `why`. */
+/* Returns 0, or KW_EINVALID with the reason in `why`. */
 int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t len, char *why, size_t why_size);
-/* "host:port:raftport", always whole: what raft's configuration holds. */
+/* Formats the full "host:port:raftport" form, which the Raft configuration stores. */
 void kw_meta_address_print(const struct kw_meta_address *address, char out[KW_META_ADDRESS_SIZE]);
-/* "1=host:port[:raftport] 2=..." separated by blanks or commas: their number, or KW_EINVALID (also: an id or address
- * twice). */
+/*
+ * Parses "1=host:port[:raftport] 2=...", separated by spaces or commas. Returns the number of peers, or KW_EINVALID,
+ * which includes duplicate IDs and addresses.
+ */
 int kw_meta_peers_parse(struct kw_meta_peer out[KW_META_PEERS_MAX], const char *text, char *why, size_t why_size);
 
 #endif

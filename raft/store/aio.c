@@ -1,7 +1,7 @@
 /*
- * libraft calls io_destroy through libc's syscall(3). This file defines syscall() itself, which the linker prefers to
- * the library's, and makes that one call on another thread. The context is idle by then, so it does not matter when it
- * is destroyed. If no thread can be started the call is made at once. All other calls pass through.
+ * Interposes syscall(3), through which libraft calls io_destroy, and runs that call on a detached thread. The AIO
+ * context is already idle, so the timing does not matter. If no thread can be started, the call runs inline. All other
+ * system calls pass through.
  */
 #include "raft/store/aio.h"
 
@@ -39,23 +39,23 @@ static void *destroy_run(void *context) {
     return NULL;
 }
 
-static bool destroy_elsewhere(long context) {
+static bool destroy_async(long context) {
     pthread_attr_t attr;
     pthread_t thread;
     if (pthread_attr_init(&attr)) return false;
     pthread_attr_setdetachstate(&attr, PTHREAD_CREATE_DETACHED);
-    bool begun = pthread_create(&thread, &attr, destroy_run, (void *)(intptr_t)context) == 0;
+    bool started = pthread_create(&thread, &attr, destroy_run, (void *)(intptr_t)context) == 0;
     pthread_attr_destroy(&attr);
-    return begun;
+    return started;
 }
 
-/* Declared as in libc. Always passes six arguments on; a system call with fewer ignores the rest. */
+/* Matches the libc prototype. Always forwards six arguments; the kernel ignores the unused ones. */
 long syscall(long number, ...) {
     long args[6];
     va_list list;
     va_start(list, number);
     for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) args[i] = va_arg(list, long);
     va_end(list);
-    if (number == SYS_io_destroy && atomic_load(&offloaded) && destroy_elsewhere(args[0])) return 0;
+    if (number == SYS_io_destroy && atomic_load(&offloaded) && destroy_async(args[0])) return 0;
     return next_syscall()(number, args[0], args[1], args[2], args[3], args[4], args[5]);
 }

@@ -1,11 +1,11 @@
 /*
- * Moves a slow system call of libraft's to another thread: io_destroy(2), made for each closed log segment and each
- * snapshot, waits 30 to 40 ms for the kernel and would block the loop.
+ * Moves libraft's io_destroy(2) calls to another thread. libraft makes one for each closed log segment and each
+ * snapshot, and each would block the event loop for 30 to 40 ms.
  */
 #ifndef KW_RAFT_STORE_AIO_H
 #define KW_RAFT_STORE_AIO_H
 
-/* To be called once, before libraft runs. */
+/* Enables the offload. Call it before starting libraft. */
 void kw_aio_offload(void);
 
 #endif

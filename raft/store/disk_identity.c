@@ -1,7 +1,6 @@
 /*
- * The identity file: a few lines of text that say to which node the folder
- * belongs, the last one a checksum of the others. It is replaced as a whole: a
- * new file is written, synced and renamed, then the folder is synced.
+ * The identity file records which node owns the data directory. Its last line is a checksum of the others. It is
+ * replaced atomically: write, fsync, rename, then fsync the directory.
  *
  *   keyway-meta 1
  *   id 3
@@ -38,8 +37,8 @@ static size_t print(char out[TEXT_MAX], const struct kw_disk_identity *identity)
     return strlen(out);
 }
 
-/* The value of the line "NAME VALUE" at `*at`, cut off in place; NULL if the line is another. */
-static char *line(char **at, const char *name) {
+/* Consumes the line "NAME VALUE" at `*at` and returns VALUE, terminated in place. Returns NULL for another line. */
+static char *read_field(char **at, const char *name) {
     size_t len = strlen(name);
     char *end = strchr(*at, '\n');
     if (!end || strncmp(*at, name, len) != 0 || (*at)[len] != ' ') return NULL;
@@ -49,29 +48,29 @@ static char *line(char **at, const char *name) {
     return value;
 }
 
-static bool flag(char **at, const char *name, bool *out) {
-    const char *value = line(at, name);
+static bool read_flag(char **at, const char *name, bool *out) {
+    const char *value = read_field(at, name);
     *out = value && strcmp(value, "yes") == 0;
     return value && (*out || strcmp(value, "no") == 0);
 }
 
-/* Accepts exactly what kw_disk_identity_write would write: the parsed values are printed again and compared. */
+/* Accepts only the canonical form: the parsed values are formatted again and compared with the input. */
 static bool parse(const char *text, size_t len, struct kw_disk_identity *out) {
-    char copy[TEXT_MAX + 1], again[TEXT_MAX];
+    char copy[TEXT_MAX + 1], canonical[TEXT_MAX];
     memcpy(copy, text, len);
     copy[len] = '\0';
     char *at = copy;
-    if (!line(&at, "keyway-meta")) return false;
-    const char *id = line(&at, "id");
-    const char *cluster = line(&at, "cluster");
+    if (!read_field(&at, "keyway-meta")) return false;
+    const char *id = read_field(&at, "id");
+    const char *cluster = read_field(&at, "cluster");
     if (!id || !cluster || strlen(cluster) > KW_DISK_CLUSTER_MAX) return false;
-    if (!flag(&at, "begun", &out->begun) || !flag(&at, "retired", &out->retired)) return false;
-    const char *incarnation = line(&at, "incarnation");
+    if (!read_flag(&at, "begun", &out->begun) || !read_flag(&at, "retired", &out->retired)) return false;
+    const char *incarnation = read_field(&at, "incarnation");
     if (!incarnation) return false;
     out->id = strtoull(id, NULL, 10);
     out->incarnation = strtoull(incarnation, NULL, 16);
     snprintf(out->cluster, sizeof(out->cluster), "%s", cluster);
-    return print(again, out) == len && memcmp(again, text, len) == 0;
+    return print(canonical, out) == len && memcmp(canonical, text, len) == 0;
 }
 
 static bool other_version(const char *text, size_t len, unsigned *version) {
@@ -85,15 +84,15 @@ int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct
     unsigned version;
     ssize_t got = kw_file_read_text(dir_fd, KW_DISK_FILE_IDENTITY, text, sizeof(text));
     if (got < 0 && errno == ENOENT) return KW_EUNKNOWN;
-    if (got < 0) return kw_disk_refuse_io(why, "read", KW_DISK_FILE_IDENTITY);
+    if (got < 0) return kw_disk_error_io(why, "read", KW_DISK_FILE_IDENTITY);
     if (parse(text, (size_t)got, out)) return 0;
     if (other_version(text, (size_t)got, &version)) {
-        return kw_disk_refuse(
+        return kw_disk_error(
             why, KW_EINVALID,
             "File %s/%s has format %u, but this version supports format %d. Run the version that wrote it.", why->dir,
             KW_DISK_FILE_IDENTITY, version, FORMAT_VERSION);
     }
-    return kw_disk_refuse_damage(why, KW_DISK_FILE_IDENTITY, 0, "invalid contents or checksum");
+    return kw_disk_error_corrupt(why, KW_DISK_FILE_IDENTITY, 0, "invalid contents or checksum");
 }
 
 int kw_disk_file_replace(int dir_fd, const char *name, const char *text, size_t len) {

@@ -1,7 +1,6 @@
 /*
- * Lists the folder's files by kind, and reads a file. Only names that libraft
- * writes are accepted. libraft itself accepts more ("1-5" is a segment to it):
- * a name that it would read but never writes is refused.
+ * Lists the data directory's files by kind, and reads files. libraft parses names loosely ("1-5" counts as a segment),
+ * so a name that it would read but never writes is rejected.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -18,7 +17,7 @@
 #include "base/file.h"
 #include "raft/store/disk_internal.h"
 
-/* Reads the numbers of a name of this kind as libraft does: how many, and whether the name ends there. */
+/* Parses a file name of this kind the way libraft does. Returns false unless the entire name matches. */
 static bool name_parse(const char *name, enum kw_disk_kind kind, struct kw_disk_file *out) {
     uint64_t *number = out->number;
     int used = 0, matched = 0;
@@ -62,17 +61,17 @@ static void add(struct kw_disk_files *files, const struct kw_disk_file *file) {
     files->file[files->count++] = *file;
 }
 
-static int take_name(void *ctx, const char *name, const struct kw_disk_why *why) {
+static int classify_name(void *ctx, const char *name, const struct kw_disk_why *why) {
     struct kw_disk_list *list = ctx;
     for (enum kw_disk_kind kind = 0; kind < KW_FILE_KINDS; kind++) {
         struct kw_disk_file file;
         char canonical[KW_DISK_NAME_SIZE];
         if (!name_parse(name, kind, &file)) continue;
         kw_disk_file_name(canonical, kind, &file);
-        bool possible = strcmp(canonical, name) == 0;
-        if (kind == KW_FILE_CLOSED) possible = possible && file.number[0] > 0 && file.number[1] >= file.number[0];
-        if (!possible) return kw_disk_refuse_damage(why, name, 0, "invalid file name");
-        add(&list->of[kind], &file);
+        bool valid = strcmp(canonical, name) == 0;
+        if (kind == KW_FILE_CLOSED) valid = valid && file.number[0] > 0 && file.number[1] >= file.number[0];
+        if (!valid) return kw_disk_error_corrupt(why, name, 0, "invalid file name");
+        add(&list->by_kind[kind], &file);
     }
     return 0;
 }
@@ -88,14 +87,14 @@ static int compare(const void *a, const void *b) {
 int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct kw_disk_why *why) {
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    int code = dir ? 0 : kw_disk_refuse_io(why, "list", NULL);
+    int code = dir ? 0 : kw_disk_error_io(why, "list", NULL);
     while (code == 0) {
         errno = 0;
         const struct dirent *entry = readdir(dir);
         if (!entry) break;
         code = fn(ctx, entry->d_name, why);
     }
-    if (code == 0 && errno != 0) code = kw_disk_refuse_io(why, "list", NULL);
+    if (code == 0 && errno != 0) code = kw_disk_error_io(why, "list", NULL);
     if (dir) closedir(dir);
     if (!dir && fd >= 0) close(fd);
     return code;
@@ -103,26 +102,27 @@ int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct k
 
 int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk_why *why) {
     memset(out, 0, sizeof(*out));
-    int code = kw_disk_each_name(dir_fd, take_name, out, why);
+    int code = kw_disk_each_name(dir_fd, classify_name, out, why);
     for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) {
-        if (out->of[kind].count > 1) qsort(out->of[kind].file, out->of[kind].count, sizeof(*out->of[0].file), compare);
+        if (out->by_kind[kind].count > 1)
+            qsort(out->by_kind[kind].file, out->by_kind[kind].count, sizeof(*out->by_kind[0].file), compare);
     }
     return code;
 }
 
 void kw_disk_list_deinit(struct kw_disk_list *list) {
-    for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) kw_free(list->of[kind].file);
+    for (unsigned kind = 0; kind < KW_FILE_KINDS; kind++) kw_free(list->by_kind[kind].file);
 }
 
 int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_bytes *out,
                       const struct kw_disk_why *why) {
-    struct stat facts = {0};
+    struct stat st = {0};
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0 && errno == ENOENT) return KW_EUNKNOWN;
-    int code = fd < 0 || fstat(fd, &facts) != 0 ? KW_EIO : 0;
-    bool regular = S_ISREG(facts.st_mode);
-    if (code == 0 && regular && (uint64_t)facts.st_size <= max) {
-        out->len = (size_t)facts.st_size;
+    int code = fd < 0 || fstat(fd, &st) != 0 ? KW_EIO : 0;
+    bool regular = S_ISREG(st.st_mode);
+    if (code == 0 && regular && (uint64_t)st.st_size <= max) {
+        out->len = (size_t)st.st_size;
         if (out->len > out->cap) {
             out->cap = out->len;
             out->data = kw_realloc(out->data, out->cap);
@@ -134,10 +134,10 @@ int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_b
     }
     int saved = errno;
     if (fd >= 0) close(fd);
-    if (code == KW_EPROTOCOL && !regular) return kw_disk_refuse_damage(why, name, 0, "not a regular file");
-    if (code == KW_EPROTOCOL) return kw_disk_refuse_damage(why, name, max, "the file is too large");
+    if (code == KW_EPROTOCOL && !regular) return kw_disk_error_corrupt(why, name, 0, "not a regular file");
+    if (code == KW_EPROTOCOL) return kw_disk_error_corrupt(why, name, max, "the file is too large");
     if (code == 0) return 0;
-    return kw_disk_refuse(
+    return kw_disk_error(
         why, KW_EIO,
         "Cannot read %s/%s: %s. If the disk has failed, start with an empty data directory on another disk, a new 'id' "
         "and 'join yes'. Then run `keyway-cli meta remove %llu` and `keyway-cli meta add NEW HOST:PORT`.",

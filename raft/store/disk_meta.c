@@ -1,17 +1,14 @@
 /*
- * Checks the files with term and vote, and the snapshots.
+ * Validates the term and vote files, and the snapshots.
  *
- * metadata1 and metadata2, 32 bytes, little endian: format 1, a version that
- * grows by one with each write (odd ones in the first file, even ones in the
- * second), term, vote. They have no checksum, so they are compared with each
- * other and with the log: a node that goes back to an older term or vote may
- * vote twice, and then two leaders can be elected. So a file that is bad or
- * missing is refused unless it never held anything.
+ * metadata1 and metadata2 have 32 little-endian bytes: format 1, version, term, vote. The version increases with each
+ * write; odd versions go to metadata1 and even ones to metadata2. There is no checksum, so the files are compared with
+ * each other and with the log. A node that reverts to an older term or vote could vote twice and elect two leaders. A
+ * corrupt or missing file is therefore rejected unless it never held data.
  *
- * snapshot-TERM-INDEX-TIME holds the state's image, which has a checksum of its
- * own; the file beside it with .meta: format 1, checksum (4 of 8 bytes), index
- * of the configuration, its length, the configuration. libraft silently uses an
- * older snapshot when it cannot read the newest.
+ * snapshot-TERM-INDEX-TIME holds the snapshot image, which has its own checksums. Its .meta file holds format 1, a
+ * checksum (4 of 8 bytes), and the configuration's index, length and data. libraft silently falls back to an older
+ * snapshot if it cannot read the newest.
  */
 #include <string.h>
 #include <sys/stat.h>
@@ -43,7 +40,7 @@ static int metadata_read(struct kw_disk_scan *scan, unsigned nth, struct metadat
     int code = kw_disk_file_read(scan->dir_fd, name, METADATA_BYTES, &scan->bytes, scan->why);
     if (code == KW_EUNKNOWN) return 0;
     if (code) return code;
-    /* Its first write was cut off. libraft forgives the short file but not the one of zeros. */
+    /* The first write was interrupted. libraft tolerates a short file, but not a zero-filled one. */
     if (scan->bytes.len < METADATA_BYTES) return 0;
     if (all_zero(&scan->bytes)) {
         kw_disk_repairs_remove(&scan->repairs, name, "the file was created but never written");
@@ -51,17 +48,17 @@ static int metadata_read(struct kw_disk_scan *scan, unsigned nth, struct metadat
     }
     const uint8_t *at = scan->bytes.data;
     *out = (struct metadata){true, kw_get64(at + 8), kw_get64(at + 16), kw_get64(at + VOTE_AT)};
-    if (kw_get64(at) != FORMAT) return kw_disk_refuse_damage(scan->why, name, 0, "unknown format");
+    if (kw_get64(at) != FORMAT) return kw_disk_error_corrupt(scan->why, name, 0, "unknown format");
     if (out->version == 0 || out->version % 2 != (nth + 1) % 2) {
-        return kw_disk_refuse_damage(scan->why, name, 8, "the version does not match the file name");
+        return kw_disk_error_corrupt(scan->why, name, 8, "the version does not match the file name");
     }
-    if (out->term == 0) return kw_disk_refuse_damage(scan->why, name, 16, "the term is missing");
+    if (out->term == 0) return kw_disk_error_corrupt(scan->why, name, 16, "the term is missing");
     return 0;
 }
 
 /*
- * What the second of two writes in a row can have changed: a new term has no vote yet, and a vote is given once. But
- * libraft stores the vote that it gives as the term, without a vote, and then the vote.
+ * Returns true if `newer` can directly follow `older`. A new term starts without a vote, and a vote never changes.
+ * However, libraft stores a vote in two writes, and the first one clears it.
  */
 static bool is_successor(const struct metadata *older, const struct metadata *newer) {
     if (newer->version != older->version + 1 || newer->term < older->term) return false;
@@ -78,19 +75,19 @@ int kw_disk_scan_metadata(struct kw_disk_scan *scan) {
     scan->log->has_metadata = both[0].written || both[1].written;
     if (!scan->log->has_metadata) return 0;
     if (!both[0].written || (!both[1].written && both[0].version != 1)) {
-        return kw_disk_refuse_damage(scan->why, metadata_names[both[0].written ? 1 : 0], 0,
+        return kw_disk_error_corrupt(scan->why, metadata_names[both[0].written ? 1 : 0], 0,
                                      "the file is missing or truncated and may have held the latest term or vote");
     }
     unsigned newer = both[1].version > both[0].version ? 1 : 0;
     if (both[1].written && !is_successor(&both[!newer], &both[newer])) {
-        return kw_disk_refuse_damage(
+        return kw_disk_error_corrupt(
             scan->why, metadata_names[newer], 8, "inconsistent with %s (versions %llu and %llu, terms %llu and %llu)",
             metadata_names[!newer], (unsigned long long)both[newer].version, (unsigned long long)both[!newer].version,
             (unsigned long long)both[newer].term, (unsigned long long)both[!newer].term);
     }
     if (both[newer].term == both[!newer].term && both[newer].vote == 0 && both[!newer].vote != 0) {
         kw_disk_repairs_add(&scan->repairs, metadata_names[newer],
-                            (struct kw_disk_repair){"", KW_REPAIR_PUT, VOTE_AT, both[!newer].vote,
+                            (struct kw_disk_repair){"", KW_REPAIR_WRITE, VOTE_AT, both[!newer].vote,
                                                     "a rewrite of this term's vote was interrupted"});
     }
     scan->log->term = both[newer].term;
@@ -98,8 +95,8 @@ int kw_disk_scan_metadata(struct kw_disk_scan *scan) {
     return 0;
 }
 
-/* What is wrong with a snapshot's .meta in memory, and where; NULL: nothing. */
-static const char *meta_flaw(const struct kw_disk_bytes *bytes, uint64_t index, uint64_t *at) {
+/* Validates a snapshot's .meta file. Returns NULL, or the problem with its offset in `*at`. */
+static const char *meta_error(const struct kw_disk_bytes *bytes, uint64_t index, uint64_t *at) {
     const uint8_t *head = bytes->data;
     *at = 0;
     if (bytes->len < SNAPSHOT_HEAD_BYTES) return "the file is too short";
@@ -114,40 +111,37 @@ static const char *meta_flaw(const struct kw_disk_bytes *bytes, uint64_t index, 
     return kw_get64(head + 16) > index ? "the configuration is newer than the snapshot" : NULL;
 }
 
-/* 0; KW_EPROTOCOL, KW_EIO with the reason in `why`. */
+/* Returns 0, KW_EPROTOCOL or KW_EIO. */
 static int snapshot_check(struct kw_disk_scan *scan, const struct kw_disk_file *file) {
     char name[KW_DISK_NAME_SIZE];
-    struct stat facts;
+    struct stat st;
     uint64_t at;
     kw_disk_file_name(name, KW_FILE_SNAPSHOT, file);
-    if (fstatat(scan->dir_fd, name, &facts, 0) != 0) return kw_disk_refuse_io(scan->why, "read", name);
-    if (!S_ISREG(facts.st_mode)) return kw_disk_refuse_damage(scan->why, name, 0, "not a regular file");
-    if (facts.st_size == 0) return kw_disk_refuse_damage(scan->why, name, 0, "the file is empty");
+    if (fstatat(scan->dir_fd, name, &st, 0) != 0) return kw_disk_error_io(scan->why, "read", name);
+    if (!S_ISREG(st.st_mode)) return kw_disk_error_corrupt(scan->why, name, 0, "not a regular file");
+    if (st.st_size == 0) return kw_disk_error_corrupt(scan->why, name, 0, "the file is empty");
     kw_disk_file_name(name, KW_FILE_SNAPSHOT_META, file);
     int code = kw_disk_file_read(scan->dir_fd, name, SNAPSHOT_HEAD_BYTES + CONFIGURATION_MAX, &scan->bytes, scan->why);
-    if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "the file has disappeared");
+    if (code == KW_EUNKNOWN) return kw_disk_error_corrupt(scan->why, name, 0, "the file has disappeared");
     if (code) return code;
-    const char *flaw = meta_flaw(&scan->bytes, file->number[1], &at);
-    return flaw ? kw_disk_refuse_damage(scan->why, name, at, "%s", flaw) : 0;
+    const char *error = meta_error(&scan->bytes, file->number[1], &at);
+    return error ? kw_disk_error_corrupt(scan->why, name, at, "%s", error) : 0;
 }
 
-static bool has(const struct kw_disk_files *files, const struct kw_disk_file *file) {
+static bool contains(const struct kw_disk_files *files, const struct kw_disk_file *file) {
     for (size_t i = 0; i < files->count; i++) {
         if (memcmp(files->file[i].number, file->number, sizeof(file->number)) == 0) return true;
     }
     return false;
 }
 
-/*
- * The newest snapshot of which both files are there. The older one is only looked at by libraft when the newest is bad:
- * no reason to refuse.
- */
+/* Validates the newest snapshot that has both files. libraft ignores older ones if that one is valid. */
 int kw_disk_scan_snapshots(struct kw_disk_scan *scan) {
-    const struct kw_disk_files *metas = &scan->list.of[KW_FILE_SNAPSHOT_META];
-    const struct kw_disk_files *images = &scan->list.of[KW_FILE_SNAPSHOT];
+    const struct kw_disk_files *metas = &scan->list.by_kind[KW_FILE_SNAPSHOT_META];
+    const struct kw_disk_files *images = &scan->list.by_kind[KW_FILE_SNAPSHOT];
     for (size_t i = metas->count; i > 0; i--) {
         const struct kw_disk_file *file = &metas->file[i - 1];
-        if (!has(images, file)) continue;
+        if (!contains(images, file)) continue;
         int code = snapshot_check(scan, file);
         if (code) return code;
         scan->log->snapshot_term = file->number[0];

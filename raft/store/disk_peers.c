@@ -1,14 +1,13 @@
 /*
- * Records which data folder (incarnation) each other node has: a text file with
- * a line for each id that this node has ever connected with, the last line a
- * checksum of the others. Replaced as a whole, like the identity.
+ * The peers file records the incarnation of every node that this node has ever connected with. Its last line is a
+ * checksum of the others. It is replaced atomically, like the identity file.
  *
  *   keyway-meta-peers 1
  *   2 0123456789abcdef
  *   check 8c0ffee1
  *
- * A line is never removed or changed. If the file is lost this node accepts each peer once more; the other nodes still
- * have theirs.
+ * Entries never change. If the file is lost, this node trusts each peer on first use again, but the other nodes keep
+ * their records.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -38,9 +37,9 @@ static void add(struct kw_disk_peers *peers, uint64_t id, uint64_t incarnation) 
     peers->peer[peers->count++] = (struct kw_disk_peer){id, incarnation};
 }
 
-/* Accepts exactly what this node would write. */
+/* Accepts only the canonical form that this node writes. */
 static bool parse(struct kw_disk_peers *out, const struct kw_disk_bytes *bytes) {
-    struct kw_str text = {0}, again = {0};
+    struct kw_str text = {0}, canonical = {0};
     uint64_t id, incarnation;
     kw_str_append(&text, bytes->data, bytes->len);
     const char *at = strchr(text.data, '\n');
@@ -49,10 +48,10 @@ static bool parse(struct kw_disk_peers *out, const struct kw_disk_bytes *bytes) 
         add(out, id, incarnation);
         at = strchr(at + 1, '\n');
     }
-    print(&again, out);
-    bool same = again.len == bytes->len && memcmp(again.data, bytes->data, again.len) == 0;
+    print(&canonical, out);
+    bool same = canonical.len == bytes->len && memcmp(canonical.data, bytes->data, canonical.len) == 0;
     kw_str_deinit(&text);
-    kw_str_deinit(&again);
+    kw_str_deinit(&canonical);
     return same;
 }
 
@@ -60,7 +59,7 @@ int kw_disk_peers_read(int dir_fd, struct kw_disk_peers *out, const struct kw_di
     struct kw_disk_bytes bytes = {0};
     int code = kw_disk_file_read(dir_fd, KW_DISK_FILE_PEERS, FILE_MAX_BYTES, &bytes, why);
     if (code == 0 && !parse(out, &bytes)) {
-        code = kw_disk_refuse_damage(why, KW_DISK_FILE_PEERS, 0, "invalid contents or checksum");
+        code = kw_disk_error_corrupt(why, KW_DISK_FILE_PEERS, 0, "invalid contents or checksum");
     }
     kw_free(bytes.data);
     return code == KW_EUNKNOWN ? 0 : code;
@@ -78,7 +77,7 @@ int kw_disk_peer_check(const struct kw_disk *disk, uint64_t id, uint64_t incarna
     return KW_EUNKNOWN;
 }
 
-int kw_disk_peer_note(struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
+int kw_disk_peer_record(struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
     struct kw_disk_peers *peers = &disk->peers;
     struct kw_str text = {0};
     int code = kw_disk_peer_check(disk, id, incarnation);

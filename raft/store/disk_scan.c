@@ -1,17 +1,13 @@
 /*
- * Checks the log as a whole: the snapshot, the closed segments and the open
- * ones, in this order, must hold every entry once. libraft checks less, and
- * what it does find ends in an error without explanation, or in a crash.
+ * Validates the entire log: the snapshot, closed segments and open segments must form one contiguous sequence of
+ * entries. libraft checks less, and reports what it finds with an unexplained error or a crash.
  *
- * Repaired here, since a crash of the node can leave it and libraft would not
- * start, although nothing is lost:
- *   - a rest of 8 bytes at the end of a full open segment (cut);
- *   - an open segment whose first write was torn in its first sector (cut);
- *   - a segment cut short beside its original, when the removal of the log's
- *     end was interrupted (the shorter one is removed);
- *   - segments that a snapshot from the leader has replaced, when their removal
- *     was interrupted (removed). Left alone they would be given the numbers of
- *     other entries later.
+ * A crash can leave these states, which lose no data but stop libraft from starting. They are repaired here:
+ *   - 8 unused bytes at the end of a full open segment (truncated);
+ *   - an open segment whose first write was torn in its first sector (truncated);
+ *   - a shortened copy of a segment next to the original, after an interrupted log truncation (the copy is deleted);
+ *   - segments that a snapshot from the leader replaced, after an interrupted cleanup (deleted, because they would
+ *     later be assigned the indexes of other entries).
  */
 #include <inttypes.h>
 #include <string.h>
@@ -21,7 +17,7 @@
 #include "base/log.h"
 #include "raft/store/disk_internal.h"
 
-/* libraft writes segments of 8 MiB; twice that bounds the memory. */
+/* libraft writes 8 MiB segments. Twice that bounds memory use. */
 enum { SEGMENT_MAX = 16 * 1024 * 1024 };
 
 static int segment_read(struct kw_disk_scan *scan, enum kw_disk_kind kind, const struct kw_disk_file *file,
@@ -29,27 +25,27 @@ static int segment_read(struct kw_disk_scan *scan, enum kw_disk_kind kind, const
     *out = (struct kw_segment){0};
     kw_disk_file_name(name, kind, file);
     int code = kw_disk_file_read(scan->dir_fd, name, SEGMENT_MAX, &scan->bytes, scan->why);
-    if (code == KW_EUNKNOWN) return kw_disk_refuse_damage(scan->why, name, 0, "the file has disappeared");
+    if (code == KW_EUNKNOWN) return kw_disk_error_corrupt(scan->why, name, 0, "the file has disappeared");
     if (code) return code;
     kw_segment_check(out, scan->bytes.data, scan->bytes.len, kind == KW_FILE_OPEN);
-    if (out->verdict != KW_SEGMENT_CORRUPT) return 0;
-    return kw_disk_refuse_damage(scan->why, name, out->at, "%s", out->what);
+    if (out->status != KW_SEGMENT_CORRUPT) return 0;
+    return kw_disk_error_corrupt(scan->why, name, out->at, "%s", out->error);
 }
 
-/* The entries of the segment in memory follow those so far. */
+/* Checks that the segment in memory continues the log, and advances the last index and term. */
 static int entries_follow(struct kw_disk_scan *scan, const char *name, const struct kw_segment *segment) {
     struct kw_disk_log *log = scan->log;
     uint64_t term = 0, first = log->last + 1, last = log->last + segment->entries;
     if (segment->entries == 0) return 0;
     if (segment->first_term < log->last_term) {
-        return kw_disk_refuse_damage(scan->why, name, 0,
+        return kw_disk_error_corrupt(scan->why, name, 0,
                                      "the first entry has term %llu, but the previous entry has term %llu",
                                      (unsigned long long)segment->first_term, (unsigned long long)log->last_term);
     }
     if (log->snapshot_index >= first && log->snapshot_index <= last) {
         kw_segment_digest(scan->bytes.data, scan->bytes.len, log->snapshot_index - log->last, &term);
         if (term != log->snapshot_term) {
-            return kw_disk_refuse_damage(scan->why, name, 0, "entry %llu has term %llu, but its snapshot has term %llu",
+            return kw_disk_error_corrupt(scan->why, name, 0, "entry %llu has term %llu, but its snapshot has term %llu",
                                          (unsigned long long)log->snapshot_index, (unsigned long long)term,
                                          (unsigned long long)log->snapshot_term);
         }
@@ -66,14 +62,14 @@ static int closed_check(struct kw_disk_scan *scan, const struct kw_disk_file *fi
     if (code) return code;
     uint64_t expected = file->number[1] - file->number[0] + 1;
     if (segment.entries != expected) {
-        return kw_disk_refuse_damage(scan->why, name, segment.at,
+        return kw_disk_error_corrupt(scan->why, name, segment.at,
                                      "the entry count is %llu, but the file name indicates %llu",
                                      (unsigned long long)segment.entries, (unsigned long long)expected);
     }
     return entries_follow(scan, name, &segment);
 }
 
-/* The digest of the first entries of a closed segment that must be whole. */
+/* Computes the digest of the first `entries` entries of a closed segment. */
 static int closed_digest(struct kw_disk_scan *scan, const struct kw_disk_file *file, uint64_t entries,
                          uint32_t *digest) {
     char name[KW_DISK_NAME_SIZE];
@@ -81,14 +77,14 @@ static int closed_digest(struct kw_disk_scan *scan, const struct kw_disk_file *f
     uint64_t term;
     int code = segment_read(scan, KW_FILE_CLOSED, file, name, &segment);
     if (code) return code;
-    if (segment.entries < entries) return kw_disk_refuse_damage(scan->why, name, segment.at, "entries are missing");
+    if (segment.entries < entries) return kw_disk_error_corrupt(scan->why, name, segment.at, "entries are missing");
     *digest = kw_segment_digest(scan->bytes.data, scan->bytes.len, entries, &term);
     return 0;
 }
 
-/* Two segments that begin alike: the one that was cut short and its original, or nonsense. */
-static int twins_check(struct kw_disk_scan *scan, const struct kw_disk_file *shorter,
-                       const struct kw_disk_file *longer) {
+/* Checks two segments with the same first index. The shorter one must be a prefix of the longer one. */
+static int duplicates_check(struct kw_disk_scan *scan, const struct kw_disk_file *shorter,
+                            const struct kw_disk_file *longer) {
     char name[KW_DISK_NAME_SIZE];
     uint64_t entries = shorter->number[1] - shorter->number[0] + 1;
     uint32_t of_shorter = 0, of_longer = 0;
@@ -97,28 +93,28 @@ static int twins_check(struct kw_disk_scan *scan, const struct kw_disk_file *sho
     if (code) return code;
     kw_disk_file_name(name, KW_FILE_CLOSED, shorter);
     if (of_shorter != of_longer) {
-        return kw_disk_refuse_damage(scan->why, name, 0,
+        return kw_disk_error_corrupt(scan->why, name, 0,
                                      "another segment starts at the same index with different entries");
     }
     kw_disk_repairs_remove(&scan->repairs, name, "the segment that it was meant to replace still exists");
     return 0;
 }
 
-/* Sees to it that no two segments overlap, taking out those that are on their way to replace another. */
+/* Rejects overlapping segments, except for copies left by an interrupted truncation, which it drops. */
 static int closed_overlaps(struct kw_disk_scan *scan) {
-    struct kw_disk_files *closed = &scan->list.of[KW_FILE_CLOSED];
+    struct kw_disk_files *closed = &scan->list.by_kind[KW_FILE_CLOSED];
     size_t kept = 0;
     for (size_t i = 0; i < closed->count; i++) {
         const struct kw_disk_file file = closed->file[i];
-        const struct kw_disk_file *before = kept > 0 ? &closed->file[kept - 1] : NULL;
-        if (before && before->number[0] == file.number[0]) {
-            int code = twins_check(scan, before, &file);
+        const struct kw_disk_file *prev = kept > 0 ? &closed->file[kept - 1] : NULL;
+        if (prev && prev->number[0] == file.number[0]) {
+            int code = duplicates_check(scan, prev, &file);
             if (code) return code;
             kept--;
-        } else if (before && before->number[1] >= file.number[0]) {
+        } else if (prev && prev->number[1] >= file.number[0]) {
             char name[KW_DISK_NAME_SIZE];
             kw_disk_file_name(name, KW_FILE_CLOSED, &file);
-            return kw_disk_refuse_damage(scan->why, name, 0, "its entries overlap the previous segment");
+            return kw_disk_error_corrupt(scan->why, name, 0, "its entries overlap the previous segment");
         }
         closed->file[kept++] = file;
     }
@@ -126,7 +122,7 @@ static int closed_overlaps(struct kw_disk_scan *scan) {
     return 0;
 }
 
-/* The first of the closed segments that reach without a gap to the last one. */
+/* Returns the index of the first closed segment after the last gap. */
 static size_t chain_begin(const struct kw_disk_files *closed) {
     size_t i = closed->count - 1;
     while (i > 0 && closed->file[i - 1].number[1] + 1 == closed->file[i].number[0]) i--;
@@ -134,7 +130,7 @@ static size_t chain_begin(const struct kw_disk_files *closed) {
 }
 
 static void closed_drop_all(struct kw_disk_scan *scan) {
-    struct kw_disk_files *closed = &scan->list.of[KW_FILE_CLOSED];
+    struct kw_disk_files *closed = &scan->list.by_kind[KW_FILE_CLOSED];
     char name[KW_DISK_NAME_SIZE];
     for (size_t i = 0; i < closed->count; i++) {
         kw_disk_file_name(name, KW_FILE_CLOSED, &closed->file[i]);
@@ -146,7 +142,7 @@ static void closed_drop_all(struct kw_disk_scan *scan) {
 
 static int closed_scan(struct kw_disk_scan *scan) {
     struct kw_disk_log *log = scan->log;
-    const struct kw_disk_files *closed = &scan->list.of[KW_FILE_CLOSED];
+    const struct kw_disk_files *closed = &scan->list.by_kind[KW_FILE_CLOSED];
     log->first = log->snapshot_index + 1;
     log->last = log->snapshot_index;
     log->last_term = log->snapshot_term;
@@ -156,14 +152,13 @@ static int closed_scan(struct kw_disk_scan *scan) {
         closed_drop_all(scan);
         return 0;
     }
-    /* If there is a gap in the log that a snapshot covers, segments before it are useless. Without a snapshot a gap is
-     * an error. */
+    /* Segments before a gap are ignored if the snapshot covers the gap. Any other gap is an error. */
     size_t begin = chain_begin(closed);
     uint64_t first = closed->file[begin].number[0];
     if (first > log->snapshot_index + 1) {
         char name[KW_DISK_NAME_SIZE];
         kw_disk_file_name(name, KW_FILE_CLOSED, &closed->file[begin]);
-        return kw_disk_refuse_damage(
+        return kw_disk_error_corrupt(
             scan->why, name, 0, "the preceding entries %llu to %llu are missing",
             (unsigned long long)(begin > 0 ? closed->file[begin - 1].number[1] + 1 : log->snapshot_index + 1),
             (unsigned long long)(first - 1));
@@ -175,10 +170,10 @@ static int closed_scan(struct kw_disk_scan *scan) {
     return code;
 }
 
-/* Open segments are used in the order of their numbers: nothing may follow one that is unused, torn or gone. */
+/* Open segments are filled in order, so no data may follow an unused, torn or missing one. */
 struct open_order {
     uint64_t counter;
-    const char *ended; /* why nothing may follow */
+    const char *ended; /* why no more data may follow, or NULL */
 };
 
 static int open_check(struct kw_disk_scan *scan, const struct kw_disk_file *file, struct open_order *order) {
@@ -189,10 +184,10 @@ static int open_check(struct kw_disk_scan *scan, const struct kw_disk_file *file
     if (order->counter > 0 && file->number[0] != order->counter + 1)
         order->ended = "the previous open segment is missing";
     order->counter = file->number[0];
-    bool used = segment.entries > 0 || segment.verdict == KW_SEGMENT_TORN;
+    bool used = segment.entries > 0 || segment.status == KW_SEGMENT_TORN;
     if (used && order->ended)
-        return kw_disk_refuse_damage(scan->why, name, 0, "the segment is in use although %s", order->ended);
-    if (segment.verdict == KW_SEGMENT_TORN) {
+        return kw_disk_error_corrupt(scan->why, name, 0, "the segment is in use although %s", order->ended);
+    if (segment.status == KW_SEGMENT_TORN) {
         order->ended = "the previous segment ends in a torn write";
         kw_log(KW_LOG_NOTICE,
                "Segment %s ends at byte %" PRIu64
@@ -203,15 +198,15 @@ static int open_check(struct kw_disk_scan *scan, const struct kw_disk_file *file
     }
     if (segment.keep != scan->bytes.len) {
         kw_disk_repairs_add(&scan->repairs, name,
-                            (struct kw_disk_repair){.kind = KW_REPAIR_CUT,
-                                                    .place = segment.keep,
+                            (struct kw_disk_repair){.kind = KW_REPAIR_TRUNCATE,
+                                                    .offset = segment.keep,
                                                     .reason = "libraft cannot read the data after the last entry"});
     }
     return entries_follow(scan, name, &segment);
 }
 
 static int open_scan(struct kw_disk_scan *scan) {
-    const struct kw_disk_files *open = &scan->list.of[KW_FILE_OPEN];
+    const struct kw_disk_files *open = &scan->list.by_kind[KW_FILE_OPEN];
     struct open_order order = {.ended = scan->replaced ? "the closed segments end before the snapshot" : NULL};
     int code = 0;
     for (size_t i = 0; code == 0 && i < open->count; i++) code = open_check(scan, &open->file[i], &order);
@@ -219,15 +214,15 @@ static int open_scan(struct kw_disk_scan *scan) {
 }
 
 /*
- * Finds snapshot images without their .meta, which libraft would silently remove. The .meta is written first and
- * removed first: so if such an image is newer than everything else, its .meta was lost.
+ * Detects a snapshot image without its .meta file, which libraft would silently delete. The .meta file is written first
+ * and deleted first, so an orphan that is newer than the log means that it was lost.
  */
 static int orphans_check(struct kw_disk_scan *scan) {
-    const struct kw_disk_files *images = &scan->list.of[KW_FILE_SNAPSHOT];
+    const struct kw_disk_files *images = &scan->list.by_kind[KW_FILE_SNAPSHOT];
     char name[KW_DISK_NAME_SIZE];
     if (images->count == 0 || images->file[images->count - 1].number[1] <= scan->log->last) return 0;
     kw_disk_file_name(name, KW_FILE_SNAPSHOT_META, &images->file[images->count - 1]);
-    return kw_disk_refuse_damage(scan->why, name, 0, "the file is missing, and the log ends at entry %llu",
+    return kw_disk_error_corrupt(scan->why, name, 0, "the file is missing, and the log ends at entry %llu",
                                  (unsigned long long)scan->log->last);
 }
 
@@ -235,10 +230,10 @@ static int terms_check(struct kw_disk_scan *scan) {
     const struct kw_disk_log *log = scan->log;
     uint64_t term = log->last_term > log->snapshot_term ? log->last_term : log->snapshot_term;
     if (log->has_log && !log->has_metadata) {
-        return kw_disk_refuse_damage(scan->why, "metadata1 and metadata2", 0, "both files are missing");
+        return kw_disk_error_corrupt(scan->why, "metadata1 and metadata2", 0, "both files are missing");
     }
     if (log->has_log && log->term < term) {
-        return kw_disk_refuse_damage(scan->why, "metadata1 and metadata2", 16,
+        return kw_disk_error_corrupt(scan->why, "metadata1 and metadata2", 16,
                                      "term %llu is older than the last entry's term %llu",
                                      (unsigned long long)log->term, (unsigned long long)term);
     }

@@ -1,22 +1,17 @@
 /*
- * Checks one segment of libraft's log, in memory: whole, torn, or damaged.
+ * Classifies one segment of libraft's log as valid, torn or corrupt. No I/O. The layout is little-endian:
  *
- *   8 bytes   format, 1
- *   batches:  4 checksum of the header, 4 checksum of the data,
- *             header: 8 number of entries, and for each 8 term, 1 type, 3 unused, 4 length of its data
- *             data of the entries, one behind the other; lengths are multiples of 8
+ *   u64 format (1)
+ *   batches: u32 header checksum, u32 data checksum
+ *            header: u64 entry count; per entry u64 term, u8 type, 3 unused bytes, u32 data length
+ *            the data of each entry; lengths are multiples of 8
  *
- * All numbers little endian. A closed segment ends with its last batch. An open
- * one was filled with zeros before use; batches are written into it in whole
- * blocks, the next write begins when the last one has ended. So a crash leaves
- * at most one torn write, at the end, and its entries were not acknowledged.
+ * A closed segment ends with its last batch. An open segment is zero-filled before use and written in full blocks, one
+ * write at a time. A crash therefore leaves at most one torn write, at the end, whose entries were not acknowledged.
  *
- * libraft drops everything from the first bad batch of an open segment on,
- * acknowledged or not. Here a bad batch counts as torn only if whole sectors of
- * it are missing (zeros), since a disk writes a sector or does not, and if
- * nothing follows it. If all of its sectors are there it was damaged.
- *
- * Pure; nothing can fail. Reads no byte outside of what it was given.
+ * libraft discards everything from the first bad batch of an open segment, even acknowledged entries. Sector writes are
+ * atomic, so this code treats a bad batch as torn only if entire sectors of it are zero and nothing follows it. Any
+ * other bad batch is corruption.
  */
 #include <string.h>
 
@@ -32,23 +27,23 @@ enum {
     ENTRY_BYTES = 16,
     ALIGN = 8,
     SECTOR = 512,
-    COUNT_MAX = 8 * 1024 * 1024 / 32, /* libraft's own bound */
+    COUNT_MAX = 8 * 1024 * 1024 / 32, /* libraft's limit */
     COUNT_BITS = 18,
-    SEARCH_BUDGET = 1 << 20, /* entries and words looked at in the search for a good batch */
+    SEARCH_BUDGET = 1 << 20, /* entries examined when searching for a valid batch */
 };
 
 enum batch_state {
     BATCH_GOOD,
-    BATCH_SHORT,  /* does not fit into the file */
-    BATCH_NONE,   /* says that it has no entries */
-    BATCH_COUNT,  /* has more than libraft writes */
-    BATCH_HEADER, /* checksum of the header */
-    BATCH_ENTRY,  /* the header's checksum is right, what it says is not possible */
-    BATCH_DATA,   /* checksum of the data */
+    BATCH_SHORT,  /* extends past the end of the file */
+    BATCH_NONE,   /* entry count is 0 */
+    BATCH_COUNT,  /* entry count is too large */
+    BATCH_HEADER, /* header checksum mismatch */
+    BATCH_ENTRY,  /* valid header checksum, but an invalid entry */
+    BATCH_DATA,   /* data checksum mismatch */
 };
 
 struct batch {
-    size_t at, header, header_end, end; /* valid as far as `state` says */
+    size_t at, header, header_end, end; /* offsets; set as far as parsing succeeded */
     uint64_t count;
 };
 
@@ -64,12 +59,12 @@ static uint32_t entry_length(const uint8_t *entry) {
     return kw_get32(entry + 12);
 }
 
-/* libraft's types: command, barrier, change. */
-static bool entry_is_possible(const uint8_t *entry) {
+/* libraft's entry types are command, barrier and configuration change. */
+static bool entry_is_valid(const uint8_t *entry) {
     return entry[8] >= 1 && entry[8] <= 3 && entry_term(entry) > 0 && entry_length(entry) % ALIGN == 0;
 }
 
-/* The places that the batch at `at` claims, up to the end of its header. */
+/* Locates the header of the batch at `at`. */
 static enum batch_state batch_frame(const uint8_t *bytes, size_t len, size_t at, struct batch *out) {
     out->at = at;
     out->header = at + CHECKSUM_BYTES;
@@ -81,12 +76,12 @@ static enum batch_state batch_frame(const uint8_t *bytes, size_t len, size_t at,
     return out->header_end > len ? BATCH_SHORT : BATCH_GOOD;
 }
 
-/* Where the data of its entries ends; false: not in this file, or an entry is not possible. */
+/* Computes the end of the batch's data. Returns false if an entry is invalid or extends past the file. */
 static bool batch_extent(const uint8_t *bytes, size_t len, struct batch *batch) {
     batch->end = batch->header_end;
     for (uint64_t i = 0; i < batch->count; i++) {
         const uint8_t *entry = entry_at(bytes, batch, i);
-        if (!entry_is_possible(entry) || entry_length(entry) > len - batch->end) return false;
+        if (!entry_is_valid(entry) || entry_length(entry) > len - batch->end) return false;
         batch->end += entry_length(entry);
     }
     return true;
@@ -108,7 +103,7 @@ static enum batch_state batch_read(const uint8_t *bytes, size_t len, size_t at, 
     return data_matches(bytes, out) ? BATCH_GOOD : BATCH_DATA;
 }
 
-/* First byte in [from, to) that is not zero; `to` if there is none. */
+/* Returns the offset of the first nonzero byte in [from, to), or `to`. */
 static size_t find_nonzero(const uint8_t *bytes, size_t from, size_t to) {
     static const uint8_t zeros[4096];
     while (to - from >= sizeof(zeros) && memcmp(bytes + from, zeros, sizeof(zeros)) == 0) from += sizeof(zeros);
@@ -116,10 +111,7 @@ static size_t find_nonzero(const uint8_t *bytes, size_t from, size_t to) {
     return from;
 }
 
-/*
- * Is a sector of [from, to) without anything of the write that begins at `begin`? What lies before `begin` in the first
- * sector was there already.
- */
+/* Returns true if a sector in [from, to) is all zeros, ignoring bytes before `begin`, which predate the write. */
 static bool misses_sector(const uint8_t *bytes, size_t len, size_t begin, size_t from, size_t to) {
     for (size_t sector = from / SECTOR * SECTOR; sector < to; sector += SECTOR) {
         size_t first = sector < begin ? begin : sector;
@@ -129,24 +121,24 @@ static bool misses_sector(const uint8_t *bytes, size_t len, size_t begin, size_t
     return false;
 }
 
-/* Is there a good batch at or behind `from`? Also true when it costs too much to tell. */
+/* Returns true if a valid batch starts at or after `from`, or if the search exceeds its budget. */
 static bool good_batch_follows(const uint8_t *bytes, size_t len, size_t from) {
     uint64_t spent = 0;
     struct batch batch;
     for (size_t at = from; at < len && spent < SEARCH_BUDGET; at += ALIGN) {
-        if (batch_frame(bytes, len, at, &batch) != BATCH_GOOD || !entry_is_possible(entry_at(bytes, &batch, 0))) {
+        if (batch_frame(bytes, len, at, &batch) != BATCH_GOOD || !entry_is_valid(entry_at(bytes, &batch, 0))) {
             continue;
         }
-        bool possible = batch_extent(bytes, len, &batch);
+        bool valid = batch_extent(bytes, len, &batch);
         spent += batch.count;
-        if (!possible) continue;
+        if (!valid) continue;
         spent += batch.count;
         if (header_matches(bytes, &batch)) return true;
     }
     return spent >= SEARCH_BUDGET;
 }
 
-/* The one damage to a header that can make it look torn: its number of entries, by one bit. */
+/* Detects a single bit flip in the entry count, the only header corruption that can resemble a torn write. */
 static bool count_was_flipped(const uint8_t *bytes, size_t len, const struct batch *bad) {
     for (unsigned bit = 0; bit < COUNT_BITS; bit++) {
         struct batch batch = *bad;
@@ -162,24 +154,24 @@ static bool count_was_flipped(const uint8_t *bytes, size_t len, const struct bat
     return false;
 }
 
-/* What is wrong with the bad batch at the end of an open segment, or NULL: it is a torn write. */
+/* Returns NULL if the last batch of an open segment is a torn write, and otherwise describes the corruption. */
 static const char *why_not_torn(const uint8_t *bytes, size_t len, enum batch_state state, const struct batch *batch) {
-    /* The format is written with the first batch. */
+    /* The format field is written with the first batch. */
     size_t begin = batch->at == FORMAT_BYTES ? 0 : batch->at;
-    static const char missing_nothing[] = "checksum mismatch in a completely written batch";
+    static const char fully_written[] = "checksum mismatch in a completely written batch";
     static const char follows[] = "a corrupt batch is followed by a valid one";
     switch (state) {
     case BATCH_NONE:
-        /* The sector that should hold the number of entries. */
-        if (!misses_sector(bytes, len, begin, batch->header, batch->header + 1)) return missing_nothing;
+        /* Check the sector that should hold the entry count. */
+        if (!misses_sector(bytes, len, begin, batch->header, batch->header + 1)) return fully_written;
         return good_batch_follows(bytes, len, batch->at + ALIGN) ? follows : NULL;
     case BATCH_HEADER:
-        if (!misses_sector(bytes, len, begin, batch->at, batch->header_end)) return missing_nothing;
-        if (count_was_flipped(bytes, len, batch)) return missing_nothing;
+        if (!misses_sector(bytes, len, begin, batch->at, batch->header_end)) return fully_written;
+        if (count_was_flipped(bytes, len, batch)) return fully_written;
         return good_batch_follows(bytes, len, batch->at + ALIGN) ? follows : NULL;
     case BATCH_DATA:
         if (find_nonzero(bytes, batch->end, len) < len) return "a corrupt batch is followed by more data";
-        if (!misses_sector(bytes, len, begin, batch->header_end, batch->end)) return missing_nothing;
+        if (!misses_sector(bytes, len, begin, batch->header_end, batch->end)) return fully_written;
         return NULL;
     case BATCH_SHORT:
     case BATCH_COUNT:
@@ -189,44 +181,44 @@ static const char *why_not_torn(const uint8_t *bytes, size_t len, enum batch_sta
     return "invalid batch";
 }
 
-static void corrupt(struct kw_segment *out, size_t at, const char *what) {
-    out->verdict = KW_SEGMENT_CORRUPT;
+static void corrupt(struct kw_segment *out, size_t at, const char *error) {
+    out->status = KW_SEGMENT_CORRUPT;
     out->at = at;
-    out->what = what;
+    out->error = error;
 }
 
-/* Behind the good batches of an open segment, which end at `at`. */
+/* Checks the rest of an open segment, whose valid batches end at `at`. */
 static void check_tail(struct kw_segment *out, const uint8_t *bytes, size_t len, size_t at, enum batch_state state,
                        const struct batch *batch) {
-    const char *what = NULL;
+    const char *error = NULL;
     out->at = at;
     if (find_nonzero(bytes, at, len) < len) {
-        what = why_not_torn(bytes, len, state, batch);
-        out->verdict = KW_SEGMENT_TORN;
+        error = why_not_torn(bytes, len, state, batch);
+        out->status = KW_SEGMENT_TORN;
     } else if (at == FORMAT_BYTES) {
-        what = "the format header is present but the first batch is missing";
+        error = "the format header is present but the first batch is missing";
     } else if (len - at < CHECKSUM_BYTES + COUNT_BYTES) {
-        /* libraft takes a rest that is too short for a batch's head for an error, and crashes on the way out. */
+        /* libraft treats a remainder shorter than a batch header as an error, and crashes while handling it. */
         out->keep = at;
     }
-    if (what) corrupt(out, at, what);
+    if (error) corrupt(out, at, error);
 }
 
-/* An open segment whose first sector, with the format, is not there: unused, or its first write was torn. */
+/* Checks an open segment without a format field, which must be unused or have a torn first write. */
 static void check_unformatted(struct kw_segment *out, const uint8_t *bytes, size_t len) {
-    out->verdict = KW_SEGMENT_UNUSED;
+    out->status = KW_SEGMENT_UNUSED;
     if (len < FORMAT_BYTES) out->keep = 0;
     if (find_nonzero(bytes, 0, len) == len) return;
     if (!misses_sector(bytes, len, 0, 0, 1) || good_batch_follows(bytes, len, FORMAT_BYTES)) {
         corrupt(out, 0, "the format header is missing although entries follow");
         return;
     }
-    out->verdict = KW_SEGMENT_TORN;
+    out->status = KW_SEGMENT_TORN;
     out->keep = 0;
 }
 
-/* False: the terms of the log went back. */
-static bool take_entries(struct kw_segment *out, const uint8_t *bytes, const struct batch *batch) {
+/* Counts the batch's entries. Returns false if a term decreases. */
+static bool count_entries(struct kw_segment *out, const uint8_t *bytes, const struct batch *batch) {
     for (uint64_t i = 0; i < batch->count; i++) {
         uint64_t term = entry_term(entry_at(bytes, batch, i));
         if (term < out->last_term) return false;
@@ -251,7 +243,7 @@ static const char *batch_text(enum batch_state state) {
 }
 
 void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, bool open) {
-    *out = (struct kw_segment){.verdict = KW_SEGMENT_WHOLE, .keep = len};
+    *out = (struct kw_segment){.status = KW_SEGMENT_VALID, .keep = len};
     uint64_t format = len < FORMAT_BYTES ? 0 : kw_get64(bytes);
     if (open && format == 0) {
         check_unformatted(out, bytes, len);
@@ -269,7 +261,7 @@ void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, 
             check_tail(out, bytes, len, at, state, &batch);
             return;
         }
-        if (state != BATCH_GOOD || !take_entries(out, bytes, &batch)) {
+        if (state != BATCH_GOOD || !count_entries(out, bytes, &batch)) {
             corrupt(out, at, state != BATCH_GOOD ? batch_text(state) : "the term is lower than the previous entry's");
             return;
         }

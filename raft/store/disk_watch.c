@@ -1,12 +1,9 @@
 /*
- * The watchdog: a thread that checks the oldest append under way, four times
- * within the limit, and ends the process when it has taken longer. A leader
- * with a stalled disk would go on sending heartbeats, and no other would be
- * elected.
+ * The disk watchdog thread checks the oldest in-flight append four times per timeout, and exits the process if it is
+ * overdue. A leader with a stalled disk could otherwise keep sending heartbeats and prevent an election.
  *
- * A process that was stopped (SIGSTOP) and continued must not be taken for one
- * with a stalled disk. The thread was stopped as well and notices that it slept
- * too long; it then counts all appends from that moment.
+ * A process that was paused (SIGSTOP) must not be mistaken for a stalled disk. The thread detects that it overslept and
+ * restarts the timers of all appends.
  */
 #include <errno.h>
 #include <stdatomic.h>
@@ -19,7 +16,7 @@
 #include "base/log.h"
 #include "raft/store/disk_internal.h"
 
-enum { CHECKS_A_LIMIT = 4, EXIT_CODE = 70, LOG_WAIT_MS = 200 };
+enum { CHECKS_PER_TIMEOUT = 4, EXIT_CODE = 70, LOG_WAIT_MS = 200 };
 
 void kw_disk_watch_init(struct kw_disk_watch *watch) {
     pthread_condattr_t attr;
@@ -66,36 +63,36 @@ void kw_disk_watch_append(struct kw_disk_watch *watch, bool started) {
     pthread_mutex_unlock(&watch->lock);
 }
 
-static void begin_anew(struct kw_disk_watch *watch, uint64_t now_ms) {
+static void restart_timers(struct kw_disk_watch *watch, uint64_t now_ms) {
     for (size_t i = 0; i < watch->count; i++) watch->started_ms[(watch->head + i) % watch->cap] = now_ms;
 }
 
-struct last_words {
+struct stall_report {
     uint64_t age_ms;
     unsigned limit_ms;
-    atomic_bool said;
+    atomic_bool logged;
 };
 
-static void *say(void *arg) {
-    struct last_words *words = arg;
+static void *log_stall(void *arg) {
+    struct stall_report *report = arg;
     kw_log(KW_LOG_WARNING,
            "The disk is stalled: a log write has taken %llums ('disk-timeout' is %ums). Exiting so that another node "
            "can lead. Check the disk and what else is using it.",
-           (unsigned long long)words->age_ms, words->limit_ms);
-    atomic_store(&words->said, true);
+           (unsigned long long)report->age_ms, report->limit_ms);
+    atomic_store(&report->logged, true);
     return NULL;
 }
 
-/* The log may be on the stalled disk: writing to it gets a little time, then the process ends all the same. */
-KW_NORETURN static void end_process(uint64_t age_ms, unsigned limit_ms) {
-    static struct last_words words;
+/* The log file may be on the stalled disk, so a helper thread writes the message, with a timeout. */
+KW_NORETURN static void exit_stalled(uint64_t age_ms, unsigned limit_ms) {
+    static struct stall_report report;
     const struct timespec step = {.tv_nsec = 1000000L};
-    pthread_t speaker;
-    words.age_ms = age_ms;
-    words.limit_ms = limit_ms;
-    if (pthread_create(&speaker, NULL, say, &words) == 0) {
-        pthread_detach(speaker);
-        for (int i = 0; i < LOG_WAIT_MS && !atomic_load(&words.said); i++) nanosleep(&step, NULL);
+    pthread_t logger;
+    report.age_ms = age_ms;
+    report.limit_ms = limit_ms;
+    if (pthread_create(&logger, NULL, log_stall, &report) == 0) {
+        pthread_detach(logger);
+        for (int i = 0; i < LOG_WAIT_MS && !atomic_load(&report.logged); i++) nanosleep(&step, NULL);
     }
     _exit(EXIT_CODE);
 }
@@ -110,14 +107,14 @@ static void sleep_until(struct kw_disk_watch *watch, uint64_t until_ms) {
 static void *run(void *arg) {
     struct kw_disk_watch *watch = arg;
     pthread_mutex_lock(&watch->lock);
-    const uint64_t interval_ms = watch->limit_ms / CHECKS_A_LIMIT;
+    const uint64_t interval_ms = watch->limit_ms / CHECKS_PER_TIMEOUT;
     while (!watch->stop) {
-        sleep_until(watch, watch->looked_ms + interval_ms);
+        sleep_until(watch, watch->checked_ms + interval_ms);
         uint64_t now_ms = kw_clock_ms();
-        if (now_ms - watch->looked_ms > 2 * interval_ms) begin_anew(watch, now_ms);
-        watch->looked_ms = now_ms; /* read here, not later: the next check must notice a stop before it */
+        if (now_ms - watch->checked_ms > 2 * interval_ms) restart_timers(watch, now_ms);
+        watch->checked_ms = now_ms; /* same clock reading, so the next check detects any pause after it */
         uint64_t age_ms = watch->count > 0 ? now_ms - watch->started_ms[watch->head] : 0;
-        if (!watch->stop && age_ms > watch->limit_ms) end_process(age_ms, watch->limit_ms);
+        if (!watch->stop && age_ms > watch->limit_ms) exit_stalled(age_ms, watch->limit_ms);
     }
     pthread_mutex_unlock(&watch->lock);
     return NULL;
@@ -125,10 +122,10 @@ static void *run(void *arg) {
 
 int kw_disk_watch(struct kw_disk *disk, unsigned limit_ms) {
     struct kw_disk_watch *watch = &disk->watch;
-    if (watch->running || limit_ms < CHECKS_A_LIMIT) return KW_EINVALID;
+    if (watch->running || limit_ms < CHECKS_PER_TIMEOUT) return KW_EINVALID;
     watch->limit_ms = limit_ms;
-    watch->looked_ms = kw_clock_ms();
-    begin_anew(watch, watch->looked_ms);
+    watch->checked_ms = kw_clock_ms();
+    restart_timers(watch, watch->checked_ms);
     if (pthread_create(&watch->thread, NULL, run, watch) != 0) return KW_ENOMEM;
     watch->running = true;
     return 0;

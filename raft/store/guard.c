@@ -1,7 +1,6 @@
 /*
- * Creates the guard, puts its functions in front of the backend's, and counts
- * how often each rule acted. The rules are in guard_receive.c, guard_send.c and
- * guard_disk.c. Nothing here fails.
+ * Creates the guard, wraps the backend's functions, and counts how often each rule triggers. The rules are in
+ * guard_receive.c, guard_send.c and guard_disk.c.
  */
 #include "raft/store/guard.h"
 
@@ -23,7 +22,7 @@ struct raft_io *kw_guard_io(struct kw_guard *guard) {
     return &guard->io;
 }
 
-/* The backend may still have work under way that comes back to libraft; nothing new may begin (rule 9). */
+/* In-flight backend work can still call into libraft, but must not start new work (rule 9). */
 static void guard_close(struct raft_io *io, raft_io_close_cb cb) {
     struct kw_guard *guard = kw_guard_of(io);
     guard->closing = true;
@@ -51,11 +50,11 @@ void kw_guard_inject(struct kw_guard *guard, struct raft_message *message) {
     kw_guard_receive(&guard->io, message);
 }
 
-bool kw_guard_has(const struct kw_guard *guard, enum kw_guard_rule rule) {
+bool kw_guard_enabled(const struct kw_guard *guard, enum kw_guard_rule rule) {
     return (guard->options.rules & (unsigned)rule) != 0;
 }
 
-void kw_guard_acted(struct kw_guard *guard, enum kw_guard_rule rule) {
+void kw_guard_triggered(struct kw_guard *guard, enum kw_guard_rule rule) {
     guard->counts[__builtin_ctz((unsigned)rule)]++;
 }
 

@@ -1,8 +1,7 @@
 /*
- * The guard's rules for the disk. Rule 8: a write that Raft relies on and that fails ends the process, since libraft
- * would go on as if it had succeeded. Rule 10: a vote that was given is not overwritten. This file also tracks, for the
- * other rules, which snapshot exists and whether one is being written. Requests of append and snapshot_put are replaced
- * by the guard's own, freed when the backend has called back.
+ * The guard's storage rules. Rule 8 exits the process when a write that Raft depends on fails, because libraft would
+ * ignore the failure. Rule 10 protects a stored vote. This file also tracks the current snapshot and in-flight snapshot
+ * writes for the other rules. It wraps append and snapshot_put requests, and frees the wrappers on completion.
  */
 #include <stdlib.h>
 
@@ -11,10 +10,10 @@
 #include "base/log.h"
 #include "raft/store/guard_internal.h"
 
-/* Returns the code for what calls it; in production it does not return. */
+/* Applies rule 8 and returns `code`. In production, it does not return on an error. */
 static int disk_result(struct kw_guard *guard, const char *operation, int code) {
-    if (code == 0 || !kw_guard_has(guard, KW_GUARD_DISK_ERRORS)) return code;
-    kw_guard_acted(guard, KW_GUARD_DISK_ERRORS);
+    if (code == 0 || !kw_guard_enabled(guard, KW_GUARD_DISK_ERRORS)) return code;
+    kw_guard_triggered(guard, KW_GUARD_DISK_ERRORS);
     if (guard->options.on_disk_error) {
         guard->options.on_disk_error(guard->options.ctx, operation, code);
         return code;
@@ -40,10 +39,12 @@ int kw_guard_load(struct raft_io *io, raft_term *term, raft_id *voted_for, struc
 
 int kw_guard_set_term(struct raft_io *io, raft_term term) {
     struct kw_guard *guard = kw_guard_of(io);
-    /* libraft stores the term anew before each vote. That writes a term without a vote, and a vote already given in it
-     * would be forgotten by a crash before the next write. */
-    if (term == guard->stored_term && kw_guard_has(guard, KW_GUARD_KEEP_VOTE)) {
-        kw_guard_acted(guard, KW_GUARD_KEEP_VOTE);
+    /*
+     * libraft rewrites the term before each vote, which clears the stored vote. A crash before the next write would
+     * lose a vote that was already cast.
+     */
+    if (term == guard->stored_term && kw_guard_enabled(guard, KW_GUARD_KEEP_VOTE)) {
+        kw_guard_triggered(guard, KW_GUARD_KEEP_VOTE);
         return 0;
     }
     int rv = guard->inner.set_term(io, term);
@@ -68,14 +69,14 @@ struct guarded_append {
     raft_io_append_cb cb;
 };
 
-static void note_append(struct kw_guard *guard, bool started) {
+static void notify_append(struct kw_guard *guard, bool started) {
     if (guard->options.on_append) guard->options.on_append(guard->options.ctx, started);
 }
 
 static void append_done(struct raft_io_append *req, int status) {
     struct guarded_append *append = KW_CONTAINER_OF(req, struct guarded_append, req);
     struct kw_guard *guard = append->guard;
-    note_append(guard, false);
+    notify_append(guard, false);
     if (status != RAFT_CANCELED) disk_result(guard, "appending to the log", status);
     append->cb(append->outer, status);
     kw_free(append);
@@ -87,10 +88,10 @@ int kw_guard_append(struct raft_io *io, struct raft_io_append *req, const struct
     struct guarded_append *append = kw_malloc(sizeof(*append));
     *append = (struct guarded_append){.guard = guard, .outer = req, .cb = cb};
     req->cb = cb;
-    note_append(guard, true);
+    notify_append(guard, true);
     int rv = guard->inner.append(io, &append->req, entries, n, append_done);
     if (rv == 0) return 0;
-    note_append(guard, false);
+    notify_append(guard, false);
     kw_free(append);
     return disk_result(guard, "appending to the log", rv);
 }

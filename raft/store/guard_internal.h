@@ -1,7 +1,6 @@
 /*
- * The guard's body, shared by the files that hold its rules: guard_receive.c
- * (1, 2, 6, 7), guard_send.c (3, 4, 5, 9) and guard_disk.c (8, 10, and what
- * the rules of the others need to know of snapshots).
+ * The private definition of the guard, shared by guard_receive.c (rules 1, 2, 6, 7, 11), guard_send.c (3, 4, 5, 9) and
+ * guard_disk.c (8, 10, and snapshot tracking).
  */
 #ifndef KW_RAFT_STORE_GUARD_INTERNAL_H
 #define KW_RAFT_STORE_GUARD_INTERNAL_H
@@ -9,26 +8,26 @@
 #include "raft/store/guard.h"
 
 struct kw_guard {
-    struct raft_io io;    /* first: libraft and the backend know this address only */
-    struct raft_io inner; /* the backend's functions, as they were */
+    struct raft_io io;    /* must be first: callbacks get only this address */
+    struct raft_io inner; /* the backend's original functions */
     struct kw_guard_options options;
-    raft_io_recv_cb receive; /* libraft's */
+    raft_io_recv_cb receive; /* libraft's callback */
     bool closing;
-    unsigned snapshot_puts; /* under way */
+    unsigned snapshot_puts; /* in flight */
     raft_term stored_term;  /* on disk */
-    /* The newest snapshot that this node holds as libraft knows it; index 0: none. */
+    /* The newest snapshot that libraft has; index 0 if none. */
     raft_index snapshot_index;
     raft_term snapshot_term;
-    /* The message that is being received: what an answer from within may claim. */
+    /* The message being processed, which bounds what a synchronous reply may acknowledge. */
     struct {
         bool active;
         raft_term term;
         raft_index end;
     } received;
-    /* The snapshot that libraft has just been given, and is about to send. */
+    /* The snapshot that libraft just loaded and is about to send. */
     struct {
         bool active;
-        bool lost; /* there is none to send */
+        bool lost; /* it must not be sent */
         raft_term term;
     } loaded;
     unsigned long long counts[KW_GUARD_RULE_COUNT];
@@ -38,11 +37,11 @@ static inline struct kw_guard *kw_guard_of(struct raft_io *io) {
     return (struct kw_guard *)(void *)io;
 }
 
-/* Whether the rule is on; counted separately, since a rule that is on seldom has to act. */
-bool kw_guard_has(const struct kw_guard *guard, enum kw_guard_rule rule);
-void kw_guard_acted(struct kw_guard *guard, enum kw_guard_rule rule);
+/* Test whether a rule is enabled, and count that it was triggered. */
+bool kw_guard_enabled(const struct kw_guard *guard, enum kw_guard_rule rule);
+void kw_guard_triggered(struct kw_guard *guard, enum kw_guard_rule rule);
 
-/* The functions that stand before the backend's. */
+/* Wrappers for the backend's functions. */
 int kw_guard_start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb receive);
 void kw_guard_receive(struct raft_io *io, struct raft_message *message);
 int kw_guard_send(struct raft_io *io, struct raft_io_send *req, const struct raft_message *message, raft_io_send_cb cb);

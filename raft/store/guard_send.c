@@ -1,7 +1,6 @@
 /*
- * The guard's rules for outgoing messages: 3, 4, 5 and 9. Errors of the
- * backend's send are returned to libraft unchanged. The guard owns its copies
- * of entries until the backend has called back.
+ * The guard's rules for outgoing messages: 3, 4, 5 and 9. Send errors from the backend are returned to libraft
+ * unchanged. The guard owns its copies of entries until the backend calls back.
  */
 #include <string.h>
 
@@ -9,7 +8,7 @@
 #include "base/base.h"
 #include "raft/store/guard_internal.h"
 
-/* An AppendEntries on its way: one allocation with its entries and their bytes behind it. */
+/* An in-flight AppendEntries. The entries and their data follow in the same allocation. */
 struct copied_send {
     struct raft_io_send req;
     struct raft_message message;
@@ -46,16 +45,16 @@ static struct copied_send *copy_append(const struct raft_message *message) {
 }
 
 /*
- * Rule 5. libraft holds the entries of a message by a count for each index and term, and forgets counts when a log is
- * truncated or restored; the bytes are freed while they are being written. It gets them back at once.
+ * Rule 5. libraft reference-counts entries by index and term, and loses the counts when the log is truncated or
+ * restored. That frees data that is still being sent, so send a copy and release the originals immediately.
  */
 static int send_append(struct kw_guard *guard, struct raft_io_send *req, const struct raft_message *message,
                        raft_io_send_cb cb) {
-    if (guard->options.silent && guard->options.silent(guard->options.ctx)) {
+    if (guard->options.suppress_appends && guard->options.suppress_appends(guard->options.ctx)) {
         cb(req, 0);
         return 0;
     }
-    if (!kw_guard_has(guard, KW_GUARD_COPY_ENTRIES) || message->append_entries.n_entries == 0) {
+    if (!kw_guard_enabled(guard, KW_GUARD_COPY_ENTRIES) || message->append_entries.n_entries == 0) {
         return guard->inner.send(&guard->io, req, message, cb);
     }
     struct copied_send *copy = copy_append(message);
@@ -64,44 +63,44 @@ static int send_append(struct kw_guard *guard, struct raft_io_send *req, const s
         kw_free(copy);
         return rv;
     }
-    kw_guard_acted(guard, KW_GUARD_COPY_ENTRIES);
-    cb(req, 0); /* frees what `message` lies in */
+    kw_guard_triggered(guard, KW_GUARD_COPY_ENTRIES);
+    cb(req, 0); /* frees `message` */
     return 0;
 }
 
 /*
- * Rule 3. Some answers hold an index that was never set, or more than the leader's message can have proved (a tail of
- * an older term). What is written to disk later is answered from outside of a receive, and counted rightly.
+ * Rule 3. Some replies carry an uninitialized index, or acknowledge more than the leader's message proved (a suffix
+ * from an older term). Replies that follow a disk write are sent outside of a receive, and are correct.
  */
 static int send_result(struct kw_guard *guard, struct raft_io_send *req, const struct raft_message *message,
                        raft_io_send_cb cb) {
-    struct raft_message honest = *message;
-    struct raft_append_entries_result *result = &honest.append_entries_result;
-    if (!kw_guard_has(guard, KW_GUARD_HONEST_RESULT) || !guard->received.active || result->rejected != 0) {
+    struct raft_message clamped = *message;
+    struct raft_append_entries_result *result = &clamped.append_entries_result;
+    if (!kw_guard_enabled(guard, KW_GUARD_HONEST_RESULT) || !guard->received.active || result->rejected != 0) {
         return guard->inner.send(&guard->io, req, message, cb);
     }
     raft_index proved = guard->received.term < result->term ? 0 : guard->received.end;
     if (result->last_log_index > proved) {
         result->last_log_index = proved;
-        kw_guard_acted(guard, KW_GUARD_HONEST_RESULT);
+        kw_guard_triggered(guard, KW_GUARD_HONEST_RESULT);
     }
-    return guard->inner.send(&guard->io, req, &honest, cb);
+    return guard->inner.send(&guard->io, req, &clamped, cb);
 }
 
-/* Rules 4 and 9; libraft sends from within the callback that hands it the snapshot. */
+/* Rules 4 and 9. libraft sends the message from the callback that delivers the snapshot. */
 static int send_install(struct kw_guard *guard, struct raft_io_send *req, const struct raft_message *message,
                         raft_io_send_cb cb) {
     if (guard->loaded.active && guard->loaded.lost) {
         cb(req, RAFT_CANCELED);
         return 0;
     }
-    struct raft_message right = *message;
-    if (kw_guard_has(guard, KW_GUARD_SNAPSHOT_TERM) && guard->loaded.active &&
-        right.install_snapshot.last_term != guard->loaded.term) {
-        right.install_snapshot.last_term = guard->loaded.term;
-        kw_guard_acted(guard, KW_GUARD_SNAPSHOT_TERM);
+    struct raft_message corrected = *message;
+    if (kw_guard_enabled(guard, KW_GUARD_SNAPSHOT_TERM) && guard->loaded.active &&
+        corrected.install_snapshot.last_term != guard->loaded.term) {
+        corrected.install_snapshot.last_term = guard->loaded.term;
+        kw_guard_triggered(guard, KW_GUARD_SNAPSHOT_TERM);
     }
-    return guard->inner.send(&guard->io, req, &right, cb);
+    return guard->inner.send(&guard->io, req, &corrected, cb);
 }
 
 int kw_guard_send(struct raft_io *io, struct raft_io_send *req, const struct raft_message *message,
@@ -115,7 +114,7 @@ int kw_guard_send(struct raft_io *io, struct raft_io_send *req, const struct raf
     }
 }
 
-/* A snapshot_get of libraft's on its way. */
+/* An in-flight snapshot_get request. */
 struct snapshot_load {
     struct raft_io_snapshot_get req;
     struct kw_guard *guard;
@@ -123,7 +122,7 @@ struct snapshot_load {
     raft_io_snapshot_get_cb cb;
 };
 
-/* Stands for a snapshot that could not be loaded: never sent. libraft frees it as it would a real one. */
+/* Returns a placeholder for a snapshot that failed to load. It is never sent, and libraft frees it normally. */
 static struct raft_snapshot *empty_snapshot(void) {
     struct raft_snapshot *snapshot = raft_calloc(1, sizeof(*snapshot));
     KW_ASSERT(snapshot);
@@ -135,16 +134,16 @@ static struct raft_snapshot *empty_snapshot(void) {
 }
 
 /*
- * Rule 9. When a load fails libraft frees a configuration and a buffer that it never set; when one ends after the close
- * has begun it sends all the same, which the backend does not bear.
+ * Rule 9. After a failed load, libraft frees an uninitialized configuration and buffer. If a load completes during
+ * shutdown, libraft still sends the snapshot, which the backend cannot handle.
  */
 static void snapshot_loaded(struct raft_io_snapshot_get *req, struct raft_snapshot *snapshot, int status) {
     struct snapshot_load *load = KW_CONTAINER_OF(req, struct snapshot_load, req);
     struct kw_guard *guard = load->guard;
-    guard->loaded.lost = kw_guard_has(guard, KW_GUARD_LOST_SNAPSHOT) && (status != 0 || guard->closing);
-    if (guard->loaded.lost) kw_guard_acted(guard, KW_GUARD_LOST_SNAPSHOT);
+    guard->loaded.lost = kw_guard_enabled(guard, KW_GUARD_LOST_SNAPSHOT) && (status != 0 || guard->closing);
+    if (guard->loaded.lost) kw_guard_triggered(guard, KW_GUARD_LOST_SNAPSHOT);
     if (guard->loaded.lost && status != 0) {
-        raft_free(snapshot); /* bare: its contents were never set */
+        raft_free(snapshot); /* its fields are uninitialized */
         snapshot = empty_snapshot();
         status = 0;
     }

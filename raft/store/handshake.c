@@ -1,4 +1,4 @@
-/* The frames and their checks; one function a frame that comes in. Keeps no memory of its own. */
+/* Encodes and verifies handshake frames, with one handler per incoming frame. Does not allocate. */
 #include "raft/store/handshake.h"
 
 #include <openssl/crypto.h>
@@ -8,15 +8,15 @@
 #include "base/digest.h"
 #include "raft/state/level.h"
 
-/* Eight bytes each, without an end mark. */
+/* Eight bytes each, not NUL-terminated. */
 static const unsigned char hello_magic[8] = {'k', 'w', 'm', 'e', 't', 'a', '>', '\n'};
-static const unsigned char answer_magic[8] = {'k', 'w', 'm', 'e', 't', 'a', '<', '\n'};
+static const unsigned char reply_magic[8] = {'k', 'w', 'm', 'e', 't', 'a', '<', '\n'};
 
 enum { MAGIC = sizeof(hello_magic) };
 
-/* Where things are in the frames. */
+/* Field offsets in the frames. */
 enum {
-    VERSION_AT = MAGIC, /* of hello and challenge, in every version */
+    VERSION_AT = MAGIC, /* in hello and challenge, in every version */
     HELLO_PURPOSE = 10,
     HELLO_CLUSTER_LEN = 11,
     HELLO_ADDRESS_LEN = 12,
@@ -30,7 +30,7 @@ enum {
     CHALLENGE_ID = 16,
     CHALLENGE_INCARNATION = 24,
     CHALLENGE_NONCE = 32,
-    VERDICT = 8, /* size: a reason, the format level, zeros; before the HMAC of proof and welcome, which covers it */
+    VERDICT = 8, /* size of reason, format level and padding; precedes the HMAC that covers it */
     WELCOME_VERDICT = MAGIC,
     WELCOME_PROOF = WELCOME_VERDICT + VERDICT,
 };
@@ -39,23 +39,23 @@ _Static_assert(CHALLENGE_NONCE + KW_HANDSHAKE_NONCE == KW_HANDSHAKE_CHALLENGE, "
 _Static_assert(WELCOME_PROOF + KW_HMAC_SIZE == KW_HANDSHAKE_WELCOME, "the proof ends the welcome");
 _Static_assert((int)KW_HANDSHAKE_PROOF == (int)VERDICT + (int)KW_HMAC_SIZE, "the proof is a verdict and its HMAC");
 
-static enum kw_handshake_step took_hello(struct kw_handshake *shake);
-static enum kw_handshake_step took_challenge(struct kw_handshake *shake);
-static enum kw_handshake_step took_proof(struct kw_handshake *shake);
-static enum kw_handshake_step took_welcome(struct kw_handshake *shake);
+static enum kw_handshake_step on_hello(struct kw_handshake *shake);
+static enum kw_handshake_step on_challenge(struct kw_handshake *shake);
+static enum kw_handshake_step on_proof(struct kw_handshake *shake);
+static enum kw_handshake_step on_welcome(struct kw_handshake *shake);
 
 enum stage { WAIT_HELLO, WAIT_CHALLENGE, WAIT_PROOF, WAIT_WELCOME, ENDED };
 
-/* For each stage the expected frame: its size, its first bytes, its handler. */
+/* The frame that each stage expects: its size, magic and handler. */
 static const struct {
     size_t size;
     const unsigned char *magic;
-    enum kw_handshake_step (*took)(struct kw_handshake *shake);
+    enum kw_handshake_step (*handler)(struct kw_handshake *shake);
 } stages[] = {
-    [WAIT_HELLO] = {KW_HANDSHAKE_HELLO, hello_magic, took_hello},
-    [WAIT_CHALLENGE] = {KW_HANDSHAKE_CHALLENGE, answer_magic, took_challenge},
-    [WAIT_PROOF] = {KW_HANDSHAKE_PROOF, NULL, took_proof},
-    [WAIT_WELCOME] = {KW_HANDSHAKE_WELCOME, answer_magic, took_welcome},
+    [WAIT_HELLO] = {KW_HANDSHAKE_HELLO, hello_magic, on_hello},
+    [WAIT_CHALLENGE] = {KW_HANDSHAKE_CHALLENGE, reply_magic, on_challenge},
+    [WAIT_PROOF] = {KW_HANDSHAKE_PROOF, NULL, on_proof},
+    [WAIT_WELCOME] = {KW_HANDSHAKE_WELCOME, reply_magic, on_welcome},
     [ENDED] = {0, NULL, NULL},
 };
 
@@ -79,44 +79,45 @@ static uint64_t get_int(const unsigned char *at, unsigned bytes) {
     return value;
 }
 
-/* The proof of one side, over everything that both have said before it, and its verdict on the other. */
-static void prove(const struct kw_handshake *shake, bool dialer, const unsigned char verdict[VERDICT],
-                  unsigned char mac[KW_HMAC_SIZE]) {
+/* Computes one side's HMAC over its role, the transcript and its verdict. */
+static void compute_proof(const struct kw_handshake *shake, bool dialer, const unsigned char verdict[VERDICT],
+                          unsigned char mac[KW_HMAC_SIZE]) {
     struct {
         unsigned char side[8], hello[KW_HANDSHAKE_HELLO], challenge[KW_HANDSHAKE_CHALLENGE], verdict[VERDICT];
-    } said;
-    memcpy(said.side, dialer ? "dialer  " : "acceptor", sizeof(said.side));
-    memcpy(said.hello, shake->hello, sizeof(said.hello));
-    memcpy(said.challenge, shake->challenge, sizeof(said.challenge));
-    memcpy(said.verdict, verdict, sizeof(said.verdict));
-    const char *secret = shake->by_other ? shake->self->secret_also : shake->self->secret;
-    kw_hmac(secret, shake->by_other ? strlen(secret) : shake->self->secret_len, &said, sizeof(said), mac);
+    } transcript;
+    memcpy(transcript.side, dialer ? "dialer  " : "acceptor", sizeof(transcript.side));
+    memcpy(transcript.hello, shake->hello, sizeof(transcript.hello));
+    memcpy(transcript.challenge, shake->challenge, sizeof(transcript.challenge));
+    memcpy(transcript.verdict, verdict, sizeof(transcript.verdict));
+    const char *secret = shake->uses_alternate ? shake->self->secret_also : shake->self->secret;
+    kw_hmac(secret, shake->uses_alternate ? strlen(secret) : shake->self->secret_len, &transcript, sizeof(transcript),
+            mac);
 }
 
-/* Versions that know level 1 alone say 0, and do not look at what the others say. */
-static unsigned level_told(void) {
+/* Level 1 is sent as 0, like versions that predate levels and ignore this field. */
+static unsigned advertised_level(void) {
     return kw_format_level() > 1 ? kw_format_level() : 0;
 }
 
-/* Verdict and proof are side by side in both frames that have them. */
+/* Writes the verdict and its HMAC, which are adjacent in both the proof and the welcome. */
 static void put_proof(const struct kw_handshake *shake, bool dialer, unsigned char *at,
                       enum kw_handshake_reason verdict) {
     memset(at, 0, VERDICT);
     at[0] = (unsigned char)verdict;
-    at[1] = (unsigned char)level_told();
-    prove(shake, dialer, at, at + VERDICT);
+    at[1] = (unsigned char)advertised_level();
+    compute_proof(shake, dialer, at, at + VERDICT);
 }
 
-static bool proves(const struct kw_handshake *shake, bool dialer, const unsigned char *at) {
+static bool verify_proof(const struct kw_handshake *shake, bool dialer, const unsigned char *at) {
     unsigned char expected[KW_HMAC_SIZE];
-    prove(shake, dialer, at, expected);
+    compute_proof(shake, dialer, at, expected);
     return CRYPTO_memcmp(expected, at + VERDICT, sizeof(expected)) == 0;
 }
 
-static enum kw_handshake_reason judge(const struct kw_handshake *shake, bool proved) {
+static enum kw_handshake_reason check_incarnation(const struct kw_handshake *shake, bool proved) {
     const struct kw_handshake_self *self = shake->self;
-    if (!self->judge) return KW_REASON_NONE;
-    return self->judge(self->judge_ctx, shake->peer_id, shake->peer_incarnation, proved);
+    if (!self->check_peer) return KW_REASON_NONE;
+    return self->check_peer(self->check_peer_ctx, shake->peer_id, shake->peer_incarnation, proved);
 }
 
 static void send(struct kw_handshake *shake, const void *bytes, size_t len) {
@@ -124,35 +125,35 @@ static void send(struct kw_handshake *shake, const void *bytes, size_t len) {
     shake->out_len = len;
 }
 
-static enum kw_handshake_step refuse(struct kw_handshake *shake, enum kw_handshake_reason reason) {
+static enum kw_handshake_step reject(struct kw_handshake *shake, enum kw_handshake_reason reason) {
     shake->reason = reason;
     shake->stage = ENDED;
-    return KW_HANDSHAKE_REFUSED;
+    return KW_HANDSHAKE_REJECTED;
 }
 
-static enum kw_handshake_step refused_by_peer(struct kw_handshake *shake, unsigned char reason) {
+static enum kw_handshake_step rejected_by_peer(struct kw_handshake *shake, unsigned char reason) {
     shake->by_peer = true;
-    return refuse(shake, (enum kw_handshake_reason)reason);
+    return reject(shake, (enum kw_handshake_reason)reason);
 }
 
 static void put_challenge(const struct kw_handshake *shake, unsigned char *frame, enum kw_handshake_reason reason) {
     memset(frame, 0, KW_HANDSHAKE_CHALLENGE);
-    memcpy(frame, answer_magic, MAGIC);
+    memcpy(frame, reply_magic, MAGIC);
     put_int(frame + VERSION_AT, KW_HANDSHAKE_VERSION, 2);
     frame[CHALLENGE_REASON] = (unsigned char)reason;
-    if (reason != KW_REASON_NONE) return; /* nothing else is a stranger's business */
+    if (reason != KW_REASON_NONE) return; /* reveal nothing else to a rejected peer */
     put_int(frame + CHALLENGE_ID, shake->self->id, 8);
     put_int(frame + CHALLENGE_INCARNATION, shake->self->incarnation, 8);
     memcpy(frame + CHALLENGE_NONCE, shake->nonce, sizeof(shake->nonce));
 }
 
-static enum kw_handshake_step refuse_hello(struct kw_handshake *shake, enum kw_handshake_reason reason) {
+static enum kw_handshake_step reject_hello(struct kw_handshake *shake, enum kw_handshake_reason reason) {
     put_challenge(shake, shake->out, reason);
     shake->out_len = KW_HANDSHAKE_CHALLENGE;
-    return refuse(shake, reason);
+    return reject(shake, reason);
 }
 
-/* A text of `len` bytes in a field of `size`, where NULs follow it and none is within. */
+/* Reads a string of `len` bytes from a NUL-padded field of `size` bytes. Rejects embedded NULs. */
 static bool get_text(char *out, const unsigned char *field, size_t len, size_t size) {
     if (len == 0 || len > size || memchr(field, 0, len)) return false;
     for (size_t i = len; i < size; i++) {
@@ -163,25 +164,25 @@ static bool get_text(char *out, const unsigned char *field, size_t len, size_t s
     return true;
 }
 
-static enum kw_handshake_step took_hello(struct kw_handshake *shake) {
+static enum kw_handshake_step on_hello(struct kw_handshake *shake) {
     const unsigned char *hello = shake->hello;
     memcpy(shake->hello, shake->in, sizeof(shake->hello));
-    if (get_int(hello + VERSION_AT, 2) != KW_HANDSHAKE_VERSION) return refuse_hello(shake, KW_REASON_VERSION);
+    if (get_int(hello + VERSION_AT, 2) != KW_HANDSHAKE_VERSION) return reject_hello(shake, KW_REASON_VERSION);
 
     unsigned purpose = hello[HELLO_PURPOSE];
     size_t address_len = (size_t)get_int(hello + HELLO_ADDRESS_LEN, 2);
     shake->peer_id = get_int(hello + HELLO_DIALER, 8);
     shake->peer_incarnation = get_int(hello + HELLO_INCARNATION, 8);
-    bool sound =
+    bool valid =
         (purpose == KW_PURPOSE_RAFT || purpose == KW_PURPOSE_HINT) && shake->peer_id != 0 &&
         get_int(hello + HELLO_ADDRESS_LEN + 2, 2) == 0 && address_len < KW_META_ADDRESS_SIZE &&
         get_text(shake->peer_cluster, hello + HELLO_CLUSTER, hello[HELLO_CLUSTER_LEN], KW_HANDSHAKE_CLUSTER_MAX) &&
         get_text(shake->peer_address, hello + HELLO_ADDRESS, address_len, KW_META_ADDRESS_SIZE);
-    if (!sound) return refuse(shake, KW_REASON_GARBAGE);
+    if (!valid) return reject(shake, KW_REASON_GARBAGE);
     shake->purpose = (enum kw_handshake_purpose)purpose;
-    if (strcmp(shake->peer_cluster, shake->self->cluster) != 0) return refuse_hello(shake, KW_REASON_CLUSTER);
-    bool misled = get_int(hello + HELLO_ACCEPTOR, 8) != shake->self->id || shake->peer_id == shake->self->id;
-    if (misled) return refuse_hello(shake, KW_REASON_NODE);
+    if (strcmp(shake->peer_cluster, shake->self->cluster) != 0) return reject_hello(shake, KW_REASON_CLUSTER);
+    bool wrong_node = get_int(hello + HELLO_ACCEPTOR, 8) != shake->self->id || shake->peer_id == shake->self->id;
+    if (wrong_node) return reject_hello(shake, KW_REASON_NODE);
 
     put_challenge(shake, shake->challenge, KW_REASON_NONE);
     send(shake, shake->challenge, sizeof(shake->challenge));
@@ -189,18 +190,18 @@ static enum kw_handshake_step took_hello(struct kw_handshake *shake) {
     return KW_HANDSHAKE_MORE;
 }
 
-static enum kw_handshake_step took_challenge(struct kw_handshake *shake) {
+static enum kw_handshake_step on_challenge(struct kw_handshake *shake) {
     const unsigned char *challenge = shake->challenge;
     memcpy(shake->challenge, shake->in, sizeof(shake->challenge));
-    if (challenge[CHALLENGE_REASON] != KW_REASON_NONE) return refused_by_peer(shake, challenge[CHALLENGE_REASON]);
-    if (get_int(challenge + VERSION_AT, 2) != KW_HANDSHAKE_VERSION) return refuse(shake, KW_REASON_VERSION);
-    if (get_int(challenge + CHALLENGE_ID, 8) != shake->peer_id) return refuse(shake, KW_REASON_NODE);
+    if (challenge[CHALLENGE_REASON] != KW_REASON_NONE) return rejected_by_peer(shake, challenge[CHALLENGE_REASON]);
+    if (get_int(challenge + VERSION_AT, 2) != KW_HANDSHAKE_VERSION) return reject(shake, KW_REASON_VERSION);
+    if (get_int(challenge + CHALLENGE_ID, 8) != shake->peer_id) return reject(shake, KW_REASON_NODE);
     shake->peer_incarnation = get_int(challenge + CHALLENGE_INCARNATION, 8);
 
-    enum kw_handshake_reason verdict = judge(shake, false);
+    enum kw_handshake_reason verdict = check_incarnation(shake, false);
     put_proof(shake, true, shake->out, verdict);
     shake->out_len = KW_HANDSHAKE_PROOF;
-    if (verdict != KW_REASON_NONE) return refuse(shake, verdict);
+    if (verdict != KW_REASON_NONE) return reject(shake, verdict);
     shake->stage = WAIT_WELCOME;
     return KW_HANDSHAKE_MORE;
 }
@@ -208,41 +209,40 @@ static enum kw_handshake_step took_challenge(struct kw_handshake *shake) {
 static void put_welcome(struct kw_handshake *shake, enum kw_handshake_reason verdict, bool proved) {
     unsigned char *welcome = shake->out;
     memset(welcome, 0, KW_HANDSHAKE_WELCOME);
-    memcpy(welcome, answer_magic, MAGIC);
+    memcpy(welcome, reply_magic, MAGIC);
     welcome[WELCOME_VERDICT] = (unsigned char)verdict;
-    if (proved) put_proof(shake, false, welcome + WELCOME_VERDICT, verdict); /* a stranger gets none */
+    if (proved) put_proof(shake, false, welcome + WELCOME_VERDICT, verdict); /* only if authenticated */
     shake->out_len = KW_HANDSHAKE_WELCOME;
 }
 
-static enum kw_handshake_step took_proof(struct kw_handshake *shake) {
-    bool proved = proves(shake, true, shake->in);
-    shake->by_other = !proved && shake->self->secret_also && shake->self->secret_also[0];
-    if (shake->by_other) proved = proves(shake, true, shake->in);
+static enum kw_handshake_step on_proof(struct kw_handshake *shake) {
+    bool proved = verify_proof(shake, true, shake->in);
+    shake->uses_alternate = !proved && shake->self->secret_also && shake->self->secret_also[0];
+    if (shake->uses_alternate) proved = verify_proof(shake, true, shake->in);
     shake->proved = proved;
-    if (proved && shake->in[0] != KW_REASON_NONE) return refused_by_peer(shake, shake->in[0]);
-    enum kw_handshake_reason verdict = proved ? judge(shake, true) : KW_REASON_SECRET;
+    if (proved && shake->in[0] != KW_REASON_NONE) return rejected_by_peer(shake, shake->in[0]);
+    enum kw_handshake_reason verdict = proved ? check_incarnation(shake, true) : KW_REASON_SECRET;
     put_welcome(shake, verdict, proved);
-    if (verdict != KW_REASON_NONE) return refuse(shake, verdict);
+    if (verdict != KW_REASON_NONE) return reject(shake, verdict);
     shake->stage = ENDED;
     return KW_HANDSHAKE_DONE;
 }
 
-static enum kw_handshake_step took_welcome(struct kw_handshake *shake) {
+static enum kw_handshake_step on_welcome(struct kw_handshake *shake) {
     const unsigned char *at = shake->in + WELCOME_VERDICT;
-    if (at[0] == KW_REASON_SECRET)
-        return refused_by_peer(shake, at[0]); /* a peer that refuses the secret has not proved itself */
-    shake->proved = proves(shake, false, at);
-    if (!shake->proved) return refuse(shake, KW_REASON_SECRET);
-    if (at[0] != KW_REASON_NONE) return refused_by_peer(shake, at[0]);
+    if (at[0] == KW_REASON_SECRET) return rejected_by_peer(shake, at[0]); /* this rejection carries no proof */
+    shake->proved = verify_proof(shake, false, at);
+    if (!shake->proved) return reject(shake, KW_REASON_SECRET);
+    if (at[0] != KW_REASON_NONE) return rejected_by_peer(shake, at[0]);
     shake->peer_level = at[1] ? at[1] : 1;
-    enum kw_handshake_reason verdict = judge(shake, true);
-    if (verdict != KW_REASON_NONE) return refuse(shake, verdict);
+    enum kw_handshake_reason verdict = check_incarnation(shake, true);
+    if (verdict != KW_REASON_NONE) return reject(shake, verdict);
     shake->stage = ENDED;
     return KW_HANDSHAKE_DONE;
 }
 
-static void begin(struct kw_handshake *shake, const struct kw_handshake_self *self, enum stage stage,
-                  const unsigned char nonce[KW_HANDSHAKE_NONCE]) {
+static void handshake_init(struct kw_handshake *shake, const struct kw_handshake_self *self, enum stage stage,
+                           const unsigned char nonce[KW_HANDSHAKE_NONCE]) {
     memset(shake, 0, sizeof(*shake));
     shake->self = self;
     shake->stage = stage;
@@ -251,7 +251,7 @@ static void begin(struct kw_handshake *shake, const struct kw_handshake_self *se
 
 void kw_handshake_dial(struct kw_handshake *shake, const struct kw_handshake_self *self, uint64_t peer_id,
                        enum kw_handshake_purpose purpose, const unsigned char nonce[KW_HANDSHAKE_NONCE]) {
-    begin(shake, self, WAIT_CHALLENGE, nonce);
+    handshake_init(shake, self, WAIT_CHALLENGE, nonce);
     shake->peer_id = peer_id;
     shake->purpose = purpose;
     memcpy(shake->peer_cluster, self->cluster, sizeof(shake->peer_cluster));
@@ -274,29 +274,29 @@ void kw_handshake_dial(struct kw_handshake *shake, const struct kw_handshake_sel
 
 void kw_handshake_accept(struct kw_handshake *shake, const struct kw_handshake_self *self,
                          const unsigned char nonce[KW_HANDSHAKE_NONCE]) {
-    begin(shake, self, WAIT_HELLO, nonce);
+    handshake_init(shake, self, WAIT_HELLO, nonce);
 }
 
-size_t kw_handshake_room(struct kw_handshake *shake, unsigned char **at) {
+size_t kw_handshake_input_buffer(struct kw_handshake *shake, unsigned char **at) {
     *at = shake->in + shake->got;
     return stages[shake->stage].size - shake->got;
 }
 
-enum kw_handshake_step kw_handshake_took(struct kw_handshake *shake, size_t len) {
+enum kw_handshake_step kw_handshake_feed(struct kw_handshake *shake, size_t len) {
     enum stage stage = (enum stage)shake->stage;
     KW_ASSERT(len <= stages[stage].size - shake->got);
     shake->got += len;
-    /* Another protocol may never send a whole frame: it is recognised by its first bytes. */
+    /* Check the magic early, because another protocol may never send a full frame. */
     const unsigned char *magic = stages[stage].magic;
     if (magic && memcmp(shake->in, magic, shake->got < MAGIC ? shake->got : MAGIC) != 0) {
-        return refuse(shake, KW_REASON_GARBAGE);
+        return reject(shake, KW_REASON_GARBAGE);
     }
     if (shake->got < stages[stage].size) return KW_HANDSHAKE_MORE;
     shake->got = 0;
-    return stages[stage].took(shake);
+    return stages[stage].handler(shake);
 }
 
-size_t kw_handshake_out(struct kw_handshake *shake, const unsigned char **bytes) {
+size_t kw_handshake_take_output(struct kw_handshake *shake, const unsigned char **bytes) {
     size_t len = shake->out_len;
     *bytes = shake->out;
     shake->out_len = 0;

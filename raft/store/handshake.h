@@ -1,30 +1,28 @@
 /*
- * How two metadata nodes prove to each other, before anything else passes
- * between them, that both know the secret and that each is who it says.
- * Pure: bytes in, bytes and a verdict out; no socket, clock or randomness.
+ * The mutual authentication handshake between metadata nodes. Each side proves that it knows the shared secret before
+ * any other traffic flows. This is a state machine without I/O, clock or randomness.
  *
  *     dialer                                        acceptor
- *       hello: version, purpose, both ids,
- *              own incarnation, cluster,
- *              own address, nonce            ----->  refuses another version, cluster or node
- *                                           <-----  challenge: id, incarnation, nonce
+ *       hello: version, purpose, both IDs,
+ *              incarnation, cluster,
+ *              address, nonce                ----->  rejects a wrong version, cluster or node
+ *                                           <-----  challenge: ID, incarnation, nonce
  *       proof: verdict,
- *              HMAC("dialer", all before)    ----->  refuses a wrong secret
+ *              HMAC("dialer", transcript)    ----->  rejects a wrong secret
  *                                           <-----  welcome: verdict and format level,
- *                                                   HMAC("acceptor", all before)
- *       refuses a wrong secret
+ *                                                   HMAC("acceptor", transcript)
+ *       rejects a wrong secret
  *
- * The dialer proves itself first, so that a stranger gets nothing by which to guess the secret offline. Both proofs
- * cover both nonces, against replay, and the sender's role, against reflection. Frames have fixed sizes, integers are
- * big endian. A refusal takes the place of the challenge or welcome and has a reason, for the log of the other side;
- * other protocols get no answer.
+ * The dialer authenticates first, so an attacker who connects gets nothing to brute-force offline. Both proofs cover
+ * both nonces (against replay) and the sender's role (against reflection). Frames have fixed sizes and big-endian
+ * integers. A rejection replaces the challenge or welcome, and has a reason for the peer's log. Other protocols get no
+ * reply.
  *
- * The incarnation is that of a node's data folder: a node that returns under a known id with another folder has
- * forgotten its votes. The callback `judge` decides that. This refusal carries a proof, because the refused node ends:
- * a stranger must not be able to send it.
+ * A node that returns with a known ID but a different incarnation (data directory) has lost its votes. The `check_peer`
+ * callback detects this. That rejection is authenticated, because it makes the rejected node exit.
  *
- * What follows on the socket is neither encrypted nor authenticated: whoever can alter packets between two nodes can
- * take over the connection after the handshake.
+ * The handshake does not encrypt or authenticate later traffic. Without TLS, an on-path attacker can hijack the
+ * connection.
  */
 #ifndef KW_RAFT_STORE_HANDSHAKE_H
 #define KW_RAFT_STORE_HANDSHAKE_H
@@ -38,8 +36,8 @@
 enum {
     KW_HANDSHAKE_VERSION = 1,
     KW_HANDSHAKE_NONCE = 32,
-    KW_HANDSHAKE_CLUSTER_MAX = 64, /* bytes of a cluster's name */
-    KW_HANDSHAKE_HELLO = 424,      /* sizes of the frames; the hello's is the same in every version */
+    KW_HANDSHAKE_CLUSTER_MAX = 64, /* cluster name, in bytes */
+    KW_HANDSHAKE_HELLO = 424,      /* frame sizes; the hello size is the same in every version */
     KW_HANDSHAKE_CHALLENGE = 64,
     KW_HANDSHAKE_PROOF = 40,
     KW_HANDSHAKE_WELCOME = 48,
@@ -47,11 +45,12 @@ enum {
 
 enum kw_handshake_purpose {
     KW_PURPOSE_RAFT = 1, /* libraft's messages */
-    KW_PURPOSE_HINT = 2, /* nothing: its end says that the process ended */
+    KW_PURPOSE_HINT = 2, /* the crash hint: EOF signals that the process exited */
 };
 
-/* Why a handshake failed; the number travels in refusals, so rows are only ever added at the end.
- *        name        text, after "it " */
+/*
+ * Reasons for a failed handshake: X(name, text that follows "it "). The numbers are sent on the wire, so only append.
+ */
 #define KW_HANDSHAKE_REASON_MAP(X)                                                                                     \
     X(NONE, "passed all checks")                                                                                       \
     X(GARBAGE, "does not use the Keyway Raft protocol")                                                                \
@@ -69,66 +68,67 @@ enum kw_handshake_reason {
         KW_REASON_COUNT
 };
 
-/* Static text. */
+/* Returns a static string. */
 const char *kw_handshake_reason_text(enum kw_handshake_reason reason);
 
-/* One side's own facts. Borrowed by its handshakes. */
+/* The local node's identity and secrets. Handshakes borrow it. */
 struct kw_handshake_self {
     uint64_t id, incarnation;
     char address[KW_META_ADDRESS_SIZE];
     char cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     const char *secret;
     size_t secret_len;
-    const char *secret_also; /* a dialer may prove this one instead, and is answered with it; NULL or "": none */
+    const char *secret_also; /* alternate secret that a dialer may use; NULL or "" for none */
     /*
-     * What this node remembers of `id`: NONE: this incarnation or nothing, INCARNATION: another one. `proved`: the peer
-     * is who it says; what is new is on the disk before NONE is answered (RECORD: it cannot be). NULL: all are welcome.
+     * Checks a peer's incarnation. Returns NONE if it matches or is new, and INCARNATION if it differs. If `proved`,
+     * the peer is authenticated, and a new one must be durably recorded first (RECORD on failure). NULL accepts every
+     * peer.
      */
-    enum kw_handshake_reason (*judge)(void *ctx, uint64_t id, uint64_t incarnation, bool proved);
-    void *judge_ctx;
+    enum kw_handshake_reason (*check_peer)(void *ctx, uint64_t id, uint64_t incarnation, bool proved);
+    void *check_peer_ctx;
 };
 
 enum kw_handshake_step {
-    KW_HANDSHAKE_MORE,    /* send what there is to send, then read on */
-    KW_HANDSHAKE_DONE,    /* send what there is to send; the peer has proved itself */
-    KW_HANDSHAKE_REFUSED, /* send what there is to send, then close; `reason`, `by_peer` */
+    KW_HANDSHAKE_MORE,     /* send pending output, then keep reading */
+    KW_HANDSHAKE_DONE,     /* send pending output; the peer is authenticated */
+    KW_HANDSHAKE_REJECTED, /* send pending output, then close; see `reason` and `by_peer` */
 };
 
 struct kw_handshake {
-    /* Of the peer; on the acceptor's side claims only, until done. */
+    /* The peer's identity. On the acceptor, it is unverified until the handshake is done. */
     uint64_t peer_id, peer_incarnation;
-    unsigned peer_level;                     /* dialer's side only: the format level that it reads; 1 or more */
-    char peer_address[KW_META_ADDRESS_SIZE]; /* acceptor's side only */
+    unsigned peer_level;                     /* dialer only: the peer's format level, at least 1 */
+    char peer_address[KW_META_ADDRESS_SIZE]; /* acceptor only */
     char peer_cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     enum kw_handshake_purpose purpose;
     enum kw_handshake_reason reason;
-    bool by_peer;  /* it was the other side that refused */
-    bool by_other; /* the proofs are made with secret_also */
-    bool proved;   /* and it knows the secret */
+    bool by_peer;        /* the peer rejected this node */
+    bool uses_alternate; /* the proofs use secret_also */
+    bool proved;         /* the peer knows the secret */
 
     /* Private. */
     const struct kw_handshake_self *self;
-    unsigned stage;                          /* which frame is expected */
-    size_t got;                              /* bytes of it */
-    unsigned char nonce[KW_HANDSHAKE_NONCE]; /* own */
-    unsigned char in[KW_HANDSHAKE_HELLO];    /* the frame that is being read */
-    unsigned char out[KW_HANDSHAKE_HELLO];   /* what is to be sent */
+    unsigned stage;                          /* the expected frame */
+    size_t got;                              /* bytes of it received */
+    unsigned char nonce[KW_HANDSHAKE_NONCE]; /* local nonce */
+    unsigned char in[KW_HANDSHAKE_HELLO];    /* the frame being read */
+    unsigned char out[KW_HANDSHAKE_HELLO];   /* pending output */
     size_t out_len;
-    unsigned char hello[KW_HANDSHAKE_HELLO]; /* both as they went over the wire: what the proofs cover */
+    unsigned char hello[KW_HANDSHAKE_HELLO]; /* with `challenge`, the transcript that the proofs cover */
     unsigned char challenge[KW_HANDSHAKE_CHALLENGE];
 };
 
-/* Begin; `nonce` is fresh randomness. The dialer has its hello to send at once. */
+/* Start a handshake with a fresh random `nonce`. The dialer immediately has its hello to send. */
 void kw_handshake_dial(struct kw_handshake *shake, const struct kw_handshake_self *self, uint64_t peer_id,
                        enum kw_handshake_purpose purpose, const unsigned char nonce[KW_HANDSHAKE_NONCE]);
 void kw_handshake_accept(struct kw_handshake *shake, const struct kw_handshake_self *self,
                          const unsigned char nonce[KW_HANDSHAKE_NONCE]);
 
-/* Where the next bytes go, and how many at most: never one more than the frame that is expected has. */
-size_t kw_handshake_room(struct kw_handshake *shake, unsigned char **at);
-/* `len` bytes (at most the room) were put there. */
-enum kw_handshake_step kw_handshake_took(struct kw_handshake *shake, size_t len);
-/* What is to be sent now, and forgets it; valid until the next call. */
-size_t kw_handshake_out(struct kw_handshake *shake, const unsigned char **bytes);
+/* Sets `*at` to the input buffer, and returns the bytes still missing from the expected frame. */
+size_t kw_handshake_input_buffer(struct kw_handshake *shake, unsigned char **at);
+/* Processes `len` bytes that the caller wrote to the input buffer. */
+enum kw_handshake_step kw_handshake_feed(struct kw_handshake *shake, size_t len);
+/* Takes the pending output and returns its length. The bytes are valid until the next call. */
+size_t kw_handshake_take_output(struct kw_handshake *shake, const unsigned char **bytes);
 
 #endif

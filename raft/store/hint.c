@@ -1,18 +1,14 @@
 /*
- * The crash hint: a connection to each peer. When the peer's process ends, for whatever reason, its kernel closes the
- * connection: this node learns it within a network latency, long before heartbeats are missed. A frozen process or a
- * lost machine is noticed by missed heartbeats only.
+ * The crash hint: a connection to each peer, which the peer's kernel closes when its process exits for any reason. This
+ * detects a crash within one network delay. A frozen process or a lost host is detected only by missed heartbeats.
  *
- * The connection also confirms a leader without writing to a disk. The leader sends a number (eight bytes, little
- * endian); the peer answers with that number and its current term. If that is still the leader's term, the peer had
- * voted for no other leader when the question was sent. A majority of such answers confirms the leader.
+ * The connection also carries ReadIndex term queries. The leader sends a sequence number (u64, little-endian), and the
+ * peer replies with that number and its current term. If that is the leader's term, the peer had not voted for a newer
+ * leader when the query was sent. A quorum of such replies confirms leadership without a disk write.
  *
- * A connection that ended or failed is dialled again every 150 ms. On the loop's thread; part of the transport.
- *
- * Two lists of connections. `dialled`: one to each peer, made by this node, on which it asks. `heard`: those made by
- * peers, on which this node answers, and by which they notice that it has ended. A dialled one is connecting (`dial`),
- * up (`tcp`) or waiting to try again (`retry` is active); once removed from the list it is freed when the last of these
- * has ended.
+ * This node sends queries on its `outbound` connections and replies on the `inbound` ones. An outbound connection is
+ * connecting (`dial`), up (`tcp`), or waiting 150 ms to reconnect (`retry`). After removal from the list, it is freed
+ * when all of these have finished. Runs on the loop thread.
  */
 #include <string.h>
 
@@ -21,34 +17,34 @@
 #include "raft/state/bytes.h"
 #include "raft/store/transport_internal.h"
 
-enum { RETRY_MS = 150, QUESTION_BYTES = 8, ANSWER_BYTES = 16, FRAMES_MAX = 8 };
+enum { RETRY_MS = 150, QUERY_BYTES = 8, REPLY_BYTES = 16, FRAMES_MAX = 8 };
 
 struct kw_hint {
     struct kw_hint *next;
-    struct kw_meta_transport *transport; /* ref */
+    struct kw_meta_transport *transport; /* borrowed */
     uint64_t id;
-    char *address; /* own */
+    char *address; /* owned */
     struct kw_meta_dial *dial;
     uv_tcp_t *tcp;
-    unsigned level; /* as the peer said when it was dialled */
+    unsigned level; /* the peer's format level, from the handshake */
     uv_timer_t retry;
-    bool listed, ending;
-    unsigned char in[ANSWER_BYTES * FRAMES_MAX];
+    bool listed, closing;
+    unsigned char in[REPLY_BYTES * FRAMES_MAX];
     size_t in_len;
 };
 
-struct kw_heard {
-    struct kw_heard *next;
-    struct kw_meta_transport *transport; /* ref */
+struct kw_inbound_hint {
+    struct kw_inbound_hint *next;
+    struct kw_meta_transport *transport; /* borrowed */
     uint64_t id;
-    uv_tcp_t *tcp; /* own */
-    unsigned char in[QUESTION_BYTES * FRAMES_MAX];
+    uv_tcp_t *tcp; /* owned */
+    unsigned char in[QUERY_BYTES * FRAMES_MAX];
     size_t in_len;
 };
 
 static void hint_dial(struct kw_hint *hint);
 
-/* What is left of a frame moves to the front. */
+/* Drops `done` bytes, and moves any partial frame to the front. */
 static void consume(unsigned char *in, size_t *in_len, size_t done) {
     *in_len -= done;
     memmove(in, in + done, *in_len);
@@ -60,19 +56,19 @@ static void on_hint_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) 
     *buf = uv_buf_init((char *)hint->in + hint->in_len, (unsigned)(sizeof(hint->in) - hint->in_len));
 }
 
-static void on_heard_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
-    struct kw_heard *heard = handle->data;
+static void on_inbound_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
+    struct kw_inbound_hint *inbound = handle->data;
     (void)suggested;
-    *buf = uv_buf_init((char *)heard->in + heard->in_len, (unsigned)(sizeof(heard->in) - heard->in_len));
+    *buf = uv_buf_init((char *)inbound->in + inbound->in_len, (unsigned)(sizeof(inbound->in) - inbound->in_len));
 }
 
 static void on_tcp_closed(uv_handle_t *handle) {
     struct kw_meta_transport *transport = handle->data;
     raft_free(handle);
-    kw_transport_gone(transport);
+    kw_transport_unref(transport);
 }
 
-/* The close callback frees it; its reader is not called again. */
+/* The close callback frees the handle. No more read callbacks run. */
 static void close_tcp(struct kw_meta_transport *transport, uv_tcp_t *tcp) {
     transport->objects++;
     tcp->data = transport;
@@ -83,7 +79,7 @@ static void on_retry(uv_timer_t *timer) {
     hint_dial(timer->data);
 }
 
-static void hint_wait(struct kw_hint *hint) {
+static void hint_schedule_retry(struct kw_hint *hint) {
     uv_timer_start(&hint->retry, on_retry, RETRY_MS, 0);
 }
 
@@ -91,11 +87,11 @@ static void hint_lost(struct kw_hint *hint) {
     struct kw_meta_transport *transport = hint->transport;
     close_tcp(transport, hint->tcp);
     hint->tcp = NULL;
-    hint_wait(hint);
+    hint_schedule_retry(hint);
     if (transport->options.on_peer) transport->options.on_peer(transport->options.ctx, hint->id, false);
 }
 
-/* An answer counts for all earlier questions, too. */
+/* Only the last reply matters, because it also covers all earlier queries. */
 static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf) {
     struct kw_hint *hint = stream->data;
     struct kw_meta_transport *transport = hint->transport;
@@ -106,51 +102,52 @@ static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf
         return;
     }
     hint->in_len += (size_t)count;
-    size_t whole = hint->in_len - hint->in_len % ANSWER_BYTES;
-    if (whole == 0) return;
-    const unsigned char *last = hint->in + whole - ANSWER_BYTES;
+    size_t complete = hint->in_len - hint->in_len % REPLY_BYTES;
+    if (complete == 0) return;
+    const unsigned char *last = hint->in + complete - REPLY_BYTES;
     uint64_t number = kw_get64(last), term = kw_get64(last + 8);
-    consume(hint->in, &hint->in_len, whole);
+    consume(hint->in, &hint->in_len, complete);
     if (transport->options.on_term) transport->options.on_term(transport->options.ctx, hint->id, number, term);
 }
 
-/* What the kernel does not take at all is for a peer that has not read for long: the next question may reach it. */
-static bool hint_ask(struct kw_hint *hint, uint64_t number) {
-    unsigned char question[QUESTION_BYTES];
-    kw_put64(question, number);
-    uv_buf_t buf = uv_buf_init((char *)question, sizeof(question));
+/* Drops the query if the send buffer is full. The next query may get through. */
+static bool hint_query(struct kw_hint *hint, uint64_t number) {
+    unsigned char query[QUERY_BYTES];
+    kw_put64(query, number);
+    uv_buf_t buf = uv_buf_init((char *)query, sizeof(query));
     int sent = hint->tcp ? uv_try_write((uv_stream_t *)hint->tcp, &buf, 1) : UV_ENOTCONN;
-    if (sent > 0 && sent < QUESTION_BYTES) hint_lost(hint); /* the rest would be taken for the next one */
-    return sent == QUESTION_BYTES;
+    if (sent > 0 && sent < QUERY_BYTES) hint_lost(hint); /* a partial write breaks the framing */
+    return sent == QUERY_BYTES;
 }
 
-unsigned kw_meta_transport_ask(struct kw_meta_transport *transport, uint64_t number) {
-    unsigned asked = 0;
-    for (struct kw_hint *hint = transport->hints.dialled; hint; hint = hint->next) asked += hint_ask(hint, number);
-    return asked;
+unsigned kw_meta_transport_query_terms(struct kw_meta_transport *transport, uint64_t number) {
+    unsigned sent_count = 0;
+    for (struct kw_hint *hint = transport->hints.outbound; hint; hint = hint->next)
+        sent_count += hint_query(hint, number);
+    return sent_count;
 }
 
 unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id) {
-    const struct kw_hint *hint = transport->hints.dialled;
+    const struct kw_hint *hint = transport->hints.outbound;
     while (hint && hint->id != id) hint = hint->next;
     return hint && hint->tcp ? hint->level : 0;
 }
 
-static void hint_gone(struct kw_hint *hint) {
+static void hint_maybe_free(struct kw_hint *hint) {
     struct kw_meta_transport *transport = hint->transport;
     if (hint->dial || hint->retry.data) return;
     kw_free(hint->address);
     kw_free(hint);
-    kw_transport_gone(transport);
+    kw_transport_unref(transport);
 }
 
-static void on_dialled(void *ctx, uv_tcp_t *tcp, bool canceled) {
+static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
     (void)canceled;
     struct kw_hint *hint = ctx;
     struct kw_meta_transport *transport = hint->transport;
     if (tcp) hint->level = hint->dial->link.shake.peer_level;
     hint->dial = NULL;
-    if (tcp && !hint->ending) {
+    if (tcp && !hint->closing) {
         tcp->data = hint;
         hint->in_len = 0;
         if (uv_read_start((uv_stream_t *)tcp, on_hint_alloc, on_hint_read) == 0) {
@@ -160,16 +157,16 @@ static void on_dialled(void *ctx, uv_tcp_t *tcp, bool canceled) {
         }
     }
     if (tcp) close_tcp(transport, tcp);
-    if (hint->ending) {
-        hint_gone(hint);
+    if (hint->closing) {
+        hint_maybe_free(hint);
     } else {
-        hint_wait(hint);
+        hint_schedule_retry(hint);
     }
 }
 
 static void hint_dial(struct kw_hint *hint) {
-    hint->dial = kw_meta_dial_start(hint->transport, hint->id, hint->address, KW_PURPOSE_HINT, on_dialled, hint);
-    if (!hint->dial) hint_wait(hint);
+    hint->dial = kw_meta_dial_start(hint->transport, hint->id, hint->address, KW_PURPOSE_HINT, on_dialed, hint);
+    if (!hint->dial) hint_schedule_retry(hint);
 }
 
 static void hint_new(struct kw_meta_transport *transport, uint64_t id, const char *address) {
@@ -178,42 +175,42 @@ static void hint_new(struct kw_meta_transport *transport, uint64_t id, const cha
     transport->objects++;
     uv_timer_init(transport->loop, &hint->retry);
     hint->retry.data = hint;
-    hint->next = transport->hints.dialled;
-    transport->hints.dialled = hint;
+    hint->next = transport->hints.outbound;
+    transport->hints.outbound = hint;
     hint_dial(hint);
 }
 
 static void on_retry_closed(uv_handle_t *handle) {
     struct kw_hint *hint = handle->data;
     hint->retry.data = NULL;
-    hint_gone(hint);
+    hint_maybe_free(hint);
 }
 
-/* Off the list already. */
-static void hint_end(struct kw_hint *hint) {
-    hint->ending = true;
+/* The hint must already be unlinked. */
+static void hint_close(struct kw_hint *hint) {
+    hint->closing = true;
     if (hint->dial) kw_meta_dial_cancel(hint->dial);
     if (hint->tcp) close_tcp(hint->transport, hint->tcp);
     hint->tcp = NULL;
     uv_close((uv_handle_t *)&hint->retry, on_retry_closed);
 }
 
-/* Ends those that are not listed. */
+/* Closes the connections whose `listed` flag is clear. */
 static void prune(struct kw_hints *hints) {
-    struct kw_hint **at = &hints->dialled;
+    struct kw_hint **at = &hints->outbound;
     while (*at) {
         struct kw_hint *hint = *at;
         if (hint->listed) {
             at = &hint->next;
         } else {
             *at = hint->next;
-            hint_end(hint);
+            hint_close(hint);
         }
     }
 }
 
 static struct kw_hint *find(struct kw_hints *hints, uint64_t id, const char *address) {
-    for (struct kw_hint *hint = hints->dialled; hint; hint = hint->next) {
+    for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) {
         if (hint->id == id && strcmp(hint->address, address) == 0) return hint;
     }
     return NULL;
@@ -223,7 +220,7 @@ void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct r
     struct kw_hints *hints = &transport->hints;
     if (transport->closing) return;
     KW_ASSERT(transport->opened);
-    for (struct kw_hint *hint = hints->dialled; hint; hint = hint->next) hint->listed = false;
+    for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) hint->listed = false;
     for (unsigned i = 0; i < conf->n; i++) {
         struct kw_hint *known = find(hints, conf->servers[i].id, conf->servers[i].address);
         if (known) known->listed = true;
@@ -236,56 +233,56 @@ void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct r
     }
 }
 
-static void heard_end(struct kw_heard **at) {
-    struct kw_heard *heard = *at;
-    *at = heard->next;
-    close_tcp(heard->transport, heard->tcp);
-    kw_free(heard);
+static void inbound_close(struct kw_inbound_hint **at) {
+    struct kw_inbound_hint *inbound = *at;
+    *at = inbound->next;
+    close_tcp(inbound->transport, inbound->tcp);
+    kw_free(inbound);
 }
 
-static bool heard_answer(struct kw_heard *heard) {
-    const struct kw_meta_transport *transport = heard->transport;
-    unsigned char answers[ANSWER_BYTES * FRAMES_MAX];
-    size_t whole = heard->in_len - heard->in_len % QUESTION_BYTES, len = 0;
+static bool inbound_reply(struct kw_inbound_hint *inbound) {
+    const struct kw_meta_transport *transport = inbound->transport;
+    unsigned char replies[REPLY_BYTES * FRAMES_MAX];
+    size_t complete = inbound->in_len - inbound->in_len % QUERY_BYTES, len = 0;
     uint64_t term = transport->options.term ? transport->options.term(transport->options.ctx) : 0;
-    for (size_t at = 0; transport->options.term && at < whole; at += QUESTION_BYTES, len += ANSWER_BYTES) {
-        memcpy(answers + len, heard->in + at, QUESTION_BYTES);
-        kw_put64(answers + len + QUESTION_BYTES, term);
+    for (size_t at = 0; transport->options.term && at < complete; at += QUERY_BYTES, len += REPLY_BYTES) {
+        memcpy(replies + len, inbound->in + at, QUERY_BYTES);
+        kw_put64(replies + len + QUERY_BYTES, term);
     }
-    consume(heard->in, &heard->in_len, whole);
+    consume(inbound->in, &inbound->in_len, complete);
     if (len == 0) return true;
-    uv_buf_t buf = uv_buf_init((char *)answers, (unsigned)len);
-    return uv_try_write((uv_stream_t *)heard->tcp, &buf, 1) == (int)len;
+    uv_buf_t buf = uv_buf_init((char *)replies, (unsigned)len);
+    return uv_try_write((uv_stream_t *)inbound->tcp, &buf, 1) == (int)len;
 }
 
-static void on_heard_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf) {
+static void on_inbound_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf) {
     (void)buf;
     if (count == 0) return;
-    struct kw_heard *heard = stream->data, **at = &heard->transport->hints.heard;
-    if (count > 0) heard->in_len += (size_t)count;
-    if (count > 0 && heard_answer(heard)) return;
-    while (*at != heard) at = &(*at)->next;
-    heard_end(at);
+    struct kw_inbound_hint *inbound = stream->data, **at = &inbound->transport->hints.inbound;
+    if (count > 0) inbound->in_len += (size_t)count;
+    if (count > 0 && inbound_reply(inbound)) return;
+    while (*at != inbound) at = &(*at)->next;
+    inbound_close(at);
 }
 
-void kw_hints_take(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp) {
-    struct kw_heard **at = &transport->hints.heard;
+void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp) {
+    struct kw_inbound_hint **at = &transport->hints.inbound;
     while (*at && (*at)->id != id) at = &(*at)->next;
-    if (*at) heard_end(at);
-    struct kw_heard *heard = kw_calloc(1, sizeof(*heard));
-    tcp->data = heard;
-    if (uv_read_start((uv_stream_t *)tcp, on_heard_alloc, on_heard_read) != 0) {
-        kw_free(heard);
+    if (*at) inbound_close(at);
+    struct kw_inbound_hint *inbound = kw_calloc(1, sizeof(*inbound));
+    tcp->data = inbound;
+    if (uv_read_start((uv_stream_t *)tcp, on_inbound_alloc, on_inbound_read) != 0) {
+        kw_free(inbound);
         close_tcp(transport, tcp);
         return;
     }
-    *heard = (struct kw_heard){.next = transport->hints.heard, .transport = transport, .id = id, .tcp = tcp};
-    transport->hints.heard = heard;
+    *inbound = (struct kw_inbound_hint){.next = transport->hints.inbound, .transport = transport, .id = id, .tcp = tcp};
+    transport->hints.inbound = inbound;
 }
 
 void kw_hints_close(struct kw_meta_transport *transport) {
     struct kw_hints *hints = &transport->hints;
-    for (struct kw_hint *hint = hints->dialled; hint; hint = hint->next) hint->listed = false;
+    for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) hint->listed = false;
     prune(hints);
-    while (hints->heard) heard_end(&hints->heard);
+    while (hints->inbound) inbound_close(&hints->inbound);
 }

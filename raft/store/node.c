@@ -1,10 +1,10 @@
 /*
- * Opens and closes a replica. The order: data folder, state, transport, libraft's disk and network part, the guard
- * around it, libraft itself, the loop handles; then it starts. It closes the other way round: first libraft, which
- * closes the transport; when that and the handles are closed the rest is freed.
+ * Starts and stops a Raft node. Startup opens the data directory, the state, the transport, libraft's I/O backend, the
+ * guard, libraft and the loop handles, in that order. Shutdown closes libraft, which closes the transport, and frees
+ * the rest once all handles are closed.
  *
- * What can fail: the folder is refused; libraft will not open it; no address to listen on. Before libraft is
- * initialised that is undone on the spot; afterwards the loop must run until libraft has closed.
+ * Startup fails if the directory is rejected, libraft cannot open it, or the node cannot listen. Once libraft is
+ * initialized, the cleanup must run the loop until libraft has closed.
  */
 #include <stdarg.h>
 #include <stdio.h>
@@ -21,13 +21,13 @@ enum {
     HEARTBEAT_MS = 50,
     ELECTION_MS = 300,
     DISK_TIMEOUT_MS = 5000,
-    DISK_RETRY_MS = 24 * 3600 * 1000, /* libraft's retry of a failed write follows a null pointer */
+    DISK_RETRY_MS = 24 * 3600 * 1000, /* in effect never: libraft's retry dereferences NULL */
     CONNECT_RETRY_MS = 150,
     INSTALL_TIMEOUT_MS = 5000,
-    CATCH_UP_MS = 30000, /* one round of it; the first may carry a snapshot */
+    CATCH_UP_MS = 30000, /* per round; the first may include a snapshot */
     SEGMENT_BYTES = 8 * 1024 * 1024,
     SNAPSHOT_ENTRIES = 8192,
-    TRAILING_MAX = 2048, /* and at most a quarter of the entries between snapshots */
+    TRAILING_MAX = 2048, /* entries kept after a snapshot; at most a quarter of the interval */
     QUEUE_MAX = 16384,
     QUEUE_BYTES_MAX = 64 * 1024 * 1024,
 };
@@ -46,7 +46,7 @@ void kw_raft_node_fail(struct kw_raft_node *node, unsigned delay_ms, const char 
     if (node->handles_up) kw_raft_node_wake(node);
 }
 
-/* Nothing may be acknowledged after a write that failed, and libraft would go on. */
+/* Exits immediately. libraft would continue, and nothing may be acknowledged after a failed write. */
 static void on_disk_error(void *ctx, const char *operation, int code) {
     struct kw_raft_node *node = ctx;
     kw_log(KW_LOG_WARNING, "raft: Disk error while %s in %s: %s. Exiting. Fix the disk, then restart this node.",
@@ -54,8 +54,7 @@ static void on_disk_error(void *ctx, const char *operation, int code) {
     _exit(KW_RAFT_NODE_EXIT_DISK);
 }
 
-/* How long the disk takes is smoothed over the last ten or so. Appends overlap: an end is counted from the last start.
- */
+/* Tracks append latency as a moving average. Appends overlap, so each is measured from the most recent start. */
 static void on_append(void *ctx, bool started) {
     struct kw_raft_node *node = ctx;
     uint64_t now = kw_clock_us();
@@ -69,18 +68,18 @@ static void on_append(void *ctx, bool started) {
 }
 
 /*
- * A leader whose disk stands still could show forever that it lives and never commit. It is silent instead, so that
- * another one is elected, and steps down when it no longer hears from a majority. The process ends only when the disk
- * does not come back (disk_timeout_ms): a disk that all nodes share may stand still for all of them at once.
+ * A leader with a stalled disk could send heartbeats forever without committing. Suppressing them triggers an election,
+ * and the leader steps down when it loses contact with a quorum. The process exits only after disk_timeout_ms, because
+ * shared storage can stall for all nodes at once.
  */
-static bool is_silent(void *ctx) {
+static bool is_disk_stalled(void *ctx) {
     const struct kw_raft_node *node = ctx;
     if (node->appends.open == 0) return false;
     return kw_clock_us() - node->appends.since_us > (uint64_t)node->options.election_ms * 1000;
 }
 
 static void on_peer(void *ctx, uint64_t id, bool up) {
-    kw_raft_node_warm_peer(ctx, id);
+    kw_raft_node_keepalive_peer(ctx, id);
     kw_raft_node_round_retry(ctx);
     if (up) {
         kw_raft_node_level_peer(ctx, id);
@@ -90,21 +89,21 @@ static void on_peer(void *ctx, uint64_t id, bool up) {
     kw_raft_node_change_peer_gone(ctx, id);
 }
 
-static uint64_t own_term(void *ctx) {
+static uint64_t current_term(void *ctx) {
     const struct kw_raft_node *node = ctx;
     return node->failed ? 0 : node->raft.current_term;
 }
 
-static enum kw_handshake_reason judge_peer(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
+static enum kw_handshake_reason check_incarnation(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
     struct kw_raft_node *node = ctx;
     int code =
-        proved ? kw_disk_peer_note(node->disk, id, incarnation) : kw_disk_peer_check(node->disk, id, incarnation);
+        proved ? kw_disk_peer_record(node->disk, id, incarnation) : kw_disk_peer_check(node->disk, id, incarnation);
     if (code == 0 || code == KW_EUNKNOWN) return KW_REASON_NONE;
     return code == KW_EINVALID ? KW_REASON_INCARNATION : KW_REASON_RECORD;
 }
 
-/* The answer of one peer is enough: it has recorded another incarnation, so this node has lost its votes. */
-static void on_disowned(void *ctx, uint64_t by) {
+/* One peer's report is enough: it recorded a different incarnation, so this node has lost its votes. */
+static void on_stale_incarnation(void *ctx, uint64_t by) {
     struct kw_raft_node *node = ctx;
     if (node->failed || node->closing) return;
     unsigned long long id = (unsigned long long)node->options.id;
@@ -139,7 +138,7 @@ static void options_deinit(struct kw_raft_node_options *options) {
     kw_free((void *)(uintptr_t)options->cluster);
 }
 
-/* All that needs no loop; what is not there yet is NULL. */
+/* Frees everything that does not need the loop. Accepts a partially initialized node. */
 static void node_free(struct kw_raft_node *node) {
     if (node->uv_up) raft_uv_close(node->io);
     if (node->guard) kw_guard_free(node->guard);
@@ -159,11 +158,11 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
         .secret_also = node->options.secret_also,
         .cluster = node->options.cluster,
         .on_peer = on_peer,
-        .term = own_term,
-        .on_term = kw_raft_node_round_answer,
+        .term = current_term,
+        .on_term = kw_raft_node_round_on_reply,
         .incarnation = kw_disk_incarnation(node->disk),
-        .judge = judge_peer,
-        .on_disowned = on_disowned,
+        .check_peer = check_incarnation,
+        .on_stale_incarnation = on_stale_incarnation,
         .ctx = node,
     };
     int code = kw_meta_transport_new(&node->transport, node->loop, &options);
@@ -176,7 +175,7 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
     return code;
 }
 
-static int refuse_raft(struct kw_raft_node *node, const char *what, int code, char *why, size_t why_size) {
+static int raft_error(struct kw_raft_node *node, const char *what, int code, char *why, size_t why_size) {
     const char *detail = node->raft_up ? raft_errmsg(&node->raft) : node->io->errmsg;
     if (!detail[0]) detail = kw_meta_transport_raft(node->transport)->errmsg;
     if (node->failed)
@@ -186,25 +185,25 @@ static int refuse_raft(struct kw_raft_node *node, const char *what, int code, ch
     return node->failed ? KW_EPROTOCOL : KW_EIO;
 }
 
-/* libraft's disk and network part, behind the guard. */
+/* Initializes libraft's I/O backend and wraps it with the guard. */
 static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
     struct kw_guard_options options = {
         .raft = &node->raft,
         .rules = KW_GUARD_ALL,
         .on_disk_error = on_disk_error,
-        .silent = is_silent,
+        .suppress_appends = is_disk_stalled,
         .on_append = on_append,
         .ctx = node,
     };
     node->guard = kw_guard_new(&options);
     node->io = kw_guard_io(node->guard);
     int code = raft_uv_init(node->io, node->loop, node->options.dir, kw_meta_transport_raft(node->transport));
-    if (code) return refuse_raft(node, "Cannot open the data directory", code, why, why_size);
+    if (code) return raft_error(node, "Cannot open the data directory", code, why, why_size);
     node->uv_up = true;
     raft_uv_set_segment_size(node->io, SEGMENT_BYTES);
     raft_uv_set_connect_retry_delay(node->io, CONNECT_RETRY_MS);
     raft_uv_set_disk_retry(node->io, DISK_RETRY_MS);
-    raft_uv_set_auto_recovery(node->io, false); /* it forgets acknowledged entries */
+    raft_uv_set_auto_recovery(node->io, false); /* it can discard acknowledged entries */
     kw_guard_wrap(node->guard);
     return 0;
 }
@@ -217,12 +216,14 @@ static void raft_settings(struct kw_raft_node *node) {
     raft_set_heartbeat_timeout(raft, node->options.heartbeat_ms);
     raft_set_install_snapshot_timeout(raft, INSTALL_TIMEOUT_MS);
     raft_set_max_catch_up_round_duration(raft, CATCH_UP_MS);
-    /* All nodes apply the same entries, but their disks should not write snapshots at the same moment, least of all one
-     * that they share: the first comes later, by the node's id, and so do all that follow. */
-    unsigned later = (unsigned)(node->options.id % 3) * (node->options.snapshot_entries / 3);
-    raft_set_snapshot_threshold(raft, node->options.snapshot_entries + later);
-    raft_set_snapshot_trailing(raft, trailing ? trailing : 1); /* 0 would drop what followers still need */
-    raft_set_pre_vote(raft, false);                            /* it can leave all without a leader for ever */
+    /*
+     * Delay the first snapshot by an amount that depends on the node ID. This staggers all later snapshots, so that
+     * nodes do not write them at the same time, possibly to shared storage.
+     */
+    unsigned stagger = (unsigned)(node->options.id % 3) * (node->options.snapshot_entries / 3);
+    raft_set_snapshot_threshold(raft, node->options.snapshot_entries + stagger);
+    raft_set_snapshot_trailing(raft, trailing ? trailing : 1); /* 0 would drop entries that followers need */
+    raft_set_pre_vote(raft, false);                            /* it can prevent elections forever */
 }
 
 static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {
@@ -231,16 +232,16 @@ static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {
     kw_meta_address_print(&node->options.address, address);
     node->raft.data = node;
     int code = raft_init(&node->raft, node->io, &node->fsm, node->options.id, address);
-    if (code) return refuse_raft(node, "Cannot open the data directory", code, why, why_size);
+    if (code) return raft_error(node, "Cannot open the data directory", code, why, why_size);
     node->raft_up = true;
-    /* libraft's own seed is the time in ms: nodes that were started together would stand for election together. */
+    /* libraft seeds with the time in ms, so nodes that start together would get the same election timeouts. */
     uint64_t seed = (kw_clock_wall_us() + node->options.id) * 0x9e3779b97f4a7c15U;
     raft_seed(&node->raft, (unsigned)(seed >> 32));
     raft_settings(node);
     return 0;
 }
 
-/* The peers in the order of their ids: every first member must write the same first entry. */
+/* Writes the initial configuration, sorted by ID, because every initial member must write the same first entry. */
 static int bootstrap(struct kw_raft_node *node, const struct kw_raft_node_options *options, char *why,
                      size_t why_size) {
     struct raft_configuration conf;
@@ -260,7 +261,7 @@ static int bootstrap(struct kw_raft_node *node, const struct kw_raft_node_option
     }
     if (code == 0) code = raft_bootstrap(&node->raft, &conf);
     raft_configuration_close(&conf);
-    return code ? refuse_raft(node, "Cannot write the first log entry", code, why, why_size) : 0;
+    return code ? raft_error(node, "Cannot write the first log entry", code, why, why_size) : 0;
 }
 
 static void handles_open(struct kw_raft_node *node) {
@@ -268,12 +269,12 @@ static void handles_open(struct kw_raft_node *node) {
     uv_prepare_init(loop, &node->prepare);
     uv_check_init(loop, &node->check);
     uv_idle_init(loop, &node->idle);
-    uv_timer_init(loop, &node->second);
-    uv_timer_init(loop, &node->warm_again);
+    uv_timer_init(loop, &node->periodic_timer);
+    uv_timer_init(loop, &node->keepalive_timer);
     uv_timer_init(loop, &node->hint.timer);
     uv_timer_init(loop, &node->change.timer);
     node->prepare.data = node->check.data = node->idle.data = node;
-    node->second.data = node->warm_again.data = node->hint.timer.data = node->change.timer.data = node;
+    node->periodic_timer.data = node->keepalive_timer.data = node->hint.timer.data = node->change.timer.data = node;
     node->handles_up = true;
 }
 
@@ -299,8 +300,8 @@ static void on_raft_closed(struct raft *raft) {
 
 static void handles_close(struct kw_raft_node *node) {
     uv_handle_t *const handles[] = {
-        (uv_handle_t *)&node->prepare,      (uv_handle_t *)&node->check,      (uv_handle_t *)&node->idle,
-        (uv_handle_t *)&node->second,       (uv_handle_t *)&node->warm_again, (uv_handle_t *)&node->hint.timer,
+        (uv_handle_t *)&node->prepare,        (uv_handle_t *)&node->check,           (uv_handle_t *)&node->idle,
+        (uv_handle_t *)&node->periodic_timer, (uv_handle_t *)&node->keepalive_timer, (uv_handle_t *)&node->hint.timer,
         (uv_handle_t *)&node->change.timer,
     };
     if (!node->handles_up) return;
@@ -317,31 +318,31 @@ void kw_raft_node_close(struct kw_raft_node *node, void (*closed)(void *ctx), vo
     kw_raft_node_submit_fail(node, KW_ECLOSED);
     kw_raft_node_read_fail(node, KW_ECLOSED);
     handles_close(node);
-    raft_close(&node->raft, on_raft_closed); /* answers what was sent */
+    raft_close(&node->raft, on_raft_closed); /* completes in-flight requests */
 }
 
-static void on_undone(void *ctx) {
+static void on_aborted(void *ctx) {
     *(bool *)ctx = true;
 }
 
-/* A start that failed. */
-static void undo(struct kw_raft_node *node) {
-    bool undone = false;
+/* Cleans up after a failed start. */
+static void abort_start(struct kw_raft_node *node) {
+    bool closed = false;
     uv_loop_t *loop = node->loop;
     if (!node->raft_up) {
         node_free(node);
         return;
     }
-    kw_raft_node_close(node, on_undone, &undone);
-    while (!undone) uv_run(loop, UV_RUN_ONCE);
+    kw_raft_node_close(node, on_aborted, &closed);
+    while (!closed) uv_run(loop, UV_RUN_ONCE);
 }
 
 static int start(struct kw_raft_node *node, char *why, size_t why_size) {
     handles_open(node);
-    /* Before libraft's own, which run first for that: the last handle started is the first to run. */
-    kw_raft_node_turn_start(node);
+    /* libuv runs the most recently started handle first, so starting these now makes libraft's run before them. */
+    kw_raft_node_loop_start(node);
     int code = raft_start(&node->raft);
-    if (code) return refuse_raft(node, "Cannot start Raft", code, why, why_size);
+    if (code) return raft_error(node, "Cannot start Raft", code, why, why_size);
     if (kw_disk_watch(node->disk, node->options.disk_timeout_ms)) {
         snprintf(why, why_size, "Cannot start the disk watchdog thread.");
         return KW_EIO;
@@ -354,11 +355,11 @@ static int open_all(struct kw_raft_node *node, const struct kw_raft_node_options
     enum kw_disk_found found = KW_DISK_EMPTY;
     int code = kw_disk_open(&node->disk, options->dir, options->id, options->cluster, &found, why, why_size);
     if (code) return code;
-    if (kw_disk_reserve_make(node->disk) != 0) {
+    if (kw_disk_reserve_create(node->disk) != 0) {
         kw_log(KW_LOG_WARNING,
                "Cannot reserve %d MiB of disk space in %s. This node will exit if the disk fills up. Free some space.",
                KW_DISK_RESERVE_BYTES / (1024 * 1024), options->dir);
-        node->short_of_space = true;
+        node->low_on_space = true;
     }
     node->state = kw_meta_state_new();
     code = transport_open(node, why, why_size);
@@ -383,7 +384,7 @@ int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw
     why[0] = '\0';
     int code = open_all(node, options, why, why_size);
     if (code) {
-        undo(node);
+        abort_start(node);
         return code;
     }
     *out = node;

@@ -1,9 +1,9 @@
 /*
- * The callbacks by which libraft drives the state machine. All run on the loop; a thread of libraft's writes the pieces
- * of a snapshot, which the image keeps unchanged meanwhile.
+ * libraft's state machine callbacks. All run on the loop thread. A libraft worker thread writes snapshots from an
+ * immutable image.
  *
- * What can fail: an entry or a snapshot that cannot be read. Nothing is applied after that, no snapshot is taken (it
- * would lack what was not applied), and the process is asked to end.
+ * If an entry or snapshot cannot be read, the node stops applying entries and taking snapshots, and reports a fatal
+ * error.
  */
 #include <stdio.h>
 
@@ -19,14 +19,14 @@ static void on_result(void *ctx, unsigned nth, const struct kw_meta_result *resu
 
 enum { ADVICE_SIZE = 128, REPLAY_MAX_US = 2000000 };
 
-static const char damaged[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
+static const char corrupt_advice[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
 
-static void stop_at(struct kw_raft_node *node, uint64_t index, int code, const struct raft_buffer *buffer) {
+static void fail_at_entry(struct kw_raft_node *node, uint64_t index, int code, const struct raft_buffer *buffer) {
     char advice[ADVICE_SIZE];
     if (code == KW_EUNKNOWN)
         kw_format_advice(advice, sizeof(advice), kw_entry_since(buffer->base, buffer->len));
     else
-        snprintf(advice, sizeof(advice), "%s", damaged);
+        snprintf(advice, sizeof(advice), "%s", corrupt_advice);
     kw_raft_node_fail(node, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index, kw_error_text(code),
                       advice);
 }
@@ -37,20 +37,22 @@ static void limit_replay(struct kw_raft_node *node, uint64_t apply_us) {
     if (node->replay_us > REPLAY_MAX_US) raft_set_snapshot_threshold(&node->raft, 1);
 }
 
-/* libraft advances last_applied when this has returned. A failure is not told to libraft, which would go on all the
- * same: from then on nothing is applied. */
+/*
+ * libraft advances last_applied after this returns. It ignores errors, so a failure is recorded in the node instead,
+ * which stops all further applies.
+ */
 static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, void **result) {
     struct kw_raft_node *node = fsm->data;
     *result = NULL;
     if (node->failed) return 0;
     uint64_t index = node->raft.last_applied + 1;
     struct kw_batch *batch = kw_raft_node_batch_at(node, index);
-    node->own = batch != NULL;
+    node->applying_local = batch != NULL;
     uint64_t start_us = kw_clock_us();
     int code = kw_meta_state_apply(node->state, index, buffer->base, buffer->len, on_result, batch);
     limit_replay(node, kw_clock_us() - start_us);
     if (code) {
-        stop_at(node, index, code, buffer);
+        fail_at_entry(node, index, code, buffer);
         return 0;
     }
     *result = batch;
@@ -66,10 +68,10 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     raft_set_snapshot_threshold(&node->raft, node->options.snapshot_entries);
     node->replay_us = 0;
     size_t count = 0;
-    const struct kw_piece *pieces = kw_meta_image_pieces(node->image, &count);
-    _Static_assert(sizeof(struct kw_piece) == sizeof(struct raft_buffer) &&
-                       offsetof(struct kw_piece, base) == offsetof(struct raft_buffer, base) &&
-                       offsetof(struct kw_piece, len) == offsetof(struct raft_buffer, len),
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(node->image, &count);
+    _Static_assert(sizeof(struct kw_pattern_part) == sizeof(struct raft_buffer) &&
+                       offsetof(struct kw_pattern_part, base) == offsetof(struct raft_buffer, base) &&
+                       offsetof(struct kw_pattern_part, len) == offsetof(struct raft_buffer, len),
                    "a list of the one is a list of the other");
     *bufs = (struct raft_buffer *)(uintptr_t)pieces;
     *n_bufs = (unsigned)count;
@@ -95,8 +97,7 @@ static void release_done(uv_work_t *work, int status) {
     kw_raft_node_maybe_closed(node);
 }
 
-/* Pages that only the image had are freed one by one, which takes tens of milliseconds after many changes: elsewhere.
- */
+/* Frees the image on the thread pool, because that can take tens of milliseconds after many writes. */
 static void release_image(struct kw_raft_node *node) {
     struct release *release = kw_calloc(1, sizeof(*release));
     release->node = node;
@@ -107,7 +108,7 @@ static void release_image(struct kw_raft_node *node) {
     KW_ASSERT(err == 0);
 }
 
-/* Runs after each fsm_snapshot that succeeded, whether it was written or not. */
+/* Runs after every successful fsm_snapshot, even if the snapshot was not written. */
 static int fsm_snapshot_done(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs) {
     struct kw_raft_node *node = fsm->data;
     *bufs = NULL;
@@ -117,15 +118,15 @@ static int fsm_snapshot_done(struct raft_fsm *fsm, struct raft_buffer *bufs[], u
     return 0;
 }
 
-/* On success the bytes are ours to free, on failure libraft's. */
+/* Frees the buffer on success. On failure, libraft frees it. */
 static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buffer) {
     struct kw_raft_node *node = fsm->data;
     char why[KW_DISK_WHY_SIZE / 2] = "";
     int code = kw_meta_state_load(node->state, buffer->base, buffer->len, why, sizeof(why));
     if (code) {
-        bool newer = code == KW_EUNKNOWN; /* then `why` says what to do, too */
+        bool newer = code == KW_EUNKNOWN; /* `why` then includes the fix */
         kw_raft_node_fail(node, 0, "Cannot read the snapshot (%s): %s%s%s.", kw_error_text(code), why,
-                          newer ? "" : "; ", newer ? "" : damaged);
+                          newer ? "" : "; ", newer ? "" : corrupt_advice);
         return RAFT_MALFORMED;
     }
     raft_free(buffer->base);

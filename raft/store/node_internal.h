@@ -1,18 +1,18 @@
 /*
- * The state of a Raft node, shared by these files:
- *   node.c          life: what is opened, in which order, and how it ends
- *   node_loop.c     what is done in each turn of the loop, and how long turns take
- *   node_fsm.c      libraft's callbacks into the state machine
- *   node_submit.c   the queue, and the entries that are made of it
- *   node_read.c     linearizable reads, by the log
- *   node_read_index.c    linearizable reads, by asking a majority
- *   node_role.c     role, term and leader; membership as it comes to hold
- *   node_hint.c     the election at once when the leader's process ends
- *   node_keepalive.c     libraft's connections are kept fit for use
- *   node_level.c    the format level in force
- *   node_members.c  membership changes and transfer of leadership
- *   node_disk_space.c    room on the disk
- *   node_stats.c    what INFO shows
+ * The private state of a Raft node, shared by these files:
+ *   node.c             startup and shutdown
+ *   node_loop.c        per-iteration work and loop latency
+ *   node_fsm.c         libraft's state machine callbacks
+ *   node_submit.c      batching records into log entries
+ *   node_read.c        linearizable reads through the log
+ *   node_read_index.c  linearizable reads with ReadIndex
+ *   node_role.c        tracking the role, term, leader and membership
+ *   node_hint.c        immediate election when the leader exits
+ *   node_keepalive.c   keepalives for libraft's connections
+ *   node_level.c       the active format level
+ *   node_members.c     membership changes and leadership transfer
+ *   node_disk_space.c  free space monitoring
+ *   node_stats.c       statistics for INFO
  */
 #ifndef KW_RAFT_STORE_NODE_INTERNAL_H
 #define KW_RAFT_STORE_NODE_INTERNAL_H
@@ -29,19 +29,19 @@
 #include "raft/store/transport.h"
 
 enum {
-    KW_RAFT_NODE_BATCH_MAX = 256,  /* records of one entry: what is applied at a time, while the loop waits */
-    KW_RAFT_NODE_ENTRIES_MAX = 4,  /* entries under way at once */
-    KW_RAFT_NODE_BARRIERS_MAX = 2, /* barriers under way at once */
-    KW_RAFT_NODE_ROUNDS_MAX = 4,   /* rounds of questions under way at once */
-    KW_RAFT_NODE_EXIT_DISK = 70,   /* exit code: the disk failed */
+    KW_RAFT_NODE_BATCH_MAX = 256,  /* records per entry; bounds how long an apply blocks the loop */
+    KW_RAFT_NODE_ENTRIES_MAX = 4,  /* entries in flight */
+    KW_RAFT_NODE_BARRIERS_MAX = 2, /* barriers in flight */
+    KW_RAFT_NODE_ROUNDS_MAX = 4,   /* ReadIndex rounds in flight */
+    KW_RAFT_NODE_EXIT_DISK = 70,   /* exit code after a disk failure */
 };
 
-/* Reads that wait together. */
+/* Reads that are confirmed together. */
 struct kw_reads {
     struct kw_read {
         kw_raft_node_done *done;
         void *ctx;
-    } * list; /* own */
+    } * list; /* owned */
     size_t count, cap;
 };
 
@@ -51,18 +51,18 @@ struct kw_batch_waiter {
     struct kw_meta_result result;
 };
 
-/* Records that travel as one entry. Filled at the end of the queue, sent from its head. */
+/* The records of one log entry. Batches are filled at the tail of the queue and sent from its head. */
 struct kw_batch {
     TAILQ_ENTRY(kw_batch) link;
     struct kw_raft_node *node;
-    struct raft_apply apply; /* apply.index: 0 until it is sent */
-    struct kw_str entry;     /* empty once it is sent */
-    size_t bytes;            /* of the entry, as counted against the queue's limit */
+    struct raft_apply apply; /* apply.index is 0 until sent */
+    struct kw_str entry;     /* empty once sent */
+    size_t bytes;            /* counted against the queue limit */
     unsigned count, cap;
-    struct kw_batch_waiter *waiters; /* own */
+    struct kw_batch_waiter *waiters; /* owned */
     struct kw_reads reads;           /* confirmed by this entry */
     uint64_t term;                   /* in which it was sent */
-    uint64_t begun_us;               /* when its first record came */
+    uint64_t start_us;               /* when the first record was added */
 };
 
 TAILQ_HEAD(kw_batch_list, kw_batch);
@@ -73,43 +73,43 @@ struct kw_barrier {
     struct kw_reads reads;
 };
 
-/* Reads that wait until a majority has confirmed this leader. */
+/* A ReadIndex round: reads that wait for a quorum to confirm leadership. */
 struct kw_round {
     uint64_t number, term;
-    uint64_t index;                    /* committed when the question was put: to be applied first */
-    uint64_t heard[KW_META_PEERS_MAX]; /* ids */
-    unsigned heard_count;
-    uint64_t began_ms;
+    uint64_t index;                   /* the read index: the commit index at the start */
+    uint64_t acks[KW_META_PEERS_MAX]; /* IDs of the peers that confirmed */
+    unsigned ack_count;
+    uint64_t start_ms;
     struct kw_reads reads;
 };
 
-/* The crash hint that is being followed. */
+/* The crash hint being handled. */
 struct kw_raft_node_hint {
     uv_timer_t timer;
-    uint64_t leader, term; /* the leader that has gone, and the term at that time; 0: none */
+    uint64_t leader, term; /* the crashed leader (0 if none) and the term at that time */
     unsigned tries;
-    bool yielded;           /* waited once for the one that has our vote */
-    bool due;               /* the time has come: after the next poll */
-    uint64_t last, last_ms; /* the last one that was followed */
-    uint64_t followed;      /* how many; for tests */
+    bool yielded;           /* already waited for the candidate that got this node's vote */
+    bool due;               /* act after the next poll */
+    uint64_t last, last_ms; /* leader and time of the previous hint */
+    uint64_t elections;     /* elections started; for tests */
 };
 
 enum kw_change_step {
     KW_CHANGE_NONE,
-    KW_CHANGE_ADDING,    /* becomes a spare */
-    KW_CHANGE_PROMOTING, /* catches up, becomes a voter */
-    KW_CHANGE_UNDOING,   /* did not catch up: is taken out again */
-    KW_CHANGE_DEMOTING,  /* becomes a standby */
-    KW_CHANGE_PARTING,   /* is given time to learn it */
+    KW_CHANGE_ADDING,    /* joining as a spare */
+    KW_CHANGE_PROMOTING, /* catching up to become a voter */
+    KW_CHANGE_UNDOING,   /* failed to catch up; being removed */
+    KW_CHANGE_DEMOTING,  /* becoming a standby */
+    KW_CHANGE_NOTIFYING, /* waiting until it learns of its demotion */
     KW_CHANGE_REMOVING,
     KW_CHANGE_TRANSFERRING,
 };
 
-/* The membership change under way. */
+/* The membership change in progress. */
 struct kw_change {
     enum kw_change_step step;
     uint64_t id;
-    uint64_t index; /* PARTING: of the entry that it should know */
+    uint64_t index; /* NOTIFYING: the entry that the member must receive */
     uint64_t until_ms;
     struct raft_change request;
     struct raft_transfer transfer;
@@ -120,10 +120,10 @@ struct kw_change {
 
 /* Linearizable reads. */
 struct kw_read_queue {
-    struct kw_reads waiting; /* came since the last turn's end */
-    uint64_t open;           /* waiting or under way */
+    struct kw_reads waiting; /* not yet assigned to a round, barrier or entry */
+    uint64_t open;           /* waiting or in flight */
     unsigned barriers_open;
-    struct kw_round rounds[KW_RAFT_NODE_ROUNDS_MAX]; /* the oldest first */
+    struct kw_round rounds[KW_RAFT_NODE_ROUNDS_MAX]; /* oldest first */
     unsigned round_count;
     uint64_t round_number;
 };
@@ -140,85 +140,87 @@ struct kw_role_tracker {
 /* The latency of appends to the log. */
 struct kw_append_timer {
     unsigned open;
-    uint64_t start_us; /* of the last one */
-    uint64_t since_us; /* since when none has ended while some are under way */
+    uint64_t start_us; /* start of the most recent append */
+    uint64_t since_us; /* last progress while appends are in flight */
     int64_t average_us;
 };
 
-/* The reason why the node has failed. */
+/* The reason why the node failed. */
 struct kw_fatal_error {
     bool due;       /* on_fatal has not run yet */
-    uint64_t at_ms; /* not before */
+    uint64_t at_ms; /* earliest time to run it */
     int code;
     char text[KW_DISK_WHY_SIZE];
 };
 
 struct kw_raft_node {
-    struct kw_raft_node_options options; /* the texts are own; peers are not kept */
+    struct kw_raft_node_options options; /* strings are owned; `peers` is not kept */
     uv_loop_t *loop;
 
     struct raft raft;
     struct raft_fsm fsm;
-    struct kw_guard *guard;              /* own */
-    struct raft_io *io;                  /* the guard's */
-    struct kw_meta_transport *transport; /* own */
-    struct kw_disk *disk;                /* own */
-    struct kw_meta_state *state;         /* own */
-    struct kw_meta_image *image;         /* own; of the snapshot being written */
+    struct kw_guard *guard;              /* owned */
+    struct raft_io *io;                  /* embedded in the guard */
+    struct kw_meta_transport *transport; /* owned */
+    struct kw_disk *disk;                /* owned */
+    struct kw_meta_state *state;         /* owned */
+    struct kw_meta_image *image;         /* owned; the snapshot being written */
 
     uv_prepare_t prepare;
     uv_check_t check;
-    uv_idle_t idle; /* active: the loop must not block, something waits for the next turn */
-    uv_timer_t second;
-    uv_timer_t warm_again;
-    unsigned handles; /* not closed yet, and images that are being freed elsewhere */
+    uv_idle_t idle; /* active while the loop must not block */
+    uv_timer_t periodic_timer;
+    uv_timer_t keepalive_timer;
+    unsigned handles; /* closing handles, plus images being freed */
     bool handles_up;
 
-    struct kw_batch_list queue; /* filled at its tail */
-    struct kw_batch_list sent;  /* under way */
+    struct kw_batch_list queue; /* not sent yet */
+    struct kw_batch_list sent;  /* in flight */
     unsigned sent_count;
-    uint64_t records; /* waiting or under way */
+    uint64_t records; /* queued or in flight */
     size_t bytes;
-    uint64_t settled_term; /* the last term in which an entry of ours was committed */
-    uint64_t no_space_ms;  /* since when libraft refuses entries for want of room; 0: it does not */
+    uint64_t committed_term; /* the last term in which this node committed an entry */
+    uint64_t no_space_ms;    /* when libraft began rejecting entries for lack of space, or 0 */
 
     struct kw_read_queue reads;
     struct kw_role_tracker seen;
     struct kw_append_timer appends;
     struct kw_fatal_error fatal;
-    struct kw_raft_node_facts stats; /* only the counters; kw_raft_node_facts() adds the rest */
+    struct kw_raft_node_stats stats; /* only the counters; kw_raft_node_stats() adds the rest */
     struct kw_raft_node_hint hint;
     struct kw_change change;
 
-    bool own;        /* the entry that is being applied was submitted here */
-    bool applied;    /* on_applied is due */
-    bool called_out; /* a callback ran in this phase */
-    bool uv_up;      /* raft_uv_init succeeded */
-    bool raft_up;    /* raft_init succeeded */
+    bool applying_local; /* the entry being applied was submitted here */
+    bool applied;        /* on_applied is due */
+    bool callback_ran;   /* a callback ran in this phase */
+    bool uv_up;          /* raft_uv_init succeeded */
+    bool raft_up;        /* raft_init succeeded */
     bool closing;
-    bool failed; /* nothing is applied any more */
+    bool failed; /* no more entries are applied */
     void (*closed)(void *ctx);
     void *closed_ctx;
 
-    bool level_rises; /* a LEVEL record is under way */
-    bool short_of_space;
-    uint64_t turn_start_us, turn_idle_us, turn_cpu_us; /* the clocks when this loop iteration began */
-    uint64_t replay_us;                                /* time spent applying the entries since the last snapshot */
+    bool level_pending; /* a LEVEL record is in flight */
+    bool low_on_space;
+    uint64_t iteration_start_us, iteration_idle_us, iteration_cpu_us; /* the clocks when this loop iteration began */
+    uint64_t replay_us; /* time spent applying the entries since the last snapshot */
 };
 
-/* store/node.c */
-/* Ends the work with a reason for people; on_fatal runs at the turn's end, `delay_ms` later at the earliest. The first
- * reason stays. */
+/* node.c */
+/*
+ * Marks the node as failed. on_fatal runs at the end of a loop iteration, after at least `delay_ms`. Only the first
+ * reason is kept.
+ */
 void kw_raft_node_fail(struct kw_raft_node *node, unsigned delay_ms, const char *fmt, ...) KW_PRINTF(3, 4);
 
-/* Frees the replica when all of it is closed. */
+/* Frees the node once all its handles are closed. */
 void kw_raft_node_maybe_closed(struct kw_raft_node *node);
 
 /* node_loop.c */
-void kw_raft_node_turn_start(struct kw_raft_node *node);
-/* There is something for a turn's end to do: the loop must not block before it was there. */
+void kw_raft_node_loop_start(struct kw_raft_node *node);
+/* Keeps the loop from blocking until the end-of-iteration work has run. */
 void kw_raft_node_wake(struct kw_raft_node *node);
-/* Runs `done`, if there is one, and remembers that a callback ran. */
+/* Runs `done` unless it is NULL, and records that a callback ran. */
 void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
                        const struct kw_meta_result *result);
 
@@ -226,41 +228,41 @@ void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void 
 void kw_raft_node_fsm_init(struct kw_raft_node *node);
 
 /* node_submit.c */
-/* True while this node may submit entries. */
-bool kw_raft_node_leads(const struct kw_raft_node *node);
-/* True while leadership is being handed on: libraft takes no entries then. */
-bool kw_raft_node_hands_on(const struct kw_raft_node *node);
-/* kw_raft_node_submit without a look at the level in force; encoded as `level` has it. */
+/* Returns true if this node is the leader and is neither closing nor failed. */
+bool kw_raft_node_is_leader(const struct kw_raft_node *node);
+/* Returns true during a leadership transfer, when libraft accepts no entries. */
+bool kw_raft_node_is_transferring(const struct kw_raft_node *node);
+/* Like kw_raft_node_submit, but encodes for `level` and does not check the active level. */
 int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *record, unsigned level,
                            kw_raft_node_done *done, void *ctx);
 void kw_raft_node_submit_flush(struct kw_raft_node *node);
-/* Answers what was not sent yet. */
+/* Fails all unsent records with `code`. */
 void kw_raft_node_submit_fail(struct kw_raft_node *node, int code);
-/* The batch that was sent as the entry at `index`, or NULL. */
+/* Returns the in-flight batch with this log index, or NULL. */
 struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t index);
-/* What libraft's code for a submission that it refused means; KW_OK: try again in the next turn. */
-int kw_raft_node_refusal(struct kw_raft_node *node, int code);
+/* Translates libraft's error for a rejected submission. Returns 0 to retry in the next iteration. */
+int kw_raft_node_submit_error(struct kw_raft_node *node, int code);
 
 /* node_read.c */
 void kw_raft_node_read_flush(struct kw_raft_node *node);
 void kw_raft_node_read_fail(struct kw_raft_node *node, int code);
-/* Moves all that wait to `to`, which is empty. */
+/* Moves all waiting reads to `to`, which must be empty. */
 void kw_raft_node_read_take(struct kw_raft_node *node, struct kw_reads *to);
-void kw_raft_node_read_give(struct kw_raft_node *node, struct kw_reads *reads, int code);
-/* Puts reads back into the queue. */
-void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads);
+void kw_raft_node_read_complete(struct kw_raft_node *node, struct kw_reads *reads, int code);
+/* Moves reads back to the waiting list. */
+void kw_raft_node_read_requeue(struct kw_raft_node *node, struct kw_reads *reads);
 
 /* node_read_index.c */
-/* True while a round may confirm reads. */
+/* Returns true if ReadIndex is usable: the leader has committed an entry in its term and is not transferring. */
 bool kw_raft_node_round_possible(const struct kw_raft_node *node);
-/* Takes the reads that wait into a round; false: the log must confirm them. */
+/* Starts a round for the waiting reads. Returns false if they must go through the log instead. */
 bool kw_raft_node_round_begin(struct kw_raft_node *node);
-/* Answers the reads that have been confirmed. */
-void kw_raft_node_round_settle(struct kw_raft_node *node);
-void kw_raft_node_round_answer(void *ctx, uint64_t id, uint64_t number, uint64_t term);
-/* A connection was lost or made: rounds that wait for it ask again. */
+/* Completes the reads of confirmed rounds. */
+void kw_raft_node_round_complete(struct kw_raft_node *node);
+void kw_raft_node_round_on_reply(void *ctx, uint64_t id, uint64_t number, uint64_t term);
+/* Requeues the reads of all rounds, after a connection opened or closed. */
 void kw_raft_node_round_retry(struct kw_raft_node *node);
-/* Once a second: rounds that have waited long ask again. */
+/* Retries overdue rounds. Runs once per second. */
 void kw_raft_node_round_check(struct kw_raft_node *node);
 void kw_raft_node_round_fail(struct kw_raft_node *node, int code);
 
@@ -270,28 +272,28 @@ const struct raft_server *kw_raft_node_server(const struct raft_configuration *c
 unsigned kw_raft_node_voters(const struct kw_raft_node *node);
 
 /* node_level.c */
-/* The level that a member reads; 0: not connected. */
+/* Returns the format level that a member supports, or 0 if it is not connected. */
 unsigned kw_raft_node_level_of(const struct kw_raft_node *node, uint64_t id);
-/* Once a second, and when leadership begins: raises the level where all members read more. */
+/* Raises the format level if all members support a higher one. Runs once per second and on becoming leader. */
 void kw_raft_node_level_check(struct kw_raft_node *node);
-/* A peer is connected. */
+/* Checks the format level of a peer that just connected. */
 void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id);
 
 /* node_hint.c */
 void kw_raft_node_hint_peer(struct kw_raft_node *node, uint64_t id);
-/* In the check phase. */
+/* Acts on a due hint. Runs in the check phase. */
 void kw_raft_node_hint_poll(struct kw_raft_node *node);
 
 /* node_members.c */
-/* The peer's process ended: it need not be waited for. */
+/* Stops waiting for a member that is being removed, because its process exited. */
 void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id);
-/* Once a second: ends a change that libraft lost. */
+/* Aborts a change that libraft dropped. Runs once per second. */
 void kw_raft_node_change_check(struct kw_raft_node *node);
 
 /* node_keepalive.c */
-void kw_raft_node_warm_all(struct kw_raft_node *node);
-/* The peer's process has ended, or come. */
-void kw_raft_node_warm_peer(struct kw_raft_node *node, uint64_t id);
+void kw_raft_node_keepalive_all(struct kw_raft_node *node);
+/* Probes libraft's connection to a peer whose process exited or started. */
+void kw_raft_node_keepalive_peer(struct kw_raft_node *node, uint64_t id);
 
 /* node_disk_space.c */
 void kw_raft_node_space_check(struct kw_raft_node *node);

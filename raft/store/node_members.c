@@ -1,14 +1,13 @@
 /*
- * Membership changes, one at a time, each a chain of libraft's own steps:
- *   add       ADDING (a spare) -> PROMOTING (catches up, a voter); too slow: UNDOING (out again), KW_ETIMEOUT
- *   remove    a voter: DEMOTING (a standby) -> PARTING -> REMOVING; others and this node itself: REMOVING
+ * Membership changes run one at a time, each as a state machine over libraft operations:
+ *   add       ADDING (spare) -> PROMOTING (voter); if it cannot catch up: UNDOING, then KW_ETIMEOUT
+ *   remove    a voter: DEMOTING (standby) -> NOTIFYING -> REMOVING; nonvoters and this node: REMOVING
  *   transfer  TRANSFERRING
- * A removed node gets no more entries, so it would never see the one that removes it. Therefore it becomes a standby
- * first, which still gets them: PARTING waits until it has that entry and knows from heartbeats that it is committed,
- * or until its process has ended.
+ * A removed node receives no more entries, so it would never learn of its removal. It is therefore demoted first.
+ * NOTIFYING waits until it has that entry and heartbeats have carried the commit index, or until its process exits.
  *
- * What can fail: leadership is lost at any step (in doubt: the same call again goes on from where it stopped); libraft
- * refuses a step.
+ * If leadership is lost, the outcome is in doubt, and repeating the call resumes the change. libraft can also reject a
+ * step.
  */
 #include <string.h>
 
@@ -17,7 +16,7 @@
 #include "base/log.h"
 #include "raft/store/node_internal.h"
 
-enum { PARTING_POLL_MS = 20, PARTING_MAX_MS = 2000, PARTING_HEARTBEATS = 4 };
+enum { NOTIFY_POLL_MS = 20, NOTIFY_MAX_MS = 2000, NOTIFY_HEARTBEATS = 4 };
 
 static void on_change(struct raft_change *request, int status);
 
@@ -32,7 +31,7 @@ static void finish(struct kw_raft_node *node, int code) {
     kw_raft_node_call(node, done, change->ctx, code, NULL);
 }
 
-static int code_of(int raft_code) {
+static int translate_error(int raft_code) {
     switch (raft_code) {
     case 0: return 0;
     case RAFT_NOTLEADER: return KW_ENOTLEADER;
@@ -44,11 +43,11 @@ static int code_of(int raft_code) {
     case RAFT_LEADERSHIPLOST:
     case RAFT_SHUTDOWN: return KW_EINDOUBT;
     case RAFT_NOCONNECTION: return KW_ETIMEOUT;
-    default: return KW_ELIMIT; /* CANTCHANGE, NOSPACE, NOMEM: later, perhaps */
+    default: return KW_ELIMIT; /* CANTCHANGE, NOSPACE, NOMEM: may be temporary */
     }
 }
 
-/* libraft keeps the request of a step that it refused. */
+/* libraft keeps a pointer to a request that it rejected. */
 static void forget_request(struct kw_raft_node *node) {
     if (node->raft.legacy.change == &node->change.request) node->raft.legacy.change = NULL;
 }
@@ -58,55 +57,55 @@ static int assign(struct kw_raft_node *node, enum kw_change_step step, int role)
     change->step = step;
     int code = raft_assign(&node->raft, &change->request, change->id, role, on_change);
     if (code) forget_request(node);
-    return code_of(code);
+    return translate_error(code);
 }
 
-static int take_out(struct kw_raft_node *node, enum kw_change_step step) {
+static int remove_server(struct kw_raft_node *node, enum kw_change_step step) {
     struct kw_change *change = &node->change;
     change->step = step;
-    return code_of(raft_remove(&node->raft, &change->request, change->id, on_change));
+    return translate_error(raft_remove(&node->raft, &change->request, change->id, on_change));
 }
 
-static void on_parting(uv_timer_t *timer) {
+static void on_notify_timer(uv_timer_t *timer) {
     struct kw_raft_node *node = timer->data;
     struct kw_change *change = &node->change;
     raft_index match = 0;
     uint64_t now = kw_clock_ms();
-    if (change->step != KW_CHANGE_PARTING || node->closing) return;
-    if (!kw_raft_node_leads(node)) {
+    if (change->step != KW_CHANGE_NOTIFYING || node->closing) return;
+    if (!kw_raft_node_is_leader(node)) {
         finish(node, KW_EINDOUBT);
         return;
     }
     raft_match_index(&node->raft, change->id, &match);
     if (match < change->index && now < change->until_ms) return;
     if (match >= change->index && change->index > 0) {
-        uint64_t told_ms = now + (uint64_t)PARTING_HEARTBEATS * node->options.heartbeat_ms;
+        uint64_t notified_ms = now + (uint64_t)NOTIFY_HEARTBEATS * node->options.heartbeat_ms;
         change->index = 0;
-        if (told_ms < change->until_ms) change->until_ms = told_ms;
+        if (notified_ms < change->until_ms) change->until_ms = notified_ms;
     }
     if (now < change->until_ms) return;
     uv_timer_stop(timer);
-    int code = take_out(node, KW_CHANGE_REMOVING);
+    int code = remove_server(node, KW_CHANGE_REMOVING);
     if (code) finish(node, code == KW_ENOTLEADER ? KW_EINDOUBT : code);
 }
 
-static void part(struct kw_raft_node *node) {
+static void start_notifying(struct kw_raft_node *node) {
     struct kw_change *change = &node->change;
-    change->step = KW_CHANGE_PARTING;
+    change->step = KW_CHANGE_NOTIFYING;
     change->index = node->raft.configuration_committed_index;
-    change->until_ms = kw_clock_ms() + PARTING_MAX_MS;
-    uv_timer_start(&change->timer, on_parting, PARTING_POLL_MS, PARTING_POLL_MS);
+    change->until_ms = kw_clock_ms() + NOTIFY_MAX_MS;
+    uv_timer_start(&change->timer, on_notify_timer, NOTIFY_POLL_MS, NOTIFY_POLL_MS);
 }
 
 void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id) {
-    if (node->change.step == KW_CHANGE_PARTING && node->change.id == id) node->change.until_ms = 0;
+    if (node->change.step == KW_CHANGE_NOTIFYING && node->change.id == id) node->change.until_ms = 0;
 }
 
-/* A step has ended well: the next one. */
-static int step_on(struct kw_raft_node *node) {
+/* Advances the change after a successful step. */
+static int advance(struct kw_raft_node *node) {
     switch (node->change.step) {
     case KW_CHANGE_ADDING: return assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER);
-    case KW_CHANGE_DEMOTING: part(node); return 0;
+    case KW_CHANGE_DEMOTING: start_notifying(node); return 0;
     case KW_CHANGE_UNDOING: finish(node, KW_ETIMEOUT); return 0;
     default: finish(node, 0); return 0;
     }
@@ -115,31 +114,31 @@ static int step_on(struct kw_raft_node *node) {
 static void on_change(struct raft_change *request, int status) {
     struct kw_change *change = KW_CONTAINER_OF(request, struct kw_change, request);
     struct kw_raft_node *node = KW_CONTAINER_OF(change, struct kw_raft_node, change);
-    if (change->step == KW_CHANGE_NONE) return; /* given up meanwhile */
-    int code = node->closing ? KW_ECLOSED : code_of(status);
+    if (change->step == KW_CHANGE_NONE) return; /* already aborted */
+    int code = node->closing ? KW_ECLOSED : translate_error(status);
     if (code == 0)
-        code = step_on(node);
+        code = advance(node);
     else if (code == KW_ETIMEOUT && change->step == KW_CHANGE_PROMOTING)
-        code = take_out(node, KW_CHANGE_UNDOING);
-    /* An earlier step may have come to pass. */
+        code = remove_server(node, KW_CHANGE_UNDOING);
+    /* An earlier step may have committed. */
     if (code) finish(node, code == KW_ENOTLEADER ? KW_EINDOUBT : code);
 }
 
-/* A promotion whose entry libraft could not submit is never answered. */
+/* libraft never calls back for a promotion whose entry it failed to submit. */
 void kw_raft_node_change_check(struct kw_raft_node *node) {
     struct kw_change *change = &node->change;
     struct raft *raft = &node->raft;
-    if (change->step != KW_CHANGE_PROMOTING || raft->legacy.change != &change->request || !kw_raft_node_leads(node))
+    if (change->step != KW_CHANGE_PROMOTING || raft->legacy.change != &change->request || !kw_raft_node_is_leader(node))
         return;
     if (raft->leader_state.promotee_id != 0 || raft->configuration_uncommitted_index != 0) return;
     forget_request(node);
-    int code = take_out(node, KW_CHANGE_UNDOING);
+    int code = remove_server(node, KW_CHANGE_UNDOING);
     if (code) finish(node, code);
 }
 
-static int begin(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
-    if (!kw_raft_node_leads(node)) return KW_ENOTLEADER;
-    if (node->change.step != KW_CHANGE_NONE || kw_raft_node_hands_on(node)) return KW_ELIMIT;
+static int change_begin(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+    if (!kw_raft_node_is_leader(node)) return KW_ENOTLEADER;
+    if (node->change.step != KW_CHANGE_NONE || kw_raft_node_is_transferring(node)) return KW_ELIMIT;
     if (node->raft.configuration_uncommitted_index != 0) return KW_ELIMIT;
     node->change.id = id;
     node->change.done = done;
@@ -147,8 +146,8 @@ static int begin(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done
     return 0;
 }
 
-/* What `begin` opened, if the first step was refused. */
-static int begun(struct kw_raft_node *node, int code) {
+/* Resets the change if its first step failed. Returns `code`. */
+static int reset_on_error(struct kw_raft_node *node, int code) {
     if (code) {
         node->change.step = KW_CHANGE_NONE;
         node->change.done = NULL;
@@ -159,29 +158,30 @@ static int begun(struct kw_raft_node *node, int code) {
 int kw_raft_node_add(struct kw_raft_node *node, const struct kw_meta_peer *peer, kw_raft_node_done *done, void *ctx) {
     char address[KW_META_ADDRESS_SIZE];
     const struct raft_configuration *conf = &node->raft.configuration;
-    int code = begin(node, peer->id, done, ctx);
+    int code = change_begin(node, peer->id, done, ctx);
     if (code) return code;
     kw_meta_address_print(&peer->address, address);
     const struct raft_server *known = kw_raft_node_server(conf, peer->id);
     /* A spare was left by an addition that was cut off. */
     if (known && known->role == RAFT_SPARE && strcmp(known->address, address) == 0) {
-        return begun(node, assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER));
+        return reset_on_error(node, assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER));
     }
-    if (known || conf->n >= KW_META_PEERS_MAX || peer->id == 0) return begun(node, KW_EINVALID);
+    if (known || conf->n >= KW_META_PEERS_MAX || peer->id == 0) return reset_on_error(node, KW_EINVALID);
     node->change.step = KW_CHANGE_ADDING;
-    return begun(node, code_of(raft_add(&node->raft, &node->change.request, peer->id, address, on_change)));
+    return reset_on_error(node,
+                          translate_error(raft_add(&node->raft, &node->change.request, peer->id, address, on_change)));
 }
 
 int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
     const struct raft_configuration *conf = &node->raft.configuration;
-    int code = begin(node, id, done, ctx);
+    int code = change_begin(node, id, done, ctx);
     if (code) return code;
     const struct raft_server *server = kw_raft_node_server(conf, id);
-    if (!server) return begun(node, KW_EINVALID);
+    if (!server) return reset_on_error(node, KW_EINVALID);
     bool voter = server->role == RAFT_VOTER;
-    if (voter && kw_raft_node_voters(node) == 1) return begun(node, KW_EINVALID);
-    if (voter && id != node->options.id) return begun(node, assign(node, KW_CHANGE_DEMOTING, RAFT_STANDBY));
-    return begun(node, take_out(node, KW_CHANGE_REMOVING));
+    if (voter && kw_raft_node_voters(node) == 1) return reset_on_error(node, KW_EINVALID);
+    if (voter && id != node->options.id) return reset_on_error(node, assign(node, KW_CHANGE_DEMOTING, RAFT_STANDBY));
+    return reset_on_error(node, remove_server(node, KW_CHANGE_REMOVING));
 }
 
 static void on_transfer(struct raft_transfer *transfer) {
@@ -194,8 +194,8 @@ static void on_transfer(struct raft_transfer *transfer) {
 }
 
 int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx) {
-    int code = begin(node, id, done, ctx);
+    int code = change_begin(node, id, done, ctx);
     if (code) return code;
     node->change.step = KW_CHANGE_TRANSFERRING;
-    return begun(node, code_of(raft_transfer(&node->raft, &node->change.transfer, id, on_transfer)));
+    return reset_on_error(node, translate_error(raft_transfer(&node->raft, &node->change.transfer, id, on_transfer)));
 }

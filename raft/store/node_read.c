@@ -1,8 +1,8 @@
 /*
- * Linearizable reads where a majority cannot be asked (node_read_index.c). A read waits for an entry that was submitted
- * after it came: what this turn sends anyway, else a barrier of its own, shared by all reads that wait then. While
- * KW_RAFT_NODE_BARRIERS_MAX are under way the reads gather for the next one. A read never uses an entry or barrier that
- * was sent before it came: writes may have been acknowledged in between.
+ * Linearizable reads through the log, for when ReadIndex (node_read_index.c) is unavailable. A read waits for an entry
+ * submitted after it arrived: this iteration's batch, or else a barrier shared by all waiting reads. While
+ * KW_RAFT_NODE_BARRIERS_MAX are in flight, reads accumulate for the next one. A read never uses an earlier entry or
+ * barrier, because writes may have been acknowledged since.
  */
 #include "base/alloc.h"
 #include "base/error.h"
@@ -21,17 +21,17 @@ void kw_raft_node_read_take(struct kw_raft_node *node, struct kw_reads *to) {
     node->reads.waiting = (struct kw_reads){0};
 }
 
-void kw_raft_node_read_give(struct kw_raft_node *node, struct kw_reads *reads, int code) {
-    struct kw_reads given = *reads;
+void kw_raft_node_read_complete(struct kw_raft_node *node, struct kw_reads *reads, int code) {
+    struct kw_reads completed = *reads;
     *reads = (struct kw_reads){0};
-    node->reads.open -= given.count;
-    for (size_t i = 0; i < given.count; i++) {
-        kw_raft_node_call(node, given.list[i].done, given.list[i].ctx, code, NULL);
+    node->reads.open -= completed.count;
+    for (size_t i = 0; i < completed.count; i++) {
+        kw_raft_node_call(node, completed.list[i].done, completed.list[i].ctx, code, NULL);
     }
-    kw_free(given.list);
+    kw_free(completed.list);
 }
 
-void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads) {
+void kw_raft_node_read_requeue(struct kw_raft_node *node, struct kw_reads *reads) {
     for (size_t i = 0; i < reads->count; i++) reads_add(&node->reads.waiting, reads->list[i].done, reads->list[i].ctx);
     kw_free(reads->list);
     *reads = (struct kw_reads){0};
@@ -40,7 +40,7 @@ void kw_raft_node_read_return(struct kw_raft_node *node, struct kw_reads *reads)
 
 void kw_raft_node_read_fail(struct kw_raft_node *node, int code) {
     kw_raft_node_round_fail(node, code);
-    kw_raft_node_read_give(node, &node->reads.waiting, code);
+    kw_raft_node_read_complete(node, &node->reads.waiting, code);
 }
 
 static void on_barrier(struct raft_barrier *request, int status) {
@@ -48,22 +48,22 @@ static void on_barrier(struct raft_barrier *request, int status) {
     struct kw_raft_node *node = barrier->node;
     node->reads.barriers_open--;
     int code = node->closing ? KW_ECLOSED : KW_ENOTLEADER;
-    kw_raft_node_read_give(node, &barrier->reads, status == 0 && !node->failed ? 0 : code);
+    kw_raft_node_read_complete(node, &barrier->reads, status == 0 && !node->failed ? 0 : code);
     kw_free(barrier);
 }
 
 void kw_raft_node_read_flush(struct kw_raft_node *node) {
-    kw_raft_node_round_settle(node);
+    kw_raft_node_round_complete(node);
     if (node->reads.waiting.count == 0) return;
-    if (!kw_raft_node_leads(node) || kw_raft_node_hands_on(node)) return;
+    if (!kw_raft_node_is_leader(node) || kw_raft_node_is_transferring(node)) return;
     if (kw_raft_node_round_begin(node) || node->reads.barriers_open == KW_RAFT_NODE_BARRIERS_MAX) return;
     struct kw_barrier *barrier = kw_calloc(1, sizeof(*barrier));
     barrier->node = node;
     int code = raft_barrier(&node->raft, &barrier->request, on_barrier);
     if (code) {
         kw_free(barrier);
-        int refusal = kw_raft_node_refusal(node, code);
-        if (refusal) kw_raft_node_read_fail(node, refusal);
+        int error = kw_raft_node_submit_error(node, code);
+        if (error) kw_raft_node_read_fail(node, error);
         return;
     }
     node->no_space_ms = 0;
@@ -73,7 +73,9 @@ void kw_raft_node_read_flush(struct kw_raft_node *node) {
 }
 
 int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx) {
-    int code = !kw_raft_node_leads(node) ? KW_ENOTLEADER : node->reads.open >= node->options.queue_max ? KW_ELIMIT : 0;
+    int code = !kw_raft_node_is_leader(node)                 ? KW_ENOTLEADER
+               : node->reads.open >= node->options.queue_max ? KW_ELIMIT
+                                                             : 0;
     if (code) {
         node->stats.rejected++;
         return code;

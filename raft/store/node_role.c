@@ -1,8 +1,7 @@
 /*
- * Tracks this node's role and the leader. libraft does not report changes, so it is asked at the end of each turn. A
- * new leader commits an entry of its own at once, since only that commits the entries of earlier terms. The list of
- * members is watched in the same way: the transport connects to new members, and a node that became a standby or is no
- * longer a member was removed: it retires its folder and ends.
+ * Tracks the role, leader and membership by polling libraft at the end of each loop iteration. A new leader immediately
+ * submits a no-op, which commits the entries of earlier terms. The transport connects to new members. A node that was
+ * demoted to standby or removed retires its data directory and exits.
  */
 #include <string.h>
 
@@ -10,8 +9,8 @@
 #include "base/log.h"
 #include "raft/store/node_internal.h"
 
-/* Time for the reply to the client that had the node removed. */
-enum { PARTING_MS = 200 };
+/* Leaves time to reply to the client that requested the removal. */
+enum { EXIT_DELAY_MS = 200 };
 
 const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id) {
     for (unsigned i = 0; i < conf->n; i++) {
@@ -61,14 +60,14 @@ static void leader_begin(struct kw_raft_node *node) {
 }
 
 static void role_changed(struct kw_raft_node *node, uint64_t term, uint64_t leader) {
-    /* Without a majority a node stands for election again and again: INFO shows that. */
-    bool news = leader != 0 || node->seen.leader != 0;
+    /* Without a quorum, elections repeat forever. Log those at verbose level; INFO counts them. */
+    bool notable = leader != 0 || node->seen.leader != 0;
     node->seen.leader = leader;
-    kw_log(news ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "raft: Node %llu is %s in term %llu (leader: %llu).",
+    kw_log(notable ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "raft: Node %llu is %s in term %llu (leader: %llu).",
            (unsigned long long)node->options.id, kw_raft_node_role_name(kw_raft_node_role(node)),
            (unsigned long long)term, (unsigned long long)leader);
-    if (kw_raft_node_leads(node)) leader_begin(node);
-    node->called_out = true;
+    if (kw_raft_node_is_leader(node)) leader_begin(node);
+    node->callback_ran = true;
     if (node->options.on_role) node->options.on_role(node->options.ctx);
 }
 
@@ -88,21 +87,20 @@ static void state_poll(struct kw_raft_node *node) {
     role_changed(node, term, leader);
 }
 
-static void removed(struct kw_raft_node *node) {
+static void handle_removal(struct kw_raft_node *node) {
     if (node->failed) return;
     int code = kw_disk_retire(node->disk);
-    kw_raft_node_fail(node, PARTING_MS, "Node %llu was removed from the metadata service.%s",
+    kw_raft_node_fail(node, EXIT_DELAY_MS, "Node %llu was removed from the metadata service.%s",
                       (unsigned long long)node->options.id,
                       code ? " The removal could not be recorded on disk. Delete the data directory." : "");
-    node->fatal.code = KW_EINVALID; /* as a start on this folder is refused from now on */
+    node->fatal.code = KW_EINVALID; /* the directory can no longer be used */
 }
 
-/* Of what is committed. A standby is on its way out: members are spares first, then voters. */
+/* Checks the committed configuration. New members are spares and then voters, so a standby is being removed. */
 static void membership_check(struct kw_raft_node *node) {
     const struct raft_server *self = kw_raft_node_server(&node->raft.configuration_committed, node->options.id);
-    if ((!self && node->seen.was_member) || (self && self->role == RAFT_STANDBY)) removed(node);
-    /* A spare that did not come in time is taken out again and may be added anew: its log then holds its own removal.
-     */
+    if ((!self && node->seen.was_member) || (self && self->role == RAFT_STANDBY)) handle_removal(node);
+    /* Only voters count: a spare that timed out can be added again, and its log then contains its earlier removal. */
     if (self && self->role == RAFT_VOTER) node->seen.was_member = true;
 }
 
@@ -113,7 +111,7 @@ static void configuration_poll(struct kw_raft_node *node) {
     node->seen.committed = committed;
     node->seen.uncommitted = uncommitted;
     kw_meta_transport_peers(node->transport, &node->raft.configuration);
-    kw_raft_node_warm_all(node);
+    kw_raft_node_keepalive_all(node);
     membership_check(node);
 }
 

@@ -1,12 +1,12 @@
-/* What INFO and STATUS show of a replica, as it is at the moment of the call. */
+/* Accessors for the Raft node's state, and the statistics for INFO and STATUS. */
 #include <string.h>
 
 #include "raft/store/node_internal.h"
 
 _Static_assert((int)KW_RAFT_NODE_GUARD_RULES == (int)KW_GUARD_RULE_COUNT, "each rule is shown");
 
-bool kw_raft_node_applies_own(const struct kw_raft_node *node) {
-    return node->own;
+bool kw_raft_node_applying_local(const struct kw_raft_node *node) {
+    return node->applying_local;
 }
 
 const struct kw_meta_state *kw_raft_node_state(const struct kw_raft_node *node) {
@@ -27,7 +27,7 @@ static uint64_t match_of(struct raft *raft, uint64_t id) {
     return match;
 }
 
-static void fill_members(struct kw_raft_node *node, struct kw_raft_node_facts *out) {
+static void fill_members(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
     const struct raft_configuration *conf = &node->raft.configuration;
     char why[128];
     for (unsigned i = 0; i < conf->n && out->member_count < KW_META_PEERS_MAX; i++) {
@@ -44,7 +44,7 @@ static void fill_members(struct kw_raft_node *node, struct kw_raft_node_facts *o
     }
 }
 
-static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_facts *out) {
+static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
     struct raft *raft = &node->raft;
     out->term = raft_current_term(raft);
     out->commit_index = raft_commit_index(raft);
@@ -56,20 +56,20 @@ static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_facts *out)
     }
 }
 
-static uint64_t refused_peers(const struct kw_raft_node *node) {
-    struct kw_meta_transport_facts facts = {0};
-    kw_meta_transport_facts(node->transport, &facts);
-    return facts.refused_secret + facts.refused_protocol + facts.refused_busy + facts.refused_cluster;
+static uint64_t count_rejected_peers(const struct kw_raft_node *node) {
+    struct kw_meta_transport_stats stats = {0};
+    kw_meta_transport_stats(node->transport, &stats);
+    return stats.rejected_secret + stats.rejected_protocol + stats.rejected_busy + stats.rejected_cluster;
 }
 
-void kw_raft_node_facts(struct kw_raft_node *node, struct kw_raft_node_facts *out) {
+void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
     *out = node->stats;
     out->id = node->options.id;
     out->role = kw_raft_node_role(node);
     out->queue_records = node->records;
     out->queue_bytes = node->bytes;
-    out->refused_peers = refused_peers(node);
-    if (node->closing) return; /* libraft's own parts are going */
+    out->rejected_peers = count_rejected_peers(node);
+    if (node->closing) return; /* libraft is shutting down */
     out->leader_id = kw_raft_node_leader(node, &out->leader);
     fill_raft(node, out);
     fill_members(node, out);

@@ -1,10 +1,10 @@
 /*
- * Makes log entries of records. The queue is a list of batches: a record is encoded into the last one. At the end of a
- * turn batches are submitted from the head, each as one entry, while fewer than KW_RAFT_NODE_ENTRIES_MAX are under way.
- * So the records of one turn share an entry, and a slow disk makes batches larger, not more of them.
+ * Batches records into log entries. Each record is encoded into the last batch of the queue. At the end of a loop
+ * iteration, batches are submitted in order while fewer than KW_RAFT_NODE_ENTRIES_MAX are in flight. This is group
+ * commit: a slow disk produces larger batches instead of more entries.
  *
- * What can fail: the queue is full (an error at once); this node does not lead, or ceases to (unsent records did not
- * happen, sent ones are in doubt); the disks of a majority are full (tried again for a second).
+ * A full queue fails immediately. On loss of leadership, unsent records fail and sent ones are in doubt. If a quorum is
+ * out of disk space, submissions are retried for one second.
  */
 #include <string.h>
 
@@ -14,13 +14,13 @@
 #include "base/log.h"
 #include "raft/store/node_internal.h"
 
-enum { NO_SPACE_PATIENCE_MS = 1000, RECORD_OVERHEAD = 64 };
+enum { NO_SPACE_RETRY_MS = 1000, RECORD_OVERHEAD = 64 };
 
-bool kw_raft_node_leads(const struct kw_raft_node *node) {
+bool kw_raft_node_is_leader(const struct kw_raft_node *node) {
     return !node->closing && !node->failed && node->raft.state == RAFT_LEADER;
 }
 
-bool kw_raft_node_hands_on(const struct kw_raft_node *node) {
+bool kw_raft_node_is_transferring(const struct kw_raft_node *node) {
     return node->raft.state == RAFT_LEADER && node->raft.leader_state.transferee != 0;
 }
 
@@ -34,14 +34,14 @@ struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t
 static struct kw_batch *batch_new(struct kw_raft_node *node) {
     struct kw_batch *batch = kw_calloc(1, sizeof(*batch));
     batch->node = node;
-    batch->begun_us = kw_clock_us();
+    batch->start_us = kw_clock_us();
     kw_entry_begin(&batch->entry, kw_clock_wall_us() / 1000);
     TAILQ_INSERT_TAIL(&node->queue, batch, link);
     return batch;
 }
 
-/* The batch that a record of about `len` bytes joins. */
-static struct kw_batch *batch_with_room(struct kw_raft_node *node, size_t len) {
+/* Returns the batch for a record of about `len` bytes, starting a new one if needed. */
+static struct kw_batch *batch_for_record(struct kw_raft_node *node, size_t len) {
     struct kw_batch *batch = TAILQ_LAST(&node->queue, kw_batch_list);
     if (!batch) return batch_new(node);
     bool full = batch->count == KW_RAFT_NODE_BATCH_MAX;
@@ -62,8 +62,8 @@ static void batch_add(struct kw_batch *batch, const struct kw_record *record, un
     batch->node->bytes += batch->entry.len - before;
 }
 
-/* Answers all of a batch, which is in no list any more, and frees it. */
-static void batch_give(struct kw_batch *batch, int code) {
+/* Runs the callbacks of an unlinked batch, and frees it. */
+static void batch_complete(struct kw_batch *batch, int code) {
     struct kw_raft_node *node = batch->node;
     node->records -= batch->count;
     node->bytes -= batch->bytes;
@@ -71,8 +71,8 @@ static void batch_give(struct kw_batch *batch, int code) {
         struct kw_batch_waiter *waiter = &batch->waiters[i];
         kw_raft_node_call(node, waiter->done, waiter->ctx, code, code ? NULL : &waiter->result);
     }
-    /* A read has changed nothing: it is never in doubt. */
-    kw_raft_node_read_give(node, &batch->reads, code == KW_EINDOUBT ? KW_ENOTLEADER : code);
+    /* Reads change nothing, so they are never in doubt. */
+    kw_raft_node_read_complete(node, &batch->reads, code == KW_EINDOUBT ? KW_ENOTLEADER : code);
     kw_str_deinit(&batch->entry);
     kw_free(batch->waiters);
     kw_free(batch);
@@ -85,18 +85,18 @@ static void on_applied(struct raft_apply *apply, int status, void *result) {
     node->sent_count--;
     KW_ASSERT(status != 0 || node->failed || result == batch);
     if (status == 0) {
-        node->settled_term = batch->term;
-        kw_histogram_observe(&node->stats.commit_times, kw_clock_us() - batch->begun_us);
+        node->committed_term = batch->term;
+        kw_histogram_observe(&node->stats.commit_times, kw_clock_us() - batch->start_us);
     }
     int code = node->closing ? KW_ECLOSED : KW_EINDOUBT;
-    batch_give(batch, status == 0 && !node->failed ? 0 : code);
+    batch_complete(batch, status == 0 && !node->failed ? 0 : code);
 }
 
-int kw_raft_node_refusal(struct kw_raft_node *node, int code) {
-    if (code == RAFT_NOTLEADER) return kw_raft_node_leads(node) ? 0 : KW_ENOTLEADER; /* leadership is handed on */
+int kw_raft_node_submit_error(struct kw_raft_node *node, int code) {
+    if (code == RAFT_NOTLEADER) return kw_raft_node_is_leader(node) ? 0 : KW_ENOTLEADER; /* 0 during a transfer */
     uint64_t now = kw_clock_ms();
     if (node->no_space_ms == 0) node->no_space_ms = now;
-    if (code == RAFT_NOSPACE && now - node->no_space_ms < NO_SPACE_PATIENCE_MS) return 0;
+    if (code == RAFT_NOSPACE && now - node->no_space_ms < NO_SPACE_RETRY_MS) return 0;
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING,
                    "raft: Rejecting writes: %s. Free some space on the disk that holds the data directory.",
@@ -104,21 +104,21 @@ int kw_raft_node_refusal(struct kw_raft_node *node, int code) {
     return KW_ELIMIT;
 }
 
-/* libraft frees the buffer, which it wants as one piece from its own heap. 0, libraft's code, or KW_EINDOUBT. */
-static int batch_hand_over(struct kw_batch *batch) {
+/* Passes libraft a copy of the entry, allocated from its heap. Returns 0, a libraft error or KW_EINDOUBT. */
+static int batch_propose(struct kw_batch *batch) {
     struct raft *raft = &batch->node->raft;
     struct raft_buffer buffer = {.base = raft_malloc(batch->entry.len), .len = batch->entry.len};
     KW_ASSERT(buffer.base && buffer.len % 8 == 0);
     memcpy(buffer.base, batch->entry.data, buffer.len);
     raft_index last = raft_last_index(raft);
     int code = raft_apply(raft, &batch->apply, &buffer, 1, on_applied);
-    /* An error after the entry has joined the log: the log owns the buffer, and there will be no callback. */
+    /* If the entry reached the log before the error, the log owns the buffer and no callback will run. */
     if (code && raft_last_index(raft) != last) return KW_EINDOUBT;
     if (code) raft_free(buffer.base);
     return code;
 }
 
-/* False: nothing more can be sent now. */
+/* Sends the first batch. Returns false if no more can be sent now. */
 static bool batch_send(struct kw_raft_node *node) {
     struct kw_batch *batch = TAILQ_FIRST(&node->queue);
     struct kw_str *entry = &batch->entry;
@@ -127,7 +127,7 @@ static bool batch_send(struct kw_raft_node *node) {
     TAILQ_REMOVE(&node->queue, batch, link);
     TAILQ_INSERT_TAIL(&node->sent, batch, link);
     node->sent_count++;
-    int code = batch_hand_over(batch);
+    int code = batch_propose(batch);
     if (code == 0) {
         node->stats.entries++;
         node->no_space_ms = 0;
@@ -138,12 +138,12 @@ static bool batch_send(struct kw_raft_node *node) {
     }
     TAILQ_REMOVE(&node->sent, batch, link);
     node->sent_count--;
-    int refusal = code == KW_EINDOUBT ? code : kw_raft_node_refusal(node, code);
-    if (refusal) {
-        batch_give(batch, refusal);
-        return refusal == KW_ELIMIT; /* the next one is answered alike */
+    int error = code == KW_EINDOUBT ? code : kw_raft_node_submit_error(node, code);
+    if (error) {
+        batch_complete(batch, error);
+        return error == KW_ELIMIT; /* the next batch fails the same way */
     }
-    entry->len = open_len; /* without the padding: more may join it */
+    entry->len = open_len; /* drop the padding, so more records can be added */
     batch->apply.index = 0;
     TAILQ_INSERT_HEAD(&node->queue, batch, link);
     return false;
@@ -151,7 +151,7 @@ static bool batch_send(struct kw_raft_node *node) {
 
 void kw_raft_node_submit_flush(struct kw_raft_node *node) {
     while (!TAILQ_EMPTY(&node->queue) && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX) {
-        if (!kw_raft_node_leads(node) || kw_raft_node_hands_on(node) || !batch_send(node)) return;
+        if (!kw_raft_node_is_leader(node) || kw_raft_node_is_transferring(node) || !batch_send(node)) return;
     }
 }
 
@@ -160,7 +160,7 @@ void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
     TAILQ_INIT(&node->queue); /* callbacks may submit again */
     for (struct kw_batch *batch = next; batch; batch = next) {
         next = TAILQ_NEXT(batch, link);
-        batch_give(batch, code);
+        batch_complete(batch, code);
     }
 }
 
@@ -168,7 +168,7 @@ int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *re
                            kw_raft_node_done *done, void *ctx) {
     size_t len = record->key_len + record->value_len + RECORD_OVERHEAD;
     int code = 0;
-    if (!kw_raft_node_leads(node))
+    if (!kw_raft_node_is_leader(node))
         code = KW_ENOTLEADER;
     else if (len > KW_RAFT_NODE_RECORD_MAX)
         code = KW_EINVALID;
@@ -178,7 +178,7 @@ int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *re
         node->stats.rejected++;
         return code;
     }
-    batch_add(batch_with_room(node, len), record, level, done, ctx);
+    batch_add(batch_for_record(node, len), record, level, done, ctx);
     node->records++;
     node->stats.submitted++;
     kw_raft_node_wake(node);
@@ -187,11 +187,11 @@ int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *re
 
 int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
     unsigned level = kw_raft_node_level(node);
-    if (!kw_raft_node_leads(node) || kw_record_allowed(record, level)) {
+    if (!kw_raft_node_is_leader(node) || kw_record_allowed(record, level)) {
         return kw_raft_node_submit_at(node, record, level, done, ctx);
     }
     node->stats.rejected++;
     /* Right after an election the entry that raised the level may not be applied yet. */
-    bool known = node->settled_term == node->raft.current_term;
+    bool known = node->committed_term == node->raft.current_term;
     return known ? KW_EOLDMEMBER : KW_ENOTLEADER;
 }

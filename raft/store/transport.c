@@ -1,7 +1,6 @@
 /*
- * The transport as libraft sees it: init, listen, connect, close. All its
- * objects are counted; close cancels each of them and calls back when the last has gone. Whatever fails before a
- * connection is given to libraft is retried by libraft itself.
+ * Implements libraft's transport interface: init, listen, connect and close. Close cancels all outstanding objects and
+ * calls back when their reference count reaches zero. libraft retries failed connections itself.
  */
 #include "raft/store/transport.h"
 
@@ -15,7 +14,7 @@
 
 enum { TRANSPORT_VERSION = 1, HANDSHAKE_TIMEOUT_MS = 2000, PENDING_MAX = 64 };
 
-void kw_transport_gone(struct kw_meta_transport *transport) {
+void kw_transport_unref(struct kw_meta_transport *transport) {
     KW_ASSERT(transport->objects > 0);
     if (--transport->objects > 0 || !transport->closing) return;
     transport->opened = false;
@@ -40,7 +39,7 @@ static int transport_listen(struct raft_uv_transport *raft, raft_uv_accept_cb on
     return kw_listen_open(transport);
 }
 
-static void on_dialled(void *ctx, uv_tcp_t *tcp, bool canceled) {
+static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
     struct raft_uv_connect *req = ctx;
     int status = tcp ? 0 : canceled ? RAFT_CANCELED : RAFT_NOCONNECTION;
     req->cb(req, (uv_stream_t *)tcp, status);
@@ -51,11 +50,11 @@ static int transport_connect(struct raft_uv_transport *raft, struct raft_uv_conn
     struct kw_meta_transport *transport = raft->impl;
     if (transport->closing) return RAFT_CANCELED;
     req->cb = cb;
-    return kw_meta_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialled, req) ? 0 : RAFT_NOCONNECTION;
+    return kw_meta_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialed, req) ? 0 : RAFT_NOCONNECTION;
 }
 
 static void on_last_closed(uv_handle_t *handle) {
-    kw_transport_gone(handle->data);
+    kw_transport_unref(handle->data);
 }
 
 static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_close_cb on_closed) {
@@ -90,10 +89,10 @@ int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
     transport->options.cluster = memcpy(transport->self.cluster, options->cluster, cluster_len + 1);
     if (!options->handshake_timeout_ms) transport->options.handshake_timeout_ms = HANDSHAKE_TIMEOUT_MS;
     if (!options->pending_max) transport->options.pending_max = PENDING_MAX;
-    TAILQ_INIT(&transport->guests);
+    TAILQ_INIT(&transport->incoming);
     transport->self.incarnation = options->incarnation;
-    transport->self.judge = options->judge;
-    transport->self.judge_ctx = options->ctx;
+    transport->self.check_peer = options->check_peer;
+    transport->self.check_peer_ctx = options->ctx;
     transport->raft = (struct raft_uv_transport){
         .version = TRANSPORT_VERSION,
         .impl = transport,
@@ -119,6 +118,6 @@ void kw_meta_transport_free(struct kw_meta_transport *transport) {
     kw_free(transport);
 }
 
-void kw_meta_transport_facts(const struct kw_meta_transport *transport, struct kw_meta_transport_facts *out) {
-    *out = transport->facts;
+void kw_meta_transport_stats(const struct kw_meta_transport *transport, struct kw_meta_transport_stats *out) {
+    *out = transport->stats;
 }

@@ -1,13 +1,12 @@
 /*
- * The transport between metadata nodes, with the interface of libraft's uv backend. It resolves names without blocking
- * and authenticates both sides (handshake.h), then hands the bare socket to libraft. A stranger can send a few hundred
- * bytes, for a limited time, on a few connections. TCP_NODELAY, TCP_USER_TIMEOUT 2 s, keepalive.
- * With TLS all of this passes through a relay (base/net/relay.h), and both sides show a certificate.
+ * The transport between metadata nodes, which implements libraft's raft_uv_transport. It resolves names asynchronously,
+ * authenticates both sides (handshake.h), and passes the socket to libraft. Unauthenticated peers are limited in bytes,
+ * time and connections. Sockets use TCP_NODELAY, keepalive and a 2-second TCP_USER_TIMEOUT. With TLS, traffic passes
+ * through a relay (base/net/relay.h), and both sides present a certificate.
  *
- * What libraft reads from the socket afterwards comes from a peer that knows the secret, and still passes a filter that
- * checks lengths before libraft allocates by them (transport_filter.h).
+ * Messages from authenticated peers still pass a filter that validates lengths (transport_filter.h).
  *
- * The same listener takes the crash-hint connections (hint.c). On the loop's thread. Nothing calls back inline.
+ * The same listener accepts crash hint connections (hint.c). Runs on the loop thread. Callbacks never run inline.
  */
 #ifndef KW_RAFT_STORE_TRANSPORT_H
 #define KW_RAFT_STORE_TRANSPORT_H
@@ -24,68 +23,65 @@ struct kw_meta_transport;
 enum { KW_META_SECRET_MIN = 8 }; /* bytes */
 
 struct kw_meta_transport_options {
-    const char *bind; /* addresses to listen on, blank separated, "*" is all; copied */
+    const char *bind; /* space-separated listen addresses, or "*"; copied */
     unsigned raft_port;
     const char *secret;            /* copied; "" is allowed for loopback addresses only (the caller checks) */
     const char *secret_also;       /* borrowed; see handshake.h */
-    const char *cluster;           /* name of the cluster, 1 to 64 bytes: nodes of another are refused; copied */
-    unsigned handshake_timeout_ms; /* for connecting, and for having proved itself then; 0: 2000 */
-    unsigned pending_max;          /* connections that have not proved themselves; 0: 64. One more ends the oldest */
+    const char *cluster;           /* 1 to 64 bytes; must match the peer's; copied */
+    unsigned handshake_timeout_ms; /* for connecting, and again for authenticating; default 2000 */
+    unsigned pending_max;          /* unauthenticated connections; the oldest is evicted; default 64 */
     /*
-     * The crash-hint connection that we dialled: `up` when the peer has proved itself, then once down, when its process
-     * or the way to it has ended. Not called for a peer that kw_meta_transport_peers left out, nor while closing. May
-     * be NULL.
+     * Called when an outbound crash hint connection is authenticated (`up`), and once when it breaks. Not called for
+     * peers that kw_meta_transport_peers removed, or during shutdown. May be NULL.
      */
     void (*on_peer)(void *ctx, uint64_t id, bool up);
-    /* The term that this node is in, for a peer that asks (kw_meta_transport_ask). NULL: peers get no answer. */
+    /* Returns this node's term for a peer's query. If NULL, queries get no reply. */
     uint64_t (*term)(void *ctx);
-    /* A peer's answer: it was in `term` after question `number` was put. */
+    /* Reports that a peer was in `term` after query `number` was sent. */
     void (*on_term)(void *ctx, uint64_t id, uint64_t number, uint64_t term);
-    /* Of this node's data folder; and what it remembers of those of the others, with `ctx` (handshake.h; may be NULL).
-     */
+    /* This node's incarnation, and the check of its peers' (see handshake.h; gets `ctx`; may be NULL). */
     uint64_t incarnation;
-    enum kw_handshake_reason (*judge)(void *ctx, uint64_t id, uint64_t incarnation, bool proved);
-    /* Node `by`, which has proved itself, has recorded another incarnation of this node. May be called again; may be
-     * NULL. */
-    void (*on_disowned)(void *ctx, uint64_t by);
+    enum kw_handshake_reason (*check_peer)(void *ctx, uint64_t id, uint64_t incarnation, bool proved);
+    /* Reports that authenticated node `by` knows this node under another incarnation. Can repeat. May be NULL. */
+    void (*on_stale_incarnation)(void *ctx, uint64_t by);
     void *ctx;
 };
 
 /*
- * Makes a transport for raft_uv_init; binds nothing yet. 0; KW_EINVALID: a cluster's name that is empty or too long, a
- * secret that is too short, no port.
+ * Creates a transport for raft_uv_init, without binding. Returns 0, or KW_EINVALID for an invalid cluster name or port,
+ * or a secret that is too short.
  */
 int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
                           const struct kw_meta_transport_options *options);
-/* Borrowed until kw_meta_transport_free. */
+/* Returns the libraft interface, which is valid until kw_meta_transport_free. */
 struct raft_uv_transport *kw_meta_transport_raft(struct kw_meta_transport *transport);
-/* After libraft has closed the transport (raft_close has called back), or before raft_init. NULL is allowed. */
+/* Call this after raft_close has called back, or before raft_init. Accepts NULL. */
 void kw_meta_transport_free(struct kw_meta_transport *transport);
 
 /*
- * Keeps a hint connection open to each of these peers from now on (a list anew each time); own id excluded. After
- * raft_init, which says who we are. A peer whose address changed is dialled anew.
+ * Replaces the set of peers that have a crash hint connection, skipping this node. Reconnects to a peer whose address
+ * changed. Call it after raft_init.
  */
 void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf);
 
 /*
- * Asks each peer whose crash-hint connection is up for its term; each answers once, or its connection ends (on_peer).
- * `number` grows with every call. Returns how many were asked.
+ * Queries the term of each connected peer, and returns the number of queries sent. Each peer replies once, or its
+ * connection closes (on_peer). `number` must increase with each call.
  */
-unsigned kw_meta_transport_ask(struct kw_meta_transport *transport, uint64_t number);
+unsigned kw_meta_transport_query_terms(struct kw_meta_transport *transport, uint64_t number);
 
-/* The format level that a peer reads (raft/state/level.h); 0 while its crash-hint connection is not up. */
+/* Returns the format level that a peer supports, or 0 if its crash hint connection is down. */
 unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id);
 
-/* Of connections that came in, for INFO. */
-struct kw_meta_transport_facts {
+/* Counters of inbound connections, for INFO. */
+struct kw_meta_transport_stats {
     uint64_t accepted;
-    uint64_t refused_secret;
-    uint64_t refused_protocol; /* garbage, another version, ended or was too slow before it proved itself */
-    uint64_t refused_busy;     /* dropped, as the oldest of too many */
-    uint64_t refused_cluster;  /* another cluster, looked for a node of another id, or either folder is not the known */
-    uint64_t unchecked;        /* accepted, but libraft reads in an unknown way: its messages are not checked */
+    uint64_t rejected_secret;
+    uint64_t rejected_protocol; /* bad protocol or version, or closed or timed out before authenticating */
+    uint64_t rejected_busy;     /* evicted by `pending_max` */
+    uint64_t rejected_cluster;  /* wrong cluster, node ID or incarnation */
+    uint64_t unchecked;         /* accepted, but not filtered because libraft reads differently */
 };
-void kw_meta_transport_facts(const struct kw_meta_transport *transport, struct kw_meta_transport_facts *out);
+void kw_meta_transport_stats(const struct kw_meta_transport *transport, struct kw_meta_transport_stats *out);
 
 #endif

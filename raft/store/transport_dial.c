@@ -1,6 +1,6 @@
 /*
- * Connecting out: a dial of base/net, which gives each address the handshake's time, and then the handshake; where that
- * fails, the next address. Failures are normal; the caller tries again.
+ * Outbound connections: connects to each resolved address in turn, and runs the handshake until one succeeds. Failures
+ * are routine, and the caller retries.
  */
 #include <stdio.h>
 #include <string.h>
@@ -18,43 +18,43 @@ static void dial_finish(struct kw_meta_dial *dial, uv_tcp_t *tcp) {
     LIST_REMOVE(dial, entry);
     dial->done(dial->ctx, tcp, dial->canceled);
     kw_free(dial);
-    kw_transport_gone(transport);
+    kw_transport_unref(transport);
 }
 
-enum { UNREACHABLE_MS = 2000 }; /* a node that starts again is away for less */
+enum { UNREACHABLE_MS = 2000 }; /* longer than a normal restart */
 
 static const char *subject_of(const struct kw_meta_dial *dial, char out[48]) {
     snprintf(out, 48, "metadata node %llu", (unsigned long long)dial->id);
     return out;
 }
 
-static void cannot(struct kw_meta_dial *dial, int err) {
+static void report_unreachable(struct kw_meta_dial *dial, int err) {
     char subject[48];
-    kw_trouble_lasts(subject_of(dial, subject), UNREACHABLE_MS,
-                     "Cannot connect to %s port %u: %s. Start that node, or check the network and DNS. If it is "
-                     "permanently gone, run `keyway-cli meta remove`.",
-                     dial->address.host, dial->address.raft_port, uv_strerror(err));
+    kw_warning_ongoing(subject_of(dial, subject), UNREACHABLE_MS,
+                       "Cannot connect to %s port %u: %s. Start that node, or check the network and DNS. If it is "
+                       "permanently gone, run `keyway-cli meta remove`.",
+                       dial->address.host, dial->address.raft_port, uv_strerror(err));
 }
 
-static void can(struct kw_meta_dial *dial) {
+static void report_reachable(struct kw_meta_dial *dial) {
     char subject[48];
-    uint64_t lasted_ms = kw_trouble_end(subject_of(dial, subject));
+    uint64_t lasted_ms = kw_warning_clear(subject_of(dial, subject));
     if (lasted_ms) kw_log(KW_LOG_NOTICE, "%s: Reachable again after %.1fs.", subject, (double)lasted_ms / 1000);
 }
 
-static void on_ended(struct kw_meta_link *link, uv_tcp_t *tcp) {
+static void on_link_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
     struct kw_meta_dial *dial = KW_CONTAINER_OF(link, struct kw_meta_dial, link);
-    if (!tcp && !dial->canceled && ++dial->unproved < dial->memory.addresses) {
-        dial->memory.turn++;
+    if (!tcp && !dial->canceled && ++dial->failed_handshakes < dial->memory.address_count) {
+        dial->memory.next_index++;
         dial_begin(dial);
     } else {
         dial_finish(dial, tcp);
     }
 }
 
-/* 0, or a libuv error: then there is no link. */
+/* Starts the handshake on a connected socket. Returns 0, or a libuv error if no link was created. */
 static int open_link(struct kw_meta_dial *dial, int fd) {
-    int err = kw_link_open(&dial->link, dial->transport, on_ended);
+    int err = kw_link_open(&dial->link, dial->transport, on_link_done);
     if (err) {
         close(fd);
         return err;
@@ -63,7 +63,7 @@ static int open_link(struct kw_meta_dial *dial, int fd) {
         kw_link_dial(&dial->link, dial->address.host, dial->id, dial->purpose);
     } else {
         close(fd);
-        kw_link_fail(&dial->link, KW_LINK_GONE);
+        kw_link_fail(&dial->link, KW_LINK_DISCONNECTED);
     }
     return 0;
 }
@@ -72,11 +72,11 @@ static void on_connected(void *ctx, int fd, int err) {
     struct kw_meta_dial *dial = ctx;
     dial->connecting = NULL;
     if (fd >= 0) {
-        can(dial);
+        report_reachable(dial);
         err = open_link(dial, fd);
     }
     if (err == 0) return;
-    cannot(dial, err);
+    report_unreachable(dial, err);
     dial_finish(dial, NULL);
 }
 
@@ -85,7 +85,7 @@ static void dial_begin(struct kw_meta_dial *dial) {
     struct kw_dial_options options = {.host = dial->address.host,
                                       .port = dial->address.raft_port,
                                       .address_timeout_ms = transport->options.handshake_timeout_ms,
-                                      .memory = &dial->memory};
+                                      .history = &dial->memory};
     dial->connecting = kw_dial_start(transport->loop, &options, on_connected, dial);
 }
 
@@ -105,7 +105,7 @@ struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uin
     return dial;
 }
 
-static void on_cancel_told(uv_handle_t *handle) {
+static void on_canceled(uv_handle_t *handle) {
     dial_finish(KW_CONTAINER_OF(handle, struct kw_meta_dial, cancel), NULL);
 }
 
@@ -118,5 +118,5 @@ void kw_meta_dial_cancel(struct kw_meta_dial *dial) {
     }
     kw_dial_cancel(dial->connecting);
     uv_timer_init(dial->transport->loop, &dial->cancel);
-    uv_close((uv_handle_t *)&dial->cancel, on_cancel_told);
+    uv_close((uv_handle_t *)&dial->cancel, on_canceled);
 }

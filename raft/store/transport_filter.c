@@ -1,4 +1,4 @@
-/* What passes as a message, and the two callbacks between libuv and libraft. Nothing allocates. */
+/* Message validation, and the alloc and read callbacks between libuv and libraft. Does not allocate. */
 #include "raft/store/transport_filter.h"
 
 #include <raft.h>
@@ -8,10 +8,10 @@
 #include "base/log.h"
 #include "raft/state/bytes.h"
 
-/* Headers by type: the least that libraft reads of them. Those of a fixed size may grow by so much. */
+/* Fixed-size headers may exceed the minimum size of their type by GROWTH bytes. */
 enum { GROWTH = 256, WORD = 8, ENTRIES_AT = 4 * WORD, ENTRY = 2 * WORD, CONF_LEN_AT = 4 * WORD, CONF_FORMAT = 1 };
 
-static const unsigned least[] = {
+static const unsigned min_header[] = {
     [RAFT_APPEND_ENTRIES] = ENTRIES_AT + WORD, [RAFT_APPEND_ENTRIES_RESULT] = 32,          [RAFT_REQUEST_VOTE] = 40,
     [RAFT_REQUEST_VOTE_RESULT] = 24,           [RAFT_INSTALL_SNAPSHOT] = CONF_LEN_AT + 16, [RAFT_TIMEOUT_NOW] = 24,
 };
@@ -21,14 +21,16 @@ bool kw_filter_preamble(struct kw_filter *filter, const unsigned char bytes[KW_F
     filter->version = bytes[2];
     filter->header_len = kw_bytes_get(bytes + WORD, WORD);
     filter->payload_len = 0;
-    if (filter->type >= KW_ARRAY_LEN(least) || least[filter->type] == 0) return false;
+    if (filter->type >= KW_ARRAY_LEN(min_header) || min_header[filter->type] == 0) return false;
     bool grows = filter->type == RAFT_APPEND_ENTRIES || filter->type == RAFT_INSTALL_SNAPSHOT;
-    uint64_t most = grows ? KW_FILTER_HEADER_MAX : least[filter->type] + GROWTH;
-    return filter->header_len >= least[filter->type] && filter->header_len <= most;
+    uint64_t max_len = grows ? KW_FILTER_HEADER_MAX : min_header[filter->type] + GROWTH;
+    return filter->header_len >= min_header[filter->type] && filter->header_len <= max_len;
 }
 
-/* Number of entries, then of each its term, type and length. What libraft does with others: it dereferences NULL at an
- * unknown type, leaves entries without a byte half made, and steps over the payload in eights, whatever its length. */
+/*
+ * Validates the entry count and each entry's type and length. libraft dereferences NULL on an unknown type, leaves
+ * empty entries partly initialized, and assumes that lengths are multiples of 8.
+ */
 static bool entries_pass(struct kw_filter *filter, const unsigned char *header) {
     uint64_t count = kw_bytes_get(header + ENTRIES_AT, WORD);
     if (count > (filter->header_len - ENTRIES_AT - WORD) / ENTRY) return false;
@@ -47,15 +49,17 @@ struct server {
     const char *address;
 };
 
-static bool known(const struct server *servers, uint64_t count, const struct server *server) {
+static bool is_duplicate(const struct server *servers, uint64_t count, const struct server *server) {
     for (uint64_t i = 0; i < count; i++) {
         if (servers[i].id == server->id || strcmp(servers[i].address, server->address) == 0) return true;
     }
     return false;
 }
 
-/* Format, number of servers, then of each its id, address (ended by a NUL) and role. One that libraft finds wrong it
- * frees twice. */
+/*
+ * Validates the format, the server count, and each server's ID, address and role. libraft double-frees an invalid
+ * configuration.
+ */
 static bool configuration_passes(const unsigned char *at, uint64_t len) {
     struct server servers[KW_FILTER_SERVERS_MAX];
     const unsigned char *end = at + len;
@@ -69,8 +73,8 @@ static bool configuration_passes(const unsigned char *at, uint64_t len) {
         if (!nul || end - nul < 2) return false;
         servers[i] = (struct server){.id = kw_bytes_get(at, WORD), .address = (const char *)at + WORD};
         int role = nul[1];
-        bool sound = servers[i].id != 0 && (role == RAFT_STANDBY || role == RAFT_VOTER || role == RAFT_SPARE);
-        if (!sound || known(servers, i, &servers[i])) return false;
+        bool valid = servers[i].id != 0 && (role == RAFT_STANDBY || role == RAFT_VOTER || role == RAFT_SPARE);
+        if (!valid || is_duplicate(servers, i, &servers[i])) return false;
         at = nul + 2;
     }
     return true;
@@ -90,7 +94,7 @@ bool kw_filter_header(struct kw_filter *filter, const unsigned char *header) {
     return true;
 }
 
-/* Checks the part that is complete now, and prepares the next one. */
+/* Validates the completed part, and advances to the next one. */
 static bool next_part(struct kw_filtered *stream) {
     struct kw_filter *filter = &stream->filter;
     bool passes = true;
@@ -112,14 +116,14 @@ static bool next_part(struct kw_filtered *stream) {
 }
 
 /*
- * libraft gathers each part in one piece of memory, as long as the part, and reads no further: it can be looked at
- * where it lies. Should another version of it do otherwise, its connections go on unfiltered.
+ * libraft reads each part into one buffer of exactly that size, so the filter can inspect it in place. If another
+ * libraft version behaves differently, the connection continues unfiltered.
  */
 static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
     static struct kw_log_limit limit;
     struct kw_filtered *stream = KW_CONTAINER_OF(handle, struct kw_filtered, tcp);
     stream->alloc(handle, suggested, buf);
-    if (!buf->base || buf->len == 0) return; /* out of memory: its own matter */
+    if (!buf->base || buf->len == 0) return; /* libraft handles allocation failure */
     const unsigned char *base = (const unsigned char *)buf->base;
     if (stream->got == 0) stream->base = base;
     if (base == stream->base + stream->got && buf->len == stream->want - stream->got) return;

@@ -1,10 +1,10 @@
 /*
- * What the files of the transport share. While a connection is authenticated it is a link (transport_link.c), which is
- * part of a guest on the accepting side (transport_listen.c) and of a dial on the other (transport_dial.c). Then it
- * belongs to libraft or to the crash hint (hint.c).
+ * Declarations shared by the transport files. During the handshake, a connection is a link (transport_link.c), embedded
+ * in an incoming connection (transport_listen.c) or a dial (transport_dial.c). It then passes to libraft or to the
+ * crash hint (hint.c).
  *
- * Each of these objects, and each socket that is ours, is counted in `objects` until its last handle has closed; the
- * transport is closed when none is left. Sockets are allocated with raft_malloc, since libraft frees them.
+ * `objects` counts these, and each socket that the transport owns, until their handles close. Sockets are allocated
+ * with raft_malloc, because libraft frees them.
  */
 #ifndef KW_RAFT_STORE_TRANSPORT_INTERNAL_H
 #define KW_RAFT_STORE_TRANSPORT_INTERNAL_H
@@ -21,111 +21,112 @@
 
 enum { KW_LINK_HOST_SIZE = 80 };
 
-/* How a link ended. The first ones are counted and logged as refusals. */
-enum kw_link_end {
+/* The outcome of a link's handshake. */
+enum kw_link_outcome {
     KW_LINK_OPEN,
-    KW_LINK_PROVED,
-    KW_LINK_REFUSED,  /* shake.reason says why */
-    KW_LINK_LATE,     /* its time was up */
-    KW_LINK_GONE,     /* the peer closed, or the network */
-    KW_LINK_CROWDED,  /* too many that had not proved themselves; this was the oldest */
-    KW_LINK_CANCELED, /* by us */
+    KW_LINK_AUTHENTICATED,
+    KW_LINK_AUTH_FAILED,  /* see shake.reason */
+    KW_LINK_TIMED_OUT,    /* the handshake took too long */
+    KW_LINK_DISCONNECTED, /* EOF or a network error */
+    KW_LINK_EVICTED,      /* the oldest of too many unauthenticated links */
+    KW_LINK_CANCELED,     /* by this node */
 };
 
 struct kw_meta_link {
-    struct kw_meta_transport *transport; /* ref */
-    uv_tcp_t *tcp;                       /* own, a struct kw_filtered; NULL once handed over */
+    struct kw_meta_transport *transport; /* borrowed */
+    uv_tcp_t *tcp;                       /* an owned struct kw_filtered; NULL once handed over */
     uv_timer_t deadline;
     unsigned open; /* handles not closed yet */
-    enum kw_link_end end;
+    enum kw_link_outcome outcome;
     bool accepted;
-    char host[KW_LINK_HOST_SIZE]; /* of the peer, for people */
+    char host[KW_LINK_HOST_SIZE]; /* the peer's address, for logs */
     struct kw_handshake shake;
-    /* Runs once, from the loop, when no handle of the link is open: `tcp` is its owner's now, NULL if the link failed.
-     * The link's memory is the owner's. */
-    void (*ended)(struct kw_meta_link *link, uv_tcp_t *tcp);
+    /*
+     * Runs once, from the loop, after the link's handles have closed. The owner takes `tcp`, which is NULL on failure,
+     * and may free the link.
+     */
+    void (*done)(struct kw_meta_link *link, uv_tcp_t *tcp);
 };
 
-/* Makes the socket and starts the clock. 0, or a libuv error: then nothing is to be ended. */
+/* Creates the socket and starts the timeout. Returns 0, or a libuv error that needs no cleanup. */
 int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
-                 void (*ended)(struct kw_meta_link *link, uv_tcp_t *tcp));
-/* The socket is connected: shakes hands. */
+                 void (*done)(struct kw_meta_link *link, uv_tcp_t *tcp));
+/* These start the handshake on a connected socket. */
 void kw_link_accept(struct kw_meta_link *link);
 void kw_link_dial(struct kw_meta_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose);
-/* Ends it now, if nothing has. */
-void kw_link_fail(struct kw_meta_link *link, enum kw_link_end end);
+/* Fails the link, unless it has already failed. */
+void kw_link_fail(struct kw_meta_link *link, enum kw_link_outcome outcome);
 
-/* A connection that was accepted, until its link has ended. */
-struct kw_meta_guest {
+/* An accepted connection during its handshake. */
+struct kw_meta_incoming {
     struct kw_meta_link link;
-    TAILQ_ENTRY(kw_meta_guest) entry;
+    TAILQ_ENTRY(kw_meta_incoming) entry;
 };
 
 struct kw_meta_dial {
     struct kw_meta_link link;
     LIST_ENTRY(kw_meta_dial) entry;
-    struct kw_meta_transport *transport; /* ref */
+    struct kw_meta_transport *transport; /* borrowed */
     uint64_t id;
     enum kw_handshake_purpose purpose;
     struct kw_meta_address address;
-    struct kw_dial *connecting; /* until there is a link */
-    struct kw_dial_memory memory;
-    unsigned unproved; /* connections whose handshake failed */
-    uv_timer_t cancel; /* never started: closing it calls back on a later turn */
+    struct kw_dial *connecting; /* NULL once connected */
+    struct kw_dial_history memory;
+    unsigned failed_handshakes; /* failed handshakes */
+    uv_timer_t cancel;          /* never started; closing it defers the callback */
     bool canceled;
     void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled);
     void *ctx;
 };
 
 /*
- * Connects to node `id` at `address` (host:port:raftport) and shakes hands. `done` runs once, from the loop: the socket
- * is the caller's then, or NULL. NULL instead of a dial: the address makes no sense; why is
- * in the transport's errmsg.
+ * Connects to node `id` at `address` (host:port:raftport) and authenticates. `done` runs once, from the loop, and takes
+ * the socket, which is NULL on failure. Returns NULL and sets the transport's errmsg if the address is invalid.
  */
 struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uint64_t id, const char *address,
                                         enum kw_handshake_purpose purpose,
                                         void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx);
 void kw_meta_dial_cancel(struct kw_meta_dial *dial); /* `done` still runs */
 
-/* Binds what `bind` names. 0, or RAFT_IOERR with errmsg. */
+/* Listens on the `bind` addresses. Returns 0, or RAFT_IOERR and sets errmsg. */
 int kw_listen_open(struct kw_meta_transport *transport);
 void kw_listen_close(struct kw_meta_transport *transport);
 
 /* ---- hint.c */
 struct kw_hints {
-    struct kw_hint *dialled; /* own: one a peer */
-    struct kw_heard *heard;  /* own: what peers have dialled, one a peer */
+    struct kw_hint *outbound;        /* owned; one per peer */
+    struct kw_inbound_hint *inbound; /* owned; one per peer */
 };
 
-/* A peer's connection, which is ours from here on; an older one of the same peer is closed. */
-void kw_hints_take(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp);
-/* Closes all connections. kw_meta_transport_ask() and kw_meta_transport_level() return 0 from then on. */
+/* Takes ownership of a peer's inbound connection, and closes its previous one. */
+void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp);
+/* Closes all connections. kw_meta_transport_query_terms() and kw_meta_transport_level() return 0 from then on. */
 void kw_hints_close(struct kw_meta_transport *transport);
 
 struct kw_meta_transport {
     struct raft_uv_transport raft;
-    uv_loop_t *loop; /* ref */
+    uv_loop_t *loop; /* borrowed */
     struct kw_handshake_self self;
-    char *bind, *secret; /* own */
+    char *bind, *secret; /* owned */
     struct kw_meta_transport_options options;
 
     raft_uv_accept_cb on_accept;
     raft_uv_transport_close_cb on_closed;
     uv_tcp_t listeners[KW_BIND_MAX];
     unsigned listener_count;
-    TAILQ_HEAD(, kw_meta_guest) guests; /* oldest first */
-    unsigned pending;                   /* guests that neither have proved themselves nor are being closed */
+    TAILQ_HEAD(, kw_meta_incoming) incoming; /* oldest first */
+    unsigned pending;                        /* incoming connections that are still authenticating */
     LIST_HEAD(, kw_meta_dial) dials;
     struct kw_hints hints;
-    uv_timer_t last; /* so that even a transport with nothing open closes on a later turn */
+    uv_timer_t last; /* defers the close callback even if nothing is open */
     unsigned objects;
     bool opened, closing;
 
-    struct kw_meta_transport_facts facts;
-    struct kw_log_limit refusals[KW_REASON_COUNT], lates, crowds, accepts;
+    struct kw_meta_transport_stats stats;
+    struct kw_log_limit rejection_logs[KW_REASON_COUNT], timeout_log, eviction_log, accept_log;
 };
 
-/* One object of the transport has gone. */
-void kw_transport_gone(struct kw_meta_transport *transport);
+/* Releases one reference in `objects`. The last one completes a pending close. */
+void kw_transport_unref(struct kw_meta_transport *transport);
 
 #endif

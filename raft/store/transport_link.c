@@ -1,7 +1,7 @@
 /*
- * One connection during the handshake. If it succeeds, reading stops, the timer closes, and the bare socket is passed
- * on; all bytes after the handshake are still in the kernel. If it fails, socket and timer close. The frames are small
- * and the socket is new, so each leaves in one write or the link fails.
+ * Runs the handshake on one connection. On success, it stops reading and hands over the socket, with all later bytes
+ * still in the kernel. On failure, it closes the socket. Frames are small and the socket is new, so a short write
+ * counts as a failure.
  */
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -45,7 +45,7 @@ static void on_closed(uv_handle_t *handle) {
     if (--link->open > 0) return;
     uv_tcp_t *tcp = link->tcp;
     link->tcp = NULL;
-    link->ended(link, tcp);
+    link->done(link, tcp);
 }
 
 /* Describes the peer for the log, as far as it has identified itself. */
@@ -61,83 +61,84 @@ static void describe(const struct kw_meta_link *link, char *out, size_t size) {
     }
 }
 
-static void tell(struct kw_meta_link *link) {
+static void log_failure(struct kw_meta_link *link) {
     struct kw_meta_transport *transport = link->transport;
     const struct kw_handshake *shake = &link->shake;
-    char who[KW_LINK_HOST_SIZE + KW_HANDSHAKE_CLUSTER_MAX + 64];
-    describe(link, who, sizeof(who));
-    if (link->end == KW_LINK_LATE) {
-        kw_log_limited(&transport->lates, KW_LOG_NOTICE,
+    char peer[KW_LINK_HOST_SIZE + KW_HANDSHAKE_CLUSTER_MAX + 64];
+    describe(link, peer, sizeof(peer));
+    if (link->outcome == KW_LINK_TIMED_OUT) {
+        kw_log_limited(&transport->timeout_log, KW_LOG_NOTICE,
                        "metadata transport: Closed the connection with %s, which did not authenticate within %ums.",
-                       who, transport->options.handshake_timeout_ms);
-    } else if (link->end == KW_LINK_CROWDED) {
-        kw_log_limited(&transport->crowds, KW_LOG_WARNING,
+                       peer, transport->options.handshake_timeout_ms);
+    } else if (link->outcome == KW_LINK_EVICTED) {
+        kw_log_limited(&transport->eviction_log, KW_LOG_WARNING,
                        "metadata transport: Dropped %s, the oldest of %u unauthenticated connections. Allow only "
                        "metadata nodes to reach the Raft port.",
-                       who, transport->options.pending_max);
-    } else if (link->end == KW_LINK_REFUSED) {
+                       peer, transport->options.pending_max);
+    } else if (link->outcome == KW_LINK_AUTH_FAILED) {
         unsigned row = (unsigned)shake->reason < KW_REASON_COUNT ? shake->reason : KW_REASON_NONE;
-        kw_log_limited(&transport->refusals[row], KW_LOG_WARNING, "metadata transport: %s %s: %s %s.",
-                       shake->by_peer ? "Rejected by" : "Rejected", who,
+        kw_log_limited(&transport->rejection_logs[row], KW_LOG_WARNING, "metadata transport: %s %s: %s %s.",
+                       shake->by_peer ? "Rejected by" : "Rejected", peer,
                        shake->by_peer ? "it reports that this node" : "it", kw_handshake_reason_text(shake->reason));
     }
 }
 
-static void count(struct kw_meta_link *link) {
-    struct kw_meta_transport_facts *facts = &link->transport->facts;
-    if (link->end == KW_LINK_PROVED) facts->accepted++;
-    if (link->end == KW_LINK_LATE || link->end == KW_LINK_GONE) facts->refused_protocol++;
-    if (link->end == KW_LINK_CROWDED) facts->refused_busy++;
-    if (link->end != KW_LINK_REFUSED) return;
+static void update_stats(struct kw_meta_link *link) {
+    struct kw_meta_transport_stats *stats = &link->transport->stats;
+    if (link->outcome == KW_LINK_AUTHENTICATED) stats->accepted++;
+    if (link->outcome == KW_LINK_TIMED_OUT || link->outcome == KW_LINK_DISCONNECTED) stats->rejected_protocol++;
+    if (link->outcome == KW_LINK_EVICTED) stats->rejected_busy++;
+    if (link->outcome != KW_LINK_AUTH_FAILED) return;
     if (link->shake.reason == KW_REASON_SECRET) {
-        facts->refused_secret++;
+        stats->rejected_secret++;
     } else if (link->shake.reason == KW_REASON_CLUSTER || link->shake.reason == KW_REASON_NODE ||
                link->shake.reason == KW_REASON_INCARNATION) {
-        facts->refused_cluster++;
+        stats->rejected_cluster++;
     } else {
-        facts->refused_protocol++;
+        stats->rejected_protocol++;
     }
 }
 
-/* Only with a proof: a stranger must not be able to end this node. */
-static bool disowned(const struct kw_meta_link *link) {
+/* Requires a proof, so that an unauthenticated peer cannot make this node exit. */
+static bool is_stale_incarnation(const struct kw_meta_link *link) {
     const struct kw_handshake *shake = &link->shake;
-    return link->end == KW_LINK_REFUSED && shake->reason == KW_REASON_INCARNATION && shake->by_peer && shake->proved;
+    return link->outcome == KW_LINK_AUTH_FAILED && shake->reason == KW_REASON_INCARNATION && shake->by_peer &&
+           shake->proved;
 }
 
-/* Both ways out pass here, once. */
-static void finish(struct kw_meta_link *link, enum kw_link_end end) {
-    link->end = end;
+/* Runs exactly once, on success or failure. */
+static void finish(struct kw_meta_link *link, enum kw_link_outcome outcome) {
+    link->outcome = outcome;
     if (link->accepted) {
         link->transport->pending--;
-        count(link);
+        update_stats(link);
     }
-    if (end != KW_LINK_PROVED && end != KW_LINK_CANCELED) tell(link);
+    if (outcome != KW_LINK_AUTHENTICATED && outcome != KW_LINK_CANCELED) log_failure(link);
     uv_close((uv_handle_t *)&link->deadline, on_closed);
     const struct kw_meta_transport *transport = link->transport;
-    if (disowned(link) && transport->options.on_disowned)
-        transport->options.on_disowned(transport->options.ctx, link->shake.peer_id);
+    if (is_stale_incarnation(link) && transport->options.on_stale_incarnation)
+        transport->options.on_stale_incarnation(transport->options.ctx, link->shake.peer_id);
 }
 
-void kw_link_fail(struct kw_meta_link *link, enum kw_link_end end) {
-    bool first = link->end == KW_LINK_OPEN;
-    if (!first && (link->end != KW_LINK_PROVED || uv_is_closing((uv_handle_t *)link->tcp))) return;
-    if (first) finish(link, end);
-    /* Proved already but not given on yet: only its socket is left to be closed. */
+void kw_link_fail(struct kw_meta_link *link, enum kw_link_outcome outcome) {
+    bool first = link->outcome == KW_LINK_OPEN;
+    if (!first && (link->outcome != KW_LINK_AUTHENTICATED || uv_is_closing((uv_handle_t *)link->tcp))) return;
+    if (first) finish(link, outcome);
+    /* If the link is authenticated but not handed over yet, only the socket remains to be closed. */
     if (!first) link->open++;
     uv_close((uv_handle_t *)link->tcp, on_closed);
 }
 
-static void prove(struct kw_meta_link *link) {
+static void succeed(struct kw_meta_link *link) {
     link->open--; /* the socket stays open */
     uv_read_stop((uv_stream_t *)link->tcp);
-    finish(link, KW_LINK_PROVED);
+    finish(link, KW_LINK_AUTHENTICATED);
 }
 
-/* False: the link has failed. A socket that does not take a few hundred bytes at once has lost its peer. */
+/* Sends the pending handshake output. Returns false on an error or a short write. */
 static bool flush(struct kw_meta_link *link) {
     const unsigned char *bytes;
-    size_t len = kw_handshake_out(&link->shake, &bytes);
+    size_t len = kw_handshake_take_output(&link->shake, &bytes);
     if (len == 0) return true;
     uv_buf_t buf = uv_buf_init((char *)(uintptr_t)bytes, (unsigned)len);
     return uv_try_write((uv_stream_t *)link->tcp, &buf, 1) == (int)len;
@@ -147,7 +148,7 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
     (void)suggested;
     struct kw_meta_link *link = handle->data;
     unsigned char *at;
-    size_t len = kw_handshake_room(&link->shake, &at);
+    size_t len = kw_handshake_input_buffer(&link->shake, &at);
     *buf = uv_buf_init((char *)at, (unsigned)len);
 }
 
@@ -156,29 +157,29 @@ static void on_read(uv_stream_t *stream, ssize_t count_read, const uv_buf_t *buf
     struct kw_meta_link *link = stream->data;
     if (count_read == 0) return;
     if (count_read < 0) {
-        kw_link_fail(link, KW_LINK_GONE);
+        kw_link_fail(link, KW_LINK_DISCONNECTED);
         return;
     }
-    enum kw_handshake_step step = kw_handshake_took(&link->shake, (size_t)count_read);
+    enum kw_handshake_step step = kw_handshake_feed(&link->shake, (size_t)count_read);
     bool sent = flush(link);
-    if (step == KW_HANDSHAKE_REFUSED) {
-        kw_link_fail(link, KW_LINK_REFUSED);
+    if (step == KW_HANDSHAKE_REJECTED) {
+        kw_link_fail(link, KW_LINK_AUTH_FAILED);
     } else if (!sent) {
-        kw_link_fail(link, KW_LINK_GONE);
+        kw_link_fail(link, KW_LINK_DISCONNECTED);
     } else if (step == KW_HANDSHAKE_DONE) {
-        prove(link);
+        succeed(link);
     }
 }
 
 static void on_deadline(uv_timer_t *timer) {
-    kw_link_fail(timer->data, KW_LINK_LATE);
+    kw_link_fail(timer->data, KW_LINK_TIMED_OUT);
 }
 
 int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
-                 void (*ended)(struct kw_meta_link *link, uv_tcp_t *tcp)) {
+                 void (*done)(struct kw_meta_link *link, uv_tcp_t *tcp)) {
     memset(link, 0, sizeof(*link));
     link->transport = transport;
-    link->ended = ended;
+    link->done = done;
     link->tcp = raft_malloc(sizeof(struct kw_filtered));
     if (!link->tcp) return UV_ENOMEM;
     int err = uv_tcp_init(transport->loop, link->tcp);
@@ -195,8 +196,8 @@ int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
     return 0;
 }
 
-/* The peer's address as text, for the log. */
-static void name_host(struct kw_meta_link *link) {
+/* Formats the peer's address for the log. */
+static void format_host(struct kw_meta_link *link) {
     struct sockaddr_storage peer = {0};
     int len = sizeof(peer);
     (void)uv_tcp_getpeername(link->tcp, (struct sockaddr *)&peer, &len); /* on failure the host is "?" */
@@ -204,26 +205,26 @@ static void name_host(struct kw_meta_link *link) {
 }
 
 static void on_tls_failed(const char *host, const char *why) {
-    kw_trouble("metadata transport", 1, "Cannot establish a TLS connection to %s: %s. See docs/security/tls.md.", host,
+    kw_warning("metadata transport", 1, "Cannot establish a TLS connection to %s: %s. See docs/security/tls.md.", host,
                why);
 }
 
-/* libraft reads and writes the socket itself, so TLS is a relay behind it. 0 or a libuv error. */
-static int secure(struct kw_meta_link *link, const char *host) {
+/* Starts a TLS relay if enabled, because libraft uses the socket directly. Returns 0 or a libuv error. */
+static int start_tls(struct kw_meta_link *link, const char *host) {
     uv_loop_t *loop = link->transport->loop;
     int fd = -1;
-    if (!kw_tls_dials(KW_TLS_RAFT)) return 0;
+    if (!kw_tls_enabled_for(KW_TLS_RAFT)) return 0;
     uv_fileno((const uv_handle_t *)link->tcp, &fd);
     if (link->accepted) return kw_relay_start(loop, fd, KW_TLS_SERVER_MUTUAL, NULL, NULL);
     return kw_relay_start(loop, fd, KW_TLS_CLIENT, host, on_tls_failed);
 }
 
-/* `host` is what was dialled; NULL for a connection that was accepted. */
+/* `host` is the dialed name, or NULL for an accepted connection. */
 static void start(struct kw_meta_link *link, const char *host) {
-    name_host(link);
+    format_host(link);
     tune_socket(link->tcp);
-    if (secure(link, host) != 0 || uv_read_start((uv_stream_t *)link->tcp, on_alloc, on_read) != 0 || !flush(link)) {
-        kw_link_fail(link, KW_LINK_GONE);
+    if (start_tls(link, host) != 0 || uv_read_start((uv_stream_t *)link->tcp, on_alloc, on_read) != 0 || !flush(link)) {
+        kw_link_fail(link, KW_LINK_DISCONNECTED);
     }
 }
 

@@ -26,7 +26,7 @@ class Breakpoint:
     """Uses gdb to halt a process after a number of migration steps, until release() is called."""
 
     def __init__(self, process, steps):
-        commands = ["break kw_moves_done_step", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
+        commands = ["break kw_migration_step_done", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
         commands += ["shell echo halted; read line", "detach"]
         argv = ["timeout", "60", "gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", harness.bin_path("keyway-meta")]
         argv += [arg for command in commands for arg in ("-ex", command)]

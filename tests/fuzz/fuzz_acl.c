@@ -1,6 +1,6 @@
 /*
- * The first line is a command with blanks between its words, and the rest an aclfile. What is read must be the same
- * after the way through the metadata service, and judge the command in the same way.
+ * Fuzzes the ACL parser. The first line is a space-separated command and the rest is an ACL file. Parsed users must
+ * survive a round trip through the metadata service and give the same result for the command.
  */
 #include <stdint.h>
 #include <string.h>
@@ -18,13 +18,13 @@ static void compare(const struct kw_user *user, const struct kw_user *copy, cons
     size_t argc;
     struct kw_arg *argv = kw_acl_split(line->data, line->len, &argc);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    KW_ASSERT(copy && strcmp(user->rights, copy->rights) == 0);
+    KW_ASSERT(copy && strcmp(user->permissions_sha1, copy->permissions_sha1) == 0);
     if (cmd && kw_command_arity_ok(cmd, argc)) {
         enum kw_denial denial = kw_user_check(user, 0, cmd, argv, argc).denial;
         KW_ASSERT(denial == kw_user_check(copy, 0, cmd, argv, argc).denial);
         KW_ASSERT(!denial || !kw_user_allows_early(user, cmd, argv, argc, argc));
     }
-    kw_rights_add_line(user, 0, line, &text);
+    kw_acl_preamble_add(user, 0, line, &text);
     KW_ASSERT(!memchr(text.data, '\n', text.len));
     kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);
     kw_str_deinit(&text);
@@ -42,8 +42,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     for (size_t i = 0; users && i < users->count; i++) {
         compare(users->list[i], kw_users_find_same(copy, users->list[i]), &line);
     }
-    char *reply = kw_strndup(line.data, line.len); /* a script may answer any error */
-    kw_rights_take_note(reply, &line.len, &errors);
+    char *reply = kw_strndup(line.data, line.len); /* a script can return any error */
+    kw_acl_preamble_take_denial(reply, &line.len, &errors);
     kw_free(reply);
     kw_users_unref(users);
     kw_users_unref(copy);

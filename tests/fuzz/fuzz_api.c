@@ -1,8 +1,8 @@
 /*
- * What a client sends to the API of a metadata node, whole and in pieces: it must not crash, every byte that it
- * answers is RESP, and where the replies do not depend on the moment both ways must answer the same. The API is the
- * real one, with a loop and a socket pair; behind it stands the real state with a log of one node that acknowledges at
- * once. The first byte chooses whether there is a secret and who leads, the second seeds the pieces.
+ * Fuzzes the client API of a metadata node, with the input sent at once and in fragments. All output must be valid
+ * RESP, and both runs must match unless the replies depend on timing. The API and state machine are real; Raft is a
+ * single-node fake that commits immediately. The first byte selects authentication and role, and the second seeds the
+ * fragment sizes.
  */
 #include <stdint.h>
 #include <stdlib.h>
@@ -26,14 +26,14 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { INPUT_MAX = 16 * 1024, TURNS = 4 };
+enum { INPUT_MAX = 16 * 1024, LOOP_ITERATIONS = 4 };
 enum { WITH_SECRET = 1, FOLLOWER = 2 };
 
-/* ---- the replica's stand-in: what was asked is done in order, at the next pump */
+/* ---- fake Raft node: pump() completes queued jobs in order */
 
 struct job {
     struct job *next;
-    struct kw_str entry; /* of a submission */
+    struct kw_str entry; /* empty unless a record was submitted */
     kw_raft_node_done *done;
     void *ctx;
 };
@@ -44,41 +44,41 @@ static struct {
     uint64_t index;
     bool leads;
     int accept_fd;
-} world;
+} fake;
 
 static struct job *job_add(kw_raft_node_done *done, void *ctx) {
     struct job *job = kw_calloc(1, sizeof(*job));
     job->done = done;
     job->ctx = ctx;
-    *world.tail = job;
-    world.tail = &job->next;
+    *fake.tail = job;
+    fake.tail = &job->next;
     return job;
 }
 
-static void take_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     (void)nth;
     *(struct kw_meta_result *)ctx = *result;
 }
 
 static void pump(struct kw_api *api) {
-    while (world.head) {
-        struct job *job = world.head;
+    while (fake.head) {
+        struct job *job = fake.head;
         struct kw_meta_result result = {0};
-        world.head = job->next;
-        if (!world.head) world.tail = &world.head;
+        fake.head = job->next;
+        if (!fake.head) fake.tail = &fake.head;
         if (job->entry.len) {
             int err =
-                kw_meta_state_apply(world.state, ++world.index, job->entry.data, job->entry.len, take_result, &result);
+                kw_meta_state_apply(fake.state, ++fake.index, job->entry.data, job->entry.len, store_result, &result);
             KW_ASSERT(err == 0);
         }
         if (job->done) job->done(job->ctx, 0, job->entry.len ? &result : NULL);
-        if (api && job->entry.len) kw_api_applied(api);
+        if (api && job->entry.len) kw_api_on_applied(api);
         kw_str_deinit(&job->entry);
         kw_free(job);
     }
 }
 
-/* As the first leader does when all members are there. */
+/* Raises the format level, as the first leader does once all members are reachable. */
 static void raise_level(void) {
     unsigned char value[KW_LEVEL_VALUE];
     struct kw_record record = kw_record_level(value, KW_FORMAT_LEVEL);
@@ -86,7 +86,7 @@ static void raise_level(void) {
     kw_entry_begin(&entry, 0);
     kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
     kw_entry_end(&entry, 1);
-    KW_ASSERT(kw_meta_state_apply(world.state, ++world.index, entry.data, entry.len, NULL, NULL) == 0);
+    KW_ASSERT(kw_meta_state_apply(fake.state, ++fake.index, entry.data, entry.len, NULL, NULL) == 0);
     kw_str_deinit(&entry);
 }
 
@@ -95,10 +95,10 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *r
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
                                void *ctx) {
     (void)r;
-    if (!world.leads) return KW_ENOTLEADER;
-    if (!kw_record_allowed(record, kw_meta_state_level(world.state))) return KW_EOLDMEMBER;
+    if (!fake.leads) return KW_ENOTLEADER;
+    if (!kw_record_allowed(record, kw_meta_state_level(fake.state))) return KW_EOLDMEMBER;
     struct job *job = job_add(done, ctx);
-    /* How often the API has its followers told depends on the pieces: it takes no number from what clients write. */
+    /* The number of no-ops depends on fragmentation, so they must not consume a log index. */
     if (record->type == KW_RECORD_NOP) return 0;
     kw_entry_begin(&job->entry, 0);
     kw_record_encode(&job->entry, record, KW_FORMAT_LEVEL);
@@ -109,7 +109,7 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *r
 int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
 int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
     (void)raft_node;
-    if (!world.leads) return KW_ENOTLEADER;
+    if (!fake.leads) return KW_ENOTLEADER;
     job_add(done, ctx);
     return 0;
 }
@@ -144,38 +144,38 @@ int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw
 const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
 const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
     (void)raft_node;
-    return world.state;
+    return fake.state;
 }
 
 struct kw_meta_image *__wrap_kw_raft_node_backup(struct kw_raft_node *raft_node);
 struct kw_meta_image *__wrap_kw_raft_node_backup(struct kw_raft_node *raft_node) {
     (void)raft_node;
-    return kw_meta_state_freeze(world.state);
+    return kw_meta_state_freeze(fake.state);
 }
 
 uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_meta_address *out);
 uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_meta_address *out) {
     (void)raft_node;
     if (out) *out = (struct kw_meta_address){.host = "::1", .port = 7380, .raft_port = 17380};
-    return world.leads ? 1 : 2;
+    return fake.leads ? 1 : 2;
 }
 
 enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node);
 enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node) {
     (void)raft_node;
-    return world.leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
+    return fake.leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
 }
 
-void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out);
-void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out) {
-    *out = (struct kw_raft_node_facts){.id = 1, .member_count = 2, .term = 7};
+void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_node_stats *out);
+void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_node_stats *out) {
+    *out = (struct kw_raft_node_stats){.id = 1, .member_count = 2, .term = 7};
     out->leader_id = __wrap_kw_raft_node_leader(raft_node, &out->leader);
     out->role = __wrap_kw_raft_node_role(raft_node);
     out->members[0].peer = (struct kw_meta_peer){.id = 1, .address = out->leader};
     out->members[1].peer = (struct kw_meta_peer){.id = 2, .address = out->leader};
 }
 
-/* What a change of a setting does is for the process, which is not here. */
+/* The configuration hooks affect the server process, so stub them out. */
 int __wrap_kw_meta_apply_log(void *server, char *why, size_t why_size);
 int __wrap_kw_meta_apply_log(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     return 0;
@@ -191,7 +191,7 @@ int __wrap_kw_meta_apply_auth(void *server KW_UNUSED, char *why KW_UNUSED, size_
     return 0;
 }
 
-/* ---- the network's stand-in: nobody listens, and the one who is accepted is the end of a socket pair */
+/* ---- fake network: accept returns one end of a socket pair */
 
 static uv_connection_cb on_connection;
 static uv_stream_t *listener;
@@ -218,31 +218,31 @@ int __wrap_uv_listen(uv_stream_t *stream, int backlog, uv_connection_cb cb) {
 int __wrap_uv_accept(uv_stream_t *server, uv_stream_t *client);
 int __wrap_uv_accept(uv_stream_t *server, uv_stream_t *client) {
     (void)server;
-    return uv_tcp_open((uv_tcp_t *)client, world.accept_fd);
+    return uv_tcp_open((uv_tcp_t *)client, fake.accept_fd);
 }
 
-/* ---- a client's life */
+/* ---- client session */
 
-static void receive(int fd, struct kw_str *answers) {
+static void receive(int fd, struct kw_str *replies) {
     static char buffer[64 * 1024];
     for (;;) {
         ssize_t got = recv(fd, buffer, sizeof(buffer), MSG_DONTWAIT);
         if (got <= 0) return;
-        kw_str_append(answers, buffer, (size_t)got);
+        kw_str_append(replies, buffer, (size_t)got);
     }
 }
 
-static void turns(uv_loop_t *loop, struct kw_api *api, int fd, struct kw_str *answers) {
+static void run_until_idle(uv_loop_t *loop, struct kw_api *api, int fd, struct kw_str *replies) {
     size_t before;
     do {
-        before = answers->len;
-        for (int i = 0; i < TURNS; i++) {
+        before = replies->len;
+        for (int i = 0; i < LOOP_ITERATIONS; i++) {
             uv_run(loop, UV_RUN_NOWAIT);
             pump(api);
         }
         uv_run(loop, UV_RUN_NOWAIT);
-        receive(fd, answers);
-    } while (answers->len > before);
+        receive(fd, replies);
+    } while (replies->len > before);
 }
 
 static void on_api_closed(void *ctx) {
@@ -253,8 +253,8 @@ static void on_shutdown(void *ctx) {
     (void)ctx;
 }
 
-static void converse(const uint8_t *bytes, size_t len, unsigned flags, size_t piece_max, uint32_t seed,
-                     struct kw_str *answers) {
+static void run_session(const uint8_t *bytes, size_t len, unsigned flags, size_t piece_max, uint32_t seed,
+                        struct kw_str *replies) {
     struct kw_meta_settings settings;
     struct kw_config *cfg = kw_config_new(kw_meta_settings_rows, kw_meta_settings_row_count, &settings);
     struct kw_config_error err;
@@ -265,46 +265,46 @@ static void converse(const uint8_t *bytes, size_t len, unsigned flags, size_t pi
     char why[256];
     struct kw_api *api;
     bool closed = false;
-    world.state = kw_meta_state_new();
-    world.head = NULL;
-    world.tail = &world.head;
-    world.index = 0;
+    fake.state = kw_meta_state_new();
+    fake.head = NULL;
+    fake.tail = &fake.head;
+    fake.index = 0;
     raise_level();
-    world.leads = !(flags & FOLLOWER);
+    fake.leads = !(flags & FOLLOWER);
     KW_ASSERT(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, fds) == 0);
-    world.accept_fd = fds[1];
+    fake.accept_fd = fds[1];
     uv_loop_init(&loop);
     struct kw_api_options options = {
         .cfg = cfg, .settings = &settings, .features = kw_meta_features, .on_shutdown = on_shutdown};
     KW_ASSERT(kw_api_open(&api, &loop, &options, why, sizeof(why)) == 0);
-    kw_api_start(api, (struct kw_raft_node *)&world, NULL, NULL, NULL, NULL); /* never looked into */
+    kw_api_start(api, (struct kw_raft_node *)&fake, NULL, NULL, NULL, NULL); /* never dereferenced */
     on_connection(listener, 0);
     for (size_t at = 0; at < len;) {
         seed = seed * 1664525 + 1013904223;
         size_t piece = piece_max == SIZE_MAX ? len : 1 + (seed >> 8) % piece_max;
         if (piece > len - at) piece = len - at;
         ssize_t sent = send(fds[0], bytes + at, piece, MSG_NOSIGNAL);
-        if (sent <= 0) break; /* the API has closed */
+        if (sent <= 0) break; /* connection closed */
         at += (size_t)sent;
-        turns(&loop, api, fds[0], answers);
+        run_until_idle(&loop, api, fds[0], replies);
     }
-    turns(&loop, api, fds[0], answers);
+    run_until_idle(&loop, api, fds[0], replies);
     kw_api_close(api, on_api_closed, &closed);
     pump(NULL);
     uv_run(&loop, UV_RUN_DEFAULT);
     KW_ASSERT(closed && uv_loop_close(&loop) == 0);
-    receive(fds[0], answers);
+    receive(fds[0], replies);
     close(fds[0]);
-    kw_meta_state_free(world.state);
+    kw_meta_state_free(fake.state);
     kw_config_free(cfg);
 }
 
-static void must_be_resp(const struct kw_str *answers) {
+static void assert_valid_resp(const struct kw_str *replies) {
     struct kw_reply_scan scan = {0};
     size_t at = 0;
-    while (at < answers->len) {
+    while (at < replies->len) {
         size_t used = 0;
-        enum kw_reply_result result = kw_reply_scan(&scan, answers->data + at, answers->len - at, &used);
+        enum kw_reply_result result = kw_reply_scan(&scan, replies->data + at, replies->len - at, &used);
         KW_ASSERT(result != KW_REPLY_ERROR);
         if (result == KW_REPLY_MORE) break;
         at += used;
@@ -313,15 +313,16 @@ static void must_be_resp(const struct kw_str *answers) {
 }
 
 /*
- * Whether the answers may depend on the moment: they tell sizes or times, are pushed, or follow from what is under way.
- * The end of a wait for a lock is a record of its own: those of later requests have other numbers where it comes first.
+ * Returns true if the replies may depend on timing: sizes, times, pushes, or requests in progress. A lock wait ends
+ * with its own record, which shifts the indexes of later requests.
  */
-static bool depends_on_the_moment(const uint8_t *bytes, size_t len) {
-    static const char *const words[] = {"info", "client", "prox", "watch", "tach", "restore", "id", "wait", "recipe"};
+static bool is_timing_dependent(const uint8_t *bytes, size_t len) {
+    static const char *const keywords[] = {"info",    "client", "prox", "watch", "tach",
+                                           "restore", "id",     "wait", "recipe"};
     for (size_t i = 0; i < len; i++) {
-        for (size_t w = 0; w < KW_ARRAY_LEN(words); w++) {
-            size_t n = strlen(words[w]);
-            if (len - i >= n && strncasecmp((const char *)bytes + i, words[w], n) == 0) return true;
+        for (size_t w = 0; w < KW_ARRAY_LEN(keywords); w++) {
+            size_t n = strlen(keywords[w]);
+            if (len - i >= n && strncasecmp((const char *)bytes + i, keywords[w], n) == 0) return true;
         }
     }
     return false;
@@ -331,16 +332,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (size < 2 || size > INPUT_MAX) return 0;
     static bool quiet;
     if (!quiet) quiet = kw_log_open("/dev/null", KW_LOG_WARNING) == 0;
-    struct kw_str whole = {0}, pieces = {0};
+    struct kw_str unsplit = {0}, fragmented = {0};
     unsigned flags = data[0];
-    converse(data + 2, size - 2, flags, SIZE_MAX, 0, &whole);
-    must_be_resp(&whole);
-    converse(data + 2, size - 2, flags, 1 + data[1] % 64, data[1], &pieces);
-    must_be_resp(&pieces);
-    if (!depends_on_the_moment(data + 2, size - 2)) {
-        KW_ASSERT(whole.len == pieces.len && (whole.len == 0 || memcmp(whole.data, pieces.data, whole.len) == 0));
+    run_session(data + 2, size - 2, flags, SIZE_MAX, 0, &unsplit);
+    assert_valid_resp(&unsplit);
+    run_session(data + 2, size - 2, flags, 1 + data[1] % 64, data[1], &fragmented);
+    assert_valid_resp(&fragmented);
+    if (!is_timing_dependent(data + 2, size - 2)) {
+        KW_ASSERT(unsplit.len == fragmented.len &&
+                  (unsplit.len == 0 || memcmp(unsplit.data, fragmented.data, unsplit.len) == 0));
     }
-    kw_str_deinit(&whole);
-    kw_str_deinit(&pieces);
+    kw_str_deinit(&unsplit);
+    kw_str_deinit(&fragmented);
     return 0;
 }

@@ -1,12 +1,9 @@
 /*
- * Key extraction over any argv of any command. The input: a command's full name
- * and a newline (or two bytes that choose one), then arguments, each behind a
- * byte with its length; a length byte with the top
- * bit set picks a word from a dictionary instead (so that keywords and numbers
- * are met often), the last of which stands for a payload that is not contiguous.
+ * Fuzzes key extraction. The input is a full command name and a newline (or two bytes that select a command), followed
+ * by length-prefixed arguments. A length byte with the top bit set selects a dictionary entry instead, so keywords and
+ * numbers are frequent. The last entry represents a non-contiguous payload.
  *
- * Judged: no crash; positions ascending and inside argv; the early form never
- * contradicts the whole one, whatever prefix is known.
+ * Key positions must be ascending and within argv. Early extraction from any prefix must agree with the full result.
  */
 #include <stddef.h>
 #include <stdint.h>
@@ -19,12 +16,12 @@
 
 enum { ARGS_MAX = 40 };
 
-static const char *const words[] = {"store", "STOREDIST", "streams",  "keys",  "auth",
-                                    "auth2", "get",       "by",       "limit", "count",
-                                    "block", "group",     "noack",    "0",     "1",
-                                    "2",     "3",         "-1",       "2x",    "",
-                                    "set",   "incrby",    "overflow", "copy",  "99999999999999999999",
-                                    NULL};
+static const char *const dictionary[] = {"store", "STOREDIST", "streams",  "keys",  "auth",
+                                         "auth2", "get",       "by",       "limit", "count",
+                                         "block", "group",     "noack",    "0",     "1",
+                                         "2",     "3",         "-1",       "2x",    "",
+                                         "set",   "incrby",    "overflow", "copy",  "99999999999999999999",
+                                         NULL};
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -33,7 +30,7 @@ static size_t parse_args(const uint8_t *data, size_t size, struct kw_arg *argv, 
     while (at < size && argc < ARGS_MAX) {
         uint8_t head = data[at++];
         if (head & 0x80) {
-            const char *word = words[(head & 0x7f) % KW_ARRAY_LEN(words)];
+            const char *word = dictionary[(head & 0x7f) % KW_ARRAY_LEN(dictionary)];
             argv[argc++] = (struct kw_arg){.data = word, .len = word ? strlen(word) : 100000};
         } else {
             size_t len = head < size - at ? head : size - at;
@@ -44,7 +41,7 @@ static size_t parse_args(const uint8_t *data, size_t size, struct kw_arg *argv, 
     return argc;
 }
 
-/* Name of the chosen command as one or two arguments. */
+/* Stores the command name as one or two arguments and returns the count. */
 static size_t put_name(const struct kw_command *cmd, struct kw_arg *argv) {
     if (!cmd->parent) {
         argv[0] = (struct kw_arg){.data = cmd->name, .len = cmd->name_len};
@@ -56,29 +53,30 @@ static size_t put_name(const struct kw_command *cmd, struct kw_arg *argv) {
     return 2;
 }
 
-static void check_early(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, int whole,
+static void check_early(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, int full_count,
                         const struct kw_key_positions *keys) {
     struct kw_key_positions early;
     kw_key_positions_init(&early);
-    for (size_t have = 0; have <= argc; have++) {
-        /* Only the prefix exists: reading beyond it is a crash under AddressSanitizer. */
-        struct kw_arg *prefix = malloc(have * sizeof(*prefix) + 1);
+    for (size_t prefix_len = 0; prefix_len <= argc; prefix_len++) {
+        /* Copy only the prefix, so that AddressSanitizer catches reads past it. */
+        struct kw_arg *prefix = malloc(prefix_len * sizeof(*prefix) + 1);
         KW_ASSERT(prefix);
-        if (have) memcpy(prefix, argv, have * sizeof(*prefix));
-        int known = kw_command_keys_early(cmd, prefix, argc, have, &early);
+        if (prefix_len) memcpy(prefix, argv, prefix_len * sizeof(*prefix));
+        int known = kw_command_keys_early(cmd, prefix, argc, prefix_len, &early);
         free(prefix);
-        if (known < 0) KW_ASSERT(known == whole);
+        if (known < 0) KW_ASSERT(known == full_count);
         if (known == 1) {
-            KW_ASSERT(whole == (int)early.count);
-            for (unsigned i = 0; i < early.count; i++) KW_ASSERT(early.pos[i] == keys->pos[i] && early.pos[i] < have);
+            KW_ASSERT(full_count == (int)early.count);
+            for (unsigned i = 0; i < early.count; i++)
+                KW_ASSERT(early.pos[i] == keys->pos[i] && early.pos[i] < prefix_len);
         }
-        if (have == argc) KW_ASSERT(known != 0);
+        if (prefix_len == argc) KW_ASSERT(known != 0);
     }
     kw_key_positions_deinit(&early);
 }
 
-/* The command that the input is about; *used: how many bytes said so. */
-static const struct kw_command *choose(const uint8_t *data, size_t size, size_t *used) {
+/* Returns the command that the input selects. Sets *used to the number of bytes consumed. */
+static const struct kw_command *select_command(const uint8_t *data, size_t size, size_t *used) {
     const uint8_t *end = memchr(data, '\n', size);
     const struct kw_command *named = end ? kw_command_by_full_name((const char *)data, (size_t)(end - data)) : NULL;
     *used = named ? (size_t)(end - data) + 1 : 2;
@@ -88,7 +86,7 @@ static const struct kw_command *choose(const uint8_t *data, size_t size, size_t 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (size < 2) return 0;
     size_t used;
-    const struct kw_command *cmd = choose(data, size, &used);
+    const struct kw_command *cmd = select_command(data, size, &used);
     struct kw_arg argv[ARGS_MAX + 2];
     size_t argc = parse_args(data + used, size - used, argv, put_name(cmd, argv));
     const struct kw_command *resolved = kw_command_resolve(argv, argc);

@@ -1,10 +1,7 @@
 /*
- * A file of settings from anywhere. The input is the file's text; what
- * stands behind a line `---` is loaded on top of it, as CONFIG SET and the
- * command line would change things. Then three promises are held to: a
- * rewrite of the file succeeds, loading what it wrote gives the same values,
- * and a second rewrite changes nothing; and what CONFIG GET prints, CONFIG
- * SET takes.
+ * Fuzzes the configuration parser. The input is a configuration file. Text after a `---` line is loaded on top of it,
+ * like CONFIG SET or command-line overrides. A rewrite must succeed, reload to the same values and be idempotent.
+ * CONFIG SET must accept whatever CONFIG GET prints.
  */
 #include <stdint.h>
 #include <stdlib.h>
@@ -56,22 +53,22 @@ static void check_same(const struct settings *a, const struct settings *b) {
 static void set_from_get(void *ctx, const char *name, const char *value) {
     struct kw_config_error err = {""};
     if (strcmp(name, "limits") == 0 && value[0] == '\0') return;
-    if (strcmp(name, "password") == 0) return; /* not shown */
+    if (strcmp(name, "password") == 0) return; /* redacted */
     KW_ASSERT(kw_config_set(ctx, name, value, &err) == 0);
 }
 
-static void check_get_set(const struct kw_config *cfg, const struct settings *have) {
+static void check_get_set(const struct kw_config *cfg, const struct settings *expected) {
     struct settings copy;
     struct kw_config *other = kw_config_new(rows, KW_ARRAY_LEN(rows), &copy);
     struct kw_arg all = {"*", 1};
     struct kw_config_error err = {""};
     KW_ASSERT(kw_config_get(cfg, &all, 1, set_from_get, other) == 0);
-    KW_ASSERT(kw_config_set(other, "password", have->password, &err) == 0);
-    check_same(have, &copy);
+    KW_ASSERT(kw_config_set(other, "password", expected->password, &err) == 0);
+    check_same(expected, &copy);
     kw_config_free(other);
 }
 
-static void check_rewrite(struct kw_config *cfg, const struct settings *have, const char *old, size_t old_len) {
+static void check_rewrite(struct kw_config *cfg, const struct settings *expected, const char *old, size_t old_len) {
     struct kw_config_error err = {""};
     char *text, *again;
     size_t len, again_len;
@@ -82,7 +79,7 @@ static void check_rewrite(struct kw_config *cfg, const struct settings *have, co
     struct settings copy;
     struct kw_config *other = kw_config_new(rows, KW_ARRAY_LEN(rows), &copy);
     KW_ASSERT(kw_config_load_text(other, "rewritten", text, len, &err) == 0);
-    check_same(have, &copy);
+    check_same(expected, &copy);
     KW_ASSERT(kw_config_rewrite_text(other, NULL, text, len, &again, &again_len, &err) == 0);
     KW_ASSERT(again_len == len && memcmp(again, text, len) == 0);
     kw_config_free(other);
@@ -91,9 +88,9 @@ static void check_rewrite(struct kw_config *cfg, const struct settings *have, co
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    static const char cut[] = "\n---\n";
+    static const char separator[] = "\n---\n";
     const char *file = (const char *)data;
-    const char *at = memmem(file, size, cut, sizeof(cut) - 1);
+    const char *at = memmem(file, size, separator, sizeof(separator) - 1);
     size_t file_len = at ? (size_t)(at - file) : size;
 
     struct settings settings;
@@ -102,7 +99,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     int rc = kw_config_load_text(cfg, "input", file, file_len, &err);
     KW_ASSERT((rc == 0) == (err.text[0] == '\0'));
     if (at) {
-        const char *changes = at + sizeof(cut) - 1;
+        const char *changes = at + sizeof(separator) - 1;
         (void)kw_config_load_text(cfg, "changes", changes, size - (size_t)(changes - file), &err);
     }
     check_get_set(cfg, &settings);

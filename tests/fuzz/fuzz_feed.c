@@ -1,10 +1,8 @@
 /*
- * What a node pushes to a worker that is subscribed there: confirmations,
- * messages, refusals, in any order and of any shape, in pieces. Four clients
- * subscribe, one of each kind and one to keyspace notifications; whatever
- * they are sent must be whole replies, and in the end nothing is left. The first
- * byte seeds the lengths of the pieces and says who leaves in the middle. Node,
- * link and process are stand-ins.
+ * Fuzzes the pub/sub stream from a node to a worker: confirmations, messages and errors, in any order and fragmented.
+ * Four clients subscribe, one per kind and one to keyspace notifications. They must receive only complete replies, and
+ * nothing may leak. The first byte seeds the fragment sizes and selects whether clients leave midway. The node,
+ * connection and server are fakes.
  */
 #include <stdint.h>
 #include <string.h>
@@ -35,14 +33,14 @@ static char node_addr[] = "127.0.0.1:7001";
 static struct kw_node node = {.addr = node_addr, .in_topology = true, .serves_slots = true};
 static struct kw_link feed_link;
 
-void __wrap_kw_server_topology_doubt(struct kw_server *server);
+void __wrap_kw_server_refresh_topology(struct kw_server *server);
 struct kw_link *__wrap_kw_link_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref);
-int __wrap_kw_link_send_unanswered(struct kw_link *link, const char *bytes, size_t len);
+int __wrap_kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len);
 
-void __wrap_kw_server_topology_doubt(struct kw_server *asked KW_UNUSED) {
+void __wrap_kw_server_refresh_topology(struct kw_server *target KW_UNUSED) {
 }
 
-/* One link at a time: it is lost only at the end, when no topic asks for another. */
+/* Supports one connection. It is lost only at the end, when no topic can open another. */
 struct kw_link *__wrap_kw_link_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref) {
     KW_ASSERT(!feed_link.owner);
     feed_link = (struct kw_link){.worker = at->worker, .node = at, .kind = KW_LINK_PUSH, .connected = true};
@@ -51,7 +49,7 @@ struct kw_link *__wrap_kw_link_new_push(struct kw_node *at, const struct kw_link
     return &feed_link;
 }
 
-int __wrap_kw_link_send_unanswered(struct kw_link *link KW_UNUSED, const char *bytes KW_UNUSED, size_t len KW_UNUSED) {
+int __wrap_kw_link_send_untracked(struct kw_link *link KW_UNUSED, const char *bytes KW_UNUSED, size_t len KW_UNUSED) {
     return 0;
 }
 
@@ -69,8 +67,8 @@ static void subscribe(struct kw_session *session, unsigned nth) {
     kw_pubsub_subscribe(session, rows[nth].kind, &name, 1);
 }
 
-/* What the client got so far are whole replies. */
-static void take_output(struct kw_worker *worker, struct kw_session *session) {
+/* Checks that the client's output consists of complete replies, then discards it. */
+static void drain_output(struct kw_worker *worker, struct kw_session *session) {
     struct kw_reply_scan scan = {0};
     for (const struct kw_seg *seg = session->pipeline.out.head; seg; seg = seg->next) {
         for (size_t at = 0, used; at < seg->len; at += used) {
@@ -84,8 +82,8 @@ static void take_output(struct kw_worker *worker, struct kw_session *session) {
 static void feed_bytes(struct kw_worker *worker, struct kw_session **sessions, const uint8_t *data, size_t size) {
     uint32_t seed = data[0];
     size_t piece_max = data[0] & 1 ? 1 + (size_t)data[0] / 4 : SIZE_MAX;
-    bool speaks_resp = true;
-    for (size_t at = 1; at < size && speaks_resp;) {
+    bool valid_resp = true;
+    for (size_t at = 1; at < size && valid_resp;) {
         seed = seed * 1664525 + 1013904223;
         size_t piece = 1 + (seed >> 8) % piece_max;
         if (piece > size - at || piece_max == SIZE_MAX) piece = size - at;
@@ -93,9 +91,9 @@ static void feed_bytes(struct kw_worker *worker, struct kw_session **sessions, c
         KW_ASSERT(chunk);
         memcpy(chunk->data, data + at, piece);
         chunk->len = piece;
-        speaks_resp = kw_reply_received(&feed_link, chunk, piece);
+        valid_resp = kw_reply_received(&feed_link, chunk, piece);
         kw_chunk_unref(chunk);
-        for (unsigned i = 0; i < CLIENTS; i++) take_output(worker, sessions[i]);
+        for (unsigned i = 0; i < CLIENTS; i++) drain_output(worker, sessions[i]);
         if (data[0] & 2) kw_pubsub_leave(sessions[seed % CLIENTS]);
         at += piece;
     }
@@ -108,9 +106,9 @@ static void session_free(struct kw_worker *worker, struct kw_session *session) {
         session->pipeline.queue_head = req->queue_next;
         kw_request_free(worker, req);
     }
-    take_output(worker, session);
-    if (session->rare) kw_outq_clear(&session->rare->of_pipeline.pushes, worker->pool);
-    kw_free(session->rare);
+    drain_output(worker, session);
+    if (session->cold) kw_outq_clear(&session->cold->pipeline.pushes, worker->pool);
+    kw_free(session->cold);
     kw_free(session);
 }
 
@@ -144,7 +142,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     feed_bytes(worker, sessions, data, size);
     kw_outq_clear(&feed_link.push, worker->pool);
-    worker->routes.home_slot = -1; /* no other link is asked for any more */
+    worker->routes.home_slot = -1; /* prevents a reconnect */
     memset(worker->routes.owner, 0, sizeof(worker->routes.owner));
     worker->nodes = NULL;
     if (feed_link.owner) feed_link.owner->lost(&feed_link);

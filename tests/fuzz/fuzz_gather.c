@@ -1,8 +1,6 @@
 /*
- * Replies of nodes that are understood and not only moved: what the scanner
- * takes for a whole RESP2 reply is made a tree, from pieces of any length, and
- * the tree is walked. The same bytes in one piece give the same tree. The first
- * byte seeds the lengths of the pieces.
+ * Fuzzes the parsing of replies that the proxy interprets instead of forwarding. Any complete RESP2 reply must parse to
+ * the same tree whether or not it is fragmented. The first byte seeds the fragment sizes.
  */
 #include <stdint.h>
 #include <string.h>
@@ -36,7 +34,7 @@ static struct redisReply *parse(struct kw_pool *pool, const char *bytes, size_t 
     return reply;
 }
 
-/* Every byte that the tree promises is read. */
+/* Serializes the tree, reading every byte that it references. */
 static void print(const struct redisReply *reply, struct kw_str *out) {
     kw_str_printf(out, "%d %lld %zu ", reply->type, reply->type == REDIS_REPLY_INTEGER ? reply->integer : 0,
                   kw_reply_len(reply));

@@ -1,8 +1,8 @@
 /*
- * What a peer may send: a handshake, and behind it libraft's messages. The first byte says to whom: an acceptor, a
- * dialer, or the filter; with bit 2 set the proofs are mended, so that the rest of the handshake is reached, too.
- * Checked: bytes in pieces lead where the whole leads, nobody gets through without the secret or with a folder that is
- * not the known one, a frame that is refused is not read on, and a message that passes holds what its lengths say.
+ * Fuzzes peer input: the handshake and the libraft messages after it. The first byte selects the acceptor, the dialer
+ * or the filter. If bit 2 is set, proofs are fixed up so that later steps are reached. Fragmentation must not change
+ * the outcome, a wrong secret or incarnation must be rejected, reading must stop at a rejected frame, and accepted
+ * messages must match their declared lengths.
  */
 #include <stddef.h>
 #include <stdint.h>
@@ -14,19 +14,19 @@
 #include "raft/store/handshake.h"
 #include "raft/store/transport_filter.h"
 
-enum { TO_ACCEPTOR, TO_DIALER, TO_FILTER, KINDS, MEND = 4, ANSWERS_MAX = 1024 };
+enum { TO_ACCEPTOR, TO_DIALER, TO_FILTER, KINDS, FIX_PROOFS = 4, OUTPUT_MAX = 1024 };
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static const char secret[] = "correct horse";
 static const unsigned char nonce[KW_HANDSHAKE_NONCE] = "once";
-static const uint64_t unwelcome = 0x0707070707070707; /* the folder of one that was another's before */
+static const uint64_t bad_incarnation = 0x0707070707070707; /* conflicts with the recorded one */
 
-static enum kw_handshake_reason judge(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
+static enum kw_handshake_reason check_peer(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
     (void)ctx;
     (void)proved;
     KW_ASSERT(id != 0);
-    return incarnation == unwelcome ? KW_REASON_INCARNATION : KW_REASON_NONE;
+    return incarnation == bad_incarnation ? KW_REASON_INCARNATION : KW_REASON_NONE;
 }
 
 static const struct kw_handshake_self self = {.id = 2,
@@ -35,74 +35,75 @@ static const struct kw_handshake_self self = {.id = 2,
                                               .cluster = "orders",
                                               .secret = secret,
                                               .secret_len = sizeof(secret) - 1,
-                                              .judge = judge};
+                                              .check_peer = check_peer};
 
 struct outcome {
     enum kw_handshake_step step;
     struct kw_handshake shake;
-    size_t read, said;
-    unsigned char answers[ANSWERS_MAX];
+    size_t read, written;
+    unsigned char output[OUTPUT_MAX];
 };
 
-static void listen_to_answer(struct outcome *outcome) {
+static void collect_output(struct outcome *outcome) {
     const unsigned char *out;
-    size_t len = kw_handshake_out(&outcome->shake, &out);
-    KW_ASSERT(outcome->said + len <= ANSWERS_MAX);
-    memcpy(outcome->answers + outcome->said, out, len);
-    outcome->said += len;
+    size_t len = kw_handshake_take_output(&outcome->shake, &out);
+    KW_ASSERT(outcome->written + len <= OUTPUT_MAX);
+    memcpy(outcome->output + outcome->written, out, len);
+    outcome->written += len;
 }
 
-/* The frame is whole: its proof is made the right one, of the verdict that is in front of it. */
-static void mend(struct kw_handshake *shake, bool dialer) {
+/* Overwrites the proof of a complete frame with the valid one for the verdict that precedes it. */
+static void fix_proof(struct kw_handshake *shake, bool dialer) {
     struct {
         unsigned char side[8], hello[KW_HANDSHAKE_HELLO], challenge[KW_HANDSHAKE_CHALLENGE], verdict[8];
-    } said;
+    } transcript;
     unsigned char *proof = shake->in + (dialer ? KW_HANDSHAKE_PROOF : KW_HANDSHAKE_WELCOME) - KW_HMAC_SIZE;
-    memcpy(said.side, dialer ? "dialer  " : "acceptor", sizeof(said.side));
-    memcpy(said.hello, shake->hello, sizeof(said.hello));
-    memcpy(said.challenge, shake->challenge, sizeof(said.challenge));
-    memcpy(said.verdict, proof - sizeof(said.verdict), sizeof(said.verdict));
-    kw_hmac(secret, sizeof(secret) - 1, &said, sizeof(said), proof);
+    memcpy(transcript.side, dialer ? "dialer  " : "acceptor", sizeof(transcript.side));
+    memcpy(transcript.hello, shake->hello, sizeof(transcript.hello));
+    memcpy(transcript.challenge, shake->challenge, sizeof(transcript.challenge));
+    memcpy(transcript.verdict, proof - sizeof(transcript.verdict), sizeof(transcript.verdict));
+    kw_hmac(secret, sizeof(secret) - 1, &transcript, sizeof(transcript), proof);
 }
 
-static void shake_hands(struct outcome *outcome, unsigned kind, bool mends, const uint8_t *data, size_t size,
-                        size_t piece) {
+static void run_handshake(struct outcome *outcome, unsigned kind, bool fix_proofs, const uint8_t *data, size_t size,
+                          size_t piece) {
     memset(outcome, 0, sizeof(*outcome));
     struct kw_handshake *shake = &outcome->shake;
     if (kind == TO_ACCEPTOR) kw_handshake_accept(shake, &self, nonce);
     if (kind == TO_DIALER) kw_handshake_dial(shake, &self, 1, KW_PURPOSE_RAFT, nonce);
-    listen_to_answer(outcome);
+    collect_output(outcome);
     while (outcome->step == KW_HANDSHAKE_MORE && size > 0) {
         unsigned char *at;
-        size_t room = kw_handshake_room(shake, &at), n = piece < size ? piece : size;
-        KW_ASSERT(room > 0);
-        if (n > room) n = room;
+        size_t capacity = kw_handshake_input_buffer(shake, &at), n = piece < size ? piece : size;
+        KW_ASSERT(capacity > 0);
+        if (n > capacity) n = capacity;
         memcpy(at, data, n);
-        bool proving = n == room && outcome->said > (kind == TO_ACCEPTOR ? 0U : KW_HANDSHAKE_HELLO);
-        if (mends && proving) mend(shake, kind == TO_ACCEPTOR);
-        outcome->step = kw_handshake_took(shake, n);
+        bool proving = n == capacity && outcome->written > (kind == TO_ACCEPTOR ? 0U : KW_HANDSHAKE_HELLO);
+        if (fix_proofs && proving) fix_proof(shake, kind == TO_ACCEPTOR);
+        outcome->step = kw_handshake_feed(shake, n);
         outcome->read += n;
         data += n;
         size -= n;
-        listen_to_answer(outcome);
+        collect_output(outcome);
     }
 }
 
-static void try_handshake(unsigned kind, bool mends, const uint8_t *data, size_t size) {
+static void try_handshake(unsigned kind, bool fix_proofs, const uint8_t *data, size_t size) {
     static const size_t pieces[] = {SIZE_MAX, 1, 7, 64};
-    struct outcome whole, cut;
-    shake_hands(&whole, kind, mends, data, size, pieces[0]);
+    struct outcome unsplit, split;
+    run_handshake(&unsplit, kind, fix_proofs, data, size, pieces[0]);
     for (size_t i = 1; i < KW_ARRAY_LEN(pieces); i++) {
-        shake_hands(&cut, kind, mends, data, size, pieces[i]);
-        KW_ASSERT(cut.step == whole.step && cut.shake.reason == whole.shake.reason && cut.said == whole.said);
-        KW_ASSERT(memcmp(cut.answers, whole.answers, whole.said) == 0);
-        KW_ASSERT(cut.read <= whole.read); /* garbage may be told earlier */
+        run_handshake(&split, kind, fix_proofs, data, size, pieces[i]);
+        KW_ASSERT(split.step == unsplit.step && split.shake.reason == unsplit.shake.reason &&
+                  split.written == unsplit.written);
+        KW_ASSERT(memcmp(split.output, unsplit.output, unsplit.written) == 0);
+        KW_ASSERT(split.read <= unsplit.read); /* garbage may be detected earlier */
     }
-    KW_ASSERT(whole.step != KW_HANDSHAKE_DONE || (mends && whole.shake.peer_incarnation != unwelcome));
-    KW_ASSERT(!whole.shake.proved || mends); /* nor is a stranger believed what it says of this node */
-    KW_ASSERT((whole.step == KW_HANDSHAKE_REFUSED) == (whole.shake.reason != KW_REASON_NONE));
-    if (whole.step == KW_HANDSHAKE_DONE && kind == TO_ACCEPTOR) {
-        const struct kw_handshake *shake = &whole.shake;
+    KW_ASSERT(unsplit.step != KW_HANDSHAKE_DONE || (fix_proofs && unsplit.shake.peer_incarnation != bad_incarnation));
+    KW_ASSERT(!unsplit.shake.proved || fix_proofs); /* an unauthenticated peer is never trusted */
+    KW_ASSERT((unsplit.step == KW_HANDSHAKE_REJECTED) == (unsplit.shake.reason != KW_REASON_NONE));
+    if (unsplit.step == KW_HANDSHAKE_DONE && kind == TO_ACCEPTOR) {
+        const struct kw_handshake *shake = &unsplit.shake;
         KW_ASSERT(shake->peer_id != 0 && shake->peer_id != self.id && strcmp(shake->peer_cluster, "orders") == 0);
         KW_ASSERT(strlen(shake->peer_address) > 0 && strlen(shake->peer_address) < KW_META_ADDRESS_SIZE);
     }
@@ -137,7 +138,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (kind == TO_FILTER) {
         try_filter(data + 1, size - 1);
     } else {
-        try_handshake(kind, data[0] & MEND, data + 1, size - 1);
+        try_handshake(kind, data[0] & FIX_PROOFS, data + 1, size - 1);
     }
     return 0;
 }

@@ -1,4 +1,4 @@
-/* RESP that another process has sent, as JSON. Whatever it is, it must not break out of its place in a document. */
+/* Fuzzes RESP-to-JSON conversion. No input may inject anything into the enclosing document. */
 #include "base/resp/json.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

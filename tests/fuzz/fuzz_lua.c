@@ -1,4 +1,4 @@
-/* Compares the tokenizer and the line for key names with the Lua compiler. See lua_oracle.h. */
+/* Checks the tokenizer and the keyspace preamble against the Lua compiler. See lua_oracle.h. */
 #include "lua_oracle.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -1,10 +1,7 @@
 /*
- * Maps and their differences from a peer. The input is a length (two bytes,
- * least significant first), a map of that length, and a second map or a
- * difference; each is tried as it is and with its checksum put right. A map
- * that is read is written as the same bytes, and its text is one that the
- * parser of CLUSTER NODES takes. From one map to the other a difference leads
- * exactly there.
+ * Fuzzes cluster maps and diffs. The input is a 16-bit little-endian length, a map of that length, and a second map or
+ * a diff. Each is tried as is and with a corrected checksum. A decoded map must encode to the same bytes and print as
+ * valid CLUSTER NODES output. Applying the diff of two maps to one must yield the other.
  */
 #include <stdint.h>
 #include <string.h>
@@ -29,13 +26,13 @@ static void check_text(const struct kw_map *map) {
     kw_str_deinit(&text);
 }
 
-/* The map that the bytes are, with their checksum put right; NULL: they are none. */
+/* Decodes the bytes with a corrected checksum. Returns NULL if they are not a valid map. */
 static struct kw_map *read_map(const uint8_t *data, size_t size) {
     struct kw_map *map = NULL;
     struct kw_str bytes = {0}, again = {0};
     if (kw_map_decode(&map, data, size) == 0) kw_map_unref(map);
     map = NULL;
-    kw_str_append(&bytes, data, size < KW_MAP_SUM ? 0 : size - KW_MAP_SUM);
+    kw_str_append(&bytes, data, size < KW_MAP_CHECKSUM_SIZE ? 0 : size - KW_MAP_CHECKSUM_SIZE);
     kw_map_seal(&bytes, 0);
     if (kw_map_decode(&map, bytes.data, bytes.len) == 0) {
         kw_map_encode(&again, map);
@@ -49,34 +46,34 @@ static struct kw_map *read_map(const uint8_t *data, size_t size) {
 
 static void check_diff(const struct kw_map *from, const struct kw_map *to) {
     struct kw_str diff = {0};
-    struct kw_map *there = NULL;
+    struct kw_map *patched = NULL;
     if (kw_map_diff(&diff, from, to)) {
-        KW_ASSERT(kw_map_patch(&there, from, diff.data, diff.len) == 0);
-        KW_ASSERT(kw_map_equal(there, to) && there->version == to->version);
-        KW_ASSERT(there->highest_epoch == to->highest_epoch);
-        kw_map_unref(there);
+        KW_ASSERT(kw_map_patch(&patched, from, diff.data, diff.len) == 0);
+        KW_ASSERT(kw_map_equal(patched, to) && patched->version == to->version);
+        KW_ASSERT(patched->highest_epoch == to->highest_epoch);
+        kw_map_unref(patched);
     }
     kw_str_deinit(&diff);
 }
 
-/* The bytes as a difference that starts at `from`. */
+/* Applies the bytes as a diff against `from`. */
 static void try_patch(const struct kw_map *from, const uint8_t *data, size_t size) {
-    struct kw_map *there = NULL;
-    struct kw_str bytes = {0}, whole = {0};
-    if (kw_map_patch(&there, from, data, size) == 0) kw_map_unref(there);
-    kw_map_encode(&whole, from);
-    kw_str_append(&bytes, data, size < KW_MAP_SUM ? 0 : size - KW_MAP_SUM);
+    struct kw_map *patched = NULL;
+    struct kw_str bytes = {0}, encoded = {0};
+    if (kw_map_patch(&patched, from, data, size) == 0) kw_map_unref(patched);
+    kw_map_encode(&encoded, from);
+    kw_str_append(&bytes, data, size < KW_MAP_CHECKSUM_SIZE ? 0 : size - KW_MAP_CHECKSUM_SIZE);
     if (bytes.len >= DIFF_HEAD) {
         kw_put64(bytes.data + DIFF_FROM_VERSION, from->version);
-        kw_put64(bytes.data + DIFF_FROM_SUM, kw_get64(whole.data + whole.len - KW_MAP_SUM));
+        kw_put64(bytes.data + DIFF_FROM_SUM, kw_get64(encoded.data + encoded.len - KW_MAP_CHECKSUM_SIZE));
     }
     kw_map_seal(&bytes, 0);
-    if (kw_map_patch(&there, from, bytes.data, bytes.len) == 0) {
-        KW_ASSERT(kw_map_valid(there));
-        kw_map_unref(there);
+    if (kw_map_patch(&patched, from, bytes.data, bytes.len) == 0) {
+        KW_ASSERT(kw_map_valid(patched));
+        kw_map_unref(patched);
     }
     kw_str_deinit(&bytes);
-    kw_str_deinit(&whole);
+    kw_str_deinit(&encoded);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -1,9 +1,7 @@
 /*
- * What a metadata node sends to a client, value by value: pushes, of which maps and differences lead from one map to
- * the next; the members in replies; redirections; and replies made fit for RESP2. Each value is cut out as the link
- * does it and stands in memory of just its length; its beginnings are read as well. What is found lies within the
- * value, the list of nodes stays within its bounds and keeps those of the configuration, and RESP2 made into RESP2 is
- * the same.
+ * Fuzzes what a metadata node sends to a client: pushes (including maps and diffs), member lists, redirects and RESP2
+ * conversion. Each value and its prefixes are copied to exactly sized buffers. Parsed fields must point into the value,
+ * the node list must stay bounded and keep the configured nodes, and RESP2 conversion must be idempotent.
  */
 #include <stdint.h>
 #include <string.h>
@@ -20,21 +18,21 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { INPUT_MAX = 64 * 1024, BEGINNINGS_MAX = 64, CONFIGURED = 2 };
+enum { INPUT_MAX = 64 * 1024, PREFIX_MAX = 64, CONFIGURED = 2 };
 
 struct value {
     const char *data;
     size_t len;
 };
 
-static void must_lie_within(const struct value *value, const char *data, size_t len) {
+static void assert_within(const struct value *value, const char *data, size_t len) {
     if (len == 0) return;
     KW_ASSERT(data >= value->data && len <= value->len && (size_t)(data - value->data) <= value->len - len);
 }
 
 /* ---- pushes */
 
-static void take_map(struct kw_map **map, const struct kw_meta_push *push) {
+static void update_map(struct kw_map **map, const struct kw_meta_push *push) {
     struct kw_map *next = NULL;
     int err = push->kind == KW_META_PUSH_MAP ? kw_map_decode(&next, push->bytes.data, push->bytes.len)
               : *map                         ? kw_map_patch(&next, *map, push->bytes.data, push->bytes.len)
@@ -50,37 +48,37 @@ static void read_push(const struct value *value, struct kw_map **map, struct kw_
     int err = kw_meta_push_parse(&push, value->data, value->len);
     KW_ASSERT(err == 0 || err == KW_EPROTOCOL);
     if (err) return;
-    must_lie_within(value, push.bytes.data, push.bytes.len);
-    must_lie_within(value, push.leader.data, push.leader.len);
+    assert_within(value, push.bytes.data, push.bytes.len);
+    assert_within(value, push.leader.data, push.leader.len);
     if (push.kind == KW_META_PUSH_ALIVE) {
         kw_meta_nodes_learn(nodes, push.leader.data, push.leader.len);
     } else if (push.kind == KW_META_PUSH_MAP || push.kind == KW_META_PUSH_DIFF) {
-        take_map(map, &push);
+        update_map(map, &push);
     }
 }
 
 /* ---- replies */
 
-struct reading {
+struct member_scan {
     const struct value *value;
     struct kw_meta_nodes *nodes;
 };
 
 static void on_member(void *ctx, const char *address, size_t len) {
-    struct reading *reading = ctx;
-    must_lie_within(reading->value, address, len);
-    kw_meta_nodes_member(reading->nodes, address, len);
+    struct member_scan *member_scan = ctx;
+    assert_within(member_scan->value, address, len);
+    kw_meta_nodes_member(member_scan->nodes, address, len);
 }
 
 static void read_members(const struct value *value, struct kw_meta_nodes *nodes) {
-    struct reading reading = {value, nodes};
+    struct member_scan member_scan = {value, nodes};
     char before[KW_META_CLIENT_ADDRESS_SIZE], after[KW_META_CLIENT_ADDRESS_SIZE];
     kw_meta_node_print(kw_meta_nodes_current(nodes), before);
     kw_meta_nodes_members_begin(nodes);
-    kw_meta_members_each(value->data, value->len, on_member, &reading);
+    kw_meta_members_each(value->data, value->len, on_member, &member_scan);
     kw_meta_nodes_members_end(nodes);
     kw_meta_node_print(kw_meta_nodes_current(nodes), after);
-    KW_ASSERT(nodes->at < nodes->count && strcmp(before, after) == 0); /* the one in use stays so */
+    KW_ASSERT(nodes->current < nodes->count && strcmp(before, after) == 0); /* current node is unchanged */
     kw_meta_nodes_advance(nodes);
 }
 
@@ -89,17 +87,17 @@ static void read_error(const struct value *value, struct kw_meta_nodes *nodes) {
     if (!kw_meta_is_notleader(value->data, value->len, &address)) return;
     KW_ASSERT(kw_resp_is_error(value->data, value->len, "NOTLEADER"));
     KW_ASSERT(!kw_resp_is_error(value->data, value->len, "NOLEADER"));
-    must_lie_within(value, address.data, address.len);
+    assert_within(value, address.data, address.len);
     kw_meta_nodes_learn(nodes, address.data, address.len);
 }
 
-static void make_resp2(const struct value *value, bool whole) {
+static void check_resp2_conversion(const struct value *value, bool complete) {
     struct kw_str once = {0}, twice = {0};
     struct kw_reply_scan scan = {0};
     size_t used = 0;
     int err = kw_meta_to_resp2(&once, value->data, value->len);
     KW_ASSERT(err == 0 || err == KW_EPROTOCOL);
-    if (err == 0 && whole && once.len > 0) {
+    if (err == 0 && complete && once.len > 0) {
         KW_ASSERT(kw_reply_scan(&scan, once.data, once.len, &used) == KW_REPLY_DONE && used == once.len);
         KW_ASSERT(memchr("+-:$*", once.data[0], 5));
         KW_ASSERT(kw_meta_to_resp2(&twice, once.data, once.len) == 0);
@@ -109,10 +107,10 @@ static void make_resp2(const struct value *value, bool whole) {
     kw_str_deinit(&twice);
 }
 
-/* ---- the list of nodes */
+/* ---- node list */
 
-static void must_be_sound(struct kw_meta_nodes *nodes) {
-    KW_ASSERT(nodes->count >= CONFIGURED && nodes->count <= KW_META_CLIENT_NODES_MAX && nodes->at < nodes->count);
+static void assert_nodes_valid(struct kw_meta_nodes *nodes) {
+    KW_ASSERT(nodes->count >= CONFIGURED && nodes->count <= KW_META_CLIENT_NODES_MAX && nodes->current < nodes->count);
     for (unsigned i = 0; i < nodes->count; i++) {
         char text[KW_META_CLIENT_ADDRESS_SIZE];
         KW_ASSERT(nodes->list[i].configured == (i < CONFIGURED));
@@ -121,14 +119,14 @@ static void must_be_sound(struct kw_meta_nodes *nodes) {
     }
 }
 
-static void read_value(const char *bytes, size_t len, bool whole, struct kw_map **map, struct kw_meta_nodes *nodes) {
+static void read_value(const char *bytes, size_t len, bool complete, struct kw_map **map, struct kw_meta_nodes *nodes) {
     char *exact = kw_malloc(len);
     struct value value = {exact, len};
     memcpy(exact, bytes, len);
     read_push(&value, map, nodes);
     read_members(&value, nodes);
     read_error(&value, nodes);
-    make_resp2(&value, whole);
+    check_resp2_conversion(&value, complete);
     kw_free(exact);
 }
 
@@ -142,12 +140,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     KW_ASSERT(kw_meta_nodes_init(&nodes, "10.0.0.1:7380, [::1]:7381") == 0);
     for (size_t at = 0, used = 0; at < size; at += used) {
         struct kw_reply_scan scan = {0};
-        bool whole = kw_reply_scan(&scan, bytes + at, size - at, &used) == KW_REPLY_DONE;
-        if (!whole) used = size - at;
-        for (size_t len = 1; len < used && len < BEGINNINGS_MAX; len++)
-            read_value(bytes + at, len, false, &map, &nodes);
-        read_value(bytes + at, used, whole, &map, &nodes);
-        must_be_sound(&nodes);
+        bool complete = kw_reply_scan(&scan, bytes + at, size - at, &used) == KW_REPLY_DONE;
+        if (!complete) used = size - at;
+        for (size_t len = 1; len < used && len < PREFIX_MAX; len++) read_value(bytes + at, len, false, &map, &nodes);
+        read_value(bytes + at, used, complete, &map, &nodes);
+        assert_nodes_valid(&nodes);
     }
     kw_map_unref(map);
     return 0;

@@ -27,7 +27,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_WORDS = 40, MAX_KEYS = 8, MAX_COMMANDS = 16, MAX_EVENTS = 32 };
+enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 16, MAX_EVENTS = 32 };
 
 struct rm_context {
     int (*look_up)(const char *, void *);
@@ -37,7 +37,7 @@ struct rm_string {
     char bytes[];
 };
 struct rm_command {
-    rm_string *argv[MAX_WORDS + 1];
+    rm_string *argv[MAX_ARGS + 1];
     int argc;
 };
 struct rm_key {
@@ -94,8 +94,8 @@ static rm_string *copy_of(const rm_string *string) {
     return fake_CreateString(NULL, string->bytes, string->length);
 }
 
-static bool is(const rm_string *string, const char *word) {
-    return kw_text_is(kw_text_of(string), word);
+static bool is(const rm_string *string, const char *arg) {
+    return kw_text_is(kw_text_of(string), arg);
 }
 
 static int fake_CreateCommand(rm_context *c, const char *name, rm_command_fn *run, const char *flags, int first,
@@ -206,7 +206,7 @@ static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, 
         rm_string **argv = va_arg(arguments, rm_string **);
         size_t argc = va_arg(arguments, size_t);
         va_end(arguments);
-        for (size_t i = 0; i < argc && command.argc < MAX_WORDS; i++) command.argv[command.argc++] = copy_of(argv[i]);
+        for (size_t i = 0; i < argc && command.argc < MAX_ARGS; i++) command.argv[command.argc++] = copy_of(argv[i]);
     }
     run_command(&command);
     return server.is_full ? NULL : fake_Calloc(1, 1);
@@ -316,25 +316,25 @@ static void run_command(rm_command *command) {
     for (int i = 0; i < command->argc; i++) fake_Free(command->argv[i]);
 }
 
-static void change_key(rm_string **words, int count) {
-    rm_key *key = find_key(words[1]);
-    if (kw_text_slot(kw_text_of(words[1])) == kw_text_slot((kw_text){"a", 1}) &&
-        !kw_text_equals(kw_text_of(words[1]), (kw_text){"keyway:{a}locks", 15}))
+static void change_key(rm_string **args, int count) {
+    rm_key *key = find_key(args[1]);
+    if (kw_text_slot(kw_text_of(args[1])) == kw_text_slot((kw_text){"a", 1}) &&
+        !kw_text_equals(kw_text_of(args[1]), (kw_text){"keyway:{a}locks", 15}))
         has_rival_hash = true;
-    if (is(words[0], "hset") && count > 2) {
+    if (is(args[0], "hset") && count > 2) {
         for (int i = 0; i < MAX_KEYS && !key; i++)
             if (!server.keys[i].name) key = &server.keys[i];
         if (!key) return;
         bool expires = key->expires;
         delete_key(key);
-        *key = (rm_key){copy_of(words[1]), copy_of(words[2]), expires};
-        notify(RM_ON_HASH, "hset", words[1]);
-    } else if (key && is(words[0], "expire")) {
+        *key = (rm_key){copy_of(args[1]), copy_of(args[2]), expires};
+        notify(RM_ON_HASH, "hset", args[1]);
+    } else if (key && is(args[0], "expire")) {
         key->expires = true;
-        notify(RM_ON_GENERIC, "expire", words[1]);
+        notify(RM_ON_GENERIC, "expire", args[1]);
     } else if (key) {
         delete_key(key);
-        if (is(words[0], "del")) notify(RM_ON_GENERIC, "del", words[1]);
+        if (is(args[0], "del")) notify(RM_ON_GENERIC, "del", args[1]);
     }
 }
 
@@ -346,54 +346,54 @@ static void disconnect(uint64_t client) {
     fire(RM_EVENT_CLIENT, RM_CLIENT_DISCONNECTED, &(rm_client_info){1, 0, id_of(client)});
 }
 
-static uint64_t number(const rm_string *word, uint64_t limit) {
-    return strtoull(word->bytes, NULL, 10) % limit;
+static uint64_t number(const rm_string *arg, uint64_t limit) {
+    return strtoull(arg->bytes, NULL, 10) % limit;
 }
 
-static void run_step(char step, rm_string **words, int count) {
+static void run_step(char step, rm_string **args, int count) {
     server.now_us += 20000;
     server.in_script = step == 's';
     if (step == 's' || (step >= '0' && step < '0' + CLIENTS)) {
         server.client = step == 's' ? SCRIPT_CLIENT : (uint64_t)(step - '0');
         rm_command command = {.argc = count};
-        for (int i = 0; i < count; i++) command.argv[i] = copy_of(words[i]);
+        for (int i = 0; i < count; i++) command.argv[i] = copy_of(args[i]);
         run_command(&command);
     } else if (step == 'k' && count > 1) {
-        change_key(words, count);
-    } else if (step == 'e' && count > 1 && number(words[0], MAX_EVENTS) != RM_EVENT_CLIENT) {
-        int first = (int)number(words[count - 1], 2 * KW_SLOTS) - 1;
-        server.has_migrated |= number(words[0], MAX_EVENTS) == RM_EVENT_VALKEY_MIGRATION;
+        change_key(args, count);
+    } else if (step == 'e' && count > 1 && number(args[0], MAX_EVENTS) != RM_EVENT_CLIENT) {
+        int first = (int)number(args[count - 1], 2 * KW_SLOTS) - 1;
+        server.has_migrated |= number(args[0], MAX_EVENTS) == RM_EVENT_VALKEY_MIGRATION;
         int range[2] = {first, first + 2};
-        fire(number(words[0], MAX_EVENTS), number(words[1], 8), &(rm_migration_info){1, "", (void *)range, 1});
+        fire(number(args[0], MAX_EVENTS), number(args[1], 8), &(rm_migration_info){1, "", (void *)range, 1});
     } else if (step == 'd') {
-        disconnect(number(words[0], CLIENTS));
+        disconnect(number(args[0], CLIENTS));
     } else if (step == 't') {
-        server.is_replica ^= is(words[0], "r");
-        server.is_paused ^= is(words[0], "p");
-        server.is_full ^= is(words[0], "m");
+        server.is_replica ^= is(args[0], "r");
+        server.is_paused ^= is(args[0], "p");
+        server.is_full ^= is(args[0], "m");
     }
     CHECK(server.open_keys == 0);
 }
 
-static rm_string *decode_word(const char *start, const char *end) {
-    rm_string *word = fake_Calloc(1, sizeof *word + 2 * (size_t)(end - start) + 1);
+static rm_string *decode_arg(const char *start, const char *end) {
+    rm_string *arg = fake_Calloc(1, sizeof *arg + 2 * (size_t)(end - start) + 1);
     for (; start < end; start++) {
-        if (*start == '~') word->bytes[word->length++] = '\r';
-        word->bytes[word->length++] = *start == '~' ? '\n' : *start == '^' ? '\0' : *start;
+        if (*start == '~') arg->bytes[arg->length++] = '\r';
+        arg->bytes[arg->length++] = *start == '~' ? '\n' : *start == '^' ? '\0' : *start;
     }
-    return word;
+    return arg;
 }
 
 static void run_line(const char *line, const char *end) {
-    rm_string *words[MAX_WORDS];
+    rm_string *args[MAX_ARGS];
     int count = 0;
-    for (const char *space = memchr(line, ' ', (size_t)(end - line)); space && count < MAX_WORDS;) {
+    for (const char *space = memchr(line, ' ', (size_t)(end - line)); space && count < MAX_ARGS;) {
         const char *start = space + 1;
         space = memchr(start, ' ', (size_t)(end - start));
-        words[count++] = decode_word(start, space ? space : end);
+        args[count++] = decode_arg(start, space ? space : end);
     }
-    if (count > 0) run_step(line[0], words, count);
-    while (count > 0) fake_Free(words[--count]);
+    if (count > 0) run_step(line[0], args, count);
+    while (count > 0) fake_Free(args[--count]);
 }
 
 /* The module cannot be unloaded, so remove everything through its events. Nothing may stay allocated. */

@@ -1,9 +1,7 @@
 /*
- * Records and entries of a log that another version, or a broken disk, may
- * have written. Three ways: the input as one record (what is read is written
- * as the same bytes), as an entry, and as the records of an entry that is
- * right, which is applied: the state must come through a snapshot the same,
- * and the same entry again must find every request known.
+ * Fuzzes log records and entries, as another version or a corrupt disk might produce them. The input is tried as one
+ * record (which must round-trip), as an entry, and as the records of a valid entry. That entry is applied: the state
+ * must survive a snapshot, and applying it again must deduplicate every request.
  */
 #include <stdint.h>
 #include <string.h>
@@ -17,12 +15,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static void write_image(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
 }
 
-static bool same(const struct kw_str *str, const void *bytes, size_t len) {
+static bool bytes_equal(const struct kw_str *str, const void *bytes, size_t len) {
     return str->len == len && str->data && bytes && memcmp(str->data, bytes, len) == 0;
 }
 
@@ -33,7 +31,7 @@ static void check_snapshot(struct kw_meta_state *meta) {
     write_image(&bytes, meta);
     KW_ASSERT(kw_meta_state_load(fresh, bytes.data, bytes.len, why, sizeof(why)) == 0);
     write_image(&again, fresh);
-    KW_ASSERT(same(&bytes, again.data, again.len));
+    KW_ASSERT(bytes_equal(&bytes, again.data, again.len));
     kw_meta_state_free(fresh);
     kw_str_deinit(&bytes);
     kw_str_deinit(&again);
@@ -44,13 +42,13 @@ struct results {
     struct kw_meta_result row[KW_RECORD_BATCH_MAX];
 };
 
-static void note_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     struct results *results = ctx;
     KW_ASSERT(nth == results->count && nth < KW_RECORD_BATCH_MAX);
     results->row[results->count++] = *result;
 }
 
-/* How many records the input holds one behind the other, and in how many bytes. */
+/* Returns the number of consecutive valid records and stores their total size in *len. */
 static unsigned count_records(const uint8_t *data, size_t size, size_t *len) {
     struct kw_record record;
     unsigned count = 0;
@@ -72,10 +70,10 @@ static void apply_records(const uint8_t *data, size_t size) {
     kw_str_append(&entry, data, len);
     kw_entry_end(&entry, count);
     KW_ASSERT(entry.len % 8 == 0);
-    KW_ASSERT(kw_meta_state_apply(meta, 3, entry.data, entry.len, note_result, &first) == 0 && first.count == count);
+    KW_ASSERT(kw_meta_state_apply(meta, 3, entry.data, entry.len, store_result, &first) == 0 && first.count == count);
     KW_ASSERT(kw_meta_state_index(meta) == 3);
     check_snapshot(meta);
-    KW_ASSERT(kw_meta_state_apply(meta, 5, entry.data, entry.len, note_result, &again) == 0 && again.count == count);
+    KW_ASSERT(kw_meta_state_apply(meta, 5, entry.data, entry.len, store_result, &again) == 0 && again.count == count);
     check_snapshot(meta);
 
     struct kw_entry_reader reader;
@@ -84,7 +82,7 @@ static void apply_records(const uint8_t *data, size_t size) {
     for (unsigned i = 0; kw_entry_next(&reader, &record) > 0; i++) {
         static const unsigned char none[KW_REQUEST_ID_SIZE];
         if (memcmp(record.request_id, none, sizeof(none)) == 0) continue;
-        if (kw_meta_state_recovery_epoch(meta) > 0) break; /* what a backup brought was answered before */
+        if (kw_meta_state_recovery_epoch(meta) > 0) break; /* a restore replaces the cached results */
         KW_ASSERT(first.row[i].code == again.row[i].code && first.row[i].version == again.row[i].version);
     }
     kw_meta_state_free(meta);
@@ -98,7 +96,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (kw_record_decode(&record, data, size, &used) == 0) {
         KW_ASSERT(used <= size);
         kw_record_encode(&bytes, &record, KW_FORMAT_LEVEL);
-        KW_ASSERT(same(&bytes, data, used));
+        KW_ASSERT(bytes_equal(&bytes, data, used));
         (void)kw_record_check(&record);
     }
     kw_str_deinit(&bytes);

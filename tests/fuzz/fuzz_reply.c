@@ -1,8 +1,6 @@
 /*
- * Bytes from a node, scanned whole and in pieces: both must find the same ends
- * and the same error. A reply that is found is also checked on its own: its
- * bytes end exactly there, and none of its beginnings is a reply. The first
- * byte seeds the lengths of the pieces.
+ * Fuzzes the reply scanner. Fragmentation must not change reply boundaries or errors. The first reply is also scanned
+ * alone: it must end at the same byte, and no prefix of it may be complete. The first byte seeds the fragment sizes.
  */
 #include <stdint.h>
 #include <string.h>
@@ -14,9 +12,9 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { BEGINNINGS_MAX = 128 }; /* bytes of a reply whose every beginning is tried */
+enum { PREFIX_MAX = 128 }; /* longest reply whose prefixes are all tried */
 
-/* Scans an exact copy of the bytes, so that a read beyond them is seen. */
+/* Scans an exactly sized copy, so that the sanitizer catches overreads. */
 static enum kw_reply_result scan_copy(struct kw_reply_scan *scan, const char *bytes, size_t len, size_t *used) {
     char *exact = kw_malloc(len);
     memcpy(exact, bytes, len);
@@ -46,10 +44,10 @@ static void scan_stream(const char *bytes, size_t len, size_t piece_max, uint32_
     kw_str_printf(out, "idle %d\n", (int)kw_reply_scan_idle(&scan));
 }
 
-static void check_first_alone(const char *bytes, size_t len) {
+static void check_prefixes(const char *bytes, size_t len) {
     struct kw_reply_scan scan = {0};
     size_t end = 0;
-    if (scan_copy(&scan, bytes, len, &end) != KW_REPLY_DONE || end > BEGINNINGS_MAX) return;
+    if (scan_copy(&scan, bytes, len, &end) != KW_REPLY_DONE || end > PREFIX_MAX) return;
     for (size_t cut = 0; cut <= end; cut++) {
         struct kw_reply_scan alone = {0};
         size_t used = 0;
@@ -63,15 +61,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (size < 1) return 0;
     const char *bytes = (const char *)data + 1;
     size_t len = size - 1;
-    struct kw_str whole = {0}, pieces = {0}, single = {0};
-    scan_stream(bytes, len, SIZE_MAX, 0, &whole);
-    scan_stream(bytes, len, 1 + data[0] % 32, data[0], &pieces);
+    struct kw_str unsplit = {0}, fragmented = {0}, single = {0};
+    scan_stream(bytes, len, SIZE_MAX, 0, &unsplit);
+    scan_stream(bytes, len, 1 + data[0] % 32, data[0], &fragmented);
     scan_stream(bytes, len, 1, 0, &single);
-    KW_ASSERT(whole.len == pieces.len && memcmp(whole.data, pieces.data, whole.len) == 0);
-    KW_ASSERT(whole.len == single.len && memcmp(whole.data, single.data, whole.len) == 0);
-    check_first_alone(bytes, len);
-    kw_str_deinit(&whole);
-    kw_str_deinit(&pieces);
+    KW_ASSERT(unsplit.len == fragmented.len && memcmp(unsplit.data, fragmented.data, unsplit.len) == 0);
+    KW_ASSERT(unsplit.len == single.len && memcmp(unsplit.data, single.data, unsplit.len) == 0);
+    check_prefixes(bytes, len);
+    kw_str_deinit(&unsplit);
+    kw_str_deinit(&fragmented);
     kw_str_deinit(&single);
     return 0;
 }

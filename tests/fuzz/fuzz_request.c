@@ -1,8 +1,6 @@
 /*
- * Bytes from a client, parsed whole and in pieces: both must find the same
- * frames, the same arguments and the same end. The first byte chooses the
- * limits and from which size on payloads go elsewhere, the second seeds the
- * lengths of the pieces; the rest is what the client sends.
+ * Fuzzes the request parser. Fragmentation must not change the frames, arguments or final state. The first byte selects
+ * the limits and the threshold for large payloads, the second seeds the fragment sizes, and the rest is client input.
  */
 #include <limits.h>
 #include <stdint.h>
@@ -16,17 +14,17 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { INPUT_MAX = 32 * 1024 }; /* below the limit of a line, whose error depends on how the bytes arrive */
+enum { INPUT_MAX = 32 * 1024 }; /* below the line limit, whose error depends on fragmentation */
 
-/* A client's stream with the frame in progress, as the intake keeps it: large payloads are not in `carry`. */
+/* A client stream and its partial frame. As in the proxy, large payloads are kept outside `carry`. */
 struct stream {
     const char *bytes;
     size_t len;
     size_t at;
     size_t big_left;
-    char *carry; /* own; exactly as long as it says */
+    char *carry; /* owned; exactly carry_len bytes */
     size_t carry_len;
-    struct kw_str bigs; /* the large payloads of the frame, one behind the other */
+    struct kw_str bigs; /* the frame's large payloads, concatenated */
     struct kw_request_parse parse;
 };
 
@@ -40,17 +38,17 @@ static void carry_set(struct stream *s, size_t keep, size_t more) {
     s->at += more;
 }
 
-static void take_big(struct stream *s, size_t upto) {
+static void consume_big(struct stream *s, size_t upto) {
     size_t take = upto - s->at < s->big_left ? upto - s->at : s->big_left;
     kw_str_append(&s->bigs, s->bytes + s->at, take);
     s->at += take;
     s->big_left -= take;
 }
 
-/* Lets the parser see the stream up to `upto`. */
-static enum kw_request_result see(struct stream *s, const struct kw_request_limits *limits, size_t upto) {
+/* Feeds the stream to the parser up to offset `upto`. */
+static enum kw_request_result feed(struct stream *s, const struct kw_request_limits *limits, size_t upto) {
     for (;;) {
-        take_big(s, upto);
+        consume_big(s, upto);
         if (s->big_left > 0) return KW_REQUEST_MORE;
         carry_set(s, s->carry_len, upto - s->at);
         enum kw_request_result result = kw_request_parse(&s->parse, limits, s->carry, s->carry_len);
@@ -63,7 +61,7 @@ static enum kw_request_result see(struct stream *s, const struct kw_request_limi
     }
 }
 
-/* What the frame said, in a form that does not depend on where its bytes lie. */
+/* Describes the frame independently of where its bytes are stored. */
 static void describe(const struct stream *s, enum kw_request_result result, struct kw_str *out) {
     const struct kw_request_parse *p = &s->parse;
     kw_str_printf(out, "result %d\n", (int)result);
@@ -84,8 +82,7 @@ static void describe(const struct stream *s, enum kw_request_result result, stru
     }
 }
 
-/* The next frame, seen in pieces of 1 to `piece_max` bytes (SIZE_MAX: at once). False at the end of the stream or
- * behind an error. */
+/* Parses the next frame in fragments of up to `piece_max` bytes (SIZE_MAX: all). Returns false on EOF or error. */
 static bool next_frame(struct stream *s, const struct kw_request_limits *limits, size_t piece_max, uint32_t *seed,
                        struct kw_str *out) {
     enum kw_request_result result = KW_REQUEST_MORE;
@@ -97,7 +94,7 @@ static bool next_frame(struct stream *s, const struct kw_request_limits *limits,
         *seed = *seed * 1664525 + 1013904223;
         size_t piece = piece_max == SIZE_MAX ? SIZE_MAX : 1 + (*seed >> 8) % piece_max;
         upto = s->len - upto < piece ? s->len : upto + piece;
-        result = see(s, limits, upto);
+        result = feed(s, limits, upto);
     }
     describe(s, result, out);
     if (result != KW_REQUEST_COMPLETE && result != KW_REQUEST_EMPTY) return false;
@@ -128,16 +125,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     };
     limits.max_bulk_unauth = data[0] & 8 ? 1024 : limits.max_bulk_len;
     const char *bytes = (const char *)data + 2;
-    struct kw_str whole = {0}, pieces = {0}, single = {0};
-    parse_stream(bytes, size - 2, &limits, SIZE_MAX, 0, &whole);
-    parse_stream(bytes, size - 2, &limits, 1 + data[1] % 32, data[1], &pieces);
-    KW_ASSERT(whole.len == pieces.len && memcmp(whole.data, pieces.data, whole.len) == 0);
+    struct kw_str unsplit = {0}, fragmented = {0}, single = {0};
+    parse_stream(bytes, size - 2, &limits, SIZE_MAX, 0, &unsplit);
+    parse_stream(bytes, size - 2, &limits, 1 + data[1] % 32, data[1], &fragmented);
+    KW_ASSERT(unsplit.len == fragmented.len && memcmp(unsplit.data, fragmented.data, unsplit.len) == 0);
     if (size < 512) {
         parse_stream(bytes, size - 2, &limits, 1, 0, &single);
-        KW_ASSERT(whole.len == single.len && memcmp(whole.data, single.data, whole.len) == 0);
+        KW_ASSERT(unsplit.len == single.len && memcmp(unsplit.data, single.data, unsplit.len) == 0);
     }
-    kw_str_deinit(&whole);
-    kw_str_deinit(&pieces);
+    kw_str_deinit(&unsplit);
+    kw_str_deinit(&fragmented);
     kw_str_deinit(&single);
     return 0;
 }

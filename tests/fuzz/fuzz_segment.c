@@ -1,8 +1,7 @@
 /*
- * A log segment with anything in it: the first byte says whether it is open,
- * the second how many zeros follow the input (a prepared segment is mostly
- * zeros), the rest is the segment. Checked: what is accepted holds together,
- * may be cut where the verdict says, and is then whole with the same entries.
+ * Fuzzes log segment validation. The first byte selects open or closed, the second sets the number of trailing zeros (a
+ * preallocated segment is mostly zeros), and the rest is the segment. An accepted segment must be consistent and keep
+ * the same entries when truncated at the reported offset.
  */
 #include <stdint.h>
 #include <stdlib.h>
@@ -15,15 +14,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { ZEROS_STEP = 64 };
 
-/* The good batches alone are a whole segment. */
-static void check_beginning(const uint8_t *bytes, const struct kw_segment *all) {
+/* Checks that the valid batches alone form an intact segment. */
+static void check_valid_prefix(const uint8_t *bytes, const struct kw_segment *all) {
     struct kw_segment part;
     uint64_t term;
     uint8_t *exact = malloc(all->at);
     KW_ASSERT(exact);
-    memcpy(exact, bytes, all->at); /* reads beyond the end are seen */
+    memcpy(exact, bytes, all->at); /* exact size exposes overreads */
     kw_segment_check(&part, exact, all->at, false);
-    KW_ASSERT(part.verdict == KW_SEGMENT_WHOLE && part.entries == all->entries && part.at == all->at);
+    KW_ASSERT(part.status == KW_SEGMENT_VALID && part.entries == all->entries && part.at == all->at);
     KW_ASSERT(part.first_term == all->first_term && part.last_term == all->last_term);
     KW_ASSERT(kw_segment_digest(exact, all->at, all->entries, &term) ==
               kw_segment_digest(bytes, all->at, all->entries, &term));
@@ -31,11 +30,11 @@ static void check_beginning(const uint8_t *bytes, const struct kw_segment *all) 
     free(exact);
 }
 
-/* Cut as it says, and as libraft will do with a torn tail, nothing changes. */
-static void check_kept(const uint8_t *bytes, const struct kw_segment *all) {
+/* Checks that truncating a torn tail at the reported offset, as libraft does, loses no entries. */
+static void check_truncated(const uint8_t *bytes, const struct kw_segment *all) {
     struct kw_segment kept;
     kw_segment_check(&kept, bytes, (size_t)all->keep, true);
-    KW_ASSERT(kept.verdict != KW_SEGMENT_CORRUPT && kept.entries == all->entries && kept.keep == all->keep);
+    KW_ASSERT(kept.status != KW_SEGMENT_CORRUPT && kept.entries == all->entries && kept.keep == all->keep);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
@@ -48,12 +47,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct kw_segment segment;
     kw_segment_check(&segment, bytes, len, open);
     KW_ASSERT(segment.at <= len && segment.keep <= len);
-    KW_ASSERT(open || segment.verdict == KW_SEGMENT_WHOLE || segment.verdict == KW_SEGMENT_CORRUPT);
-    KW_ASSERT((segment.verdict == KW_SEGMENT_CORRUPT) == (segment.what != NULL));
-    if (segment.verdict != KW_SEGMENT_CORRUPT) {
-        KW_ASSERT(segment.verdict != KW_SEGMENT_WHOLE || segment.entries > 0);
-        if (segment.entries > 0) check_beginning(bytes, &segment);
-        if (open) check_kept(bytes, &segment);
+    KW_ASSERT(open || segment.status == KW_SEGMENT_VALID || segment.status == KW_SEGMENT_CORRUPT);
+    KW_ASSERT((segment.status == KW_SEGMENT_CORRUPT) == (segment.error != NULL));
+    if (segment.status != KW_SEGMENT_CORRUPT) {
+        KW_ASSERT(segment.status != KW_SEGMENT_VALID || segment.entries > 0);
+        if (segment.entries > 0) check_valid_prefix(bytes, &segment);
+        if (open) check_truncated(bytes, &segment);
     }
     free(bytes);
     return 0;

@@ -1,9 +1,7 @@
 /*
- * Snapshots and backups from a broken disk or a hostile hand. The input is
- * loaded as it is, and with every checksum put right, so that what stands
- * behind them is reached. A state that was loaded is written as the same
- * bytes, can be read and changed in every way, and comes through a snapshot
- * again.
+ * Fuzzes corrupt or malicious snapshots and backups. The input is loaded as is and with corrected checksums, to reach
+ * the code that they guard. A loaded state must serialize to the same bytes, support reads and writes, and survive
+ * another snapshot.
  */
 #include <stdint.h>
 #include <stdio.h>
@@ -23,7 +21,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 /* ---- checksums ---- */
 
-static void mend_pages(struct kw_reader *reader, uint64_t count) {
+static void fix_page_checksums(struct kw_reader *reader, uint64_t count) {
     for (uint64_t i = 0; i < count; i++) {
         const unsigned char *page = kw_reader_take(reader, KW_PAGE_HEADER);
         size_t len = page ? kw_get32(page) : 0;
@@ -32,15 +30,15 @@ static void mend_pages(struct kw_reader *reader, uint64_t count) {
     }
 }
 
-static void mend_table(struct kw_reader *reader) {
+static void fix_table_checksums(struct kw_reader *reader) {
     const unsigned char *head = kw_reader_take(reader, TABLE_HEAD);
     if (!head) return;
     kw_put64((unsigned char *)(uintptr_t)head + TABLE_SUMMED, kw_hash64(head, TABLE_SUMMED, kw_get32(head)));
-    mend_pages(reader, kw_get32(head + 8));
-    mend_pages(reader, kw_get32(head + 12));
+    fix_page_checksums(reader, kw_get32(head + 8));
+    fix_page_checksums(reader, kw_get32(head + 12));
 }
 
-static void mend(unsigned char *bytes, size_t size) {
+static void fix_checksums(unsigned char *bytes, size_t size) {
     struct kw_reader reader = {bytes, bytes + size, false};
     if (!kw_reader_take(&reader, HEAD)) return;
     kw_put64(bytes + 8, size);
@@ -51,16 +49,16 @@ static void mend(unsigned char *bytes, size_t size) {
         kw_put64(bytes + HEAD + map_len - MAP_SUM, kw_hash64(bytes + HEAD, map_len - MAP_SUM, 0x6d6170));
     }
     uint32_t tables = kw_get32(bytes + 60);
-    for (uint32_t i = 0; i < tables && !reader.bad; i++) mend_table(&reader);
-    mend_pages(&reader, kw_requests_pages(kw_get64(bytes + 40)));
+    for (uint32_t i = 0; i < tables && !reader.bad; i++) fix_table_checksums(&reader);
+    fix_page_checksums(&reader, kw_requests_pages(kw_get64(bytes + 40)));
 }
 
-/* ---- what was loaded ---- */
+/* ---- checks on the loaded state ---- */
 
 static void write_image(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     KW_ASSERT(out->len == kw_meta_image_bytes(image));
     kw_meta_image_free(image);
@@ -82,8 +80,8 @@ static void walk(const struct kw_meta_state *meta) {
     }
 }
 
-/* Deletes some of what is there and adds some more. */
-static void change(struct kw_meta_state *meta) {
+/* Deletes and overwrites some existing keys, and adds new ones. */
+static void mutate(struct kw_meta_state *meta) {
     struct kw_str entry = {0}, key = {0};
     unsigned count = 0;
     kw_entry_begin(&entry, 0);
@@ -124,11 +122,11 @@ static void check(struct kw_meta_state *meta, const uint8_t *data, size_t size) 
     struct kw_meta_state *fresh = kw_meta_state_new();
     char why[128];
     write_image(&bytes, meta);
-    if (kw_get32(data + 60) == TABLES) { /* one with fewer tables is an older one */
+    if (kw_get32(data + 60) == TABLES) { /* older formats have fewer tables */
         KW_ASSERT(same(&bytes, data, size));
     }
     walk(meta);
-    change(meta);
+    mutate(meta);
     walk(meta);
     kw_str_clear(&bytes);
     write_image(&bytes, meta);
@@ -152,11 +150,11 @@ static void try_load(const uint8_t *data, size_t size) {
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    struct kw_str mended = {0};
+    struct kw_str fixed = {0};
     try_load(data, size);
-    kw_str_append(&mended, data, size);
-    mend((unsigned char *)mended.data, size);
-    try_load((const uint8_t *)mended.data, size);
-    kw_str_deinit(&mended);
+    kw_str_append(&fixed, data, size);
+    fix_checksums((unsigned char *)fixed.data, size);
+    try_load((const uint8_t *)fixed.data, size);
+    kw_str_deinit(&fixed);
     return 0;
 }

@@ -1,8 +1,6 @@
 /*
- * CLUSTER NODES from hostile nodes: the input is cut at NUL bytes into views
- * (at most eight); those that parse are merged, first without and then with
- * the merged map as the one in use. Checked: the invariants that readers of a
- * topology lean on.
+ * Fuzzes CLUSTER NODES parsing and merging. The input is split at NUL bytes into at most eight views. Valid views are
+ * merged without and then with a current topology. The result must satisfy the invariants that its readers rely on.
  */
 #include <stdint.h>
 #include <stdlib.h>

@@ -69,27 +69,28 @@ static bool rewrite(const char *text, size_t len, struct kw_str *out) {
     }
 }
 
-/* The line must not change whether a script compiles, and it must be possible to remove it again. */
-static void check_line(const char *text, size_t len, const struct kw_space *space, bool compiles) {
-    struct kw_str lined = {0};
-    size_t at, line;
-    if (kw_script_add_line(text, len, space, &lined) != KW_SCRIPT_PLAIN) {
-        KW_ASSERT(kw_script_find_line(lined.data, lined.len, &at, &line) && lined.len == len + line);
-        KW_ASSERT(!memchr(lined.data + at, '\n', line) && !memchr(lined.data + at, '\r', line));
-        KW_ASSERT(compile(lined.data, at + line, NULL));
+/* Checks that the preamble does not affect whether a script compiles, and that it can be removed again. */
+static void check_preamble(const char *text, size_t len, const struct kw_namespace *ns, bool compiles) {
+    struct kw_str prefixed = {0};
+    size_t at, preamble_len;
+    if (kw_keyspace_preamble_add(text, len, ns, &prefixed) != KW_SCRIPT_PLAIN) {
+        KW_ASSERT(kw_keyspace_preamble_find(prefixed.data, prefixed.len, &at, &preamble_len) &&
+                  prefixed.len == len + preamble_len);
+        KW_ASSERT(!memchr(prefixed.data + at, '\n', preamble_len) && !memchr(prefixed.data + at, '\r', preamble_len));
+        KW_ASSERT(compile(prefixed.data, at + preamble_len, NULL));
         /* A long script can be at the limit for local variables. */
-        KW_ASSERT(len > 300 || compile(lined.data, lined.len, NULL) == compiles);
+        KW_ASSERT(len > 300 || compile(prefixed.data, prefixed.len, NULL) == compiles);
     }
-    kw_str_deinit(&lined);
+    kw_str_deinit(&prefixed);
 }
 
 /* Aborts on a difference. Returns true if the text is valid Lua. */
 static bool check_lua_text(const char *text, size_t len) {
-    static struct kw_space with_families;
+    static struct kw_namespace with_families;
     char why[128];
     if (!with_families.families)
         with_families.families = kw_families_new("a a:{*}:* stream-maxlen 5", why, sizeof(why));
-    (void)kw_script_reach(text, len);
+    (void)kw_script_analyze(text, len);
     if (len == 0 || text[0] == LUA_SIGNATURE[0] || text[0] == '#') return false; /* bytecode, or a shebang */
 
     struct kw_str expected = {0}, rewritten = {0}, actual = {0};
@@ -99,7 +100,7 @@ static bool check_lua_text(const char *text, size_t len) {
         KW_ASSERT(compile(rewritten.data, rewritten.len, &actual));
         KW_ASSERT(actual.len == expected.len && memcmp(actual.data, expected.data, actual.len) == 0);
     }
-    if (compiles || len % 16 == 0) check_line(text, len, len % 3 ? kw_space_of(3) : &with_families, compiles);
+    if (compiles || len % 16 == 0) check_preamble(text, len, len % 3 ? kw_namespace_get(3) : &with_families, compiles);
     kw_str_deinit(&expected);
     kw_str_deinit(&rewritten);
     kw_str_deinit(&actual);

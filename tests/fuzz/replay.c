@@ -1,8 +1,7 @@
 /*
- * What stands in for libFuzzer in ordinary builds: runs the target over every
- * file of the folder given as argument (in order of name), so that a case once
- * found stays a test. A failing case aborts: its name is on the last line.
- * Without a folder, or with an empty one, there is nothing to fail.
+ * Replaces libFuzzer in ordinary builds. Runs the target on every file in the given directory, in name order, so that
+ * saved cases serve as regression tests. A failing case aborts, with its name on the last line. A missing or empty
+ * directory passes.
  */
 #include <dirent.h>
 #include <stdint.h>
@@ -17,7 +16,7 @@ static int is_case(const struct dirent *entry) {
     return entry->d_name[0] != '.';
 }
 
-/* Reads the whole file into exactly as many bytes. 0, or -1 when it cannot be read. */
+/* Reads the file into an exactly sized buffer. Returns 0, or -1 on error. */
 static int read_case(const char *path, uint8_t **data, size_t *size) {
     FILE *file = fopen(path, "rb");
     if (!file) return -1;

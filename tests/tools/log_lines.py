@@ -1,5 +1,5 @@
 """Extracts warning and error messages from the C sources: log warnings, messages to standard error, and strings marked
-with KW_TROUBLE. Run `python3 tests/tools/log_lines.py` to print them.
+with KW_WARNING_TEXT. Run `python3 tests/tools/log_lines.py` to print them.
 """
 
 import os
@@ -14,8 +14,8 @@ _CALLS = (
     re.compile(r"kw_log\(\s*\w[^;\"]*\?[^;\"]*KW_LOG_WARNING[^;\"]*,\s*" + _TEXT),
     re.compile(r"kw_log_limited\(\s*[^,;]+,\s*KW_LOG_WARNING,\s*" + _TEXT),
     re.compile(r"fprintf\(\s*stderr,\s*" + _TEXT),
-    re.compile(r"kw_trouble(?:_lasts)?\(\s*[^;\"]*?(?:" + _LITERAL + r")?[^;\"]*?,\s*[\w.]+,\s*" + _TEXT),
-    re.compile(r"KW_TROUBLE\(\s*" + _TEXT),
+    re.compile(r"kw_warning(?:_ongoing)?\(\s*[^;\"]*?(?:" + _LITERAL + r")?[^;\"]*?,\s*[\w.]+,\s*" + _TEXT),
+    re.compile(r"KW_WARNING_TEXT\(\s*" + _TEXT),
 )
 _CONVERSION = re.compile(r"%[-+ #0]*(?:\*|\d+)?(?:\.(?:\*|\d+))?(?:hh|h|ll|l|z|j|t)?[a-zA-Z]")
 

@@ -1,6 +1,6 @@
 // The slot ring and the line charts, in SVG.
 import { SLOTS } from "./model.js";
-import { clock, html, svg, swatch, whole } from "./view.js";
+import { clock, html, integer, svg, swatch } from "./view.js";
 
 // ---- the ring: slot 0 is at the top
 
@@ -11,7 +11,7 @@ function onRing(slot, radius) {
   return [radius * Math.sin(angle), -radius * Math.cos(angle)].map((value) => value.toFixed(2));
 }
 
-// Each range is two arcs, because one cannot be a whole circle.
+// Each range is drawn as two arcs, because a single SVG arc cannot form a full circle.
 function arcs(ranges, radius) {
   const arcTo = (slot) => `A${radius},${radius} 0 0 1 ${onRing(slot, radius)}`;
   return ranges.map(([first, last]) => {
@@ -33,10 +33,10 @@ export function ring({ shards, served, hotSlots, operations }) {
   };
   return svg("svg", { class: "ring", viewBox: "-125 -125 250 250", role: "img", "aria-label": "Slots by shard" },
     shards.map(owned),
-    operations.flatMap(({ legs }) => legs).map(moving),
+    operations.flatMap(({ transfers }) => transfers).map(moving),
     hotSlots.map(hot),
-    svg("text", { class: "total", y: 2 }, whole(served)),
-    svg("text", { y: 20 }, served === SLOTS ? "slots, all served" : `of ${whole(SLOTS)} slots served`),
+    svg("text", { class: "total", y: 2 }, integer(served)),
+    svg("text", { y: 20 }, served === SLOTS ? "slots, all served" : `of ${integer(SLOTS)} slots served`),
     hotSlots.length > 0 && svg("text", { x: 98, y: 120 }, "● hot slot"));
 }
 
@@ -45,13 +45,13 @@ export function ring({ shards, served, hotSlots, operations }) {
 const HEIGHT = 160;
 const MARGIN = { left: 50, right: 6, top: 12, bottom: 20 };
 
-// The top of an axis: a round number whose half is round, too.
+// Returns the axis maximum: a round number whose half is also round.
 function ceiling(value) {
   const power = 10 ** Math.floor(Math.log10(Math.max(value, 1)));
   return power * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * power >= value);
 }
 
-// Runs of points that have a value: a time without commands has no latency.
+// Splits the points into runs that have a value. Intervals without commands have no latency.
 function runs(points, field) {
   const found = [[]];
   for (const point of points) {
@@ -74,8 +74,8 @@ function axes({ x, y, top, span, now, width, format }) {
   ];
 }
 
-// `series`: [field of a point, label, colour]; the first is shaded, and another is drawn only if it leaves zero.
-// The caption has the values at `pointer`, in pixels from the left edge, or else the newest.
+// Each of `series` is [field, label, color]. The first is shaded; the others are drawn only if they are ever nonzero.
+// The caption shows the values at `pointer` (pixels from the left edge), or the latest ones.
 export function lines({ history, now }, { span, width, pointer }, format, ...series) {
   const points = history.filter(({ age }) => age <= span);
   const top = ceiling(Math.max(...series.flatMap(([field]) => points.map((point) => point[field] ?? 0))));

@@ -4,9 +4,9 @@ import * as panels from "./panels.js";
 import { clock, counted, duration, html } from "./view.js";
 
 const POLL_MS = 2000;
-const FIRST_POLLS_MS = [500, 500, 500]; // a metadata node asks the proxies only once somebody looks
+const FIRST_POLLS_MS = [500, 500, 500]; // a metadata node polls the proxies only while the page is open
 const TIMEOUT_MS = 5000;
-const SOURCE = new URL("status.json", location.origin + location.pathname); // fetch refuses a URL with a password
+const SOURCE = new URL("status.json", location.origin + location.pathname); // fetch rejects a URL with a password
 
 const find = (selector) => document.querySelector(selector);
 const spanButtons = [...document.querySelectorAll("#spans button")];
@@ -15,7 +15,7 @@ let model = null;
 let chosenSpan = null;
 let pointer = null;
 
-// Until somebody chooses, the shortest span that holds the whole history.
+// Defaults to the shortest span that covers the entire history.
 function chartView() {
   const spans = spanButtons.map((button) => Number(button.value));
   const span = chosenSpan ?? spans.find((seconds) => seconds >= (model.history.at(-1)?.age ?? 0)) ?? spans.at(-1);
@@ -23,7 +23,7 @@ function chartView() {
   return { span, pointer, width: charts.clientWidth };
 }
 
-// A panel stands still while text in it is selected, so that a key can be copied.
+// Skips the redraw while text in the panel is selected, so that a key can be copied.
 function draw(id) {
   const shown = find(`#${id} > div`);
   const selection = getSelection();
@@ -35,7 +35,7 @@ function draw(id) {
 function showVerdict(tone, text) {
   const verdict = find("#verdict");
   verdict.className = tone;
-  if (verdict.textContent !== text) verdict.textContent = text; // or a screen reader repeats it
+  if (verdict.textContent !== text) verdict.textContent = text; // avoids repeats in screen readers
   document.title = `${text} · Keyway`;
 }
 

@@ -1,7 +1,7 @@
-// Turns status.json into what the panels show. It has:
-//   cluster  shards and nodes, as KEYWAY SHARDS and KEYWAY NODES have them
-//   service  KEYWAY OVERVIEW; null: the metadata service does not answer; missing: there is none
-//   reports  traffic, slow commands and hot keys: of this proxy, or of all proxies at a metadata node
+// Converts status.json to the model that the panels display. Its members are:
+//   cluster  shards and nodes, as in KEYWAY SHARDS and KEYWAY NODES
+//   service  KEYWAY OVERVIEW; null if the metadata service is unreachable, and missing if it is not used
+//   reports  traffic, slow commands and hot keys of this proxy, or of all proxies on a metadata node
 import { counted, hue } from "./view.js";
 
 export const SLOTS = 16384;
@@ -24,7 +24,7 @@ function readCluster(cluster) {
   return { nodes, shards, served: sum(shards, ({ primary }) => (primary.up ? primary.slots : 0)) };
 }
 
-// Newest first. Rates add up over proxies; quantiles do not, so those of the slowest proxy are taken.
+// Returns points newest first. Rates are summed across proxies. Quantiles cannot be, so the slowest proxy's are used.
 export function readHistory(reports) {
   const points = [];
   for (const { history } of reports) {
@@ -51,21 +51,21 @@ function readHot(lists, shards) {
   return highest([...merged.values()], "share");
 }
 
-// The detail has words name=value, legs from>to:ranges, and sentences at its end: see cluster/migration/operation.c.
+// Parses `detail`: name=value fields, from>to:ranges transfers, then remarks. See cluster/migration/operation.c.
 function readOperation({ kind, step, detail }, nodes) {
   const node = (id) => nodes.find((one) => one.id === id);
-  const [words, ...remarks] = detail.split(/ (?:why|waits)=/);
-  const facts = Object.fromEntries([...words.matchAll(/(\w+)=(\S+)/g)].map((match) => match.slice(1)));
-  const legs = [...words.matchAll(/(\w+)>(\w+):(\S+)/g)].map(([, from, to, slots]) => ({
+  const [head, ...remarks] = detail.split(/ (?:why|waits)=/);
+  const fields = Object.fromEntries([...head.matchAll(/(\w+)=(\S+)/g)].map((match) => match.slice(1)));
+  const transfers = [...head.matchAll(/(\w+)>(\w+):(\S+)/g)].map(([, from, to, slots]) => ({
     from: node(from),
     to: node(to),
     ranges: [...slots.matchAll(/(\d+)(?:-(\d+))?/g)].map(([, first, last]) => [Number(first), Number(last ?? first)]),
   }));
-  if (facts.from) legs.push({ from: node(facts.from), to: node(facts.to), ranges: [] });
-  return { kind, step, facts, legs, remarks };
+  if (fields.from) transfers.push({ from: node(fields.from), to: node(fields.to), ranges: [] });
+  return { kind, step, fields, transfers, remarks };
 }
 
-// [tone, sentence], the worst first.
+// Returns a list of [severity, message], most severe first.
 function findProblems({ unready, service, nodes, served }) {
   const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
   const down = nodes.filter((node) => !node.up);
@@ -83,7 +83,7 @@ function findProblems({ unready, service, nodes, served }) {
   ].filter(Boolean);
 }
 
-// Only the leader keeps a connection with every member.
+// Only the leader is connected to every member.
 export const isAbsent = (member, status) => status.role === "leader" && !member.format_level;
 
 export function readModel(status) {

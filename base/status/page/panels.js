@@ -1,17 +1,17 @@
-// One function for each section of index.html, named by its id: from the model to the section's content.
+// One render function per section of index.html, named after its id. Each maps the model to the section's content.
 import { lines, ring } from "./charts.js";
 import { SLOTS, byAddress, isAbsent, readHistory, sum } from "./model.js";
 import {
-  amount, bar, bytes, counted, duration, empty, html, hue, literal, micros, note, percent, state, swatch, table, whole,
+  amount, bar, bytes, counted, duration, empty, html, hue, integer, literal, micros, note, percent, state, swatch, table,
 } from "./view.js";
 
-const PROXY_SILENT_MS = 12000; // proxies register every five seconds
+const PROXY_TIMEOUT_MS = 12000; // proxies register every five seconds
 
 const shardMark = (shard) => (shard ? [swatch(shard.color), shard.number] : "–");
 const noService = (model) =>
   empty(model.service === null ? "The metadata service is unreachable." : "This proxy does not use the metadata service.");
 
-// Warnings of the metadata service have `commands` in backquotes.
+// Warnings from the metadata service put `commands` in backticks.
 export const problems = (model) => model.problems.map(([tone, text]) =>
   html("p", { class: `card state ${tone}` }, html("span", {}, text.split("`").map((part, i) => (i % 2 ? literal(part) : part)))));
 
@@ -22,11 +22,11 @@ export function figures(model) {
     ["Commands/s", amount(now.commands)],
     ["p99 latency", micros(now.p99)],
     ["Errors/s", amount(now.errors), now.errors > now.commands / 100],
-    ["Clients", whole(sum(model.reports, (report) => report.clients))],
+    ["Clients", integer(sum(model.reports, (report) => report.clients))],
     ["Nodes up", `${up} of ${model.nodes.length}`, up < model.nodes.length],
     model.atProxy
       ? ["Shard memory", bytes(sum(model.shards, ({ primary }) => Math.max(primary.memory, 0)))]
-      : ["Proxies", whole(model.service.proxies.length)],
+      : ["Proxies", integer(model.service.proxies.length)],
   ].map(([label, value, alarming]) =>
     html("p", { class: "card" }, html("small", {}, label), html("strong", { class: alarming ? "bad" : "" }, value)));
 }
@@ -36,7 +36,7 @@ export function slots(model) {
   return [ring(model), table(model.shards,
     ["Shard", "", shardMark],
     ["Primary", "fill", ({ primary }) => (primary.up ? primary.address : state("bad", `${primary.address} down`))],
-    ["Slots", "number", ({ primary }) => whole(primary.slots)],
+    ["Slots", "number", ({ primary }) => integer(primary.slots)],
     ["Share", "number", ({ primary }) => percent(primary.slots / SLOTS)])];
 }
 
@@ -62,17 +62,17 @@ export function nodes(model) {
     ["Lag", "number", (node) => node.role === "replica" && bytes(node.lag)]);
 }
 
-// [title, share that is done, line below the bar]
-function progress({ kind, step, facts }) {
+// Returns [title, fraction complete, caption].
+function progress({ kind, step, fields }) {
   if (kind === "failover") {
     const fences = step === "fence";
-    return [`Failover (${facts.reason})`, fences ? 1 / 3 : 2 / 3, fences ? "Fencing the old primary" : "Promoting a replica"];
+    return [`Failover (${fields.reason})`, fences ? 1 / 3 : 2 / 3, fences ? "Fencing the old primary" : "Promoting a replica"];
   }
   if (kind !== "move") return [kind, 0, step];
-  const [total, moved, left, keys] = [facts.total, facts.moved, facts.left, facts.keys].map(Number);
-  const title = facts.cancelled ? "Canceling slot migration" : facts.paused ? "Slot migration paused" : "Slot migration";
-  const done = `${whole(moved)} of ${counted(total, "slot")}, ${counted(keys + Number(facts.now ?? 0), "key")}`;
-  return [title, (moved + left) / total, left ? `${done}; ${whole(left)} skipped` : done];
+  const [total, moved, left, keys] = [fields.total, fields.moved, fields.left, fields.keys].map(Number);
+  const title = fields.cancelled ? "Canceling slot migration" : fields.paused ? "Slot migration paused" : "Slot migration";
+  const done = `${integer(moved)} of ${counted(total, "slot")}, ${counted(keys + Number(fields.now ?? 0), "key")}`;
+  return [title, (moved + left) / total, left ? `${done}; ${integer(left)} skipped` : done];
 }
 
 export function operations(model) {
@@ -85,7 +85,7 @@ export function operations(model) {
       html("h3", {}, title, html("span", {}, percent(share))),
       bar(share, hue(0)),
       html("p", { class: "muted" }, text),
-      operation.legs.map(({ from, to }) => html("p", {}, end(from), " → ", end(to))),
+      operation.transfers.map(({ from, to }) => html("p", {}, end(from), " → ", end(to))),
       operation.remarks.map((remark) => html("p", { class: "warn" }, remark)));
   });
 }
@@ -123,7 +123,7 @@ export function locks(model) {
       ["Lock", "fill", (lock) => literal(lock.name)],
       ["Type", "wide", (lock) => lock.kind],
       ["Held by", "clip", (lock) => [literal(lock.owner ?? "–"), lock.holders > 1 && ` +${lock.holders - 1}`]],
-      ["Waiters", "number", (lock) => (lock.waiters ? html("b", { class: "warn" }, whole(lock.waiters)) : 0)]),
+      ["Waiters", "number", (lock) => (lock.waiters ? html("b", { class: "warn" }, integer(lock.waiters)) : 0)]),
     note(`${counted(count, "lock")} in total`, libraryKeys > 0 && `, plus ${counted(libraryKeys, "key")} used by lock libraries`),
   ];
 }
@@ -134,7 +134,7 @@ export function proxies(model) {
     .sort(byAddress);
   if (!rows.length) return empty("No proxies are registered.");
   const health = ({ report, idle_ms: idle }) => {
-    if (idle > PROXY_SILENT_MS) return state("bad", "unreachable");
+    if (idle > PROXY_TIMEOUT_MS) return state("bad", "unreachable");
     return report || idle >= 0 ? state("good", "up") : state("muted", "unknown");
   };
   return table(rows,
@@ -142,7 +142,7 @@ export function proxies(model) {
     ["State", "", health],
     ["Version", "wide", (row) => row.version],
     ["Workers", "number wide", (row) => row.workers],
-    !model.atProxy && ["Clients", "number wide", (row) => whole(row.report?.clients)],
+    !model.atProxy && ["Clients", "number wide", (row) => integer(row.report?.clients)],
     !model.atProxy && ["Commands/s", "number", (row) => amount(row.report && readHistory([row.report])[0]?.commands)]);
 }
 
@@ -155,13 +155,13 @@ export function service(model) {
     if (isAbsent(member, status)) return state("bad", "unreachable");
     return state(leads || member.id === status.id ? "good" : "", member.voter ? "follower" : "joining");
   };
-  const behind = (member) => member.id !== status.id && whole(Math.max(status.applied_index - member.match_index, 0));
+  const lag = (member) => member.id !== status.id && integer(Math.max(status.applied_index - member.match_index, 0));
   return [
     table(status.members,
       ["ID", "", (member) => member.id],
       ["Address", "fill", (member) => member.address],
       ["Role", "", role],
-      leads && ["Entries behind", "number", behind]),
-    note(`Term ${status.term}, applied index ${whole(status.applied_index)}, reported by node ${status.id}`),
+      leads && ["Entries behind", "number", lag]),
+    note(`Term ${status.term}, applied index ${integer(status.applied_index)}, reported by node ${status.id}`),
   ];
 }

@@ -1,4 +1,4 @@
-// Elements and numbers as the page shows them. Data only ever becomes a text node or the value of an attribute.
+// DOM and number formatting helpers. Data only becomes text nodes or attribute values, never markup.
 
 function fill(node, { style, ...attributes }, children) {
   for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
@@ -19,13 +19,13 @@ export const note = (...text) => html("p", { class: "note muted" }, text);
 export const bar = (share, color) =>
   html("span", { class: "bar", style: { color } }, html("span", { style: { width: `${100 * share}%` } }));
 
-// Text that a client has chosen. Characters that are invisible, or that reorder their neighbours, are spelled out.
+// Renders untrusted client text, escaping invisible and bidirectional control characters.
 export function literal(text) {
   const shown = text.replace(/[\p{Cc}\p{Cf}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
   return html("code", { title: shown }, shown);
 }
 
-// A column is [title, classes, cell of a row]; false leaves it out.
+// Each column is [title, classes, cell function], or false to omit it.
 export function table(rows, ...columns) {
   const shown = columns.filter(Boolean);
   const line = (row) => html("tr", {}, shown.map(([, classes, cell]) => html("td", { class: classes }, cell(row))));
@@ -33,7 +33,7 @@ export function table(rows, ...columns) {
   return html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, rows.map(line)));
 }
 
-// ---- numbers; one that is not known is undefined, NaN or negative
+// ---- numbers; undefined, NaN and negative values mean unknown
 
 const UNKNOWN = "–";
 
@@ -47,9 +47,9 @@ const scaled = (base, units) => (value) => {
 export const amount = scaled(1000, ["", "k", "M", "G"]);
 export const micros = scaled(1000, [" µs", " ms", " s"]);
 export const bytes = scaled(1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
-export const whole = (value) => (value >= 0 ? value.toLocaleString("en") : UNKNOWN);
+export const integer = (value) => (value >= 0 ? value.toLocaleString("en") : UNKNOWN);
 export const percent = (share) => `${(100 * share).toFixed(share < 0.1 ? 1 : 0)}%`;
-export const counted = (count, noun) => `${whole(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const counted = (count, noun) => `${integer(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const clock = (seconds) => new Date(1000 * seconds).toTimeString().slice(0, 8);
 
 export function duration(seconds) {

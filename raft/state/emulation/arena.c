@@ -15,7 +15,7 @@ enum { ARENA_BYTES = 16 * 1024 * 1024, BLOCK_ALIGNMENT = 16, ATTEMPTS_MAX = 1024
 
 #define REGION_ALIGNMENT (UINT64_C(1) << 32)
 
-/* The kernel chooses the first address. After that, ask for the aligned addresses below it until one is free. */
+/* Lets the kernel choose the first address, then tries the aligned addresses below it until one is free. */
 static char *map_region(void) {
     char *hint = NULL;
     for (unsigned i = 0; i < ATTEMPTS_MAX; i++) {
@@ -29,7 +29,7 @@ static char *map_region(void) {
     return NULL;
 }
 
-void *kw_recipe_arena_resize(size_t *used, void *old, size_t old_size, size_t size) {
+void *kw_emulation_arena_resize(size_t *used, void *old, size_t old_size, size_t size) {
     static char *region;
     if (size <= old_size) return old;
     if (size > ARENA_BYTES - *used) return NULL;

@@ -1,4 +1,4 @@
-/* Values of Lua as replies and back, by the rules of Redis 7.0 for RESP2. */
+/* Converts between Lua values and RESP2 replies, following the rules of Redis 7.0. */
 #include <lauxlib.h>
 #include <limits.h>
 #include <lua.h>
@@ -11,7 +11,7 @@ enum { DEPTH_MAX = 32 };
 
 /* ---- to Lua ---- */
 
-void kw_recipe_push_error(struct lua_State *lua, const char *text, size_t len) {
+void kw_emulation_push_error(struct lua_State *lua, const char *text, size_t len) {
     bool coded = len > 0 && text[0] == '-' && memchr(text, ' ', len);
     size_t skip = len > 0 && text[0] == '-';
     lua_createtable(lua, 0, 1);
@@ -21,15 +21,15 @@ void kw_recipe_push_error(struct lua_State *lua, const char *text, size_t len) {
     lua_setfield(lua, -2, "err");
 }
 
-/* Pushes the value that begins at `at`; returns where it ends. The replies are ours: they are whole. */
+/* Pushes the value at `at` and returns its end. The input is generated locally, so it is always complete. */
 static const char *push_value(lua_State *lua, const char *at) {
     const char *text = at + 1, *end = strchr(text, '\r');
     size_t len = (size_t)(end - text);
     long number = *at == '*' || *at == '$' ? strtol(text, NULL, 10) : 0;
     luaL_checkstack(lua, 4, "reply is nested too deeply");
-    kw_recipe_script_charge(lua, kw_recipe_access_work(lua));
+    kw_emulation_script_charge(lua, kw_emulation_access_work(lua));
     switch (*at) {
-    case '-': kw_recipe_push_error(lua, at, len + 1); break;
+    case '-': kw_emulation_push_error(lua, at, len + 1); break;
     case ':': lua_pushnumber(lua, (lua_Number)strtoll(text, NULL, 10)); break;
     case '+':
         lua_createtable(lua, 0, 1);
@@ -55,20 +55,20 @@ static const char *push_value(lua_State *lua, const char *at) {
     return end + 2;
 }
 
-void kw_recipe_push_reply(struct lua_State *lua, const struct kw_str *reply) {
+void kw_emulation_push_reply(struct lua_State *lua, const struct kw_str *reply) {
     push_value(lua, reply->data);
 }
 
 /* ---- from Lua ---- */
 
-/* Cut towards zero; what does not fit is what x86 makes of it. */
+/* Truncates toward zero. Out-of-range values become LLONG_MIN, as on x86. */
 static long long to_integer(double number) {
     return number > -9.2e18 && number < 9.2e18 ? (long long)number : LLONG_MIN;
 }
 
-/* {err = text} and {ok = text}. False: it is neither. */
-static bool write_marked(lua_State *lua, struct kw_str *out) {
-    kw_recipe_script_charge(lua, 2 * kw_recipe_access_work(lua));
+/* Writes {err = text} or {ok = text}. Returns false for any other table. */
+static bool write_status(lua_State *lua, struct kw_str *out) {
+    kw_emulation_script_charge(lua, 2 * kw_emulation_access_work(lua));
     lua_pushliteral(lua, "err");
     lua_rawget(lua, -2);
     bool failed = lua_type(lua, -1) == LUA_TSTRING, ok = false;
@@ -80,7 +80,7 @@ static bool write_marked(lua_State *lua, struct kw_str *out) {
         ok = lua_type(lua, -1) == LUA_TSTRING;
         if (ok) {
             size_t start = out->len;
-            kw_str_resp_error(out, "%s", lua_tostring(lua, -1)); /* without line ends */
+            kw_str_resp_error(out, "%s", lua_tostring(lua, -1)); /* strips line breaks */
             out->data[start] = '+';
         }
         lua_pop(lua, 1);
@@ -91,12 +91,12 @@ static bool write_marked(lua_State *lua, struct kw_str *out) {
 
 static bool write_value(lua_State *lua, struct kw_str *out, int depth);
 
-/* A table ends at its first nil. */
+/* An array ends at its first nil. */
 static bool write_table(lua_State *lua, struct kw_str *out, int depth) {
     int count = 0;
     bool ok = true;
     for (bool more = true; more; count += more) {
-        kw_recipe_script_charge(lua, 2 * kw_recipe_access_work(lua));
+        kw_emulation_script_charge(lua, 2 * kw_emulation_access_work(lua));
         lua_rawgeti(lua, -1, count + 1);
         more = !lua_isnil(lua, -1);
         lua_pop(lua, 1);
@@ -113,7 +113,7 @@ static bool write_table(lua_State *lua, struct kw_str *out, int depth) {
 static bool write_value(lua_State *lua, struct kw_str *out, int depth) {
     size_t len;
     const char *text;
-    if (depth > DEPTH_MAX || out->len > KW_RECIPE_REPLY_MAX) return false;
+    if (depth > DEPTH_MAX || out->len > KW_EMULATION_REPLY_MAX) return false;
     luaL_checkstack(lua, 4, "reply is nested too deeply");
     switch (lua_type(lua, -1)) {
     case LUA_TSTRING:
@@ -127,15 +127,15 @@ static bool write_value(lua_State *lua, struct kw_str *out, int depth) {
         else
             kw_str_resp_nil(out);
         break;
-    case LUA_TTABLE: return write_marked(lua, out) || write_table(lua, out, depth);
+    case LUA_TTABLE: return write_status(lua, out) || write_table(lua, out, depth);
     default: kw_str_resp_nil(out); break;
     }
-    return out->len <= KW_RECIPE_REPLY_MAX;
+    return out->len <= KW_EMULATION_REPLY_MAX;
 }
 
-bool kw_recipe_write_reply(struct lua_State *lua, struct kw_str *out) {
+bool kw_emulation_write_reply(struct lua_State *lua, struct kw_str *out) {
     size_t start = out->len;
     bool ok = write_value(lua, out, 0);
-    kw_recipe_script_of(lua)->run->work += out->len - start; /* counts toward the limit of the log entry */
+    kw_emulation_script_of(lua)->run->work += out->len - start; /* counts toward the limit of the log entry */
     return ok;
 }

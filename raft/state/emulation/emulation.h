@@ -1,17 +1,15 @@
 /*
- * Drop-in mode for lock libraries (docs/develop/locks.md): the commands and scripts by which they take, keep and give
- * back locks are carried out in the replicated state, on names that match `lock-prefix`. Replies are those of
- * Redis 7.0.
+ * Lock emulation (docs/develop/locks.md). The commands and scripts that lock libraries use to acquire, renew and
+ * release locks run in the replicated state machine, on keys that match `lock-prefix`. Replies match Redis 7.0.
  *
- * There is one clock. Each record brings the leader's time; the state's clock follows it, never goes back, and stands
- * while nobody leads. So no lease ends early. It began as the wall clock of the first record, so that TIME looks like
- * one.
+ * Each record carries the leader's time. The state's clock follows it, is monotonic, and pauses while there is no
+ * leader, so no lease expires early. It starts at the wall-clock time of the first record, so TIME looks realistic.
  *
- * A script that fails keeps what it has written, as in Redis. One that asks for what is not served here, or exceeds its
- * budget, is refused: then nothing was written.
+ * A script that raises an error keeps its writes, as in Redis. A script that uses an unsupported feature or exceeds its
+ * budget is rejected and rolled back.
  *
- * Pure and deterministic, as all of raft/state: what a command or a script does must never change within a format
- * level, or members of different versions would differ.
+ * No I/O, and deterministic. The behavior of a command or script must never change within a format level, or members
+ * that run different versions would diverge.
  */
 #ifndef KW_RAFT_STATE_EMULATION_EMULATION_H
 #define KW_RAFT_STATE_EMULATION_EMULATION_H
@@ -25,100 +23,103 @@
 #include "raft/state/state.h"
 
 enum {
-    KW_RECIPE_LEVEL = 4,              /* the format level from which there are recipes */
-    KW_RECIPE_CONFIRM_LEVEL = 6,      /* the format level from which reading a grant prevents its rollback */
-    KW_RECIPE_WORDS_MAX = 1024,       /* of one command */
-    KW_RECIPE_BYTES_MAX = 128 * 1024, /* of all its words */
-    KW_RECIPE_NAME_MAX = 1024,        /* bytes of a key's name */
-    KW_RECIPE_VALUE_MAX = 64 * 1024,  /* bytes of a key's value, and of a script */
-    KW_RECIPE_REPLY_MAX = 128 * 1024, /* bytes */
-    KW_RECIPE_ANSWERS_MAX = 65536,    /* that are remembered */
-    KW_RECIPE_SCRIPTS_MAX = 512,      /* texts; those that were not used for long leave */
-    KW_RECIPE_DATABASES = 16,
-    KW_RECIPE_LIMITS_LEVEL = 6,     /* the format level from which work is metered and quotas apply */
-    KW_RECIPE_WORK_MAX = 4000000,   /* work units of one command (meter.c) */
-    KW_RECIPE_BATCH_WORK = 2000000, /* work units after which a log entry starts no more commands */
-    KW_RECIPE_USER_MAX = 255,       /* bytes of a user name that identify it for quotas */
-    KW_RECIPE_RESERVE_DIVISOR = 8,  /* a command that releases a lock may exceed a quota by this fraction */
+    KW_EMULATION_LEVEL = 4,              /* the format level that adds lock emulation */
+    KW_EMULATION_CONFIRM_LEVEL = 6,      /* the format level from which reading a grant prevents its rollback */
+    KW_EMULATION_ARGS_MAX = 1024,        /* arguments per command */
+    KW_EMULATION_BYTES_MAX = 128 * 1024, /* total size of a request */
+    KW_EMULATION_NAME_MAX = 1024,        /* key name, in bytes */
+    KW_EMULATION_VALUE_MAX = 64 * 1024,  /* value or script, in bytes */
+    KW_EMULATION_REPLY_MAX = 128 * 1024, /* bytes */
+    KW_EMULATION_CACHE_MAX = 65536,      /* cached replies */
+    KW_EMULATION_SCRIPTS_MAX = 512,      /* cached scripts; evicted in LRU order */
+    KW_EMULATION_DATABASES = 16,
+    KW_EMULATION_LIMITS_LEVEL = 6,     /* the format level from which work is metered and quotas apply */
+    KW_EMULATION_WORK_MAX = 4000000,   /* work units of one command (meter.c) */
+    KW_EMULATION_BATCH_WORK = 2000000, /* work units after which a log entry starts no more commands */
+    KW_EMULATION_USER_MAX = 255,       /* bytes of a user name that identify it for quotas */
+    KW_EMULATION_RESERVE_DIVISOR = 8,  /* a command that releases a lock may exceed a quota by this fraction */
 };
 
-#define KW_RECIPE_ANSWER_BYTES_MAX (UINT64_C(64) << 20) /* of all cached replies */
+#define KW_EMULATION_CACHE_BYTES_MAX (UINT64_C(64) << 20) /* of all cached replies */
 
 /* Storage on the lock prefix, either used or allowed. */
-struct kw_recipe_usage {
+struct kw_emulation_usage {
     uint64_t total_bytes, user_bytes;
 };
 
-/* ---- requests: the value of a RECIPE record ---- */
+/* ---- requests: the value of an emulation record ---- */
 
-enum kw_recipe_op {
-    KW_RECIPE_RUN = 1,       /* a client's command. The result's `version` names the answer (kw_recipe_answer) */
-    KW_RECIPE_TAKE_BACK = 2, /* nobody was told of what the request `id` took: it is given back, unless another
-                                command has since read or changed any of its keys. `version`: how many keys */
-    KW_RECIPE_TICK = 3       /* time goes on, and what is over leaves */
+enum kw_emulation_op {
+    KW_EMULATION_RUN = 1, /* runs a client command; the result's `version` identifies the cached reply */
+    /*
+     * undoes the undelivered grant of request `id`, unless another command has since read or changed one of its keys;
+     * `version` is the number of keys restored
+     */
+    KW_EMULATION_ROLLBACK = 2,
+    KW_EMULATION_TICK = 3 /* advances the clock and expires keys */
 };
 
-struct kw_recipe_request {
-    enum kw_recipe_op op;
+struct kw_emulation_request {
+    enum kw_emulation_op op;
     uint64_t now_ms; /* the leader's time */
-    unsigned db;     /* below KW_RECIPE_DATABASES */
+    unsigned db;     /* below KW_EMULATION_DATABASES */
     unsigned char id[KW_REQUEST_ID_SIZE];
-    unsigned count;
-    struct kw_arg words[KW_RECIPE_WORDS_MAX];
-    /* RUN, from KW_RECIPE_LIMITS_LEVEL: the ACL user to charge (borrowed), and the quotas. Empty: no quota applies. */
+    unsigned argc;
+    struct kw_arg argv[KW_EMULATION_ARGS_MAX];
+    /* RUN, from KW_EMULATION_LIMITS_LEVEL: the ACL user to charge (borrowed; empty for none) and the quotas. */
     struct kw_arg user;
-    struct kw_recipe_usage quota;
+    struct kw_emulation_usage quota;
 };
 
-/* Appends the value of the record. */
-void kw_recipe_request_write(struct kw_str *out, const struct kw_recipe_request *request);
-/* The words point into `bytes`. False: no request, or one that no state would carry out. */
-bool kw_recipe_request_read(struct kw_recipe_request *request, const void *bytes, size_t len);
+/* Appends the encoded request. */
+void kw_emulation_request_write(struct kw_str *out, const struct kw_emulation_request *request);
+/* Decodes a request, whose arguments then point into `bytes`. Returns false if it is malformed or invalid. */
+bool kw_emulation_request_read(struct kw_emulation_request *request, const void *bytes, size_t len);
 
 /*
- * Whether the command would change nothing now, such as the poll for a lock that is taken. Its reply is appended to
- * `out` then, and need not go through the log; the caller makes sure that the state is current. In either case,
- * `work` is set to the work units that this trial run used.
+ * Runs the command without writing. If it would change nothing (such as polling a held lock), appends the reply to
+ * `out` and returns true, so it can bypass the log. The caller must ensure that the state is current. Always sets
+ * `work` to the work units used.
  */
-bool kw_recipe_look(const struct kw_meta_state *state, const struct kw_recipe_request *request, struct kw_str *out,
-                    uint64_t *work);
+bool kw_emulation_dry_run(const struct kw_meta_state *state, const struct kw_emulation_request *request,
+                          struct kw_str *out, uint64_t *work);
 
 /* Returns the bytes that count against the total quota. */
-uint64_t kw_recipe_stored_bytes(const struct kw_meta_state *state);
+uint64_t kw_emulation_stored_bytes(const struct kw_meta_state *state);
 /* Returns the bytes of the user who stores the most, or 0. `user` is borrowed until the next change. */
-uint64_t kw_recipe_largest_user(const struct kw_meta_state *state, struct kw_arg *user);
+uint64_t kw_emulation_largest_user(const struct kw_meta_state *state, struct kw_arg *user);
 
-/* ---- answers ---- */
+/* ---- cached replies ---- */
 
-struct kw_recipe_answer {
-    struct kw_arg reply;    /* RESP2; borrowed until the next change, as all here */
-    struct kw_arg messages; /* that it published: RESP bulk strings, a channel and a text in turn */
+struct kw_emulation_reply {
+    struct kw_arg reply;    /* RESP2; borrowed until the next change, like `messages` */
+    struct kw_arg messages; /* published messages: alternating channel and payload bulk strings */
     unsigned message_count;
-    bool took; /* it took something that TAKE_BACK can give back */
+    bool revocable; /* KW_EMULATION_ROLLBACK can undo the grant */
 };
 
-/* False: it is too long ago. */
-bool kw_recipe_answer(const struct kw_meta_state *state, uint64_t version, struct kw_recipe_answer *answer);
+/* Looks up a cached reply. Returns false if it was evicted. */
+bool kw_emulation_reply(const struct kw_meta_state *state, uint64_t version, struct kw_emulation_reply *cached);
 
 /* ---- time ---- */
 
-/* The state's clock; 0: it has not begun. */
-uint64_t kw_recipe_clock(const struct kw_meta_state *state);
-/* Whether anything there will be over some day, so that the leader lets the clock go on. */
-bool kw_recipe_needs_time(const struct kw_meta_state *state);
+/* Returns the state's clock, or 0 if it has not started. */
+uint64_t kw_emulation_clock(const struct kw_meta_state *state);
+/* Returns true if any key has an expiry time, in which case the leader must keep advancing the clock. */
+bool kw_emulation_needs_time(const struct kw_meta_state *state);
 
-/* ---- names ---- */
+/* ---- key names ---- */
 
 /*
- * Whether a name is on the prefix. `prefixes` is what `lock-prefix` says: words, separated by blanks. One without * ? [
- * stands at the name's beginning or behind anything but a letter, a digit or _, since libraries wrap names: `lock:`
- * matches lock:a, mutex:lock:a and latch:{lock:a}, but not block:a. One with such signs is a pattern for the whole
- * name.
+ * Returns true if `name` matches `prefixes`, the space-separated value of `lock-prefix`. An entry with *, ? or [ is a
+ * glob pattern for the entire name. Any other entry matches at the start of the name or after any character except a
+ * letter, digit or _, because libraries wrap names: `lock:` matches lock:a, mutex:lock:a and latch:{lock:a}, but not
+ * block:a.
  */
-bool kw_recipe_name_matches(const struct kw_arg *prefixes, const struct kw_arg *name);
-#define KW_RECIPE_PREFIX_SETTING "lock-prefix" /* in the table of settings of the whole */
+bool kw_emulation_name_matches(const struct kw_arg *prefixes, const struct kw_arg *name);
+#define KW_EMULATION_PREFIX_SETTING "lock-prefix" /* key in the cluster-wide settings table */
 
-/* Whether only RECIPE records may write that table. */
-bool kw_recipe_has_table(unsigned table);
+/* Returns true if only emulation records may write to the table. */
+bool kw_emulation_owns_table(unsigned table);
 
 #endif

@@ -28,34 +28,34 @@ enum {
     TOKEN_WORK = 60,
 };
 
-bool kw_recipe_charge(struct kw_recipe_run *run, uint64_t work) {
+bool kw_emulation_charge(struct kw_emulation_run *run, uint64_t work) {
     run->work += work;
     if (!run->metered) return true;
-    if (run->work > KW_RECIPE_WORK_MAX) {
-        kw_recipe_refuse(run,
-                         "ERR a %s on the lock prefix exceeded the execution limit and was aborted. No changes were "
-                         "made. Use the prefix only for locks",
-                         run->scripted ? "script" : "command");
+    if (run->work > KW_EMULATION_WORK_MAX) {
+        kw_emulation_reject(run,
+                            "ERR a %s on the lock prefix exceeded the execution limit and was aborted. No changes were "
+                            "made. Use the prefix only for locks",
+                            run->scripted ? "script" : "command");
     }
-    return run->refusal.len == 0;
+    return run->rejection.len == 0;
 }
 
-void kw_recipe_script_charge(struct lua_State *lua, double work) {
-    struct kw_recipe_run *run = kw_recipe_script_of(lua)->run;
+void kw_emulation_script_charge(struct lua_State *lua, double work) {
+    struct kw_emulation_run *run = kw_emulation_script_of(lua)->run;
     if (!run->metered) return;
-    bool affordable = work <= KW_RECIPE_WORK_MAX; /* false for NaN */
-    kw_recipe_charge(run, affordable ? (uint64_t)(work > 0 ? work : 0) : KW_RECIPE_WORK_MAX + 1);
-    kw_recipe_script_spend(lua, 0);
+    bool affordable = work <= KW_EMULATION_WORK_MAX; /* false for NaN */
+    kw_emulation_charge(run, affordable ? (uint64_t)(work > 0 ? work : 0) : KW_EMULATION_WORK_MAX + 1);
+    kw_emulation_script_spend(lua, 0);
 }
 
-double kw_recipe_access_work(struct lua_State *lua) {
-    const struct kw_recipe_script *script = kw_recipe_script_of(lua);
+double kw_emulation_access_work(struct lua_State *lua) {
+    const struct kw_emulation_script *script = kw_emulation_script_of(lua);
     size_t heap = script->used > script->sandbox_bytes ? script->used - script->sandbox_bytes : 0;
     size_t work = ACCESS_WORK + heap / HEAP_BYTES_PER_UNIT;
     return (double)work;
 }
 
-/* The most that one instruction can spend on a string, which Lua ends with a zero byte. */
+/* Returns the worst-case cost of one instruction on a string. Lua strings are NUL-terminated. */
 static size_t string_work(const char *text, size_t len) {
     size_t blanks = (unsigned char)text[0] > '-' ? 0 : strspn(text, " \t\n\v\f\r+-");
     char first = text[blanks];
@@ -66,7 +66,7 @@ static size_t string_work(const char *text, size_t len) {
 
 static size_t frame_work(lua_State *lua) {
     size_t work = 0, len;
-    for (int i = lua_gettop(lua); i > 0 && work <= KW_RECIPE_WORK_MAX; i--) {
+    for (int i = lua_gettop(lua); i > 0 && work <= KW_EMULATION_WORK_MAX; i--) {
         work += VALUE_WORK;
         if (lua_type(lua, i) != LUA_TSTRING) continue;
         const char *text = lua_tolstring(lua, i, &len);
@@ -77,8 +77,8 @@ static size_t frame_work(lua_State *lua) {
 
 static void on_instruction(lua_State *lua, lua_Debug *at) {
     (void)at;
-    size_t operands = frame_work(lua) + kw_recipe_script_of(lua)->constant_work;
-    kw_recipe_script_charge(lua, kw_recipe_access_work(lua) + (double)operands);
+    size_t operands = frame_work(lua) + kw_emulation_script_of(lua)->constant_work;
+    kw_emulation_script_charge(lua, kw_emulation_access_work(lua) + (double)operands);
 }
 
 /* ---- source text ---- */
@@ -105,9 +105,9 @@ static size_t literal_work(const struct kw_lua_token *token) {
     return token->len / TEXT_BYTES_PER_UNIT + longest * 2 * DIGIT_WORK + zeros * ZERO_BYTE_WORK;
 }
 
-static bool is_one_of(const struct kw_lua_token *token, const char *const *words) {
-    for (; *words; words++) {
-        if (token->data[0] == (*words)[0] && kw_lua_is(token, *words)) return true;
+static bool is_one_of(const struct kw_lua_token *token, const char *const *names) {
+    for (; *names; names++) {
+        if (token->data[0] == (*names)[0] && kw_lua_is(token, *names)) return true;
     }
     return false;
 }
@@ -126,7 +126,7 @@ static struct source_counts count_source(const struct kw_arg *source) {
         bool is_name = token.kind == KW_LUA_NAME;
         if (is_name && is_one_of(&token, jumps))
             counts.jumps++;
-        else if (token.kind != KW_LUA_SIGN && !(is_name && is_one_of(&token, keywords)))
+        else if (token.kind != KW_LUA_SYMBOL && !(is_name && is_one_of(&token, keywords)))
             counts.symbols++;
         size_t work = token.kind == KW_LUA_STRING ? literal_work(&token) : 0;
         if (work > counts.literal_work) counts.literal_work = work;
@@ -135,18 +135,18 @@ static struct source_counts count_source(const struct kw_arg *source) {
 }
 
 /* The compiler takes quadratic time on a chain of jumps, and when symbols collide in a hash table. */
-void kw_recipe_charge_source(struct lua_State *lua, const struct kw_arg *source) {
-    struct kw_recipe_script *script = kw_recipe_script_of(lua);
+void kw_emulation_charge_source(struct lua_State *lua, const struct kw_arg *source) {
+    struct kw_emulation_script *script = kw_emulation_script_of(lua);
     if (!script->run->metered) return;
     struct source_counts counts = count_source(source);
     size_t linear = source->len * SOURCE_BYTE_WORK + counts.tokens * TOKEN_WORK;
     size_t quadratic = 2 * counts.jumps * counts.jumps + counts.symbols * counts.symbols / 2;
-    kw_recipe_script_charge(lua, (double)(linear + quadratic));
+    kw_emulation_script_charge(lua, (double)(linear + quadratic));
     script->constant_work = counts.literal_work + counts.symbols / 8;
 }
 
-void kw_recipe_meter_start(struct lua_State *lua, size_t argument_bytes) {
-    struct kw_recipe_script *script = kw_recipe_script_of(lua);
+void kw_emulation_meter_start(struct lua_State *lua, size_t argument_bytes) {
+    struct kw_emulation_script *script = kw_emulation_script_of(lua);
     lua_gc(lua, LUA_GCCOLLECT, 0);
     script->sandbox_bytes = script->used > argument_bytes ? script->used - argument_bytes : 0;
     lua_sethook(lua, on_instruction, LUA_MASKCOUNT | LUA_MASKCALL, 1);

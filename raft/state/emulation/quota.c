@@ -12,30 +12,31 @@ enum { KEY_OVERHEAD = 64 }; /* bytes; more than a table adds to a record in a ba
 
 static uint64_t user_bytes(const struct kw_meta_state *state, const struct kw_arg *user) {
     struct kw_ptable_item item;
-    return user->len > 0 && kw_ptable_get(state->recipe_usage, user->data, user->len, &item) ? kw_get64(item.value) : 0;
+    return user->len > 0 && kw_ptable_get(state->emulation_usage, user->data, user->len, &item) ? kw_get64(item.value)
+                                                                                                : 0;
 }
 
-void kw_recipe_usage_update(struct kw_meta_state *state, const struct kw_arg *user, size_t record_bytes, bool add) {
+void kw_emulation_usage_update(struct kw_meta_state *state, const struct kw_arg *user, size_t record_bytes, bool add) {
     unsigned char value[8];
     if (user->len == 0) return;
     uint64_t before = user_bytes(state, user), change = record_bytes + KEY_OVERHEAD;
     uint64_t after = add ? before + change : before - change;
     kw_put64(value, after);
     if (after > 0)
-        kw_ptable_put(state->recipe_usage, user->data, user->len, value, sizeof(value), 0);
+        kw_ptable_put(state->emulation_usage, user->data, user->len, value, sizeof(value), 0);
     else
-        kw_ptable_delete(state->recipe_usage, user->data, user->len);
+        kw_ptable_delete(state->emulation_usage, user->data, user->len);
 }
 
-uint64_t kw_recipe_total_bytes(const struct kw_meta_state *state, const struct kw_recipe_head *head) {
-    return head->key_bytes + kw_ptable_count(state->tables[KW_META_RECIPE_KEYS]) * KEY_OVERHEAD;
+uint64_t kw_emulation_total_bytes(const struct kw_meta_state *state, const struct kw_emulation_header *head) {
+    return head->key_bytes + kw_ptable_count(state->tables[KW_META_EMULATION_KEYS]) * KEY_OVERHEAD;
 }
 
-uint64_t kw_recipe_largest_user(const struct kw_meta_state *state, struct kw_arg *user) {
+uint64_t kw_emulation_largest_user(const struct kw_meta_state *state, struct kw_arg *user) {
     struct kw_ptable_item item;
     uint64_t largest = 0;
     *user = (struct kw_arg){"", 0};
-    for (uint64_t cursor = 0; kw_ptable_next(state->recipe_usage, &cursor, &item);) {
+    for (uint64_t cursor = 0; kw_ptable_next(state->emulation_usage, &cursor, &item);) {
         if (kw_get64(item.value) <= largest) continue;
         largest = kw_get64(item.value);
         *user = (struct kw_arg){item.key, item.key_len};
@@ -43,29 +44,30 @@ uint64_t kw_recipe_largest_user(const struct kw_meta_state *state, struct kw_arg
     return largest;
 }
 
-struct kw_recipe_usage kw_recipe_usage_of(const struct kw_recipe_run *run) {
-    return (struct kw_recipe_usage){kw_recipe_total_bytes(run->state, &run->head), user_bytes(run->state, &run->user)};
+struct kw_emulation_usage kw_emulation_usage_of(const struct kw_emulation_run *run) {
+    return (struct kw_emulation_usage){kw_emulation_total_bytes(run->state, &run->head),
+                                       user_bytes(run->state, &run->user)};
 }
 
 /* Some libraries, such as Redisson, write a marker key when they release a lock. Releases may use a reserve for it. */
-static bool exceeds(const struct kw_recipe_run *run, uint64_t before, uint64_t after, uint64_t quota) {
-    uint64_t reserve = run->takes ? quota / KW_RECIPE_RESERVE_DIVISOR : 0;
+static bool exceeds(const struct kw_emulation_run *run, uint64_t before, uint64_t after, uint64_t quota) {
+    uint64_t reserve = run->releases ? quota / KW_EMULATION_RESERVE_DIVISOR : 0;
     return after > before && after > quota + reserve;
 }
 
-void kw_recipe_quota_check(struct kw_recipe_run *run, const struct kw_recipe_usage *before,
-                           const struct kw_recipe_usage *quota) {
+void kw_emulation_quota_check(struct kw_emulation_run *run, const struct kw_emulation_usage *before,
+                              const struct kw_emulation_usage *quota) {
     if (run->user.len == 0) return;
-    struct kw_recipe_usage after = kw_recipe_usage_of(run);
+    struct kw_emulation_usage after = kw_emulation_usage_of(run);
     if (exceeds(run, before->user_bytes, after.user_bytes, quota->user_bytes)) {
-        kw_recipe_refuse(run,
-                         "OOM this user's quota of %llu bytes on the lock prefix is used up. No changes were made. "
-                         "Delete keys, or raise 'lock-prefix-user-quota' on the metadata nodes",
-                         (unsigned long long)quota->user_bytes);
+        kw_emulation_reject(run,
+                            "OOM this user's quota of %llu bytes on the lock prefix is used up. No changes were made. "
+                            "Delete keys, or raise 'lock-prefix-user-quota' on the metadata nodes",
+                            (unsigned long long)quota->user_bytes);
     } else if (exceeds(run, before->total_bytes, after.total_bytes, quota->total_bytes)) {
-        kw_recipe_refuse(run,
-                         "OOM the total quota of %llu bytes on the lock prefix is used up. No changes were made. "
-                         "Delete keys, or raise 'lock-prefix-quota' on the metadata nodes",
-                         (unsigned long long)quota->total_bytes);
+        kw_emulation_reject(run,
+                            "OOM the total quota of %llu bytes on the lock prefix is used up. No changes were made. "
+                            "Delete keys, or raise 'lock-prefix-quota' on the metadata nodes",
+                            (unsigned long long)quota->total_bytes);
     }
 }

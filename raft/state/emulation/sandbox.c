@@ -1,9 +1,9 @@
 /*
- * What a script finds: redis.call and its relatives, and those functions of Lua whose results depend on nothing but
- * their arguments. There is no way to an address, to the order of a table in memory, to the patterns of strings (whose
- * time no budget bounds), nor to the environment.
+ * The Lua environment of scripts: the redis.* functions, and the standard functions whose results depend only on their
+ * arguments. Scripts cannot reach addresses, table iteration order, the environment, or string patterns (whose run time
+ * cannot be bounded).
  *
- * Where C leaves it to the machine what a number too large for an integer becomes, the number is refused.
+ * Numbers whose conversion to an integer would be platform-dependent in C are rejected.
  */
 #include <lauxlib.h>
 #include <limits.h>
@@ -18,7 +18,7 @@
 #include "raft/state/emulation/internal.h"
 
 enum {
-    CALL_STEPS = 100,    /* a word of a command, in the budget of its script */
+    CALL_STEPS = 100,    /* steps charged per command argument */
     BYTE_WORK = 4,       /* work units (meter.c) to process one byte */
     NUMBER_WORK = 1000,  /* to convert a number to text */
     FORMAT_WORK = 20000, /* for one conversion of string.format, which can print 400 digits */
@@ -55,7 +55,7 @@ static double int_argument(lua_State *lua, int index, double absent) {
 static double cost_bytes(lua_State *lua) {
     double bytes = 0;
     for (int i = lua_gettop(lua); i > 0; i--) bytes += string_length(lua, i);
-    return bytes * BYTE_WORK + kw_recipe_access_work(lua);
+    return bytes * BYTE_WORK + kw_emulation_access_work(lua);
 }
 
 static double cost_format(lua_State *lua) {
@@ -66,21 +66,21 @@ static double cost_rep(lua_State *lua) {
     return (string_length(lua, 1) + 4) * BYTE_WORK * int_argument(lua, 2, 0);
 }
 
-/* The number of elements between the optional arguments at `index` and `index + 1`. */
+/* Returns the number of elements between the optional arguments at `index` and `index + 1`. */
 static double range_length(lua_State *lua, int index) {
     return int_argument(lua, index + 1, table_length(lua)) - int_argument(lua, index, 1) + 1;
 }
 
 static double cost_unpack(lua_State *lua) {
-    return range_length(lua, 2) * kw_recipe_access_work(lua);
+    return range_length(lua, 2) * kw_emulation_access_work(lua);
 }
 
 /* Reads the elements to add up their lengths, but only while the total is affordable. */
 static double cost_concat(lua_State *lua) {
     double first = int_argument(lua, 3, 1), count = range_length(lua, 3);
-    double work = count * (2 * kw_recipe_access_work(lua) + NUMBER_WORK + string_length(lua, 2) * BYTE_WORK);
+    double work = count * (2 * kw_emulation_access_work(lua) + NUMBER_WORK + string_length(lua, 2) * BYTE_WORK);
     if (!lua_istable(lua, 1)) return 0;
-    for (int i = 0; work <= KW_RECIPE_WORK_MAX && i < count; i++) {
+    for (int i = 0; work <= KW_EMULATION_WORK_MAX && i < count; i++) {
         lua_rawgeti(lua, 1, (int)(first + i));
         work += string_length(lua, -1) * BYTE_WORK;
         lua_pop(lua, 1);
@@ -91,22 +91,22 @@ static double cost_concat(lua_State *lua) {
 /* Moves every index from the position to the end of the table, even if the position is negative. */
 static double cost_shift(lua_State *lua) {
     double length = table_length(lua);
-    return (length - int_argument(lua, 2, length) + 1) * 2 * kw_recipe_access_work(lua);
+    return (length - int_argument(lua, 2, length) + 1) * 2 * kw_emulation_access_work(lua);
 }
 
 static double cost_insert(lua_State *lua) {
     return lua_gettop(lua) > 2 ? cost_shift(lua) : 0;
 }
 
-/* ---- Lua's own functions ---- */
+/* ---- standard library functions ---- */
 
 /* Scripts can call only the functions in this table, and each one needs a cost rule. */
-static const struct borrowed {
+static const struct builtin {
     const char *library; /* NULL: a global name */
     const char *name;
-    double least_beyond; /* the first number that is too large; 0: any will do */
+    double arg_limit; /* exclusive bound on numeric arguments; 0: none */
     cost_rule *cost;
-} borrowed[] = {
+} builtins[] = {
     {NULL, "assert", 0, cost_constant},    {NULL, "error", 1e9, cost_bytes},    {NULL, "ipairs", 0, cost_constant},
     {NULL, "select", 1e9, cost_constant},  {NULL, "tonumber", 0, cost_bytes},   {NULL, "type", 0, cost_constant},
     {NULL, "unpack", 1e9, cost_unpack},    {"math", "abs", 0, cost_bytes},      {"math", "ceil", 0, cost_bytes},
@@ -117,15 +117,15 @@ static const struct borrowed {
     {"table", "concat", 1e9, cost_concat}, {"table", "insert", 0, cost_insert}, {"table", "remove", 1e9, cost_shift},
 };
 
-/* The function runs in the frame of this one, so that its errors name the script's line. */
+/* Checks and charges a call. The function runs in this frame, so that its errors report the script's line. */
 static int guarded(lua_State *lua) {
-    const struct borrowed *row = &borrowed[lua_tointeger(lua, lua_upvalueindex(2))];
-    double beyond = row->least_beyond;
-    for (int i = 1; beyond > 0 && i <= lua_gettop(lua); i++) {
+    const struct builtin *row = &builtins[lua_tointeger(lua, lua_upvalueindex(2))];
+    double bound = row->arg_limit;
+    for (int i = 1; bound > 0 && i <= lua_gettop(lua); i++) {
         double number = lua_type(lua, i) == LUA_TNUMBER ? lua_tonumber(lua, i) : 0;
-        if (!(number > -beyond && number < beyond)) return luaL_argerror(lua, i, "number out of range");
+        if (!(number > -bound && number < bound)) return luaL_argerror(lua, i, "number out of range");
     }
-    kw_recipe_script_charge(lua, row->cost(lua));
+    kw_emulation_script_charge(lua, row->cost(lua));
     return lua_tocfunction(lua, lua_upvalueindex(1))(lua);
 }
 
@@ -135,14 +135,14 @@ static void open_library(lua_State *lua, lua_CFunction open, const char *name) {
     lua_call(lua, 1, 0);
 }
 
-/* Copies one function from where Lua keeps it to the table on the top. */
-static void borrow(lua_State *lua, const struct borrowed *row) {
+/* Copies one standard function into the table on top of the stack. */
+static void import_builtin(lua_State *lua, const struct builtin *row) {
     lua_pushvalue(lua, LUA_GLOBALSINDEX);
     if (row->library) lua_getfield(lua, -1, row->library);
     lua_getfield(lua, -1, row->name);
     KW_ASSERT(row->cost);
-    if (row->least_beyond > 0 || (row->cost != cost_constant && kw_recipe_script_of(lua)->run->metered)) {
-        lua_pushinteger(lua, row - borrowed);
+    if (row->arg_limit > 0 || (row->cost != cost_constant && kw_emulation_script_of(lua)->run->metered)) {
+        lua_pushinteger(lua, row - builtins);
         lua_pushcclosure(lua, guarded, 2);
     }
     lua_replace(lua, row->library ? -3 : -2);
@@ -150,10 +150,10 @@ static void borrow(lua_State *lua, const struct borrowed *row) {
     lua_setfield(lua, -2, row->name);
 }
 
-/* Instead of Lua's own, which shows addresses. */
+/* Replaces the standard tostring, which reveals addresses. */
 static int to_string(lua_State *lua) {
     luaL_checkany(lua, 1);
-    kw_recipe_script_charge(lua, NUMBER_WORK);
+    kw_emulation_script_charge(lua, NUMBER_WORK);
     const char *text = lua_tostring(lua, 1);
     size_t len = text ? lua_objlen(lua, 1) : 0;
     if (lua_isboolean(lua, 1)) text = lua_toboolean(lua, 1) ? "true" : "false";
@@ -162,12 +162,12 @@ static int to_string(lua_State *lua) {
     return 1;
 }
 
-/* As in Redis: what was raised as {err = text} arrives as the text. */
+/* As in Redis, an error raised as {err = text} is returned as the text. */
 static int protected_call(lua_State *lua) {
     luaL_checkany(lua, 1);
     bool ok = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0) == 0;
-    kw_recipe_script_charge(lua, ok ? 0 : ERROR_WORK + kw_recipe_access_work(lua));
-    kw_recipe_script_spend(lua, 0);
+    kw_emulation_script_charge(lua, ok ? 0 : ERROR_WORK + kw_emulation_access_work(lua));
+    kw_emulation_script_spend(lua, 0);
     if (!ok && lua_istable(lua, -1)) {
         lua_getfield(lua, -1, "err");
         if (lua_isstring(lua, -1))
@@ -182,40 +182,40 @@ static int protected_call(lua_State *lua) {
 
 /* ---- redis.* ---- */
 
-/* The words of a command; numbers become text with all their digits. NULL: one is neither text nor number. */
-static struct kw_arg *read_words(lua_State *lua, int count) {
+/* Collects a command's arguments, formatting numbers at full precision. Returns NULL for any other nonstring. */
+static struct kw_arg *read_args(lua_State *lua, int count) {
     char text[32];
-    struct kw_arg *words = lua_newuserdata(lua, sizeof(*words) * (size_t)count);
+    struct kw_arg *argv = lua_newuserdata(lua, sizeof(*argv) * (size_t)count);
     for (int i = 1; i <= count; i++) {
         if (lua_type(lua, i) == LUA_TNUMBER) {
-            kw_recipe_script_charge(lua, NUMBER_WORK + kw_recipe_access_work(lua));
+            kw_emulation_script_charge(lua, NUMBER_WORK + kw_emulation_access_work(lua));
             snprintf(text, sizeof(text), "%.17g", lua_tonumber(lua, i));
             lua_pushstring(lua, text);
             lua_replace(lua, i);
         }
-        words[i - 1].data = lua_tolstring(lua, i, &words[i - 1].len);
-        if (!words[i - 1].data) return NULL;
+        argv[i - 1].data = lua_tolstring(lua, i, &argv[i - 1].len);
+        if (!argv[i - 1].data) return NULL;
     }
-    return words;
+    return argv;
 }
 
 /* Pushes the reply, which may be an error. */
 static void run_command(lua_State *lua) {
     static const char none[] = "Please specify at least one argument for this redis lib call";
     static const char wrong[] = "Lua redis lib command arguments must be strings or integers";
-    struct kw_recipe_script *script = kw_recipe_script_of(lua);
+    struct kw_emulation_script *script = kw_emulation_script_of(lua);
     int count = lua_gettop(lua);
-    struct kw_arg *words = count > 0 ? read_words(lua, count) : NULL;
-    if (!words) {
+    struct kw_arg *argv = count > 0 ? read_args(lua, count) : NULL;
+    if (!argv) {
         const char *why = count > 0 ? wrong : none;
-        kw_recipe_push_error(lua, why, strlen(why));
+        kw_emulation_push_error(lua, why, strlen(why));
         return;
     }
-    kw_recipe_script_spend(lua, (long)CALL_STEPS * count);
+    kw_emulation_script_spend(lua, (long)CALL_STEPS * count);
     kw_str_clear(&script->reply);
-    kw_recipe_perform(script->run, words, (unsigned)count, &script->reply);
-    kw_recipe_script_spend(lua, 0);
-    kw_recipe_push_reply(lua, &script->reply);
+    kw_emulation_execute(script->run, argv, (unsigned)count, &script->reply);
+    kw_emulation_script_spend(lua, 0);
+    kw_emulation_push_reply(lua, &script->reply);
 }
 
 static int redis_pcall(lua_State *lua) {
@@ -241,7 +241,7 @@ static int redis_error_reply(lua_State *lua) {
         lua_insert(lua, 1);
         lua_concat(lua, 2);
     }
-    kw_recipe_push_error(lua, ok ? lua_tostring(lua, 1) : wrong, ok ? lua_objlen(lua, 1) : strlen(wrong));
+    kw_emulation_push_error(lua, ok ? lua_tostring(lua, 1) : wrong, ok ? lua_objlen(lua, 1) : strlen(wrong));
     return 1;
 }
 
@@ -257,7 +257,7 @@ static int redis_sha1hex(lua_State *lua) {
     char sha1[KW_SHA1_HEX + 1];
     size_t len;
     const char *text = luaL_checklstring(lua, 1, &len);
-    kw_recipe_script_charge(lua, NUMBER_WORK + cost_bytes(lua));
+    kw_emulation_script_charge(lua, NUMBER_WORK + cost_bytes(lua));
     kw_sha1_hex(text, len, sha1);
     lua_pushstring(lua, sha1);
     return 1;
@@ -278,7 +278,7 @@ static const luaL_Reg redis_functions[] = {
     {NULL, NULL},
 };
 
-/* ---- the tables ---- */
+/* ---- environment tables ---- */
 
 static int on_write(lua_State *lua) {
     return luaL_error(lua, "Attempt to modify a readonly table");
@@ -289,25 +289,25 @@ static int on_missing(lua_State *lua) {
     return luaL_error(lua, "Script attempted to access nonexistent global variable '%s'", name ? name : "?");
 }
 
-/* Has the empty table at `shown` show what is in the table on the top, which is popped, and refuse writes. */
-static void show(lua_State *lua, int shown) {
+/* Pops a table and makes the empty table at `proxy` a read-only view of it. */
+static void make_read_only(lua_State *lua, int proxy) {
     lua_createtable(lua, 0, 2);
     lua_insert(lua, -2);
     lua_setfield(lua, -2, "__index");
     lua_pushcfunction(lua, on_write);
     lua_setfield(lua, -2, "__newindex");
-    lua_setmetatable(lua, shown);
+    lua_setmetatable(lua, proxy);
 }
 
-/* Adds the table on the top, which is popped, to that at `names`: readable only. */
+/* Pops a table and adds it to the table at `names` as a read-only library. */
 static void add_library(lua_State *lua, int names, const char *name) {
     lua_newtable(lua);
     lua_insert(lua, -2);
-    show(lua, lua_gettop(lua) - 1);
+    make_read_only(lua, lua_gettop(lua) - 1);
     lua_setfield(lua, names, name);
 }
 
-/* Methods of strings, ("x"):rep(3), are those of the library that is shown. */
+/* Resolves string methods, such as ("x"):rep(3), through the sandboxed string library. */
 static void set_methods(lua_State *lua, int names) {
     lua_pushliteral(lua, "");
     lua_createtable(lua, 0, 1);
@@ -317,7 +317,7 @@ static void set_methods(lua_State *lua, int names) {
     lua_pop(lua, 1);
 }
 
-void kw_recipe_sandbox_push(struct lua_State *lua) {
+void kw_emulation_sandbox_push(struct lua_State *lua) {
     static const char *const libraries[] = {"math", "string", "table"};
     open_library(lua, luaopen_base, "");
     open_library(lua, luaopen_math, LUA_MATHLIBNAME);
@@ -327,13 +327,14 @@ void kw_recipe_sandbox_push(struct lua_State *lua) {
     int names = lua_gettop(lua);
     for (size_t lib = 0; lib < KW_ARRAY_LEN(libraries); lib++) {
         lua_newtable(lua);
-        for (size_t i = 0; i < KW_ARRAY_LEN(borrowed); i++) {
-            if (borrowed[i].library && strcmp(borrowed[i].library, libraries[lib]) == 0) borrow(lua, &borrowed[i]);
+        for (size_t i = 0; i < KW_ARRAY_LEN(builtins); i++) {
+            if (builtins[i].library && strcmp(builtins[i].library, libraries[lib]) == 0)
+                import_builtin(lua, &builtins[i]);
         }
         add_library(lua, names, libraries[lib]);
     }
-    for (size_t i = 0; i < KW_ARRAY_LEN(borrowed); i++) {
-        if (!borrowed[i].library) borrow(lua, &borrowed[i]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(builtins); i++) {
+        if (!builtins[i].library) import_builtin(lua, &builtins[i]);
     }
     lua_newtable(lua);
     luaL_register(lua, NULL, redis_functions);
@@ -345,11 +346,11 @@ void kw_recipe_sandbox_push(struct lua_State *lua) {
     set_methods(lua, names);
 }
 
-void kw_recipe_sandbox_lock(struct lua_State *lua, int env, int names) {
+void kw_emulation_sandbox_lock(struct lua_State *lua, int env, int names) {
     lua_createtable(lua, 0, 1);
     lua_pushcfunction(lua, on_missing);
     lua_setfield(lua, -2, "__index");
     lua_setmetatable(lua, names);
     lua_pushvalue(lua, names);
-    show(lua, env);
+    make_read_only(lua, env);
 }

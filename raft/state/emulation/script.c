@@ -1,13 +1,11 @@
 /*
- * EVAL and EVALSHA. Each run has a Lua 5.1 of its own, from its first allocation on, so that nothing of earlier runs
- * can make a difference: neither what they left, nor when memory is collected.
+ * EVAL and EVALSHA. Each run gets a fresh Lua 5.1 state, so earlier runs can affect neither its values nor the timing
+ * of garbage collection.
  *
- * The happy path: the text is compiled, the function runs in the sandbox (sandbox.c), and what it returns becomes the
- * reply (convert.c).
+ * The script is compiled and runs in the sandbox (sandbox.c). Its return value becomes the reply (convert.c).
  *
- * A script has a budget of work (meter.c) and of memory. When it is used up, when a command is refused, and when a look
- * comes to the first change, the script ends: a hook raises an error at each further instruction, which no pcall can
- * hold.
+ * A script is aborted when it exhausts its work (meter.c) or memory budget, when a command is rejected, or when a dry
+ * run reaches its first write. A hook then raises an error on every instruction, so pcall cannot suppress it.
  */
 #include <lauxlib.h>
 #include <lua.h>
@@ -19,19 +17,19 @@
 #include "raft/state/emulation/internal.h"
 
 enum {
-    STEPS_MAX = 50000,     /* instructions; the only limit on work below KW_RECIPE_LIMITS_LEVEL */
+    STEPS_MAX = 50000,     /* instructions; the only limit on work below KW_EMULATION_LIMITS_LEVEL */
     ALLOCATION_WORK = 100, /* work units, including the garbage collection that follows */
     HOOK_STEPS = 100,
-    BLOCK_MAX = 256 * 1024, /* bytes of one string or table */
+    BLOCK_MAX = 256 * 1024, /* largest string or table, in bytes */
     USED_MAX = 1024 * 1024,
-    TOTAL_MAX = 16 * 1024 * 1024, /* ever asked for */
-    TOUCH_EVERY = 65536,          /* versions, after which the use of a text is noted again */
+    TOTAL_MAX = 16 * 1024 * 1024, /* cumulative allocations */
+    TOUCH_EVERY = 65536,          /* versions between updates of a script's LRU position */
 };
 
-/* ---- the budget ---- */
+/* ---- budget ---- */
 
 static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
-    struct kw_recipe_script *script = ctx;
+    struct kw_emulation_script *script = ctx;
     bool metered = script->run->metered;
     if (size == 0) {
         script->used -= old_size;
@@ -44,10 +42,10 @@ static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
     script->run->work += ALLOCATION_WORK + size / 2; /* checked before the next instruction */
     script->used += size - old_size;
     script->total += more > 0 ? size : 0;
-    return metered ? kw_recipe_arena_resize(&script->arena_bytes, old, old_size, size) : kw_realloc(old, size);
+    return metered ? kw_emulation_arena_resize(&script->arena_bytes, old, old_size, size) : kw_realloc(old, size);
 }
 
-struct kw_recipe_script *kw_recipe_script_of(struct lua_State *lua) {
+struct kw_emulation_script *kw_emulation_script_of(struct lua_State *lua) {
     void *script;
     lua_getallocf(lua, &script);
     return script;
@@ -55,60 +53,60 @@ struct kw_recipe_script *kw_recipe_script_of(struct lua_State *lua) {
 
 static void on_steps(lua_State *lua, lua_Debug *at) {
     (void)at;
-    kw_recipe_script_spend(lua, HOOK_STEPS);
+    kw_emulation_script_spend(lua, HOOK_STEPS);
 }
 
-void kw_recipe_script_spend(struct lua_State *lua, long steps) {
-    struct kw_recipe_script *script = kw_recipe_script_of(lua);
-    struct kw_recipe_run *run = script->run;
+void kw_emulation_script_spend(struct lua_State *lua, long steps) {
+    struct kw_emulation_script *script = kw_emulation_script_of(lua);
+    struct kw_emulation_run *run = script->run;
     if (!run->metered) script->steps -= steps;
     if (script->steps < 0)
-        kw_recipe_refuse(run, "ERR a script on the lock prefix exceeded the execution limit and was aborted");
-    script->over = script->over || run->refusal.len > 0 || (!run->to && run->changes);
-    if (!script->over) return;
+        kw_emulation_reject(run, "ERR a script on the lock prefix exceeded the execution limit and was aborted");
+    script->aborted = script->aborted || run->rejection.len > 0 || (!run->writable && run->changes);
+    if (!script->aborted) return;
     lua_sethook(lua, on_steps, LUA_MASKCOUNT, 1);
     luaL_error(lua, "ended");
 }
 
-/* ---- texts ---- */
+/* ---- script cache ---- */
 
-static bool find_text(const struct kw_meta_state *state, const char *sha1, struct kw_ptable_item *item) {
-    return kw_ptable_get(state->tables[KW_META_RECIPE_SCRIPTS], sha1, KW_SHA1_HEX, item);
+static bool find_script(const struct kw_meta_state *state, const char *sha1, struct kw_ptable_item *item) {
+    return kw_ptable_get(state->tables[KW_META_EMULATION_SCRIPTS], sha1, KW_SHA1_HEX, item);
 }
 
-/* Makes room for one more: the text whose use was noted the longest ago leaves. */
-static void make_room(struct kw_ptable *texts) {
+/* Evicts the least recently used script if the cache is full. */
+static void evict_if_full(struct kw_ptable *scripts) {
     struct kw_ptable_item item, oldest = {.version = UINT64_MAX};
     char sha1[KW_SHA1_HEX];
-    if (kw_ptable_count(texts) < KW_RECIPE_SCRIPTS_MAX) return;
-    for (uint64_t cursor = 0; kw_ptable_next(texts, &cursor, &item);) {
+    if (kw_ptable_count(scripts) < KW_EMULATION_SCRIPTS_MAX) return;
+    for (uint64_t cursor = 0; kw_ptable_next(scripts, &cursor, &item);) {
         if (item.version < oldest.version) oldest = item;
     }
-    if (!oldest.key) return; /* the table is full, so there is one */
+    if (!oldest.key) return; /* unreachable: the table is full */
     memcpy(sha1, oldest.key, sizeof(sha1));
-    kw_ptable_delete(texts, sha1, sizeof(sha1));
+    kw_ptable_delete(scripts, sha1, sizeof(sha1));
 }
 
-/* Every member keeps the text, so that EVALSHA finds it. */
-static void remember_text(const struct kw_recipe_script *script) {
-    struct kw_recipe_run *run = script->run;
+/* Caches the script on every member, for EVALSHA. */
+static void cache_script(const struct kw_emulation_script *script) {
+    struct kw_emulation_run *run = script->run;
     struct kw_ptable_item item;
-    bool there = find_text(run->state, script->sha1, &item);
-    if (there && item.version + TOUCH_EVERY > run->state->clock) return;
-    run->changes = run->changes || !there;
-    if (!run->to) return;
-    struct kw_ptable *texts = run->to->tables[KW_META_RECIPE_SCRIPTS];
-    struct kw_str *copy = &run->to->scratch;
+    bool found = find_script(run->state, script->sha1, &item);
+    if (found && item.version + TOUCH_EVERY > run->state->clock) return;
+    run->changes = run->changes || !found;
+    if (!run->writable) return;
+    struct kw_ptable *scripts = run->writable->tables[KW_META_EMULATION_SCRIPTS];
+    struct kw_str *copy = &run->writable->scratch;
     kw_str_clear(copy);
     kw_str_append(copy, script->text.data, script->text.len);
-    if (!there) make_room(texts);
-    kw_ptable_put(texts, script->sha1, KW_SHA1_HEX, copy->data ? copy->data : "", copy->len,
-                  kw_meta_next_version(run->to));
+    if (!found) evict_if_full(scripts);
+    kw_ptable_put(scripts, script->sha1, KW_SHA1_HEX, copy->data ? copy->data : "", copy->len,
+                  kw_meta_next_version(run->writable));
 }
 
 /* ---- compiling ---- */
 
-/* "#!lua flags=..." on the first line is for Redis; its end stays, so that lines keep their numbers. */
+/* Strips a "#!lua flags=..." line. The newline stays, to preserve line numbers. */
 static struct kw_arg without_shebang(const struct kw_arg *text) {
     if (text->len < 2 || memcmp(text->data, "#!", 2) != 0) return *text;
     const char *end = memchr(text->data, '\n', text->len);
@@ -124,14 +122,13 @@ static const char *read_text(lua_State *lua, void *ctx, size_t *len) {
     return *len ? text->data : NULL;
 }
 
-/* Pushes the script as a function whose global names are those of the table at `env`. False after an error was written.
- */
-static bool compile(lua_State *lua, struct kw_recipe_script *script, int env) {
+/* Pushes the compiled script, with the table at `env` as its globals. Returns false after writing an error. */
+static bool compile(lua_State *lua, struct kw_emulation_script *script, int env) {
     struct kw_arg text = without_shebang(&script->text);
-    kw_recipe_charge_source(lua, &text);
-    bool compiled_before = text.len > 0 && text.data[0] == LUA_SIGNATURE[0]; /* bytes that could do anything */
-    if (compiled_before || lua_load(lua, read_text, &text, "@user_script") != 0) {
-        const char *why = compiled_before ? "the script is not source text" : lua_tostring(lua, -1);
+    kw_emulation_charge_source(lua, &text);
+    bool is_bytecode = text.len > 0 && text.data[0] == LUA_SIGNATURE[0]; /* bytecode is unsafe */
+    if (is_bytecode || lua_load(lua, read_text, &text, "@user_script") != 0) {
+        const char *why = is_bytecode ? "the script is not source text" : lua_tostring(lua, -1);
         kw_str_resp_error(script->out, "ERR Error compiling script (new function): %s", why);
         return false;
     }
@@ -142,18 +139,18 @@ static bool compile(lua_State *lua, struct kw_recipe_script *script, int env) {
 
 /* ---- running ---- */
 
-/* What the script was doing when it failed: " script: SHA1, on @user_script:LINE." */
-static void push_place(lua_State *lua) {
+/* Pushes the error location: " script: SHA1, on @user_script:LINE." */
+static void push_location(lua_State *lua) {
     lua_Debug at;
     bool known = lua_getstack(lua, 1, &at) && lua_getinfo(lua, "Sl", &at);
     if (known && strcmp(at.what, "C") == 0) known = lua_getstack(lua, 2, &at) && lua_getinfo(lua, "Sl", &at);
     if (known)
-        lua_pushfstring(lua, " script: %s, on %s:%d.", kw_recipe_script_of(lua)->sha1, at.source, at.currentline);
+        lua_pushfstring(lua, " script: %s, on %s:%d.", kw_emulation_script_of(lua)->sha1, at.source, at.currentline);
     else
         lua_pushliteral(lua, "");
 }
 
-/* Turns what was raised into the text of the error. */
+/* Converts the raised value to an error message. */
 static int on_error(lua_State *lua) {
     lua_settop(lua, 1);
     if (lua_istable(lua, 1)) {
@@ -164,51 +161,51 @@ static int on_error(lua_State *lua) {
         if (!text) text = lua_isboolean(lua, 1) ? (lua_toboolean(lua, 1) ? "true" : "false") : luaL_typename(lua, 1);
         lua_pushfstring(lua, "ERR %s", text);
     }
-    push_place(lua);
+    push_location(lua);
     lua_concat(lua, 2);
     return 1;
 }
 
-static void push_words(lua_State *lua, const struct kw_arg *words, unsigned count) {
+static void push_args(lua_State *lua, const struct kw_arg *argv, unsigned count) {
     lua_createtable(lua, (int)count, 0);
     for (unsigned i = 0; i < count; i++) {
-        kw_recipe_script_charge(lua, 4.0 * i); /* the words can collide in Lua's string table */
-        lua_pushlstring(lua, words[i].data, words[i].len);
+        kw_emulation_script_charge(lua, 4.0 * i); /* arguments can collide in Lua's string table */
+        lua_pushlstring(lua, argv[i].data, argv[i].len);
         lua_rawseti(lua, -2, (int)i + 1);
     }
 }
 
-/* All of it runs protected: an error that is not caught in here is one of memory. */
-static int live(lua_State *lua) {
+/* Runs under lua_cpcall. An error that escapes means that the script was aborted or ran out of memory. */
+static int run_protected(lua_State *lua) {
     enum { SCRIPT = 1, ENV, NAMES, HANDLER };
-    struct kw_recipe_script *script = lua_touserdata(lua, SCRIPT);
+    struct kw_emulation_script *script = lua_touserdata(lua, SCRIPT);
     lua_newtable(lua);
-    kw_recipe_sandbox_push(lua);
+    kw_emulation_sandbox_push(lua);
     size_t before = script->total;
-    push_words(lua, script->keys, script->key_count);
+    push_args(lua, script->keys, script->key_count);
     lua_setfield(lua, NAMES, "KEYS");
-    push_words(lua, script->args, script->arg_count);
+    push_args(lua, script->args, script->arg_count);
     lua_setfield(lua, NAMES, "ARGV");
     size_t argument_bytes = script->total - before;
     lua_pushcfunction(lua, on_error);
     lua_sethook(lua, on_steps, LUA_MASKCOUNT, HOOK_STEPS);
     if (!compile(lua, script, ENV)) return 0;
-    remember_text(script);
-    kw_recipe_sandbox_lock(lua, ENV, NAMES);
-    if (script->run->metered) kw_recipe_meter_start(lua, argument_bytes);
+    cache_script(script);
+    kw_emulation_sandbox_lock(lua, ENV, NAMES);
+    if (script->run->metered) kw_emulation_meter_start(lua, argument_bytes);
     int failed = lua_pcall(lua, 0, 1, HANDLER);
     if (failed == LUA_ERRRUN) {
         kw_str_resp_error(script->out, "%s", lua_tostring(lua, -1));
     } else if (failed) {
         luaL_error(lua, "memory");
-    } else if (!kw_recipe_write_reply(lua, script->out)) {
-        kw_recipe_refuse(script->run, "ERR the reply of a script on the lock prefix is limited to %d bytes",
-                         KW_RECIPE_REPLY_MAX);
+    } else if (!kw_emulation_write_reply(lua, script->out)) {
+        kw_emulation_reject(script->run, "ERR the reply of a script on the lock prefix is limited to %d bytes",
+                            KW_EMULATION_REPLY_MAX);
     }
     return 0;
 }
 
-static void run_script(struct kw_recipe_run *run, struct kw_recipe_script *script, struct kw_str *out) {
+static void run_script(struct kw_emulation_run *run, struct kw_emulation_script *script, struct kw_str *out) {
     size_t start = out->len;
     script->run = run;
     script->out = out;
@@ -216,51 +213,51 @@ static void run_script(struct kw_recipe_run *run, struct kw_recipe_script *scrip
     run->scripted = true;
     lua_State *lua = lua_newstate(allocate, script);
     KW_ASSERT(lua);
-    int failed = lua_cpcall(lua, live, script);
-    if (failed && !script->over)
-        kw_recipe_refuse(run, "ERR a script on the lock prefix exceeded the memory limit and was aborted");
+    int failed = lua_cpcall(lua, run_protected, script);
+    if (failed && !script->aborted)
+        kw_emulation_reject(run, "ERR a script on the lock prefix exceeded the memory limit and was aborted");
     lua_close(lua);
     kw_str_deinit(&script->reply);
-    if (run->refusal.len > 0) out->len = start;
+    if (run->rejection.len > 0) out->len = start;
 }
 
-/* ---- the commands ---- */
+/* ---- commands ---- */
 
-static bool read_keys(struct kw_recipe_script *script, const struct kw_recipe_call *call) {
+static bool read_keys(struct kw_emulation_script *script, const struct kw_emulation_call *call) {
     long long keys;
-    if (!kw_recipe_int(call, 2, &keys)) return false;
-    if (keys < 0 || keys > (long long)call->count - 3) {
+    if (!kw_emulation_parse_int(call, 2, &keys)) return false;
+    if (keys < 0 || keys > (long long)call->argc - 3) {
         kw_str_resp_error(call->out, "ERR Number of keys can't be %s",
                           keys < 0 ? "negative" : "greater than number of args");
         return false;
     }
-    script->keys = call->words + 3;
+    script->keys = call->argv + 3;
     script->key_count = (unsigned)keys;
     script->args = script->keys + keys;
-    script->arg_count = call->count - 3 - (unsigned)keys;
+    script->arg_count = call->argc - 3 - (unsigned)keys;
     return true;
 }
 
-void kw_recipe_eval(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    struct kw_recipe_script script = {.text = call->words[1]};
+void kw_emulation_eval(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
+    struct kw_emulation_script script = {.text = call->argv[1]};
     if (!read_keys(&script, call)) return;
-    if (script.text.len > KW_RECIPE_VALUE_MAX) {
-        kw_recipe_refuse(run, "ERR a script on the lock prefix is limited to %d bytes", KW_RECIPE_VALUE_MAX);
+    if (script.text.len > KW_EMULATION_VALUE_MAX) {
+        kw_emulation_reject(run, "ERR a script on the lock prefix is limited to %d bytes", KW_EMULATION_VALUE_MAX);
         return;
     }
     kw_sha1_hex(script.text.data, script.text.len, script.sha1);
     run_script(run, &script, call->out);
 }
 
-void kw_recipe_evalsha(struct kw_recipe_run *run, const struct kw_recipe_call *call) {
-    struct kw_recipe_script script = {0};
+void kw_emulation_evalsha(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
+    struct kw_emulation_script script = {0};
     struct kw_ptable_item item;
     if (!read_keys(&script, call)) return;
-    for (size_t i = 0; i < call->words[1].len && i < KW_SHA1_HEX; i++) {
-        char c = call->words[1].data[i];
+    for (size_t i = 0; i < call->argv[1].len && i < KW_SHA1_HEX; i++) {
+        char c = call->argv[1].data[i];
         script.sha1[i] = (char)(c >= 'A' && c <= 'F' ? c + ('a' - 'A') : c);
     }
-    if (call->words[1].len != KW_SHA1_HEX || !find_text(run->state, script.sha1, &item)) {
+    if (call->argv[1].len != KW_SHA1_HEX || !find_script(run->state, script.sha1, &item)) {
         kw_str_resp_error(call->out, "NOSCRIPT No matching script. Please use EVAL.");
         return;
     }

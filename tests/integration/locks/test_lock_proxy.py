@@ -451,7 +451,7 @@ class Tagged(LockProxyTest):
         self.c.ok("LOCK", "RELEASE", "v", "OWNER", "a")
         c.send(harness.encode(2, "LOCK", "ACQUIRE", "v", "OWNER", "b", "PX", LONG) + harness.encode(2))
         self.assertEqual(self.reply(c), [2, b"LEFT"])
-        # The bound must stay below the 2 s for which a disconnected client keeps its grant (KW_LEASES_RETURN_MS).
+        # The bound must stay below the 2 s for which a disconnected client keeps its grant (KW_LEASES_GRACE_MS).
         wait_until(lambda: self.info("v") is None, 1.5, "the grant to be withdrawn immediately")
 
     def test_rejects_invalid_requests(self):
@@ -525,7 +525,7 @@ class Failures(LockProxyTest):
         old = self.meta.leader()
         old.kill()
         self.meta.wait_leader(other_than=old)
-        time.sleep(2.5)  # longer than a waiter's grace period (KW_LEASES_RETURN_MS)
+        time.sleep(2.5)  # longer than a waiter's grace period (KW_LEASES_GRACE_MS)
         self.assertEqual([claim["owner"] for claim in self.info("kept")["queue"]], ["o%d" % i for i in range(5)])
         self.c.ok("LOCK", "RELEASE", "kept", "OWNER", "ann")
         for i, client in enumerate(clients):
@@ -565,7 +565,7 @@ class Failures(LockProxyTest):
         with Client(proxy.port) as c:
             token = c.ok("LOCK", "ACQUIRE", "kept on", "OWNER", "ann", "PX", LONG)
             harness.stop_process(proxy.proc)
-        # Wait for longer than a withdrawal takes (KW_LEASES_RETURN_MS). LOCK CHECK comes later, because it would prevent one.
+        # Wait for longer than a withdrawal takes (KW_LEASES_GRACE_MS). LOCK CHECK comes later, because it would prevent one.
         self.assertIsNone(self.c("LOCK", "ACQUIRE", "kept on", "OWNER", "bob", "PX", LONG, "WAIT", 2500))
         self.assertEqual(self.c("LOCK", "CHECK", "kept on", "OWNER", "ann"), token)
         self.assertEqual(self.c("LOCK", "RENEW", "kept on", "OWNER", "ann", "PX", 100), 1)

@@ -123,7 +123,7 @@ class Locks(LockTest):
         reconnected = self.raw()
         gone.close()
         reconnected.cmd("LOCK", "ACQUIRE", *args)
-        time.sleep(2.5)  # outlasts the grace period (KW_LEASES_RETURN_MS); the queue must not change
+        time.sleep(2.5)  # outlasts the grace period (KW_LEASES_GRACE_MS); the queue must not change
         self.assertEqual([claim["owner"] for claim in self.info("b")["queue"]], ["bob", "cat"])
         self.c.ok("LOCK", "RELEASE", "b", "OWNER", "ann")
         self.assertIsInstance(reconnected.read(), int)

@@ -186,7 +186,7 @@ def catalog(table):
 
 
 # Commands that the proxy learns from the nodes but handles locally.
-LEARNED = re.findall(r'^ANSWERED\("(commandlog\|\w+)"', catalog("serve_table.inc"), re.M)
+LEARNED = re.findall(r'^LOCAL\("(commandlog\|\w+)"', catalog("serve_table.inc"), re.M)
 # Commands that only Keyway has.
 KEYWAY_ONLY = re.findall(r'^COMMAND\(\d+, "([\w|]+)".*, OWN\)$', catalog("command_table.inc"), re.M)
 # Container commands have no row.

@@ -1,4 +1,4 @@
-/* base/bind: the words of `bind`, and the sockets that they stand for. */
+/* Parsing of the `bind` directive, and the listening sockets that it opens. */
 #include <errno.h>
 #include <netinet/in.h>
 #include <setjmp.h>
@@ -16,8 +16,8 @@
 #include "base/error.h"
 #include "base/net/bind.h"
 
-/* From a block that is kept for documentation: no machine has it. */
-#define NOWHERE "203.0.113.9"
+/* From a block reserved for documentation (RFC 5737), so no host has it. */
+#define UNASSIGNED "203.0.113.9"
 
 struct opened {
     int fds[KW_BIND_MAX];
@@ -48,7 +48,7 @@ static unsigned port_of(int fd) {
     return ntohs(((struct sockaddr_in *)&at)->sin_port);
 }
 
-/* Whether somebody listens there; host is an IPv4 address in host order, 0 for ::1. */
+/* Returns true if a connection succeeds. `host` is an IPv4 address in host byte order, or 0 for ::1. */
 static bool connects(uint32_t host, unsigned port) {
     struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
     struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons((uint16_t)port)};
@@ -61,7 +61,6 @@ static bool connects(uint32_t host, unsigned port) {
     return err == 0;
 }
 
-/* Not every machine speaks IPv6. */
 static bool has_ipv6(void) {
     struct sockaddr_in6 at = {.sin6_family = AF_INET6, .sin6_addr = in6addr_loopback};
     int fd = socket(AF_INET6, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -71,83 +70,83 @@ static bool has_ipv6(void) {
     return err == 0;
 }
 
-static const uint32_t home = 0x7f000001, neighbour = 0x7f000002;
+static const uint32_t loopback1 = 0x7f000001, loopback2 = 0x7f000002;
 
-static void words_of_a_list(void **state) {
+static void test_parses_entries(void **state) {
     (void)state;
     const char *cursor = "10.0.0.1,-::1  * -";
-    struct kw_bind_host word;
+    struct kw_bind_host entry;
     static const struct {
         const char *host;
         bool optional;
     } want[] = {{"10.0.0.1", false}, {"::1", true}, {"*", false}, {"-", false}};
     for (size_t i = 0; i < KW_ARRAY_LEN(want); i++) {
-        assert_true(kw_bind_next(&cursor, &word));
-        assert_int_equal(word.len, strlen(want[i].host));
-        assert_memory_equal(word.host, want[i].host, word.len);
-        assert_int_equal(word.optional, want[i].optional);
+        assert_true(kw_bind_next(&cursor, &entry));
+        assert_int_equal(entry.len, strlen(want[i].host));
+        assert_memory_equal(entry.host, want[i].host, entry.len);
+        assert_int_equal(entry.optional, want[i].optional);
     }
-    assert_false(kw_bind_next(&cursor, &word));
+    assert_false(kw_bind_next(&cursor, &entry));
 }
 
-static void hosts_that_are_everywhere(void **state) {
+static void test_detects_wildcards(void **state) {
     (void)state;
-    static const char *const everywhere[] = {"*", "::*", "0.0.0.0", "::"};
-    static const char *const somewhere[] = {"", "127.0.0.1", "::1", "*.example", "0.0.0.01"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(everywhere); i++) {
-        assert_true(kw_bind_everywhere(everywhere[i], strlen(everywhere[i])));
+    static const char *const wildcards[] = {"*", "::*", "0.0.0.0", "::"};
+    static const char *const specific[] = {"", "127.0.0.1", "::1", "*.example", "0.0.0.01"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(wildcards); i++) {
+        assert_true(kw_bind_is_wildcard(wildcards[i], strlen(wildcards[i])));
     }
-    for (size_t i = 0; i < KW_ARRAY_LEN(somewhere); i++) {
-        assert_false(kw_bind_everywhere(somewhere[i], strlen(somewhere[i])));
+    for (size_t i = 0; i < KW_ARRAY_LEN(specific); i++) {
+        assert_false(kw_bind_is_wildcard(specific[i], strlen(specific[i])));
     }
 }
 
-static void every_word_is_listened_on(void **state) {
+static void test_listens_on_every_entry(void **state) {
     (void)state;
     struct opened o = open_port("127.0.0.1 127.0.0.2", 0);
     assert_int_equal(o.count, 2);
     unsigned first = port_of(o.fds[0]), second = port_of(o.fds[1]);
-    assert_true(connects(home, first) && connects(neighbour, second));
-    assert_false(connects(neighbour, first));
+    assert_true(connects(loopback1, first) && connects(loopback2, second));
+    assert_false(connects(loopback2, first));
     close_all(&o);
-    assert_false(connects(home, first));
+    assert_false(connects(loopback1, first));
 }
 
-static void a_star_is_every_ipv4_address(void **state) {
+static void test_star_binds_all_ipv4_addresses(void **state) {
     (void)state;
     struct opened o = open_port("*", 0);
     assert_int_equal(o.count, 1);
     unsigned port = port_of(o.fds[0]);
-    assert_true(connects(home, port) && connects(neighbour, port));
+    assert_true(connects(loopback1, port) && connects(loopback2, port));
     assert_false(connects(0, port));
     close_all(&o);
 }
 
-/* The line that redis.conf begins with: whatever there is of both families. */
-static void the_default_of_redis(void **state) {
+/* The default in redis.conf: all available addresses of both families. */
+static void test_accepts_redis_default(void **state) {
     (void)state;
     struct opened o = open_port("* -::*", 0);
     assert_int_equal(o.count, has_ipv6() ? 2 : 1);
-    assert_true(connects(home, port_of(o.fds[0])));
+    assert_true(connects(loopback1, port_of(o.fds[0])));
     if (o.count == 2) {
         assert_true(connects(0, port_of(o.fds[1])));
-        assert_false(connects(home, port_of(o.fds[1])));
+        assert_false(connects(loopback1, port_of(o.fds[1])));
     }
     close_all(&o);
 }
 
-static void a_name_is_each_address_that_it_has(void **state) {
+static void test_host_name_binds_all_its_addresses(void **state) {
     (void)state;
     struct opened o = open_port("localhost", 0);
     assert_true(o.count >= 1);
     for (int i = 0; i < o.count; i++) {
-        assert_true(connects(address_of(o.fds[i]).ss_family == AF_INET ? home : 0, port_of(o.fds[i])));
+        assert_true(connects(address_of(o.fds[i]).ss_family == AF_INET ? loopback1 : 0, port_of(o.fds[i])));
     }
     close_all(&o);
 }
 
-/* By two words, or by a name that the resolver knows twice: one socket, and no complaint about our own. */
-static void an_address_that_is_named_twice(void **state) {
+/* An address that is listed or resolved twice gets one socket and no "address in use" error. */
+static void test_deduplicates_addresses(void **state) {
     (void)state;
     static const char *const binds[] = {"127.0.0.1 127.0.0.1", "127.0.0.1 -127.0.0.1", "* 0.0.0.0", "127.0.0.1,127.1"};
     for (size_t i = 0; i < KW_ARRAY_LEN(binds); i++) {
@@ -162,21 +161,21 @@ static void an_address_that_is_named_twice(void **state) {
     close_all(&both);
 }
 
-static void what_is_optional_may_be_missing(void **state) {
+static void test_skips_missing_optional_address(void **state) {
     (void)state;
-    struct opened o = open_port("-" NOWHERE " 127.0.0.1", 0);
+    struct opened o = open_port("-" UNASSIGNED " 127.0.0.1", 0);
     assert_int_equal(o.count, 1);
     close_all(&o);
-    o = open_port("127.0.0.1 " NOWHERE, 0);
+    o = open_port("127.0.0.1 " UNASSIGNED, 0);
     assert_int_equal(o.count, KW_EIO);
-    assert_string_equal(o.why, "cannot listen on " NOWHERE ":0: Cannot assign requested address");
-    o = open_port("-" NOWHERE, 0);
+    assert_string_equal(o.why, "cannot listen on " UNASSIGNED ":0: Cannot assign requested address");
+    o = open_port("-" UNASSIGNED, 0);
     assert_int_equal(o.count, KW_EINVALID);
     assert_string_equal(o.why, "none of the 'bind' addresses exist on this host");
 }
 
-/* Also an optional address is wanted where the machine has it. */
-static void a_port_that_is_taken(void **state) {
+/* An optional address must still be bindable if the host has it. */
+static void test_fails_if_port_is_in_use(void **state) {
     (void)state;
     static const char *const binds[] = {"127.0.0.2 127.0.0.1", "127.0.0.2 -127.0.0.1"};
     struct opened holder = open_port("127.0.0.1", 0);
@@ -187,18 +186,18 @@ static void a_port_that_is_taken(void **state) {
         struct opened o = open_port(binds[i], port);
         assert_int_equal(o.count, KW_EIO);
         assert_string_equal(o.why, want);
-        assert_false(connects(neighbour, port)); /* what was opened before is closed again */
+        assert_false(connects(loopback2, port)); /* sockets opened earlier are closed again */
     }
     close_all(&holder);
 }
 
-static void lists_that_are_wrong(void **state) {
+static void test_rejects_invalid_lists(void **state) {
     (void)state;
-    char many[17 * 16] = "", lengthy[300];
+    char many[17 * 16] = "", too_long[300];
     size_t len = 0;
     for (int i = 1; i <= 17; i++) len += (size_t)snprintf(many + len, sizeof(many) - len, "127.0.0.%d ", i);
-    memset(lengthy, 'x', sizeof(lengthy));
-    lengthy[sizeof(lengthy) - 1] = '\0';
+    memset(too_long, 'x', sizeof(too_long));
+    too_long[sizeof(too_long) - 1] = '\0';
     const struct {
         const char *bind, *why;
     } cases[] = {
@@ -207,27 +206,22 @@ static void lists_that_are_wrong(void **state) {
         {many, "'bind' has more than 16 addresses"},
         {"127.0.0.1 999.1.1.1", "'bind' address '999.1.1.1': "},
         {"no.such.name.invalid", "'bind' address 'no.such.name.invalid': "},
-        {lengthy, "too long for a host name"},
+        {too_long, "too long for a host name"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct opened o = open_port(cases[i].bind, 0);
         assert_int_equal(o.count, KW_EINVALID);
-        if (!strstr(o.why, cases[i].why)) fail_msg("'%s' in place of '%s'", o.why, cases[i].why);
+        if (!strstr(o.why, cases[i].why)) fail_msg("got '%s', expected '%s'", o.why, cases[i].why);
     }
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(words_of_a_list),
-        cmocka_unit_test(hosts_that_are_everywhere),
-        cmocka_unit_test(every_word_is_listened_on),
-        cmocka_unit_test(a_star_is_every_ipv4_address),
-        cmocka_unit_test(the_default_of_redis),
-        cmocka_unit_test(a_name_is_each_address_that_it_has),
-        cmocka_unit_test(an_address_that_is_named_twice),
-        cmocka_unit_test(what_is_optional_may_be_missing),
-        cmocka_unit_test(a_port_that_is_taken),
-        cmocka_unit_test(lists_that_are_wrong),
+        cmocka_unit_test(test_parses_entries),          cmocka_unit_test(test_detects_wildcards),
+        cmocka_unit_test(test_listens_on_every_entry),  cmocka_unit_test(test_star_binds_all_ipv4_addresses),
+        cmocka_unit_test(test_accepts_redis_default),   cmocka_unit_test(test_host_name_binds_all_its_addresses),
+        cmocka_unit_test(test_deduplicates_addresses),  cmocka_unit_test(test_skips_missing_optional_address),
+        cmocka_unit_test(test_fails_if_port_is_in_use), cmocka_unit_test(test_rejects_invalid_lists),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,8 +1,6 @@
 /*
- * Chunks and queues against the plainest model of them, a byte string: random
- * operations with a printed seed, references and their lifetimes, and a heap
- * that fails at each allocation in turn. kw_pool_free asserts that nothing is
- * left outside, so that every test ends with a check for leaks.
+ * Chunks and queues: reference lifetimes, randomized comparison with a byte string model, and allocation failures.
+ * kw_pool_free asserts that nothing is still in use, so every test ends with a leak check.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,7 +17,7 @@
 #include "base/error.h"
 #include "base/str.h"
 
-/* The queue's links, counts and content, against the bytes that it should hold. */
+/* Checks the queue's invariants, and that it contains exactly `bytes`. */
 static void assert_holds(const struct kw_outq *q, const void *bytes, size_t len) {
     const char *want = bytes;
     size_t at = 0;
@@ -63,20 +61,20 @@ static void test_copies_are_contiguous_and_share_a_chunk(void **state KW_UNUSED)
     kw_pool_free(pool);
 }
 
-static void test_a_chunk_filled_by_another_is_not_written_into(void **state KW_UNUSED) {
+static void test_append_does_not_overwrite_shared_chunk(void **state KW_UNUSED) {
     struct kw_pool *pool = kw_pool_new();
     struct kw_outq a = {0}, b = {0};
     assert_non_null(kw_outq_copy_try(&a, pool, "aaaa", 4, 4096));
     struct kw_chunk *chunk = a.tail->chunk;
     assert_int_equal(kw_outq_ref_try(&b, pool, chunk, 0, 2), 0);
-    assert_non_null(kw_outq_copy_try(&b, pool, "bb", 2, 4096)); /* its piece does not end where the chunk does */
+    assert_non_null(kw_outq_copy_try(&b, pool, "bb", 2, 4096)); /* its segment ends before the chunk does */
     assert_non_null(kw_outq_copy_try(&a, pool, "cc", 2, 4096));
     assert_holds(&a, "aaaacc", 6);
     assert_holds(&b, "aabb", 4);
     struct kw_outq c = {0};
     assert_int_equal(kw_outq_ref_try(&c, pool, chunk, 4, 2), 0);
-    assert_non_null(kw_outq_copy_try(&c, pool, "dd", 2, 4096)); /* this one does: it goes on in place */
-    assert_non_null(kw_outq_copy_try(&a, pool, "ee", 2, 4096)); /* and this queue must notice */
+    assert_non_null(kw_outq_copy_try(&c, pool, "dd", 2, 4096)); /* this one ends there, so it appends in place */
+    assert_non_null(kw_outq_copy_try(&a, pool, "ee", 2, 4096)); /* and this queue must detect that */
     assert_holds(&a, "aaaaccee", 8);
     assert_holds(&c, "ccdd", 4);
     kw_outq_clear(&a, pool);
@@ -87,7 +85,7 @@ static void test_a_chunk_filled_by_another_is_not_written_into(void **state KW_U
     kw_pool_free(pool);
 }
 
-static void test_add_copies_the_small_and_refers_to_the_large(void **state KW_UNUSED) {
+static void test_add_copies_small_and_references_large(void **state KW_UNUSED) {
     struct kw_pool *pool = kw_pool_new();
     struct kw_chunk *chunk = filled_chunk(pool, 3 * KW_REF_MIN, 1);
     struct kw_outq q = {0};
@@ -107,7 +105,7 @@ static void test_add_copies_the_small_and_refers_to_the_large(void **state KW_UN
     kw_pool_free(pool);
 }
 
-static void test_neighbouring_references_are_one_piece(void **state KW_UNUSED) {
+static void test_adjacent_references_are_merged(void **state KW_UNUSED) {
     struct kw_pool *pool = kw_pool_new();
     struct kw_chunk *chunk = filled_chunk(pool, 1000, 2);
     struct kw_outq q = {0};
@@ -151,7 +149,7 @@ static void test_splice_moves_everything(void **state KW_UNUSED) {
     kw_pool_free(pool);
 }
 
-static void test_the_pool_reuses_and_trims(void **state KW_UNUSED) {
+static void test_pool_reuses_and_trims(void **state KW_UNUSED) {
     struct kw_pool *pool = kw_pool_new();
     struct kw_chunk *chunks[200];
     for (size_t i = 0; i < KW_ARRAY_LEN(chunks); i++) chunks[i] = filled_chunk(pool, 64 * 1024, (unsigned)i);
@@ -160,19 +158,19 @@ static void test_the_pool_reuses_and_trims(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(chunks); i++) kw_chunk_unref(chunks[i]);
     assert_int_equal(kw_pool_bytes(pool), full);
     struct kw_chunk *again = kw_chunk_new_try(pool, 20 * 1024);
-    assert_ptr_equal(again, chunks[KW_ARRAY_LEN(chunks) - 1]); /* the warmest */
+    assert_ptr_equal(again, chunks[KW_ARRAY_LEN(chunks) - 1]); /* most recently freed first */
     assert_int_equal(again->len, 0);
     kw_chunk_unref(again);
-    for (int turn = 0; turn < 3; turn++) kw_pool_trim(pool);
+    for (int round = 0; round < 3; round++) kw_pool_trim(pool);
     assert_true(kw_pool_bytes(pool) < full / 10);
-    struct kw_chunk *odd = filled_chunk(pool, 1000 * 1000, 1); /* of no class: never kept */
-    size_t with_odd = kw_pool_bytes(pool);
-    kw_chunk_unref(odd);
-    assert_true(kw_pool_bytes(pool) + 1000 * 1000 <= with_odd);
+    struct kw_chunk *oversize = filled_chunk(pool, 1000 * 1000, 1); /* oversize chunks are never pooled */
+    size_t with_oversize = kw_pool_bytes(pool);
+    kw_chunk_unref(oversize);
+    assert_true(kw_pool_bytes(pool) + 1000 * 1000 <= with_oversize);
     kw_pool_free(pool);
 }
 
-/* ---- against the model ---- */
+/* ---- model-based tests ---- */
 
 enum { QUEUES = 3, MODEL_MAX = 1024 * 1024 };
 
@@ -192,7 +190,7 @@ static size_t pick(struct model *m, size_t below) {
     return (size_t)(m->random >> 11) % below;
 }
 
-/* Mostly small, sometimes around the sizes where something changes. */
+/* Returns a length that is usually small, and sometimes near a size threshold. */
 static size_t pick_len(struct model *m, size_t max) {
     static const size_t around[] = {1, 2048, 4096, KW_REF_MIN, 65536};
     size_t len = pick(m, 4) ? pick(m, 300) : around[pick(m, KW_ARRAY_LEN(around))] + pick(m, 3) - 1;
@@ -225,7 +223,7 @@ static void step_append(struct model *m, struct kw_outq *q, struct kw_str *want)
     }
 }
 
-/* A move that fails half-way has moved whole pieces: no byte is lost or twice there. */
+/* A move that fails midway must not lose or duplicate bytes. */
 static void step_move(struct model *m, size_t to, size_t from) {
     size_t len = pick_len(m, m->q[from].bytes);
     size_t before = m->q[from].bytes;
@@ -299,10 +297,10 @@ static void test_queues_behave_as_byte_strings_when_memory_fails(void **state KW
     for (uint64_t seed = 1; seed <= 8; seed++) model_run(seed * 0xbf58476d1ce4e5b9ULL, 1500, true);
 }
 
-/* ---- each allocation fails once ---- */
+/* ---- allocation failures ---- */
 
-/* The nth allocation of a fixed tale fails; the queue is as before that step. True when none failed. */
-static bool tale_with_failure(long nth) {
+/* Fails the nth allocation of a fixed scenario and checks that the step had no effect. Returns true if none failed. */
+static bool run_with_failure(long nth) {
     struct kw_pool *pool = kw_pool_new();
     struct kw_chunk *source = filled_chunk(pool, 100 * 1024, 5);
     struct kw_outq q = {0}, other = {0};
@@ -336,23 +334,23 @@ static bool tale_with_failure(long nth) {
     return !failed;
 }
 
-static void test_each_failing_allocation_leaves_the_queue_as_it_was(void **state KW_UNUSED) {
+static void test_allocation_failure_leaves_queue_unchanged(void **state KW_UNUSED) {
     long nth = 1;
-    while (!tale_with_failure(nth)) nth++;
-    assert_true(nth > 8); /* as many allocations did fail, one after the other */
+    while (!run_with_failure(nth)) nth++;
+    assert_true(nth > 8); /* the scenario exercised this many failures */
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_copies_are_contiguous_and_share_a_chunk),
-        cmocka_unit_test(test_a_chunk_filled_by_another_is_not_written_into),
-        cmocka_unit_test(test_add_copies_the_small_and_refers_to_the_large),
-        cmocka_unit_test(test_neighbouring_references_are_one_piece),
+        cmocka_unit_test(test_append_does_not_overwrite_shared_chunk),
+        cmocka_unit_test(test_add_copies_small_and_references_large),
+        cmocka_unit_test(test_adjacent_references_are_merged),
         cmocka_unit_test(test_splice_moves_everything),
-        cmocka_unit_test(test_the_pool_reuses_and_trims),
+        cmocka_unit_test(test_pool_reuses_and_trims),
         cmocka_unit_test(test_queues_behave_as_byte_strings),
         cmocka_unit_test(test_queues_behave_as_byte_strings_when_memory_fails),
-        cmocka_unit_test(test_each_failing_allocation_leaves_the_queue_as_it_was),
+        cmocka_unit_test(test_allocation_failure_leaves_queue_unchanged),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,6 @@
 /*
- * The configuration engine and its globs: each type good and bad, the syntax
- * of files and of the command line, who wins over whom, all-or-nothing
- * CONFIG SET, REWRITE on real files, memory that runs out at every place.
+ * The configuration engine and globs: value types, file and command-line syntax, precedence, atomic CONFIG SET, CONFIG
+ * REWRITE on real files, and allocation failures.
  */
 #include <setjmp.h>
 #include <signal.h>
@@ -32,9 +31,9 @@ struct settings {
     char *logfile, *password, *bind, *limits, *families, *saves;
 };
 
-/* What the hooks saw; `refuse` makes a hook fail. */
+/* Records hook calls. `fail_memory` makes the maxmemory hook fail. */
 struct calls {
-    int timeout, memory, network, refuse_memory;
+    int timeout, memory, network, fail_memory;
     long long applied_timeout, applied_memory;
     struct settings *settings;
 };
@@ -61,7 +60,7 @@ static int apply_timeout(void *ctx, char *why KW_UNUSED, size_t why_size KW_UNUS
 static int apply_memory(void *ctx, char *why, size_t why_size) {
     struct calls *calls = ctx;
     calls->memory++;
-    if (calls->refuse_memory) {
+    if (calls->fail_memory) {
         snprintf(why, why_size, "not enough of it");
         return KW_ELIMIT;
     }
@@ -113,7 +112,7 @@ struct fixture {
 
 static int setup(void **state) {
     struct fixture *f = calloc(1, sizeof(*f));
-    memset(&f->set, 0xa5, sizeof(f->set)); /* the engine must not read what was there */
+    memset(&f->set, 0xa5, sizeof(f->set)); /* the engine must not read the old contents */
     f->cfg = kw_config_new(rows, KW_ARRAY_LEN(rows), &f->set);
     f->calls.settings = &f->set;
     kw_config_bind(f->cfg, &f->calls);
@@ -139,8 +138,8 @@ static int teardown(void **state) {
 
 static const char *path_in(struct fixture *f, const char *name) {
     static char path[4][160];
-    static unsigned turn;
-    char *at = path[turn++ % 4];
+    static unsigned next;
+    char *at = path[next++ % 4];
     snprintf(at, sizeof(path[0]), "%s/%s", f->dir, name);
     return at;
 }
@@ -182,8 +181,8 @@ static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value)
 
 static const char *get(struct fixture *f, const char *name) {
     static char value[4][256];
-    static unsigned turn;
-    char *at = value[turn++ % 4];
+    static unsigned next;
+    char *at = value[next++ % 4];
     struct kw_arg pattern = {name, strlen(name)};
     strcpy(at, "(none)");
     assert_int_equal(kw_config_get(f->cfg, &pattern, 1, keep_value, at), 0);
@@ -305,9 +304,9 @@ static void test_list(void **state) {
     assert_string_equal(f->set.bind, "");
 }
 
-static int count_words(void *ctx, const struct kw_arg *words, size_t count) {
+static int describe_entry(void *ctx, const struct kw_arg *fields, size_t count) {
     char *text = ctx;
-    snprintf(text + strlen(text), 64, "%zu:%s;", count, words[count - 1].data);
+    snprintf(text + strlen(text), 64, "%zu:%s;", count, fields[count - 1].data);
     return 0;
 }
 
@@ -329,7 +328,7 @@ static void test_table(void **state) {
 
     assert_int_equal(load(f, "family a x:* 'tag needed'\nfamily b y\nfamily a z 'new line\"s\"'"), 0);
     char seen[256] = "";
-    assert_int_equal(kw_config_table_each(f->set.families, count_words, seen), 0);
+    assert_int_equal(kw_config_table_each(f->set.families, describe_entry, seen), 0);
     assert_string_equal(seen, "3:new line\"s\";2:y;");
     assert_string_equal(f->set.saves, "3600 1\n300 100");
     assert_int_equal(load(f, "save 60 5\nsave 10 50"), 0); /* the first line replaces the default */
@@ -370,7 +369,7 @@ static void test_syntax(void **state) {
     assert_int_equal(load(f, "logfile 'a"), KW_EINVALID);
 }
 
-static void test_limits_of_files(void **state) {
+static void test_enforces_file_limits(void **state) {
     struct fixture *f = *state;
     size_t size = KW_CONFIG_FILE_MAX + 1;
     char *text = malloc(size);
@@ -386,7 +385,7 @@ static void test_limits_of_files(void **state) {
     assert_int_equal(kw_config_load_file(f->cfg, path_in(f, "absent"), &f->err), KW_EIO);
 }
 
-static void test_suggestion(void **state) {
+static void test_suggests_similar_directive(void **state) {
     struct fixture *f = *state;
     assert_load_fails(f, "prot 1", KW_EUNKNOWN, "k.conf:1: unknown directive 'prot'; did you mean 'port'?");
     assert_load_fails(f, "maxmemroy 1", KW_EUNKNOWN,
@@ -501,7 +500,7 @@ static void test_bad_args(void **state) {
     assert_int_equal(load_args(f, (char *)path_in(f, "absent"), "--port", "1"), KW_EIO);
 }
 
-static void test_setting_the_same_string_keeps_its_address(void **state) {
+static void test_unchanged_string_keeps_its_address(void **state) {
     struct fixture *f = *state;
     assert_int_equal(kw_config_set(f->cfg, "requirepass", "secret", &f->err), 0);
     const char *borrowed = f->set.password;
@@ -540,12 +539,12 @@ static void test_set(void **state) {
     assert_int_equal(f->calls.applied_memory, 2LL << 30);
     assert_int_equal(SET(f, "timeout", "7"), 0); /* unchanged: no hook */
     assert_int_equal(f->calls.timeout, 1);
-    assert_int_equal(SET(f, "logfile", "", "protected-mode", "no"), 0); /* one hook of two rows runs once */
+    assert_int_equal(SET(f, "logfile", "", "protected-mode", "no"), 0); /* a hook shared by two rows runs once */
     assert_int_equal(f->calls.network, 1);
-    assert_int_equal(SET(f, "logfile", ""), 0); /* volatile: runs though unchanged */
+    assert_int_equal(SET(f, "logfile", ""), 0); /* volatile: runs even if unchanged */
     assert_int_equal(f->calls.network, 2);
 
-    struct kw_arg raw[2] = {{"timeoutXX", 7}, {"88YY", 2}}; /* arguments of a command are not terminated */
+    struct kw_arg raw[2] = {{"timeoutXX", 7}, {"88YY", 2}}; /* command arguments are not NUL-terminated */
     assert_int_equal(kw_config_set_many(f->cfg, raw, 2, &f->err), 0);
     assert_int_equal(f->set.timeout, 88);
     struct kw_arg nul[2] = {{"logfile", 7}, {"a\0b", 3}};
@@ -561,7 +560,7 @@ static void test_set(void **state) {
 
 static void test_set_is_atomic(void **state) {
     struct fixture *f = *state;
-    assert_int_equal(SET(f, "timeout", "5", "maxmemory", "x"), KW_EINVALID); /* refused before anything is applied */
+    assert_int_equal(SET(f, "timeout", "5", "maxmemory", "x"), KW_EINVALID); /* rejected before anything is applied */
     assert_string_equal(f->err.text,
                         "CONFIG SET failed (possibly related to argument 'maxmemory') - argument must be a "
                         "memory value (such as 100, 64kb, 1gb)");
@@ -578,12 +577,12 @@ static void test_set_is_atomic(void **state) {
 static void test_set_rolls_back(void **state) {
     struct fixture *f = *state;
     assert_int_equal(SET(f, "timeout", "5"), 0);
-    f->calls.refuse_memory = 1;
+    f->calls.fail_memory = 1;
     assert_int_equal(SET(f, "timeout", "6", "requirepass", "pw", "maxmemory", "5gb", "protected-mode", "no"),
                      KW_ELIMIT);
     assert_string_equal(f->err.text, "CONFIG SET failed (possibly related to argument 'maxmemory') - not enough of it");
     assert_int_equal(f->set.timeout, 5);
-    assert_int_equal(f->calls.applied_timeout, 5); /* the hook that had run was run again with the old value */
+    assert_int_equal(f->calls.applied_timeout, 5); /* rollback reran the hook with the old value */
     assert_int_equal(f->calls.timeout, 3);
     assert_int_equal(f->calls.memory, 1);
     assert_int_equal(f->calls.network, 0);
@@ -624,7 +623,7 @@ static void test_secret(void **state) {
     assert_string_equal(get(f, "requirepass"), "");
 }
 
-/* The environment serves where nothing else names it; what was taken cannot be read there any more. */
+/* The environment has the lowest precedence, and a secret is masked there once it has been read. */
 static void test_secret_from_the_environment(void **state) {
     struct fixture *f = *state;
     setenv("KEYWAY_REQUIREPASS", "from outside", 1);
@@ -640,7 +639,7 @@ static void test_secret_from_the_environment(void **state) {
     unsetenv("KEYWAY_TIMEOUT");
 }
 
-static void test_hidden_arguments(void **state) {
+static void test_masks_secret_arguments(void **state) {
     struct fixture *f = *state;
     char args[][40] = {
         "keyway", "k.conf", "--requirepass", "hush", "--timeout", "5", "--requirepass=hush=", "--port", "--nosuch"};
@@ -666,7 +665,7 @@ static const char *rewritten(struct fixture *f, const char *old) {
     return kept;
 }
 
-static void test_rewrite_keeps_what_holds(void **state) {
+static void test_rewrite_preserves_current_lines(void **state) {
     struct fixture *f = *state;
     const char *old = "# mine\r\n\r\nPORT 1\r\nmaxmemory 2048mb\ntimeout   5\nfamily a \"x\"\n"
                       "client-output-buffer-limit normal 1024 0 0 pubsub 0 0 0\n# end";
@@ -679,7 +678,7 @@ static void test_rewrite_keeps_what_holds(void **state) {
                                           "client-output-buffer-limit pubsub 0 0 0\nfamily a x\n");
 }
 
-static void test_rewrite_changes(void **state) {
+static void test_rewrite_updates_changed_lines(void **state) {
     struct fixture *f = *state;
     const char *old = "# one\ntimeout 1\r\n# two\nmaxmemory 2gb\ntimeout 2\nlogfile old\nfamily a x\nfamily b y\n"
                       "save 60 1 30 2\nbind h1\n";
@@ -691,13 +690,13 @@ static void test_rewrite_changes(void **state) {
         "# one\ntimeout 9\r\n# two\nmaxmemory 2gb\nlogfile \"new \\\"x\\\"\\n\"\nfamily a x\nfamily b z\n"
         "save 60 1\nsave 30 9\nbind \"\"\n\n# Generated by CONFIG REWRITE\nrequirepass \"#1 secret\"\n"
         "family c \"q r\"\n");
-    assert_int_equal(SET(f, "family", "c 1\na x", "save", "", "timeout", "0"), 0); /* another order; default again */
+    assert_int_equal(SET(f, "family", "c 1\na x", "save", "", "timeout", "0"), 0); /* new order; back to the default */
     assert_string_equal(rewritten(f, old), "# one\ntimeout 0\r\n# two\nmaxmemory 2gb\nlogfile \"new \\\"x\\\"\\n\"\n"
                                            "bind \"\"\n\n# Generated by CONFIG REWRITE\nrequirepass \"#1 secret\"\n"
                                            "family c 1\nfamily a x\nsave \"\"\n");
 }
 
-static void test_rewrite_marks_once(void **state) {
+static void test_rewrite_adds_marker_once(void **state) {
     struct fixture *f = *state;
     const char *old = "# Generated by CONFIG REWRITE\ntimeout 3\n";
     assert_int_equal(load(f, old), 0);
@@ -747,15 +746,15 @@ static void test_reload(void **state) {
     put_file(f, "k.conf", "timeout 5\nport 7001\nmaxmemory 3gb\nunixsocketperm 770\n");
     kw_config_reload(f->cfg);
     assert_string_equal(get(f, "timeout"), "5");
-    assert_string_equal(get(f, "port"), "7000");            /* only at a start */
-    assert_string_equal(get(f, "maxmemory"), "2147483648"); /* its line is the same */
+    assert_string_equal(get(f, "port"), "7000");            /* requires a restart */
+    assert_string_equal(get(f, "maxmemory"), "2147483648"); /* its line is unchanged */
     assert_string_equal(get(f, "unixsocketperm"), "750");   /* the command line wins */
 
     put_file(f, "k.conf", "timeout 6\nnonsense 1\n");
     kw_config_reload(f->cfg);
     assert_string_equal(get(f, "timeout"), "5");
 
-    put_file(f, "k.conf", "timeout 7\n"); /* a line that is gone: the default */
+    put_file(f, "k.conf", "timeout 7\n"); /* a removed line restores the default */
     kw_config_reload(f->cfg);
     assert_string_equal(get(f, "timeout"), "7");
     assert_string_equal(get(f, "maxmemory"), "1073741824");
@@ -768,7 +767,7 @@ static void test_rewrite_with_include(void **state) {
     assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, NULL, &f->err), 0);
     assert_string_equal(get_file(path), "timeout 2\ninclude inc\nport 5\n");
-    /* Values that the included file would take back must come behind it, even a default. */
+    /* Values that the included file would override must come after it, even defaults. */
     assert_int_equal(SET(f, "timeout", "0", "family", "b y"), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, NULL, &f->err), 0);
     const char *expected = "include inc\nport 5\n\n# Generated by CONFIG REWRITE\ntimeout 0\nfamily \"\"\nfamily b y\n";
@@ -777,20 +776,20 @@ static void test_rewrite_with_include(void **state) {
     assert_string_equal(get_file(path), expected);
 }
 
-static void test_rewrite_refusals(void **state) {
+static void test_rewrite_errors(void **state) {
     struct fixture *f = *state;
     const char *path = put_file(f, "k.conf", "timeout 1\n");
     assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, path_in(f, "absent/k.conf"), &f->err), KW_EIO);
     assert_non_null(strstr(f->err.text, "cannot create a temporary file next to"));
-    /* Never a real device here: were the check gone, the rename would put a file in its place. */
+    /* Never use a real device here: if the check broke, the rename would replace it with a file. */
     const char *fifo = path_in(f, "fifo");
     assert_int_equal(mkfifo(fifo, 0600), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, fifo, &f->err), KW_EINVALID);
     assert_non_null(strstr(f->err.text, "not a regular file"));
     assert_int_equal(unlink(fifo), 0);
 
-    const char *broken = "timeout 1\nnonsense 1\n"; /* somebody edited it meanwhile */
+    const char *broken = "timeout 1\nnonsense 1\n"; /* edited since it was loaded */
     put_file(f, "k.conf", broken);
     assert_int_equal(kw_config_rewrite(f->cfg, NULL, &f->err), KW_EUNKNOWN);
     assert_non_null(strstr(f->err.text, "k.conf:2: unknown directive 'nonsense'"));
@@ -798,7 +797,7 @@ static void test_rewrite_refusals(void **state) {
     assert_int_equal(files_in(f->dir), 1);
 }
 
-/* The limit on file sizes stops the write half-way, as a full disk does. */
+/* The file size limit interrupts the write, as a full disk would. */
 static void test_rewrite_on_full_disk(void **state) {
     struct fixture *f = *state;
     const char *path = put_file(f, "k.conf", "timeout 1\n");
@@ -826,7 +825,7 @@ static void test_rewrite_on_full_disk(void **state) {
 static const char everything[] = "port 5\ncross-slot gather\nlogfile \"a b\"\nbind a,b\nsave 1 2\nfamily \"x y\" z\n"
                                  "client-output-buffer-limit pubsub 1 2 3\nrequirepass pw\n";
 
-static void test_memory_fails_while_loading(void **state) {
+static void test_out_of_memory_while_loading(void **state) {
     struct fixture *f = *state;
     const char *path = put_file(f, "k.conf", everything);
     long nth = 1;
@@ -850,7 +849,7 @@ static void test_memory_fails_while_loading(void **state) {
     assert_true(nth > 3);
 }
 
-static void test_memory_fails_at_run_time(void **state) {
+static void test_out_of_memory_at_run_time(void **state) {
     struct fixture *f = *state;
     long nth = 1;
     for (;; nth++) {
@@ -859,7 +858,7 @@ static void test_memory_fails_at_run_time(void **state) {
         kw_alloc_fail_nth(0);
         if (rc == 0) break;
         assert_int_equal(rc, KW_ENOMEM);
-        assert_int_equal(f->set.timeout, 0); /* all or nothing holds here too */
+        assert_int_equal(f->set.timeout, 0); /* still atomic */
         assert_string_equal(f->set.bind, "* -::*");
         assert_string_equal(f->set.families, "");
     }
@@ -870,7 +869,7 @@ static void test_memory_fails_at_run_time(void **state) {
     assert_int_equal(kw_config_get(f->cfg, &all, 1, append_name, seen), KW_ENOMEM);
 }
 
-static void test_memory_fails_while_rewriting(void **state) {
+static void test_out_of_memory_while_rewriting(void **state) {
     struct fixture *f = *state;
     const char *path = put_file(f, "k.conf", everything);
     assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
@@ -888,9 +887,9 @@ static void test_memory_fails_while_rewriting(void **state) {
     assert_int_equal(files_in(f->dir), 1);
 }
 
-/* ---- pages ---- */
+/* ---- generated documentation ---- */
 
-static void test_pages(void **state) {
+static void test_generates_help_and_reference(void **state) {
     struct fixture *f = *state;
     char *text;
     size_t len;
@@ -919,7 +918,7 @@ static void test_pages(void **state) {
     free(text);
 }
 
-/* ---- globs: each row was answered the same way by KEYS of Redis 7.0 ---- */
+/* ---- globs: the expected results come from KEYS in Redis 7.0 ---- */
 
 static void test_glob(void **state KW_UNUSED) {
     static const struct {
@@ -967,7 +966,7 @@ static void test_glob_takes_no_exponential_time(void **state KW_UNUSED) {
     for (size_t i = 0; i < 2000; i += 2) memcpy(pattern + i, "a*", 2);
     pattern[2000] = 'b';
     memset(text, 'a', sizeof(text));
-    alarm(20); /* recursion with a try at each star would not end in the life of the universe */
+    alarm(20); /* naive recursive backtracking would never finish */
     assert_false(kw_glob_match(pattern, sizeof(pattern), text, sizeof(text), false));
     alarm(0);
 }
@@ -985,13 +984,13 @@ int main(void) {
         CASE(test_table),
         CASE(test_table_is_bounded),
         CASE(test_syntax),
-        CASE(test_limits_of_files),
-        CASE(test_suggestion),
+        CASE(test_enforces_file_limits),
+        CASE(test_suggests_similar_directive),
         CASE(test_include),
         CASE(test_include_loop_and_depth),
         CASE(test_args),
         CASE(test_bad_args),
-        CASE(test_setting_the_same_string_keeps_its_address),
+        CASE(test_unchanged_string_keeps_its_address),
         CASE(test_stdin),
         CASE(test_set),
         CASE(test_set_is_atomic),
@@ -999,19 +998,19 @@ int main(void) {
         CASE(test_get),
         CASE(test_secret),
         CASE(test_secret_from_the_environment),
-        CASE(test_hidden_arguments),
-        CASE(test_rewrite_keeps_what_holds),
-        CASE(test_rewrite_changes),
-        CASE(test_rewrite_marks_once),
+        CASE(test_masks_secret_arguments),
+        CASE(test_rewrite_preserves_current_lines),
+        CASE(test_rewrite_updates_changed_lines),
+        CASE(test_rewrite_adds_marker_once),
         CASE(test_rewrite_file),
         CASE(test_reload),
         CASE(test_rewrite_with_include),
-        CASE(test_rewrite_refusals),
+        CASE(test_rewrite_errors),
         CASE(test_rewrite_on_full_disk),
-        CASE(test_memory_fails_while_loading),
-        CASE(test_memory_fails_at_run_time),
-        CASE(test_memory_fails_while_rewriting),
-        CASE(test_pages),
+        CASE(test_out_of_memory_while_loading),
+        CASE(test_out_of_memory_at_run_time),
+        CASE(test_out_of_memory_while_rewriting),
+        CASE(test_generates_help_and_reference),
         cmocka_unit_test(test_glob),
         cmocka_unit_test(test_glob_takes_no_exponential_time),
     };

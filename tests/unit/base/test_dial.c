@@ -1,6 +1,6 @@
 /*
- * Connecting out with real sockets: what refuses, is deaf, has several addresses or none; cancelling at every turn of
- * the loop; then a stream over the connection, and the pauses between attempts.
+ * Dialing with real sockets: refused and unresponsive peers, names with several addresses or none, and cancellation in
+ * every loop iteration. Also covers streams and reconnect backoff.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,20 +23,22 @@
 
 static uv_loop_t loop;
 
-/* ---- names ---- */
+/* ---- fake resolver ---- */
 
-/* Names of the test: the first of their addresses is 127.0.0.1, the next 127.0.0.2, and so on. */
+/* Test host names. Their addresses are 127.0.0.1, 127.0.0.2, and so on. */
 static const struct {
     const char *name;
     unsigned addresses;
 } names[] = {{"one.test", 1}, {"two.test", 2}, {"three.test", 3}, {"none.test", 0}};
-static unsigned look_ups, wanted;
+static unsigned lookups, wanted;
 static uv_getaddrinfo_cb resolved;
 
 typedef const char *text;
-typedef const struct addrinfo *wish;
-int __real_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port, wish as);
-int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port, wish as);
+typedef const struct addrinfo *hints_ptr;
+int __real_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port,
+                          hints_ptr as);
+int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port,
+                          hints_ptr as);
 
 static void on_real(uv_getaddrinfo_t *req, int status, struct addrinfo *found) {
     const struct sockaddr_in *first = status ? NULL : (const struct sockaddr_in *)found->ai_addr;
@@ -55,12 +57,13 @@ static void on_real(uv_getaddrinfo_t *req, int status, struct addrinfo *found) {
     resolved(req, status, found);
 }
 
-int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port, wish as) {
+int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port,
+                          hints_ptr as) {
     size_t row = 0;
     while (strcmp(names[row].name, name) != 0) assert_true(++row < KW_ARRAY_LEN(names));
     wanted = names[row].addresses;
     resolved = cb;
-    look_ups++;
+    lookups++;
     return __real_uv_getaddrinfo(on, req, on_real, "127.0.0.1", port, as);
 }
 
@@ -73,7 +76,7 @@ static unsigned port_of(int fd) {
     return ntohs(address.sin_port);
 }
 
-/* Port 0: any. */
+/* Port 0 picks a free port. */
 static int listen_at(const char *host, unsigned port, int backlog) {
     struct sockaddr_in address;
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
@@ -94,29 +97,29 @@ static unsigned closed_port(void) {
 
 enum { FILLERS = 3 };
 
-/* Listens, but the kernel answers nobody any more: its queue is full. */
-struct deaf {
+/* A listener with a full backlog, so the kernel ignores new connections. */
+struct blackhole {
     int fd, fillers[FILLERS];
 };
 
-static unsigned deaf_open(struct deaf *deaf) {
+static unsigned blackhole_open(struct blackhole *blackhole) {
     struct sockaddr_in address;
-    deaf->fd = listen_at("127.0.0.1", 0, 0);
-    unsigned port = port_of(deaf->fd);
+    blackhole->fd = listen_at("127.0.0.1", 0, 0);
+    unsigned port = port_of(blackhole->fd);
     uv_ip4_addr("127.0.0.1", (int)port, &address);
     for (int i = 0; i < FILLERS; i++) {
-        deaf->fillers[i] = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-        (void)connect(deaf->fillers[i], (const struct sockaddr *)&address, sizeof(address));
+        blackhole->fillers[i] = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+        (void)connect(blackhole->fillers[i], (const struct sockaddr *)&address, sizeof(address));
     }
     return port;
 }
 
-static void deaf_close(const struct deaf *deaf) {
-    for (int i = 0; i < FILLERS; i++) close(deaf->fillers[i]);
-    close(deaf->fd);
+static void blackhole_close(const struct blackhole *blackhole) {
+    for (int i = 0; i < FILLERS; i++) close(blackhole->fillers[i]);
+    close(blackhole->fd);
 }
 
-/* ---- dialling ---- */
+/* ---- dialing ---- */
 
 struct result {
     unsigned calls;
@@ -134,12 +137,12 @@ static int next_fd(void) {
     return fd;
 }
 
-/* Dials until the loop has nothing more to do. */
+/* Dials and runs the loop until it is idle. */
 static struct result dial(const struct kw_dial_options *options) {
     struct result result = {.fd = -2};
     int before = next_fd();
     kw_dial_start(&loop, options, on_done, &result);
-    assert_int_equal(result.calls, 0); /* never inline */
+    assert_int_equal(result.calls, 0); /* never synchronous */
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(result.calls, 1);
     assert_int_equal(result.fd >= 0, result.err == 0);
@@ -169,16 +172,16 @@ static void test_connects(void **state) {
     close(server);
 }
 
-static void test_refused(void **state) {
+static void test_reports_connection_refused(void **state) {
     (void)state;
     unsigned port = closed_port();
     assert_int_equal(dial(&(struct kw_dial_options){.host = "127.0.0.1", .port = port}).err, UV_ECONNREFUSED);
     assert_int_equal(dial(&(struct kw_dial_options){.host = "three.test", .port = port}).err, UV_ECONNREFUSED);
 }
 
-static void test_fails_without_waiting(void **state) {
+static void test_reports_immediate_failure(void **state) {
     (void)state;
-    struct kw_dial_options options = {.host = "255.255.255.255", .port = 1}; /* connect() itself says no */
+    struct kw_dial_options options = {.host = "255.255.255.255", .port = 1}; /* connect() fails immediately */
     assert_true(dial(&options).err < 0);
 }
 
@@ -192,7 +195,7 @@ static void check_peer(int fd, const char *host) {
     close(fd);
 }
 
-static void test_another_address_works(void **state) {
+static void test_falls_back_to_next_address(void **state) {
     (void)state;
     int server = listen_at("127.0.0.3", 0, 8);
     struct kw_dial_options options = {.host = "three.test", .port = port_of(server)};
@@ -200,58 +203,59 @@ static void test_another_address_works(void **state) {
     close(server);
 }
 
-/* All who connect to a name get the same address, until somebody says that it is of no use. */
-static void test_stays_with_an_address(void **state) {
+/* Dials to a name reuse the same address until the caller advances the index. */
+static void test_reuses_working_address(void **state) {
     (void)state;
     int first = listen_at("127.0.0.1", 0, 8), second = listen_at("127.0.0.2", port_of(first), 8);
-    struct kw_dial_memory memory = {0};
-    struct kw_dial_options options = {.host = "two.test", .port = port_of(first), .memory = &memory};
+    struct kw_dial_history history = {0};
+    struct kw_dial_options options = {.host = "two.test", .port = port_of(first), .history = &history};
     for (unsigned round = 0; round < 2; round++) {
         check_peer(dial(&options).fd, "127.0.0.1");
         check_peer(dial(&options).fd, "127.0.0.1");
-        memory.turn++;
+        history.next_index++;
         check_peer(dial(&options).fd, "127.0.0.2");
         check_peer(dial(&options).fd, "127.0.0.2");
-        memory.turn++;
+        history.next_index++;
     }
-    assert_int_equal(memory.addresses, 2);
+    assert_int_equal(history.address_count, 2);
     close(first);
     close(second);
 }
 
-static void test_name_without_address(void **state) {
+static void test_unresolved_name_uses_last_good_address(void **state) {
     (void)state;
     int server = listen_at("127.0.0.1", 0, 8);
-    struct kw_dial_memory memory = {0};
-    struct kw_dial_options options = {.host = "none.test", .port = port_of(server), .memory = &memory};
+    struct kw_dial_history history = {0};
+    struct kw_dial_options options = {.host = "none.test", .port = port_of(server), .history = &history};
     for (int i = 0; i < 2; i++) {
         assert_int_equal(dial(&options).err, UV_EAI_NONAME);
-        assert_true(memory.unresolved);
+        assert_true(history.unresolved);
     }
-    /* Where the peer was before, it is sought without its name; once. */
-    uv_ip4_addr("127.0.0.1", (int)options.port, (struct sockaddr_in *)&memory.served);
-    look_ups = 0;
+    /* After a failed resolution, the last good address is tried once without resolving. */
+    uv_ip4_addr("127.0.0.1", (int)options.port, (struct sockaddr_in *)&history.last_good);
+    lookups = 0;
     check_peer(dial(&options).fd, "127.0.0.1");
-    assert_int_equal(look_ups, 0);
+    assert_int_equal(lookups, 0);
     assert_int_equal(dial(&options).err, UV_EAI_NONAME);
-    assert_int_equal(look_ups, 1);
+    assert_int_equal(lookups, 1);
     close(server);
 }
 
-static void test_deaf_address(void **state) {
+static void test_unresponsive_address_times_out(void **state) {
     (void)state;
-    struct deaf deaf;
-    struct kw_dial_options options = {.host = "127.0.0.1", .port = deaf_open(&deaf), .address_timeout_ms = 30};
+    struct blackhole blackhole;
+    struct kw_dial_options options = {
+        .host = "127.0.0.1", .port = blackhole_open(&blackhole), .address_timeout_ms = 30};
     assert_int_equal(dial(&options).err, UV_ETIMEDOUT);
     int server = listen_at("127.0.0.2", options.port, 8);
     options.host = "two.test";
     options.address_timeout_ms = 2000; /* also applies to the second address, which must not time out */
     check_peer(dial(&options).fd, "127.0.0.2");
     close(server);
-    deaf_close(&deaf);
+    blackhole_close(&blackhole);
 }
 
-static void test_no_descriptor(void **state) {
+static void test_reports_descriptor_exhaustion(void **state) {
     (void)state;
     int server = listen_at("127.0.0.1", 0, 8);
     struct kw_dial_options options = {.host = "127.0.0.1", .port = port_of(server)};
@@ -269,153 +273,153 @@ static void test_no_descriptor(void **state) {
     close(server);
 }
 
-/* ---- cancelling ---- */
+/* ---- cancellation ---- */
 
-struct canceller {
+struct canceler {
     uv_check_t check;
     struct kw_dial *dial;
     struct result result;
-    unsigned turns;
+    unsigned iterations;
 };
 
-/* Between what the sockets said and the end of the turn, when handles are closed. */
+/* Runs after I/O callbacks and before close callbacks. */
 static void on_check(uv_check_t *check) {
-    struct canceller *canceller = check->data;
-    if (canceller->result.calls == 0 && canceller->turns-- > 0) return;
-    if (canceller->result.calls == 0) kw_dial_cancel(canceller->dial);
+    struct canceler *canceler = check->data;
+    if (canceler->result.calls == 0 && canceler->iterations-- > 0) return;
+    if (canceler->result.calls == 0) kw_dial_cancel(canceler->dial);
     uv_close((uv_handle_t *)check, NULL);
 }
 
-/* Cancelled after so many turns. True when it came to its end before. */
-static bool cancel_after(const struct kw_dial_options *options, unsigned turns) {
-    struct canceller canceller = {.turns = turns, .result.fd = -1};
+/* Cancels after `iterations` loop iterations. Returns true if the dial completed first. */
+static bool cancel_after(const struct kw_dial_options *options, unsigned iterations) {
+    struct canceler canceler = {.iterations = iterations, .result.fd = -1};
     int before = next_fd();
-    uv_check_init(&loop, &canceller.check);
-    canceller.check.data = &canceller;
-    uv_check_start(&canceller.check, on_check);
-    canceller.dial = kw_dial_start(&loop, options, on_done, &canceller.result);
+    uv_check_init(&loop, &canceler.check);
+    canceler.check.data = &canceler;
+    uv_check_start(&canceler.check, on_check);
+    canceler.dial = kw_dial_start(&loop, options, on_done, &canceler.result);
     uv_run(&loop, UV_RUN_DEFAULT);
-    if (canceller.result.fd >= 0) close(canceller.result.fd);
+    if (canceler.result.fd >= 0) close(canceler.result.fd);
     assert_int_equal(next_fd(), before);
-    return canceller.result.calls == 1;
+    return canceler.result.calls == 1;
 }
 
-static void test_cancelled_at_every_turn(void **state) {
+static void test_cancel_in_every_iteration(void **state) {
     (void)state;
     int server = listen_at("127.0.0.3", 0, 8);
     struct kw_dial_options options = {.host = "three.test", .port = port_of(server)};
-    unsigned turns = 0;
-    while (!cancel_after(&options, turns)) assert_true(++turns < 100);
-    assert_true(turns > 2); /* the look-up, and two addresses that refuse */
+    unsigned iterations = 0;
+    while (!cancel_after(&options, iterations)) assert_true(++iterations < 100);
+    assert_true(iterations > 2); /* the lookup, and two refused addresses */
     close(server);
 }
 
-static void on_late(uv_timer_t *timer) {
+static void on_cancel_timer(uv_timer_t *timer) {
     kw_dial_cancel(timer->data);
     uv_close((uv_handle_t *)timer, NULL);
 }
 
-static void test_cancelled_while_it_waits(void **state) {
+static void test_cancel_while_connecting(void **state) {
     (void)state;
-    struct deaf deaf;
-    struct kw_dial_memory memory = {0};
-    struct kw_dial_options options = {.host = "127.0.0.1", .port = deaf_open(&deaf), .memory = &memory};
+    struct blackhole blackhole;
+    struct kw_dial_history history = {0};
+    struct kw_dial_options options = {.host = "127.0.0.1", .port = blackhole_open(&blackhole), .history = &history};
     struct result result = {0};
     kw_dial_cancel(kw_dial_start(&loop, &options, on_done, &result));
-    assert_false(memory.unresolved);
+    assert_false(history.unresolved);
     options.host = "one.test";
     kw_dial_cancel(kw_dial_start(&loop, &options, on_done, &result));
-    assert_true(memory.unresolved); /* it may be the resolver that hangs */
+    assert_true(history.unresolved); /* the resolver may be hanging */
     options.host = "127.0.0.1";
     uv_timer_t late = {.data = kw_dial_start(&loop, &options, on_done, &result)};
     uv_timer_init(&loop, &late);
-    uv_timer_start(&late, on_late, 20, 0);
+    uv_timer_start(&late, on_cancel_timer, 20, 0);
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(result.calls, 0);
-    assert_int_equal(memory.turn, 1); /* the next one begins with another address */
-    deaf_close(&deaf);
+    assert_int_equal(history.next_index, 1); /* the next dial starts with another address */
+    blackhole_close(&blackhole);
 }
 
-/* ---- a stream ---- */
+/* ---- streams ---- */
 
-struct talk {
+struct conn {
     struct kw_stream stream;
-    char buffer[4], heard[32];
-    size_t heard_len;
+    char buffer[4], received[32];
+    size_t received_len;
     int err;
     bool closed;
 };
 
-static char *room(struct kw_stream *stream, size_t *size) {
-    struct talk *talk = KW_CONTAINER_OF(stream, struct talk, stream);
-    *size = sizeof(talk->buffer);
-    return talk->buffer;
+static char *alloc_read_buffer(struct kw_stream *stream, size_t *size) {
+    struct conn *conn = KW_CONTAINER_OF(stream, struct conn, stream);
+    *size = sizeof(conn->buffer);
+    return conn->buffer;
 }
 
 static void on_read(struct kw_stream *stream, size_t len) {
-    struct talk *talk = KW_CONTAINER_OF(stream, struct talk, stream);
-    assert_true(talk->heard_len + len <= sizeof(talk->heard));
-    memcpy(talk->heard + talk->heard_len, talk->buffer, len);
-    talk->heard_len += len;
+    struct conn *conn = KW_CONTAINER_OF(stream, struct conn, stream);
+    assert_true(conn->received_len + len <= sizeof(conn->received));
+    memcpy(conn->received + conn->received_len, conn->buffer, len);
+    conn->received_len += len;
 }
 
 static void on_end(struct kw_stream *stream, int err) {
-    KW_CONTAINER_OF(stream, struct talk, stream)->err = err;
+    KW_CONTAINER_OF(stream, struct conn, stream)->err = err;
     kw_stream_close(stream);
 }
 
 static void on_closed(struct kw_stream *stream) {
-    KW_CONTAINER_OF(stream, struct talk, stream)->closed = true;
+    KW_CONTAINER_OF(stream, struct conn, stream)->closed = true;
 }
 
-static const struct kw_stream_user talker = {
-    .room = room, .on_read = on_read, .on_end = on_end, .on_closed = on_closed};
+static const struct kw_stream_ops conn_ops = {
+    .alloc = alloc_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = on_closed};
 
 static void test_stream(void **state) {
     (void)state;
     int server = listen_at("127.0.0.1", 0, 8);
-    struct talk talk = {0};
+    struct conn conn = {0};
     struct kw_dial_options options = {.host = "127.0.0.1", .port = port_of(server)};
     int fd = dial(&options).fd, peer = accept(server, NULL, NULL);
     char got[8];
-    kw_stream_init(&talk.stream, &loop, &talker);
-    assert_int_equal(kw_stream_open(&talk.stream, fd), 0);
-    kw_stream_read(&talk.stream, true);
-    assert_int_equal(kw_stream_write(&talk.stream, "hello", 5), 0);
-    assert_int_equal(kw_stream_unsent(&talk.stream), 0);
+    kw_stream_init(&conn.stream, &loop, &conn_ops);
+    assert_int_equal(kw_stream_open(&conn.stream, fd), 0);
+    kw_stream_read(&conn.stream, true);
+    assert_int_equal(kw_stream_write(&conn.stream, "hello", 5), 0);
+    assert_int_equal(kw_stream_unsent(&conn.stream), 0);
     assert_int_equal(read(peer, got, sizeof(got)), 5);
-    struct sockaddr_storage address = kw_stream_peer(&talk.stream);
+    struct sockaddr_storage address = kw_stream_peer(&conn.stream);
     assert_int_equal(ntohs(((struct sockaddr_in *)&address)->sin_port), options.port);
-    address = kw_stream_local(&talk.stream);
+    address = kw_stream_local(&conn.stream);
     assert_int_equal(ntohl(((struct sockaddr_in *)&address)->sin_addr.s_addr), INADDR_LOOPBACK);
     assert_int_equal(write(peer, "good morning", 12), 12);
     close(peer);
     uv_run(&loop, UV_RUN_DEFAULT);
-    assert_true(talk.closed);
-    assert_int_equal(talk.err, UV_EOF);
-    assert_int_equal(talk.heard_len, 12);
-    assert_memory_equal(talk.heard, "good morning", 12);
+    assert_true(conn.closed);
+    assert_int_equal(conn.err, UV_EOF);
+    assert_int_equal(conn.received_len, 12);
+    assert_memory_equal(conn.received, "good morning", 12);
     close(server);
 }
 
-static void test_stream_of_no_socket(void **state) {
+static void test_stream_rejects_invalid_socket(void **state) {
     (void)state;
-    struct talk talk = {0};
-    kw_stream_init(&talk.stream, &loop, &talker);
-    assert_true(kw_stream_open(&talk.stream, -1) < 0);
-    kw_stream_close(&talk.stream);
+    struct conn conn = {0};
+    kw_stream_init(&conn.stream, &loop, &conn_ops);
+    assert_true(kw_stream_open(&conn.stream, -1) < 0);
+    kw_stream_close(&conn.stream);
     uv_run(&loop, UV_RUN_DEFAULT);
-    assert_true(talk.closed);
+    assert_true(conn.closed);
 }
 
-/* ---- pauses ---- */
+/* ---- backoff ---- */
 
 static void test_backoff(void **state) {
     (void)state;
-    static const unsigned pauses[] = {50, 100, 200, 400, 800, 1000, 1000};
-    struct kw_backoff backoff = {.first_ms = 50, .last_ms = 1000};
+    static const unsigned delays[] = {50, 100, 200, 400, 800, 1000, 1000};
+    struct kw_backoff backoff = {.min_ms = 50, .max_ms = 1000};
     for (int round = 0; round < 2; round++) {
-        for (size_t i = 0; i < KW_ARRAY_LEN(pauses); i++) assert_int_equal(kw_backoff_next(&backoff, 0), pauses[i]);
+        for (size_t i = 0; i < KW_ARRAY_LEN(delays); i++) assert_int_equal(kw_backoff_next(&backoff, 0), delays[i]);
         kw_backoff_reset(&backoff);
     }
     for (uint64_t random = 0; random < 1000; random++) {
@@ -439,17 +443,17 @@ static int close_loop(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_connects, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_refused, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_fails_without_waiting, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_another_address_works, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_stays_with_an_address, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_name_without_address, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_deaf_address, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_no_descriptor, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_cancelled_at_every_turn, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_cancelled_while_it_waits, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_reports_connection_refused, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_reports_immediate_failure, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_falls_back_to_next_address, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_reuses_working_address, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_unresolved_name_uses_last_good_address, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_unresponsive_address_times_out, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_reports_descriptor_exhaustion, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_cancel_in_every_iteration, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_cancel_while_connecting, open_loop, close_loop),
         cmocka_unit_test_setup_teardown(test_stream, open_loop, close_loop),
-        cmocka_unit_test_setup_teardown(test_stream_of_no_socket, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_stream_rejects_invalid_socket, open_loop, close_loop),
         cmocka_unit_test(test_backoff),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

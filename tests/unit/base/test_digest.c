@@ -1,4 +1,4 @@
-/* SHA-1 and SHA-256 by the examples of FIPS 180-4; HMAC by all test cases of RFC 4231. */
+/* SHA-1 and SHA-256 against the FIPS 180-4 examples, and HMAC against all test cases of RFC 4231. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -31,7 +31,7 @@ static void test_published_digests(void **state) {
 }
 
 /* The digest that Redis documents for this script. */
-static void test_name_of_a_script(void **state) {
+static void test_script_digest_matches_redis(void **state) {
     (void)state;
     char got[KW_SHA1_HEX + 1];
     kw_sha1_hex("return 1", 8, got);
@@ -43,7 +43,7 @@ struct vector {
     size_t key_len;
     const char *data;
     size_t data_len;
-    const char *mac; /* as many digits as are to be compared */
+    const char *mac; /* may be a prefix; only these digits are compared */
 };
 
 static void fill(struct vector *vector, int byte, size_t len) {
@@ -92,7 +92,7 @@ static void test_rfc_4231(void **state) {
     for (size_t i = 0; i < KW_ARRAY_LEN(vectors); i++) check_vector(&vectors[i]);
 }
 
-/* A node without a secret has an empty one. */
+/* A node without a secret uses an empty key. */
 static void test_empty_key(void **state) {
     (void)state;
     check_vector(
@@ -106,7 +106,7 @@ static void test_empty_key(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_published_digests),
-        cmocka_unit_test(test_name_of_a_script),
+        cmocka_unit_test(test_script_digest_matches_redis),
         cmocka_unit_test(test_rfc_4231),
         cmocka_unit_test(test_empty_key),
     };

@@ -51,7 +51,7 @@ static void test_permissions(void **state KW_UNUSED) {
     assert_file("", 0660);
 }
 
-static void test_a_leftover_temporary_file_does_not_pass_on_its_mode(void **state KW_UNUSED) {
+static void test_ignores_mode_of_stale_temporary_file(void **state KW_UNUSED) {
     int dir_fd = open(".", O_RDONLY | O_DIRECTORY);
     close(creat("file.new", 0644));
     assert_int_equal(
@@ -95,8 +95,7 @@ static void test_reading_truncates_and_reports_errors(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_permissions, enter_directory, remove_directory),
-        cmocka_unit_test_setup_teardown(test_a_leftover_temporary_file_does_not_pass_on_its_mode, enter_directory,
-                                        remove_directory),
+        cmocka_unit_test_setup_teardown(test_ignores_mode_of_stale_temporary_file, enter_directory, remove_directory),
         cmocka_unit_test_setup_teardown(test_exclusive_keeps_an_existing_file, enter_directory, remove_directory),
         cmocka_unit_test_setup_teardown(test_a_failed_write_keeps_the_old_version, enter_directory, remove_directory),
         cmocka_unit_test_setup_teardown(test_reading_truncates_and_reports_errors, enter_directory, remove_directory),

@@ -28,7 +28,7 @@ static void test_strings_may_contain_any_bytes(void **state KW_UNUSED) {
     assert_json(kw_json_text(NULL), "null");
 }
 
-static void test_numbers_outside_of_the_range(void **state KW_UNUSED) {
+static void test_out_of_range_numbers(void **state KW_UNUSED) {
     assert_json(kw_json_uint(INT64_MAX), "9223372036854775807");
     assert_json(kw_json_uint(UINT64_MAX), "1.84467440737096e19");
     assert_json(json_real(0.1), "0.1");
@@ -52,7 +52,7 @@ static void test_invalid_resp_becomes_null(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_strings_may_contain_any_bytes),
-        cmocka_unit_test(test_numbers_outside_of_the_range),
+        cmocka_unit_test(test_out_of_range_numbers),
         cmocka_unit_test(test_maps_keep_their_order_and_the_last_duplicate),
         cmocka_unit_test(test_invalid_resp_becomes_null),
     };

@@ -49,7 +49,7 @@ static void test_argument_vectors(void **state KW_UNUSED) {
     assert_frame(&out, "*4\r\n$3\r\nDEL\r\n$1\r\n7\r\n$1\r\na\r\n$2\r\n\0b\r\n");
 }
 
-static void test_error_code_is_a_whole_word(void **state KW_UNUSED) {
+static void test_error_code_must_match_exactly(void **state KW_UNUSED) {
     assert_true(kw_resp_is_error("-BUSY Redis is busy\r\n", 21, "BUSY"));
     assert_true(kw_resp_is_error("-BUSY\r\n", 7, "BUSY"));
     assert_false(kw_resp_is_error("-BUSYKEY exists\r\n", 17, "BUSY"));
@@ -64,7 +64,7 @@ int main(void) {
         cmocka_unit_test(test_values_are_binary_safe),
         cmocka_unit_test(test_integers),
         cmocka_unit_test(test_argument_vectors),
-        cmocka_unit_test(test_error_code_is_a_whole_word),
+        cmocka_unit_test(test_error_code_must_match_exactly),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

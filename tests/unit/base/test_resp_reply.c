@@ -1,7 +1,4 @@
-/*
- * The reply scanner: where each kind of RESP2 and RESP3 reply ends, whole, cut
- * at every byte and byte by byte; what is no RESP; numbers that would overflow.
- */
+/* The reply scanner: every RESP2 and RESP3 type, complete and split at every byte; invalid input; and overflow. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -82,7 +79,7 @@ static const struct reply bad[] = {
     {BYTES("*1\n")},
     {BYTES("*1\rx")},
     {BYTES("$5\r\nhello\r\nx")},
-    /* Numbers that would wrap if they were believed. */
+    /* Lengths that would overflow. */
     {BYTES("$99999999999999999999\r\n")},
     {BYTES("$18446744073709551615\r\n")},
     {BYTES("$9223372036854775807\r\n")},
@@ -92,7 +89,7 @@ static const struct reply bad[] = {
     {BYTES("*18446744073709551616\r\n")},
 };
 
-/* Scans an exact copy, so that a read beyond the bytes is seen. */
+/* Scans an exact-size copy, so that sanitizers catch overreads. */
 static enum kw_reply_result scan_exact(struct kw_reply_scan *scan, const char *bytes, size_t len, size_t *used) {
     char *exact = malloc(len + (len == 0));
     assert_non_null(exact);
@@ -116,7 +113,7 @@ static void assert_more(struct kw_reply_scan *scan, const char *bytes, size_t le
     assert_int_equal(used, len);
 }
 
-static void test_every_kind_ends_where_it_ends(void **state KW_UNUSED) {
+static void test_finds_end_of_every_type(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) {
         struct kw_reply_scan scan = {0};
         assert_true(kw_reply_scan_idle(&scan));
@@ -124,7 +121,7 @@ static void test_every_kind_ends_where_it_ends(void **state KW_UNUSED) {
     }
 }
 
-static void test_split_at_every_byte_equals_whole(void **state KW_UNUSED) {
+static void test_split_input_gives_same_result(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) {
         for (size_t cut = 0; cut < good[i].len; cut++) {
             struct kw_reply_scan scan = {0};
@@ -138,7 +135,7 @@ static void test_split_at_every_byte_equals_whole(void **state KW_UNUSED) {
     }
 }
 
-static void test_one_scanner_serves_a_pipeline(void **state KW_UNUSED) {
+static void test_scans_pipelined_replies(void **state KW_UNUSED) {
     struct kw_str stream = {0};
     for (int round = 0; round < 2; round++) {
         for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) kw_str_append(&stream, good[i].bytes, good[i].len);
@@ -157,8 +154,8 @@ static void test_one_scanner_serves_a_pipeline(void **state KW_UNUSED) {
     kw_str_deinit(&stream);
 }
 
-/* The index of the byte at which the bytes are refused when they come one by one; len: never. */
-static size_t refused_at(const struct reply *reply) {
+/* Feeds the bytes one at a time. Returns the index of the rejected byte, or the length if none is. */
+static size_t rejected_at(const struct reply *reply) {
     struct kw_reply_scan scan = {0};
     for (size_t at = 0; at < reply->len; at++) {
         size_t used;
@@ -167,15 +164,15 @@ static size_t refused_at(const struct reply *reply) {
     return reply->len;
 }
 
-static void test_what_is_no_resp_is_refused(void **state KW_UNUSED) {
+static void test_rejects_invalid_resp(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(bad); i++) {
-        size_t refused = refused_at(&bad[i]);
-        assert_true(refused < bad[i].len);
-        for (size_t cut = 0; cut <= refused; cut++) {
+        size_t rejected = rejected_at(&bad[i]);
+        assert_true(rejected < bad[i].len);
+        for (size_t cut = 0; cut <= rejected; cut++) {
             struct kw_reply_scan scan = {0};
             size_t used = 0;
             enum kw_reply_result first = scan_exact(&scan, bad[i].bytes, cut, &used);
-            if (first == KW_REPLY_DONE) { /* the error is behind a good reply */
+            if (first == KW_REPLY_DONE) { /* the error follows a valid reply */
                 assert_true(kw_reply_scan_idle(&scan));
                 assert_int_equal(scan_exact(&scan, bad[i].bytes + used, bad[i].len - used, &used), KW_REPLY_ERROR);
                 continue;
@@ -191,7 +188,7 @@ static void test_what_is_no_resp_is_refused(void **state KW_UNUSED) {
     }
 }
 
-static void test_huge_counts_end_in_an_error_before_they_wrap(void **state KW_UNUSED) {
+static void test_rejects_huge_counts_before_overflow(void **state KW_UNUSED) {
     struct kw_reply_scan scan = {0};
     static const char header[] = "%4294967295\r\n";
     uint64_t before = 0;
@@ -209,18 +206,18 @@ static void test_huge_counts_end_in_an_error_before_they_wrap(void **state KW_UN
     }
 }
 
-static void test_a_bulk_beyond_four_gigabytes_is_counted_right(void **state KW_UNUSED) {
+static void test_handles_bulk_over_4_gib(void **state KW_UNUSED) {
     struct kw_reply_scan scan = {0};
     assert_more(&scan, BYTES("$5000000000\r\n"));
     assert_true(scan.skip == 5000000002ULL);
-    scan.skip = 3; /* all but the last byte and the line's end have come */
+    scan.skip = 3; /* only the last byte and CRLF remain */
     const struct reply rest = {BYTES("x\r\n")};
     size_t used = 0;
     assert_int_equal(scan_exact(&scan, rest.bytes, rest.len, &used), KW_REPLY_DONE);
     assert_int_equal(used, 3);
 }
 
-static void test_depth_costs_nothing(void **state KW_UNUSED) {
+static void test_handles_deep_nesting(void **state KW_UNUSED) {
     enum { DEPTH = 100000 };
     struct kw_str nested = {0};
     for (int i = 0; i < DEPTH; i++) kw_str_append_text(&nested, i % 2 ? "*1\r\n" : "*2\r\n");
@@ -232,11 +229,11 @@ static void test_depth_costs_nothing(void **state KW_UNUSED) {
     kw_str_deinit(&nested);
 }
 
-/* What EXEC answers to a bundle of commands: see proxy/request/bundle.h. */
-static void test_an_unwrapped_array_ends_behind_its_header(void **state KW_UNUSED) {
+/* EXEC's reply to a bundle of commands; see proxy/request/bundle.h. */
+static void test_unwrapped_array_ends_after_header(void **state KW_UNUSED) {
     static const char text[] = "*12\r\n*1\r\n:1\r\n";
     static const char error[] = "-EXECABORT x\r\n:1\r\n";
-    for (size_t cut = 0; cut <= 5; cut++) { /* the header comes in two pieces */
+    for (size_t cut = 0; cut <= 5; cut++) { /* the header arrives in two pieces */
         struct kw_reply_scan scan = {0};
         size_t used = 0, more = 0;
         kw_reply_scan_unwrap(&scan);
@@ -258,14 +255,14 @@ static void test_an_unwrapped_array_ends_behind_its_header(void **state KW_UNUSE
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_every_kind_ends_where_it_ends),
-        cmocka_unit_test(test_split_at_every_byte_equals_whole),
-        cmocka_unit_test(test_one_scanner_serves_a_pipeline),
-        cmocka_unit_test(test_what_is_no_resp_is_refused),
-        cmocka_unit_test(test_huge_counts_end_in_an_error_before_they_wrap),
-        cmocka_unit_test(test_a_bulk_beyond_four_gigabytes_is_counted_right),
-        cmocka_unit_test(test_depth_costs_nothing),
-        cmocka_unit_test(test_an_unwrapped_array_ends_behind_its_header),
+        cmocka_unit_test(test_finds_end_of_every_type),
+        cmocka_unit_test(test_split_input_gives_same_result),
+        cmocka_unit_test(test_scans_pipelined_replies),
+        cmocka_unit_test(test_rejects_invalid_resp),
+        cmocka_unit_test(test_rejects_huge_counts_before_overflow),
+        cmocka_unit_test(test_handles_bulk_over_4_gib),
+        cmocka_unit_test(test_handles_deep_nesting),
+        cmocka_unit_test(test_unwrapped_array_ends_after_header),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

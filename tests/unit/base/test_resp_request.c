@@ -1,7 +1,6 @@
 /*
- * The request parser: every frame of a corpus whole, cut at each byte, byte by
- * byte and with another frame behind it; large payloads that go elsewhere; the
- * limits and the error texts of Redis 7.0; memory that runs out.
+ * The request parser: a corpus of frames, complete, split at every byte and pipelined; large payloads; the limits and
+ * error messages of Redis 7.0; and allocation failures.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +22,7 @@ static const struct kw_request_limits open_limits = {512LL * 1024 * 1024, INT_MA
                                                      false};
 static const struct kw_request_limits unauth_limits = {512LL * 1024 * 1024, 10, 16384, SIZE_MAX, false};
 
-/* What came out of a frame; arguments as "<a><b>", large payloads included. */
+/* The result of parsing a frame. Arguments are formatted as "<a><b>", including large payloads. */
 struct outcome {
     enum kw_request_result result;
     struct kw_str args;
@@ -33,17 +32,17 @@ struct outcome {
     char error[64];
 };
 
-/* The intake in small: the frame's bytes without the large payloads, and where these lie in the input. */
+/* A minimal client reader: buffers the frame without its large payloads, and records their offsets in the input. */
 struct feed {
     struct kw_request_parse parse;
     const char *input;
     size_t at;   /* next byte of the input */
-    size_t left; /* of a large payload */
-    char *carry; /* own; exactly as long as what it holds, so that a read beyond it is seen */
+    size_t left; /* unread bytes of a large payload */
+    char *carry; /* owned; sized exactly, so that sanitizers catch overreads */
     size_t carry_len;
-    size_t big_at[16]; /* in the input, by order */
+    size_t big_at[16]; /* input offsets of the large payloads */
     unsigned bigs;
-    size_t needed; /* bytes that the last MORE asked for, counted from the carry's start */
+    size_t needed; /* carry length required by the last KW_REQUEST_MORE */
 };
 
 static void feed_init(struct feed *feed, const char *input) {
@@ -67,7 +66,7 @@ static void carry_set(struct feed *feed, size_t keep, size_t more) {
     feed->at += more;
 }
 
-/* Lets the parser see the input up to `upto`. */
+/* Feeds the input to the parser up to offset `upto`. */
 static enum kw_request_result feed_upto(struct feed *feed, const struct kw_request_limits *limits, size_t upto) {
     for (;;) {
         size_t skip = upto - feed->at < feed->left ? upto - feed->at : feed->left;
@@ -108,14 +107,14 @@ static void take_outcome(const struct feed *feed, enum kw_request_result result,
     }
 }
 
-static void parse_whole(const char *input, size_t len, const struct kw_request_limits *limits, struct outcome *out) {
+static void parse_at_once(const char *input, size_t len, const struct kw_request_limits *limits, struct outcome *out) {
     struct feed feed;
     feed_init(&feed, input);
     take_outcome(&feed, feed_upto(&feed, limits, len), out);
     feed_deinit(&feed);
 }
 
-/* In pieces: up to `cut`, then `step` bytes at a time. */
+/* Feeds the input up to `cut`, and then `step` bytes at a time. */
 static void parse_pieces(const char *input, size_t len, const struct kw_request_limits *limits, size_t cut, size_t step,
                          struct outcome *out) {
     struct feed feed;
@@ -140,17 +139,17 @@ static void assert_same_outcome(const struct outcome *a, const struct outcome *b
 }
 
 static void assert_pieces_agree(const char *input, size_t len, const struct kw_request_limits *limits, size_t stride) {
-    struct outcome whole, pieces;
-    parse_whole(input, len, limits, &whole);
+    struct outcome at_once, pieces;
+    parse_at_once(input, len, limits, &at_once);
     for (size_t cut = 0; cut <= len; cut += stride) {
         parse_pieces(input, len, limits, cut, len, &pieces);
-        assert_same_outcome(&whole, &pieces);
+        assert_same_outcome(&at_once, &pieces);
         kw_str_deinit(&pieces.args);
     }
     parse_pieces(input, len, limits, 0, stride, &pieces);
-    assert_same_outcome(&whole, &pieces);
+    assert_same_outcome(&at_once, &pieces);
     kw_str_deinit(&pieces.args);
-    kw_str_deinit(&whole.args);
+    kw_str_deinit(&at_once.args);
 }
 
 /* ---- the corpus ---- */
@@ -185,7 +184,7 @@ static const struct frame corpus[] = {
          "$2\r\nkk\r\n",
          "<a><b><c><d><e><f><g><h><i><kk>"),
     GOOD("*1\r\n$10\r\n0123456789\r\n", "<0123456789>"),
-    /* As in Redis the bytes behind a CR, and those behind a payload, are not looked at. */
+    /* As in Redis, the byte after a CR and the two after a payload are not checked. */
     GOOD("*1\rX$4\rXPINGXY", "<PING>"),
     EMPTY("*0\r\n"),
     EMPTY("*-1\r\n"),
@@ -204,7 +203,7 @@ static const struct frame corpus[] = {
     EMPTY("\r\n"),
     EMPTY("\n"),
     EMPTY("   \t \r\n"),
-    /* what is wrong with it */
+    /* invalid */
     BAD("*\r\n", "invalid multibulk length"),
     BAD("*a\r\n", "invalid multibulk length"),
     BAD("*+1\r\n", "invalid multibulk length"),
@@ -235,10 +234,10 @@ static const struct frame corpus[] = {
     BAD("set k \"a\"b\n", "unbalanced quotes in request"),
     BAD("set k 'a'b\n", "unbalanced quotes in request"),
     BAD("set k \"a\\\"\n", "unbalanced quotes in request"),
-    /* HTTP is told by its words, which are the caller's business. */
+    /* HTTP parses as inline commands; detecting it is up to the caller. */
     GOOD("POST / HTTP/1.1\r\n", "<POST></><HTTP/1.1>"),
     GOOD("Host: localhost\r\n", "<Host:><localhost>"),
-    /* unfinished */
+    /* incomplete */
     OTHER("", MORE),
     OTHER("*", MORE),
     OTHER("*1\r", MORE),
@@ -250,11 +249,11 @@ static const struct frame corpus[] = {
     OTHER("PING\r", MORE),
 };
 
-static void test_corpus_gives_what_redis_gives(void **state KW_UNUSED) {
+static void test_corpus_matches_redis(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(corpus); i++) {
         const struct frame *f = &corpus[i];
         struct outcome out;
-        parse_whole(f->bytes, f->len, &open_limits, &out);
+        parse_at_once(f->bytes, f->len, &open_limits, &out);
         if (out.result != f->result) print_error("frame %zu: %s\n", i, f->bytes);
         assert_int_equal(out.result, f->result);
         if (f->result == KW_REQUEST_ERROR) assert_string_equal(out.error, f->want);
@@ -267,13 +266,13 @@ static void test_corpus_gives_what_redis_gives(void **state KW_UNUSED) {
     }
 }
 
-static void test_corpus_split_at_every_byte_equals_whole(void **state KW_UNUSED) {
+static void test_split_input_gives_same_result(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(corpus); i++) {
         assert_pieces_agree(corpus[i].bytes, corpus[i].len, &open_limits, 1);
     }
 }
 
-static void test_bytes_behind_a_frame_change_nothing(void **state KW_UNUSED) {
+static void test_ignores_bytes_after_frame(void **state KW_UNUSED) {
     static const char next[] = "*1\r\n$4\r\nPING\r\n'";
     for (size_t i = 0; i < KW_ARRAY_LEN(corpus); i++) {
         const struct frame *f = &corpus[i];
@@ -282,8 +281,8 @@ static void test_bytes_behind_a_frame_change_nothing(void **state KW_UNUSED) {
         kw_str_append(&both, f->bytes, f->len);
         kw_str_append(&both, next, sizeof(next) - 1);
         struct outcome alone, followed;
-        parse_whole(f->bytes, f->len, &open_limits, &alone);
-        parse_whole(both.data, both.len, &open_limits, &followed);
+        parse_at_once(f->bytes, f->len, &open_limits, &alone);
+        parse_at_once(both.data, both.len, &open_limits, &followed);
         assert_same_outcome(&alone, &followed);
         assert_pieces_agree(both.data, both.len, &open_limits, 1);
         kw_str_deinit(&alone.args);
@@ -292,7 +291,7 @@ static void test_bytes_behind_a_frame_change_nothing(void **state KW_UNUSED) {
     }
 }
 
-static void test_every_beginning_of_a_frame_asks_for_no_more_than_it_lacks(void **state KW_UNUSED) {
+static void test_need_never_exceeds_missing_bytes(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(corpus); i++) {
         const struct frame *f = &corpus[i];
         if (f->result != KW_REQUEST_COMPLETE && f->result != KW_REQUEST_EMPTY) continue;
@@ -307,7 +306,7 @@ static void test_every_beginning_of_a_frame_asks_for_no_more_than_it_lacks(void 
     }
 }
 
-static void test_a_payload_is_asked_for_at_once(void **state KW_UNUSED) {
+static void test_need_covers_entire_payload(void **state KW_UNUSED) {
     static const char head[] = "*2\r\n$3\r\nGET\r\n$1000\r\nab";
     struct feed feed;
     feed_init(&feed, head);
@@ -316,7 +315,7 @@ static void test_a_payload_is_asked_for_at_once(void **state KW_UNUSED) {
     feed_deinit(&feed);
 }
 
-static void test_one_parser_serves_a_pipeline(void **state KW_UNUSED) {
+static void test_parses_pipelined_requests(void **state KW_UNUSED) {
     struct kw_str input = {0};
     for (int round = 0; round < 3; round++) {
         for (size_t i = 0; i < KW_ARRAY_LEN(corpus); i++) {
@@ -352,7 +351,7 @@ static void append_filled(struct kw_str *text, size_t len, char from) {
     kw_str_append(text, "\r\n", 2);
 }
 
-static void test_large_payloads_go_elsewhere(void **state KW_UNUSED) {
+static void test_hands_large_payloads_to_caller(void **state KW_UNUSED) {
     struct kw_request_limits limits = open_limits;
     limits.big_min = 100;
     static const struct {
@@ -360,7 +359,7 @@ static void test_large_payloads_go_elsewhere(void **state KW_UNUSED) {
         unsigned bigs;
     } shapes[] = {
         {{3, 5, 99, 7}, 0},      {{3, 5, 100, 7}, 1}, {{3, 5, 7, 101}, 1},
-        {{3, 200, 150, 300}, 3}, {{3, 0, 100, 0}, 1}, {{200, 1, 1, 1}, 0}, /* the name is always at hand */
+        {{3, 200, 150, 300}, 3}, {{3, 0, 100, 0}, 1}, {{200, 1, 1, 1}, 0}, /* the command name is always buffered */
         {{200, 1, 200, 1}, 1},
     };
     for (size_t s = 0; s < KW_ARRAY_LEN(shapes); s++) {
@@ -370,8 +369,8 @@ static void test_large_payloads_go_elsewhere(void **state KW_UNUSED) {
         size_t frame_len = frame.len;
         kw_str_append_text(&frame, "*1\r\n$4\r\nPING\r\n");
         struct outcome contiguous, apart;
-        parse_whole(frame.data, frame.len, &open_limits, &contiguous);
-        parse_whole(frame.data, frame.len, &limits, &apart);
+        parse_at_once(frame.data, frame.len, &open_limits, &contiguous);
+        parse_at_once(frame.data, frame.len, &limits, &apart);
         assert_int_equal(apart.result, KW_REQUEST_COMPLETE);
         assert_int_equal(apart.bigs, shapes[s].bigs);
         assert_int_equal(apart.taken, frame_len);
@@ -384,7 +383,7 @@ static void test_large_payloads_go_elsewhere(void **state KW_UNUSED) {
     }
 }
 
-static void test_a_megabyte_in_pieces(void **state KW_UNUSED) {
+static void test_parses_megabyte_in_pieces(void **state KW_UNUSED) {
     struct kw_str frame = {0};
     kw_str_append_text(&frame, "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n");
     append_filled(&frame, 1024 * 1024, '0');
@@ -395,7 +394,7 @@ static void test_a_megabyte_in_pieces(void **state KW_UNUSED) {
     kw_str_deinit(&frame);
 }
 
-static void test_many_arguments_are_found_and_their_memory_is_let_go(void **state KW_UNUSED) {
+static void test_reset_frees_large_argument_array(void **state KW_UNUSED) {
     enum { COUNT = 20000 };
     struct kw_str frame = {0};
     kw_str_resp_array(&frame, COUNT);
@@ -419,14 +418,14 @@ static void test_many_arguments_are_found_and_their_memory_is_let_go(void **stat
 static void assert_result(const char *text, size_t len, const struct kw_request_limits *limits,
                           enum kw_request_result result, const char *error) {
     struct outcome out;
-    parse_whole(text, len, limits, &out);
+    parse_at_once(text, len, limits, &out);
     assert_int_equal(out.result, result);
     assert_string_equal(out.error, error);
     kw_str_deinit(&out.args);
     assert_pieces_agree(text, len, limits, len > 4096 ? 997 : 1);
 }
 
-static void test_strangers_get_little(void **state KW_UNUSED) {
+static void test_limits_unauthenticated_clients(void **state KW_UNUSED) {
     assert_result(BYTES("*10\r\n"), &unauth_limits, KW_REQUEST_MORE, "");
     assert_result(BYTES("*11\r\n"), &unauth_limits, KW_REQUEST_ERROR, "unauthenticated multibulk length");
     assert_result(BYTES("*2147483648\r\n"), &unauth_limits, KW_REQUEST_ERROR, "invalid multibulk length");
@@ -435,14 +434,14 @@ static void test_strangers_get_little(void **state KW_UNUSED) {
     assert_result(BYTES("*1\r\n$536870913\r\n"), &unauth_limits, KW_REQUEST_ERROR, "invalid bulk length");
 }
 
-static void test_the_bulk_limit_is_the_settings(void **state KW_UNUSED) {
+static void test_enforces_configured_bulk_limit(void **state KW_UNUSED) {
     struct kw_request_limits limits = {1024, INT_MAX, 1024, SIZE_MAX, false};
     assert_result(BYTES("*1\r\n$1024\r\n"), &limits, KW_REQUEST_MORE, "");
     assert_result(BYTES("*1\r\n$1025\r\n"), &limits, KW_REQUEST_ERROR, "invalid bulk length");
 }
 
-/* A line that never ends: refused once more than 64 KiB of it have come. */
-static void assert_endless(const char *head, char fill, const char *error) {
+/* Checks that an unterminated line is rejected once it exceeds 64 KiB. */
+static void assert_line_limit(const char *head, char fill, const char *error) {
     enum { LIMIT = 64 * 1024 };
     struct kw_str line = {0};
     kw_str_append_text(&line, head);
@@ -454,20 +453,20 @@ static void assert_endless(const char *head, char fill, const char *error) {
     kw_str_deinit(&line);
 }
 
-static void test_lines_without_end_are_refused(void **state KW_UNUSED) {
-    assert_endless("*", '1', "too big mbulk count string");
-    assert_endless("*1\r\n$", '1', "too big bulk count string");
-    assert_endless("P", 'x', "too big inline request");
+static void test_rejects_unterminated_lines(void **state KW_UNUSED) {
+    assert_line_limit("*", '1', "too big mbulk count string");
+    assert_line_limit("*1\r\n$", '1', "too big bulk count string");
+    assert_line_limit("P", 'x', "too big inline request");
 }
 
 /* ---- memory ---- */
 
-static void test_each_failing_allocation_is_reported_and_survived(void **state KW_UNUSED) {
+static void test_reports_allocation_failures(void **state KW_UNUSED) {
     struct kw_str multibulk = {0};
     kw_str_resp_array(&multibulk, 70);
     for (int i = 0; i < 70; i++) kw_str_resp_text(&multibulk, i == 40 ? "a rather large payload" : "x");
     const char *inputs[] = {multibulk.data, "set a b c d e f g h i j k l m n o p q r s t\r\n"};
-    const int least[] = {1, 2};
+    const int min_failures[] = {1, 2};
     struct kw_request_limits limits = open_limits;
     limits.big_min = 20;
     for (size_t i = 0; i < KW_ARRAY_LEN(inputs); i++) {
@@ -483,26 +482,26 @@ static void test_each_failing_allocation_is_reported_and_survived(void **state K
             assert_int_equal(result, KW_REQUEST_NOMEM);
             failures++;
         }
-        assert_true(failures >= least[i]);
+        assert_true(failures >= min_failures[i]);
     }
     kw_str_deinit(&multibulk);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_corpus_gives_what_redis_gives),
-        cmocka_unit_test(test_corpus_split_at_every_byte_equals_whole),
-        cmocka_unit_test(test_bytes_behind_a_frame_change_nothing),
-        cmocka_unit_test(test_every_beginning_of_a_frame_asks_for_no_more_than_it_lacks),
-        cmocka_unit_test(test_a_payload_is_asked_for_at_once),
-        cmocka_unit_test(test_one_parser_serves_a_pipeline),
-        cmocka_unit_test(test_large_payloads_go_elsewhere),
-        cmocka_unit_test(test_a_megabyte_in_pieces),
-        cmocka_unit_test(test_many_arguments_are_found_and_their_memory_is_let_go),
-        cmocka_unit_test(test_strangers_get_little),
-        cmocka_unit_test(test_the_bulk_limit_is_the_settings),
-        cmocka_unit_test(test_lines_without_end_are_refused),
-        cmocka_unit_test(test_each_failing_allocation_is_reported_and_survived),
+        cmocka_unit_test(test_corpus_matches_redis),
+        cmocka_unit_test(test_split_input_gives_same_result),
+        cmocka_unit_test(test_ignores_bytes_after_frame),
+        cmocka_unit_test(test_need_never_exceeds_missing_bytes),
+        cmocka_unit_test(test_need_covers_entire_payload),
+        cmocka_unit_test(test_parses_pipelined_requests),
+        cmocka_unit_test(test_hands_large_payloads_to_caller),
+        cmocka_unit_test(test_parses_megabyte_in_pieces),
+        cmocka_unit_test(test_reset_frees_large_argument_array),
+        cmocka_unit_test(test_limits_unauthenticated_clients),
+        cmocka_unit_test(test_enforces_configured_bulk_limit),
+        cmocka_unit_test(test_rejects_unterminated_lines),
+        cmocka_unit_test(test_reports_allocation_failures),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

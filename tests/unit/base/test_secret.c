@@ -1,7 +1,4 @@
-/*
- * What is a secret: one rule by name, which agrees with the type of every directive of both programs, and the places of
- * secrets among the arguments of commands.
- */
+/* Secret detection: the name rule must agree with every directive's type, and secret arguments must be located. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -25,13 +22,13 @@ static void assert_agrees(const struct kw_config_row *rows, size_t count) {
     }
 }
 
-static void test_directives_of_ours(void **state KW_UNUSED) {
+static void test_name_rule_matches_directive_types(void **state KW_UNUSED) {
     assert_agrees(kw_settings_rows, kw_settings_row_count);
     assert_agrees(kw_meta_settings_rows, kw_meta_settings_row_count);
 }
 
-/* Of Redis 7.0 and Valkey 8: those that they hide themselves, and neighbours that are none. */
-static void test_directives_of_nodes(void **state KW_UNUSED) {
+/* The directives that Redis 7.0 and Valkey 8 redact, and similar ones that they do not. */
+static void test_detects_secret_node_directives(void **state KW_UNUSED) {
     static const char *const secrets[] = {
         "masterauth",        "MasterAuth",  "masteruser",  "primaryauth",
         "tls-key-file-pass", "requirepass", "primaryuser", "tls-client-key-file-pass"};
@@ -41,12 +38,12 @@ static void test_directives_of_nodes(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) assert_false(kw_secret_name(others[i], strlen(others[i])));
 }
 
-/* The words of a command with a * where one is hidden. */
-static void assert_hidden(const char *command, const char *const *words, const char *want) {
+/* `want` has one character per argument: '*' if it is redacted, and '-' otherwise. */
+static void assert_redacted(const char *command, const char *const *argv, const char *want) {
     char got[64] = "";
     size_t secret = 0;
-    for (size_t i = 0; words[i]; i++) {
-        struct kw_arg before = {i ? words[i - 1] : NULL, i ? strlen(words[i - 1]) : 0};
+    for (size_t i = 0; argv[i]; i++) {
+        struct kw_arg before = {i ? argv[i - 1] : NULL, i ? strlen(argv[i - 1]) : 0};
         if (secret == 0 && i > 0) secret = kw_secret_args(command, &before, i);
         strcat(got, secret ? "*" : "-");
         if (secret) secret--;
@@ -54,25 +51,25 @@ static void assert_hidden(const char *command, const char *const *words, const c
     assert_string_equal(got, want);
 }
 
-#define WORDS(...) ((const char *const[]){__VA_ARGS__, NULL})
+#define ARGV(...) ((const char *const[]){__VA_ARGS__, NULL})
 
-static void test_places(void **state KW_UNUSED) {
-    assert_hidden("auth", WORDS("AUTH", "u", "p"), "-**");
-    assert_hidden("hello", WORDS("HELLO", "3", "AUTH", "u", "p", "SETNAME", "x"), "---**--");
-    assert_hidden("config|set", WORDS("CONFIG", "SET", "hz", "1", "masterauth", "p", "port", "2"), "-----*--");
-    assert_hidden("config|set", WORDS("CONFIG", "SET", "hz", "requirepass", "port", "2"), "------");
-    assert_hidden("config|get", WORDS("CONFIG", "GET", "requirepass", "masterauth"), "----");
-    assert_hidden("keyway", WORDS("KEYWAY", "CONFIG", "SET", "requirepass", "p"), "----*");
-    assert_hidden("keyway", WORDS("KEYWAY", "ID", "f", "CONFIG", "SET", "requirepass", "p"), "------*");
-    assert_hidden("acl|setuser", WORDS("ACL", "SETUSER", "u", "on", ">p"), "--***");
-    assert_hidden("acl|dryrun", WORDS("ACL", "DRYRUN", "u", "AUTH", "p", "q"), "----**");
-    assert_hidden("eval", WORDS("EVAL", "return 1", "0", "masterauth", "p", "q"), "----*-");
-    assert_hidden("fcall", WORDS("FCALL", "password", "0", "x"), "----");
-    assert_hidden("get", WORDS("GET", "auth"), "--");
+static void test_locates_secret_arguments(void **state KW_UNUSED) {
+    assert_redacted("auth", ARGV("AUTH", "u", "p"), "-**");
+    assert_redacted("hello", ARGV("HELLO", "3", "AUTH", "u", "p", "SETNAME", "x"), "---**--");
+    assert_redacted("config|set", ARGV("CONFIG", "SET", "hz", "1", "masterauth", "p", "port", "2"), "-----*--");
+    assert_redacted("config|set", ARGV("CONFIG", "SET", "hz", "requirepass", "port", "2"), "------");
+    assert_redacted("config|get", ARGV("CONFIG", "GET", "requirepass", "masterauth"), "----");
+    assert_redacted("keyway", ARGV("KEYWAY", "CONFIG", "SET", "requirepass", "p"), "----*");
+    assert_redacted("keyway", ARGV("KEYWAY", "ID", "f", "CONFIG", "SET", "requirepass", "p"), "------*");
+    assert_redacted("acl|setuser", ARGV("ACL", "SETUSER", "u", "on", ">p"), "--***");
+    assert_redacted("acl|dryrun", ARGV("ACL", "DRYRUN", "u", "AUTH", "p", "q"), "----**");
+    assert_redacted("eval", ARGV("EVAL", "return 1", "0", "masterauth", "p", "q"), "----*-");
+    assert_redacted("fcall", ARGV("FCALL", "password", "0", "x"), "----");
+    assert_redacted("get", ARGV("GET", "auth"), "--");
 }
 
-/* The slow log asks about commands with these marks only. */
-static void test_marks(void **state KW_UNUSED) {
+/* The slow log checks only commands with these flags for secrets. */
+static void test_commands_with_secrets_are_flagged(void **state KW_UNUSED) {
     static const char *const names[] = {"auth",       "hello",  "migrate", "acl|setuser", "acl|dryrun",
                                         "config|set", "keyway", "eval",    "evalsha",     "fcall"};
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
@@ -81,7 +78,7 @@ static void test_marks(void **state KW_UNUSED) {
     }
 }
 
-static void test_errors_that_repeat(void **state KW_UNUSED) {
+static void test_truncates_errors_that_echo_arguments(void **state KW_UNUSED) {
     static const char echo[] = "ERR unknown command 'AUTH', with args beginning with: 'pw' ", plain[] = "WRONGPASS no";
     assert_int_equal(kw_secret_error_len(echo, strlen(echo)), strlen("ERR unknown command 'AUTH'"));
     assert_int_equal(kw_secret_error_len(plain, strlen(plain)), strlen(plain));
@@ -89,11 +86,11 @@ static void test_errors_that_repeat(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_directives_of_ours),
-        cmocka_unit_test(test_directives_of_nodes),
-        cmocka_unit_test(test_places),
-        cmocka_unit_test(test_errors_that_repeat),
-        cmocka_unit_test(test_marks),
+        cmocka_unit_test(test_name_rule_matches_directive_types),
+        cmocka_unit_test(test_detects_secret_node_directives),
+        cmocka_unit_test(test_locates_secret_arguments),
+        cmocka_unit_test(test_truncates_errors_that_echo_arguments),
+        cmocka_unit_test(test_commands_with_secrets_are_flagged),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

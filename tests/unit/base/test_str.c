@@ -1,7 +1,4 @@
-/*
- * The small tools: growing strings and the RESP that they write, the columns
- * of the error table, the lines of the log.
- */
+/* Growable strings and their RESP encoders, error codes, and log output. */
 #include <math.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +20,7 @@
 
 static void assert_text(struct kw_str *str, const char *want, size_t len) {
     assert_int_equal(str->len, len);
-    assert_memory_equal(str->data, want, len + 1); /* with the NUL behind it */
+    assert_memory_equal(str->data, want, len + 1); /* including the NUL */
     kw_str_deinit(str);
     assert_null(str->data);
     assert_int_equal(str->len + str->cap, 0);
@@ -51,12 +48,12 @@ static void test_appending_grows_and_ends_with_nul(void **state KW_UNUSED) {
 }
 
 static void test_printf_of_every_length(void **state KW_UNUSED) {
-    char word[700];
-    memset(word, 'w', sizeof(word));
-    for (int len = 0; len < (int)sizeof(word); len++) {
+    char filler[700];
+    memset(filler, 'w', sizeof(filler));
+    for (int len = 0; len < (int)sizeof(filler); len++) {
         struct kw_str str = {0};
         kw_str_append_text(&str, "<");
-        kw_str_printf(&str, "%.*s", len, word);
+        kw_str_printf(&str, "%.*s", len, filler);
         kw_str_printf(&str, "%s", ">");
         assert_int_equal(str.len, (size_t)len + 2);
         assert_int_equal(strlen(str.data), str.len);
@@ -65,7 +62,7 @@ static void test_printf_of_every_length(void **state KW_UNUSED) {
     }
 }
 
-static void test_resp_pieces(void **state KW_UNUSED) {
+static void test_encodes_resp2_types(void **state KW_UNUSED) {
     struct kw_str str = {0};
     kw_str_resp_array(&str, 6);
     kw_str_resp_bulk(&str, "a\0b", 3);
@@ -81,8 +78,8 @@ static void test_resp_pieces(void **state KW_UNUSED) {
     assert_str(&str, "*6\r\n$3\r\na\0b\r\n$0\r\n\r\n:-9223372036854775808\r\n$-1\r\n+OK\r\n-ERR 'x' at 7\r\n");
 }
 
-/* Each piece for RESP2 and for RESP3, as Redis 7.0 writes it for either. */
-static void test_resp3_types_and_what_resp2_has_in_their_place(void **state KW_UNUSED) {
+/* Each type in RESP2 and RESP3, as Redis 7.0 encodes it. */
+static void test_encodes_resp3_types_with_resp2_fallback(void **state KW_UNUSED) {
     static const char *const want[] = {
         [2] = "*4\r\n*3\r\n*2\r\n$-1\r\n*-1\r\n$3\r\n1.5\r\n$4\r\na\r\nb\r\n*0\r\n*0\r\n",
         [3] = "%2\r\n~3\r\n>2\r\n_\r\n_\r\n,1.5\r\n=8\r\ntxt:a\r\nb\r\n%0\r\n~0\r\n",
@@ -129,7 +126,7 @@ static void test_resp3_doubles(void **state KW_UNUSED) {
     }
 }
 
-/* Counts are right in both: two pairs hold four values, so the whole is one reply. */
+/* Two pairs hold four values, so the map must scan as a single reply in both protocols. */
 static void test_a_map_is_one_reply_in_either_protocol(void **state KW_UNUSED) {
     for (int resp = 2; resp <= 3; resp++) {
         struct kw_str str = {0};
@@ -150,7 +147,7 @@ static void test_a_map_is_one_reply_in_either_protocol(void **state KW_UNUSED) {
 
 static void test_an_error_cannot_break_the_framing(void **state KW_UNUSED) {
     struct kw_str str = {0};
-    kw_str_append_text(&str, "+OK\r\n"); /* what stood before is left alone */
+    kw_str_append_text(&str, "+OK\r\n"); /* existing content is unchanged */
     kw_str_resp_error(&str, "ERR %s", "a\r\n+forged\r\nb\n");
     assert_str(&str, "+OK\r\n-ERR a  +forged  b \r\n");
 }
@@ -167,7 +164,7 @@ static void test_error_codes(void **state KW_UNUSED) {
 #undef X
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
-        assert_int_equal(codes[i], -(int)(i + 1)); /* dense: a code is also a place in a table */
+        assert_int_equal(codes[i], -(int)(i + 1)); /* dense, so codes can index a table */
         assert_string_not_equal(kw_error_text(codes[i]), "unknown error");
     }
 }
@@ -185,7 +182,7 @@ static int remove_log(void **state KW_UNUSED) {
     return kw_log_open(NULL, KW_LOG_NOTICE) != 0 || unlink(log_path) != 0;
 }
 
-/* What the log holds now; it is emptied. */
+/* Reads and truncates the log file. */
 static void read_log(struct kw_str *out) {
     char buf[8192];
     kw_str_clear(out);
@@ -203,7 +200,7 @@ static size_t count_lines(const struct kw_str *text) {
     return lines;
 }
 
-static void test_log_writes_one_clean_line_an_event(void **state KW_UNUSED) {
+static void test_log_writes_one_sanitized_line_per_event(void **state KW_UNUSED) {
     struct kw_str text = {0};
     assert_int_equal(kw_log_open(log_path, KW_LOG_VERBOSE), 0);
     assert_false(kw_log_enabled(KW_LOG_DEBUG));
@@ -227,10 +224,10 @@ static void test_log_writes_one_clean_line_an_event(void **state KW_UNUSED) {
     kw_str_deinit(&text);
 }
 
-static void test_a_log_that_cannot_be_opened_keeps_the_old_one(void **state KW_UNUSED) {
+static void test_failed_log_open_keeps_previous_log(void **state KW_UNUSED) {
     struct kw_str text = {0};
     assert_int_equal(kw_log_open(log_path, KW_LOG_NOTICE), 0);
-    assert_int_equal(kw_log_open("/nonexistent/folder/log", KW_LOG_DEBUG), KW_EIO);
+    assert_int_equal(kw_log_open("/nonexistent/dir/log", KW_LOG_DEBUG), KW_EIO);
     assert_false(kw_log_enabled(KW_LOG_DEBUG));
     kw_log(KW_LOG_NOTICE, "still here");
     read_log(&text);
@@ -260,14 +257,14 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_appending_grows_and_ends_with_nul),
         cmocka_unit_test(test_printf_of_every_length),
-        cmocka_unit_test(test_resp_pieces),
-        cmocka_unit_test(test_resp3_types_and_what_resp2_has_in_their_place),
+        cmocka_unit_test(test_encodes_resp2_types),
+        cmocka_unit_test(test_encodes_resp3_types_with_resp2_fallback),
         cmocka_unit_test(test_resp3_doubles),
         cmocka_unit_test(test_a_map_is_one_reply_in_either_protocol),
         cmocka_unit_test(test_an_error_cannot_break_the_framing),
         cmocka_unit_test(test_error_codes),
-        cmocka_unit_test(test_log_writes_one_clean_line_an_event),
-        cmocka_unit_test(test_a_log_that_cannot_be_opened_keeps_the_old_one),
+        cmocka_unit_test(test_log_writes_one_sanitized_line_per_event),
+        cmocka_unit_test(test_failed_log_open_keeps_previous_log),
         cmocka_unit_test(test_limited_lines_are_counted),
     };
     return cmocka_run_group_tests(tests, open_log, remove_log);

@@ -1,8 +1,4 @@
-/*
- * The hash table against a plain array: what was added is found, by its bytes
- * and nothing less, through every doubling and removal; and a walk meets each
- * node once, also while what was passed is taken out.
- */
+/* The hash table, checked against a plain array: lookups across growth and removal, and iteration with removal. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -21,28 +17,28 @@ enum { MANY = 5000 };
 struct item {
     struct kw_table_node node;
     bool in;
-    unsigned met;
+    unsigned visits;
     char name[16];
 };
 
-static struct item *make_items(void) {
+static struct item *create_items(void) {
     struct item *items = calloc(MANY, sizeof(*items));
     assert_non_null(items);
     for (int i = 0; i < MANY; i++) snprintf(items[i].name, sizeof(items[i].name), "name:%d", i);
     return items;
 }
 
-static void put(struct kw_table *table, struct item *item) {
+static void add_item(struct kw_table *table, struct item *item) {
     kw_table_add(table, &item->node, item->name, strlen(item->name));
     item->in = true;
 }
 
-static void take(struct kw_table *table, struct item *item) {
+static void remove_item(struct kw_table *table, struct item *item) {
     kw_table_remove(table, &item->node);
     item->in = false;
 }
 
-/* Every item is found or not, as the array says; the count is theirs. */
+/* Checks that lookups and the count match the array. */
 static void assert_agrees(const struct kw_table *table, struct item *items) {
     size_t count = 0;
     for (int i = 0; i < MANY; i++) {
@@ -53,16 +49,16 @@ static void assert_agrees(const struct kw_table *table, struct item *items) {
     assert_int_equal(table->count, count);
 }
 
-/* A walk meets each that is in once, and none that is not. */
+/* Checks that iteration visits exactly the items in the table, once each. */
 static void assert_walk(const struct kw_table *table, struct item *items) {
-    for (int i = 0; i < MANY; i++) items[i].met = 0;
+    for (int i = 0; i < MANY; i++) items[i].visits = 0;
     for (struct kw_table_node *node = kw_table_next(table, NULL); node; node = kw_table_next(table, node)) {
-        KW_CONTAINER_OF(node, struct item, node)->met++;
+        KW_CONTAINER_OF(node, struct item, node)->visits++;
     }
-    for (int i = 0; i < MANY; i++) assert_int_equal(items[i].met, items[i].in);
+    for (int i = 0; i < MANY; i++) assert_int_equal(items[i].visits, items[i].in);
 }
 
-static void test_an_empty_one_has_nothing(void **state KW_UNUSED) {
+static void test_empty_table(void **state KW_UNUSED) {
     struct kw_table table = {0};
     assert_null(kw_table_find(&table, "a", 1));
     assert_null(kw_table_find(&table, "", 0));
@@ -71,11 +67,11 @@ static void test_an_empty_one_has_nothing(void **state KW_UNUSED) {
     assert_null(table.buckets);
 }
 
-static void test_what_is_added_is_found_through_every_doubling(void **state KW_UNUSED) {
+static void test_finds_items_after_growth(void **state KW_UNUSED) {
     struct kw_table table = {0};
-    struct item *items = make_items();
+    struct item *items = create_items();
     for (int i = 0; i < MANY; i++) {
-        put(&table, &items[i]);
+        add_item(&table, &items[i]);
         assert_int_equal(table.bucket_count & (table.bucket_count - 1), 0);
         assert_true(table.bucket_count >= table.count);
         if ((i & (i - 1)) == 0) assert_agrees(&table, items);
@@ -89,17 +85,17 @@ static void test_what_is_added_is_found_through_every_doubling(void **state KW_U
 
 static void test_adding_and_removing_in_any_order(void **state KW_UNUSED) {
     struct kw_table table = {0};
-    struct item *items = make_items();
+    struct item *items = create_items();
     uint32_t seed = 7;
     for (int i = 0; i < 8 * MANY; i++) {
         seed = seed * 1664525 + 1013904223;
         struct item *item = &items[(seed >> 8) % MANY];
-        (item->in ? take : put)(&table, item);
+        (item->in ? remove_item : add_item)(&table, item);
         if (i % MANY == 0) assert_walk(&table, items);
     }
     assert_agrees(&table, items);
     for (int i = 0; i < MANY; i++) {
-        if (items[i].in) take(&table, &items[i]);
+        if (items[i].in) remove_item(&table, &items[i]);
     }
     assert_agrees(&table, items);
     assert_null(kw_table_next(&table, NULL));
@@ -107,27 +103,27 @@ static void test_adding_and_removing_in_any_order(void **state KW_UNUSED) {
     free(items);
 }
 
-/* The rule of kw_table_next: the one before may go as soon as the next is known. */
-static void test_a_walk_may_take_out_what_it_has_passed(void **state KW_UNUSED) {
+/* kw_table_next allows removing a node once its successor has been fetched. */
+static void test_remove_during_iteration(void **state KW_UNUSED) {
     struct kw_table table = {0};
-    struct item *items = make_items();
-    for (int i = 0; i < MANY; i++) put(&table, &items[i]);
-    size_t passed = 0;
+    struct item *items = create_items();
+    for (int i = 0; i < MANY; i++) add_item(&table, &items[i]);
+    size_t visited = 0;
     struct kw_table_node *next;
     for (struct kw_table_node *node = kw_table_next(&table, NULL); node; node = next) {
         next = kw_table_next(&table, node);
         struct item *item = KW_CONTAINER_OF(node, struct item, node);
         assert_true(item->in);
-        take(&table, item);
-        passed++;
+        remove_item(&table, item);
+        visited++;
     }
-    assert_int_equal(passed, MANY);
+    assert_int_equal(visited, MANY);
     assert_int_equal(table.count, 0);
     kw_table_deinit(&table);
     free(items);
 }
 
-static void test_keys_are_bytes(void **state KW_UNUSED) {
+static void test_keys_are_binary_safe(void **state KW_UNUSED) {
     static const struct {
         const char *key;
         size_t len;
@@ -141,7 +137,7 @@ static void test_keys_are_bytes(void **state KW_UNUSED) {
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(keys); i++) {
         char copy[4];
-        memcpy(copy, keys[i].key, keys[i].len); /* the bytes count, not where they are */
+        memcpy(copy, keys[i].key, keys[i].len); /* keys compare by value, not by address */
         assert_ptr_equal(kw_table_find(&table, copy, keys[i].len), &nodes[i]);
         assert_ptr_equal(nodes[i].key, keys[i].key);
         assert_int_equal(nodes[i].len, keys[i].len);
@@ -151,11 +147,11 @@ static void test_keys_are_bytes(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_an_empty_one_has_nothing),
-        cmocka_unit_test(test_what_is_added_is_found_through_every_doubling),
+        cmocka_unit_test(test_empty_table),
+        cmocka_unit_test(test_finds_items_after_growth),
         cmocka_unit_test(test_adding_and_removing_in_any_order),
-        cmocka_unit_test(test_a_walk_may_take_out_what_it_has_passed),
-        cmocka_unit_test(test_keys_are_bytes),
+        cmocka_unit_test(test_remove_during_iteration),
+        cmocka_unit_test(test_keys_are_binary_safe),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

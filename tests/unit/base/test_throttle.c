@@ -30,7 +30,7 @@ static unsigned guess(struct kw_throttle *throttle, const char *text, uint64_t n
     return count;
 }
 
-static void allows_a_burst_and_then_one_per_interval(void **state KW_UNUSED) {
+static void test_allows_burst_then_one_per_interval(void **state KW_UNUSED) {
     struct kw_throttle throttle = {0};
     assert_int_equal(guess(&throttle, "192.0.2.1", START_MS), KW_THROTTLE_BURST);
     assert_int_equal(guess(&throttle, "192.0.2.1", START_MS + KW_THROTTLE_INTERVAL_MS - 1), 0);
@@ -38,7 +38,7 @@ static void allows_a_burst_and_then_one_per_interval(void **state KW_UNUSED) {
     assert_int_equal(guess(&throttle, "192.0.2.1", START_MS + 3600 * KW_THROTTLE_INTERVAL_MS), KW_THROTTLE_BURST);
 }
 
-static void counts_each_source_separately(void **state KW_UNUSED) {
+static void test_counts_each_source_separately(void **state KW_UNUSED) {
     static const char *const sources[] = {"192.0.2.1",        "192.0.2.2",       "::ffff:192.0.2.3",
                                           "::ffff:192.0.2.4", "2001:db8:0:1::1", "2001:db8:0:2::1"};
     struct kw_throttle throttle = {0};
@@ -48,7 +48,7 @@ static void counts_each_source_separately(void **state KW_UNUSED) {
     assert_int_equal(guess(&throttle, "2001:db8:0:1::2", START_MS), 0);
 }
 
-static void keeps_a_throttled_source_when_many_others_fail_once(void **state KW_UNUSED) {
+static void test_throttled_source_survives_eviction(void **state KW_UNUSED) {
     struct kw_throttle throttle = {0};
     guess(&throttle, "192.0.2.1", START_MS);
     for (unsigned i = 0; i < 4 * KW_THROTTLE_SOURCES; i++) {
@@ -62,9 +62,9 @@ static void keeps_a_throttled_source_when_many_others_fail_once(void **state KW_
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(allows_a_burst_and_then_one_per_interval),
-        cmocka_unit_test(counts_each_source_separately),
-        cmocka_unit_test(keeps_a_throttled_source_when_many_others_fail_once),
+        cmocka_unit_test(test_allows_burst_then_one_per_interval),
+        cmocka_unit_test(test_counts_each_source_separately),
+        cmocka_unit_test(test_throttled_source_survives_eviction),
     };
     return cmocka_run_group_tests(tests, NULL, NULL) != 0;
 }

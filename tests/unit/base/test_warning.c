@@ -1,4 +1,4 @@
-/* Trouble in the log: told once, then rarely with counts, and when it is over. The clock is the test's. */
+/* Rate-limited warnings under a fake clock: the first report, repeats at growing intervals, and resolution. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -14,14 +14,14 @@
 #include "base/warning.h"
 
 static uint64_t now_ms = 1000;
-static char path[] = "/tmp/keyway-trouble-XXXXXX";
+static char path[] = "/tmp/keyway-warning-XXXXXX";
 
 uint64_t __wrap_kw_clock_ms(void);
 uint64_t __wrap_kw_clock_ms(void) {
     return now_ms;
 }
 
-/* What was logged since the last look: the text behind the mark of each line, in `out`. */
+/* Returns the lines logged since the last call, each starting at its level marker. */
 static const char *logged(void) {
     static char out[16384];
     static long at;
@@ -40,87 +40,87 @@ static const char *logged(void) {
     return out;
 }
 
-static void repeated_ever_more_rarely(void **state) {
+static void test_repeats_at_growing_intervals(void **state) {
     (void)state;
-    assert_int_equal(kw_trouble("node a:1", 3, "is full (%s). Make room", "OOM"), 3);
+    assert_int_equal(kw_warning("node a:1", 3, "is full (%s). Make room", "OOM"), 3);
     assert_string_equal(logged(), "# node a:1: is full (OOM). Make room\n");
     for (int i = 0; i < 9; i++) {
         now_ms += 1000;
-        kw_trouble("node a:1", 1, "is full (%s). Make room", "OOM");
+        kw_warning("node a:1", 1, "is full (%s). Make room", "OOM");
     }
     assert_string_equal(logged(), "");
     now_ms += 1000;
-    assert_int_equal(kw_trouble("node a:1", 1, "is full (%s). Make room", "OOM"), 13);
+    assert_int_equal(kw_warning("node a:1", 1, "is full (%s). Make room", "OOM"), 13);
     assert_string_equal(logged(), "# node a:1: is full (OOM). Make room (13 times in 10s)\n");
     for (int i = 0; i < 59; i++) {
         now_ms += 1000;
-        kw_trouble("node a:1", 1, "is full (%s). Make room", "OOM");
-        kw_trouble_tick();
+        kw_warning("node a:1", 1, "is full (%s). Make room", "OOM");
+        kw_warning_tick();
     }
     assert_string_equal(logged(), "");
     now_ms += 9000;
-    kw_trouble_tick();
+    kw_warning_tick();
     assert_string_equal(logged(), "");
     now_ms += 1000;
-    kw_trouble_tick();
+    kw_warning_tick();
     assert_string_equal(logged(), "* node a:1: Resolved: is full (OOM) (72 times in 69s).\n");
-    kw_trouble_tick();
+    kw_warning_tick();
     assert_string_equal(logged(), "");
 }
 
-static void one_does_not_hide_another(void **state) {
+static void test_tracks_problems_independently(void **state) {
     (void)state;
-    kw_trouble("node a:1", 1, "is full");
-    kw_trouble("node b:1", 1, "is full");
-    kw_trouble("node a:1", 1, "is slow");
+    kw_warning("node a:1", 1, "is full");
+    kw_warning("node b:1", 1, "is full");
+    kw_warning("node a:1", 1, "is slow");
     assert_string_equal(logged(), "# node a:1: is full\n# node b:1: is full\n# node a:1: is slow\n");
     now_ms += 2000;
-    assert_int_equal(kw_trouble_end("node a:1"), 2000);
-    assert_int_equal(kw_trouble_end("node a:1"), 0);
-    kw_trouble("node b:1", 1, "is full");
+    assert_int_equal(kw_warning_clear("node a:1"), 2000);
+    assert_int_equal(kw_warning_clear("node a:1"), 0);
+    kw_warning("node b:1", 1, "is full");
     assert_string_equal(logged(), "");
-    kw_trouble("node a:1", 1, "is full");
+    kw_warning("node a:1", 1, "is full");
     assert_string_equal(logged(), "# node a:1: is full\n");
-    kw_trouble_end("node a:1");
-    kw_trouble_end("node b:1");
+    kw_warning_clear("node a:1");
+    kw_warning_clear("node b:1");
 }
 
-static void short_ones_are_no_news(void **state) {
+static void test_logs_nothing_within_grace_period(void **state) {
     (void)state;
-    kw_trouble_lasts("service", 2000, "has no leader. Start one");
+    kw_warning_ongoing("service", 2000, "has no leader. Start one");
     now_ms += 1999;
-    kw_trouble_lasts("service", 2000, "has no leader. Start one");
-    assert_int_equal(kw_trouble_end("service"), 0);
+    kw_warning_ongoing("service", 2000, "has no leader. Start one");
+    assert_int_equal(kw_warning_clear("service"), 0);
     assert_string_equal(logged(), "");
-    kw_trouble_lasts("service", 2000, "has no leader. Start one");
+    kw_warning_ongoing("service", 2000, "has no leader. Start one");
     now_ms += 2000;
-    kw_trouble_lasts("service", 2000, "has no leader. Start one");
+    kw_warning_ongoing("service", 2000, "has no leader. Start one");
     assert_string_equal(logged(), "# service: has no leader. Start one\n");
     now_ms += 10000;
-    kw_trouble_lasts("service", 2000, "has no leader. Start one");
+    kw_warning_ongoing("service", 2000, "has no leader. Start one");
     assert_string_equal(logged(), "# service: has no leader. Start one (for 12s)\n");
-    assert_int_equal(kw_trouble_end("service"), 12000);
+    assert_int_equal(kw_warning_clear("service"), 12000);
 }
 
-static void more_than_there_is_room_for(void **state) {
+static void test_evicts_oldest_when_full(void **state) {
     (void)state;
     char name[32];
     for (int i = 0; i < 1000; i++) {
         snprintf(name, sizeof(name), "client %d", i);
         now_ms++;
-        assert_int_equal(kw_trouble(name, 1, "knocks"), 1);
+        assert_int_equal(kw_warning(name, 1, "knocks"), 1);
     }
-    assert_int_equal(kw_trouble(name, 1, "knocks"), 2); /* the last is still known, the first made room */
-    assert_int_equal(kw_trouble("client 0", 1, "knocks"), 1);
+    assert_int_equal(kw_warning(name, 1, "knocks"), 2); /* the newest is kept; the oldest was evicted */
+    assert_int_equal(kw_warning("client 0", 1, "knocks"), 1);
     logged();
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(repeated_ever_more_rarely),
-        cmocka_unit_test(one_does_not_hide_another),
-        cmocka_unit_test(short_ones_are_no_news),
-        cmocka_unit_test(more_than_there_is_room_for),
+        cmocka_unit_test(test_repeats_at_growing_intervals),
+        cmocka_unit_test(test_tracks_problems_independently),
+        cmocka_unit_test(test_logs_nothing_within_grace_period),
+        cmocka_unit_test(test_evicts_oldest_when_full),
     };
     close(mkstemp(path));
     if (kw_log_open(path, KW_LOG_NOTICE)) return 1;

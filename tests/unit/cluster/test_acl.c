@@ -1,4 +1,4 @@
-/* What no Redis 7.0 can be asked about: rules for commands that are learned later, and the arithmetic of limits. */
+/* ACL behavior that cannot be compared with Redis 7.0: rules for commands learned at run time, and rate limits. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -11,7 +11,7 @@
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
 
-static enum kw_denial judge(const struct kw_users *users, const char *name, const char *command) {
+static enum kw_denial check_command(const struct kw_users *users, const char *name, const char *command) {
     size_t argc;
     struct kw_arg *argv = kw_acl_split(command, strlen(command), &argc);
     const struct kw_user *user = kw_users_find(users, &(struct kw_arg){name, strlen(name)});
@@ -21,18 +21,18 @@ static enum kw_denial judge(const struct kw_users *users, const char *name, cons
 }
 
 static void learn(const char *name, uint64_t flags, uint32_t categories) {
-    struct kw_command_learned what = {.name = name,
-                                      .name_len = strlen(name),
-                                      .arity = -2,
-                                      .flags = flags,
-                                      .acl_categories = categories,
-                                      .first_key = 1,
-                                      .last_key = 1,
-                                      .key_step = 1};
-    assert_int_equal(kw_command_learn(&what), 1);
+    struct kw_command_definition spec = {.name = name,
+                                         .name_len = strlen(name),
+                                         .arity = -2,
+                                         .flags = flags,
+                                         .acl_categories = categories,
+                                         .first_key = 1,
+                                         .last_key = 1,
+                                         .key_step = 1};
+    assert_int_equal(kw_command_learn(&spec), 1);
 }
 
-static void rules_hold_for_commands_learned_later(void **state) {
+static void test_rules_apply_to_commands_learned_later(void **state) {
     static const char file[] = "user most +@all -@dangerous -m.named ~a %R~r\nuser few +@read ~*";
     struct kw_acl_context context = {.requirepass = "", .any_name = true};
     struct kw_str errors = {0};
@@ -42,13 +42,13 @@ static void rules_hold_for_commands_learned_later(void **state) {
     learn("m.named", 0, KW_ACL_READ);
     learn("m.risky", 0, KW_ACL_DANGEROUS);
     learn("m.movable", KW_CMD_MOVABLEKEYS, KW_ACL_READ);
-    assert_int_equal(judge(users, "most", "m.plain a"), KW_DENIED_NOTHING);
-    assert_int_equal(judge(users, "most", "m.plain r"), KW_DENIED_KEY); /* nothing says that it only reads */
-    assert_int_equal(judge(users, "most", "m.named a"), KW_DENIED_COMMAND);
-    assert_int_equal(judge(users, "most", "m.risky a"), KW_DENIED_COMMAND);
-    assert_int_equal(judge(users, "most", "m.movable a"), KW_DENIED_KEY);
-    assert_int_equal(judge(users, "few", "m.movable a"), KW_DENIED_NOTHING);
-    assert_int_equal(judge(users, "few", "m.plain a"), KW_DENIED_COMMAND);
+    assert_int_equal(check_command(users, "most", "m.plain a"), KW_DENIED_NOTHING);
+    assert_int_equal(check_command(users, "most", "m.plain r"), KW_DENIED_KEY); /* not declared read-only */
+    assert_int_equal(check_command(users, "most", "m.named a"), KW_DENIED_COMMAND);
+    assert_int_equal(check_command(users, "most", "m.risky a"), KW_DENIED_COMMAND);
+    assert_int_equal(check_command(users, "most", "m.movable a"), KW_DENIED_KEY);
+    assert_int_equal(check_command(users, "few", "m.movable a"), KW_DENIED_NOTHING);
+    assert_int_equal(check_command(users, "few", "m.plain a"), KW_DENIED_COMMAND);
     kw_users_unref(users);
 }
 
@@ -60,7 +60,7 @@ static unsigned spend_all(struct kw_quota *quota, uint64_t now_ms) {
     return count;
 }
 
-static void a_second_of_requests_can_be_saved_and_no_more(void **state) {
+static void test_burst_is_limited_to_one_second(void **state) {
     struct kw_quota *quota = kw_quota_new();
     (void)state;
     assert_int_equal(spend_all(quota, 5000), 100);
@@ -71,8 +71,8 @@ static void a_second_of_requests_can_be_saved_and_no_more(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(rules_hold_for_commands_learned_later),
-        cmocka_unit_test(a_second_of_requests_can_be_saved_and_no_more),
+        cmocka_unit_test(test_rules_apply_to_commands_learned_later),
+        cmocka_unit_test(test_burst_is_limited_to_one_second),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

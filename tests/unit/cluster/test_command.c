@@ -1,5 +1,4 @@
-/* The command table: lookup, arity, keys whole and early, learning. What a live server says is compared in integration.
- */
+/* The command table: lookup, arity, key extraction and learning. Integration tests compare it with a live server. */
 #include <ctype.h>
 #include <hiredis/hiredis.h>
 #include <pthread.h>
@@ -26,51 +25,51 @@ struct request {
     size_t argc;
 };
 
-/* Splits at spaces; "()" is the empty argument, "~" one whose payload is not contiguous. */
+/* Splits at spaces. "()" is an empty argument, and "~" is one whose payload is not contiguous. */
 static struct request *request(const char *line) {
-    static struct request made;
-    made.argc = 0;
-    snprintf(made.text, sizeof(made.text), "%s", line);
+    static struct request parsed;
+    parsed.argc = 0;
+    snprintf(parsed.text, sizeof(parsed.text), "%s", line);
     char *save = NULL;
-    for (char *word = strtok_r(made.text, " ", &save); word; word = strtok_r(NULL, " ", &save)) {
-        struct kw_arg *arg = &made.argv[made.argc++];
+    for (char *word = strtok_r(parsed.text, " ", &save); word; word = strtok_r(NULL, " ", &save)) {
+        struct kw_arg *arg = &parsed.argv[parsed.argc++];
         *arg = (struct kw_arg){.data = word, .len = strlen(word)};
         if (strcmp(word, "()") == 0) arg->len = 0;
         if (strcmp(word, "~") == 0) *arg = (struct kw_arg){.data = NULL, .len = 100000};
     }
-    return &made;
+    return &parsed;
 }
 
 static const struct kw_command *lookup(const char *name) {
     return kw_command_lookup(name, strlen(name));
 }
 
-static const struct kw_command *full(const char *name) {
+static const struct kw_command *lookup_full(const char *name) {
     return kw_command_by_full_name(name, strlen(name));
 }
 
-/* "1 3 5", or the error's text. */
+/* Returns the key positions, such as "1 3 5", or the error text. */
 static const char *keys_of(const char *line) {
-    static char told[256];
+    static char result_text[256];
     struct request *r = request(line);
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     int count = kw_command_keys(kw_command_resolve(r->argv, r->argc), r->argv, r->argc, &keys);
-    told[0] = '\0';
+    result_text[0] = '\0';
     if (count < 0)
-        snprintf(told, sizeof(told), "%s", kw_error_text(count));
+        snprintf(result_text, sizeof(result_text), "%s", kw_error_text(count));
     else
         assert_int_equal(count, keys.count);
     for (unsigned i = 0; count > 0 && i < keys.count; i++) {
-        size_t len = strlen(told);
-        snprintf(told + len, sizeof(told) - len, i ? " %u" : "%u", keys.pos[i]);
+        size_t len = strlen(result_text);
+        snprintf(result_text + len, sizeof(result_text) - len, i ? " %u" : "%u", keys.pos[i]);
     }
     kw_key_positions_deinit(&keys);
-    return told;
+    return result_text;
 }
 
-/* The fewest arguments that must have arrived for the keys to be certain; -1: an error from the start. */
-static int early(const char *line) {
+/* Returns how many arguments must arrive before the keys are known, or -1 on error. */
+static int args_needed(const char *line) {
     struct request *r = request(line);
     const struct kw_command *cmd = kw_command_resolve(r->argv, r->argc);
     struct kw_key_positions keys;
@@ -95,12 +94,12 @@ static void test_every_name_is_found(void **state) {
         assert_int_equal(cmd->name_len, strlen(cmd->name));
         char upper[64];
         for (unsigned i = 0; i <= cmd->name_len; i++) upper[i] = (char)toupper(cmd->name[i]);
-        assert_ptr_equal(full(cmd->name), cmd);
-        assert_ptr_equal(full(upper), cmd);
+        assert_ptr_equal(lookup_full(cmd->name), cmd);
+        assert_ptr_equal(lookup_full(upper), cmd);
         assert_int_equal(cmd->parent != NULL, strchr(cmd->name, '|') != NULL);
         for (unsigned i = 0; i < cmd->subcommand_count; i++) assert_ptr_equal(cmd->subcommands[i].parent, cmd);
         assert_int_equal(cmd->container, cmd->subcommand_count > 0);
-        /* One byte changed, added or lost is another name. */
+        /* Changing, adding or removing one byte yields a different name. */
         for (unsigned i = 0; i < cmd->name_len; i++) {
             for (unsigned bit = 0; bit < 8; bit++) {
                 memcpy(upper, cmd->name, cmd->name_len);
@@ -117,7 +116,7 @@ static void test_every_name_is_found(void **state) {
     assert_null(kw_command_by_id(kw_command_count()));
 }
 
-static void test_lookup_refuses_what_is_no_name(void **state) {
+static void test_lookup_rejects_invalid_names(void **state) {
     (void)state;
     assert_null(kw_command_lookup("", 0));
     assert_null(lookup("nothing"));
@@ -125,11 +124,11 @@ static void test_lookup_refuses_what_is_no_name(void **state) {
     assert_null(lookup("get "));
     assert_null(kw_command_lookup("get\0", 4));
     assert_null(lookup("georadiusbymemXer_ro")); /* beyond 16 bytes, changed in the middle */
-    assert_null(full("|"));
-    assert_null(full("|get"));
-    assert_null(full("config|"));
-    assert_null(full("config|get|x"));
-    assert_null(full("get|get"));
+    assert_null(lookup_full("|"));
+    assert_null(lookup_full("|get"));
+    assert_null(lookup_full("config|"));
+    assert_null(lookup_full("config|get|x"));
+    assert_null(lookup_full("get|get"));
     assert_null(kw_command_lookup_sub(lookup("get"), "get", 3));
     char name[512];
     memset(name, 'g', sizeof(name));
@@ -154,7 +153,7 @@ static void test_resolve(void **state) {
     assert_null(kw_command_resolve(NULL, 0));
 }
 
-static void test_table_facts(void **state) {
+static void test_table_metadata(void **state) {
     (void)state;
     const struct kw_command *get = lookup("get"), *mset = lookup("mset"), *sort = lookup("sort");
     assert_true((get->flags & (KW_CMD_READONLY | KW_CMD_FAST)) == (KW_CMD_READONLY | KW_CMD_FAST));
@@ -164,7 +163,7 @@ static void test_table_facts(void **state) {
     assert_int_equal(mset->response_policy, KW_RESP_ALL_SUCCEEDED);
     assert_true((sort->flags & KW_CMD_MOVABLEKEYS) && !sort->keys_simple);
     assert_true(lookup("eval")->flags & KW_CMD_MAY_REPLICATE);
-    assert_false(lookup("ssubscribe")->keys_simple); /* a channel is no key */
+    assert_false(lookup("ssubscribe")->keys_simple); /* a channel is not a key */
     assert_int_equal(lookup("waitaof")->origin, KW_COMMAND_VALKEY);
     assert_int_equal(get->origin, KW_COMMAND_REDIS);
     assert_true(get->acl_categories & KW_ACL_READ);
@@ -181,9 +180,9 @@ static void test_arity(void **state) {
     assert_false(kw_command_arity_ok(lookup("get"), 3));
     assert_true(kw_command_arity_ok(lookup("mget"), 1000));
     assert_false(kw_command_arity_ok(lookup("mget"), 1));
-    assert_true(kw_command_arity_ok(lookup("zrank"), 4)); /* WITHSCORE, of the newer server */
+    assert_true(kw_command_arity_ok(lookup("zrank"), 4)); /* newer servers accept WITHSCORE */
     assert_int_equal(lookup("zrank")->arity, 3);
-    assert_false(kw_command_arity_ok(full("config|get"), 2));
+    assert_false(kw_command_arity_ok(lookup_full("config|get"), 2));
 }
 
 static void test_keys(void **state) {
@@ -267,13 +266,13 @@ static void test_keys_early(void **state) {
         {"object encoding k", 3},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
-        int have = early(cases[i].line);
+        int have = args_needed(cases[i].line);
         if (have != cases[i].have) fail_msg("%s: known at %d instead of %d", cases[i].line, have, cases[i].have);
     }
 }
 
-/* A count that a peer declares costs no memory before the arguments are here. */
-static void test_early_allocates_nothing(void **state) {
+/* A declared argument count must not allocate memory before the arguments arrive. */
+static void test_early_keys_do_not_allocate(void **state) {
     (void)state;
     struct request *r = request("eval s 900000 a b");
     struct kw_key_positions keys;
@@ -284,7 +283,7 @@ static void test_early_allocates_nothing(void **state) {
     kw_key_positions_deinit(&keys);
 }
 
-static void test_many_keys_and_no_memory(void **state) {
+static void test_many_keys_out_of_memory(void **state) {
     (void)state;
     enum { COUNT = 1000 };
     struct kw_arg argv[COUNT + 1] = {{.data = "mget", .len = 4}};
@@ -304,14 +303,14 @@ static void test_many_keys_and_no_memory(void **state) {
 }
 
 static int learn_named(const char *name, int arity, bool container) {
-    struct kw_command_learned what = {.name = name,
-                                      .name_len = strlen(name),
-                                      .arity = arity,
-                                      .first_key = 1,
-                                      .last_key = 1,
-                                      .key_step = 1,
-                                      .container = container};
-    return kw_command_learn(&what);
+    struct kw_command_definition spec = {.name = name,
+                                         .name_len = strlen(name),
+                                         .arity = arity,
+                                         .first_key = 1,
+                                         .last_key = 1,
+                                         .key_step = 1,
+                                         .container = container};
+    return kw_command_learn(&spec);
 }
 
 static void test_learn(void **state) {
@@ -363,15 +362,15 @@ static void test_learn_key_specs(void **state) {
         {.begin = KW_BEGIN_INDEX, .begin_at = 1, .find = KW_FIND_KEYNUM, .keynum = {0, 1, 1}, .flags = KW_KEY_RO},
     };
     const char *const tips[] = {"request_policy:all_shards", "response_policy:agg_min"};
-    struct kw_command_learned what = {.name = "mod.merge",
-                                      .name_len = 9,
-                                      .arity = -3,
-                                      .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
-                                      .key_specs = specs,
-                                      .key_spec_count = 2,
-                                      .tips = tips,
-                                      .tip_count = 2};
-    assert_int_equal(kw_command_learn(&what), 1);
+    struct kw_command_definition spec = {.name = "mod.merge",
+                                         .name_len = 9,
+                                         .arity = -3,
+                                         .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
+                                         .key_specs = specs,
+                                         .key_spec_count = 2,
+                                         .tips = tips,
+                                         .tip_count = 2};
+    assert_int_equal(kw_command_learn(&spec), 1);
     assert_string_equal(keys_of("mod.merge 2 a b"), "2 3");
     assert_string_equal(keys_of("mod.merge 2 a b into c"), "2 3 5");
     assert_string_equal(keys_of("mod.merge x a"), "invalid value");
@@ -380,14 +379,14 @@ static void test_learn_key_specs(void **state) {
 
     struct kw_key_spec bad = specs[1];
     bad.keynum.step = 0;
-    what.name = "mod.wrong";
-    what.key_specs = &bad;
-    what.key_spec_count = 1;
-    assert_int_equal(kw_command_learn(&what), KW_EINVALID);
+    spec.name = "mod.wrong";
+    spec.key_specs = &bad;
+    spec.key_spec_count = 1;
+    assert_int_equal(kw_command_learn(&spec), KW_EINVALID);
 
-    /* Movable keys that only the module can tell. */
-    what = (struct kw_command_learned){.name = "mod.own", .name_len = 7, .arity = -2, .flags = KW_CMD_MOVABLEKEYS};
-    assert_int_equal(kw_command_learn(&what), 1);
+    /* Movable keys that only the module can locate. */
+    spec = (struct kw_command_definition){.name = "mod.own", .name_len = 7, .arity = -2, .flags = KW_CMD_MOVABLEKEYS};
+    assert_int_equal(kw_command_learn(&spec), 1);
     assert_string_equal(keys_of("mod.own a"), "invalid value");
 }
 
@@ -419,14 +418,14 @@ static void test_learn_reply(void **state) {
     assert_int_equal(learn_text("*1\r\n*7\r\n$6\r\nTD.ADD\r\n:-3\r\n*0\r\n:1\r\n:99999999999\r\n:1\r\n*0\r\n"), 0);
 }
 
-enum { LEARNERS_COMMANDS = 300 };
+enum { CONCURRENT_COMMANDS = 300 };
 static atomic_bool learning_done;
 
-static void *look_up_all_the_time(void *arg) {
+static void *lookup_thread(void *arg) {
     unsigned *seen = arg;
     while (!atomic_load(&learning_done) || *seen == 0) {
         char name[32];
-        for (unsigned i = 0; i < LEARNERS_COMMANDS; i++) {
+        for (unsigned i = 0; i < CONCURRENT_COMMANDS; i++) {
             int len = snprintf(name, sizeof(name), "thread.%u", i);
             const struct kw_command *cmd = kw_command_lookup(name, (size_t)len);
             if (!cmd) break; /* published in this order */
@@ -438,13 +437,12 @@ static void *look_up_all_the_time(void *arg) {
     return NULL;
 }
 
-static void test_learning_beside_lookups(void **state) {
+static void test_learning_during_concurrent_lookups(void **state) {
     (void)state;
     pthread_t threads[2];
     unsigned seen[2] = {0};
-    for (size_t i = 0; i < 2; i++)
-        assert_int_equal(pthread_create(&threads[i], NULL, look_up_all_the_time, &seen[i]), 0);
-    for (unsigned i = 0; i < LEARNERS_COMMANDS; i++) {
+    for (size_t i = 0; i < 2; i++) assert_int_equal(pthread_create(&threads[i], NULL, lookup_thread, &seen[i]), 0);
+    for (unsigned i = 0; i < CONCURRENT_COMMANDS; i++) {
         char name[32];
         snprintf(name, sizeof(name), "thread.%u", i);
         assert_int_equal(learn_named(name, -2, false), 1);
@@ -484,7 +482,7 @@ static void test_replies(void **state) {
     kw_command_show_valkey(false);
 }
 
-/* Last: fills what may be learned. */
+/* Must run last, because it fills the table of learned commands. */
 static void test_learning_is_bounded(void **state) {
     (void)state;
     char name[32];
@@ -500,24 +498,24 @@ static void test_learning_is_bounded(void **state) {
     assert_non_null(lookup("json.get"));
     assert_null(lookup("fill.99999"));
     for (unsigned id = 0; id < kw_command_count(); id++)
-        assert_ptr_equal(full(kw_command_by_id(id)->name), kw_command_by_id(id));
+        assert_ptr_equal(lookup_full(kw_command_by_id(id)->name), kw_command_by_id(id));
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_name_is_found),
-        cmocka_unit_test(test_lookup_refuses_what_is_no_name),
+        cmocka_unit_test(test_lookup_rejects_invalid_names),
         cmocka_unit_test(test_resolve),
-        cmocka_unit_test(test_table_facts),
+        cmocka_unit_test(test_table_metadata),
         cmocka_unit_test(test_arity),
         cmocka_unit_test(test_keys),
         cmocka_unit_test(test_keys_early),
-        cmocka_unit_test(test_early_allocates_nothing),
-        cmocka_unit_test(test_many_keys_and_no_memory),
+        cmocka_unit_test(test_early_keys_do_not_allocate),
+        cmocka_unit_test(test_many_keys_out_of_memory),
         cmocka_unit_test(test_learn),
         cmocka_unit_test(test_learn_key_specs),
         cmocka_unit_test(test_learn_reply),
-        cmocka_unit_test(test_learning_beside_lookups),
+        cmocka_unit_test(test_learning_during_concurrent_lookups),
         cmocka_unit_test(test_replies),
         cmocka_unit_test(test_learning_is_bounded),
     };

@@ -1,7 +1,6 @@
 /*
- * The page about commands: its texts name commands that exist, what it says of
- * merged replies is what the proxy does, and every command has one row that
- * agrees with the planner.
+ * The generated command reference. Its notes must refer to existing commands, its merge descriptions must match the
+ * proxy, and every command must have one row that agrees with the planner.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +22,7 @@ struct row {
     const char *name, *text;
 };
 
-static const struct row hows[] = {
+static const struct row descriptions[] = {
 #define HOW(name, text) {name, text},
 #include "cluster/catalog/deviation_table.inc"
 };
@@ -33,23 +32,23 @@ static const struct row deviations[] = {
 #include "cluster/catalog/deviation_table.inc"
 };
 
-static const struct row refusals[] = {
-#define REFUSED(name, traits, why) {name, why},
+static const struct row unsupported[] = {
+#define REJECTED(name, traits, why) {name, why},
 #include "cluster/catalog/serve_table.inc"
 };
 
 static struct kw_planner *planner;
-static char *page; /* own */
+static char *page; /* owned */
 
-static int make_page(void **state KW_UNUSED) {
+static int setup(void **state KW_UNUSED) {
     size_t size;
     planner = kw_planner_new();
     FILE *to = open_memstream(&page, &size);
-    kw_command_reference(to);
+    kw_command_reference_write(to);
     return fclose(to);
 }
 
-static int drop_page(void **state KW_UNUSED) {
+static int teardown(void **state KW_UNUSED) {
     kw_planner_free(planner);
     free(page);
     return 0;
@@ -71,32 +70,32 @@ static void check_texts(const struct row *rows, size_t count) {
     }
 }
 
-static void test_texts_name_known_commands(void **state KW_UNUSED) {
-    check_texts(hows, KW_ARRAY_LEN(hows));
+static void test_notes_refer_to_known_commands(void **state KW_UNUSED) {
+    check_texts(descriptions, KW_ARRAY_LEN(descriptions));
     check_texts(deviations, KW_ARRAY_LEN(deviations));
 }
 
-/* A refused command has a reason, and nothing else to be said of it. */
-static void test_nothing_is_said_of_refused_commands(void **state KW_UNUSED) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(hows); i++) {
-        assert_int_not_equal(command_of(hows[i].name)->serving->how, KW_SERVE_REFUSED);
+/* An unsupported command has a reason but no other notes. */
+static void test_unsupported_commands_have_no_notes(void **state KW_UNUSED) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(descriptions); i++) {
+        assert_int_not_equal(command_of(descriptions[i].name)->serving->how, KW_SERVE_REJECTED);
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(deviations); i++) {
         const struct kw_command *cmd = command_of(deviations[i].name);
-        if (!cmd->container) assert_int_not_equal(cmd->serving->how, KW_SERVE_REFUSED);
+        if (!cmd->container) assert_int_not_equal(cmd->serving->how, KW_SERVE_REJECTED);
     }
 }
 
-static const char *how_of(const struct kw_command *cmd) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(hows); i++) {
-        if (strcmp(hows[i].name, cmd->name) == 0) return hows[i].text;
+static const char *description_of(const struct kw_command *cmd) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(descriptions); i++) {
+        if (strcmp(descriptions[i].name, cmd->name) == 0) return descriptions[i].text;
     }
     assert_string_equal(cmd->name, "a command with a row HOW");
     return NULL;
 }
 
-/* Commands for every shard: the same words exactly where the same function merges the replies. */
-static void test_words_for_merging_are_those_of_the_proxy(void **state KW_UNUSED) {
+/* Two broadcast commands have the same description if and only if they use the same merge function. */
+static void test_merge_descriptions_match_the_proxy(void **state KW_UNUSED) {
     const struct kw_command *all[64];
     size_t count = 0;
     for (unsigned id = 0; id < kw_command_table_count(); id++) {
@@ -109,14 +108,14 @@ static void test_words_for_merging_are_those_of_the_proxy(void **state KW_UNUSED
     for (size_t i = 0; i < count; i++) {
         for (size_t k = 0; k < i; k++) {
             bool same = kw_merge_for(all[i], KW_SERVE_SHARDS) == kw_merge_for(all[k], KW_SERVE_SHARDS);
-            if (same != (strcmp(how_of(all[i]), how_of(all[k])) == 0)) {
+            if (same != (strcmp(description_of(all[i]), description_of(all[k])) == 0)) {
                 assert_string_equal(all[i]->name, all[k]->name);
             }
         }
     }
 }
 
-/* "| `CONFIG GET`" or "| `CLIENT CAPA` (Valkey 8)" at the beginning of a line; NULL: there is none. */
+/* Returns the line that starts with "| `CONFIG GET`" or similar, or NULL. Sets `*count` to the number of matches. */
 static const char *find_row(const struct kw_command *cmd, unsigned *count) {
     char start[128];
     snprintf(start, sizeof(start), "\n| `%s`", cmd->name);
@@ -138,8 +137,8 @@ static bool row_has(const char *row, const char *text) {
     return at && at < row + strcspn(row, "\n");
 }
 
-/* Refused by the planner, for no fault of the arguments. */
-static bool refuses(const struct kw_command *cmd) {
+/* Returns true if the planner rejects the command regardless of its arguments. */
+static bool is_unsupported(const struct kw_command *cmd) {
     struct kw_arg argv[16];
     struct kw_plan plan;
     size_t argc = (size_t)abs(cmd->arity);
@@ -157,31 +156,31 @@ static void test_every_command_has_a_row(void **state KW_UNUSED) {
         if (count != listed) assert_string_equal(cmd->name, listed ? "a command with one row" : "no container");
         rows += count;
         if (!listed) continue;
-        if (row_has(row, "| Unsupported |") != refuses(cmd))
+        if (row_has(row, "| Unsupported |") != is_unsupported(cmd))
             assert_string_equal(cmd->name, "a command that the planner refuses");
         assert_false(row_has(row, "| Unsupported |  |"));
     }
-    /* No row of anything else: the heads of the tables begin in another way. */
+    /* There must be no other rows. Table headers do not match this prefix. */
     unsigned all = 0;
     for (const char *at = page; (at = strstr(at, "\n| `")); at++) all++;
     assert_int_equal(all, rows);
 }
 
-static void test_refused_commands_show_their_reason(void **state KW_UNUSED) {
+static void test_unsupported_commands_show_their_reason(void **state KW_UNUSED) {
     unsigned seen = 0, count;
-    for (size_t i = 0; i < KW_ARRAY_LEN(refusals); i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(unsupported); i++) {
         /* test_planner.c checks that only newer commands are missing from the table. */
-        const struct kw_command *cmd = kw_command_by_full_name(refusals[i].name, strlen(refusals[i].name));
-        if (!cmd || cmd->serving->how != KW_SERVE_REFUSED || cmd->container) continue;
+        const struct kw_command *cmd = kw_command_by_full_name(unsupported[i].name, strlen(unsupported[i].name));
+        if (!cmd || cmd->serving->how != KW_SERVE_REJECTED || cmd->container) continue;
         const char *row = find_row(cmd, &count);
         assert_non_null(row);
-        if (!row_has(row, refusals[i].text)) assert_string_equal(cmd->name, refusals[i].text);
+        if (!row_has(row, unsupported[i].text)) assert_string_equal(cmd->name, unsupported[i].text);
         seen++;
     }
     assert_true(seen > 5);
 }
 
-static void test_texts_are_on_the_page(void **state KW_UNUSED) {
+static void test_deviations_are_listed(void **state KW_UNUSED) {
     unsigned count;
     for (size_t i = 0; i < KW_ARRAY_LEN(deviations); i++) {
         const struct kw_command *cmd = command_of(deviations[i].name);
@@ -195,12 +194,12 @@ static void test_texts_are_on_the_page(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_texts_name_known_commands),
-        cmocka_unit_test(test_nothing_is_said_of_refused_commands),
-        cmocka_unit_test(test_words_for_merging_are_those_of_the_proxy),
+        cmocka_unit_test(test_notes_refer_to_known_commands),
+        cmocka_unit_test(test_unsupported_commands_have_no_notes),
+        cmocka_unit_test(test_merge_descriptions_match_the_proxy),
         cmocka_unit_test(test_every_command_has_a_row),
-        cmocka_unit_test(test_refused_commands_show_their_reason),
-        cmocka_unit_test(test_texts_are_on_the_page),
+        cmocka_unit_test(test_unsupported_commands_show_their_reason),
+        cmocka_unit_test(test_deviations_are_listed),
     };
-    return cmocka_run_group_tests(tests, make_page, drop_page);
+    return cmocka_run_group_tests(tests, setup, teardown);
 }

@@ -1,6 +1,6 @@
 /*
- * The small parts of failover: the operation's text, what is read from INFO, the votes of the metadata nodes, and the
- * map after a promotion. test_failover_plan.c has the whole.
+ * Failover building blocks: operation records, INFO parsing, data loss estimates, votes, and the slot map after a
+ * promotion. test_failover_plan.c tests them end to end.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -28,7 +28,7 @@ static bool parse(struct kw_failover_op *op, const char *text) {
     return kw_failover_op_parse(op, text, strlen(text));
 }
 
-static void operation_comes_back(void **state) {
+static void test_operation_round_trips(void **state) {
     (void)state;
     for (int reason = 0; reason < KW_FAILOVER_REASONS; reason++) {
         for (int step = 0; step < KW_FAILOVER_STEPS; step++) {
@@ -36,33 +36,33 @@ static void operation_comes_back(void **state) {
                                         .step = (enum kw_failover_step)step,
                                         .from = ID_A,
                                         .to = ID_B,
-                                        .before = (unsigned)reason};
+                                        .prior_candidates = (unsigned)reason};
             struct kw_failover_op read;
             struct kw_str text = {0};
-            if (step == KW_FAILOVER_FENCE && reason % 2) op.to[0] = '\0', op.before = 0;
+            if (step == KW_FAILOVER_FENCE && reason % 2) op.to[0] = '\0', op.prior_candidates = 0;
             kw_failover_op_print(&text, &op);
             assert_true(kw_failover_op_parse(&read, text.data, text.len));
             assert_int_equal(read.reason, op.reason);
             assert_int_equal(read.step, op.step);
             assert_string_equal(read.from, op.from);
             assert_string_equal(read.to, op.to);
-            assert_int_equal(read.before, op.before);
+            assert_int_equal(read.prior_candidates, op.prior_candidates);
             kw_str_deinit(&text);
         }
     }
 }
 
-static void operation_of_a_newer_version(void **state) {
+static void test_operation_ignores_unknown_fields(void **state) {
     (void)state;
     struct kw_failover_op op;
     assert_true(parse(&op, "failover promote reason=dead from=" ID_A " to=" ID_B " tail=kept"));
     assert_string_equal(op.to, ID_B);
-    assert_int_equal(op.before, 0);
+    assert_int_equal(op.prior_candidates, 0);
     assert_true(parse(&op, "failover promote reason=dead from=" ID_A " to=" ID_B " before=2 tail=kept"));
-    assert_int_equal(op.before, 2);
+    assert_int_equal(op.prior_candidates, 2);
 }
 
-static void only_safe_transitions_are_allowed(void **state) {
+static void test_only_safe_transitions_are_allowed(void **state) {
     (void)state;
     static const struct {
         const char *before, *after; /* NULL: no failover */
@@ -88,7 +88,7 @@ static void only_safe_transitions_are_allowed(void **state) {
     }
 }
 
-static void garbage_is_no_operation(void **state) {
+static void test_rejects_malformed_operations(void **state) {
     (void)state;
     static const char *const texts[] = {
         "",
@@ -111,24 +111,24 @@ static void garbage_is_no_operation(void **state) {
 
 /* ---- node_info.h */
 
-static struct kw_node_info info_of(const char *text) {
+static struct kw_node_info parse_info(const char *text) {
     struct kw_node_info info;
     assert_true(kw_node_info_parse(&info, text, strlen(text)));
     return info;
 }
 
-static void info_of_a_primary(void **state) {
+static void test_parses_primary_info(void **state) {
     (void)state;
     struct kw_node_info info =
-        info_of("# Server\r\nredis_version:7.0.15\r\nrun_id:05ec53446e1d9f9e3507fb4ab5cfa371e3d9a0af\r\n"
-                "server_time_usec:1797854278620000\r\n\r\n# Memory\r\nused_memory:916968\r\n"
-                "used_memory_human:895.48K\r\nmaxmemory:1000000\r\nmaxmemory_human:0B\r\n\r\n"
-                "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_rewrite_in_progress:1\r\n\r\n"
-                "# Replication\r\nrole:master\r\nconnected_slaves:1\r\n"
-                "slave0:ip=127.0.0.1,port=7003,state=online,offset=98,lag=1\r\n"
-                "master_replid:313bf14303e61ed8997211cada1d87204d46d46d\r\n"
-                "master_replid2:0000000000000000000000000000000000000000\r\n"
-                "master_repl_offset:112\r\nsecond_repl_offset:-1\r\n");
+        parse_info("# Server\r\nredis_version:7.0.15\r\nrun_id:05ec53446e1d9f9e3507fb4ab5cfa371e3d9a0af\r\n"
+                   "server_time_usec:1797854278620000\r\n\r\n# Memory\r\nused_memory:916968\r\n"
+                   "used_memory_human:895.48K\r\nmaxmemory:1000000\r\nmaxmemory_human:0B\r\n\r\n"
+                   "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_rewrite_in_progress:1\r\n\r\n"
+                   "# Replication\r\nrole:master\r\nconnected_slaves:1\r\n"
+                   "slave0:ip=127.0.0.1,port=7003,state=online,offset=98,lag=1\r\n"
+                   "master_replid:313bf14303e61ed8997211cada1d87204d46d46d\r\n"
+                   "master_replid2:0000000000000000000000000000000000000000\r\n"
+                   "master_repl_offset:112\r\nsecond_repl_offset:-1\r\n");
     assert_false(kw_node_info_is_replica(&info));
     assert_string_equal(info.run_id, "05ec53446e1d9f9e3507fb4ab5cfa371e3d9a0af");
     assert_string_equal(info.replid, "313bf14303e61ed8997211cada1d87204d46d46d");
@@ -137,26 +137,26 @@ static void info_of_a_primary(void **state) {
     assert_true(info.link_down_s == -1 && info.priority == 0 && info.loading == 0);
 }
 
-/* Redis 8 has more fields with similar names; what a replica has applied counts, not what it has read. */
-static void info_of_a_replica(void **state) {
+/* Redis 8 has more fields with similar names. The applied offset counts, not the read offset. */
+static void test_parses_replica_info(void **state) {
     (void)state;
     struct kw_node_info info =
-        info_of("redis_version:8.0.2\r\nrole:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:7000\r\n"
-                "master_link_status:up\r\nmaster_last_io_seconds_ago:0\r\nmaster_sync_in_progress:0\r\n"
-                "slave_read_repl_offset:150\r\nslave_repl_offset:140\r\nslave_priority:100\r\nslave_read_only:1\r\n"
-                "replica_announced:1\r\nmaster_replid:313bf14303e61ed8997211cada1d87204d46d46d\r\n"
-                "master_repl_offset:150\r\n");
+        parse_info("redis_version:8.0.2\r\nrole:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:7000\r\n"
+                   "master_link_status:up\r\nmaster_last_io_seconds_ago:0\r\nmaster_sync_in_progress:0\r\n"
+                   "slave_read_repl_offset:150\r\nslave_repl_offset:140\r\nslave_priority:100\r\nslave_read_only:1\r\n"
+                   "replica_announced:1\r\nmaster_replid:313bf14303e61ed8997211cada1d87204d46d46d\r\n"
+                   "master_repl_offset:150\r\n");
     assert_true(kw_node_info_is_replica(&info));
     assert_string_equal(info.link, "up");
     assert_true(info.offset == 140 && info.priority == 100 && info.link_down_s == -1);
 }
 
-static void info_of_a_replica_in_sync(void **state) {
+static void test_parses_syncing_replica_info(void **state) {
     (void)state;
     struct kw_node_info info =
-        info_of("server_name:valkey\r\nvalkey_version:8.0.1\r\nrole:slave\r\nmaster_link_status:down\r\n"
-                "master_sync_in_progress:1\r\nslave_read_repl_offset:0\r\nslave_repl_offset:0\r\n"
-                "master_link_down_since_seconds:12\r\nslave_priority:0\r\nmaster_repl_offset:0");
+        parse_info("server_name:valkey\r\nvalkey_version:8.0.1\r\nrole:slave\r\nmaster_link_status:down\r\n"
+                   "master_sync_in_progress:1\r\nslave_read_repl_offset:0\r\nslave_repl_offset:0\r\n"
+                   "master_link_down_since_seconds:12\r\nslave_priority:0\r\nmaster_repl_offset:0");
     assert_string_equal(info.link, "down");
     assert_true(info.syncing == 1 && info.link_down_s == 12 && info.priority == 0);
 }
@@ -167,29 +167,29 @@ static void info_of_a_replica_in_sync(void **state) {
 #define NEW       "f6c5d0d1a1ce1b7f4c2dfd7c5ba3c2d9a1b0c3d4"
 #define SUCCESSOR "role:master\r\nmaster_replid:" NEW "\r\nmaster_replid2:" OLD "\r\nsecond_repl_offset:6783\r\n"
 
-/* What is known when the old primary said `last` before, and says `now`. */
+/* Returns the loss estimate, given the old primary's INFO from before (`last`) and after (`now`) the failover. */
 static struct kw_loss loss_of(const char *last, const char *now, bool final) {
-    struct kw_node_info before = info_of(last), after = {.role = ""}, successor = info_of(SUCCESSOR);
+    struct kw_node_info before = parse_info(last), after = {.role = ""}, successor = parse_info(SUCCESSOR);
     struct kw_loss loss;
-    if (now) after = info_of(now);
-    assert_true(kw_loss_count(&loss, &before, &after, &successor) == final);
+    if (now) after = parse_info(now);
+    assert_true(kw_loss_estimate(&loss, &before, &after, &successor) == final);
     return loss;
 }
 
 #define assert_loss(wanted, kind, ...)                                                                                 \
     do {                                                                                                               \
         struct kw_loss loss = loss_of(__VA_ARGS__);                                                                    \
-        assert_true(loss.bytes == (wanted) && loss.how == (kind));                                                     \
+        assert_true(loss.bytes == (wanted) && loss.accuracy == (kind));                                                \
     } while (0)
 
-/* As Redis 7.0 has said in each case. */
-static void what_a_thawed_primary_had(void **state) {
+/* The INFO output was recorded from Redis 7.0. */
+static void test_loss_of_frozen_primary(void **state) {
     (void)state;
     const char *last = "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:6782\r\n";
     assert_loss(0, KW_LOSS_AT_LEAST, last, NULL, false);
     assert_loss(13600, KW_LOSS_EXACT, last, "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:20382\r\n",
                 false);
-    /* Its other offset is gone as soon as its successor has refused to go on from it. */
+    /* slave_repl_offset is reset as soon as the successor rejects a partial resynchronization. */
     assert_loss(13600, KW_LOSS_EXACT, last,
                 "role:slave\r\nslave_repl_offset:1\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:20382\r\n", true);
     assert_loss(0, KW_LOSS_EXACT, last, "role:slave\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:6796\r\n", true);
@@ -197,20 +197,20 @@ static void what_a_thawed_primary_had(void **state) {
     assert_loss(0, KW_LOSS_AT_LEAST, last, "role:slave\r\nmaster_replid:" NEW "\r\n", true);
 }
 
-static void what_a_killed_primary_had(void **state) {
+static void test_loss_of_killed_primary(void **state) {
     (void)state;
     const char *last = "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:13648\r\naof_enabled:1\r\n"
                        "aof_current_size:13600\r\naof_base_size:0\r\naof_buffer_length:48\r\n";
     assert_loss(6866, KW_LOSS_AT_LEAST, last, NULL, false);
     assert_loss(6866, KW_LOSS_AT_LEAST, last, "role:master\r\nmaster_replid:other\r\nloading:1\r\n", false);
-    assert_loss(13806, KW_LOSS_ABOUT, last,
+    assert_loss(13806, KW_LOSS_APPROXIMATE, last,
                 "role:slave\r\nmaster_replid:other\r\naof_enabled:1\r\naof_current_size:20677\r\naof_base_size:89\r\n",
                 true);
     assert_loss(6866, KW_LOSS_AT_LEAST, last, "role:slave\r\nmaster_replid:other\r\n", true);
     assert_loss(0, KW_LOSS_UNKNOWN, "role:master\r\nmaster_replid:other\r\nmaster_repl_offset:99999\r\n", NULL, false);
 }
 
-static void info_without_a_role(void **state) {
+static void test_rejects_info_without_role(void **state) {
     (void)state;
     static const char *const texts[] = {"",    "\r\n", "role", "role:", "roles:master\r\n", "role:something-long\r\n",
                                         ":\n:"};
@@ -222,7 +222,7 @@ static void info_without_a_role(void **state) {
 
 /* ---- kw_map_promote */
 
-/* Two shards: A with the replicas B and C, and D alone. */
+/* Two shards: A with replicas B and C, and D without replicas. */
 static struct kw_map *map_new(void) {
     static const char *const ids[] = {ID_A, ID_B, ID_C, ID_D};
     struct kw_map *map = kw_map_new_try(4);
@@ -241,55 +241,57 @@ static struct kw_map *map_new(void) {
     return map;
 }
 
-static void promotion_changes_one_shard(void **state) {
+static void test_promotion_changes_one_shard(void **state) {
     (void)state;
-    struct kw_map *map = map_new(), *fresh = kw_map_promote(map, 1, 5, true);
-    assert_true(kw_map_valid(fresh));
-    assert_true(fresh->highest_epoch == 5 && fresh->nodes[1].config_epoch == 5 && fresh->nodes[3].config_epoch == 2);
-    assert_true(fresh->nodes[1].primary && !fresh->nodes[0].primary && fresh->nodes[0].failed);
-    for (int i = 0; i < 3; i++) assert_int_equal(fresh->nodes[i].primary_index, 1);
-    assert_true(fresh->owner[0] == 1 && fresh->owner[8999] == 1 && fresh->owner[9000] == 3 && fresh->owner[7] == -1);
-    assert_true(map->nodes[0].primary && map->owner[0] == 0); /* maps do not change */
+    struct kw_map *map = map_new(), *promoted = kw_map_promote(map, 1, 5, true);
+    assert_true(kw_map_valid(promoted));
+    assert_true(promoted->highest_epoch == 5 && promoted->nodes[1].config_epoch == 5 &&
+                promoted->nodes[3].config_epoch == 2);
+    assert_true(promoted->nodes[1].primary && !promoted->nodes[0].primary && promoted->nodes[0].failed);
+    for (int i = 0; i < 3; i++) assert_int_equal(promoted->nodes[i].primary_index, 1);
+    assert_true(promoted->owner[0] == 1 && promoted->owner[8999] == 1 && promoted->owner[9000] == 3 &&
+                promoted->owner[7] == -1);
+    assert_true(map->nodes[0].primary && map->owner[0] == 0); /* maps are immutable */
 
-    /* Done once more, as by the next leader, it stays so. */
-    struct kw_map *again = kw_map_promote(fresh, 1, 5, true);
-    assert_true(kw_map_equal(fresh, again) && kw_map_valid(again));
+    /* Promotion is idempotent, since the next leader may repeat it. */
+    struct kw_map *again = kw_map_promote(promoted, 1, 5, true);
+    assert_true(kw_map_equal(promoted, again) && kw_map_valid(again));
     kw_map_unref(again);
-    kw_map_unref(fresh);
+    kw_map_unref(promoted);
     kw_map_unref(map);
 }
 
-static void promotion_of_a_living_primarys_replica(void **state) {
+static void test_promotion_keeps_live_primary_healthy(void **state) {
     (void)state;
-    struct kw_map *map = map_new(), *fresh = kw_map_promote(map, 2, 1, false);
-    assert_true(!fresh->nodes[0].failed && fresh->nodes[2].primary && fresh->highest_epoch == 2);
-    kw_map_unref(fresh);
+    struct kw_map *map = map_new(), *promoted = kw_map_promote(map, 2, 1, false);
+    assert_true(!promoted->nodes[0].failed && promoted->nodes[2].primary && promoted->highest_epoch == 2);
+    kw_map_unref(promoted);
     kw_map_unref(map);
 }
 
 /* ---- votes.h */
 
-static void take(struct kw_votes *votes, uint64_t voter, const char *text, uint64_t now_ms) {
-    kw_votes_take(votes, voter, text, strlen(text), now_ms);
+static void cast_vote(struct kw_votes *votes, uint64_t voter, const char *text, uint64_t now_ms) {
+    kw_votes_record(votes, voter, text, strlen(text), now_ms);
 }
 
-static void who_sees_most_is_known(void **state) {
+static void test_finds_best_connected_voter(void **state) {
     (void)state;
     struct kw_votes votes = {0};
     unsigned down = 9;
     assert_int_equal(kw_votes_best(&votes, 5000, &down), 0);
-    take(&votes, 1, "gone " ID_A " silent " ID_B " ", 5000);
-    take(&votes, 2, "gone " ID_A " ", 5000);
-    take(&votes, 3, " ", 3000); /* too old */
+    cast_vote(&votes, 1, "gone " ID_A " silent " ID_B " ", 5000);
+    cast_vote(&votes, 2, "gone " ID_A " ", 5000);
+    cast_vote(&votes, 3, " ", 3000); /* too old */
     assert_int_equal(kw_votes_best(&votes, 5000, &down), 2);
     assert_int_equal(down, 1);
-    take(&votes, 3, " ", 5000);
+    cast_vote(&votes, 3, " ", 5000);
     assert_int_equal(kw_votes_best(&votes, 5000, &down), 3);
     assert_int_equal(down, 0);
     kw_votes_clear(&votes);
 }
 
-static void votes_are_counted(void **state) {
+static void test_counts_votes(void **state) {
     (void)state;
     struct kw_map *map = map_new();
     struct kw_votes votes = {0};
@@ -298,18 +300,18 @@ static void votes_are_counted(void **state) {
     kw_vote_add(&text, ID_A, KW_HEALTH_GONE);
     kw_vote_add(&text, ID_B, KW_HEALTH_UP);
     kw_vote_add(&text, ID_C, KW_HEALTH_UNKNOWN);
-    kw_vote_add(&text, ID_D, KW_HEALTH_SILENT);
+    kw_vote_add(&text, ID_D, KW_HEALTH_UNRESPONSIVE);
     assert_string_equal(text.data, "gone " ID_A " silent " ID_D " ");
-    kw_votes_take(&votes, 7, text.data, text.len, 1000);
+    kw_votes_record(&votes, 7, text.data, text.len, 1000);
     kw_votes_count(&votes, 7, map, counts, 2000);
     assert_true(counts[0].gone == 1 && counts[0].down == 1 && counts[3].gone == 0 && counts[3].down == 1);
     assert_true(counts[1].down == 0 && counts[2].down == 0);
 
-    kw_votes_count(&votes, 8, map, counts, 2000); /* that one has said nothing */
+    kw_votes_count(&votes, 8, map, counts, 2000); /* this voter has not reported */
     kw_votes_count(&votes, 7, map, counts, 2001); /* too old */
     assert_int_equal(counts[0].down, 1);
 
-    take(&votes, 7, "", 2001); /* the last word counts */
+    cast_vote(&votes, 7, "", 2001); /* the latest vote wins */
     kw_votes_count(&votes, 7, map, counts, 2001);
     assert_int_equal(counts[0].down, 1);
     kw_str_deinit(&text);
@@ -317,30 +319,30 @@ static void votes_are_counted(void **state) {
     kw_map_unref(map);
 }
 
-static void garbage_is_no_vote(void **state) {
+static void test_ignores_malformed_votes(void **state) {
     (void)state;
     static const char *const texts[] = {" ", "gone", "gone ", "gone " ID_A, "gone short ", "  " ID_A, "gone  "};
     struct kw_map *map = map_new();
     struct kw_votes votes = {0};
     struct kw_vote_count counts[4] = {{0}};
     for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++) {
-        take(&votes, 1, texts[i], 5);
+        cast_vote(&votes, 1, texts[i], 5);
         kw_votes_count(&votes, 1, map, counts, 5);
     }
-    take(&votes, 1, "gone " ID_A "x silent " ID_B " gone 0000000000000000000000000000000000000000 ", 5);
+    cast_vote(&votes, 1, "gone " ID_A "x silent " ID_B " gone 0000000000000000000000000000000000000000 ", 5);
     kw_votes_count(&votes, 1, map, counts, 5);
     assert_int_equal(counts[3].down, 0);
     kw_votes_clear(&votes);
     kw_map_unref(map);
 }
 
-/* Members that have left make room. */
-static void votes_of_many(void **state) {
+/* Votes of departed members are evicted. */
+static void test_number_of_voters_is_bounded(void **state) {
     (void)state;
     struct kw_map *map = map_new();
     struct kw_votes votes = {0};
     struct kw_vote_count counts[4] = {{0}};
-    for (uint64_t voter = 1; voter <= 3 * KW_META_PEERS_MAX; voter++) take(&votes, voter, "gone " ID_A " ", voter);
+    for (uint64_t voter = 1; voter <= 3 * KW_META_PEERS_MAX; voter++) cast_vote(&votes, voter, "gone " ID_A " ", voter);
     for (uint64_t voter = 1; voter <= 3 * KW_META_PEERS_MAX; voter++) {
         kw_votes_count(&votes, voter, map, counts, 3 * KW_META_PEERS_MAX);
     }
@@ -349,36 +351,48 @@ static void votes_of_many(void **state) {
     kw_map_unref(map);
 }
 
-static void the_majority_judges(void **state) {
+static void test_majority_decides_health(void **state) {
     (void)state;
     static const struct {
         struct kw_vote_count count;
         unsigned voters;
         enum kw_health own, health;
     } rows[] = {
-        {{0, 0}, 3, KW_HEALTH_UP, KW_HEALTH_UP},         {{1, 1}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
-        {{1, 1}, 3, KW_HEALTH_GONE, KW_HEALTH_UNKNOWN},  {{2, 2}, 3, KW_HEALTH_UP, KW_HEALTH_GONE},
-        {{2, 1}, 3, KW_HEALTH_GONE, KW_HEALTH_SILENT},   {{2, 2}, 4, KW_HEALTH_SILENT, KW_HEALTH_UNKNOWN},
-        {{1, 1}, 1, KW_HEALTH_GONE, KW_HEALTH_GONE},     {{0, 0}, 1, KW_HEALTH_UNKNOWN, KW_HEALTH_UNKNOWN},
-        {{3, 2}, 5, KW_HEALTH_SILENT, KW_HEALTH_SILENT},
+        {{0, 0}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
+        {{1, 1}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
+        {{1, 1}, 3, KW_HEALTH_GONE, KW_HEALTH_UNKNOWN},
+        {{2, 2}, 3, KW_HEALTH_UP, KW_HEALTH_GONE},
+        {{2, 1}, 3, KW_HEALTH_GONE, KW_HEALTH_UNRESPONSIVE},
+        {{2, 2}, 4, KW_HEALTH_UNRESPONSIVE, KW_HEALTH_UNKNOWN},
+        {{1, 1}, 1, KW_HEALTH_GONE, KW_HEALTH_GONE},
+        {{0, 0}, 1, KW_HEALTH_UNKNOWN, KW_HEALTH_UNKNOWN},
+        {{3, 2}, 5, KW_HEALTH_UNRESPONSIVE, KW_HEALTH_UNRESPONSIVE},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        enum kw_health health = kw_votes_judge(&rows[i].count, rows[i].voters, rows[i].own);
+        enum kw_health health = kw_votes_verdict(&rows[i].count, rows[i].voters, rows[i].own);
         if (health != rows[i].health) fail_msg("row %zu: %d", i, (int)health);
     }
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(operation_comes_back),        cmocka_unit_test(operation_of_a_newer_version),
-        cmocka_unit_test(garbage_is_no_operation),     cmocka_unit_test(only_safe_transitions_are_allowed),
-        cmocka_unit_test(info_of_a_primary),           cmocka_unit_test(info_of_a_replica),
-        cmocka_unit_test(info_of_a_replica_in_sync),   cmocka_unit_test(info_without_a_role),
-        cmocka_unit_test(what_a_thawed_primary_had),   cmocka_unit_test(what_a_killed_primary_had),
-        cmocka_unit_test(promotion_changes_one_shard), cmocka_unit_test(promotion_of_a_living_primarys_replica),
-        cmocka_unit_test(votes_are_counted),           cmocka_unit_test(who_sees_most_is_known),
-        cmocka_unit_test(garbage_is_no_vote),          cmocka_unit_test(votes_of_many),
-        cmocka_unit_test(the_majority_judges),
+        cmocka_unit_test(test_operation_round_trips),
+        cmocka_unit_test(test_operation_ignores_unknown_fields),
+        cmocka_unit_test(test_rejects_malformed_operations),
+        cmocka_unit_test(test_only_safe_transitions_are_allowed),
+        cmocka_unit_test(test_parses_primary_info),
+        cmocka_unit_test(test_parses_replica_info),
+        cmocka_unit_test(test_parses_syncing_replica_info),
+        cmocka_unit_test(test_rejects_info_without_role),
+        cmocka_unit_test(test_loss_of_frozen_primary),
+        cmocka_unit_test(test_loss_of_killed_primary),
+        cmocka_unit_test(test_promotion_changes_one_shard),
+        cmocka_unit_test(test_promotion_keeps_live_primary_healthy),
+        cmocka_unit_test(test_counts_votes),
+        cmocka_unit_test(test_finds_best_connected_voter),
+        cmocka_unit_test(test_ignores_malformed_votes),
+        cmocka_unit_test(test_number_of_voters_is_bounded),
+        cmocka_unit_test(test_majority_decides_health),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Which replicas count toward the quorum of a failover with durable writes. */
+/* Tests which replicas count toward the failover quorum when durable writes are enabled. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -13,13 +13,13 @@ static bool has_quorum(unsigned durable, const char *history, const struct kw_no
                        const struct kw_node_info *other) {
     const struct kw_failover_node nodes[] = {
         {.slots = 1, .history = history}, {.info = candidate, .info_ms = 1}, {.info = other, .info_ms = 1}};
-    const struct kw_failover_world world = {.nodes = nodes, .count = 3, .durable = durable};
+    const struct kw_failover_input world = {.nodes = nodes, .count = 3, .durable = durable};
     return kw_witness_has_quorum(&world, 0, 1, 1);
 }
 
 #define REPLICA(...) (&(struct kw_node_info){.role = "slave", .link = "down", __VA_ARGS__})
 
-static void the_quorum_follows_the_level(void **state) {
+static void test_quorum_depends_on_durability_level(void **state) {
     (void)state;
     const struct kw_node_info *ahead = REPLICA(.replid = "a", .offset = 9);
     const struct kw_node_info *behind = REPLICA(.replid = "a", .offset = 5);
@@ -31,7 +31,7 @@ static void the_quorum_follows_the_level(void **state) {
     assert_false(has_quorum(1, NULL, ahead, REPLICA(.replid = "a", .link_down_s = -1)));
 }
 
-static void offsets_of_other_histories_do_not_count(void **state) {
+static void test_ignores_offsets_of_other_histories(void **state) {
     (void)state;
     const struct kw_node_info *stale = REPLICA(.replid = "a", .offset = 900);
     const struct kw_node_info *continued = REPLICA(.replid = "b", .replid2 = "a", .offset = 5);
@@ -45,8 +45,8 @@ static void offsets_of_other_histories_do_not_count(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_quorum_follows_the_level),
-        cmocka_unit_test(offsets_of_other_histories_do_not_count),
+        cmocka_unit_test(test_quorum_depends_on_durability_level),
+        cmocka_unit_test(test_ignores_offsets_of_other_histories),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

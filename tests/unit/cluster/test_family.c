@@ -1,6 +1,6 @@
 /*
- * Families: how names are stored and come back, that no two are stored as one, and that scripts see the same rules. All
- * names up to some length over a few bytes are tried.
+ * Key families: key names round-trip through their stored form, no two names collide, and scripts apply the same rules.
+ * Exhaustively tests all short names over a small alphabet.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,16 +19,16 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
 
-static struct kw_families *make(const char *lines) {
-    char why[160] = "";
-    struct kw_families *families = kw_families_new(lines, why, sizeof(why));
-    if (!families) fail_msg("%s: %s", lines, why);
+static struct kw_families *parse_families(const char *lines) {
+    char reason[160] = "";
+    struct kw_families *families = kw_families_new(lines, reason, sizeof(reason));
+    if (!families) fail_msg("%s: %s", lines, reason);
     return families;
 }
 
 static void test_patterns(void **state) {
     (void)state;
-    static const char *const wrong[] = {
+    static const char *const invalid[] = {
         "a",
         "a x:*",
         "a x:{}:*",
@@ -51,20 +51,20 @@ static void test_patterns(void **state) {
         "a * durable 1",
         "a x: tag warn",
     };
-    for (size_t i = 0; i < sizeof(wrong) / sizeof(wrong[0]); i++) {
-        char why[160] = "";
-        if (kw_families_new(wrong[i], why, sizeof(why))) fail_msg("%s was taken", wrong[i]);
-        assert_non_null(strstr(why, "family 'a': "));
+    for (size_t i = 0; i < sizeof(invalid) / sizeof(invalid[0]); i++) {
+        char reason[160] = "";
+        if (kw_families_new(invalid[i], reason, sizeof(reason))) fail_msg("%s was taken", invalid[i]);
+        assert_non_null(strstr(reason, "family 'a': "));
     }
-    struct kw_families *families = make("a x:{*}:*\nb {rq}:* tag add\nc {*} tag required");
+    struct kw_families *families = parse_families("a x:{*}:*\nb {rq}:* tag add\nc {*} tag required");
     assert_int_equal(kw_families_count(families), 3);
     kw_families_free(families);
     kw_families_free(NULL);
 }
 
 static const struct {
-    const char *families, *name, *stored; /* stored as NULL: it is refused */
-    enum kw_family_fit fit;
+    const char *families, *name, *stored; /* `stored` is NULL if the name is rejected */
+    enum kw_family_match fit;
 } names[] = {
     {"a limiter:{*}:*", "limiter:42:window", "limiter:{42}:window", KW_FAMILY_TAGGED},
     {"a limiter:{*}:*", "limiter:42:", "limiter:{42}:", KW_FAMILY_TAGGED},
@@ -77,18 +77,18 @@ static const struct {
     {"a limiter:{*}:*", "", "", KW_FAMILY_NONE},
     {"a limiter:{*}:*", "xlimiter:42:window", "xlimiter:42:window", KW_FAMILY_NONE},
     {"a {rq}:*", "rq:job", "{rq}:job", KW_FAMILY_TAGGED},
-    {"a {rq}:*", "{rq}:job", NULL, KW_FAMILY_TAKEN},
+    {"a {rq}:*", "{rq}:job", NULL, KW_FAMILY_COLLISION},
     {"a {rq}:*", "{rq}", "{rq}", KW_FAMILY_NONE},
     {"a user:{*}:cart", "user:7:cart", "user:{7}:cart", KW_FAMILY_TAGGED},
     {"a user:{*}:cart", "user:7:cart2", "user:7:cart2", KW_FAMILY_NONE},
     {"a user:{*}", "user:7:cart", "user:{7:cart}", KW_FAMILY_TAGGED},
     {"a {*}:*", "x:y", "{x}:y", KW_FAMILY_TAGGED},
     {"a {*}:*", "x", "x", KW_FAMILY_NONE},
-    /* The first one decides. */
+    /* The first matching family wins. */
     {"a b:{all}:*\nb b:{*}:*", "b:all:1", "b:{all}:1", KW_FAMILY_TAGGED},
     {"a b:{*}:*\nb {b}:*", "b:7", "{b}:7", KW_FAMILY_TAGGED},
     {"a b:{*}:*\nb {b}:*", "b:7:x", "b:{7}:x", KW_FAMILY_TAGGED},
-    {"a lb:{*}:* tag required", "lb:7:x", NULL, KW_FAMILY_BARE},
+    {"a lb:{*}:* tag required", "lb:7:x", NULL, KW_FAMILY_TAG_MISSING},
     {"a lb:{*}:* tag required", "lb:{7}:x", "lb:{7}:x", KW_FAMILY_NONE},
     {"a lb:{*}:* tag warn", "lb:7:x", "lb:7:x", KW_FAMILY_PLAIN},
     {"a lb:{*}:* tag warn", "lb:{7}:x", "lb:{7}:x", KW_FAMILY_NONE},
@@ -99,22 +99,22 @@ static const struct {
 static void test_names(void **state) {
     (void)state;
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
-        struct kw_families *families = make(names[i].families);
+        struct kw_families *families = parse_families(names[i].families);
         const char *name = names[i].name, *want = names[i].stored;
         size_t len = strlen(name);
-        char stored[64], room[64];
-        if (kw_families_judge(families, name, len) != names[i].fit) fail_msg("%s: %s", names[i].families, name);
+        char stored[64], buffer[64];
+        if (kw_families_classify(families, name, len) != names[i].fit) fail_msg("%s: %s", names[i].families, name);
         if (want) {
             size_t size = kw_families_store(families, name, len, stored);
             assert_int_equal(size, kw_families_store(families, name, len, NULL));
             assert_int_equal(size, strlen(want));
             assert_memory_equal(stored, want, size);
-            struct kw_arg back = kw_families_restore(families, stored, size, room);
-            assert_int_equal(back.len, len);
-            assert_memory_equal(back.data, name, len);
+            struct kw_arg restored = kw_families_restore(families, stored, size, buffer);
+            assert_int_equal(restored.len, len);
+            assert_memory_equal(restored.data, name, len);
         } else {
             struct kw_str error = {0};
-            kw_families_put_error(families, &(struct kw_arg){name, len}, &error);
+            kw_families_append_error(families, &(struct kw_arg){name, len}, &error);
             assert_int_equal(error.data[0], '-');
             kw_str_deinit(&error);
         }
@@ -124,18 +124,18 @@ static void test_names(void **state) {
 
 static void test_binary_and_long_names(void **state) {
     (void)state;
-    static char name[2000], stored[2010], room[2010];
-    struct kw_families *families = make("a l:{*}:*");
+    static char name[2000], stored[2010], buffer[2010];
+    struct kw_families *families = parse_families("a l:{*}:*");
     memset(name, '\0', sizeof(name));
     name[0] = 'l';
     name[1] = ':';
     name[1500] = ':';
-    assert_int_equal(kw_families_judge(families, name, sizeof(name)), KW_FAMILY_TAGGED);
+    assert_int_equal(kw_families_classify(families, name, sizeof(name)), KW_FAMILY_TAGGED);
     assert_int_equal(kw_families_store(families, name, sizeof(name), stored), sizeof(name) + 2);
     assert_memory_equal(stored + 1500, "\0}:", 3);
-    struct kw_arg back = kw_families_restore(families, stored, sizeof(name) + 2, room);
-    assert_int_equal(back.len, sizeof(name));
-    assert_memory_equal(back.data, name, sizeof(name));
+    struct kw_arg restored = kw_families_restore(families, stored, sizeof(name) + 2, buffer);
+    assert_int_equal(restored.len, sizeof(name));
+    assert_memory_equal(restored.data, name, sizeof(name));
     kw_families_free(families);
 }
 
@@ -150,19 +150,20 @@ static void test_presets(void **state) {
         {"a preset limiter prefix l", "a l:{*}:* script-budget 10"},
     };
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        struct kw_families *families = make(rows[i][0]);
+        struct kw_families *families = parse_families(rows[i][0]);
         assert_string_equal(kw_families_text(families), rows[i][1]);
         kw_families_free(families);
     }
-    char why[200];
-    assert_null(kw_families_new("a preset nope", why, sizeof(why)));
-    assert_non_null(strstr(why, "unknown preset"));
+    char reason[200];
+    assert_null(kw_families_new("a preset nope", reason, sizeof(reason)));
+    assert_non_null(strstr(reason, "unknown preset"));
 }
 
 static void test_rules(void **state) {
     (void)state;
-    struct kw_families *families = make("a s:* durable 1 stream-maxlen 1000\nb b:{*}:* script-budget 50 tag warn "
-                                        "member-max 64\nc {c}* script-budget 20");
+    struct kw_families *families =
+        parse_families("a s:* durable 1 stream-maxlen 1000\nb b:{*}:* script-budget 50 tag warn "
+                       "member-max 64\nc {c}* script-budget 20");
     assert_string_equal(kw_families_text(families), "a s:* stream-maxlen 1000 durable 1\n"
                                                     "b b:{*}:* tag warn member-max 64 script-budget 50\n"
                                                     "c {c}* script-budget 20");
@@ -178,24 +179,24 @@ static void test_rules(void **state) {
     kw_families_free(families);
 }
 
-/* What was stored before there was the family has no name any more. */
-static void test_older_names(void **state) {
+/* Keys stored before the family was defined have no client-visible name. */
+static void test_preexisting_keys_have_no_client_name(void **state) {
     (void)state;
-    char room[32];
-    struct kw_families *families = make("a l:{*}:*");
-    assert_null(kw_families_restore(families, "l:7:x", 5, room).data);
-    assert_non_null(kw_families_restore(families, "l:7", 3, room).data);
+    char buffer[32];
+    struct kw_families *families = parse_families("a l:{*}:*");
+    assert_null(kw_families_restore(families, "l:7:x", 5, buffer).data);
+    assert_non_null(kw_families_restore(families, "l:7", 3, buffer).data);
     struct kw_str out = {0};
     const char text[] = "No such key 'l:{7}:x' or consumer group 'g' in l:7:x";
-    kw_families_clean(families, text, sizeof(text) - 1, &out);
+    kw_families_restore_text(families, text, sizeof(text) - 1, &out);
     assert_string_equal(out.data, "No such key 'l:7:x' or consumer group 'g' in l:7:x");
     kw_str_deinit(&out);
     kw_families_free(families);
 }
 
-/* ---- Every name over a few bytes, with several configurations. */
+/* ---- Exhaustive tests over a small alphabet, with several configurations. */
 
-static const char *const sets[] = {
+static const char *const configs[] = {
     "a a:{*}:*",
     "a {a}:*",
     "a {*}:*",
@@ -209,8 +210,8 @@ static const char *const sets[] = {
     "a a:* stream-maxlen 5\nb a{*}:*",
     "a a:{*}:* tag warn durable 1\nb {a}*",
 };
-static const char bytes[] = "a:{}";
-enum { LONGEST = 6, NAMES = 4 + 16 + 64 + 256 + 1024 + 4096 };
+static const char alphabet[] = "a:{}";
+enum { MAX_NAME_LEN = 6, NAMES = 4 + 16 + 64 + 256 + 1024 + 4096 };
 
 static size_t nth_name(size_t nth, char *out) {
     size_t len = 1, of_len = 4;
@@ -219,7 +220,7 @@ static size_t nth_name(size_t nth, char *out) {
         of_len *= 4;
         len++;
     }
-    for (size_t i = 0; i < len; i++, nth /= 4) out[i] = bytes[nth % 4];
+    for (size_t i = 0; i < len; i++, nth /= 4) out[i] = alphabet[nth % 4];
     return len;
 }
 
@@ -230,27 +231,28 @@ static void check_pattern(const struct kw_families *families, const char *name, 
         struct kw_arg pattern = {patterns[i], strlen(patterns[i])};
         struct kw_str wide = {0};
         if (!kw_glob_match(pattern.data, pattern.len, name, len, false)) continue;
-        if (kw_families_widen(families, &pattern, &wide)) pattern = (struct kw_arg){wide.data, wide.len};
+        if (kw_families_widen_pattern(families, &pattern, &wide)) pattern = (struct kw_arg){wide.data, wide.len};
         if (!kw_glob_match(pattern.data, pattern.len, stored, size, false))
             fail_msg("%s leaves out %.*s, stored as %.*s", patterns[i], (int)len, name, (int)size, stored);
         kw_str_deinit(&wide);
     }
 }
 
-static void test_no_two_are_stored_as_one(void **state) {
+static void test_stored_names_do_not_collide(void **state) {
     (void)state;
-    for (size_t s = 0; s < sizeof(sets) / sizeof(sets[0]); s++) {
-        struct kw_families *families = make(sets[s]);
+    for (size_t s = 0; s < sizeof(configs) / sizeof(configs[0]); s++) {
+        struct kw_families *families = parse_families(configs[s]);
         size_t tagged = 0;
         for (size_t i = 0; i < NAMES; i++) {
-            char name[LONGEST], stored[LONGEST + 2], room[LONGEST + 2];
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2], buffer[MAX_NAME_LEN + 2];
             size_t len = nth_name(i, name);
-            enum kw_family_fit fit = kw_families_judge(families, name, len);
+            enum kw_family_match fit = kw_families_classify(families, name, len);
             if (fit > KW_FAMILY_TAGGED) continue;
-            /* The way back is a function, so that it suffices when each name comes back. */
+            /* If every name round-trips, the mapping is injective. */
             size_t size = kw_families_store(families, name, len, stored);
-            struct kw_arg back = kw_families_restore(families, stored, size, room);
-            if (back.len != len || memcmp(back.data, name, len) != 0) fail_msg("%s: %.*s", sets[s], (int)len, name);
+            struct kw_arg restored = kw_families_restore(families, stored, size, buffer);
+            if (restored.len != len || memcmp(restored.data, name, len) != 0)
+                fail_msg("%s: %.*s", configs[s], (int)len, name);
             assert_int_equal(size != len, fit == KW_FAMILY_TAGGED);
             check_pattern(families, name, len, stored, size);
             tagged += fit == KW_FAMILY_TAGGED;
@@ -260,10 +262,10 @@ static void test_no_two_are_stored_as_one(void **state) {
     }
 }
 
-static void test_scripts_see_the_same(void **state) {
+static void test_scripts_use_the_same_mapping(void **state) {
     (void)state;
-    for (size_t s = 0; s < sizeof(sets) / sizeof(sets[0]); s++) {
-        struct kw_families *families = make(sets[s]);
+    for (size_t s = 0; s < sizeof(configs) / sizeof(configs[0]); s++) {
+        struct kw_families *families = parse_families(configs[s]);
         lua_State *lua = luaL_newstate();
         struct kw_str text = {0};
         luaL_openlibs(lua);
@@ -271,18 +273,18 @@ static void test_scripts_see_the_same(void **state) {
         static const char script[] = "function m(k) return redis.call('get', k) end "
                                      "function u(k) found = k return redis.call('randomkey') end";
         kw_str_append_text(&text, "KEYS, ARGV, redis = {}, {}, {pcall = function(_, k) return k or found end} ");
-        kw_script_add_line(script, sizeof(script) - 1, &(struct kw_space){.families = families}, &text);
+        kw_keyspace_preamble_add(script, sizeof(script) - 1, &(struct kw_namespace){.families = families}, &text);
         if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
         for (size_t i = 0; i < NAMES; i++) {
-            char name[LONGEST], stored[LONGEST + 2];
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2];
             size_t len = nth_name(i, name), size;
-            enum kw_family_fit fit = kw_families_judge(families, name, len);
-            if (fit == KW_FAMILY_BARE) continue; /* scripts may use them */
+            enum kw_family_match fit = kw_families_classify(families, name, len);
+            if (fit == KW_FAMILY_TAG_MISSING) continue; /* scripts may use untagged names */
             lua_getglobal(lua, "m");
             lua_pushlstring(lua, name, len);
-            if ((lua_pcall(lua, 1, 1, 0) != 0) != (fit == KW_FAMILY_TAKEN))
-                fail_msg("%s: %.*s: %s", sets[s], (int)len, name, lua_tostring(lua, -1));
-            if (fit != KW_FAMILY_TAKEN) {
+            if ((lua_pcall(lua, 1, 1, 0) != 0) != (fit == KW_FAMILY_COLLISION))
+                fail_msg("%s: %.*s: %s", configs[s], (int)len, name, lua_tostring(lua, -1));
+            if (fit != KW_FAMILY_COLLISION) {
                 const char *got = lua_tolstring(lua, -1, &size);
                 assert_int_equal(size, kw_families_store(families, name, len, stored));
                 assert_memory_equal(got, stored, size);
@@ -308,9 +310,9 @@ int main(void) {
         cmocka_unit_test(test_binary_and_long_names),
         cmocka_unit_test(test_presets),
         cmocka_unit_test(test_rules),
-        cmocka_unit_test(test_older_names),
-        cmocka_unit_test(test_no_two_are_stored_as_one),
-        cmocka_unit_test(test_scripts_see_the_same),
+        cmocka_unit_test(test_preexisting_keys_have_no_client_name),
+        cmocka_unit_test(test_stored_names_do_not_collide),
+        cmocka_unit_test(test_scripts_use_the_same_mapping),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,6 @@
-/* From one list of families to another: the list itself, what differs, and which keys would be lost to applications. */
+/*
+ * Changing the list of key families: editing it, describing differences, and detecting keys that become inaccessible.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -10,14 +12,14 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 
-static struct kw_families *make(const char *lines) {
-    char why[160] = "";
-    struct kw_families *families = kw_families_new(lines, why, sizeof(why));
-    if (!families) fail_msg("%s: %s", lines, why);
+static struct kw_families *parse_families(const char *lines) {
+    char reason[160] = "";
+    struct kw_families *families = kw_families_new(lines, reason, sizeof(reason));
+    if (!families) fail_msg("%s: %s", lines, reason);
     return families;
 }
 
-/* The words between blanks. */
+/* Splits `text` at spaces. */
 static size_t split(const char *text, struct kw_arg words[8]) {
     size_t count = 0;
     while (*text) {
@@ -31,7 +33,7 @@ static size_t split(const char *text, struct kw_arg words[8]) {
 static void test_edit(void **state) {
     (void)state;
     static const struct {
-        const char *before, *words, *after; /* as the lines, or the reason */
+        const char *before, *words, *after; /* `after` is the new list, or the error */
     } edits[] = {
         {"", "a x:{*}:*", "a x:{*}:*"},
         {"a x:{*}:*", "b y:{*}:* tag required", "a x:{*}:*\nb y:{*}:* tag required"},
@@ -45,16 +47,17 @@ static void test_edit(void **state) {
         {"", "a \"q\":{*}:*", "a \"\\x22q\\x22:{*}:*\""},
     };
     for (size_t i = 0; i < sizeof(edits) / sizeof(edits[0]); i++) {
-        char why[200] = "";
+        char reason[200] = "";
         struct kw_arg words[8];
-        struct kw_families *before = make(edits[i].before);
-        struct kw_families *after = kw_families_edit(before, words, split(edits[i].words, words), why, sizeof(why));
-        assert_string_equal(after ? kw_families_text(after) : why, edits[i].after);
+        struct kw_families *before = parse_families(edits[i].before);
+        struct kw_families *after =
+            kw_families_edit(before, words, split(edits[i].words, words), reason, sizeof(reason));
+        assert_string_equal(after ? kw_families_text(after) : reason, edits[i].after);
         if (after) {
-            /* The lines mean the same when they are read again. */
-            struct kw_families *again = make(kw_families_text(after));
+            /* The printed list must round-trip. */
+            struct kw_families *again = parse_families(kw_families_text(after));
             assert_string_equal(kw_families_text(again), kw_families_text(after));
-            assert_true(kw_families_store_alike(after, again));
+            assert_true(kw_families_same_mapping(after, again));
             kw_families_free(again);
         }
         kw_families_free(after);
@@ -73,17 +76,17 @@ static void test_difference(void **state) {
         {"a {a}*\nb {b}*", "b {b}*\na {a}*", "the families are in a different order"},
     };
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        struct kw_families *here = make(rows[i][0]), *there = make(rows[i][1]);
+        struct kw_families *local = parse_families(rows[i][0]), *cluster = parse_families(rows[i][1]);
         struct kw_str text = {0};
-        kw_families_put_difference(here, there, &text);
+        kw_families_append_diff(local, cluster, &text);
         assert_string_equal(text.data ? text.data : "", rows[i][2]);
         kw_str_deinit(&text);
-        kw_families_free(here);
-        kw_families_free(there);
+        kw_families_free(local);
+        kw_families_free(cluster);
     }
 }
 
-static void test_keys_that_are_kept(void **state) {
+static void test_detects_inaccessible_keys(void **state) {
     (void)state;
     static const struct {
         const char *from, *to, *stored;
@@ -93,18 +96,18 @@ static void test_keys_that_are_kept(void **state) {
         {"", "a x:{*}:*", "x:{1}:a", false},
         {"", "a x:{*}:*", "y:1:a", true},
         {"", "a x:{*}:*", "x:1", true},
-        {"", "a {rq}:*", "{rq}:1", false}, /* it is refused then */
+        {"", "a {rq}:*", "{rq}:1", false}, /* the name is now rejected */
         {"a x:{*}:*", "", "x:{1}:a", false},
-        {"a x:{*}:*", "", "x:1:a", true}, /* no application could name it: it is found again */
+        {"a x:{*}:*", "", "x:1:a", true}, /* was inaccessible, and is now accessible again */
         {"a x:{*}:*", "a x:{*}:*\nb y:{*}:*", "x:{1}:a", true},
-        {"a x:{*}:*", "b {x}:*\na x:{*}:*", "x:{1}:a", false}, /* another family is the first now */
+        {"a x:{*}:*", "b {x}:*\na x:{*}:*", "x:{1}:a", false}, /* another family now matches first */
         {"a x:{*}:*", "a x:{*}:* tag required", "x:{1}:a", false},
         {"", "a x:{*}:* tag required", "x:{1}:a", true},
         {"", "a x:{*}:* tag required", "x:1:a", false},
         {"a x:{*}:* tag required", "", "x:1:a", true},
     };
     for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
-        struct kw_families *from = make(keys[i].from), *to = make(keys[i].to);
+        struct kw_families *from = parse_families(keys[i].from), *to = parse_families(keys[i].to);
         if (kw_families_keep_key(from, to, keys[i].stored, strlen(keys[i].stored)) != keys[i].kept)
             fail_msg("'%s' to '%s': %s", keys[i].from, keys[i].to, keys[i].stored);
         assert_true(kw_families_keep_key(from, from, keys[i].stored, strlen(keys[i].stored)));
@@ -117,7 +120,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_edit),
         cmocka_unit_test(test_difference),
-        cmocka_unit_test(test_keys_that_are_kept),
+        cmocka_unit_test(test_detects_inaccessible_keys),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

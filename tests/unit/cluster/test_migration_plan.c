@@ -1,9 +1,9 @@
 /*
- * Slots move between two small shards under a fake clock, while messages are lost and the leader and the primaries die
- * at any moment. Two things must hold: at every moment each key is served by somebody, or its clients are held; and at
- * the end each key is at one shard, and no slot is open.
+ * Deterministic simulation of a slot migration between two small shards, with lost messages and crashes of the leader
+ * and the primaries. At all times, each key must be served or its clients must wait. At the end, each key must be on
+ * exactly one shard and no slot may be open.
  *
- *   test_move_plan SEED    tells what happens in that world
+ *   test_migration_plan SEED    traces one run
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -26,40 +26,40 @@ enum {
     SEEDS = 20000,
     TIME_MS = 60000,
     FAILOVER_MS = 120,
-    HOME = 0,
-    AWAY = 1
+    SOURCE = 0,
+    TARGET = 1
 };
 enum spare { NONE, SENT, FAILED };
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
 
-/* What a primary knows, and its replica a little later. */
-struct memory {
+/* The state of a primary, or its replica's lagging copy. */
+struct node_state {
     bool has[KEYS];
     enum spare spare[KEYS];
-    int spare_run;                 /* of the target that got them */
-    bool owns[SLOTS], open[SLOTS]; /* open: importing, or migrating */
+    int spare_run;                 /* the target's run that received them */
+    bool owns[SLOTS], open[SLOTS]; /* open: importing or migrating */
 };
 
 struct shard {
-    struct memory now, copy;
-    int run; /* changes with the process */
+    struct node_state now, copy;
+    int run; /* incremented on each failover */
     uint64_t dead_ms;
 };
 
 static struct world {
     uint64_t random, now_ms;
     struct shard shards[2];
-    struct kw_move_op op;
-    struct kw_move_progress progress;
+    struct kw_migration_op op;
+    struct kw_migration_progress progress;
     struct kw_slot_set fit;
-    enum kw_move_action late; /* sent by somebody who has died; takes effect in the quiet time */
-    bool deletes;             /* clients delete keys, and no primary dies: what is gone stays so */
+    enum kw_migration_action late; /* sent by a dead leader; takes effect during the quiet period */
+    bool deletes;                  /* clients delete keys and no primary dies, so deleted keys must stay deleted */
     bool deleted[KEYS];
-    int faults, failing; /* failing: the shard whose primary is being replaced; -1: none */
-    bool told;
-    const char *wrong;
+    int faults, failing; /* failing: the shard being failed over, or -1 */
+    bool verbose;
+    const char *failure;
 } world;
 
 static unsigned pick(unsigned below) {
@@ -70,65 +70,65 @@ static unsigned pick(unsigned below) {
 }
 
 static void trace(const char *what, int which) {
-    if (world.told) printf("%6llu %s %d\n", (unsigned long long)world.now_ms, what, which);
+    if (world.verbose) printf("%6llu %s %d\n", (unsigned long long)world.now_ms, what, which);
 }
 
 static bool in_window(int key) {
     return kw_slot_set_has(&world.op.window, (unsigned)key % SLOTS);
 }
 
-static struct memory *at(int shard) {
+static struct node_state *primary_of(int shard) {
     return &world.shards[shard].now;
 }
 
-/* ---- what the nodes do */
+/* ---- Node behavior */
 
-static void begin(void) {
-    struct memory *home = at(HOME), *away = at(AWAY);
-    bool lost = home->spare_run != world.shards[AWAY].run;
+static void recover_spares(void) {
+    struct node_state *source = primary_of(SOURCE), *target = primary_of(TARGET);
+    bool lost = source->spare_run != world.shards[TARGET].run;
     for (int key = 0; key < KEYS; key++) {
-        if (home->spare[key] == FAILED && in_window(key)) away->has[key] = false;
-        if (home->spare[key] == SENT && in_window(key) && lost) away->has[key] = true;
+        if (source->spare[key] == FAILED && in_window(key)) target->has[key] = false;
+        if (source->spare[key] == SENT && in_window(key) && lost) target->has[key] = true;
     }
 }
 
 static void open_window(int shard, bool open) {
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        if (kw_slot_set_has(&world.op.window, slot) && (!open || at(shard)->owns[slot] == (shard == HOME))) {
-            at(shard)->open[slot] = open;
+        if (kw_slot_set_has(&world.op.window, slot) && (!open || primary_of(shard)->owns[slot] == (shard == SOURCE))) {
+            primary_of(shard)->open[slot] = open;
         }
     }
 }
 
-/* `whole` false: the target falls silent in the middle. */
-static int send_keys(bool whole) {
-    struct memory *home = at(HOME), *away = at(AWAY);
+/* If `complete` is false, the target becomes unresponsive partway through. */
+static int send_keys(bool complete) {
+    struct node_state *source = primary_of(SOURCE), *target = primary_of(TARGET);
     int sent = 0;
-    memset(home->spare, 0, sizeof(home->spare));
-    home->spare_run = world.shards[AWAY].run;
+    memset(source->spare, 0, sizeof(source->spare));
+    source->spare_run = world.shards[TARGET].run;
     for (int key = 0; key < KEYS && sent < BATCH; key++) {
-        if (!in_window(key) || !home->has[key]) continue;
+        if (!in_window(key) || !source->has[key]) continue;
         sent++;
-        if (whole || pick(2)) away->has[key] = true;
-        home->spare[key] = whole ? SENT : FAILED;
-        home->has[key] = !whole;
+        if (complete || pick(2)) target->has[key] = true;
+        source->spare[key] = complete ? SENT : FAILED;
+        source->has[key] = !complete;
     }
     return sent;
 }
 
-static bool clear(void) {
+static bool clear_spares(void) {
     for (int key = 0; key < KEYS; key++) {
-        if (in_window(key) && at(HOME)->has[key]) return false;
+        if (in_window(key) && primary_of(SOURCE)->has[key]) return false;
     }
-    memset(at(HOME)->spare, 0, sizeof(at(HOME)->spare));
+    memset(primary_of(SOURCE)->spare, 0, sizeof(primary_of(SOURCE)->spare));
     return true;
 }
 
-static void own(int shard, bool owns) {
+static void set_owner(int shard, bool owns) {
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         if (!kw_slot_set_has(&world.op.window, slot)) continue;
-        at(shard)->owns[slot] = owns;
-        at(shard)->open[slot] = false;
+        primary_of(shard)->owns[slot] = owns;
+        primary_of(shard)->open[slot] = false;
     }
 }
 
@@ -136,55 +136,55 @@ static void copy(int shard) {
     world.shards[shard].copy = world.shards[shard].now;
 }
 
-/* Returns what the leader notes when it hears of it. */
-static struct kw_move_progress perform(enum kw_move_action action) {
-    struct kw_move_progress after = world.progress;
+/* Performs the action. Returns the progress that the leader records on its reply. */
+static struct kw_migration_progress perform(enum kw_migration_action action) {
+    struct kw_migration_progress after = world.progress;
     switch (action) {
-    case KW_MOVE_MEASURE:
+    case KW_MIGRATION_MEASURE:
         world.fit = (struct kw_slot_set){0};
         for (unsigned slot = 0, n = 0; slot < SLOTS && n < WINDOW; slot++) {
-            if (!kw_slot_set_has(&world.op.legs[0].slots, slot)) continue;
+            if (!kw_slot_set_has(&world.op.transfers[0].slots, slot)) continue;
             kw_slot_set_add(&world.fit, slot);
             n++;
         }
         after.measured = true;
         break;
-    case KW_MOVE_BEGIN: after.begun = true; break;
-    case KW_MOVE_ACCEPT:
-        begin();
-        open_window(AWAY, true);
+    case KW_MIGRATION_BEGIN: after.begun = true; break;
+    case KW_MIGRATION_ACCEPT:
+        recover_spares();
+        open_window(TARGET, true);
         after.opened = after.unconfirmed = true;
         break;
-    case KW_MOVE_MARK:
-        open_window(HOME, true);
+    case KW_MIGRATION_MARK:
+        open_window(SOURCE, true);
         after.marked = true;
         break;
-    case KW_MOVE_SEND: {
+    case KW_MIGRATION_SEND: {
         int sent = send_keys(true);
         after.empty = sent == 0;
         after.unconfirmed = sent > 0;
         break;
     }
-    case KW_MOVE_CONFIRM:
-        copy(HOME);
-        copy(AWAY);
+    case KW_MIGRATION_CONFIRM:
+        copy(SOURCE);
+        copy(TARGET);
         after.unconfirmed = false;
         break;
-    case KW_MOVE_CLEAR:
-        after.cleared = clear();
+    case KW_MIGRATION_CLEAR:
+        after.cleared = clear_spares();
         after.empty = after.cleared;
         break;
-    case KW_MOVE_TAKE:
-        own(AWAY, true);
+    case KW_MIGRATION_TAKE:
+        set_owner(TARGET, true);
         after.claimed = true;
         break;
-    case KW_MOVE_TELL:
-        own(HOME, false);
-        after.told = true;
+    case KW_MIGRATION_NOTIFY:
+        set_owner(SOURCE, false);
+        after.notified = true;
         break;
-    case KW_MOVE_SETTLE:
-        copy(HOME);
-        copy(AWAY);
+    case KW_MIGRATION_SETTLE:
+        copy(SOURCE);
+        copy(TARGET);
         after.settled = true;
         break;
     default: break;
@@ -192,59 +192,59 @@ static struct kw_move_progress perform(enum kw_move_action action) {
     return after;
 }
 
-/* ---- the judge */
+/* ---- Invariant checks */
 
-/* Whether a client that asks for the key now could be told that there is none. */
+/* Returns true if a client that reads the key now would find it missing. */
 static bool served_as_missing(int key) {
     unsigned slot = (unsigned)key % SLOTS;
-    const struct memory *home = at(HOME), *away = at(AWAY);
-    if (home->owns[slot] && !away->owns[slot]) {
-        if (world.shards[HOME].dead_ms || home->has[key]) return false;
-        return !home->open[slot] || (!world.shards[AWAY].dead_ms && away->open[slot] && !away->has[key]);
+    const struct node_state *source = primary_of(SOURCE), *target = primary_of(TARGET);
+    if (source->owns[slot] && !target->owns[slot]) {
+        if (world.shards[SOURCE].dead_ms || source->has[key]) return false;
+        return !source->open[slot] || (!world.shards[TARGET].dead_ms && target->open[slot] && !target->has[key]);
     }
-    return away->owns[slot] && !world.shards[AWAY].dead_ms && !away->has[key];
+    return target->owns[slot] && !world.shards[TARGET].dead_ms && !target->has[key];
 }
 
-static void judge(void) {
-    for (int key = 0; key < KEYS && !world.wrong; key++) {
-        if (!world.deleted[key] && served_as_missing(key)) world.wrong = "a key is missing";
-        if (world.wrong) trace("missing: key", key);
-    }
-}
-
-static void judge_end(void) {
-    for (int key = 0; key < KEYS && !world.wrong; key++) {
-        if (at(HOME)->has[key] + at(AWAY)->has[key] != !world.deleted[key])
-            world.wrong = "a key is not at one shard alone";
-    }
-    for (int slot = 0; slot < SLOTS && !world.wrong; slot++) {
-        if (at(HOME)->open[slot] || at(AWAY)->open[slot]) world.wrong = "a slot is left open";
-        if (at(HOME)->owns[slot] || !at(AWAY)->owns[slot]) world.wrong = "a slot has not moved";
+static void check_invariants(void) {
+    for (int key = 0; key < KEYS && !world.failure; key++) {
+        if (!world.deleted[key] && served_as_missing(key)) world.failure = "a key is missing";
+        if (world.failure) trace("missing: key", key);
     }
 }
 
-/* ---- deaths */
+static void check_final_state(void) {
+    for (int key = 0; key < KEYS && !world.failure; key++) {
+        if (primary_of(SOURCE)->has[key] + primary_of(TARGET)->has[key] != !world.deleted[key])
+            world.failure = "a key is not at one shard alone";
+    }
+    for (int slot = 0; slot < SLOTS && !world.failure; slot++) {
+        if (primary_of(SOURCE)->open[slot] || primary_of(TARGET)->open[slot]) world.failure = "a slot is left open";
+        if (primary_of(SOURCE)->owns[slot] || !primary_of(TARGET)->owns[slot]) world.failure = "a slot has not moved";
+    }
+}
 
-static void doubt(void) {
-    world.progress = (struct kw_move_progress){.quiet_ms = world.now_ms + KW_MOVE_EXPIRE_MS};
+/* ---- Crashes */
+
+static void reset_progress(void) {
+    world.progress = (struct kw_migration_progress){.quiet_ms = world.now_ms + KW_MIGRATION_EXPIRE_MS};
 }
 
 static void kill_primary(int shard) {
     trace("dies: shard", shard);
-    if (pick(2)) copy(shard); /* its replica had all */
+    if (pick(2)) copy(shard); /* the replica was fully caught up */
     world.shards[shard].dead_ms = world.now_ms;
     world.failing = shard;
-    doubt();
+    reset_progress();
 }
 
 static bool has_claimed(void) {
-    return at(AWAY)->owns[kw_slot_set_next(&world.op.window, 0)];
+    return primary_of(TARGET)->owns[kw_slot_set_next(&world.op.window, 0)];
 }
 
-/* raft/leader/handover.h: a source's replica that has not heard of the new owner is not promoted. */
+/* See raft/leader/handover.h: the source's replica is not promoted until it knows of the new owner. */
 static bool may_promote(int shard) {
     if (world.now_ms - world.shards[shard].dead_ms < FAILOVER_MS) return false;
-    return shard == AWAY || world.op.step != KW_MOVE_CLAIM || has_claimed();
+    return shard == TARGET || world.op.step != KW_MIGRATION_CLAIM || has_claimed();
 }
 
 static void promote(int shard) {
@@ -254,164 +254,167 @@ static void promote(int shard) {
     one->run++;
     one->dead_ms = 0;
     world.failing = -1;
-    memset(one->now.open, 0, sizeof(one->now.open)); /* Redis forgets it */
-    if (shard == HOME && world.op.step == KW_MOVE_OPEN) open_window(HOME, true);
-    if (shard == HOME && world.op.step == KW_MOVE_CLAIM && has_claimed()) own(HOME, false); /* it has heard */
+    memset(one->now.open, 0, sizeof(one->now.open)); /* Redis does not replicate this state */
+    if (shard == SOURCE && world.op.step == KW_MIGRATION_OPEN) open_window(SOURCE, true);
+    /* it knows the new owner */
+    if (shard == SOURCE && world.op.step == KW_MIGRATION_CLAIM && has_claimed()) set_owner(SOURCE, false);
     copy(shard);
-    doubt();
+    reset_progress();
 }
 
-static void kill_leader(enum kw_move_action doing) {
-    trace("the leader dies in step", (int)doing);
-    if (pick(2)) world.late = doing;
-    doubt();
+static void kill_leader(enum kw_migration_action current) {
+    trace("the leader dies in step", (int)current);
+    if (pick(2)) world.late = current;
+    reset_progress();
 }
 
-/* ---- the world */
+/* ---- Simulation */
 
-static void commit(enum kw_move_action action, const char *why) {
-    world.progress = (struct kw_move_progress){0};
-    if (action == KW_MOVE_FINISH) {
-        kw_move_op_end(&world.op, why);
-    } else if (world.op.step == KW_MOVE_READY) {
+static void commit(enum kw_migration_action action, const char *why) {
+    world.progress = (struct kw_migration_progress){0};
+    if (action == KW_MIGRATION_FINISH) {
+        kw_migration_op_finish(&world.op, why);
+    } else if (world.op.step == KW_MIGRATION_READY) {
         world.op.window = world.fit;
-        kw_move_op_transition(&world.op, KW_MOVE_OPEN);
-    } else if (world.op.step == KW_MOVE_OPEN) {
-        kw_move_op_transition(&world.op, KW_MOVE_CLAIM);
+        kw_migration_op_transition(&world.op, KW_MIGRATION_OPEN);
+    } else if (world.op.step == KW_MIGRATION_OPEN) {
+        kw_migration_op_transition(&world.op, KW_MIGRATION_CLAIM);
     } else {
-        kw_move_op_done(&world.op, 0);
+        kw_migration_op_finish_window(&world.op, 0);
     }
-    unsigned remaining = world.op.leg_count ? kw_slot_set_count(&world.op.legs[0].slots) : 0;
-    if (world.op.moved + world.op.left + remaining != SLOTS) world.wrong = "the slot counts do not add up";
+    unsigned remaining = world.op.transfer_count ? kw_slot_set_count(&world.op.transfers[0].slots) : 0;
+    if (world.op.moved + world.op.skipped + remaining != SLOTS) world.failure = "the slot counts do not add up";
     trace("step", (int)world.op.step);
 }
 
-static void fail_somewhere(enum kw_move_action doing) {
+static void inject_fault(enum kw_migration_action current) {
     world.faults--;
     switch (pick(world.deletes ? 3 : 5)) {
-    case 0: kill_leader(doing); break;
-    case 3: kill_primary(HOME); break;
-    case 4: kill_primary(AWAY); break;
-    case 1: /* the answer is lost */
-        if (doing < KW_MOVE_RECORD) (void)perform(doing);
-        doubt();
+    case 0: kill_leader(current); break;
+    case 3: kill_primary(SOURCE); break;
+    case 4: kill_primary(TARGET); break;
+    case 1: /* the reply is lost */
+        if (current < KW_MIGRATION_RECORD) (void)perform(current);
+        reset_progress();
         break;
     default:
-        if (doing == KW_MOVE_SEND) (void)send_keys(false);
-        doubt();
+        if (current == KW_MIGRATION_SEND) (void)send_keys(false);
+        reset_progress();
         break;
     }
 }
 
-static void act(const struct kw_move_next *next) {
-    if (next->action == KW_MOVE_WAIT) {
+static void act(const struct kw_migration_next *next) {
+    if (next->action == KW_MIGRATION_WAIT) {
         if (world.late && world.failing < 0 && pick(3) == 0) {
-            if (world.late < KW_MOVE_RECORD) (void)perform(world.late);
-            world.late = KW_MOVE_WAIT;
+            if (world.late < KW_MIGRATION_RECORD) (void)perform(world.late);
+            world.late = KW_MIGRATION_WAIT;
         }
         return;
     }
     trace("action", (int)next->action);
     if (world.faults > 0 && world.failing < 0 && pick(12) == 0) {
-        fail_somewhere(next->action);
-    } else if (next->action == KW_MOVE_RECORD || next->action == KW_MOVE_FINISH) {
+        inject_fault(next->action);
+    } else if (next->action == KW_MIGRATION_RECORD || next->action == KW_MIGRATION_FINISH) {
         commit(next->action, next->why);
     } else {
         world.progress = perform(next->action);
     }
 }
 
-/* By a client, wherever it is served. */
+/* Deletes a random key on whichever shard serves it, as a client would. */
 static void delete_one(void) {
     int key = (int)pick(KEYS);
-    struct memory *home = at(HOME);
-    bool there = home->owns[key % SLOTS] && home->has[key];
-    if (!there && !at(AWAY)->owns[key % SLOTS] && !(home->open[key % SLOTS] && at(AWAY)->open[key % SLOTS])) return;
-    at(there ? HOME : AWAY)->has[key] = false;
+    struct node_state *source = primary_of(SOURCE);
+    bool on_source = source->owns[key % SLOTS] && source->has[key];
+    if (!on_source && !primary_of(TARGET)->owns[key % SLOTS] &&
+        !(source->open[key % SLOTS] && primary_of(TARGET)->open[key % SLOTS]))
+        return;
+    primary_of(on_source ? SOURCE : TARGET)->has[key] = false;
     world.deleted[key] = true;
 }
 
 static void step(void) {
-    struct kw_move_next next;
+    struct kw_migration_next next;
     world.now_ms += 1 + pick(3);
     if (world.failing >= 0 && may_promote(world.failing)) promote(world.failing);
-    if (world.now_ms >= world.progress.quiet_ms) world.late = KW_MOVE_WAIT; /* it has expired */
-    struct kw_move_world seen = {
+    if (world.now_ms >= world.progress.quiet_ms) world.late = KW_MIGRATION_WAIT; /* it has expired */
+    struct kw_migration_input seen = {
         .now_ms = world.now_ms,
         .op = &world.op,
         .nodes_known = true,
-        .source_up = !world.shards[HOME].dead_ms,
-        .target_up = !world.shards[AWAY].dead_ms,
+        .source_up = !world.shards[SOURCE].dead_ms,
+        .target_up = !world.shards[TARGET].dead_ms,
         .failover = world.failing >= 0,
-        .of_target = world.failing == AWAY,
+        .target_failover = world.failing == TARGET,
         .progress = world.progress,
     };
-    kw_move_plan(&next, &seen);
+    kw_migration_plan(&next, &seen);
     act(&next);
     if (world.deletes && pick(8) == 0) delete_one();
-    judge();
+    check_invariants();
 }
 
-static const char *live(uint64_t seed, bool told) {
+static const char *run_seed(uint64_t seed, bool verbose) {
     world = (struct world){.random = (seed + 1) * UINT64_C(0x9e3779b97f4a7c15), .now_ms = 1000, .failing = -1};
-    world.told = told;
+    world.verbose = verbose;
     world.faults = (int)pick(4);
     world.deletes = pick(3) == 0;
-    for (int key = 0; key < KEYS; key++) at(HOME)->has[key] = true;
-    for (int slot = 0; slot < SLOTS; slot++) at(HOME)->owns[slot] = true;
-    copy(HOME);
-    struct kw_move_leg *leg = kw_move_op_add(&world.op, ID_A, ID_B);
+    for (int key = 0; key < KEYS; key++) primary_of(SOURCE)->has[key] = true;
+    for (int slot = 0; slot < SLOTS; slot++) primary_of(SOURCE)->owns[slot] = true;
+    copy(SOURCE);
+    struct kw_migration_transfer *leg = kw_migration_op_add(&world.op, ID_A, ID_B);
     for (unsigned slot = 0; slot < SLOTS; slot++) kw_slot_set_add(&leg->slots, slot);
-    while (world.op.step != KW_MOVE_ENDED && !world.wrong && world.now_ms < TIME_MS) step();
-    if (world.op.step != KW_MOVE_ENDED && !world.wrong) world.wrong = "it does not end";
-    if (!world.wrong) judge_end();
-    kw_move_op_deinit(&world.op);
-    return world.wrong;
+    while (world.op.step != KW_MIGRATION_ENDED && !world.failure && world.now_ms < TIME_MS) step();
+    if (world.op.step != KW_MIGRATION_ENDED && !world.failure) world.failure = "it does not end";
+    if (!world.failure) check_final_state();
+    kw_migration_op_deinit(&world.op);
+    return world.failure;
 }
 
-static void no_world_goes_wrong(void **state) {
+static void test_invariants_hold_under_random_faults(void **state) {
     (void)state;
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
-        const char *wrong = live(seed, false);
-        if (!wrong) continue;
-        live(seed, true);
-        fail_msg("seed %llu: %s", (unsigned long long)seed, wrong);
+        const char *failure = run_seed(seed, false);
+        if (!failure) continue;
+        run_seed(seed, true);
+        fail_msg("seed %llu: %s", (unsigned long long)seed, failure);
     }
 }
 
-/* The plan alone: where it may end, and what comes first. */
-static void an_open_window_is_finished_first(void **state) {
+/* Tests the planner alone: when a canceled migration may stop, and which action takes priority. */
+static void test_cancel_finishes_open_window(void **state) {
     (void)state;
-    struct kw_move_op op = {.cancelled = true};
-    struct kw_move_world seen = {.op = &op, .nodes_known = true, .source_up = true, .target_up = true};
-    struct kw_move_next next;
-    kw_move_op_add(&op, ID_A, ID_B);
-    kw_move_plan(&next, &seen);
-    assert_int_equal(next.action, KW_MOVE_FINISH);
-    op.step = KW_MOVE_OPEN;
-    kw_move_plan(&next, &seen);
-    assert_int_equal(next.action, KW_MOVE_BEGIN);
+    struct kw_migration_op op = {.cancelled = true};
+    struct kw_migration_input seen = {.op = &op, .nodes_known = true, .source_up = true, .target_up = true};
+    struct kw_migration_next next;
+    kw_migration_op_add(&op, ID_A, ID_B);
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_FINISH);
+    op.step = KW_MIGRATION_OPEN;
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_BEGIN);
     seen.failover = true;
-    kw_move_plan(&next, &seen);
-    assert_int_equal(next.action, KW_MOVE_WAIT);
-    op.step = KW_MOVE_CLAIM; /* the source's failover waits for this */
-    kw_move_plan(&next, &seen);
-    assert_int_equal(next.action, KW_MOVE_TAKE);
-    seen.of_target = true;
-    kw_move_plan(&next, &seen);
-    assert_int_equal(next.action, KW_MOVE_WAIT);
-    kw_move_op_deinit(&op);
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_WAIT);
+    op.step = KW_MIGRATION_CLAIM; /* the source's failover waits for this */
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_TAKE);
+    seen.target_failover = true;
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_WAIT);
+    kw_migration_op_deinit(&op);
 }
 
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(no_world_goes_wrong),
-        cmocka_unit_test(an_open_window_is_finished_first),
+        cmocka_unit_test(test_invariants_hold_under_random_faults),
+        cmocka_unit_test(test_cancel_finishes_open_window),
     };
     if (argc > 1) {
-        const char *wrong = live(strtoull(argv[1], NULL, 10), true);
-        printf("%s\n", wrong ? wrong : "all is well");
-        return wrong != NULL;
+        const char *failure = run_seed(strtoull(argv[1], NULL, 10), true);
+        printf("%s\n", failure ? failure : "all is well");
+        return failure != NULL;
     }
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,6 @@
 /*
- * The planner: where a command goes, how it is split, what is refused and in
- * which words. The texts of unknown commands and subcommands were taken from
- * Redis 7.0.15.
+ * The planner: routing, splitting, and the errors for rejected commands. The expected errors for unknown commands and
+ * subcommands were recorded from Redis 7.0.15.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,18 +22,18 @@ enum { ARGS_MAX = 32 };
 
 static struct kw_planner *planner;
 
-static int make_planner(void **state KW_UNUSED) {
+static int setup(void **state KW_UNUSED) {
     planner = kw_planner_new();
     return 0;
 }
 
-static int drop_planner(void **state KW_UNUSED) {
+static int teardown(void **state KW_UNUSED) {
     kw_planner_free(planner);
     return 0;
 }
 
-/* Words between blanks become arguments; "BIG" one whose payload is elsewhere. */
-static size_t split_words(const char *line, struct kw_arg *argv) {
+/* Splits `line` at spaces. "BIG" becomes a large argument whose payload is stored elsewhere. */
+static size_t split_args(const char *line, struct kw_arg *argv) {
     size_t argc = 0;
     for (;;) {
         line += strspn(line, " ");
@@ -50,7 +49,7 @@ static size_t split_words(const char *line, struct kw_arg *argv) {
 static struct kw_plan plan_line(const char *line) {
     struct kw_arg argv[ARGS_MAX];
     struct kw_plan plan;
-    size_t argc = split_words(line, argv);
+    size_t argc = split_args(line, argv);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     assert_non_null(cmd);
     kw_planner_plan(planner, cmd, argv, argc, &plan);
@@ -61,42 +60,42 @@ static int slot_of(const char *key) {
     return (int)kw_slot_of_key(key, strlen(key));
 }
 
-static void assert_goes(const char *line, enum kw_plan_kind kind, int slot) {
+static void assert_route(const char *line, enum kw_plan_kind kind, int slot) {
     struct kw_plan plan = plan_line(line);
     if (plan.kind != kind || plan.slot != slot) print_error("%s\n", line);
     assert_int_equal(plan.kind, kind);
     assert_int_equal(plan.slot, slot);
 }
 
-static void assert_refused(const char *line, const char *error) {
+static void assert_rejected(const char *line, const char *error) {
     struct kw_plan plan = plan_line(line);
     assert_int_equal(plan.kind, KW_PLAN_ERROR);
     assert_string_equal(plan.error->data, error);
 }
 
-static void test_one_key_goes_to_its_slot(void **state KW_UNUSED) {
+static void test_routes_single_key_by_slot(void **state KW_UNUSED) {
     assert_int_equal(slot_of("foo"), 12182); /* CLUSTER KEYSLOT foo */
-    assert_goes("GET foo", KW_PLAN_FORWARD, 12182);
-    assert_goes("set foo bar EX 10", KW_PLAN_FORWARD, 12182);
-    assert_goes("SET foo BIG", KW_PLAN_FORWARD, 12182);
-    assert_goes("HSET {foo}x f v", KW_PLAN_FORWARD, 12182);
-    assert_goes("GET {}foo", KW_PLAN_FORWARD, slot_of("{}foo"));
-    assert_goes("MGET foo", KW_PLAN_FORWARD, 12182);
-    assert_goes("DEL foo", KW_PLAN_FORWARD, 12182);
-    assert_goes("OBJECT ENCODING foo", KW_PLAN_FORWARD, 12182);
-    assert_goes("XREAD COUNT 5 STREAMS foo 0", KW_PLAN_FORWARD, 12182);
+    assert_route("GET foo", KW_PLAN_FORWARD, 12182);
+    assert_route("set foo bar EX 10", KW_PLAN_FORWARD, 12182);
+    assert_route("SET foo BIG", KW_PLAN_FORWARD, 12182);
+    assert_route("HSET {foo}x f v", KW_PLAN_FORWARD, 12182);
+    assert_route("GET {}foo", KW_PLAN_FORWARD, slot_of("{}foo"));
+    assert_route("MGET foo", KW_PLAN_FORWARD, 12182);
+    assert_route("DEL foo", KW_PLAN_FORWARD, 12182);
+    assert_route("OBJECT ENCODING foo", KW_PLAN_FORWARD, 12182);
+    assert_route("XREAD COUNT 5 STREAMS foo 0", KW_PLAN_FORWARD, 12182);
 }
 
-static void test_several_keys_of_one_slot_stay_together(void **state KW_UNUSED) {
+static void test_same_slot_keys_are_not_split(void **state KW_UNUSED) {
     int slot = slot_of("t");
-    assert_goes("MGET {t}1 {t}2 {t}3", KW_PLAN_FORWARD, slot);
-    assert_goes("MSET {t}1 a {t}2 BIG", KW_PLAN_FORWARD, slot);
-    assert_goes("DEL {t}1 {t}1", KW_PLAN_FORWARD, slot);
-    assert_goes("RENAME a{t} b{t}", KW_PLAN_FORWARD, slot);
-    assert_goes("SINTERSTORE {t}d {t}a {t}b", KW_PLAN_FORWARD, slot);
-    assert_goes("ZUNIONSTORE {t}d 2 {t}a {t}b WEIGHTS 1 2", KW_PLAN_FORWARD, slot);
-    assert_goes("EVAL script 2 {t}a {t}b other", KW_PLAN_FORWARD, slot);
-    assert_goes("SORT {t}a STORE {t}b", KW_PLAN_FORWARD, slot);
+    assert_route("MGET {t}1 {t}2 {t}3", KW_PLAN_FORWARD, slot);
+    assert_route("MSET {t}1 a {t}2 BIG", KW_PLAN_FORWARD, slot);
+    assert_route("DEL {t}1 {t}1", KW_PLAN_FORWARD, slot);
+    assert_route("RENAME a{t} b{t}", KW_PLAN_FORWARD, slot);
+    assert_route("SINTERSTORE {t}d {t}a {t}b", KW_PLAN_FORWARD, slot);
+    assert_route("ZUNIONSTORE {t}d 2 {t}a {t}b WEIGHTS 1 2", KW_PLAN_FORWARD, slot);
+    assert_route("EVAL script 2 {t}a {t}b other", KW_PLAN_FORWARD, slot);
+    assert_route("SORT {t}a STORE {t}b", KW_PLAN_FORWARD, slot);
 }
 
 static void assert_part(const struct kw_plan *plan, unsigned part, const char *slot_key, uint32_t count,
@@ -124,15 +123,15 @@ static void test_split_groups_by_slot_in_order_of_appearance(void **state KW_UNU
     assert_int_equal(plan.part_count, 2);
     assert_part(&plan, 0, "a", 2, (const uint32_t[]){0, 2});
     assert_part(&plan, 1, "b", 1, (const uint32_t[]){1});
-    assert_int_equal(plan.keys[2], 5); /* its place in argv */
+    assert_int_equal(plan.keys[2], 5); /* its index in argv */
 
-    /* Nodes have one database. Where there are more, proxy/keyspace/copy.c serves it. */
-    assert_goes("COPY {t}a {t}b DB 0 REPLACE", KW_PLAN_FORWARD, slot_of("t"));
-    assert_refused("COPY {t}a {t}b replace db 1",
-                   "-ERR Copying to another database is not allowed in cluster mode\r\n");
+    /* Nodes have a single database. proxy/keyspace/copy.c handles COPY between numbered databases. */
+    assert_route("COPY {t}a {t}b DB 0 REPLACE", KW_PLAN_FORWARD, slot_of("t"));
+    assert_rejected("COPY {t}a {t}b replace db 1",
+                    "-ERR Copying to another database is not allowed in cluster mode\r\n");
 
-    /* A key without its value, over several slots: nothing may be sent. */
-    assert_refused("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command\r\n");
+    /* A cross-slot MSET with a missing value must be rejected before anything is sent. */
+    assert_rejected("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command\r\n");
 
     static const char *const sums[] = {"DEL a b", "UNLINK a b", "EXISTS a b", "TOUCH a b"};
     for (size_t i = 0; i < KW_ARRAY_LEN(sums); i++) {
@@ -143,7 +142,7 @@ static void test_split_groups_by_slot_in_order_of_appearance(void **state KW_UNU
     }
 }
 
-/* An MGET of `count` keys; the names are one block behind the arguments. */
+/* Builds an MGET of `count` keys. The names follow the arguments in the same allocation. */
 static struct kw_arg *many_keys(size_t count) {
     struct kw_arg *argv = malloc((count + 1) * (sizeof(*argv) + 16));
     assert_non_null(argv);
@@ -184,7 +183,7 @@ static void test_ten_thousand_keys_are_each_in_one_part(void **state KW_UNUSED) 
     free(argv);
 }
 
-/* Seconds of processor time for `rounds` plans of `count` keys. */
+/* Returns the CPU seconds for `rounds` plans of `count` keys. */
 static double time_plans(size_t count, int rounds) {
     struct kw_arg *argv = many_keys(count);
     struct kw_plan plan;
@@ -198,14 +197,14 @@ static double time_plans(size_t count, int rounds) {
 }
 
 static void test_grouping_is_linear(void **state KW_UNUSED) {
-    time_plans(100000, 1); /* the scratch has grown */
+    time_plans(100000, 1); /* warm up the scratch buffers */
     double few = time_plans(1000, 200);
     double many = time_plans(100000, 2);
-    assert_true(many < few * 15 + 0.05); /* the same number of keys; quadratic would be a hundredfold */
+    assert_true(many < few * 15 + 0.05); /* same total keys; quadratic would be 100x */
 }
 
-static void test_a_failing_heap_is_answered(void **state KW_UNUSED) {
-    int refused = 0;
+static void test_reports_out_of_memory(void **state KW_UNUSED) {
+    int failures = 0;
     for (long nth = 1;; nth++) {
         struct kw_planner *fresh = kw_planner_new();
         struct kw_arg *argv = many_keys(500);
@@ -217,32 +216,33 @@ static void test_a_failing_heap_is_answered(void **state KW_UNUSED) {
         if (!done) {
             assert_int_equal(plan.kind, KW_PLAN_ERROR);
             assert_string_equal(plan.error->data, "-ERR out of memory\r\n");
-            kw_planner_plan(fresh, kw_command_lookup("mget", 4), argv, 501, &plan); /* and the next may go */
+            kw_planner_plan(fresh, kw_command_lookup("mget", 4), argv, 501, &plan); /* the planner recovers */
             assert_int_equal(plan.kind, KW_PLAN_SPLIT);
-            refused++;
+            failures++;
         }
         kw_planner_free(fresh);
         free(argv);
         if (done) break;
     }
-    assert_true(refused >= 4);
+    assert_true(failures >= 4);
 }
 
-static void test_cross_slot_names_keys_slots_and_tag(void **state KW_UNUSED) {
-    assert_refused(
+static void test_crossslot_error_lists_keys_slots_and_tag(void **state KW_UNUSED) {
+    assert_rejected(
         "RENAME foo bar",
         "-CROSSSLOT Keys in request don't hash to the same slot: 'foo' is in slot 12182 and 'bar' is in slot "
         "5061, so 'rename' cannot run atomically. Give both keys a common hash tag, such as {foo}.\r\n");
-    assert_refused("SUNIONSTORE {foo}x a{foo} bar y",
-                   "-CROSSSLOT Keys in request don't hash to the same slot: '{foo}x' is in slot 12182 and 'bar' is in "
-                   "slot 5061, so 'sunionstore' cannot run atomically. Give both keys a common hash tag, such as {foo} "
-                   "(the first key already has it).\r\n");
+    assert_rejected(
+        "SUNIONSTORE {foo}x a{foo} bar y",
+        "-CROSSSLOT Keys in request don't hash to the same slot: '{foo}x' is in slot 12182 and 'bar' is in "
+        "slot 5061, so 'sunionstore' cannot run atomically. Give both keys a common hash tag, such as {foo} "
+        "(the first key already has it).\r\n");
     assert_int_equal(plan_line("EVAL script 2 foo bar").kind, KW_PLAN_ERROR);
     assert_int_equal(plan_line("MSETNX foo 1 bar 2").kind, KW_PLAN_ERROR);
     assert_int_equal(plan_line("BLPOP foo bar 0").kind, KW_PLAN_ERROR);
 }
 
-static void test_cross_slot_is_short_and_one_line_whatever_the_keys(void **state KW_UNUSED) {
+static void test_crossslot_error_is_one_short_line(void **state KW_UNUSED) {
     char key[3000];
     memset(key, 'k', sizeof(key));
     key[1] = '\r';
@@ -256,56 +256,56 @@ static void test_cross_slot_is_short_and_one_line_whatever_the_keys(void **state
     assert_int_equal(strcspn(plan.error->data, "\r\n"), plan.error->len - 2);
 }
 
-static void test_refused_commands_say_why(void **state KW_UNUSED) {
-    assert_refused("PFSELFTEST",
-                   "-ERR 'pfselftest' is not supported through Keyway: run it directly on the Redis node\r\n");
-    assert_refused("SWAPDB 0 1",
-                   "-ERR 'swapdb' is not supported through Keyway: stored key names include the database number "
-                   "and cannot all be renamed atomically\r\n");
-    assert_refused("DEBUG SLEEP 0",
-                   "-ERR 'debug' is not supported through Keyway: run it directly on the Redis node\r\n");
-    /* A container's row holds for its subcommands. */
-    assert_refused("MODULE UNLOAD x",
-                   "-ERR 'module|unload' is not supported through Keyway: load modules in the configuration "
-                   "file of each Redis node\r\n");
-    /* Refused whatever the keys. */
-    assert_refused("MIGRATE host 6379 foo 0 100",
-                   "-ERR 'migrate' is not supported through Keyway: use keyway-cli reshard to migrate slots\r\n");
+static void test_unsupported_commands_give_a_reason(void **state KW_UNUSED) {
+    assert_rejected("PFSELFTEST",
+                    "-ERR 'pfselftest' is not supported through Keyway: run it directly on the Redis node\r\n");
+    assert_rejected("SWAPDB 0 1",
+                    "-ERR 'swapdb' is not supported through Keyway: stored key names include the database number "
+                    "and cannot all be renamed atomically\r\n");
+    assert_rejected("DEBUG SLEEP 0",
+                    "-ERR 'debug' is not supported through Keyway: run it directly on the Redis node\r\n");
+    /* A container's entry applies to its subcommands. */
+    assert_rejected("MODULE UNLOAD x",
+                    "-ERR 'module|unload' is not supported through Keyway: load modules in the configuration "
+                    "file of each Redis node\r\n");
+    /* Rejected regardless of the keys. */
+    assert_rejected("MIGRATE host 6379 foo 0 100",
+                    "-ERR 'migrate' is not supported through Keyway: use keyway-cli reshard to migrate slots\r\n");
 }
 
-static void test_slots_named_as_arguments(void **state KW_UNUSED) {
-    assert_goes("CLUSTER COUNTKEYSINSLOT 5", KW_PLAN_FORWARD, 5);
-    assert_goes("CLUSTER GETKEYSINSLOT 16383 10", KW_PLAN_FORWARD, 16383);
-    /* No slot: any node says what is wrong with it. */
-    assert_goes("CLUSTER COUNTKEYSINSLOT x", KW_PLAN_FORWARD, -1);
-    assert_goes("CLUSTER COUNTKEYSINSLOT 16384", KW_PLAN_FORWARD, -1);
-    assert_goes("SPUBLISH foo x", KW_PLAN_FORWARD, 12182);
-    assert_goes("PUBLISH foo x", KW_PLAN_FORWARD, -1);
-    assert_goes("WATCH foo", KW_PLAN_EXCLUSIVE, 12182);
+static void test_routes_by_slot_argument(void **state KW_UNUSED) {
+    assert_route("CLUSTER COUNTKEYSINSLOT 5", KW_PLAN_FORWARD, 5);
+    assert_route("CLUSTER GETKEYSINSLOT 16383 10", KW_PLAN_FORWARD, 16383);
+    /* An invalid slot goes to any node, which reports the error. */
+    assert_route("CLUSTER COUNTKEYSINSLOT x", KW_PLAN_FORWARD, -1);
+    assert_route("CLUSTER COUNTKEYSINSLOT 16384", KW_PLAN_FORWARD, -1);
+    assert_route("SPUBLISH foo x", KW_PLAN_FORWARD, 12182);
+    assert_route("PUBLISH foo x", KW_PLAN_FORWARD, -1);
+    assert_route("WATCH foo", KW_PLAN_EXCLUSIVE, 12182);
 }
 
-static void test_every_row_is_of_a_command(void **state KW_UNUSED) {
+static void test_serve_table_matches_command_table(void **state KW_UNUSED) {
     const struct kw_serving *row;
     for (size_t i = 0; (row = kw_serving_row(i)); i++) {
         const struct kw_command *cmd = kw_command_by_full_name(row->name, strlen(row->name));
         if (!cmd != !!(row->traits & KW_TRAIT_NEWER)) fail_msg("%s: is it in the command table?", row->name);
         if (cmd) assert_ptr_equal(cmd->serving, row);
-        assert_int_equal(row->how == KW_SERVE_REFUSED, row->why && row->why[0]);
+        assert_int_equal(row->how == KW_SERVE_REJECTED, row->why && row->why[0]);
         for (size_t k = 0; k < i; k++) assert_string_not_equal(kw_serving_row(k)->name, row->name);
     }
 }
 
-/* The words of ANSWERED and CONTAINER: what the proxy answers has a function. */
-static void test_what_the_proxy_answers_has_a_function(void **state KW_UNUSED) {
+/* Every command that the proxy handles locally must have a handler. */
+static void test_local_commands_have_handlers(void **state KW_UNUSED) {
     for (unsigned id = 0; id < kw_command_table_count(); id++) {
         const struct kw_command *cmd = kw_command_by_id(id);
         bool can_run = !cmd->container || cmd->arity == -1;
-        if (cmd->serving->how != KW_SERVE_ANSWERED || !can_run) continue;
-        if (cmd->serving->handler == KW_HANDLER_NONE) fail_msg("%s has no row ANSWERED", cmd->name);
+        if (cmd->serving->how != KW_SERVE_LOCAL || !can_run) continue;
+        if (cmd->serving->handler == KW_HANDLER_NONE) fail_msg("%s has no LOCAL row", cmd->name);
     }
 }
 
-static void test_subcommands_have_the_traits_of_their_container(void **state KW_UNUSED) {
+static void test_subcommands_inherit_container_traits(void **state KW_UNUSED) {
     assert_true(kw_command_by_full_name("client|id", 9)->traits & KW_TRAIT_CACHING);
     assert_true(kw_command_by_full_name("cluster|addslots", 16)->traits & KW_TRAIT_CLUSTER);
     unsigned both = KW_TRAIT_CLUSTER | KW_TRAIT_PLAIN_SINCE_9;
@@ -313,46 +313,46 @@ static void test_subcommands_have_the_traits_of_their_container(void **state KW_
     assert_int_equal(kw_command_lookup("get", 3)->traits, 0);
 }
 
-static void test_what_needs_no_key(void **state KW_UNUSED) {
-    assert_goes("PING", KW_PLAN_ANSWERED, -1);
-    assert_goes("CONFIG GET maxmemory", KW_PLAN_ANSWERED, -1);
-    assert_goes("CLIENT ID", KW_PLAN_ANSWERED, -1);
-    assert_goes("DBSIZE", KW_PLAN_SHARDS, -1);
-    assert_goes("KEYS *", KW_PLAN_SHARDS, -1);
-    assert_goes("LOLWUT", KW_PLAN_FORWARD, -1);
-    assert_goes("EVAL script 0", KW_PLAN_FORWARD, -1);
-    assert_goes("EVAL script 0 foo bar", KW_PLAN_FORWARD, -1);
-    assert_goes("EVALSHA 0123 0", KW_PLAN_FORWARD, -1);
-    assert_goes("FCALL name 0", KW_PLAN_FORWARD, -1);
-    /* No key can be told: a node says what is wrong with it. */
-    assert_goes("EVAL script many foo", KW_PLAN_FORWARD, -1);
-    assert_goes("EVAL script 5 foo", KW_PLAN_FORWARD, -1);
-    assert_goes("ZUNIONSTORE d nothing a", KW_PLAN_FORWARD, -1);
+static void test_routes_keyless_commands(void **state KW_UNUSED) {
+    assert_route("PING", KW_PLAN_LOCAL, -1);
+    assert_route("CONFIG GET maxmemory", KW_PLAN_LOCAL, -1);
+    assert_route("CLIENT ID", KW_PLAN_LOCAL, -1);
+    assert_route("DBSIZE", KW_PLAN_SHARDS, -1);
+    assert_route("KEYS *", KW_PLAN_SHARDS, -1);
+    assert_route("LOLWUT", KW_PLAN_FORWARD, -1);
+    assert_route("EVAL script 0", KW_PLAN_FORWARD, -1);
+    assert_route("EVAL script 0 foo bar", KW_PLAN_FORWARD, -1);
+    assert_route("EVALSHA 0123 0", KW_PLAN_FORWARD, -1);
+    assert_route("FCALL name 0", KW_PLAN_FORWARD, -1);
+    /* If the keys cannot be located, any node reports the error. */
+    assert_route("EVAL script many foo", KW_PLAN_FORWARD, -1);
+    assert_route("EVAL script 5 foo", KW_PLAN_FORWARD, -1);
+    assert_route("ZUNIONSTORE d nothing a", KW_PLAN_FORWARD, -1);
 }
 
-static void test_blocking_commands_get_a_link_of_their_own(void **state KW_UNUSED) {
+static void test_blocking_commands_get_dedicated_link(void **state KW_UNUSED) {
     int slot = slot_of("s");
-    assert_goes("BLPOP s 0", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("BLPOP {s}1 {s}2 0", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("BLMOVE {s}1 {s}2 LEFT RIGHT 0", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("BRPOPLPUSH {s}1 {s}2 0", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("BZPOPMIN s 0", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("BLMPOP 0 2 {s}1 {s}2 LEFT", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("XREAD BLOCK 0 STREAMS s $", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("xread count 1 block 0 streams s $", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("XREAD STREAMS s 0", KW_PLAN_FORWARD, slot);
-    assert_goes("XREAD COUNT 1 STREAMS {s}block {s}b 0 0", KW_PLAN_FORWARD, slot);
-    assert_goes("XREAD STREAMS block 0", KW_PLAN_FORWARD, slot_of("block")); /* a key of that name */
-    assert_goes("XREADGROUP GROUP g c BLOCK 5 STREAMS s >", KW_PLAN_EXCLUSIVE, slot);
-    assert_goes("XREADGROUP GROUP g c NOACK STREAMS s >", KW_PLAN_FORWARD, slot);
+    assert_route("BLPOP s 0", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("BLPOP {s}1 {s}2 0", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("BLMOVE {s}1 {s}2 LEFT RIGHT 0", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("BRPOPLPUSH {s}1 {s}2 0", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("BZPOPMIN s 0", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("BLMPOP 0 2 {s}1 {s}2 LEFT", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("XREAD BLOCK 0 STREAMS s $", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("xread count 1 block 0 streams s $", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("XREAD STREAMS s 0", KW_PLAN_FORWARD, slot);
+    assert_route("XREAD COUNT 1 STREAMS {s}block {s}b 0 0", KW_PLAN_FORWARD, slot);
+    assert_route("XREAD STREAMS block 0", KW_PLAN_FORWARD, slot_of("block")); /* a key named "block" */
+    assert_route("XREADGROUP GROUP g c BLOCK 5 STREAMS s >", KW_PLAN_EXCLUSIVE, slot);
+    assert_route("XREADGROUP GROUP g c NOACK STREAMS s >", KW_PLAN_FORWARD, slot);
 }
 
-/* ---- early, for streaming ---- */
+/* ---- Early planning, for streamed requests ---- */
 
 static void assert_early(const char *line, size_t have, int known, int slot) {
     struct kw_arg argv[ARGS_MAX];
-    size_t argc = split_words(line, argv);
-    /* What has not arrived must not be touched. */
+    size_t argc = split_args(line, argv);
+    /* The planner must not read arguments that have not arrived. */
     struct kw_arg *exact = malloc(have * sizeof(*exact));
     assert_non_null(exact);
     memcpy(exact, argv, have * sizeof(*exact));
@@ -374,7 +374,7 @@ static void test_early_plans_are_certain(void **state KW_UNUSED) {
     assert_early("SET k BIG EX 10", 3, 1, k);
     assert_early("APPEND k BIG", 3, 1, k);
     assert_early("HSET k f1 BIG f2 v2", 4, 1, k);
-    assert_early("GET BIG", 2, 0, 0); /* a key that cannot be looked at */
+    assert_early("GET BIG", 2, 0, 0); /* the key is not readable */
     assert_early("MSET k BIG", 3, 1, k);
     assert_early("MSET k BIG b 2", 3, 0, 0);
     assert_early("MSET k 1 b BIG", 5, 0, 0);
@@ -392,8 +392,8 @@ static void test_early_plans_are_certain(void **state KW_UNUSED) {
     assert_early("SYNC", 1, 0, 0);
 }
 
-/* What is said early is what is said in the end. */
-static void test_early_agrees_with_the_whole(void **state KW_UNUSED) {
+/* An early plan must match the final plan. */
+static void test_early_plan_matches_final_plan(void **state KW_UNUSED) {
     static const char *const lines[] = {"SET k v",
                                         "SET k v EX 10",
                                         "MSET {k}1 a {k}2 b",
@@ -413,13 +413,13 @@ static void test_early_agrees_with_the_whole(void **state KW_UNUSED) {
         struct kw_plan plan = plan_line(lines[i]);
         enum kw_plan_kind kind = plan.kind;
         int slot = plan.slot;
-        size_t argc = split_words(lines[i], argv);
+        size_t argc = split_args(lines[i], argv);
         int before = 0;
         for (size_t have = 1; have <= argc; have++) {
             int early_slot = -7;
             int early = kw_planner_plan_early(planner, kw_command_lookup(argv[0].data, argv[0].len), argv, argc, have,
                                               &early_slot);
-            assert_true(early >= before); /* never taken back */
+            assert_true(early >= before); /* never retracted */
             before = early;
             if (!early) continue;
             assert_int_equal(kind, KW_PLAN_FORWARD);
@@ -429,7 +429,7 @@ static void test_early_agrees_with_the_whole(void **state KW_UNUSED) {
     }
 }
 
-/* ---- words ---- */
+/* ---- Error messages ---- */
 
 static void assert_unknown(const struct kw_arg *argv, size_t argc, const char *want) {
     struct kw_str out = {0};
@@ -442,7 +442,7 @@ static void assert_unknown(const struct kw_arg *argv, size_t argc, const char *w
     { text, sizeof(text) - 1 }
 #define TEN(c) c c c c c c c c c c
 
-static void test_unknown_commands_in_the_words_of_redis(void **state KW_UNUSED) {
+static void test_unknown_command_error_matches_redis(void **state KW_UNUSED) {
     const struct kw_arg plain[] = {ARG("nosuch"), ARG("a"), ARG("b b"), ARG("c\r\nd"), ARG("e\0f"), ARG("")};
     assert_unknown(plain, 6, "-ERR unknown command 'nosuch', with args beginning with: 'a' 'b b' 'c  d' 'e' '' \r\n");
     assert_unknown(plain, 1, "-ERR unknown command 'nosuch', with args beginning with: \r\n");
@@ -459,7 +459,7 @@ static void test_unknown_commands_in_the_words_of_redis(void **state KW_UNUSED) 
     assert_unknown(big, 3, "-ERR unknown command 'nosuch', with args beginning with: '' 'z' \r\n");
 }
 
-static void test_unknown_subcommands_in_the_words_of_redis(void **state KW_UNUSED) {
+static void test_unknown_subcommand_error_matches_redis(void **state KW_UNUSED) {
     struct kw_str out = {0};
     const struct kw_arg config[] = {ARG("config"), ARG("nosuch"), ARG("x")};
     kw_planner_unknown_sub_error(&out, kw_command_lookup("config", 6), config);
@@ -478,25 +478,25 @@ static void test_unknown_subcommands_in_the_words_of_redis(void **state KW_UNUSE
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_one_key_goes_to_its_slot),
-        cmocka_unit_test(test_several_keys_of_one_slot_stay_together),
+        cmocka_unit_test(test_routes_single_key_by_slot),
+        cmocka_unit_test(test_same_slot_keys_are_not_split),
         cmocka_unit_test(test_split_groups_by_slot_in_order_of_appearance),
         cmocka_unit_test(test_ten_thousand_keys_are_each_in_one_part),
         cmocka_unit_test(test_grouping_is_linear),
-        cmocka_unit_test(test_a_failing_heap_is_answered),
-        cmocka_unit_test(test_cross_slot_names_keys_slots_and_tag),
-        cmocka_unit_test(test_cross_slot_is_short_and_one_line_whatever_the_keys),
-        cmocka_unit_test(test_refused_commands_say_why),
-        cmocka_unit_test(test_slots_named_as_arguments),
-        cmocka_unit_test(test_every_row_is_of_a_command),
-        cmocka_unit_test(test_what_the_proxy_answers_has_a_function),
-        cmocka_unit_test(test_subcommands_have_the_traits_of_their_container),
-        cmocka_unit_test(test_what_needs_no_key),
-        cmocka_unit_test(test_blocking_commands_get_a_link_of_their_own),
+        cmocka_unit_test(test_reports_out_of_memory),
+        cmocka_unit_test(test_crossslot_error_lists_keys_slots_and_tag),
+        cmocka_unit_test(test_crossslot_error_is_one_short_line),
+        cmocka_unit_test(test_unsupported_commands_give_a_reason),
+        cmocka_unit_test(test_routes_by_slot_argument),
+        cmocka_unit_test(test_serve_table_matches_command_table),
+        cmocka_unit_test(test_local_commands_have_handlers),
+        cmocka_unit_test(test_subcommands_inherit_container_traits),
+        cmocka_unit_test(test_routes_keyless_commands),
+        cmocka_unit_test(test_blocking_commands_get_dedicated_link),
         cmocka_unit_test(test_early_plans_are_certain),
-        cmocka_unit_test(test_early_agrees_with_the_whole),
-        cmocka_unit_test(test_unknown_commands_in_the_words_of_redis),
-        cmocka_unit_test(test_unknown_subcommands_in_the_words_of_redis),
+        cmocka_unit_test(test_early_plan_matches_final_plan),
+        cmocka_unit_test(test_unknown_command_error_matches_redis),
+        cmocka_unit_test(test_unknown_subcommand_error_matches_redis),
     };
-    return cmocka_run_group_tests(tests, make_planner, drop_planner);
+    return cmocka_run_group_tests(tests, setup, teardown);
 }

@@ -1,7 +1,4 @@
-/*
- * The list of proxies: what it takes from a text, that the shares cover every
- * slot once and evenly, that ids depend on the address alone, and what is found.
- */
+/* The proxy list: parsing, even slot assignment, IDs derived from the address, and lookup. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -24,12 +21,12 @@ static void parse(const char *text, unsigned count) {
     assert_int_equal(proxies.count, count);
 }
 
-static int drop(void **state KW_UNUSED) {
+static int teardown(void **state KW_UNUSED) {
     kw_proxies_deinit(&proxies);
     return 0;
 }
 
-static void words(void **state KW_UNUSED) {
+static void test_parses_addresses(void **state KW_UNUSED) {
     parse("", 0);
     parse("10.0.0.1:7379", 1);
     parse(" 10.0.0.1:7379,kw-2:7380  [fd00::1]:7379 ", 3);
@@ -43,12 +40,12 @@ static void words(void **state KW_UNUSED) {
     assert_false(proxies.list[2].named);
 }
 
-static void doubles_count_once(void **state KW_UNUSED) {
+static void test_ignores_duplicates(void **state KW_UNUSED) {
     parse("a:1 b:1 a:1 a:2", 3);
     assert_int_equal(proxies.list[2].port, 2);
 }
 
-static void not_addresses(void **state KW_UNUSED) {
+static void test_rejects_invalid_addresses(void **state KW_UNUSED) {
     static const char *const bad[] = {"a", "a:1 b", "a:0", "a:70000", ":1", "a:1 b:x"};
     for (size_t i = 0; i < KW_ARRAY_LEN(bad); i++) {
         struct kw_proxies out;
@@ -58,8 +55,8 @@ static void not_addresses(void **state KW_UNUSED) {
     }
 }
 
-/* For every number of proxies up to some hundreds: no gap, no overlap, shares that differ by one at most. */
-static void shares(void **state KW_UNUSED) {
+/* For up to 300 proxies, the ranges have no gaps or overlaps, and their sizes differ by at most one. */
+static void test_slots_are_divided_evenly(void **state KW_UNUSED) {
     char text[8192] = "";
     size_t len = 0;
     for (unsigned n = 1; n <= 300; n++) {
@@ -76,7 +73,7 @@ static void shares(void **state KW_UNUSED) {
     }
 }
 
-static void ids_come_from_the_address(void **state KW_UNUSED) {
+static void test_ids_derive_from_address(void **state KW_UNUSED) {
     parse("10.0.0.1:7379 10.0.0.2:7379", 2);
     /* printf 10.0.0.1:7379 | sha1sum */
     assert_string_equal(proxies.list[0].id, "60ae41d83b7fff7314644336d80112e537959695");
@@ -90,7 +87,7 @@ static void ids_come_from_the_address(void **state KW_UNUSED) {
     kw_proxies_deinit(&other);
 }
 
-static void one_has_all(void **state KW_UNUSED) {
+static void test_single_proxy_owns_all_slots(void **state KW_UNUSED) {
     struct kw_proxies one;
     kw_proxies_one(&one, "::1", 7379);
     assert_int_equal(one.count, 1);
@@ -100,9 +97,9 @@ static void one_has_all(void **state KW_UNUSED) {
     kw_proxies_deinit(&one);
 }
 
-static void without_some(void **state KW_UNUSED) {
+static void test_excludes_proxies(void **state KW_UNUSED) {
     struct kw_proxies rest;
-    const uint64_t second[KW_PROXIES_WORDS] = {1 << 1}, nobody[KW_PROXIES_WORDS] = {0};
+    const uint64_t second[KW_PROXIES_WORDS] = {1 << 1}, none[KW_PROXIES_WORDS] = {0};
     parse("a:1 b:1 c:1", 3);
     kw_proxies_without(&rest, &proxies, second);
     assert_int_equal(rest.count, 2);
@@ -111,13 +108,13 @@ static void without_some(void **state KW_UNUSED) {
     assert_int_equal(rest.list[0].last_slot + 1, rest.list[1].first_slot);
     assert_int_equal(rest.list[1].last_slot, KW_SLOT_COUNT - 1);
     kw_proxies_deinit(&rest);
-    kw_proxies_without(&rest, &proxies, nobody);
+    kw_proxies_without(&rest, &proxies, none);
     assert_int_equal(rest.count, 3);
     assert_int_equal(rest.list[1].first_slot, proxies.list[1].first_slot);
     kw_proxies_deinit(&rest);
 }
 
-static void finding(void **state KW_UNUSED) {
+static void test_finds_by_address_port_and_id(void **state KW_UNUSED) {
     parse("a:1 b:1 b:2 [fd00::1]:3", 4);
     assert_int_equal(kw_proxies_find(&proxies, "b", 1), 1);
     assert_int_equal(kw_proxies_find(&proxies, "b", 3), -1);
@@ -131,14 +128,14 @@ static void finding(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(words, drop),
-        cmocka_unit_test_teardown(doubles_count_once, drop),
-        cmocka_unit_test_teardown(not_addresses, drop),
-        cmocka_unit_test_teardown(shares, drop),
-        cmocka_unit_test_teardown(ids_come_from_the_address, drop),
-        cmocka_unit_test_teardown(one_has_all, drop),
-        cmocka_unit_test_teardown(without_some, drop),
-        cmocka_unit_test_teardown(finding, drop),
+        cmocka_unit_test_teardown(test_parses_addresses, teardown),
+        cmocka_unit_test_teardown(test_ignores_duplicates, teardown),
+        cmocka_unit_test_teardown(test_rejects_invalid_addresses, teardown),
+        cmocka_unit_test_teardown(test_slots_are_divided_evenly, teardown),
+        cmocka_unit_test_teardown(test_ids_derive_from_address, teardown),
+        cmocka_unit_test_teardown(test_single_proxy_owns_all_slots, teardown),
+        cmocka_unit_test_teardown(test_excludes_proxies, teardown),
+        cmocka_unit_test_teardown(test_finds_by_address_port_and_id, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,6 @@
 /*
- * What newer servers declare of the commands that Keyway's table lacks, as recorded from them
- * (tests/servers/record.py): where each of these goes. A command that is recorded and has no row here is a failure.
+ * Routing of commands that are missing from Keyway's table, using COMMAND output recorded from newer servers
+ * (tests/servers/record.py). Every recorded command must have a row here.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -17,24 +17,24 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/slot.h"
 
-#define FOLDER "tests/unit/cluster/commands/"
+#define RECORDINGS_DIR "tests/unit/cluster/commands/"
 
-enum { ARGS_MAX = 16, ANY = -1, REFUSED = -2, LOCAL = -3, SHARDS = -4 };
+enum { ARGS_MAX = 16, ANY = -1, REJECTED = -2, LOCAL = -3, SHARDS = -4 };
 
 static struct kw_planner *planner;
 
-/* A call, and the key whose slot it must have; or where else it goes. */
+/* A call, and either the key that determines its slot or another expected route. */
 static const struct row {
     const char *call, *key;
     int where;
 } rows[] = {
     /* Valkey 9.1 */
-    {"client|import-source on", NULL, REFUSED},
-    {"cluster|cancelslotmigrations", NULL, REFUSED},
-    {"cluster|flushslot 5", NULL, REFUSED},
-    {"cluster|getslotmigrations", NULL, REFUSED},
-    {"cluster|migrateslots slotsrange 1", NULL, REFUSED},
-    {"cluster|syncslots x", NULL, REFUSED},
+    {"client|import-source on", NULL, REJECTED},
+    {"cluster|cancelslotmigrations", NULL, REJECTED},
+    {"cluster|flushslot 5", NULL, REJECTED},
+    {"cluster|getslotmigrations", NULL, REJECTED},
+    {"cluster|migrateslots slotsrange 1", NULL, REJECTED},
+    {"cluster|syncslots x", NULL, REJECTED},
     {"clusterscan 0-{06S}-0", "06S", 0},
     {"commandlog|get 10 slow", NULL, LOCAL},
     {"commandlog|help", NULL, ANY},
@@ -42,7 +42,7 @@ static const struct row {
     {"commandlog|reset slow", NULL, LOCAL},
     {"delifeq a 1", "a", 0},
     {"msetex 2 {a}1 b {a}2 c ex 10", "a", 0},
-    {"msetex 2 a 1 b 2", NULL, REFUSED},
+    {"msetex 2 a 1 b 2", NULL, REJECTED},
     /* Both */
     {"hexpire a 10 fields 1 f", "a", 0},
     {"hexpireat a 10 fields 1 f", "a", 0},
@@ -56,9 +56,9 @@ static const struct row {
     {"hpttl a fields 1 f", "a", 0},
     {"hsetex a fields 1 f v", "a", 0},
     {"httl a fields 1 f", "a", 0},
-    /* Redis 8.0: the module of vector sets */
+    /* Redis 8.0: the vector set module */
     {"vadd a values 1 1 e", "a", 0},
-    {"vadd", NULL, REFUSED},
+    {"vadd", NULL, REJECTED},
     {"vcard a", "a", 0},
     {"vdim a", "a", 0},
     {"vemb a e", "a", 0},
@@ -72,7 +72,7 @@ static const struct row {
     {"vsim a ele e", "a", 0},
 };
 
-/* A recording has no line ends of its own; the protocol's are put in. */
+/* Learns the commands in a recording. The file uses LF line endings, which are converted to CRLF. */
 static int learn(const char *name) {
     FILE *file = fopen(name, "r");
     assert_non_null(file);
@@ -93,20 +93,20 @@ static int learn(const char *name) {
     return added;
 }
 
-static int learn_all(void **state KW_UNUSED) {
+static int setup(void **state KW_UNUSED) {
     planner = kw_planner_new();
-    assert_true(learn(FOLDER "valkey-9.1") > 20);
-    assert_true(learn(FOLDER "redis-8.0") > 10);
+    assert_true(learn(RECORDINGS_DIR "valkey-9.1") > 20);
+    assert_true(learn(RECORDINGS_DIR "redis-8.0") > 10);
     return 0;
 }
 
-static int drop_planner(void **state KW_UNUSED) {
+static int teardown(void **state KW_UNUSED) {
     kw_planner_free(planner);
     return 0;
 }
 
-/* The words of a call; "container|sub" is two of them. */
-static size_t split_words(const char *call, struct kw_arg *argv) {
+/* Splits a call into arguments. "container|sub" becomes two. */
+static size_t split_args(const char *call, struct kw_arg *argv) {
     size_t argc = 0;
     for (size_t len; *call; call += len + (call[len] != '\0')) {
         len = strcspn(call, argc == 0 ? " |" : " ");
@@ -118,26 +118,26 @@ static size_t split_words(const char *call, struct kw_arg *argv) {
 static void check(const struct row *row) {
     struct kw_arg argv[ARGS_MAX];
     struct kw_plan plan;
-    size_t argc = split_words(row->call, argv);
+    size_t argc = split_args(row->call, argv);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     assert_non_null(cmd);
     assert_int_equal(cmd->origin, KW_COMMAND_LEARNED);
     kw_planner_plan(planner, cmd, argv, argc, &plan);
-    int where = plan.kind == KW_PLAN_ERROR      ? REFUSED
-                : plan.kind == KW_PLAN_ANSWERED ? LOCAL
-                : plan.kind == KW_PLAN_SHARDS   ? SHARDS
-                : plan.slot < 0                 ? ANY
-                                                : plan.slot;
-    int wanted = row->key ? (int)kw_slot_of_key(row->key, strlen(row->key)) : row->where;
-    if (where != wanted) print_error("%s\n", row->call);
-    assert_int_equal(where, wanted);
+    int where = plan.kind == KW_PLAN_ERROR    ? REJECTED
+                : plan.kind == KW_PLAN_LOCAL  ? LOCAL
+                : plan.kind == KW_PLAN_SHARDS ? SHARDS
+                : plan.slot < 0               ? ANY
+                                              : plan.slot;
+    int expected = row->key ? (int)kw_slot_of_key(row->key, strlen(row->key)) : row->where;
+    if (where != expected) print_error("%s\n", row->call);
+    assert_int_equal(where, expected);
 }
 
-static void test_each_goes_where_it_must(void **state KW_UNUSED) {
+static void test_routes_recorded_commands(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) check(&rows[i]);
 }
 
-static void test_none_is_forgotten(void **state KW_UNUSED) {
+static void test_every_recorded_command_has_a_row(void **state KW_UNUSED) {
     for (unsigned id = kw_command_table_count(); id < kw_command_count(); id++) {
         const struct kw_command *cmd = kw_command_by_id(id);
         if (cmd->container) continue;
@@ -152,8 +152,8 @@ static void test_none_is_forgotten(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_each_goes_where_it_must),
-        cmocka_unit_test(test_none_is_forgotten),
+        cmocka_unit_test(test_routes_recorded_commands),
+        cmocka_unit_test(test_every_recorded_command_has_a_row),
     };
-    return cmocka_run_group_tests(tests, learn_all, drop_planner);
+    return cmocka_run_group_tests(tests, setup, teardown);
 }

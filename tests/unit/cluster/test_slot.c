@@ -1,4 +1,4 @@
-/* Slots: CRC vectors of the specification, the published hash tag cases, and the sliced CRC against a plain one. */
+/* Hash slots: the specification's CRC vectors and hash tag cases, and the sliced CRC against a bitwise reference. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -14,8 +14,8 @@ static unsigned slot_of(const char *text) {
     return kw_slot_of_key(text, strlen(text));
 }
 
-/* CRC16-XMODEM bit by bit, as the definition has it. */
-static unsigned plain_slot(const unsigned char *at, size_t len) {
+/* Bitwise reference implementation of CRC16-XMODEM. */
+static unsigned reference_slot(const unsigned char *at, size_t len) {
     unsigned crc = 0;
     for (size_t i = 0; i < len; i++) {
         crc ^= (unsigned)at[i] << 8;
@@ -24,7 +24,7 @@ static unsigned plain_slot(const unsigned char *at, size_t len) {
     return crc % KW_SLOT_COUNT;
 }
 
-static void known_vectors(void **state) {
+static void test_known_vectors(void **state) {
     (void)state;
     assert_int_equal(slot_of("123456789"), 0x31C3);
     assert_int_equal(slot_of("foo"), 12182);
@@ -41,11 +41,11 @@ static void assert_tag(const char *key, const char *expected) {
     assert_int_equal(len, strlen(expected));
     assert_memory_equal(tag, expected, len);
     assert_true(tag >= key && tag + len <= key + strlen(key));
-    assert_int_equal(slot_of(key), plain_slot((const unsigned char *)expected, len));
+    assert_int_equal(slot_of(key), reference_slot((const unsigned char *)expected, len));
 }
 
-/* The cases of the Redis Cluster specification, "Hash tags". */
-static void hash_tags(void **state) {
+/* The cases from the "Hash tags" section of the Redis Cluster specification. */
+static void test_hash_tags(void **state) {
     (void)state;
     assert_tag("{user1000}.following", "user1000");
     assert_tag("{user1000}.followers", "user1000");
@@ -63,8 +63,8 @@ static void hash_tags(void **state) {
     assert_int_equal(slot_of("{user1000}.following"), slot_of("{user1000}.followers"));
 }
 
-/* Each length around the step of the slicing, at each alignment, with bytes of every value. */
-static void sliced_equals_plain(void **state) {
+/* Covers every length and alignment, with random bytes. */
+static void test_sliced_crc_matches_reference(void **state) {
     unsigned char bytes[300];
     uint32_t seed = 12345;
     (void)state;
@@ -76,7 +76,7 @@ static void sliced_equals_plain(void **state) {
         }
         for (size_t start = 0; start < 9; start++) {
             for (size_t len = 0; len + start <= sizeof(bytes); len++) {
-                assert_int_equal(kw_slot_of_key((const char *)bytes + start, len), plain_slot(bytes + start, len));
+                assert_int_equal(kw_slot_of_key((const char *)bytes + start, len), reference_slot(bytes + start, len));
             }
         }
     }
@@ -84,9 +84,9 @@ static void sliced_equals_plain(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(known_vectors),
-        cmocka_unit_test(hash_tags),
-        cmocka_unit_test(sliced_equals_plain),
+        cmocka_unit_test(test_known_vectors),
+        cmocka_unit_test(test_hash_tags),
+        cmocka_unit_test(test_sliced_crc_matches_reference),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

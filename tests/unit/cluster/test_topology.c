@@ -1,7 +1,6 @@
 /*
- * Views and their merge: the formats of Redis 7.0 and Valkey 8, malformed
- * text, and the stories in which one node's word must not be believed. A view
- * is written as the lines a node would print; single letters stand for ids.
+ * Parsing and merging of topology views: the formats of Redis 7.0 and Valkey 8, malformed input, and scenarios in which
+ * one node's view must not be trusted. Views are written as CLUSTER NODES lines, with single letters for node IDs.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,7 +18,7 @@
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
-/* ---- writing views ---- */
+/* ---- Building views ---- */
 
 static const char *id_of(char letter) {
     static char ids[8][KW_TOPO_ID_LEN + 1];
@@ -30,8 +29,8 @@ static const char *id_of(char letter) {
     return id;
 }
 
-/* One line: `flags` begins with "master" or "slave"; `of` is 0 or the letter of its primary. */
-static void line(struct kw_str *out, char letter, const char *flags, char of, unsigned epoch, const char *slots) {
+/* Appends one line. `flags` includes "master" or "slave". `of` is the letter of the node's primary, or 0. */
+static void add_node(struct kw_str *out, char letter, const char *flags, char of, unsigned epoch, const char *slots) {
     kw_str_printf(out, "%s 127.0.0.1:%d@%d %s %s 0 1700000000000 %u connected%s%s\n", id_of(letter),
                   7000 + letter - 'a', 17000 + letter - 'a', flags, of ? id_of(of) : "-", epoch, slots[0] ? " " : "",
                   slots);
@@ -44,7 +43,7 @@ static struct kw_topo_view *parse_from(const char *text, const char *from) {
     return view;
 }
 
-/* Parses what was written, and empties the string for the next view. */
+/* Parses the accumulated lines and resets the string for the next view. */
 static struct kw_topo_view *view_of(struct kw_str *out) {
     struct kw_topo_view *view = parse_from(out->data, "127.0.0.1");
     kw_str_deinit(out);
@@ -66,17 +65,16 @@ static const struct kw_topo_node *node(const struct kw_topology *topo, char lett
     return index < 0 ? NULL : &topo->nodes[index];
 }
 
-/* The view of `self` on a, b, c (primaries of a third each, epochs 1 to 3) and d, a's replica; `a_flag` is added to
- * a's. */
-static struct kw_topo_view *calm_view(char self, const char *a_flag) {
+/* Returns `self`'s view of primaries a, b and c (epochs 1 to 3) and a's replica d. `a_flag` is added to a's flags. */
+static struct kw_topo_view *healthy_view(char self, const char *a_flag) {
     static const char *const slots[] = {"0-5460", "5461-10922", "10923-16383"};
     struct kw_str out = {0};
     for (char at = 'a'; at <= 'd'; at++) {
         char flags[64];
         snprintf(flags, sizeof(flags), "%s%s%s", at == self ? "myself," : "", at == 'd' ? "slave" : "master",
                  at == 'a' && at != self ? a_flag : "");
-        line(&out, at, flags, at == 'd' ? 'a' : 0, at == 'd' ? 1 : (unsigned)(at - 'a' + 1),
-             at == 'd' ? "" : slots[at - 'a']);
+        add_node(&out, at, flags, at == 'd' ? 'a' : 0, at == 'd' ? 1 : (unsigned)(at - 'a' + 1),
+                 at == 'd' ? "" : slots[at - 'a']);
     }
     return view_of(&out);
 }
@@ -84,25 +82,26 @@ static struct kw_topo_view *calm_view(char self, const char *a_flag) {
 /* The same after d took over from a at epoch 4. */
 static struct kw_topo_view *failed_over_view(char self) {
     struct kw_str out = {0};
-    line(&out, 'a', self == 'a' ? "myself,slave" : "master,fail", self == 'a' ? 'd' : 0, self == 'a' ? 4 : 1, "");
-    line(&out, 'b', self == 'b' ? "myself,master" : "master", 0, 2, "5461-10922");
-    line(&out, 'c', self == 'c' ? "myself,master" : "master", 0, 3, "10923-16383");
-    line(&out, 'd', self == 'd' ? "myself,master" : "master", 0, 4, "0-5460");
+    add_node(&out, 'a', self == 'a' ? "myself,slave" : "master,fail", self == 'a' ? 'd' : 0, self == 'a' ? 4 : 1, "");
+    add_node(&out, 'b', self == 'b' ? "myself,master" : "master", 0, 2, "5461-10922");
+    add_node(&out, 'c', self == 'c' ? "myself,master" : "master", 0, 3, "10923-16383");
+    add_node(&out, 'd', self == 'd' ? "myself,master" : "master", 0, 4, "0-5460");
     return view_of(&out);
 }
 
-static struct kw_topology *calm_map(void) {
-    struct kw_topo_view *views[] = {calm_view('a', ""), calm_view('b', ""), calm_view('c', ""), calm_view('d', "")};
+static struct kw_topology *healthy_map(void) {
+    struct kw_topo_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), healthy_view('c', ""),
+                                    healthy_view('d', "")};
     return merge_free(views, 4, NULL);
 }
 
-/* ---- parsing ---- */
+/* ---- Parsing ---- */
 
-static void replicas_own_no_slots(void **state) {
+static void test_replicas_own_no_slots(void **state) {
     (void)state;
     struct kw_str out = {0};
-    line(&out, 'a', "master", 0, 1, "0-99");
-    line(&out, 'b', "myself,slave", 'a', 1, "99-200");
+    add_node(&out, 'a', "master", 0, 1, "0-99");
+    add_node(&out, 'b', "myself,slave", 'a', 1, "99-200");
     struct kw_topo_view *view = view_of(&out);
     unsigned slots;
     uint64_t epoch;
@@ -113,7 +112,7 @@ static void replicas_own_no_slots(void **state) {
     kw_topo_view_free(view);
 }
 
-static void formats_of_servers(void **state) {
+static void test_parses_server_formats(void **state) {
     struct kw_str text = {0};
     (void)state;
     kw_str_printf(&text, "%s 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-99 200 [5->-%s] [6-<-%s]\n",
@@ -156,7 +155,7 @@ static void formats_of_servers(void **state) {
     kw_topology_unref(topo);
 }
 
-static void own_address_is_repaired(void **state) {
+static void test_corrects_self_address(void **state) {
     static const struct {
         const char *own, *from, *expected;
     } cases[] = {
@@ -181,15 +180,15 @@ static void own_address_is_repaired(void **state) {
 #define ID   "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
 
-static void garbage_is_refused(void **state) {
+static void test_rejects_malformed_views(void **state) {
     static const char *const texts[] = {
         "",
         "\n\n",
         "x",
         "-ERR no",
         ID,
-        ID " 127.0.0.1:7000@17000 myself,master - 0 0 1\n",                 /* cut off */
-        ID " 127.0.0.1:7000@17000 master - 0 0 1 connected\n",              /* nobody is myself */
+        ID " 127.0.0.1:7000@17000 myself,master - 0 0 1\n",                 /* truncated */
+        ID " 127.0.0.1:7000@17000 master - 0 0 1 connected\n",              /* no "myself" line */
         ID " 127.0.0.1:7000@17000 myself,master,slave - 0 0 1 connected\n", /* both roles */
         ID "a 127.0.0.1:7000@17000 myself,master - 0 0 1 connected\n",      /* long id */
         "../aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 127.0.0.1:7000@17000 myself,master - 0 0 1 connected\n",
@@ -208,7 +207,7 @@ static void garbage_is_refused(void **state) {
         ID " 127.0.0.1:7000@17000 myself,master - 0 0 1 connected [99999->-" ID "]\n",
         ID " 127.0.0.1:7000@17000 myself,master - 0 0 1 connected [\n",
         ID " 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 1\n" ID_B
-           " 127.0.0.1:7001@17001 myself,master - 0 0 1 connected\n", /* two selves */
+           " 127.0.0.1:7001@17001 myself,master - 0 0 1 connected\n", /* two "myself" lines */
         ID " 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 1\n" ID_B
            " 127.0.0.1:7001@17001 master - 0 0 1 connected 1\n", /* two owners */
     };
@@ -222,7 +221,7 @@ static void garbage_is_refused(void **state) {
     }
 }
 
-static void hosts_are_bounded(void **state) {
+static void test_host_length_is_bounded(void **state) {
     (void)state;
     for (int len = KW_TOPO_HOST_MAX - 1; len <= KW_TOPO_HOST_MAX + 1; len++) {
         struct kw_str text = {0};
@@ -239,7 +238,7 @@ static void hosts_are_bounded(void **state) {
     }
 }
 
-static void nodes_are_bounded(void **state) {
+static void test_node_count_is_bounded(void **state) {
     struct kw_str text = {0};
     struct kw_topo_view *view = NULL;
     (void)state;
@@ -250,7 +249,7 @@ static void nodes_are_bounded(void **state) {
     kw_str_deinit(&text);
 }
 
-static void memory_may_fail(void **state) {
+static void test_reports_out_of_memory(void **state) {
     const char *text = ID " 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 1-5\n";
     (void)state;
     for (long nth = 1; nth <= 2; nth++) {
@@ -262,14 +261,14 @@ static void memory_may_fail(void **state) {
     kw_alloc_fail_nth(0);
 }
 
-static void every_prefix_is_safe(void **state) {
+static void test_truncated_input_is_safe(void **state) {
     struct kw_str out = {0};
     (void)state;
-    line(&out, 'a', "myself,master", 0, 1, "0-5460 [7->-" ID_B "]");
-    line(&out, 'b', "master", 0, 2, "5461-16383");
+    add_node(&out, 'a', "myself,master", 0, 1, "0-5460 [7->-" ID_B "]");
+    add_node(&out, 'b', "master", 0, 2, "5461-16383");
     for (size_t len = 0; len <= out.len; len++) {
         struct kw_topo_view *view = NULL;
-        char *copy = kw_malloc(len); /* exact size, so that a sanitizer sees a byte too many */
+        char *copy = kw_malloc(len); /* exact size, so that a sanitizer catches overreads */
         memcpy(copy, out.data, len);
         if (kw_topo_view_parse(&view, copy, len, "h") == 0) kw_topo_view_free(view);
         kw_free(copy);
@@ -277,9 +276,9 @@ static void every_prefix_is_safe(void **state) {
     kw_str_deinit(&out);
 }
 
-static void views_compare(void **state) {
-    struct kw_topo_view *a = calm_view('a', ""), *again = calm_view('a', "");
-    struct kw_topo_view *b = calm_view('b', ""), *fail = calm_view('b', ",fail");
+static void test_view_equality(void **state) {
+    struct kw_topo_view *a = healthy_view('a', ""), *again = healthy_view('a', "");
+    struct kw_topo_view *b = healthy_view('b', ""), *fail = healthy_view('b', ",fail");
     (void)state;
     assert_true(kw_topo_view_equal(a, again));
     assert_false(kw_topo_view_equal(a, b));
@@ -290,10 +289,10 @@ static void views_compare(void **state) {
     kw_topo_view_free(fail);
 }
 
-/* ---- merging ---- */
+/* ---- Merging ---- */
 
-static void calm_cluster(void **state) {
-    struct kw_topology *topo = calm_map(), *again = calm_map();
+static void test_merges_healthy_cluster(void **state) {
+    struct kw_topology *topo = healthy_map(), *again = healthy_map();
     (void)state;
     assert_int_equal(topo->node_count, 4);
     assert_int_equal(topo->primary_count, 3);
@@ -305,16 +304,17 @@ static void calm_cluster(void **state) {
     assert_true(node(topo, 'd')->reachable);
     assert_int_equal(node(topo, 'd')->primary_index, kw_topology_find_id(topo, id_of('a')));
     assert_true(kw_topology_equal(topo, again));
-    assert_false(kw_topology_troubled(topo));
+    assert_false(kw_topology_is_degraded(topo));
     kw_topology_ref(topo);
     kw_topology_unref(topo);
     kw_topology_unref(topo);
     kw_topology_unref(again);
 }
 
-static void newest_epoch_wins(void **state) {
-    /* b and c have not heard yet; a still believes in itself. */
-    struct kw_topo_view *views[] = {calm_view('a', ""), calm_view('b', ""), calm_view('c', ""), failed_over_view('d')};
+static void test_newest_epoch_wins(void **state) {
+    /* b and c have stale views, and a still considers itself the primary. */
+    struct kw_topo_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), healthy_view('c', ""),
+                                    failed_over_view('d')};
     struct kw_topology *topo = merge_free(views, 4, NULL);
     (void)state;
     assert_int_equal(owner(topo, 0), 'd');
@@ -325,22 +325,22 @@ static void newest_epoch_wins(void **state) {
     kw_topology_unref(topo);
 }
 
-static void stale_minority_takes_nothing_back(void **state) {
+static void test_stale_view_does_not_revert_failover(void **state) {
     struct kw_topo_view *after[] = {failed_over_view('b'), failed_over_view('c'), failed_over_view('d')};
     struct kw_topology *map = merge_free(after, 3, NULL);
     (void)state;
     assert_int_equal(owner(map, 0), 'd');
     assert_true(node(map, 'a')->failed);
 
-    /* All that answers now is the old primary, which was frozen: the map must not turn back. */
-    struct kw_topo_view *stale = calm_view('a', "");
+    /* Only the old primary, which was frozen, responds now. The map must not regress. */
+    struct kw_topo_view *stale = healthy_view('a', "");
     struct kw_topology *topo = merge_free(&stale, 1, map);
     assert_int_equal(owner(topo, 0), 'd');
     assert_true(node(topo, 'd')->primary);
     assert_false(node(topo, 'd')->reachable);
 
-    /* ... nor at the next round, when the map before is itself such a one. */
-    stale = calm_view('a', "");
+    /* It must not regress in the next round either, when the previous map came from a stale view. */
+    stale = healthy_view('a', "");
     struct kw_topology *next = merge_free(&stale, 1, topo);
     assert_int_equal(owner(next, 0), 'd');
     assert_int_equal(node(next, 'd')->config_epoch, 4);
@@ -349,7 +349,7 @@ static void stale_minority_takes_nothing_back(void **state) {
     kw_topology_unref(map);
 }
 
-static void demoted_primary_becomes_replica(void **state) {
+static void test_demoted_primary_becomes_replica(void **state) {
     struct kw_topo_view *views[] = {failed_over_view('a'), failed_over_view('b'), failed_over_view('d')};
     struct kw_topology *topo = merge_free(views, 3, NULL);
     (void)state;
@@ -359,60 +359,60 @@ static void demoted_primary_becomes_replica(void **state) {
     kw_topology_unref(topo);
 }
 
-static void a_replica_is_believed_at_a_lower_epoch(void **state) {
+static void test_trusts_replica_role_at_lower_epoch(void **state) {
     struct kw_str old = {0}, own = {0};
     (void)state;
-    line(&old, 'a', "myself,master", 0, 1, "0-16383");
-    line(&old, 'b', "master", 0, 9, "");
-    line(&own, 'a', "master", 0, 1, "0-16383");
-    line(&own, 'b', "myself,slave", 'a', 1, "");
+    add_node(&old, 'a', "myself,master", 0, 1, "0-16383");
+    add_node(&old, 'b', "master", 0, 9, "");
+    add_node(&own, 'a', "master", 0, 1, "0-16383");
+    add_node(&own, 'b', "myself,slave", 'a', 1, "");
     struct kw_topo_view *views[] = {view_of(&old), view_of(&own)};
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_false(node(topo, 'b')->primary);
     kw_topology_unref(topo);
 }
 
-static void own_word_beats_hearsay(void **state) {
+static void test_self_report_beats_gossip(void **state) {
     struct kw_str out = {0};
     (void)state;
-    /* a gave slot 5460 up at the epoch that it has; nobody took it; b has not noticed. */
-    line(&out, 'a', "myself,master", 0, 1, "0-5459");
-    line(&out, 'b', "master", 0, 2, "5461-16383");
+    /* a dropped slot 5460 without an epoch change. No node took it, and b has not noticed. */
+    add_node(&out, 'a', "myself,master", 0, 1, "0-5459");
+    add_node(&out, 'b', "master", 0, 2, "5461-16383");
     struct kw_topo_view *views[2] = {view_of(&out), NULL};
-    line(&out, 'a', "master", 0, 1, "0-5460");
-    line(&out, 'b', "myself,master", 0, 2, "5461-16383");
+    add_node(&out, 'a', "master", 0, 1, "0-5460");
+    add_node(&out, 'b', "myself,master", 0, 2, "5461-16383");
     views[1] = view_of(&out);
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_int_equal(owner(topo, 5459), 'a');
     assert_int_equal(owner(topo, 5460), '-');
-    assert_true(kw_topology_troubled(topo));
+    assert_true(kw_topology_is_degraded(topo));
     kw_topology_unref(topo);
 }
 
-static void ties_go_to_owner_then_votes_then_id(void **state) {
+static void test_breaks_ties_by_owner_then_votes_then_id(void **state) {
     struct kw_str out = {0};
     struct kw_topo_view *views[3];
     (void)state;
-    /* Equal epochs (a collision): b says of itself that it owns slot 1; c has only heard of a, which is silent. */
-    line(&out, 'a', "master", 0, 5, "1");
-    line(&out, 'b', "master", 0, 5, "");
-    line(&out, 'c', "myself,master", 0, 1, "2");
+    /* Epoch collision: b claims slot 1 itself, while c only gossips that the unresponsive a owns it. */
+    add_node(&out, 'a', "master", 0, 5, "1");
+    add_node(&out, 'b', "master", 0, 5, "");
+    add_node(&out, 'c', "myself,master", 0, 1, "2");
     views[0] = view_of(&out);
-    line(&out, 'a', "master", 0, 5, "");
-    line(&out, 'b', "myself,master", 0, 5, "1");
-    line(&out, 'c', "master", 0, 1, "2");
+    add_node(&out, 'a', "master", 0, 5, "");
+    add_node(&out, 'b', "myself,master", 0, 5, "1");
+    add_node(&out, 'c', "master", 0, 1, "2");
     views[1] = view_of(&out);
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_int_equal(owner(topo, 1), 'b');
     kw_topology_unref(topo);
 
-    /* Neither speaks: two votes for b against one for a. Then one each: the smaller id. */
+    /* Neither owner responds. b wins two votes to one, and the smaller ID breaks a tie. */
     for (size_t voters = 3; voters >= 2; voters--) {
         for (size_t i = 0; i < voters; i++) {
-            line(&out, 'a', "master", 0, 5, i == 0 ? "1" : "");
-            line(&out, 'b', "master", 0, 5, i == 0 ? "" : "1");
+            add_node(&out, 'a', "master", 0, 5, i == 0 ? "1" : "");
+            add_node(&out, 'b', "master", 0, 5, i == 0 ? "" : "1");
             for (char at = 'c'; at <= 'e'; at++)
-                line(&out, at, at == (char)('c' + i) ? "myself,master" : "master", 0, 1, "");
+                add_node(&out, at, at == (char)('c' + i) ? "myself,master" : "master", 0, 1, "");
             views[i] = view_of(&out);
         }
         topo = merge_free(views, voters, NULL);
@@ -421,30 +421,31 @@ static void ties_go_to_owner_then_votes_then_id(void **state) {
     }
 }
 
-static void failed_needs_a_majority(void **state) {
+static void test_failed_needs_a_majority(void **state) {
     (void)state;
-    struct kw_topo_view *suspected[] = {calm_view('b', ",fail?"), calm_view('c', ",fail?"), calm_view('d', ",fail?")};
+    struct kw_topo_view *suspected[] = {healthy_view('b', ",fail?"), healthy_view('c', ",fail?"),
+                                        healthy_view('d', ",fail?")};
     struct kw_topology *topo = merge_free(suspected, 3, NULL);
     assert_false(node(topo, 'a')->failed);
     assert_false(node(topo, 'a')->reachable);
-    assert_true(kw_topology_troubled(topo));
+    assert_true(kw_topology_is_degraded(topo));
     kw_topology_unref(topo);
 
-    /* One of two that can vote, and it answers us itself. A replica's flag is no vote. */
-    struct kw_topo_view *half[] = {calm_view('a', ""), calm_view('b', ",fail"), calm_view('c', ""),
-                                   calm_view('d', ",fail")};
+    /* One of two voters flags a, but a responds to us. A replica's flag is not a vote. */
+    struct kw_topo_view *half[] = {healthy_view('a', ""), healthy_view('b', ",fail"), healthy_view('c', ""),
+                                   healthy_view('d', ",fail")};
     topo = merge_free(half, 4, NULL);
     assert_false(node(topo, 'a')->failed);
     kw_topology_unref(topo);
 
-    /* One of two, but silent to us as well. */
-    struct kw_topo_view *silent[] = {calm_view('b', ",fail"), calm_view('c', "")};
-    topo = merge_free(silent, 2, NULL);
+    /* One of two voters flags a, and a does not respond to us either. */
+    struct kw_topo_view *unresponsive[] = {healthy_view('b', ",fail"), healthy_view('c', "")};
+    topo = merge_free(unresponsive, 2, NULL);
     assert_true(node(topo, 'a')->failed);
     kw_topology_unref(topo);
 
-    /* All others agree, though it answers us: it is cut off from them. */
-    struct kw_topo_view *agreed[] = {calm_view('a', ""), calm_view('b', ",fail"), calm_view('c', ",fail")};
+    /* All voters flag a although it responds to us, so it is partitioned from them. */
+    struct kw_topo_view *agreed[] = {healthy_view('a', ""), healthy_view('b', ",fail"), healthy_view('c', ",fail")};
     topo = merge_free(agreed, 3, NULL);
     assert_true(node(topo, 'a')->failed);
     assert_true(node(topo, 'a')->reachable);
@@ -452,17 +453,18 @@ static void failed_needs_a_majority(void **state) {
     kw_topology_unref(topo);
 }
 
-static struct kw_topo_view *lonely_view(char self) {
+static struct kw_topo_view *isolated_view(char self) {
     struct kw_str out = {0};
-    line(&out, self, "myself,master", 0, 0, "");
+    add_node(&out, self, "myself,master", 0, 0, "");
     return view_of(&out);
 }
 
-static void amnesia_is_ignored(void **state) {
-    struct kw_topology *map = calm_map();
+static void test_ignores_reset_nodes(void **state) {
+    struct kw_topology *map = healthy_map();
     (void)state;
-    /* a was reset softly: same id, knows nobody. x was reset hard: a new id. */
-    struct kw_topo_view *views[] = {lonely_view('a'), lonely_view('x'), calm_view('b', ""), calm_view('c', "")};
+    /* a had a soft reset (same ID, no peers), and x had a hard reset (new ID). */
+    struct kw_topo_view *views[] = {isolated_view('a'), isolated_view('x'), healthy_view('b', ""),
+                                    healthy_view('c', "")};
     struct kw_topology *topo = merge_free(views, 4, map);
     assert_int_equal(topo->node_count, 4);
     assert_null(node(topo, 'x'));
@@ -474,21 +476,21 @@ static void amnesia_is_ignored(void **state) {
 
 static struct kw_topo_view *foreign_view(char self) {
     struct kw_str out = {0};
-    line(&out, 'x', self == 'x' ? "myself,master" : "master", 0, 90, "0-16383");
-    line(&out, 'y', self == 'y' ? "myself,slave" : "slave", 'x', 90, "");
+    add_node(&out, 'x', self == 'x' ? "myself,master" : "master", 0, 90, "0-16383");
+    add_node(&out, 'y', self == 'y' ? "myself,slave" : "slave", 'x', 90, "");
     return view_of(&out);
 }
 
-static void foreign_clusters_are_ignored(void **state) {
-    struct kw_topology *map = calm_map();
+static void test_ignores_foreign_clusters(void **state) {
+    struct kw_topology *map = healthy_map();
     (void)state;
-    struct kw_topo_view *views[] = {foreign_view('x'), foreign_view('y'), calm_view('b', "")};
+    struct kw_topo_view *views[] = {foreign_view('x'), foreign_view('y'), healthy_view('b', "")};
     struct kw_topology *topo = merge_free(views, 3, map);
     assert_int_equal(topo->node_count, 4);
     assert_int_equal(owner(topo, 6000), 'b');
     kw_topology_unref(topo);
 
-    /* They are all there is: the cluster was replaced. */
+    /* If only foreign nodes respond, the cluster was replaced. */
     struct kw_topo_view *only[] = {foreign_view('x'), foreign_view('y')};
     topo = merge_free(only, 2, map);
     assert_int_equal(topo->node_count, 2);
@@ -496,61 +498,61 @@ static void foreign_clusters_are_ignored(void **state) {
     kw_topology_unref(topo);
     kw_topology_unref(map);
 
-    /* Without a map the cluster with more slots is taken. */
-    struct kw_topo_view *start[] = {lonely_view('z'), calm_view('b', "")};
+    /* Without a previous map, the cluster with more slots wins. */
+    struct kw_topo_view *start[] = {isolated_view('z'), healthy_view('b', "")};
     topo = merge_free(start, 2, NULL);
     assert_int_equal(topo->node_count, 4);
     kw_topology_unref(topo);
 }
 
-static void forgotten_nodes_leave(void **state) {
+static void test_drops_forgotten_nodes(void **state) {
     struct kw_str out = {0};
     (void)state;
     /* e was forgotten by all, but still knows them; it even claims a slot at a high epoch. */
-    line(&out, 'a', "master", 0, 1, "1-5460");
-    line(&out, 'b', "master", 0, 2, "5461-10922");
-    line(&out, 'e', "myself,master", 0, 99, "0");
-    struct kw_topo_view *views[] = {calm_view('a', ""), calm_view('b', ""), view_of(&out)};
+    add_node(&out, 'a', "master", 0, 1, "1-5460");
+    add_node(&out, 'b', "master", 0, 2, "5461-10922");
+    add_node(&out, 'e', "myself,master", 0, 99, "0");
+    struct kw_topo_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), view_of(&out)};
     struct kw_topology *topo = merge_free(views, 3, NULL);
     assert_null(node(topo, 'e'));
     assert_int_equal(owner(topo, 0), 'a');
     kw_topology_unref(topo);
 }
 
-static void one_node_over_two_links_is_one_voice(void **state) {
-    struct kw_topo_view *views[] = {calm_view('b', ",fail"), calm_view('b', ",fail"), calm_view('b', ",fail"),
-                                    calm_view('c', ""), calm_view('a', "")};
+static void test_duplicate_views_count_once(void **state) {
+    struct kw_topo_view *views[] = {healthy_view('b', ",fail"), healthy_view('b', ",fail"), healthy_view('b', ",fail"),
+                                    healthy_view('c', ""), healthy_view('a', "")};
     struct kw_topology *topo = merge_free(views, 5, NULL);
     (void)state;
     assert_false(node(topo, 'a')->failed);
     kw_topology_unref(topo);
 }
 
-static void replica_of_a_replica_follows_to_the_primary(void **state) {
+static void test_chained_replica_resolves_to_primary(void **state) {
     struct kw_str out = {0};
     (void)state;
-    line(&out, 'a', "slave", 'd', 4, "");
-    line(&out, 'd', "myself,master", 0, 4, "0-16383");
-    line(&out, 'e', "slave", 'a', 1, "");
-    line(&out, 'f', "slave", 'g', 1, "");
-    line(&out, 'g', "slave", 'f', 1, "");
+    add_node(&out, 'a', "slave", 'd', 4, "");
+    add_node(&out, 'd', "myself,master", 0, 4, "0-16383");
+    add_node(&out, 'e', "slave", 'a', 1, "");
+    add_node(&out, 'f', "slave", 'g', 1, "");
+    add_node(&out, 'g', "slave", 'f', 1, "");
     struct kw_topo_view *view = view_of(&out);
     struct kw_topology *topo = merge_free(&view, 1, NULL);
     int d = kw_topology_find_id(topo, id_of('d'));
     assert_int_equal(node(topo, 'e')->primary_index, d);
-    assert_int_equal(node(topo, 'f')->primary_index, -1); /* a circle has none */
+    assert_int_equal(node(topo, 'f')->primary_index, -1); /* a replication cycle has no primary */
     assert_int_equal(topo->nodes[d].replica_count, 2);
     kw_topology_unref(topo);
 }
 
-static void nothing_gives_nothing(void **state) {
+static void test_merging_no_views_returns_null(void **state) {
     (void)state;
     assert_null(kw_topology_merge(NULL, 0, NULL));
     kw_topology_unref(NULL);
     kw_topo_view_free(NULL);
 }
 
-static void standalone_owns_all(void **state) {
+static void test_standalone_owns_all_slots(void **state) {
     struct kw_topology *topo = kw_topology_standalone("redis.example", 6379);
     (void)state;
     assert_true(topo->standalone);
@@ -559,8 +561,8 @@ static void standalone_owns_all(void **state) {
     assert_string_equal(topo->nodes[0].addr, "redis.example:6379");
     assert_int_equal(strlen(topo->nodes[0].id), KW_TOPO_ID_LEN);
 
-    /* A cluster that appears there later takes its place. */
-    struct kw_topo_view *view = calm_view('a', "");
+    /* A cluster that later appears at that address replaces it. */
+    struct kw_topo_view *view = healthy_view('a', "");
     struct kw_topology *cluster = merge_free(&view, 1, topo);
     assert_int_equal(cluster->node_count, 4);
     assert_false(kw_topology_equal(topo, cluster));
@@ -568,53 +570,54 @@ static void standalone_owns_all(void **state) {
     kw_topology_unref(topo);
 }
 
-static void seeds(void **state) {
+static void test_parses_seeds(void **state) {
     static const char *const bad[] = {"",      " , ",      "a",     "a:",   ":1",    "a:0",    "a:65536", "a:1x",
                                       "[::1]", "::1:7000", "a b:1", "[]:1", "a/b:1", "[::1:5", "a:1,,b"};
     struct kw_seed *list;
-    char why[100];
+    char reason[100];
     (void)state;
     assert_int_equal(
-        kw_seeds_parse(&list, "10.0.0.1:7000, redis-2.example:65535,[::1]:1\n10.0.0.1:7000", why, sizeof(why)), 3);
+        kw_seeds_parse(&list, "10.0.0.1:7000, redis-2.example:65535,[::1]:1\n10.0.0.1:7000", reason, sizeof(reason)),
+        3);
     assert_string_equal(list[1].host, "redis-2.example");
     assert_int_equal(list[1].port, 65535);
     assert_string_equal(list[2].host, "::1");
     kw_free(list);
     for (size_t i = 0; i < KW_ARRAY_LEN(bad); i++) {
-        why[0] = '\0';
-        if (kw_seeds_parse(NULL, bad[i], why, sizeof(why)) != KW_EINVALID) print_error("seeds '%s'\n", bad[i]);
-        assert_int_equal(kw_seeds_parse(NULL, bad[i], why, sizeof(why)), KW_EINVALID);
-        assert_true(why[0] != '\0');
+        reason[0] = '\0';
+        if (kw_seeds_parse(NULL, bad[i], reason, sizeof(reason)) != KW_EINVALID) print_error("seeds '%s'\n", bad[i]);
+        assert_int_equal(kw_seeds_parse(NULL, bad[i], reason, sizeof(reason)), KW_EINVALID);
+        assert_true(reason[0] != '\0');
     }
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(replicas_own_no_slots),
-        cmocka_unit_test(formats_of_servers),
-        cmocka_unit_test(own_address_is_repaired),
-        cmocka_unit_test(garbage_is_refused),
-        cmocka_unit_test(hosts_are_bounded),
-        cmocka_unit_test(nodes_are_bounded),
-        cmocka_unit_test(memory_may_fail),
-        cmocka_unit_test(every_prefix_is_safe),
-        cmocka_unit_test(views_compare),
-        cmocka_unit_test(calm_cluster),
-        cmocka_unit_test(newest_epoch_wins),
-        cmocka_unit_test(stale_minority_takes_nothing_back),
-        cmocka_unit_test(demoted_primary_becomes_replica),
-        cmocka_unit_test(a_replica_is_believed_at_a_lower_epoch),
-        cmocka_unit_test(own_word_beats_hearsay),
-        cmocka_unit_test(ties_go_to_owner_then_votes_then_id),
-        cmocka_unit_test(failed_needs_a_majority),
-        cmocka_unit_test(amnesia_is_ignored),
-        cmocka_unit_test(foreign_clusters_are_ignored),
-        cmocka_unit_test(forgotten_nodes_leave),
-        cmocka_unit_test(one_node_over_two_links_is_one_voice),
-        cmocka_unit_test(replica_of_a_replica_follows_to_the_primary),
-        cmocka_unit_test(nothing_gives_nothing),
-        cmocka_unit_test(standalone_owns_all),
-        cmocka_unit_test(seeds),
+        cmocka_unit_test(test_replicas_own_no_slots),
+        cmocka_unit_test(test_parses_server_formats),
+        cmocka_unit_test(test_corrects_self_address),
+        cmocka_unit_test(test_rejects_malformed_views),
+        cmocka_unit_test(test_host_length_is_bounded),
+        cmocka_unit_test(test_node_count_is_bounded),
+        cmocka_unit_test(test_reports_out_of_memory),
+        cmocka_unit_test(test_truncated_input_is_safe),
+        cmocka_unit_test(test_view_equality),
+        cmocka_unit_test(test_merges_healthy_cluster),
+        cmocka_unit_test(test_newest_epoch_wins),
+        cmocka_unit_test(test_stale_view_does_not_revert_failover),
+        cmocka_unit_test(test_demoted_primary_becomes_replica),
+        cmocka_unit_test(test_trusts_replica_role_at_lower_epoch),
+        cmocka_unit_test(test_self_report_beats_gossip),
+        cmocka_unit_test(test_breaks_ties_by_owner_then_votes_then_id),
+        cmocka_unit_test(test_failed_needs_a_majority),
+        cmocka_unit_test(test_ignores_reset_nodes),
+        cmocka_unit_test(test_ignores_foreign_clusters),
+        cmocka_unit_test(test_drops_forgotten_nodes),
+        cmocka_unit_test(test_duplicate_views_count_once),
+        cmocka_unit_test(test_chained_replica_resolves_to_primary),
+        cmocka_unit_test(test_merging_no_views_returns_null),
+        cmocka_unit_test(test_standalone_owns_all_slots),
+        cmocka_unit_test(test_parses_seeds),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -67,10 +67,10 @@ enum stage { UNUSED, TO_NODE, REPLICATING, TO_PROXY };
 struct message {
     enum stage stage;
     uint64_t due_us;
-    struct run *run; /* NULL if the coordinator has already been told that the step was lost */
+    struct run *run; /* NULL if the step was already reported as lost */
     struct kw_txn_call *call;
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_str args, reply; /* an empty reply is a lost one */
+    struct kw_str args, reply; /* an empty reply means that it was lost */
     unsigned shard;
 };
 
@@ -85,7 +85,7 @@ static struct world {
 } world;
 
 static struct { unsigned steps, recoveries, deadlocks; } totals;
-/* Rules that the test breaks while it carries the calls. */
+/* Protocol rules that the test breaks while delivering calls. */
 static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
@@ -163,8 +163,8 @@ static void call_model(const char *name, const char *types, ...) {
 static struct kw_txn_script *runtime_of(const char *source) {
     struct kw_arg text = arg_of(source);
     struct kw_script_profile *profile = kw_script_profile_of_text(&profiles, scripts, &text);
-    kw_script_profile_note_run(profile, true, false, 0);
-    kw_script_profile_note_run(profile, true, false, 0);
+    kw_script_profile_record_run(profile, true, false, 0);
+    kw_script_profile_record_run(profile, true, false, 0);
     return kw_script_profile_runtime(&profiles, profile, scripts);
 }
 
@@ -324,7 +324,7 @@ static bool is_running(unsigned proxy, const char *id) {
     return false;
 }
 
-/* Returns whether there are any locks. */
+/* Starts recovery for abandoned locks. Returns true if any lock exists. */
 static bool sweep(void) {
     struct kw_txn_time time = now();
     bool found = false;
@@ -416,10 +416,10 @@ static void deliver(struct message *message) {
         return;
     }
     if (message->call->kind == KW_TXN_CALL_VALIDATE_READS) {
-        kw_txn_take_validation(run->txn, message->call, message->reply.len > 0, &time);
+        kw_txn_on_validation(run->txn, message->call, message->reply.len > 0, &time);
     } else {
-        kw_txn_take(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : KW_TXN_LOST,
-                    &(struct kw_arg){message->reply.data, message->reply.len}, &time);
+        kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : KW_TXN_LOST,
+                          &(struct kw_arg){message->reply.data, message->reply.len}, &time);
     }
     if (kw_txn_summary_of(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     run->outstanding--;

@@ -1,4 +1,4 @@
-/* Which scripts of numbered databases need a line in front, and how the line is found again. */
+/* The keyspace preamble: deciding whether a script needs it, and locating it afterward. Also the Lua tokenizer. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -13,7 +13,7 @@
 #include "tests/fuzz/lua_oracle.h"
 
 static const struct {
-    enum kw_script_fit fit;
+    enum kw_script_mapping mapping;
     const char *text;
 } scripts[] = {
     {KW_SCRIPT_PLAIN, ""},
@@ -22,63 +22,64 @@ static const struct {
     {KW_SCRIPT_PLAIN, "if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"expire\",KEYS[1], 9) end"},
     {KW_SCRIPT_PLAIN, "-- KEYS[2] and redis\nredis.call( 'SET' , KEYS [ 2 ] .. ':x', 1) return redis.call('TIME')"},
     {KW_SCRIPT_PLAIN, "return redis.status_reply('KEYS')"},
-    {KW_SCRIPT_LINED, "return redis.call('get', 'a')"},
-    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[i])"},
-    {KW_SCRIPT_LINED, "return redis.call('mget', KEYS[1])"},
-    {KW_SCRIPT_LINED, "return redis.call(ARGV[1], KEYS[1])"},
-    {KW_SCRIPT_LINED, "return KEYS[1]"},
-    {KW_SCRIPT_LINED, "local r = redis return r.call('get', 'a')"},
-    {KW_SCRIPT_LINED, "return redis['call']('get', 'a')"},
-    {KW_SCRIPT_LINED, "return redis.call('dbsize')"},
-    {KW_SCRIPT_LINED, "local f = redis.call return f('get', 'a')"},
-    {KW_SCRIPT_LINED, "#!lua flags=no-writes\nreturn redis.call('get', 'a')"},
-    {KW_SCRIPT_LINED, "return loadstring('return 1')()"},
-    {KW_SCRIPT_LINED, "return _G['redis'].call('get', 'a')"},
-    {KW_SCRIPT_LINED, "local t = {load} return t[1]('return 1')"},
-    {KW_SCRIPT_LINED, "return getfenv(0)"},
-    {KW_SCRIPT_LINED, "do local load end return load"},
-    {KW_SCRIPT_LINED, "local load = load return load"},
-    {KW_SCRIPT_LINED, "return 'a'.._G.KEYS[1]"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[i])"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('mget', KEYS[1])"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call(ARGV[1], KEYS[1])"},
+    {KW_SCRIPT_PREAMBLE, "return KEYS[1]"},
+    {KW_SCRIPT_PREAMBLE, "local r = redis return r.call('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return redis['call']('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('dbsize')"},
+    {KW_SCRIPT_PREAMBLE, "local f = redis.call return f('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "#!lua flags=no-writes\nreturn redis.call('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return loadstring('return 1')()"},
+    {KW_SCRIPT_PREAMBLE, "return _G['redis'].call('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "local t = {load} return t[1]('return 1')"},
+    {KW_SCRIPT_PREAMBLE, "return getfenv(0)"},
+    {KW_SCRIPT_PREAMBLE, "do local load end return load"},
+    {KW_SCRIPT_PREAMBLE, "local load = load return load"},
+    {KW_SCRIPT_PREAMBLE, "return 'a'.._G.KEYS[1]"},
     {KW_SCRIPT_PLAIN, "local load local t = {} return load, t.loadstring"},
-    {KW_SCRIPT_LINED, "return redis.call('set', KEYS[1]:gsub('a', 'b') .. '', 1)"},
-    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[1] and 'a')"},
-    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[1] .. 'a' and 'b')"},
-    {KW_SCRIPT_LINED, "return redis.call('get', KEYS[1] .. x)"},
-    {KW_SCRIPT_LINED, "return redis.call('echo' and 'get', 'a')"},
-    {KW_SCRIPT_LINED, "return redis.call('g\\101t', KEYS[1])"},
-    {KW_SCRIPT_LINED, "return 'a'..redis.call('get', 'a')"},
-    {KW_SCRIPT_LINED, "return 'a'..KEYS[1]"},
-    {KW_SCRIPT_LINED, "-- a\rreturn KEYS[1]"},
-    {KW_SCRIPT_LINED, "local KEYS = {'a'} return redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_LINED, "local redis = t return redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_LINED, "return t.redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_LINED, "return redis.pcall('xpending', KEYS[1], 'g').err"},
-    {KW_SCRIPT_LINED, "return pcall(function() redis.call('xpending', KEYS[1], 'g') end)"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('set', KEYS[1]:gsub('a', 'b') .. '', 1)"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[1] and 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[1] .. 'a' and 'b')"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[1] .. x)"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('echo' and 'get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return redis.call('g\\101t', KEYS[1])"},
+    {KW_SCRIPT_PREAMBLE, "return 'a'..redis.call('get', 'a')"},
+    {KW_SCRIPT_PREAMBLE, "return 'a'..KEYS[1]"},
+    {KW_SCRIPT_PREAMBLE, "-- a\rreturn KEYS[1]"},
+    {KW_SCRIPT_PREAMBLE, "local KEYS = {'a'} return redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_PREAMBLE, "local redis = t return redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_PREAMBLE, "return t.redis.call('get', KEYS[1])"},
+    {KW_SCRIPT_PREAMBLE, "return redis.pcall('xpending', KEYS[1], 'g').err"},
+    {KW_SCRIPT_PREAMBLE, "return pcall(function() redis.call('xpending', KEYS[1], 'g') end)"},
     {KW_SCRIPT_PLAIN, "return 'a'..redis.call('get', KEYS[1])"},
     {KW_SCRIPT_PLAIN, "return 'loadstring' --[[ loadstring ]]"},
 };
 
-static void test_fit(void **state) {
+static void test_adds_preamble_only_when_needed(void **state) {
     (void)state;
     for (size_t i = 0; i < sizeof(scripts) / sizeof(scripts[0]); i++) {
         const char *text = scripts[i].text;
         struct kw_str out = {0};
-        size_t at = 0, line = 0, len = strlen(text);
-        enum kw_script_fit fit = kw_script_add_line(text, len, kw_space_of(3), &out);
-        if ((fit == KW_SCRIPT_PLAIN) != (scripts[i].fit == KW_SCRIPT_PLAIN)) fail_msg("%s: %d", text, (int)fit);
+        size_t at = 0, preamble_len = 0, len = strlen(text);
+        enum kw_script_mapping mapping = kw_keyspace_preamble_add(text, len, kw_namespace_get(3), &out);
+        if ((mapping == KW_SCRIPT_PLAIN) != (scripts[i].mapping == KW_SCRIPT_PLAIN))
+            fail_msg("%s: %d", text, (int)mapping);
         if (out.len) {
-            assert_true(kw_script_find_line(out.data, out.len, &at, &line));
-            assert_int_equal(out.len, len + line);
+            assert_true(kw_keyspace_preamble_find(out.data, out.len, &at, &preamble_len));
+            assert_int_equal(out.len, len + preamble_len);
             assert_memory_equal(out.data, text, at);
-            assert_memory_equal(out.data + at + line, text + at, len - at);
-            assert_null(memchr(out.data + at, '\n', line)); /* line numbers stay */
+            assert_memory_equal(out.data + at + preamble_len, text + at, len - at);
+            assert_null(memchr(out.data + at, '\n', preamble_len)); /* line numbers are preserved */
         }
-        assert_false(kw_script_find_line(text, len, &at, &line));
+        assert_false(kw_keyspace_preamble_find(text, len, &at, &preamble_len));
         kw_str_deinit(&out);
     }
 }
 
-static void test_tokens(void **state) {
+static void test_tokenizes_comments_and_strings(void **state) {
     (void)state;
     static const char text[] = "a.b1 --[==[ x ]] ]==] 'q\\'s' [[l]=]ong]] 12 -- end\n~=[x";
     static const char *const want[] = {"a", ".", "b1", "q\\'s", "l]=]ong", "12", "~", "=", "[", "x"};
@@ -91,22 +92,21 @@ static void test_tokens(void **state) {
     assert_int_equal(kw_lua_next(&scan).kind, KW_LUA_END);
 }
 
-/* Texts that end anywhere. */
-static void test_every_beginning(void **state) {
+/* Truncated scripts must not crash the analysis. */
+static void test_handles_truncated_scripts(void **state) {
     (void)state;
     static const char text[] = "#!lua\nlocal x = [==[a]=]]==] --[[c]] .. 'd\\\\' redis.call('get', KEYS[1]) -- e";
     for (size_t len = 0; len < sizeof(text); len++) {
         char copy[sizeof(text)];
         struct kw_str out = {0};
         memcpy(copy, text, len);
-        (void)kw_script_add_line(copy, len, kw_space_of(3), &out);
+        (void)kw_keyspace_preamble_add(copy, len, kw_namespace_get(3), &out);
         kw_str_deinit(&out);
     }
 }
 
-/* A short, deterministic run of fuzz/fuzz_lua.c. The pieces are those that can change how the following text is read.
- */
-static void test_against_liblua(void **state) {
+/* A short, deterministic run of fuzz/fuzz_lua.c, with fragments that affect how the following text is tokenized. */
+static void test_agrees_with_liblua(void **state) {
     (void)state;
     static const char *const pieces[] = {
         "--",
@@ -178,10 +178,10 @@ static void test_against_liblua(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_fit),
-        cmocka_unit_test(test_tokens),
-        cmocka_unit_test(test_every_beginning),
-        cmocka_unit_test(test_against_liblua),
+        cmocka_unit_test(test_adds_preamble_only_when_needed),
+        cmocka_unit_test(test_tokenizes_comments_and_strings),
+        cmocka_unit_test(test_handles_truncated_scripts),
+        cmocka_unit_test(test_agrees_with_liblua),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,8 +1,6 @@
 /*
- * A blocking command that is sent again carries what is left of its timeout:
- * which argument that is in each command, what stands for ever, and which
- * frames are left as they are. And how long it may take, at a node and without
- * one. No loop: a worker with a pool and a clock.
+ * A resent blocking command carries only its remaining timeout. Covers the timeout argument of each command, infinite
+ * timeouts, frames that stay unchanged, and deadlines. Uses a stub worker with a fake clock and no event loop.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +21,7 @@
 enum { PARSED_US = 10 * 1000 * 1000 };
 
 static struct kw_worker *worker;
-static struct kw_request *made; /* of this test, if it is still there */
+static struct kw_request *current; /* the test's request, until it is released */
 
 static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
@@ -33,24 +31,24 @@ static int set_up(void **state KW_UNUSED) {
 }
 
 static void release(void) {
-    kw_request_free(worker, made);
-    made = NULL;
+    kw_request_free(worker, current);
+    current = NULL;
 }
 
 static int tear_down(void **state KW_UNUSED) {
-    if (made) release();
+    if (current) release();
     kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(worker);
     return 0;
 }
 
-/* The words of `line`, which single blanks part, as a frame. */
+/* Encodes the space-separated arguments of `line` as a RESP frame. */
 static void frame_of(struct kw_str *frame, const char *line) {
-    size_t words = 1;
-    for (const char *at = line; *at; at++) words += *at == ' ';
-    kw_str_resp_array(frame, words);
-    for (const char *at = line; words-- > 0;) {
+    size_t argc = 1;
+    for (const char *at = line; *at; at++) argc += *at == ' ';
+    kw_str_resp_array(frame, argc);
+    for (const char *at = line; argc-- > 0;) {
         size_t len = strcspn(at, " ");
         kw_str_resp_bulk(frame, at, len);
         at += len + (at[len] == ' ');
@@ -59,13 +57,13 @@ static void frame_of(struct kw_str *frame, const char *line) {
 
 static struct kw_request *request_of(const char *line) {
     struct kw_str frame = {0};
-    struct kw_request *req = made = kw_request_new(worker);
+    struct kw_request *req = current = kw_request_new(worker);
     frame_of(&frame, line);
     req->cmd = kw_command_lookup(line, strcspn(line, " "));
     assert_non_null(req->cmd);
     req->flags = KW_REQF_UNBOUNDED | KW_REQF_EXCLUSIVE;
     req->start_us = PARSED_US;
-    assert_int_equal(kw_request_keep_copy(worker, req, frame.data, frame.len), 0);
+    assert_int_equal(kw_request_copy_frame(worker, req, frame.data, frame.len), 0);
     kw_str_deinit(&frame);
     return req;
 }
@@ -82,11 +80,11 @@ static struct kw_request *sent_request_of(const char *line) {
     struct kw_request *req = request_of(line);
     worker->clock.now_us = PARSED_US;
     kw_blocking_begin(worker, req);
-    assert_frame(req, line); /* the first time it goes as it is */
+    assert_frame(req, line); /* the first send is unchanged */
     return req;
 }
 
-/* What `line` becomes when it is sent again so long after it was sent first. */
+/* Checks the frame when `line` is resent `passed_us` after it was first sent. */
 static void assert_shortened(const char *line, uint64_t passed_us, const char *want) {
     struct kw_request *req = sent_request_of(line);
     worker->clock.now_us = PARSED_US + passed_us;
@@ -95,9 +93,9 @@ static void assert_shortened(const char *line, uint64_t passed_us, const char *w
     release();
 }
 
-/* Every command that blocks has a row, with its timeout where Redis has it. */
+/* One row per blocking command. */
 static const struct {
-    const char *name, *line, *after, *for_ever; /* `after` 1.5 seconds; `for_ever` does not change */
+    const char *name, *line, *after, *forever; /* `after`: the frame 1.5 seconds later */
 } rows[] = {
     {"blmove", "BLMOVE 7 8 LEFT RIGHT 9", "BLMOVE 7 8 LEFT RIGHT 7.500", "BLMOVE 7 8 LEFT RIGHT 0"},
     {"blmpop", "BLMPOP 9 2 7 8 LEFT COUNT 6", "BLMPOP 7.500 2 7 8 LEFT COUNT 6", "BLMPOP 0 2 7 8 LEFT"},
@@ -113,16 +111,16 @@ static const struct {
      "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"},
 };
 
-static void test_what_is_left_of_the_timeout_goes_along(void **state KW_UNUSED) {
+static void test_resend_uses_remaining_timeout(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) assert_shortened(rows[i].line, 1500 * 1000, rows[i].after);
 }
 
-static void test_for_ever_stays_for_ever(void **state KW_UNUSED) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) assert_shortened(rows[i].for_ever, 1500 * 1000, rows[i].for_ever);
+static void test_infinite_timeout_is_unchanged(void **state KW_UNUSED) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) assert_shortened(rows[i].forever, 1500 * 1000, rows[i].forever);
 }
 
-/* Time is up, or nearly: 0 would be for ever, so a moment is left. */
-static void test_a_timeout_never_becomes_for_ever(void **state KW_UNUSED) {
+/* An expired timeout becomes 1 ms, because 0 would block forever. */
+static void test_timeout_never_becomes_infinite(void **state KW_UNUSED) {
     assert_shortened("BLPOP k 9", 9 * 1000 * 1000, "BLPOP k 0.001");
     assert_shortened("BLPOP k 9", 3600ULL * 1000 * 1000, "BLPOP k 0.001");
     assert_shortened("BLPOP k 0.0001", 0, "BLPOP k 0.001");
@@ -130,19 +128,19 @@ static void test_a_timeout_never_becomes_for_ever(void **state KW_UNUSED) {
     assert_shortened("XREAD BLOCK 1 STREAMS s 0", 3600ULL * 1000 * 1000, "XREAD BLOCK 1 STREAMS s 0");
 }
 
-static void test_every_command_that_blocks_is_known(void **state KW_UNUSED) {
+static void test_every_blocking_command_is_covered(void **state KW_UNUSED) {
     for (unsigned id = 0; id < kw_command_table_count(); id++) {
         const struct kw_command *cmd = kw_command_by_id(id);
         size_t i = 0;
-        /* WAIT has its timeout last as well, but is never asked of one node. */
+        /* WAIT also blocks, but it is always broadcast. */
         if (!(cmd->flags & KW_CMD_BLOCKING) || strncmp(cmd->name, "wait", 4) == 0) continue;
         while (i < KW_ARRAY_LEN(rows) && strcmp(rows[i].name, cmd->name) != 0) i++;
         if (i == KW_ARRAY_LEN(rows)) fail_msg("%s has no row", cmd->name);
     }
 }
 
-/* Streams, groups, consumers may be called like an option; the option itself stands before STREAMS. */
-static void test_names_are_no_options(void **state KW_UNUSED) {
+/* A stream, group or consumer may be named like an option. Real options come before STREAMS. */
+static void test_names_are_not_mistaken_for_options(void **state KW_UNUSED) {
     static const char *const same[] = {
         "XREAD STREAMS block 9000",
         "XREAD COUNT 3 STREAMS block 9000",
@@ -160,7 +158,7 @@ static void test_names_are_no_options(void **state KW_UNUSED) {
                      "XREADGROUP NOACK BLOCK 7500 GROUP block c STREAMS s >");
 }
 
-static void test_twice_takes_off_each_second_once(void **state KW_UNUSED) {
+static void test_repeated_resends_subtract_time_once(void **state KW_UNUSED) {
     struct kw_request *req = sent_request_of("BLPOP k 9");
     worker->clock.now_us = PARSED_US + 2000 * 1000;
     kw_blocking_begin(worker, req);
@@ -171,104 +169,104 @@ static void test_twice_takes_off_each_second_once(void **state KW_UNUSED) {
     release();
 }
 
-static void test_what_is_no_timeout_is_left_to_the_node(void **state KW_UNUSED) {
+static void test_invalid_timeout_is_unchanged(void **state KW_UNUSED) {
     static const char *const same[] = {"BLPOP k nine", "BLPOP k -9",
                                        "XREAD BLOCK",  "BLPOP k 9999999999999999999999999999999999999999",
                                        "LPOP k 9",     "WAIT 1 9000"};
     for (size_t i = 0; i < KW_ARRAY_LEN(same); i++) assert_shortened(same[i], 1500 * 1000, same[i]);
 }
 
-/* Large payloads are kept beside the frame: it cannot be written anew, and waits a little longer instead. */
-static void test_large_frames_are_left_alone(void **state KW_UNUSED) {
+/* A frame with separately stored payloads cannot be rewritten, so it keeps its full timeout. */
+static void test_large_frames_are_unchanged(void **state KW_UNUSED) {
     struct kw_request *req = sent_request_of("BLPOP k 9");
     assert_non_null(kw_outq_copy_try(&req->frame.rest, worker->pool, "x", 1, 64));
     worker->clock.now_us = PARSED_US + 1500 * 1000;
     kw_blocking_begin(worker, req);
     assert_frame(req, "BLPOP k 9");
     release();
-    req = made = kw_request_new(worker);
+    req = current = kw_request_new(worker);
     req->cmd = kw_command_lookup("blpop", 5);
-    kw_blocking_begin(worker, req); /* nothing is kept of it */
+    kw_blocking_begin(worker, req); /* no frame is retained */
     assert_null(req->frame.chunk);
     release();
 }
 
-/* Whichever allocation fails: the frame is the old one, or the new one whole. */
-static void test_without_memory_the_frame_stays(void **state KW_UNUSED) {
-    unsigned stayed = 0;
+/* Whichever allocation fails, the frame is either unchanged or fully rewritten. */
+static void test_out_of_memory_keeps_frame(void **state KW_UNUSED) {
+    unsigned unchanged = 0;
     for (long nth = 1; nth <= 4; nth++) {
         struct kw_request *req = sent_request_of("BLPOP k 9");
         worker->clock.now_us = PARSED_US + 1500 * 1000;
-        kw_outq_clear(&worker->requests.park, worker->pool); /* room for a copy has to be asked for */
+        kw_outq_clear(&worker->requests.park, worker->pool); /* force the copy to allocate */
         size_t old_len = req->frame.len;
         kw_alloc_fail_nth(nth);
         kw_blocking_begin(worker, req);
         kw_alloc_fail_nth(0);
         bool old = req->frame.len == old_len;
         assert_frame(req, old ? "BLPOP k 9" : "BLPOP k 7.500");
-        stayed += old;
+        unchanged += old;
         release();
         kw_pool_trim(worker->pool);
     }
-    assert_true(stayed > 0);
-    assert_true(stayed < 4);
+    assert_true(unchanged > 0);
+    assert_true(unchanged < 4);
 }
 
 enum { TIMEOUT_US = 5 * 1000 * 1000 };
 
-static bool is_owed_after(const struct kw_request *req, uint64_t passed_us) {
-    return kw_blocking_is_owed(req, PARSED_US + passed_us, TIMEOUT_US);
+static bool is_overdue_after(const struct kw_request *req, uint64_t passed_us) {
+    return kw_blocking_is_overdue(req, PARSED_US + passed_us, TIMEOUT_US);
 }
 
-/* At a node: as long as the client says, and a while for the node to answer. */
-static void test_when_a_node_owes_the_answer(void **state KW_UNUSED) {
+/* A reply is overdue after the client's timeout plus a grace period. */
+static void test_reply_deadline(void **state KW_UNUSED) {
     struct kw_request *req = sent_request_of("BLPOP k 1");
-    assert_false(is_owed_after(req, TIMEOUT_US - 1));
-    assert_true(is_owed_after(req, TIMEOUT_US));
+    assert_false(is_overdue_after(req, TIMEOUT_US - 1));
+    assert_true(is_overdue_after(req, TIMEOUT_US));
     release();
     req = sent_request_of("BLPOP k 100");
-    assert_false(is_owed_after(req, 100 * 1000 * 1000 + TIMEOUT_US / 2 - 1));
-    assert_true(is_owed_after(req, 100 * 1000 * 1000 + TIMEOUT_US / 2));
+    assert_false(is_overdue_after(req, 100 * 1000 * 1000 + TIMEOUT_US / 2 - 1));
+    assert_true(is_overdue_after(req, 100 * 1000 * 1000 + TIMEOUT_US / 2));
     release();
     req = sent_request_of("BLPOP k 0");
-    assert_false(is_owed_after(req, 3600ULL * 1000 * 1000));
+    assert_false(is_overdue_after(req, 3600ULL * 1000 * 1000));
     release();
 }
 
-/* Without a node the clock of request-timeout runs; the time at a node that is lost was the client's own wish. */
-static void test_time_at_a_node_is_no_delay(void **state KW_UNUSED) {
+/* request-timeout runs only while there is no node. Time spent blocked on a node does not count. */
+static void test_blocked_time_does_not_count_toward_timeout(void **state KW_UNUSED) {
     static const struct {
         const char *line;
         uint64_t counted_us;
     } cases[] = {
         {"BLPOP k 0", 1000},
         {"BLPOP k 100", 1000},
-        {"BLPOP k 1", 1000 + 60 * 1000 * 1000}, /* short: within request-timeout in any case */
+        {"BLPOP k 1", 1000 + 60 * 1000 * 1000}, /* a short timeout fits within request-timeout anyway */
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_request *req = sent_request_of(cases[i].line);
         req->sent_us = PARSED_US + 1000;
         uint64_t now_us = req->sent_us + 60 * 1000 * 1000;
-        kw_blocking_left_node(req, now_us, TIMEOUT_US);
+        kw_blocking_prepare_retry(req, now_us, TIMEOUT_US);
         assert_int_equal(now_us - req->start_us, cases[i].counted_us);
         release();
     }
 }
 
-static void test_which_requests_wait_as_long_as_they_say(void **state KW_UNUSED) {
+static void test_identifies_blocking_requests(void **state KW_UNUSED) {
     struct kw_request parent = {0};
     struct kw_request *req = request_of("BLPOP k 9");
-    assert_true(kw_blocking_is(req));
+    assert_true(kw_request_is_blocking(req));
     req->parent = &parent;
-    assert_false(kw_blocking_is(req));
+    assert_false(kw_request_is_blocking(req));
     req->parent = NULL;
     req->flags &= ~(uint32_t)KW_REQF_UNBOUNDED; /* XREAD without BLOCK */
-    assert_false(kw_blocking_is(req));
+    assert_false(kw_request_is_blocking(req));
     req->flags |= KW_REQF_UNBOUNDED;
     req->cmd = kw_command_lookup("eval", 4);
-    assert_false(kw_blocking_is(req));
+    assert_false(kw_request_is_blocking(req));
     req->cmd = NULL;
-    assert_false(kw_blocking_is(req));
+    assert_false(kw_request_is_blocking(req));
     release();
 }
 
@@ -276,18 +274,18 @@ static void test_which_requests_wait_as_long_as_they_say(void **state KW_UNUSED)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(test_what_is_left_of_the_timeout_goes_along),
-        TEST(test_for_ever_stays_for_ever),
-        TEST(test_a_timeout_never_becomes_for_ever),
-        TEST(test_every_command_that_blocks_is_known),
-        TEST(test_names_are_no_options),
-        TEST(test_twice_takes_off_each_second_once),
-        TEST(test_what_is_no_timeout_is_left_to_the_node),
-        TEST(test_large_frames_are_left_alone),
-        TEST(test_without_memory_the_frame_stays),
-        TEST(test_when_a_node_owes_the_answer),
-        TEST(test_time_at_a_node_is_no_delay),
-        TEST(test_which_requests_wait_as_long_as_they_say),
+        TEST(test_resend_uses_remaining_timeout),
+        TEST(test_infinite_timeout_is_unchanged),
+        TEST(test_timeout_never_becomes_infinite),
+        TEST(test_every_blocking_command_is_covered),
+        TEST(test_names_are_not_mistaken_for_options),
+        TEST(test_repeated_resends_subtract_time_once),
+        TEST(test_invalid_timeout_is_unchanged),
+        TEST(test_large_frames_are_unchanged),
+        TEST(test_out_of_memory_keeps_frame),
+        TEST(test_reply_deadline),
+        TEST(test_blocked_time_does_not_count_toward_timeout),
+        TEST(test_identifies_blocking_requests),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,6 @@
 /*
- * Replies as trees: what a node may say becomes a tree in however many pieces
- * it arrives, and what is no whole reply becomes nothing, whatever its bytes.
- * Then what is asked of a tree, and texts under the names of their nodes.
+ * Parsing node replies into trees. A complete reply parses however it is fragmented, and incomplete or malformed input
+ * yields NULL. Also covers the tree accessors and text replies labeled by node.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -31,7 +30,7 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-/* Parses the bytes as a link keeps them: in pieces of that size. */
+/* Parses the bytes after splitting them into chunks of size `piece`, as a backend connection might. */
 static redisReply *parse(const char *bytes, size_t len, size_t piece) {
     struct kw_outq queue = {0};
     for (size_t at = 0; at < len; at += piece) {
@@ -56,7 +55,7 @@ static redisReply *parse_text(const char *text) {
 
 #define LITERAL(text) (text), sizeof(text) - 1
 
-static void test_a_tree_in_pieces_of_any_size(void **state KW_UNUSED) {
+static void test_parses_fragmented_reply(void **state KW_UNUSED) {
     static const char bytes[] =
         "*5\r\n$4\r\na\0\r\n\r\n:-9223372036854775808\r\n*2\r\n+OK\r\n-ERR no\r\n$-1\r\n*-1\r\n";
     for (size_t piece = 1; piece <= sizeof(bytes); piece++) {
@@ -77,7 +76,7 @@ static void test_a_tree_in_pieces_of_any_size(void **state KW_UNUSED) {
     }
 }
 
-static void test_what_is_not_whole_is_nothing(void **state KW_UNUSED) {
+static void test_rejects_incomplete_reply(void **state KW_UNUSED) {
     static const char bytes[] = "*3\r\n$3\r\nabc\r\n:12\r\n*1\r\n+OK\r\n";
     for (size_t len = 0; len < sizeof(bytes) - 1; len++) {
         for (size_t piece = 1; piece <= 4; piece += 3) assert_null(parse(bytes, len, piece));
@@ -87,7 +86,7 @@ static void test_what_is_not_whole_is_nothing(void **state KW_UNUSED) {
     freeReplyObject(reply);
 }
 
-static void test_hostile_bytes_are_nothing(void **state KW_UNUSED) {
+static void test_rejects_malformed_reply(void **state KW_UNUSED) {
     static const struct {
         const char *bytes;
         size_t len;
@@ -115,15 +114,15 @@ static void test_hostile_bytes_are_nothing(void **state KW_UNUSED) {
     }
 }
 
-/* Arrays in arrays: a tree, or nothing where that is too deep; never the end of the process. */
-static void test_depth(void **state KW_UNUSED) {
+/* Deeply nested arrays either parse or yield NULL. They never crash the process. */
+static void test_deep_nesting_is_safe(void **state KW_UNUSED) {
     static const unsigned depths[] = {1, 7, 8, 9, 100, 5000};
     for (size_t i = 0; i < KW_ARRAY_LEN(depths); i++) {
         struct kw_str text = {0};
         for (unsigned k = 0; k < depths[i]; k++) kw_str_resp_array(&text, 1);
         kw_str_resp_int(&text, 7);
         redisReply *reply = parse(text.data, text.len, 4096);
-        if (depths[i] <= 7) assert_non_null(reply); /* more than Redis ever answers with */
+        if (depths[i] <= 7) assert_non_null(reply); /* deeper than any Redis reply */
         const redisReply *at = reply;
         unsigned depth = 0;
         while (at && kw_reply_len(at) == 1) {
@@ -136,19 +135,19 @@ static void test_depth(void **state KW_UNUSED) {
     }
 }
 
-static void test_asking_for_what_is_not_there(void **state KW_UNUSED) {
+static void test_accessors_check_index_and_type(void **state KW_UNUSED) {
     redisReply *reply = parse_text("*3\r\n:1\r\n$1\r\n2\r\n*0\r\n");
     assert_non_null(kw_reply_at(reply, 0, REDIS_REPLY_INTEGER));
     assert_null(kw_reply_at(reply, 0, REDIS_REPLY_STRING));
     assert_null(kw_reply_at(reply, 3, REDIS_REPLY_INTEGER));
     assert_null(kw_reply_at(reply, SIZE_MAX, REDIS_REPLY_INTEGER));
     assert_int_equal(kw_reply_len(reply->element[2]), 0);
-    assert_int_equal(kw_reply_len(reply->element[1]), 0); /* a string is no array */
+    assert_int_equal(kw_reply_len(reply->element[1]), 0); /* a string is not an array */
     assert_null(kw_reply_at(reply->element[1], 0, REDIS_REPLY_STRING));
     freeReplyObject(reply);
 }
 
-/* What the client gets where the nodes "a" and "b" said these. */
+/* Checks the client's reply, given the replies of nodes "a" and "b". */
 static void assert_texts(const char *a, const char *b, int resp, const char *want) {
     struct kw_str out = {0};
     redisReply *replies[] = {parse_text(a), parse_text(b)};
@@ -160,13 +159,13 @@ static void assert_texts(const char *a, const char *b, int resp, const char *wan
     for (size_t i = 0; i < 2; i++) freeReplyObject(replies[i]);
 }
 
-static void test_texts(void **state KW_UNUSED) {
+static void test_labels_differing_texts_by_node(void **state KW_UNUSED) {
     assert_texts("$4\r\nsame\r\n", "$4\r\nsame\r\n", 2, "$4\r\nsame\r\n");
     assert_texts("$4\r\nsame\r\n", "$4\r\nsame\r\n", 3, "=8\r\ntxt:same\r\n");
     assert_texts("$0\r\n\r\n", "$0\r\n\r\n", 2, "$0\r\n\r\n");
     assert_texts("$1\r\nx\r\n", "$1\r\ny\r\n", 2, "$21\r\n# Node a\nx\n# Node b\ny\r\n");
     assert_texts("$1\r\nx\r\n", "$2\r\nxx\r\n", 3, "=26\r\ntxt:# Node a\nx\n# Node b\nxx\r\n");
-    /* Any other shape is the caller's to report. */
+    /* The caller reports any other reply type. */
     assert_texts("$1\r\nx\r\n", ":1\r\n", 2, "");
     assert_texts("$-1\r\n", "$1\r\nx\r\n", 2, "");
 }
@@ -175,9 +174,9 @@ static void test_texts(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(test_a_tree_in_pieces_of_any_size), TEST(test_what_is_not_whole_is_nothing),
-        TEST(test_hostile_bytes_are_nothing),    TEST(test_depth),
-        TEST(test_asking_for_what_is_not_there), TEST(test_texts),
+        TEST(test_parses_fragmented_reply),        TEST(test_rejects_incomplete_reply),
+        TEST(test_rejects_malformed_reply),        TEST(test_deep_nesting_is_safe),
+        TEST(test_accessors_check_index_and_type), TEST(test_labels_differing_texts_by_node),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

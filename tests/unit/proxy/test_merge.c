@@ -1,8 +1,7 @@
 /*
- * One reply of many: parts are answered in any order, the last one merges, and
- * what the client gets is looked at in the session's output. No loop and no
- * socket: a worker of which only the pool is real. In the end nothing may be
- * left in the pool, and the session may hold no bytes.
+ * Merging the replies of a fan-out request. Parts complete in any order, the last one triggers the merge, and the test
+ * checks the pipeline's output. Uses a stub worker with a real buffer pool and no sockets. Every test also checks for
+ * leaked buffers.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -27,51 +26,51 @@ static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";
 
 enum { KEYS_MAX = 8 };
 
-struct stage {
+struct fixture {
     struct kw_worker *worker;
     struct kw_pipeline *pipeline;
     struct kw_request *parent;
 };
 
-static void stage_init(struct stage *stage, uint32_t parts, kw_merge_fn merge) {
-    stage->worker = kw_calloc(1, sizeof(*stage->worker));
-    stage->worker->pool = kw_pool_new();
-    stage->pipeline = kw_calloc(1, sizeof(*stage->pipeline));
-    stage->pipeline->worker = stage->worker;
-    stage->parent = kw_request_new(stage->worker);
-    stage->parent->group = kw_group_new(parts, KEYS_MAX);
-    stage->parent->group->merge = merge;
-    kw_request_enqueue(stage->pipeline, stage->parent);
+static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn merge) {
+    fixture->worker = kw_calloc(1, sizeof(*fixture->worker));
+    fixture->worker->pool = kw_pool_new();
+    fixture->pipeline = kw_calloc(1, sizeof(*fixture->pipeline));
+    fixture->pipeline->worker = fixture->worker;
+    fixture->parent = kw_request_new(fixture->worker);
+    fixture->parent->group = kw_group_new(parts, KEYS_MAX);
+    fixture->parent->group->merge = merge;
+    kw_request_enqueue(fixture->pipeline, fixture->parent);
     for (uint32_t i = 0; i < parts; i++) {
-        struct kw_request *part = kw_request_new(stage->worker);
-        part->pipeline = stage->pipeline;
-        part->parent = stage->parent;
+        struct kw_request *part = kw_request_new(fixture->worker);
+        part->pipeline = fixture->pipeline;
+        part->parent = fixture->parent;
         part->part_index = i;
-        stage->parent->group->parts[i] = part;
+        fixture->parent->group->parts[i] = part;
     }
 }
 
-static void stage_key_parts(struct stage *stage, const uint32_t *key_part, uint32_t count) {
-    struct kw_group *group = stage->parent->group;
+static void set_key_parts(struct fixture *fixture, const uint32_t *key_part, uint32_t count) {
+    struct kw_group *group = fixture->parent->group;
     group->key_count = count;
     assert_true(count <= KEYS_MAX);
     memcpy(group->key_part, key_part, count * sizeof(*key_part));
 }
 
-static void answer_bytes(struct stage *stage, uint32_t part, const char *reply, size_t len) {
-    struct kw_request *req = stage->parent->group->parts[part];
-    kw_request_reply_text(stage->worker, req, reply, len);
-    kw_request_complete(stage->worker, req);
+static void complete_part_bytes(struct fixture *fixture, uint32_t part, const char *reply, size_t len) {
+    struct kw_request *req = fixture->parent->group->parts[part];
+    kw_request_reply_text(fixture->worker, req, reply, len);
+    kw_request_complete(fixture->worker, req);
 }
 
-static void answer(struct stage *stage, uint32_t part, const char *reply) {
-    answer_bytes(stage, part, reply, strlen(reply));
+static void complete_part(struct fixture *fixture, uint32_t part, const char *reply) {
+    complete_part_bytes(fixture, part, reply, strlen(reply));
 }
 
-/* What the client gets, compared whole; then everything is taken down. */
-static void stage_expect(struct stage *stage, const char *want, size_t len) {
-    struct kw_worker *worker = stage->worker;
-    struct kw_pipeline *pipeline = stage->pipeline;
+/* Checks the client's entire output, then frees the fixture. */
+static void expect_output(struct fixture *fixture, const char *want, size_t len) {
+    struct kw_worker *worker = fixture->worker;
+    struct kw_pipeline *pipeline = fixture->pipeline;
     assert_null(pipeline->queue_head);
     assert_int_equal(pipeline->held_bytes, 0);
     assert_int_equal(pipeline->inflight, 0);
@@ -89,8 +88,8 @@ static void stage_expect(struct stage *stage, const char *want, size_t len) {
     kw_free(worker);
 }
 
-static void stage_expect_text(struct stage *stage, const char *want) {
-    stage_expect(stage, want, strlen(want));
+static void expect_text(struct fixture *fixture, const char *want) {
+    expect_output(fixture, want, strlen(want));
 }
 
 static kw_merge_fn merge_for(const char *name, enum kw_serve serve) {
@@ -103,23 +102,23 @@ static kw_merge_fn get_merge(void) {
     return merge_for("mget", KW_SERVE_SPLIT_GET);
 }
 
-/* ---- values ---- */
+/* ---- Values ---- */
 
-static void test_values_return_in_the_order_of_the_keys(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 3, get_merge());
-    stage_key_parts(&stage, (const uint32_t[]){1, 0, 1, 2, 0, 1}, 6);
-    answer(&stage, 2, "*1\r\n$1\r\nf\r\n");
-    answer(&stage, 1, "*3\r\n$1\r\na\r\n$-1\r\n$0\r\n\r\n");
-    assert_int_equal(stage.pipeline->out.bytes, 0); /* not before the last */
-    answer(&stage, 0, "*2\r\n$3\r\nb\r\n\r\n_\r\n");
-    stage_expect_text(&stage, "*6\r\n$1\r\na\r\n$3\r\nb\r\n\r\n$-1\r\n$1\r\nf\r\n_\r\n$0\r\n\r\n");
+static void test_values_are_in_key_order(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 3, get_merge());
+    set_key_parts(&fixture, (const uint32_t[]){1, 0, 1, 2, 0, 1}, 6);
+    complete_part(&fixture, 2, "*1\r\n$1\r\nf\r\n");
+    complete_part(&fixture, 1, "*3\r\n$1\r\na\r\n$-1\r\n$0\r\n\r\n");
+    assert_int_equal(fixture.pipeline->out.bytes, 0); /* no output until the last part */
+    complete_part(&fixture, 0, "*2\r\n$3\r\nb\r\n\r\n_\r\n");
+    expect_text(&fixture, "*6\r\n$1\r\na\r\n$3\r\nb\r\n\r\n$-1\r\n$1\r\nf\r\n_\r\n$0\r\n\r\n");
 }
 
-/* A part's reply as the link leaves it: large values by reference, cut where the reads ended. */
-static void answer_in_pieces(struct stage *stage, uint32_t part, const struct kw_str *reply, size_t piece) {
-    struct kw_request *req = stage->parent->group->parts[part];
-    struct kw_pool *pool = stage->worker->pool;
+/* Completes a part as a backend connection would, with references to chunks of size `piece`. */
+static void complete_part_chunked(struct fixture *fixture, uint32_t part, const struct kw_str *reply, size_t piece) {
+    struct kw_request *req = fixture->parent->group->parts[part];
+    struct kw_pool *pool = fixture->worker->pool;
     for (size_t at = 0; at < reply->len; at += piece) {
         size_t len = reply->len - at < piece ? reply->len - at : piece;
         struct kw_chunk *chunk = kw_chunk_new_try(pool, len);
@@ -130,8 +129,8 @@ static void answer_in_pieces(struct stage *stage, uint32_t part, const struct kw
         kw_chunk_unref(chunk);
     }
     req->reply_type = reply->data[0];
-    stage->pipeline->held_bytes += reply->len;
-    kw_request_complete(stage->worker, req);
+    fixture->pipeline->held_bytes += reply->len;
+    kw_request_complete(fixture->worker, req);
 }
 
 static void append_value(struct kw_str *text, size_t len, char fill) {
@@ -147,10 +146,10 @@ static void test_large_values_keep_their_order(void **state KW_UNUSED) {
     static const uint32_t key_part[] = {0, 1, 1, 0, 2, 0, 2, 1};
     static const size_t pieces[] = {1, 7, 4096, 65536, 1 << 20};
     for (size_t p = 0; p < KW_ARRAY_LEN(pieces); p++) {
-        struct stage stage;
+        struct fixture fixture;
         struct kw_str replies[3] = {{0}}, want = {0};
-        stage_init(&stage, 3, get_merge());
-        stage_key_parts(&stage, key_part, KW_ARRAY_LEN(key_part));
+        fixture_init(&fixture, 3, get_merge());
+        set_key_parts(&fixture, key_part, KW_ARRAY_LEN(key_part));
         for (uint32_t i = 0; i < 3; i++) {
             size_t count = 0;
             for (size_t k = 0; k < KW_ARRAY_LEN(key_part); k++) count += key_part[k] == i;
@@ -161,155 +160,154 @@ static void test_large_values_keep_their_order(void **state KW_UNUSED) {
             append_value(&replies[key_part[k]], sizes[k], (char)('a' + (char)k));
             append_value(&want, sizes[k], (char)('a' + (char)k));
         }
-        /* One byte a piece is for the small part only: the others would take all day. */
+        /* Only part 1 uses tiny chunks, to keep the test fast. */
         for (uint32_t i = 0; i < 3; i++) {
-            answer_in_pieces(&stage, i, &replies[i], pieces[p] < 4096 && i != 1 ? 4096 : pieces[p]);
+            complete_part_chunked(&fixture, i, &replies[i], pieces[p] < 4096 && i != 1 ? 4096 : pieces[p]);
             kw_str_deinit(&replies[i]);
         }
-        stage_expect(&stage, want.data, want.len);
+        expect_output(&fixture, want.data, want.len);
         kw_str_deinit(&want);
     }
 }
 
-static void test_values_of_an_odd_shape_are_an_error(void **state KW_UNUSED) {
-    static const char *const odd[] = {"+OK\r\n",           ":1\r\n", "*-1\r\n",           "$1\r\nx\r\n",
-                                      "*1\r\n$1\r\na\r\n", "*0\r\n", "%1\r\n+a\r\n+b\r\n"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(odd); i++) {
+static void test_unexpected_reply_type_is_an_error(void **state KW_UNUSED) {
+    static const char *const malformed[] = {"+OK\r\n",           ":1\r\n", "*-1\r\n",           "$1\r\nx\r\n",
+                                            "*1\r\n$1\r\na\r\n", "*0\r\n", "%1\r\n+a\r\n+b\r\n"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(malformed); i++) {
         for (uint32_t at = 0; at < 2; at++) {
-            struct stage stage;
-            stage_init(&stage, 2, get_merge());
-            stage_key_parts(&stage, (const uint32_t[]){0, 1, 0, 1}, 4);
-            answer(&stage, 1 - at, "*2\r\n$1\r\nx\r\n$1\r\ny\r\n");
-            answer(&stage, at, odd[i]);
-            stage_expect_text(&stage, unexpected);
+            struct fixture fixture;
+            fixture_init(&fixture, 2, get_merge());
+            set_key_parts(&fixture, (const uint32_t[]){0, 1, 0, 1}, 4);
+            complete_part(&fixture, 1 - at, "*2\r\n$1\r\nx\r\n$1\r\ny\r\n");
+            complete_part(&fixture, at, malformed[i]);
+            expect_text(&fixture, unexpected);
         }
     }
 }
 
-/* Headers that stand where values are moved from cannot fail; copies can: the reply is an error then, not a part. */
-static void test_values_without_memory_are_an_error(void **state KW_UNUSED) {
-    struct stage stage;
+/* If a copy fails to allocate, the client gets an error instead of a partial reply. */
+static void test_out_of_memory_is_an_error(void **state KW_UNUSED) {
+    struct fixture fixture;
     struct kw_str big = {0};
-    stage_init(&stage, 2, get_merge());
-    stage_key_parts(&stage, (const uint32_t[]){0, 1}, 2);
+    fixture_init(&fixture, 2, get_merge());
+    set_key_parts(&fixture, (const uint32_t[]){0, 1}, 2);
     kw_str_resp_array(&big, 1);
     append_value(&big, 60000, 'v');
-    answer_in_pieces(&stage, 0, &big, 10000);
-    struct kw_request *last = stage.parent->group->parts[1];
-    kw_request_reply_text(stage.worker, last, "*1\r\n$1\r\nx\r\n", 11);
+    complete_part_chunked(&fixture, 0, &big, 10000);
+    struct kw_request *last = fixture.parent->group->parts[1];
+    kw_request_reply_text(fixture.worker, last, "*1\r\n$1\r\nx\r\n", 11);
     struct kw_chunk *drain[64];
     size_t drained = 0;
-    /* Chunks that are free are taken out, so that the merge must ask the heap: its header first, then a copy. */
-    while (drained < KW_ARRAY_LEN(drain)) drain[drained++] = kw_chunk_new_try(stage.worker->pool, 16384);
+    /* Drain the pool's free chunks so that the merge must allocate, first for its header and then for a copy. */
+    while (drained < KW_ARRAY_LEN(drain)) drain[drained++] = kw_chunk_new_try(fixture.worker->pool, 16384);
     kw_alloc_fail_nth(4);
-    kw_request_complete(stage.worker, last);
+    kw_request_complete(fixture.worker, last);
     kw_alloc_fail_nth(0);
     while (drained > 0) kw_chunk_unref(drain[--drained]);
     char head[64] = "";
-    kw_outq_peek(&stage.pipeline->out, head, sizeof(head) - 1);
+    kw_outq_peek(&fixture.pipeline->out, head, sizeof(head) - 1);
     assert_memory_equal(head, "-ERR out of memory\r\n", 20);
-    stage_expect_text(&stage, "-ERR out of memory\r\n");
+    expect_text(&fixture, "-ERR out of memory\r\n");
     kw_str_deinit(&big);
 }
 
-/* ---- numbers and agreement ---- */
+/* ---- Counts and statuses ---- */
 
 static void test_sums(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 3, merge_for("del", KW_SERVE_SPLIT_SUM));
-    answer(&stage, 0, ":0\r\n");
-    answer(&stage, 2, ":4294967296\r\n");
-    answer(&stage, 1, ":5\r\n");
-    stage_expect_text(&stage, ":4294967301\r\n");
+    struct fixture fixture;
+    fixture_init(&fixture, 3, merge_for("del", KW_SERVE_SPLIT_SUM));
+    complete_part(&fixture, 0, ":0\r\n");
+    complete_part(&fixture, 2, ":4294967296\r\n");
+    complete_part(&fixture, 1, ":5\r\n");
+    expect_text(&fixture, ":4294967301\r\n");
 
-    static const char *const odd[] = {"+OK\r\n", "*1\r\n:1\r\n", "$1\r\n1\r\n", ":-1\r\n"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(odd); i++) {
-        stage_init(&stage, 2, merge_for("dbsize", KW_SERVE_SHARDS));
-        answer(&stage, 0, ":1\r\n");
-        answer(&stage, 1, odd[i]);
-        stage_expect_text(&stage, unexpected);
+    static const char *const malformed[] = {"+OK\r\n", "*1\r\n:1\r\n", "$1\r\n1\r\n", ":-1\r\n"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(malformed); i++) {
+        fixture_init(&fixture, 2, merge_for("dbsize", KW_SERVE_SHARDS));
+        complete_part(&fixture, 0, ":1\r\n");
+        complete_part(&fixture, 1, malformed[i]);
+        expect_text(&fixture, unexpected);
     }
 }
 
 static void test_all_ok_is_ok(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 3, merge_for("mset", KW_SERVE_SPLIT_SET));
-    for (uint32_t i = 0; i < 3; i++) answer(&stage, i, "+OK\r\n");
-    stage_expect_text(&stage, "+OK\r\n");
-    stage_init(&stage, 2, merge_for("flushall", KW_SERVE_SHARDS));
-    for (uint32_t i = 0; i < 2; i++) answer(&stage, i, "+OK\r\n");
-    stage_expect_text(&stage, "+OK\r\n");
+    struct fixture fixture;
+    fixture_init(&fixture, 3, merge_for("mset", KW_SERVE_SPLIT_SET));
+    for (uint32_t i = 0; i < 3; i++) complete_part(&fixture, i, "+OK\r\n");
+    expect_text(&fixture, "+OK\r\n");
+    fixture_init(&fixture, 2, merge_for("flushall", KW_SERVE_SHARDS));
+    for (uint32_t i = 0; i < 2; i++) complete_part(&fixture, i, "+OK\r\n");
+    expect_text(&fixture, "+OK\r\n");
 }
 
-static void test_arrays_one_behind_the_other(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 3, merge_for("keys", KW_SERVE_SHARDS));
-    answer(&stage, 2, "*1\r\n$1\r\nc\r\n");
-    answer(&stage, 0, "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
-    answer(&stage, 1, "*0\r\n");
-    stage_expect_text(&stage, "*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n");
-    stage_init(&stage, 2, merge_for("keys", KW_SERVE_SHARDS));
-    answer(&stage, 0, "*0\r\n");
-    answer(&stage, 1, "$-1\r\n");
-    stage_expect_text(&stage, unexpected);
+static void test_concatenates_arrays(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 3, merge_for("keys", KW_SERVE_SHARDS));
+    complete_part(&fixture, 2, "*1\r\n$1\r\nc\r\n");
+    complete_part(&fixture, 0, "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
+    complete_part(&fixture, 1, "*0\r\n");
+    expect_text(&fixture, "*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n");
+    fixture_init(&fixture, 2, merge_for("keys", KW_SERVE_SHARDS));
+    complete_part(&fixture, 0, "*0\r\n");
+    complete_part(&fixture, 1, "$-1\r\n");
+    expect_text(&fixture, unexpected);
 }
 
-static void test_the_last_save_is_the_one_longest_ago(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 3, merge_for("lastsave", KW_SERVE_SHARDS));
-    answer(&stage, 0, ":1700000020\r\n");
-    answer(&stage, 2, ":1700000030\r\n");
-    answer(&stage, 1, ":1700000010\r\n");
-    stage_expect_text(&stage, ":1700000010\r\n");
-    stage_init(&stage, 2, merge_for("lastsave", KW_SERVE_SHARDS));
-    answer(&stage, 0, ":5\r\n");
-    answer(&stage, 1, "+OK\r\n");
-    stage_expect_text(&stage, unexpected);
+static void test_lastsave_returns_oldest(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 3, merge_for("lastsave", KW_SERVE_SHARDS));
+    complete_part(&fixture, 0, ":1700000020\r\n");
+    complete_part(&fixture, 2, ":1700000030\r\n");
+    complete_part(&fixture, 1, ":1700000010\r\n");
+    expect_text(&fixture, ":1700000010\r\n");
+    fixture_init(&fixture, 2, merge_for("lastsave", KW_SERVE_SHARDS));
+    complete_part(&fixture, 0, ":5\r\n");
+    complete_part(&fixture, 1, "+OK\r\n");
+    expect_text(&fixture, unexpected);
 }
 
-static void test_events_that_were_reset_are_counted(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 2, merge_for("latency|reset", KW_SERVE_SHARDS));
-    answer(&stage, 0, ":2\r\n");
-    answer(&stage, 1, ":1\r\n");
-    stage_expect_text(&stage, ":3\r\n");
+static void test_latency_reset_sums_counts(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 2, merge_for("latency|reset", KW_SERVE_SHARDS));
+    complete_part(&fixture, 0, ":2\r\n");
+    complete_part(&fixture, 1, ":1\r\n");
+    expect_text(&fixture, ":3\r\n");
 }
 
-/* ---- failures ---- */
+/* ---- Failures ---- */
 
-static void test_a_failed_part_is_the_reply(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 3, get_merge());
-    stage_key_parts(&stage, (const uint32_t[]){0, 1, 2}, 3);
-    answer(&stage, 0, "*1\r\n$1\r\nx\r\n");
-    answer(&stage, 2, "-WRONGTYPE later in order, earlier in time\r\n");
-    answer(&stage, 1, "-LOADING first in order\r\n");
-    stage_expect_text(&stage, "-LOADING first in order\r\n");
+static void test_first_failed_part_is_the_reply(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 3, get_merge());
+    set_key_parts(&fixture, (const uint32_t[]){0, 1, 2}, 3);
+    complete_part(&fixture, 0, "*1\r\n$1\r\nx\r\n");
+    complete_part(&fixture, 2, "-WRONGTYPE later in order, earlier in time\r\n");
+    complete_part(&fixture, 1, "-LOADING first in order\r\n");
+    expect_text(&fixture, "-LOADING first in order\r\n");
 }
 
-static void test_doubt_is_told_before_any_refusal(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 4, merge_for("mset", KW_SERVE_SPLIT_SET));
-    answer(&stage, 0, "-OOM not written\r\n");
-    answer(&stage, 1, "-INDOUBTFUL is another word\r\n");
-    answer(&stage, 2, "-INDOUBT may have run\r\n");
-    answer(&stage, 3, "+OK\r\n");
-    stage_expect_text(&stage, "-INDOUBT may have run\r\n");
+static void test_indoubt_takes_precedence(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 4, merge_for("mset", KW_SERVE_SPLIT_SET));
+    complete_part(&fixture, 0, "-OOM not written\r\n");
+    complete_part(&fixture, 1, "-INDOUBTFUL is another word\r\n");
+    complete_part(&fixture, 2, "-INDOUBT may have run\r\n");
+    complete_part(&fixture, 3, "+OK\r\n");
+    expect_text(&fixture, "-INDOUBT may have run\r\n");
 }
 
-/* Some keys are written: whoever reads "did not run" would do it all again. */
-static void test_a_write_that_ran_in_part_is_in_doubt(void **state KW_UNUSED) {
-    struct stage stage;
+/* Some keys were written, so "did not run" would make the client retry unsafely. */
+static void test_partial_write_is_in_doubt(void **state KW_UNUSED) {
+    struct fixture fixture;
     for (int all_failed = 0; all_failed < 2; all_failed++) {
-        stage_init(&stage, 2, merge_for("mset", KW_SERVE_SPLIT_SET));
-        stage.parent->cmd = kw_command_lookup("mset", 4);
-        stage.parent->flags |= KW_REQF_LOCAL; /* not counted: there are no statistics here */
-        answer(&stage, 0, all_failed ? "-CLUSTERDOWN that neither\r\n" : "+OK\r\n");
-        answer(&stage, 1, "-CLUSTERDOWN No node. The command did not run.\r\n");
-        stage_expect_text(&stage, all_failed
-                                      ? "-CLUSTERDOWN that neither\r\n"
-                                      : "-INDOUBT The command ran on only some shards. Another shard failed with: "
-                                        "CLUSTERDOWN No node.\r\n");
+        fixture_init(&fixture, 2, merge_for("mset", KW_SERVE_SPLIT_SET));
+        fixture.parent->cmd = kw_command_lookup("mset", 4);
+        fixture.parent->flags |= KW_REQF_LOCAL; /* skip statistics, which the stub worker lacks */
+        complete_part(&fixture, 0, all_failed ? "-CLUSTERDOWN that neither\r\n" : "+OK\r\n");
+        complete_part(&fixture, 1, "-CLUSTERDOWN No node. The command did not run.\r\n");
+        expect_text(&fixture, all_failed ? "-CLUSTERDOWN that neither\r\n"
+                                         : "-INDOUBT The command ran on only some shards. Another shard failed with: "
+                                           "CLUSTERDOWN No node.\r\n");
     }
 }
 
@@ -327,51 +325,51 @@ static void count_free(void *context) {
     frees += *(unsigned *)context;
 }
 
-static void test_a_tolerant_merge_sees_the_failures_and_its_context_is_freed_once(void **state KW_UNUSED) {
-    struct stage stage;
+static void test_tolerant_merge_sees_failures(void **state KW_UNUSED) {
+    struct fixture fixture;
     unsigned one = 1;
     merges = frees = 0;
-    stage_init(&stage, 2, count_merge);
-    stage.parent->group->tolerant = true;
-    stage.parent->group->context = &one;
-    stage.parent->group->free_context = count_free;
-    answer(&stage, 0, "+OK\r\n");
+    fixture_init(&fixture, 2, count_merge);
+    fixture.parent->group->tolerant = true;
+    fixture.parent->group->context = &one;
+    fixture.parent->group->free_context = count_free;
+    complete_part(&fixture, 0, "+OK\r\n");
     assert_int_equal(merges, 0);
-    answer(&stage, 1, "-ERR no\r\n");
+    complete_part(&fixture, 1, "-ERR no\r\n");
     assert_int_equal(merges, 1);
     assert_int_equal(frees, 1);
-    stage_expect_text(&stage, "+merged\r\n");
+    expect_text(&fixture, "+merged\r\n");
 }
 
-static void test_a_parent_whose_client_left_is_freed_without_a_word(void **state KW_UNUSED) {
-    struct stage stage;
-    stage_init(&stage, 2, merge_for("del", KW_SERVE_SPLIT_SUM));
-    answer(&stage, 0, ":1\r\n");
-    stage.pipeline->queue_head = stage.pipeline->queue_tail = NULL;
-    stage.pipeline->inflight = 0;
-    stage.pipeline->held_bytes = 0;
-    stage.parent->pipeline = NULL;
-    stage.parent->group->parts[1]->pipeline = NULL;
-    answer(&stage, 1, ":1\r\n");
-    stage_expect_text(&stage, "");
+static void test_frees_parent_after_client_disconnects(void **state KW_UNUSED) {
+    struct fixture fixture;
+    fixture_init(&fixture, 2, merge_for("del", KW_SERVE_SPLIT_SUM));
+    complete_part(&fixture, 0, ":1\r\n");
+    fixture.pipeline->queue_head = fixture.pipeline->queue_tail = NULL;
+    fixture.pipeline->inflight = 0;
+    fixture.pipeline->held_bytes = 0;
+    fixture.parent->pipeline = NULL;
+    fixture.parent->group->parts[1]->pipeline = NULL;
+    complete_part(&fixture, 1, ":1\r\n");
+    expect_text(&fixture, "");
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_values_return_in_the_order_of_the_keys),
+        cmocka_unit_test(test_values_are_in_key_order),
         cmocka_unit_test(test_large_values_keep_their_order),
-        cmocka_unit_test(test_values_of_an_odd_shape_are_an_error),
-        cmocka_unit_test(test_values_without_memory_are_an_error),
+        cmocka_unit_test(test_unexpected_reply_type_is_an_error),
+        cmocka_unit_test(test_out_of_memory_is_an_error),
         cmocka_unit_test(test_sums),
         cmocka_unit_test(test_all_ok_is_ok),
-        cmocka_unit_test(test_arrays_one_behind_the_other),
-        cmocka_unit_test(test_the_last_save_is_the_one_longest_ago),
-        cmocka_unit_test(test_events_that_were_reset_are_counted),
-        cmocka_unit_test(test_a_failed_part_is_the_reply),
-        cmocka_unit_test(test_doubt_is_told_before_any_refusal),
-        cmocka_unit_test(test_a_write_that_ran_in_part_is_in_doubt),
-        cmocka_unit_test(test_a_tolerant_merge_sees_the_failures_and_its_context_is_freed_once),
-        cmocka_unit_test(test_a_parent_whose_client_left_is_freed_without_a_word),
+        cmocka_unit_test(test_concatenates_arrays),
+        cmocka_unit_test(test_lastsave_returns_oldest),
+        cmocka_unit_test(test_latency_reset_sums_counts),
+        cmocka_unit_test(test_first_failed_part_is_the_reply),
+        cmocka_unit_test(test_indoubt_takes_precedence),
+        cmocka_unit_test(test_partial_write_is_in_doubt),
+        cmocka_unit_test(test_tolerant_merge_sees_failures),
+        cmocka_unit_test(test_frees_parent_after_client_disconnects),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,6 @@
 /*
- * The line that MONITOR shows of a command: how bytes are quoted, what is
- * secret, what has not arrived yet, and which commands are not shown. The time
- * and the address in front are the clock's and the socket's: only their form.
+ * MONITOR line formatting: quoting, redaction, incomplete arguments and hidden commands. The timestamp and address
+ * prefix is checked only for its format.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +22,7 @@
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 
-enum { ARGS = 16 };
+enum { ARGS_MAX = 16 };
 
 static struct kw_worker *worker;
 static struct kw_session *session;
@@ -33,7 +32,7 @@ static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
     worker->pool = kw_pool_new();
     worker->alert = &alert;
-    atomic_store(&alert.word, KW_ALERT_MONITOR);
+    atomic_store(&alert.flags, KW_ALERT_MONITOR);
     session = kw_calloc(1, sizeof(*session));
     session->worker = worker;
     session->stream.tcp.type = UV_TCP;
@@ -48,13 +47,13 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-/* The line less its head, whose form is looked at; "" when nothing is shown. */
+/* Formats a line, validates its prefix and appends the rest to `out`. Appends nothing for a hidden command. */
 static void print(const char *name, const struct kw_arg *argv, const struct kw_request_parse *parse,
                   const struct kw_big *bigs, struct kw_str *out) {
     struct kw_str line = {0};
     const struct kw_command *cmd = kw_command_by_full_name(name, strlen(name));
     assert_non_null(cmd);
-    kw_monitor_line(session, cmd, argv, parse, bigs, &line);
+    kw_monitor_format_line(session, cmd, argv, parse, bigs, &line);
     if (line.len) {
         unsigned long long seconds;
         unsigned micros;
@@ -67,7 +66,7 @@ static void print(const char *name, const struct kw_arg *argv, const struct kw_r
 }
 
 static void assert_printed(const char *name, const struct kw_arg *argv, uint32_t argc, const char *want) {
-    struct kw_request_arg args[ARGS] = {0};
+    struct kw_request_arg args[ARGS_MAX] = {0};
     struct kw_request_parse parse = {.args = args, .argc = argc, .argc_seen = argc};
     struct kw_str got = {0};
     print(name, argv, &parse, NULL, &got);
@@ -75,23 +74,23 @@ static void assert_printed(const char *name, const struct kw_arg *argv, uint32_t
     kw_str_deinit(&got);
 }
 
-/* Arguments that are C strings, up to a NULL. */
-static void assert_words(const char *name, const char *const *words, const char *want) {
-    struct kw_arg argv[ARGS];
+/* Like assert_printed(), for a NULL-terminated array of C strings. */
+static void assert_line(const char *name, const char *const *strings, const char *want) {
+    struct kw_arg argv[ARGS_MAX];
     uint32_t argc = 0;
-    for (; words[argc]; argc++) argv[argc] = (struct kw_arg){words[argc], strlen(words[argc])};
+    for (; strings[argc]; argc++) argv[argc] = (struct kw_arg){strings[argc], strlen(strings[argc])};
     assert_printed(name, argv, argc, want);
 }
 
-#define WORDS(...) ((const char *const[]){__VA_ARGS__, NULL})
+#define ARGV(...) ((const char *const[]){__VA_ARGS__, NULL})
 
-static void test_words(void **state KW_UNUSED) {
-    assert_words("get", WORDS("GET", "key"), " \"GET\" \"key\"\r\n");
-    assert_words("set", WORDS("set", "", "a b"), " \"set\" \"\" \"a b\"\r\n");
+static void test_quotes_arguments(void **state KW_UNUSED) {
+    assert_line("get", ARGV("GET", "key"), " \"GET\" \"key\"\r\n");
+    assert_line("set", ARGV("set", "", "a b"), " \"set\" \"\" \"a b\"\r\n");
 }
 
-/* Redis's own escapes; every other byte that does not print is \xHH. A line stays one line. */
-static void test_bytes(void **state KW_UNUSED) {
+/* Uses Redis's escapes, and \xHH for other unprintable bytes, so that the output is always one line. */
+static void test_escapes_bytes(void **state KW_UNUSED) {
     struct kw_arg argv[] = {{"GET", 3}, {"\\\"\n\r\t\a\b\0\x1b\x7f\xff~ ", 13}};
     assert_printed("get", argv, 2, " \"GET\" \"\\\\\\\"\\n\\r\\t\\a\\b\\x00\\x1b\\x7f\\xff~ \"\r\n");
     for (int c = 0; c < 256; c++) {
@@ -107,28 +106,28 @@ static void test_bytes(void **state KW_UNUSED) {
     }
 }
 
-static void test_secrets(void **state KW_UNUSED) {
-#define GONE " \"(redacted)\""
-    assert_words("auth", WORDS("AUTH", "pw"), " \"AUTH\"" GONE "\r\n");
-    assert_words("auth", WORDS("AUTH", "user", "pw"), " \"AUTH\"" GONE GONE "\r\n");
-    assert_words("hello", WORDS("HELLO", "3", "auth", "user", "pw", "SETNAME", "me"),
-                 " \"HELLO\" \"3\" \"auth\"" GONE GONE " \"SETNAME\" \"me\"\r\n");
-    assert_words("hello", WORDS("HELLO", "3"), " \"HELLO\" \"3\"\r\n");
-    assert_words("migrate", WORDS("MIGRATE", "h", "1", "k", "0", "9", "AUTH", "pw", "KEYS", "k"),
-                 " \"MIGRATE\" \"h\" \"1\" \"k\" \"0\" \"9\" \"AUTH\"" GONE " \"KEYS\" \"k\"\r\n");
-    assert_words("migrate", WORDS("MIGRATE", "h", "1", "k", "0", "9", "AUTH2", "user", "pw", "KEYS", "k"),
-                 " \"MIGRATE\" \"h\" \"1\" \"k\" \"0\" \"9\" \"AUTH2\"" GONE GONE " \"KEYS\" \"k\"\r\n");
-    assert_words("get", WORDS("GET", "auth", "pw"), " \"GET\" \"auth\" \"pw\"\r\n");
-#undef GONE
+static void test_redacts_secrets(void **state KW_UNUSED) {
+#define REDACTED " \"(redacted)\""
+    assert_line("auth", ARGV("AUTH", "pw"), " \"AUTH\"" REDACTED "\r\n");
+    assert_line("auth", ARGV("AUTH", "user", "pw"), " \"AUTH\"" REDACTED REDACTED "\r\n");
+    assert_line("hello", ARGV("HELLO", "3", "auth", "user", "pw", "SETNAME", "me"),
+                " \"HELLO\" \"3\" \"auth\"" REDACTED REDACTED " \"SETNAME\" \"me\"\r\n");
+    assert_line("hello", ARGV("HELLO", "3"), " \"HELLO\" \"3\"\r\n");
+    assert_line("migrate", ARGV("MIGRATE", "h", "1", "k", "0", "9", "AUTH", "pw", "KEYS", "k"),
+                " \"MIGRATE\" \"h\" \"1\" \"k\" \"0\" \"9\" \"AUTH\"" REDACTED " \"KEYS\" \"k\"\r\n");
+    assert_line("migrate", ARGV("MIGRATE", "h", "1", "k", "0", "9", "AUTH2", "user", "pw", "KEYS", "k"),
+                " \"MIGRATE\" \"h\" \"1\" \"k\" \"0\" \"9\" \"AUTH2\"" REDACTED REDACTED " \"KEYS\" \"k\"\r\n");
+    assert_line("get", ARGV("GET", "auth", "pw"), " \"GET\" \"auth\" \"pw\"\r\n");
+#undef REDACTED
 }
 
-static void test_who_is_not_shown(void **state KW_UNUSED) {
-    assert_words("config|set", WORDS("CONFIG", "SET", "requirepass", "pw"), ""); /* admin commands are not */
-    atomic_store(&alert.word, KW_ALERT_PAUSE);
-    assert_words("get", WORDS("GET", "key"), ""); /* nobody looks */
+static void test_hidden_commands(void **state KW_UNUSED) {
+    assert_line("config|set", ARGV("CONFIG", "SET", "requirepass", "pw"), ""); /* admin commands are hidden */
+    atomic_store(&alert.flags, KW_ALERT_PAUSE);
+    assert_line("get", ARGV("GET", "key"), ""); /* no monitors */
 }
 
-/* A value that is received in pieces of its own, and one that flows through: only its size is known. */
+/* Covers a value stored in separate chunks, and a streamed one of which only the size is known. */
 static void test_large_values(void **state KW_UNUSED) {
     struct kw_arg argv[] = {{"SET", 3}, {"key", 3}, {NULL, 5}};
     struct kw_request_arg args[3] = {{.len = 3}, {.len = 3}, {.len = 5, .big = true}};
@@ -150,8 +149,8 @@ static void test_large_values(void **state KW_UNUSED) {
     kw_outq_clear(&big.data, worker->pool);
 }
 
-/* A password that is large is as secret as any. */
-static void test_a_large_secret(void **state KW_UNUSED) {
+/* Large passwords are redacted too. */
+static void test_redacts_large_secret(void **state KW_UNUSED) {
     struct kw_arg argv[] = {{"AUTH", 4}, {NULL, 70000}};
     struct kw_request_arg args[2] = {{.len = 4}, {.len = 70000, .big = true}};
     struct kw_request_parse parse = {.args = args, .argc = 2, .argc_seen = 2};
@@ -161,17 +160,17 @@ static void test_a_large_secret(void **state KW_UNUSED) {
     kw_str_deinit(&got);
 }
 
-static void test_a_monitor_does_not_use_the_keyspace(void **state KW_UNUSED) {
+static void test_monitor_cannot_access_keys(void **state KW_UNUSED) {
     static const struct {
         const char *name;
-        bool refused;
+        bool rejected;
     } rows[] = {{"get", true}, {"set", true}, {"publish", true}, {"ping", false}, {"info", false}, {"quit", false}};
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         const struct kw_command *cmd = kw_command_by_full_name(rows[i].name, strlen(rows[i].name));
         session->monitor = false;
-        assert_false(kw_monitor_refuses(session, cmd));
+        assert_false(kw_monitor_rejects(session, cmd));
         session->monitor = true;
-        assert_int_equal(kw_monitor_refuses(session, cmd), rows[i].refused);
+        assert_int_equal(kw_monitor_rejects(session, cmd), rows[i].rejected);
     }
 }
 
@@ -179,13 +178,13 @@ static void test_a_monitor_does_not_use_the_keyspace(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(test_words),
-        TEST(test_bytes),
-        TEST(test_secrets),
-        TEST(test_who_is_not_shown),
+        TEST(test_quotes_arguments),
+        TEST(test_escapes_bytes),
+        TEST(test_redacts_secrets),
+        TEST(test_hidden_commands),
         TEST(test_large_values),
-        TEST(test_a_large_secret),
-        TEST(test_a_monitor_does_not_use_the_keyspace),
+        TEST(test_redacts_large_secret),
+        TEST(test_monitor_cannot_access_keys),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

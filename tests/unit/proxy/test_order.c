@@ -1,7 +1,6 @@
 /*
- * Order per client and slot, judged on hand-made sessions: who may be sent, on
- * which link, who waits, and who was overtaken. And the table of a request's
- * states, whose forbidden moves end the process.
+ * Per-client, per-slot request ordering, on hand-built pipelines: which requests may be sent and on which link, which
+ * must wait, and which were overtaken. Also checks that invalid request state transitions abort.
  */
 #include <setjmp.h>
 #include <signal.h>
@@ -56,15 +55,15 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-/* Appends a request to pipeline->active, in flight on a link or (NULL) parked. */
+/* Appends an active request that is in flight on `link`, or parked if `link` is NULL. */
 static struct kw_request *add(int slot, struct kw_link *link, unsigned flags) {
     struct kw_request *req = kw_request_new(worker);
     req->pipeline = pipeline;
     req->slot = (int16_t)slot;
     req->flags = (uint16_t)flags;
     req->link = link;
-    kw_request_move(req, KW_REQ_PARKED);
-    if (link) kw_request_move(req, KW_REQ_INFLIGHT);
+    kw_request_set_state(req, KW_REQ_PARKED);
+    if (link) kw_request_set_state(req, KW_REQ_INFLIGHT);
     req->active_prev = pipeline->active_tail;
     if (pipeline->active_tail) {
         pipeline->active_tail->active_next = req;
@@ -75,9 +74,9 @@ static struct kw_request *add(int slot, struct kw_link *link, unsigned flags) {
     return req;
 }
 
-/* A pass as dispatch makes it; returns how many parked ones may go, the last one's link in *prefer. */
+/* Runs a dispatch pass. Returns how many parked requests may be sent, and the last one's link in *prefer. */
 static unsigned pass(struct kw_link **prefer) {
-    unsigned may = 0;
+    unsigned sendable = 0;
     kw_order_mark_later(pipeline);
     kw_order_begin(worker);
     for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
@@ -85,44 +84,44 @@ static unsigned pass(struct kw_link **prefer) {
         if (req->state == KW_REQ_INFLIGHT) {
             kw_order_note_inflight(worker, req);
         } else if (kw_order_may_send(worker, req, &link)) {
-            may++;
+            sendable++;
             *prefer = link;
-            kw_order_note_waiting(worker, req); /* it stays: the strictest continuation */
+            kw_order_note_waiting(worker, req); /* stays parked, which is the strictest case */
         } else {
             kw_order_note_waiting(worker, req);
         }
     }
-    return may;
+    return sendable;
 }
 
-static void assert_pass(unsigned may, struct kw_link *prefer) {
+static void assert_pass(unsigned sendable, struct kw_link *prefer) {
     struct kw_link *got = NULL;
-    assert_int_equal(pass(&got), may);
+    assert_int_equal(pass(&got), sendable);
     assert_ptr_equal(got, prefer);
 }
 
-static void test_nothing_before_it(void **state KW_UNUSED) {
+static void test_first_request_is_sent(void **state KW_UNUSED) {
     add(5, NULL, 0);
     assert_pass(1, NULL);
 }
 
-static void test_behind_one_in_flight_it_takes_the_same_link(void **state KW_UNUSED) {
+static void test_reuses_link_of_earlier_request(void **state KW_UNUSED) {
     add(5, links[1], 0);
     add(5, NULL, 0);
     assert_pass(1, links[1]);
 }
 
-static void test_behind_two_links_it_waits(void **state KW_UNUSED) {
+static void test_waits_for_requests_on_two_links(void **state KW_UNUSED) {
     add(5, links[0], 0);
     add(5, links[1], 0);
     add(5, NULL, 0);
     assert_pass(0, NULL);
 }
 
-static void test_behind_a_waiting_one_it_waits(void **state KW_UNUSED) {
+static void test_waits_for_parked_request(void **state KW_UNUSED) {
     add(5, NULL, 0);
     add(5, NULL, 0);
-    assert_pass(1, NULL); /* the first alone */
+    assert_pass(1, NULL); /* only the first */
 }
 
 static void test_other_slots_do_not_wait(void **state KW_UNUSED) {
@@ -134,12 +133,12 @@ static void test_other_slots_do_not_wait(void **state KW_UNUSED) {
     assert_pass(2, NULL);
 }
 
-static void test_a_later_one_in_flight_holds_it_back(void **state KW_UNUSED) {
+static void test_waits_for_later_inflight_request(void **state KW_UNUSED) {
     struct kw_request *parked = add(5, NULL, 0);
     struct kw_request *later = add(5, links[0], 0);
     assert_pass(0, NULL);
     assert_true(parked->later_inflight);
-    kw_request_move(later, KW_REQ_DONE);
+    kw_request_set_state(later, KW_REQ_DONE);
     pipeline->active_tail = parked;
     parked->active_next = NULL;
     kw_request_free(worker, later);
@@ -147,19 +146,19 @@ static void test_a_later_one_in_flight_holds_it_back(void **state KW_UNUSED) {
     assert_false(parked->later_inflight);
 }
 
-static void test_a_slot_that_is_being_moved_takes_one_at_a_time(void **state KW_UNUSED) {
+static void test_migrating_slot_allows_one_at_a_time(void **state KW_UNUSED) {
     worker->routes.open_slots[5 / 64] |= 1ULL << 5;
     assert_true(kw_slots_is_open(worker, 5));
     struct kw_request *first = add(5, NULL, 0);
     assert_pass(1, NULL);
-    kw_request_move(first, KW_REQ_INFLIGHT);
+    kw_request_set_state(first, KW_REQ_INFLIGHT);
     first->link = links[0];
     add(5, NULL, 0);
     add(6, NULL, 0);
     assert_pass(1, NULL); /* slot 6 */
 }
 
-static void test_what_concerns_all_slots_waits_for_all_and_all_for_it(void **state KW_UNUSED) {
+static void test_all_slot_request_is_a_barrier(void **state KW_UNUSED) {
     add(5, links[0], 0);
     add(-1, NULL, KW_REQF_ANY_SLOT);
     add(6, NULL, 0);
@@ -177,10 +176,10 @@ static void test_parts_of_one_broadcast_do_not_wait_for_each_other(void **state 
     assert_pass(2, NULL);
 }
 
-/* Done and out of the list, as when its reply has left. */
+/* Completes the request and removes it from the active list. */
 static void finish(struct kw_request *req) {
-    if (req->state == KW_REQ_PARKED) kw_request_move(req, KW_REQ_INFLIGHT);
-    kw_request_move(req, KW_REQ_DONE);
+    if (req->state == KW_REQ_PARKED) kw_request_set_state(req, KW_REQ_INFLIGHT);
+    kw_request_set_state(req, KW_REQ_DONE);
     if (req->active_prev) {
         req->active_prev->active_next = req->active_next;
     } else {
@@ -198,15 +197,15 @@ static void add_parts(struct kw_request *parent, unsigned count) {
     while (count-- > 0) add(-1, NULL, KW_REQF_ANY_SLOT)->parent = parent;
 }
 
-/* Two of a slot on two links, a SET that waits for them, then DBSIZE, which must see the SET: its parts go together. */
-static void test_parts_for_all_shards_wait_for_what_is_parked_before_them(void **state KW_UNUSED) {
+/* A SET waits for two same-slot requests on different links. DBSIZE must see the SET, so all its parts wait too. */
+static void test_broadcast_waits_for_parked_requests(void **state KW_UNUSED) {
     struct kw_request dbsize = {0};
     struct kw_request *first = add(5, links[0], 0), *second = add(5, links[1], 0), *set = add(5, NULL, 0);
     add_parts(&dbsize, 3);
     assert_pass(0, NULL);
     finish(first);
-    assert_pass(1, links[1]); /* the SET alone */
-    kw_request_move(set, KW_REQ_INFLIGHT);
+    assert_pass(1, links[1]); /* only the SET */
+    kw_request_set_state(set, KW_REQ_INFLIGHT);
     set->link = links[1];
     assert_pass(0, NULL);
     finish(second);
@@ -215,26 +214,26 @@ static void test_parts_for_all_shards_wait_for_what_is_parked_before_them(void *
     assert_pass(3, NULL);
 }
 
-/* One part is at its node already, another has to be sent again: what came behind them still waits for both. */
-static void test_a_part_that_is_sent_again_goes_before_what_follows(void **state KW_UNUSED) {
+/* One part is in flight and another must be resent. Later requests wait for both. */
+static void test_resent_part_precedes_later_requests(void **state KW_UNUSED) {
     struct kw_request dbsize = {0};
     add_parts(&dbsize, 2);
-    kw_request_move(pipeline->active_head, KW_REQ_INFLIGHT);
+    kw_request_set_state(pipeline->active_head, KW_REQ_INFLIGHT);
     pipeline->active_head->link = links[0];
     add(5, NULL, 0);
     assert_pass(1, NULL); /* the second part */
     finish(pipeline->active_tail->active_prev);
     assert_pass(0, NULL);
     finish(pipeline->active_head);
-    assert_pass(1, NULL); /* the one of the slot */
+    assert_pass(1, NULL); /* the single-slot request */
 }
 
-static void test_two_broadcasts_with_one_of_a_slot_between(void **state KW_UNUSED) {
-    struct kw_request before = {0}, behind = {0};
+static void test_request_between_two_broadcasts(void **state KW_UNUSED) {
+    struct kw_request before = {0}, after = {0};
     add_parts(&before, 2);
     struct kw_request *set = add(5, NULL, 0);
-    add_parts(&behind, 2);
-    assert_pass(2, NULL); /* those of the first */
+    add_parts(&after, 2);
+    assert_pass(2, NULL); /* the first broadcast's parts */
     finish(pipeline->active_head);
     finish(pipeline->active_head);
     assert_pass(1, NULL); /* the SET */
@@ -242,14 +241,14 @@ static void test_two_broadcasts_with_one_of_a_slot_between(void **state KW_UNUSE
     assert_pass(2, NULL);
 }
 
-static void test_an_exclusive_one_is_alone(void **state KW_UNUSED) {
+static void test_exclusive_request_blocks_later_ones(void **state KW_UNUSED) {
     add(5, NULL, KW_REQF_EXCLUSIVE);
     assert_pass(1, NULL);
     add(6, NULL, 0);
     assert_pass(1, NULL); /* still only the first */
 }
 
-static void test_an_exclusive_one_waits_for_those_before(void **state KW_UNUSED) {
+static void test_exclusive_request_waits_for_earlier_ones(void **state KW_UNUSED) {
     add(6, links[0], 0);
     add(5, NULL, KW_REQF_EXCLUSIVE);
     assert_pass(0, NULL);
@@ -264,13 +263,13 @@ static void test_stamps_survive_the_generation_wrapping(void **state KW_UNUSED) 
     assert_true(worker->pass.generation > 0 && worker->pass.generation < 100);
 }
 
-/* ---- overtaken ---- */
+/* ---- Overtaking ---- */
 
 static void set_command(struct kw_request *req, const char *frame, const char *name) {
     req->cmd = kw_command_lookup(name, strlen(name));
     assert_non_null(req->cmd);
     if (req->cmd->flags & KW_CMD_READONLY) req->flags |= KW_REQF_READONLY;
-    assert_int_equal(kw_request_keep_copy(worker, req, frame, strlen(frame)), 0);
+    assert_int_equal(kw_request_copy_frame(worker, req, frame, strlen(frame)), 0);
 }
 
 #define SET_A   "*3\r\n$3\r\nSET\r\n$4\r\n{t}a\r\n$1\r\n1\r\n"
@@ -278,11 +277,12 @@ static void set_command(struct kw_request *req, const char *frame, const char *n
 #define GET_A   "*2\r\n$3\r\nGET\r\n$4\r\n{t}a\r\n"
 #define MGET_BA "*3\r\n$4\r\nMGET\r\n$4\r\n{t}b\r\n$4\r\n{t}a\r\n"
 
-/* Whether `refused` (parked with a reply) is overtaken when `ran` is done behind it. */
-static bool overtaken(const char *refused, const char *refused_name, int slot, const char *ran, const char *ran_name) {
+/* Returns true if `rejected` (parked with a reply) is overtaken when the later request `ran` completes. */
+static bool overtaken(const char *rejected, const char *rejected_name, int slot, const char *ran,
+                      const char *ran_name) {
     struct kw_request *first = add(5, NULL, 0);
     struct kw_request *second = add(slot, links[0], 0);
-    set_command(first, refused, refused_name);
+    set_command(first, rejected, rejected_name);
     set_command(second, ran, ran_name);
     kw_request_reply_text(worker, first, "-MOVED 5 x:1\r\n", 14);
     kw_order_note_ran(second);
@@ -302,14 +302,14 @@ static void test_only_the_same_key_overtakes(void **state KW_UNUSED) {
     assert_true(overtaken(SET_A, "set", 5, GET_A, "get"));
     assert_true(overtaken(GET_A, "get", 5, SET_A, "set"));
     assert_true(overtaken(SET_A, "set", 5, MGET_BA, "mget"));
-    assert_false(overtaken(GET_A, "get", 5, MGET_BA, "mget")); /* two reads have no order */
+    assert_false(overtaken(GET_A, "get", 5, MGET_BA, "mget")); /* reads commute */
     assert_false(overtaken(SET_A, "set", 5, SET_B, "set"));
-    assert_false(overtaken(SET_A, "set", 6, SET_A, "set")); /* not of this slot */
-    /* Where the keys cannot be told, the worse is taken for true. */
+    assert_false(overtaken(SET_A, "set", 6, SET_A, "set")); /* different slot */
+    /* If the keys cannot be determined, assume a conflict. */
     assert_true(overtaken(SET_A, "set", 5, "*3\r\n$3\r\nSET\r\n$9\r\n", "set"));
 }
 
-static void test_one_that_was_never_refused_is_not_overtaken(void **state KW_UNUSED) {
+static void test_unsent_request_is_not_overtaken(void **state KW_UNUSED) {
     struct kw_request *first = add(5, NULL, 0);
     struct kw_request *second = add(5, links[0], 0);
     set_command(first, SET_A, "set");
@@ -318,10 +318,10 @@ static void test_one_that_was_never_refused_is_not_overtaken(void **state KW_UNU
     assert_false(first->overtaken);
 }
 
-/* ---- states ---- */
+/* ---- State machine ---- */
 
-/* Whether the move ends the process, tried in a child. */
-static bool move_aborts(enum kw_request_state from, enum kw_request_state to) {
+/* Returns true if the transition aborts. Runs it in a child process. */
+static bool transition_aborts(enum kw_request_state from, enum kw_request_state to) {
     pid_t child = fork();
     assert_true(child >= 0);
     if (child == 0) {
@@ -330,7 +330,7 @@ static bool move_aborts(enum kw_request_state from, enum kw_request_state to) {
         signal(SIGABRT, SIG_DFL);
         if (!freopen("/dev/null", "w", stderr)) _exit(2);
         struct kw_request req = {.state = (uint8_t)from};
-        kw_request_move(&req, to);
+        kw_request_set_state(&req, to);
         _exit(req.state == to ? 0 : 3);
     }
     int status;
@@ -339,7 +339,7 @@ static bool move_aborts(enum kw_request_state from, enum kw_request_state to) {
     return WIFSIGNALED(status);
 }
 
-static void test_states_move_only_as_drawn(void **state KW_UNUSED) {
+static void test_invalid_transitions_abort(void **state KW_UNUSED) {
     enum { STATES = KW_REQ_DONE + 1 };
     static const bool allowed[STATES][STATES] = {
         [KW_REQ_NEW] = {[KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
@@ -349,7 +349,7 @@ static void test_states_move_only_as_drawn(void **state KW_UNUSED) {
     };
     for (int from = 0; from < STATES; from++) {
         for (int to = 0; to < STATES; to++) {
-            bool aborts = move_aborts((enum kw_request_state)from, (enum kw_request_state)to);
+            bool aborts = transition_aborts((enum kw_request_state)from, (enum kw_request_state)to);
             if (aborts == allowed[from][to]) print_error("%d to %d\n", from, to);
             assert_int_equal(aborts, !allowed[from][to]);
         }
@@ -360,24 +360,24 @@ static void test_states_move_only_as_drawn(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(test_nothing_before_it),
-        TEST(test_behind_one_in_flight_it_takes_the_same_link),
-        TEST(test_behind_two_links_it_waits),
-        TEST(test_behind_a_waiting_one_it_waits),
+        TEST(test_first_request_is_sent),
+        TEST(test_reuses_link_of_earlier_request),
+        TEST(test_waits_for_requests_on_two_links),
+        TEST(test_waits_for_parked_request),
         TEST(test_other_slots_do_not_wait),
-        TEST(test_a_later_one_in_flight_holds_it_back),
-        TEST(test_a_slot_that_is_being_moved_takes_one_at_a_time),
-        TEST(test_what_concerns_all_slots_waits_for_all_and_all_for_it),
+        TEST(test_waits_for_later_inflight_request),
+        TEST(test_migrating_slot_allows_one_at_a_time),
+        TEST(test_all_slot_request_is_a_barrier),
         TEST(test_parts_of_one_broadcast_do_not_wait_for_each_other),
-        TEST(test_parts_for_all_shards_wait_for_what_is_parked_before_them),
-        TEST(test_a_part_that_is_sent_again_goes_before_what_follows),
-        TEST(test_two_broadcasts_with_one_of_a_slot_between),
-        TEST(test_an_exclusive_one_is_alone),
-        TEST(test_an_exclusive_one_waits_for_those_before),
+        TEST(test_broadcast_waits_for_parked_requests),
+        TEST(test_resent_part_precedes_later_requests),
+        TEST(test_request_between_two_broadcasts),
+        TEST(test_exclusive_request_blocks_later_ones),
+        TEST(test_exclusive_request_waits_for_earlier_ones),
         TEST(test_stamps_survive_the_generation_wrapping),
         TEST(test_only_the_same_key_overtakes),
-        TEST(test_one_that_was_never_refused_is_not_overtaken),
-        cmocka_unit_test(test_states_move_only_as_drawn),
+        TEST(test_unsent_request_is_not_overtaken),
+        cmocka_unit_test(test_invalid_transitions_abort),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,6 @@
 /*
- * The number of receivers, corrected on its way to the client: PUBLISH and
- * SPUBLISH alone and among the commands of a transaction, and every reply that
- * has to stay as the node gave it. Who subscribes is real; the process is not.
+ * Correction of the receiver count in PUBLISH and SPUBLISH replies, inside and outside transactions, and the replies
+ * that must pass through unchanged. Uses a real subscriber registry and a stub worker.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -30,7 +29,7 @@ static struct kw_node node;
 static struct kw_link *upstream;
 static struct kw_request *req;
 
-/* "news" has 3 clients behind one subscription at the node; the shard channel of that name 5. */
+/* "news" has 3 clients that share one subscription on the node. The shard channel of that name has 5. */
 static int set_up(void **state KW_UNUSED) {
     server.receivers = receivers = kw_receivers_new();
     worker = kw_calloc(1, sizeof(*worker));
@@ -59,19 +58,19 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-/* What the client gets where the node answered `frame` (kept) with `reply`. */
+/* Checks the client's reply when the node responds to `frame` with `reply`. */
 static void assert_counted(const char *frame, const char *reply, const char *want) {
     char got[512] = "";
     kw_frame_clear(worker, &req->frame);
-    assert_int_equal(kw_request_keep_copy(worker, req, frame, strlen(frame)), 0);
+    assert_int_equal(kw_request_copy_frame(worker, req, frame, strlen(frame)), 0);
     kw_request_reply_text(worker, req, reply, strlen(reply));
-    kw_publish_count(upstream, req);
+    kw_publish_correct_count(upstream, req);
     assert_true(req->reply.bytes < sizeof(got));
     kw_outq_peek(&req->reply, got, sizeof(got) - 1);
     assert_string_equal(got, want);
 }
 
-static void is_command(const char *name) {
+static void set_command(const char *name) {
     req->cmd = kw_command_lookup(name, strlen(name));
     assert_non_null(req->cmd);
 }
@@ -82,47 +81,47 @@ static void is_command(const char *name) {
 #define EXEC           "*1\r\n$4\r\nEXEC\r\n"
 #define INCR           "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n"
 
-static void test_alone(void **state KW_UNUSED) {
-    is_command("publish");
+static void test_corrects_receiver_count(void **state KW_UNUSED) {
+    set_command("publish");
     assert_counted(PUBLISH("news"), ":1\r\n", ":3\r\n");
-    assert_counted(PUBLISH("news"), ":4\r\n", ":6\r\n"); /* and three strangers */
+    assert_counted(PUBLISH("news"), ":4\r\n", ":6\r\n"); /* plus three external subscribers */
     assert_counted(PUBLISH("NEWS"), ":2\r\n", ":2\r\n");
-    is_command("spublish");
+    set_command("spublish");
     assert_counted(SPUBLISH("news"), ":1\r\n", ":5\r\n");
 }
 
-/* Who came after it was marked, while it was on its way, is not counted. */
-static void test_later_subscribers(void **state KW_UNUSED) {
-    is_command("publish");
+/* Clients that subscribe while the message is in flight are not counted. */
+static void test_ignores_later_subscribers(void **state KW_UNUSED) {
+    set_command("publish");
     kw_receivers_add_clients(receivers, KW_TOPIC_CHANNEL, "news", 4, 2);
     assert_counted(PUBLISH("news"), ":1\r\n", ":3\r\n");
     kw_publish_mark(worker, req);
     assert_counted(PUBLISH("news"), ":1\r\n", ":5\r\n");
 }
 
-static void test_errors_stay(void **state KW_UNUSED) {
-    is_command("publish");
+static void test_errors_are_unchanged(void **state KW_UNUSED) {
+    set_command("publish");
     assert_counted(PUBLISH("news"), "-NOPERM no\r\n", "-NOPERM no\r\n");
     assert_counted(PUBLISH("news"), "+QUEUED\r\n", "+QUEUED\r\n");
 }
 
-/* The message does not matter: a large one is not even there. */
-static void test_the_channel_among_the_first_bytes(void **state KW_UNUSED) {
+/* Only the channel is needed. A large message is not retained. */
+static void test_finds_channel_of_large_message(void **state KW_UNUSED) {
     static const char head[] = "*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$99999\r\n";
     char got[16] = "";
-    is_command("publish");
+    set_command("publish");
     assert_non_null(kw_outq_copy_try(&req->frame.rest, worker->pool, head, sizeof(head) - 1, 64));
     kw_request_reply_text(worker, req, ":1\r\n", 4);
-    kw_publish_count(upstream, req);
+    kw_publish_correct_count(upstream, req);
     kw_outq_peek(&req->reply, got, sizeof(got) - 1);
     assert_string_equal(got, ":3\r\n");
 }
 
-/* Wherever the kept bytes end: all of the channel, or the node's own number. */
-static void test_bytes_that_end_early(void **state KW_UNUSED) {
+/* The count is corrected only if the retained bytes include the entire channel name. */
+static void test_truncated_frame(void **state KW_UNUSED) {
     static const char frame[] = PUBLISH("news");
     size_t channel_end = (size_t)(strstr(frame, "news") - frame) + 4;
-    is_command("publish");
+    set_command("publish");
     for (size_t len = 1; len < sizeof(frame); len++) {
         char cut[sizeof(frame)] = "";
         memcpy(cut, frame, len);
@@ -130,33 +129,33 @@ static void test_bytes_that_end_early(void **state KW_UNUSED) {
     }
 }
 
-static void test_in_a_transaction_each_element_is_its_own(void **state KW_UNUSED) {
-    is_command("exec");
+static void test_corrects_each_publish_in_transaction(void **state KW_UNUSED) {
+    set_command("exec");
     req->skip_total = 5;
     assert_counted(MULTI INCR PUBLISH("news") SPUBLISH("news") INCR EXEC, "*4\r\n:1\r\n:1\r\n:1\r\n:2\r\n",
                    "*4\r\n:1\r\n:3\r\n:5\r\n:2\r\n");
 }
 
-static void test_elements_of_any_shape_are_stepped_over(void **state KW_UNUSED) {
-    is_command("exec");
+static void test_skips_other_elements(void **state KW_UNUSED) {
+    set_command("exec");
     req->skip_total = 5;
     assert_counted(MULTI INCR INCR PUBLISH("news") PUBLISH("news") EXEC,
                    "*4\r\n*2\r\n$3\r\n:\r\n\r\n*1\r\n:1\r\n%1\r\n+a\r\n_\r\n-ERR no\r\n:1\r\n",
                    "*4\r\n*2\r\n$3\r\n:\r\n\r\n*1\r\n:1\r\n%1\r\n+a\r\n_\r\n-ERR no\r\n:3\r\n");
 }
 
-static void test_a_transaction_that_did_not_run_stays(void **state KW_UNUSED) {
-    is_command("exec");
+static void test_aborted_transaction_is_unchanged(void **state KW_UNUSED) {
+    set_command("exec");
     req->skip_total = 2;
     assert_counted(MULTI PUBLISH("news") EXEC, "*-1\r\n", "*-1\r\n");
     assert_counted(MULTI PUBLISH("news") EXEC, "_\r\n", "_\r\n");
     assert_counted(MULTI PUBLISH("news") EXEC, "-EXECABORT no\r\n", "-EXECABORT no\r\n");
 }
 
-/* Fewer elements than commands, bytes that end early on either side: the reply is the node's own. */
-static void test_what_does_not_fit_together_stays(void **state KW_UNUSED) {
+/* If the reply has too few elements or either side is truncated, the node's reply is unchanged. */
+static void test_mismatched_reply_is_unchanged(void **state KW_UNUSED) {
     static const char commands[] = MULTI PUBLISH("news") PUBLISH("news") EXEC, reply[] = "*2\r\n:1\r\n:1\r\n";
-    is_command("exec");
+    set_command("exec");
     req->skip_total = 3;
     assert_counted(commands, "*1\r\n:1\r\n", "*1\r\n:1\r\n");
     assert_counted(commands, "*0\r\n", "*0\r\n");
@@ -173,13 +172,14 @@ static void test_what_does_not_fit_together_stays(void **state KW_UNUSED) {
     }
 }
 
-static void test_a_reply_in_pieces(void **state KW_UNUSED) {
+static void test_fragmented_reply(void **state KW_UNUSED) {
     static const char reply[] = "*2\r\n:1\r\n:1\r\n";
     char got[64] = "";
-    is_command("exec");
+    set_command("exec");
     req->skip_total = 3;
     assert_int_equal(
-        kw_request_keep_copy(worker, req, MULTI INCR PUBLISH("news") EXEC, strlen(MULTI INCR PUBLISH("news") EXEC)), 0);
+        kw_request_copy_frame(worker, req, MULTI INCR PUBLISH("news") EXEC, strlen(MULTI INCR PUBLISH("news") EXEC)),
+        0);
     for (size_t i = 0; i < sizeof(reply) - 1; i++) {
         struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, 1);
         assert_non_null(chunk);
@@ -188,7 +188,7 @@ static void test_a_reply_in_pieces(void **state KW_UNUSED) {
         assert_int_equal(kw_outq_ref_try(&req->reply, worker->pool, chunk, 0, 1), 0);
         kw_chunk_unref(chunk);
     }
-    kw_publish_count(upstream, req);
+    kw_publish_correct_count(upstream, req);
     kw_outq_peek(&req->reply, got, sizeof(got) - 1);
     assert_string_equal(got, "*2\r\n:1\r\n:3\r\n");
 }
@@ -197,16 +197,16 @@ static void test_a_reply_in_pieces(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(test_alone),
-        TEST(test_later_subscribers),
-        TEST(test_errors_stay),
-        TEST(test_the_channel_among_the_first_bytes),
-        TEST(test_bytes_that_end_early),
-        TEST(test_in_a_transaction_each_element_is_its_own),
-        TEST(test_elements_of_any_shape_are_stepped_over),
-        TEST(test_a_transaction_that_did_not_run_stays),
-        TEST(test_what_does_not_fit_together_stays),
-        TEST(test_a_reply_in_pieces),
+        TEST(test_corrects_receiver_count),
+        TEST(test_ignores_later_subscribers),
+        TEST(test_errors_are_unchanged),
+        TEST(test_finds_channel_of_large_message),
+        TEST(test_truncated_frame),
+        TEST(test_corrects_each_publish_in_transaction),
+        TEST(test_skips_other_elements),
+        TEST(test_aborted_transaction_is_unchanged),
+        TEST(test_mismatched_reply_is_unchanged),
+        TEST(test_fragmented_reply),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

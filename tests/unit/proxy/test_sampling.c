@@ -1,4 +1,4 @@
-/* The sketch against exact counts; hot keys and the history under a clock that the test sets. */
+/* Checks the sketch against exact counts, and tests hot keys and the traffic history under a fake clock. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -15,13 +15,13 @@
 
 static const uint64_t second = 1000000;
 
-static void test_the_sketch_keeps_its_bounds(void **state KW_UNUSED) {
+static void test_sketch_error_is_bounded(void **state KW_UNUSED) {
     enum { ITEMS = 20000, STREAM = 200000 };
     static struct kw_sketch sketch;
     static uint32_t exact[ITEMS];
     unsigned seed = 1;
     for (int i = 0; i < STREAM; i++) {
-        int item = rand_r(&seed) % (i > STREAM / 2 && i % 3 == 0 ? 30 : ITEMS); /* the hot ones come late */
+        int item = rand_r(&seed) % (i > STREAM / 2 && i % 3 == 0 ? 30 : ITEMS); /* the hot items arrive late */
         exact[item]++;
         kw_sketch_add(&sketch, &item, sizeof(item), (uint8_t)(item % 7));
     }
@@ -37,7 +37,7 @@ static void test_the_sketch_keeps_its_bounds(void **state KW_UNUSED) {
     kw_sketch_deinit(&sketch);
 }
 
-/* Of the hottest key; 0: there is none. */
+/* Returns the rate of the hottest key, or 0 if there is none. */
 static unsigned long rate_at(struct kw_hot_keys *hot, uint64_t now_s) {
     static const char field[] = "per_second\r\n:";
     struct kw_hot_ranking ranking = {0};
@@ -52,12 +52,12 @@ static unsigned long rate_at(struct kw_hot_keys *hot, uint64_t now_s) {
     return rate;
 }
 
-static void test_keys_used_in_turns_share_the_rate_and_cool_down(void **state KW_UNUSED) {
+static void test_alternating_keys_share_rate_and_decay(void **state KW_UNUSED) {
     struct kw_hot_keys hot;
     struct kw_plan plan = {.kind = KW_PLAN_FORWARD, .slot = 7};
     kw_hot_keys_init(&hot, 0);
     for (int i = 0; i < 1000000; i++)
-        kw_hot_keys_see(&hot, &plan, (struct kw_arg[]){{"GET", 3}, {i % 2 ? "a" : "b", 1}});
+        kw_hot_keys_observe(&hot, &plan, (struct kw_arg[]){{"GET", 3}, {i % 2 ? "a" : "b", 1}});
     assert_in_range(rate_at(&hot, 10), 48000, 52000);
     assert_in_range(rate_at(&hot, 50), 9600, 10400);
     assert_int_equal(rate_at(&hot, 60), 0);
@@ -73,16 +73,16 @@ static void assert_history_begins(struct kw_history *history, uint64_t now_s, co
     kw_str_deinit(&json);
 }
 
-static void test_history_has_an_hour_and_survives_a_reset(void **state KW_UNUSED) {
+static void test_history_spans_an_hour_and_survives_reset(void **state KW_UNUSED) {
     struct kw_history *history = kw_history_new(0);
     struct kw_stats stats = {.requests = 100, .error_replies = 1};
     for (int i = 0; i < 100; i++) kw_histogram_observe(&stats.times[0], i < 98 ? 100 : 3000);
-    kw_history_take(history, &stats, second);
+    kw_history_record(history, &stats, second);
     stats.requests += 2;
-    kw_history_take(history, &stats, 11 * second);
+    kw_history_record(history, &stats, 11 * second);
     kw_stats_deinit(&stats);
     stats.requests = 5;
-    kw_history_take(history, &stats, 12 * second);
+    kw_history_record(history, &stats, 12 * second);
     assert_history_begins(history, 15, "[[100,1,96,3072],[0,0,0,0],[7,0,0,0]]");
     assert_history_begins(history, 3610, "[[7,0,0,0],[0,");
     kw_history_free(history);
@@ -90,9 +90,9 @@ static void test_history_has_an_hour_and_survives_a_reset(void **state KW_UNUSED
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_the_sketch_keeps_its_bounds),
-        cmocka_unit_test(test_keys_used_in_turns_share_the_rate_and_cool_down),
-        cmocka_unit_test(test_history_has_an_hour_and_survives_a_reset),
+        cmocka_unit_test(test_sketch_error_is_bounded),
+        cmocka_unit_test(test_alternating_keys_share_rate_and_decay),
+        cmocka_unit_test(test_history_spans_an_hour_and_survives_reset),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,8 +1,6 @@
 /*
- * Which scripts are sent in front of a command, on a link that sends nothing
- * anywhere: once a link and digest, also inside of a transaction, again after a
- * flush and after the link's memory of digests was full. The registry of texts
- * is real; the process is not.
+ * Preloading scripts with SCRIPT LOAD before EVALSHA. A script is sent once per link, also for transactions, and again
+ * after a flush or after the link's digest set overflows. Uses a real script registry, and a stub worker and link.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -35,7 +33,7 @@ static struct kw_worker *worker;
 static struct kw_link *upstream;
 
 static int set_up(void **state KW_UNUSED) {
-    kw_command_accept_newer(false); /* servers that evict no scripts */
+    kw_command_accept_newer(false); /* servers that never evict scripts */
     server.scripts = scripts = kw_scripts_new();
     worker = kw_calloc(1, sizeof(*worker));
     worker->server = &server;
@@ -45,7 +43,7 @@ static int set_up(void **state KW_UNUSED) {
     return 0;
 }
 
-/* Forgets what was queued, as if the node had taken and answered it. */
+/* Discards the queued requests, as if the node had replied to them. */
 static void drain(void) {
     kw_outq_clear(&upstream->out, worker->pool);
     while (upstream->head) {
@@ -69,11 +67,11 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-/* The n-th script, known from here on, and its digest. */
-static void known(unsigned n, char sha1[KW_SHA1_HEX + 1]) {
+/* Registers script number `n` and writes its digest. */
+static void register_script(unsigned n, char sha1[KW_SHA1_HEX + 1]) {
     char text[64];
     int len = snprintf(text, sizeof(text), "return %u", n);
-    kw_scripts_remember(scripts, text, (size_t)len);
+    kw_scripts_register(scripts, text, (size_t)len);
     kw_sha1_hex(text, (size_t)len, sha1);
 }
 
@@ -85,9 +83,9 @@ static void append_command(struct kw_str *frame, const char *name, const char *s
     kw_str_resp_text(frame, "key");
 }
 
-/* Makes sure of `sha1` before an EVALSHA; returns how many scripts were sent for it. */
+/* Prepares the link for an EVALSHA of `sha1`. Returns the number of scripts sent. */
 static size_t ensure(const char *sha1) {
-    struct kw_request req = {.moment = kw_scripts_moment(scripts)};
+    struct kw_request req = {.moment = kw_scripts_sequence(scripts)};
     struct kw_str frame = {0};
     append_command(&frame, "EVALSHA", sha1);
     drain();
@@ -108,9 +106,9 @@ static void assert_queued(const char *want) {
 
 #define LOAD(text) "*3\r\n$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n$8\r\n" text "\r\n"
 
-static void test_a_script_is_sent_once_a_link(void **state KW_UNUSED) {
+static void test_script_is_sent_once_per_link(void **state KW_UNUSED) {
     char sha1[2][KW_SHA1_HEX + 1];
-    for (unsigned n = 0; n < 2; n++) known(n, sha1[n]);
+    for (unsigned n = 0; n < 2; n++) register_script(n, sha1[n]);
     assert_int_equal(ensure(sha1[0]), 1);
     assert_queued(LOAD("return 0"));
     assert_true(upstream->head->flags & KW_REQF_INTERNAL);
@@ -128,7 +126,7 @@ static void test_an_idle_script_is_sent_again(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     kw_command_accept_newer(true);
     worker->clock.now_valid = true; /* stops the clock */
-    known(1, sha1);
+    register_script(1, sha1);
     assert_int_equal(ensure(sha1), 1);
     for (int i = 0; i < 5; i++) {
         worker->links.eval_calls += 200;
@@ -140,9 +138,9 @@ static void test_an_idle_script_is_sent_again(void **state KW_UNUSED) {
     assert_int_equal(ensure(sha1), 1);
 }
 
-static void test_the_case_of_a_digest_does_not_matter(void **state KW_UNUSED) {
+static void test_digests_are_case_insensitive(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1], upper[KW_SHA1_HEX + 1];
-    known(7, sha1);
+    register_script(7, sha1);
     for (int i = 0; i <= KW_SHA1_HEX; i++) {
         upper[i] = (char)(sha1[i] >= 'a' && sha1[i] <= 'f' ? sha1[i] - 'a' + 'A' : sha1[i]);
     }
@@ -150,33 +148,33 @@ static void test_the_case_of_a_digest_does_not_matter(void **state KW_UNUSED) {
     assert_int_equal(ensure(sha1), 0);
 }
 
-/* Not sent, and not taken for sent: it may become known later. */
-static void test_what_is_not_known_is_asked_for_again(void **state KW_UNUSED) {
+/* An unknown script is not marked as loaded, because it may be registered later. */
+static void test_unknown_script_is_looked_up_again(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     kw_sha1_hex("return 5", 8, sha1);
     assert_int_equal(ensure(sha1), 0);
     assert_int_equal(upstream->scripts.count, 0);
-    known(5, sha1);
+    register_script(5, sha1);
     assert_int_equal(ensure(sha1), 1);
 }
 
-/* A pipeline is read ahead: the text behind an EVALSHA is none that it could have called. */
-static void test_what_came_later_is_not_known(void **state KW_UNUSED) {
+/* Pipelines are read ahead, but an EVALSHA must not see a script that was registered after it. */
+static void test_ignores_scripts_registered_later(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_request before = {.moment = kw_scripts_moment(scripts)};
+    struct kw_request before = {.moment = kw_scripts_sequence(scripts)};
     struct kw_str frame = {0};
-    known(4, sha1);
+    register_script(4, sha1);
     append_command(&frame, "EVALSHA", sha1);
     kw_script_ensure(upstream, &before, frame.data, frame.len);
     assert_int_equal(worker->links.awaited, 0);
     assert_false(kw_script_send(upstream, sha1, KW_SHA1_HEX, before.moment));
-    known(4, sha1); /* once more: known since then all the same */
+    register_script(4, sha1); /* registering it again changes nothing */
     assert_int_equal(ensure(sha1), 1);
     kw_str_deinit(&frame);
 }
 
-/* As a node would that runs the transaction: refused calls leave nothing behind. */
-static void test_texts_of_a_transaction(void **state KW_UNUSED) {
+/* As on a node, invalid EVAL calls do not register their scripts. */
+static void test_registers_scripts_in_transaction(void **state KW_UNUSED) {
     static const char frames[] = "*1\r\n$5\r\nMULTI\r\n"
                                  "*3\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n0\r\n"
                                  "*4\r\n$7\r\neval_ro\r\n$8\r\nreturn 2\r\n$1\r\n1\r\n$1\r\nk\r\n"
@@ -185,7 +183,7 @@ static void test_texts_of_a_transaction(void **state KW_UNUSED) {
                                  "*3\r\n$4\r\nECHO\r\n$8\r\nreturn 5\r\n$1\r\n0\r\n"
                                  "*2\r\n$4\r\nEVAL\r\n$8\r\nreturn 6\r\n";
     static const bool kept[] = {false, true, true, false, false, false, false};
-    kw_scripts_remember_all(scripts, frames, sizeof(frames) - 1);
+    kw_scripts_register_all(scripts, frames, sizeof(frames) - 1);
     for (unsigned n = 0; n < KW_ARRAY_LEN(kept); n++) {
         char text[16], sha1[KW_SHA1_HEX + 1];
         kw_sha1_hex(text, (size_t)snprintf(text, sizeof(text), "return %u", n), sha1);
@@ -193,35 +191,35 @@ static void test_texts_of_a_transaction(void **state KW_UNUSED) {
     }
 }
 
-static void test_what_is_no_digest_sends_nothing(void **state KW_UNUSED) {
-    static const char *const odd[] = {"",
-                                      "abc",
-                                      "zzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzz",
-                                      "                                        ",
-                                      "-0x000000000000000000000000000000000000f",
-                                      "00000000000000000000000000000000000000000"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(odd); i++) assert_int_equal(ensure(odd[i]), 0);
+static void test_invalid_digest_sends_nothing(void **state KW_UNUSED) {
+    static const char *const invalid[] = {"",
+                                          "abc",
+                                          "zzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzzz",
+                                          "                                        ",
+                                          "-0x000000000000000000000000000000000000f",
+                                          "00000000000000000000000000000000000000000"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(invalid); i++) assert_int_equal(ensure(invalid[i]), 0);
     assert_int_equal(upstream->scripts.count, 0);
 }
 
-static void test_a_flush_forgets_all(void **state KW_UNUSED) {
+static void test_flush_clears_digest_set(void **state KW_UNUSED) {
     char sha1[2][KW_SHA1_HEX + 1];
-    for (unsigned n = 0; n < 2; n++) known(n, sha1[n]);
+    for (unsigned n = 0; n < 2; n++) register_script(n, sha1[n]);
     assert_int_equal(ensure(sha1[0]) + ensure(sha1[1]), 2);
     kw_scripts_clear(scripts);
-    assert_int_equal(ensure(sha1[0]), 0); /* nobody knows it any more */
+    assert_int_equal(ensure(sha1[0]), 0); /* no longer registered */
     assert_int_equal(upstream->scripts.count, 0);
-    known(0, sha1[0]);
+    register_script(0, sha1[0]);
     assert_int_equal(ensure(sha1[0]), 1);
     assert_int_equal(ensure(sha1[0]), 0);
     assert_int_equal(upstream->scripts.count, 1);
 }
 
-/* The set doubles and keeps what it has; when it is full it begins anew, and never grows beyond. */
-static void test_growth_and_forgetting(void **state KW_UNUSED) {
+/* The set doubles as it grows. At its maximum size, it is cleared instead. */
+static void test_digest_set_is_bounded(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     for (unsigned n = 0; n < HALF_FULL; n++) {
-        known(n, sha1);
+        register_script(n, sha1);
         assert_int_equal(ensure(sha1), 1);
         struct kw_script_set *set = &upstream->scripts;
         assert_int_equal(set->count, n + 1);
@@ -229,58 +227,58 @@ static void test_growth_and_forgetting(void **state KW_UNUSED) {
         assert_true(set->count * 2 <= set->cap && set->cap <= SET_MAX);
         if ((n & (n - 1)) != 0) continue;
         for (unsigned k = 0; k <= n; k++) {
-            known(k, sha1);
+            register_script(k, sha1);
             assert_int_equal(ensure(sha1), 0);
         }
     }
     assert_int_equal(upstream->scripts.cap, SET_MAX);
-    known(HALF_FULL, sha1);
+    register_script(HALF_FULL, sha1);
     assert_int_equal(ensure(sha1), 1); /* one too many */
     assert_int_equal(upstream->scripts.count, 1);
     assert_true(upstream->scripts.cap < SET_MAX);
     assert_int_equal(ensure(sha1), 0);
-    known(3, sha1);
-    assert_int_equal(ensure(sha1), 1); /* forgotten: sent once more */
+    register_script(3, sha1);
+    assert_int_equal(ensure(sha1), 1); /* evicted, so sent again */
     assert_int_equal(ensure(sha1), 0);
 }
 
-static void test_every_evalsha_of_a_transaction(void **state KW_UNUSED) {
+static void test_loads_every_evalsha_in_transaction(void **state KW_UNUSED) {
     char sha1[3][KW_SHA1_HEX + 1];
     struct kw_str frames = {0};
     struct kw_request req = {.skip_total = 6};
-    for (unsigned n = 0; n < 3; n++) known(n, sha1[n]);
+    for (unsigned n = 0; n < 3; n++) register_script(n, sha1[n]);
     kw_str_append_text(&frames, "*1\r\n$5\r\nMULTI\r\n");
     append_command(&frames, "evalsha", sha1[1]);
-    append_command(&frames, "EVAL", sha1[0]); /* a text that looks like one */
+    append_command(&frames, "EVAL", sha1[0]); /* a script body that looks like a digest */
     append_command(&frames, "EVALSHA_RO", sha1[2]);
     append_command(&frames, "EVALSHA", sha1[1]);
     kw_str_append_text(&frames, "*1\r\n$7\r\nEVALSHA\r\n*1\r\n$4\r\nEXEC\r\n");
     kw_script_ensure(upstream, &req, frames.data, frames.len);
     assert_queued(LOAD("return 1") LOAD("return 2"));
     drain();
-    /* The same bytes, kept. */
+    /* Repeat with the frames retained in the request. */
     kw_script_set_deinit(&upstream->scripts);
-    assert_int_equal(kw_request_keep_copy(worker, &req, frames.data, frames.len), 0);
+    assert_int_equal(kw_request_copy_frame(worker, &req, frames.data, frames.len), 0);
     kw_script_ensure(upstream, &req, NULL, 0);
     assert_queued(LOAD("return 1") LOAD("return 2"));
     kw_frame_clear(worker, &req.frame);
     kw_str_deinit(&frames);
 }
 
-/* A frame that is cut, or kept beside its large payloads: what cannot be read sends nothing and reads nothing. */
-static void test_frames_that_end_early(void **state KW_UNUSED) {
+/* A truncated frame must not cause an out-of-bounds read, or a load for an incomplete digest. */
+static void test_truncated_frames(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     struct kw_str frame = {0};
-    known(1, sha1);
+    register_script(1, sha1);
     append_command(&frame, "EVALSHA", sha1);
     size_t digest_end = (size_t)(strstr(frame.data, sha1) - frame.data) + KW_SHA1_HEX;
     for (int transaction = 0; transaction < 2; transaction++) {
-        struct kw_request req = {.skip_total = transaction ? 2 : 0, .moment = kw_scripts_moment(scripts)};
+        struct kw_request req = {.skip_total = transaction ? 2 : 0, .moment = kw_scripts_sequence(scripts)};
         for (size_t len = 0; len < frame.len; len++) {
             char *exact = malloc(len + 1);
             assert_non_null(exact);
             memcpy(exact, frame.data, len);
-            exact = realloc(exact, len ? len : 1); /* exactly so many: a read beyond them is seen */
+            exact = realloc(exact, len ? len : 1); /* exact size, so that a sanitizer catches overreads */
             drain();
             kw_script_set_deinit(&upstream->scripts);
             kw_script_ensure(upstream, &req, exact, len);
@@ -291,32 +289,32 @@ static void test_frames_that_end_early(void **state KW_UNUSED) {
     kw_str_deinit(&frame);
 }
 
-static void test_the_digest_of_what_is_kept(void **state KW_UNUSED) {
+static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     struct kw_str frame = {0};
-    struct kw_request req = {.moment = kw_scripts_moment(scripts)};
-    const char *word;
+    struct kw_request req = {.moment = kw_scripts_sequence(scripts)};
+    const char *digest;
     size_t len;
-    known(1, sha1);
+    register_script(1, sha1);
     append_command(&frame, "EVALSHA", sha1);
-    assert_false(kw_script_digest(&req, &word, &len));
-    assert_int_equal(kw_request_keep_copy(worker, &req, frame.data, frame.len), 0);
-    assert_true(kw_script_digest(&req, &word, &len));
+    assert_false(kw_script_digest(&req, &digest, &len));
+    assert_int_equal(kw_request_copy_frame(worker, &req, frame.data, frame.len), 0);
+    assert_true(kw_script_digest(&req, &digest, &len));
     assert_int_equal(len, KW_SHA1_HEX);
-    assert_memory_equal(word, sha1, len);
+    assert_memory_equal(digest, sha1, len);
     assert_non_null(kw_outq_copy_try(&req.frame.rest, worker->pool, "x", 1, 64));
-    assert_true(kw_script_digest(&req, &word, &len));
+    assert_true(kw_script_digest(&req, &digest, &len));
     drain();
-    req.moment = kw_scripts_moment(scripts);
+    req.moment = kw_scripts_sequence(scripts);
     kw_script_ensure(upstream, &req, NULL, 0);
     assert_int_equal(worker->links.awaited, 1);
     kw_frame_clear(worker, &req.frame);
     kw_str_deinit(&frame);
 }
 
-static void test_no_memory_to_send_is_not_taken_for_sent(void **state KW_UNUSED) {
+static void test_failed_send_is_not_marked_as_loaded(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    known(1, sha1);
+    register_script(1, sha1);
     kw_alloc_fail_nth(1);
     assert_int_equal(ensure(sha1), 0);
     kw_alloc_fail_nth(0);
@@ -328,19 +326,19 @@ static void test_no_memory_to_send_is_not_taken_for_sent(void **state KW_UNUSED)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(test_a_script_is_sent_once_a_link),
+        TEST(test_script_is_sent_once_per_link),
         TEST(test_an_idle_script_is_sent_again),
-        TEST(test_the_case_of_a_digest_does_not_matter),
-        TEST(test_what_is_not_known_is_asked_for_again),
-        TEST(test_what_came_later_is_not_known),
-        TEST(test_texts_of_a_transaction),
-        TEST(test_what_is_no_digest_sends_nothing),
-        TEST(test_a_flush_forgets_all),
-        TEST(test_growth_and_forgetting),
-        TEST(test_every_evalsha_of_a_transaction),
-        TEST(test_frames_that_end_early),
-        TEST(test_the_digest_of_what_is_kept),
-        TEST(test_no_memory_to_send_is_not_taken_for_sent),
+        TEST(test_digests_are_case_insensitive),
+        TEST(test_unknown_script_is_looked_up_again),
+        TEST(test_ignores_scripts_registered_later),
+        TEST(test_registers_scripts_in_transaction),
+        TEST(test_invalid_digest_sends_nothing),
+        TEST(test_flush_clears_digest_set),
+        TEST(test_digest_set_is_bounded),
+        TEST(test_loads_every_evalsha_in_transaction),
+        TEST(test_truncated_frames),
+        TEST(test_finds_digest_in_retained_frame),
+        TEST(test_failed_send_is_not_marked_as_loaded),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

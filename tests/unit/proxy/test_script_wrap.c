@@ -1,4 +1,4 @@
-/* What a server would run in the wrong place goes inside of a script that declares its keys. */
+/* A command that a server would run in the wrong slot is wrapped in a script that declares its keys. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -13,17 +13,17 @@
 static const struct kw_command *learn(const char *name) {
     static const struct kw_key_spec pairs = {
         .begin = KW_BEGIN_INDEX, .begin_at = 1, .find = KW_FIND_KEYNUM, .keynum = {0, 1, 2}, .flags = KW_KEY_OW};
-    struct kw_command_learned what = {.name = name,
-                                      .name_len = strlen(name),
-                                      .arity = -4,
-                                      .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
-                                      .key_specs = &pairs,
-                                      .key_spec_count = 1};
-    assert_int_equal(kw_command_learn(&what), 1);
+    struct kw_command_definition spec = {.name = name,
+                                         .name_len = strlen(name),
+                                         .arity = -4,
+                                         .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
+                                         .key_specs = &pairs,
+                                         .key_spec_count = 1};
+    assert_int_equal(kw_command_learn(&spec), 1);
     return kw_command_lookup(name, strlen(name));
 }
 
-static void test_the_script_has_every_key(void **state KW_UNUSED) {
+static void test_wrapper_declares_every_key(void **state KW_UNUSED) {
     const struct kw_arg argv[] = {{"MSETEX", 6}, {"2", 1}, {"a", 1}, {"1", 1}, {"b", 1}, {"2", 1}, {"NX", 2}};
     const struct kw_command *cmd = learn("msetex");
     assert_true(kw_script_wrap_wanted(cmd));
@@ -38,6 +38,6 @@ static void test_the_script_has_every_key(void **state KW_UNUSED) {
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_the_script_has_every_key)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_wrapper_declares_every_key)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,6 @@
 /*
- * What a new topology means for a worker's nodes: who follows a primary that serves nothing any more, and who may be
- * connected to at once. Nodes have single letters, as in test_topology.c.
+ * How a topology change affects a worker's nodes: which node succeeds a former primary, and which may be connected to
+ * immediately. Nodes are named by single letters, as in test_topology.c.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -44,10 +44,7 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-/*
- * Gives the worker a topology in which each node is a letter of `owners` (the first one for the first third of the
- * slots, and so on), or one of `others`, which have none.
- */
+/* Installs a topology. Each letter of `owners` owns a third of the slots, in order. The nodes in `others` own none. */
 static void topology(const char *owners, const char *others, unsigned epoch) {
     static const char *const thirds[] = {"0-5460", "5461-10921", "10922-16383"};
     struct kw_str text = {0};
@@ -64,9 +61,9 @@ static void topology(const char *owners, const char *others, unsigned epoch) {
     }
     struct kw_topo_view *view;
     assert_int_equal(kw_topo_view_parse(&view, text.data, text.len, "127.0.0.1"), 0);
-    struct kw_topology *made = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    kw_slots_topology(worker, made);
-    kw_topology_unref(made);
+    struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
+    kw_slots_set_topology(worker, merged);
+    kw_topology_unref(merged);
     kw_topo_view_free(view);
     kw_str_deinit(&text);
 }
@@ -75,54 +72,54 @@ static struct kw_node *node(char letter) {
     return kw_node_get(worker, "127.0.0.1", 7000U + (unsigned)(letter - 'a'));
 }
 
-/* Where a part of a broadcast goes that was meant for the shard of this primary. */
-static struct kw_node *goes_to(char letter) {
+/* Returns the node that receives a broadcast part addressed to this primary's shard. */
+static struct kw_node *route_of(char letter) {
     struct kw_request part = {.target = node(letter), .slot = -1, .flags = KW_REQF_ANY_SLOT | KW_REQF_SHARD};
     return kw_route_node(worker, &part);
 }
 
-static void test_a_shard_goes_on_at_its_new_primary(void **state KW_UNUSED) {
+static void test_shard_follows_new_primary(void **state KW_UNUSED) {
     topology("abc", "de", 1);
-    assert_ptr_equal(goes_to('a'), node('a'));
+    assert_ptr_equal(route_of('a'), node('a'));
     topology("dbc", "ae", 2);
-    assert_ptr_equal(goes_to('a'), node('d'));
-    assert_ptr_equal(goes_to('b'), node('b'));
+    assert_ptr_equal(route_of('a'), node('d'));
+    assert_ptr_equal(route_of('b'), node('b'));
     topology("ebc", "ad", 3);
-    assert_ptr_equal(goes_to('a'), node('e'));
+    assert_ptr_equal(route_of('a'), node('e'));
     topology("abc", "de", 4);
-    assert_ptr_equal(goes_to('a'), node('a'));
-    assert_ptr_equal(goes_to('d'), node('a'));
-    assert_ptr_equal(goes_to('e'), node('a'));
+    assert_ptr_equal(route_of('a'), node('a'));
+    assert_ptr_equal(route_of('d'), node('a'));
+    assert_ptr_equal(route_of('e'), node('a'));
 }
 
-/* Its successor would be asked twice: it gets a part of its own. */
-static void test_a_shard_that_joined_another_has_no_new_primary(void **state KW_UNUSED) {
+/* The node that took its slots has its own part, and would otherwise be queried twice. */
+static void test_merged_shard_has_no_successor(void **state KW_UNUSED) {
     topology("abc", "", 1);
     topology("bbc", "a", 2);
-    assert_ptr_equal(goes_to('a'), node('a'));
+    assert_ptr_equal(route_of('a'), node('a'));
 }
 
-static void test_a_successor_that_left_is_forgotten(void **state KW_UNUSED) {
+static void test_removed_successor_is_cleared(void **state KW_UNUSED) {
     topology("abc", "d", 1);
     topology("dbc", "a", 2);
     topology("cbc", "a", 3);
     assert_null(node('a')->successor);
 }
 
-static void test_a_new_primary_is_connected_to_at_once(void **state KW_UNUSED) {
+static void test_new_primary_skips_connect_backoff(void **state KW_UNUSED) {
     topology("abc", "de", 1);
     node('d')->connect_not_before_us = node('e')->connect_not_before_us = UINT64_MAX;
     topology("dbc", "ae", 2);
     assert_int_equal(node('d')->connect_not_before_us, 0);
-    assert_int_equal(node('e')->connect_not_before_us, UINT64_MAX); /* no view came from it */
+    assert_int_equal(node('e')->connect_not_before_us, UINT64_MAX); /* it sent no view */
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_a_shard_goes_on_at_its_new_primary, set_up, tear_down),
-        cmocka_unit_test_setup_teardown(test_a_shard_that_joined_another_has_no_new_primary, set_up, tear_down),
-        cmocka_unit_test_setup_teardown(test_a_successor_that_left_is_forgotten, set_up, tear_down),
-        cmocka_unit_test_setup_teardown(test_a_new_primary_is_connected_to_at_once, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_shard_follows_new_primary, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_merged_shard_has_no_successor, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_removed_successor_is_cleared, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_new_primary_skips_connect_backoff, set_up, tear_down),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,6 @@
 /*
- * The slow log: what is kept of a request and how it is printed, which entries
- * stay, and that a full ring costs neither memory nor a system call. The
- * kernel's part (addresses, the clock) and the settings are ours here.
+ * The slow log: how requests are recorded and printed, which entries are evicted, and that a full ring needs no
+ * allocation or system call. Peer addresses, the clock and the settings are stubbed.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -32,16 +31,16 @@ static struct kw_limits limits;
 static struct kw_server server = {.limits = &limits};
 static struct kw_worker *worker;
 static struct kw_session *session;
-static struct kw_session_rare rare;
+static struct kw_session_cold cold;
 static struct kw_request *req;
 
-static const char *peer_text; /* NULL: there is none */
-static unsigned peers_asked, clock_reads, allocations;
+static const char *peer_text; /* NULL: not connected */
+static unsigned peer_lookups, clock_reads, allocations;
 
 int __wrap_uv_tcp_getpeername(const uv_tcp_t *tcp, struct sockaddr *out, int *size);
 int __wrap_uv_tcp_getpeername(const uv_tcp_t *tcp KW_UNUSED, struct sockaddr *out, int *size) {
     union kw_slow_address address = {0};
-    peers_asked++;
+    peer_lookups++;
     if (!peer_text) return UV_ENOTCONN;
     bool is_in6 = strchr(peer_text, ':') != NULL;
     void *host = is_in6 ? (void *)&address.in6.sin6_addr : (void *)&address.in.sin_addr;
@@ -83,13 +82,13 @@ static int set_up(void **state KW_UNUSED) {
     session = kw_calloc(1, sizeof(*session));
     session->worker = session->pipeline.worker = worker;
     session->pipeline.id = 1;
-    rare = (struct kw_session_rare){0};
-    session->rare = &rare;
+    cold = (struct kw_session_cold){0};
+    session->cold = &cold;
     req = kw_request_new(worker);
     req->pipeline = &session->pipeline;
     req->cmd = kw_command_by_full_name("mget", 4);
     peer_text = "10.1.2.3";
-    peers_asked = clock_reads = allocations = 0;
+    peer_lookups = clock_reads = allocations = 0;
     return 0;
 }
 
@@ -103,33 +102,33 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
-static void set_frame(struct kw_request *of, const void *bytes, size_t len) {
-    kw_frame_clear(worker, &of->frame);
-    assert_int_equal(kw_request_keep_copy(worker, of, bytes, len), 0);
+static void set_frame(struct kw_request *target, const void *bytes, size_t len) {
+    kw_frame_clear(worker, &target->frame);
+    assert_int_equal(kw_request_copy_frame(worker, target, bytes, len), 0);
 }
 
-static void set_frame_text(struct kw_request *of, const char *text) {
-    set_frame(of, text, strlen(text));
+static void set_frame_text(struct kw_request *target, const char *text) {
+    set_frame(target, text, strlen(text));
 }
 
-/* "MGET" and `words` arguments more, each of them `len` bytes. */
-static void set_frame_of(size_t words, size_t len) {
-    char word[1024];
+/* Sets the frame to MGET with `arg_count` arguments of `len` bytes each. */
+static void set_mget_frame(size_t arg_count, size_t len) {
+    char arg[1024];
     struct kw_str frame = {0};
-    assert_true(len <= sizeof(word));
-    memset(word, 'w', sizeof(word));
-    kw_str_resp_array(&frame, words + 1);
+    assert_true(len <= sizeof(arg));
+    memset(arg, 'w', sizeof(arg));
+    kw_str_resp_array(&frame, arg_count + 1);
     kw_str_resp_text(&frame, "MGET");
-    for (size_t i = 0; i < words; i++) kw_str_resp_bulk(&frame, word, len);
+    for (size_t i = 0; i < arg_count; i++) kw_str_resp_bulk(&frame, arg, len);
     set_frame(req, frame.data, frame.len);
     kw_str_deinit(&frame);
 }
 
 static void record(void) {
-    kw_slowlog_consider(worker, req, SLOW_US);
+    kw_slowlog_observe(worker, req, SLOW_US);
 }
 
-/* The newest entry; the caller gives it back. */
+/* Returns a copy of the newest entry. The caller deinitializes it. */
 static struct kw_slow_entry newest(void) {
     struct kw_slow_entry entry;
     assert_int_equal(kw_slowlog_copy(worker->slowlog, &entry, 1), 1);
@@ -164,7 +163,7 @@ static void assert_client(const char *text) {
     kw_str_deinit(&got);
 }
 
-/* ------------------------------------------------------------------------------------------------------ arguments */
+/* ---- Arguments ---- */
 
 static void test_short_arguments(void **state KW_UNUSED) {
     static const char frame[] = "*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\na\0\r\n\r\n";
@@ -172,7 +171,7 @@ static void test_short_arguments(void **state KW_UNUSED) {
     set_frame(req, frame, sizeof(frame) - 1);
     kw_str_append(&want, frame, sizeof(frame) - 1);
     assert_args_str(&want);
-    /* Redis does not look at what ends a line, and a client's oddity is not shown. */
+    /* Redis does not validate line terminators, so malformed ones are normalized in the output. */
     set_frame_text(req, "*2\rX$3\rXGETXX$1\rXkXX");
     assert_args("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
 }
@@ -185,12 +184,12 @@ static void test_long_arguments(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_str want = {0};
         kw_str_append_text(&want, "*3\r\n$4\r\nMGET\r\n");
-        for (int word = 0; word < 2; word++) {
+        for (int arg = 0; arg < 2; arg++) {
             kw_str_printf(&want, "$%zu\r\n", cases[i].shown + strlen(cases[i].more));
             for (size_t n = 0; n < cases[i].shown; n++) kw_str_append(&want, "w", 1);
             kw_str_printf(&want, "%s\r\n", cases[i].more);
         }
-        set_frame_of(2, cases[i].len);
+        set_mget_frame(2, cases[i].len);
         assert_args_str(&want);
     }
 }
@@ -205,18 +204,18 @@ static void test_many_arguments(void **state KW_UNUSED) {
                  {1000, 32, "$24\r\n... (969 more arguments)\r\n"}};
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_str want = {0};
-        size_t whole = cases[i].shown - (cases[i].last[0] != '\0');
+        size_t complete = cases[i].shown - (cases[i].last[0] != '\0');
         kw_str_resp_array(&want, cases[i].shown);
         kw_str_resp_text(&want, "MGET");
-        for (size_t n = 1; n < whole; n++) kw_str_resp_text(&want, "w");
+        for (size_t n = 1; n < complete; n++) kw_str_resp_text(&want, "w");
         kw_str_append_text(&want, cases[i].last);
-        set_frame_of(cases[i].argc - 1, 1);
+        set_mget_frame(cases[i].argc - 1, 1);
         assert_args_str(&want);
     }
 }
 
-/* What is not kept, or not whole, is shown by the command's name. */
-static void test_what_cannot_be_read(void **state KW_UNUSED) {
+/* If the frame is missing or incomplete, only the command name is shown. */
+static void test_unreadable_frame_shows_command_name(void **state KW_UNUSED) {
     static const char *const name = "*1\r\n$4\r\nmget\r\n";
     static const char *const broken[] = {
         "*",
@@ -234,7 +233,7 @@ static void test_what_cannot_be_read(void **state KW_UNUSED) {
         set_frame_text(req, broken[i]);
         assert_args(name);
     }
-    set_frame_of(1, 1);
+    set_mget_frame(1, 1);
     req->flags |= KW_REQF_STREAMED;
     assert_args(name);
     req->flags = 0;
@@ -258,7 +257,7 @@ static void test_split_command_is_shown_by_its_first_part(void **state KW_UNUSED
     kw_slow_entry_deinit(&entry);
 }
 
-/* --------------------------------------------------------------------------------------------------------- client */
+/* ---- Client ---- */
 
 static void test_addresses(void **state KW_UNUSED) {
     static const struct {
@@ -281,46 +280,46 @@ static void test_addresses(void **state KW_UNUSED) {
 static void test_names(void **state KW_UNUSED) {
     char name[101] = "me";
     char want[128];
-    rare.name = name;
+    cold.name = name;
     assert_client("$13\r\n10.1.2.3:4321\r\n$2\r\nme\r\n");
     memset(name, 'n', sizeof(name) - 1);
     snprintf(want, sizeof(want), "$13\r\n10.1.2.3:4321\r\n$63\r\n%.63s\r\n", name);
     assert_client(want);
-    /* Neither is in the way of the other. */
-    set_frame_of(1, 1);
+    /* The name and the arguments do not overwrite each other. */
+    set_mget_frame(1, 1);
     assert_args("*2\r\n$4\r\nMGET\r\n$1\r\nw\r\n");
-    /* As it was then. */
+    /* The entry keeps the name that the client had at the time. */
     struct kw_slow_entry entry = newest();
     struct kw_str got = {0};
-    rare.name = NULL;
+    cold.name = NULL;
     kw_slow_entry_print_client(&got, &entry);
     assert_string_equal(got.data, want);
     kw_slow_entry_deinit(&entry);
     kw_str_deinit(&got);
 }
 
-/* Clients of which one has the other's row take turns there; none ever gets the other's address. */
-static void test_an_address_is_asked_once(void **state KW_UNUSED) {
+/* Clients that collide in the address cache evict each other, but never get each other's address. */
+static void test_peer_address_is_cached(void **state KW_UNUSED) {
     enum { ROWS = 1024 };
     for (int i = 0; i < 3; i++) {
         for (session->pipeline.id = 1; session->pipeline.id <= ROWS; session->pipeline.id++) record();
     }
-    assert_int_equal(peers_asked, ROWS);
+    assert_int_equal(peer_lookups, ROWS);
     session->pipeline.id = ROWS + 1;
     peer_text = "10.9.9.9";
     assert_client("$13\r\n10.9.9.9:4321\r\n$0\r\n\r\n");
     session->pipeline.id = 1;
     peer_text = "10.1.2.3";
     assert_client("$13\r\n10.1.2.3:4321\r\n$0\r\n\r\n");
-    assert_int_equal(peers_asked, ROWS + 2);
+    assert_int_equal(peer_lookups, ROWS + 2);
     session->pipeline.id = 2 * ROWS + 1;
     peer_text = NULL;
     assert_client("$3\r\n?:0\r\n$0\r\n\r\n");
 }
 
-/* ----------------------------------------------------------------------------------------------------------- ring */
+/* ---- Ring buffer ---- */
 
-/* Entries are told apart by the size of their argument; newest first. */
+/* Checks the entries, newest first. The size of its argument identifies each one. */
 static void assert_sizes(size_t newest_size, size_t oldest_size) {
     struct kw_slow_entry entries[256];
     size_t count = newest_size - oldest_size + 1;
@@ -341,18 +340,18 @@ static void assert_sizes(size_t newest_size, size_t oldest_size) {
 
 static void record_sizes(size_t first, size_t last) {
     for (size_t size = first; size <= last; size++) {
-        set_frame_of(1, size);
+        set_mget_frame(1, size);
         record();
     }
 }
 
-static void test_the_newest_stay(void **state KW_UNUSED) {
+static void test_keeps_newest_entries(void **state KW_UNUSED) {
     limits.slowlog_max_len = 5;
     record_sizes(1, 3);
     assert_sizes(3, 1);
     record_sizes(4, 40);
     assert_sizes(40, 36);
-    /* More, from the middle of the ring; then fewer. */
+    /* Grow the limit while the ring is wrapped, then shrink it. */
     limits.slowlog_max_len = 60;
     record_sizes(41, 90);
     assert_sizes(90, 36);
@@ -374,8 +373,8 @@ static void test_the_newest_stay(void **state KW_UNUSED) {
     assert_sizes(20, 16);
 }
 
-static void test_who_is_slow(void **state KW_UNUSED) {
-    kw_slowlog_consider(worker, req, SLOW_US - 1);
+static void test_logs_only_slow_commands(void **state KW_UNUSED) {
+    kw_slowlog_observe(worker, req, SLOW_US - 1);
     assert_int_equal(kw_slowlog_length(worker->slowlog), 0);
     req->flags = KW_REQF_UNBOUNDED;
     record();
@@ -394,15 +393,15 @@ static void test_who_is_slow(void **state KW_UNUSED) {
     kw_slow_entry_deinit(&entry);
 }
 
-static void test_a_full_ring_costs_nothing(void **state KW_UNUSED) {
-    set_frame_of(3, 100);
+static void test_full_ring_does_not_allocate(void **state KW_UNUSED) {
+    set_mget_frame(3, 100);
     for (int i = 0; i < 128; i++) record();
-    allocations = clock_reads = peers_asked = 0;
+    allocations = clock_reads = peer_lookups = 0;
     for (int i = 0; i < 1000; i++) record();
     assert_int_equal(allocations, 0);
-    assert_int_equal(peers_asked, 0);
+    assert_int_equal(peer_lookups, 0);
     assert_int_equal(clock_reads, 0);
-    worker->clock.now_us++; /* the next turn */
+    worker->clock.now_us++; /* the next loop iteration */
     record();
     record();
     assert_int_equal(clock_reads, 1);
@@ -414,14 +413,14 @@ int main(void) {
         TEST(test_short_arguments),
         TEST(test_long_arguments),
         TEST(test_many_arguments),
-        TEST(test_what_cannot_be_read),
+        TEST(test_unreadable_frame_shows_command_name),
         TEST(test_split_command_is_shown_by_its_first_part),
         TEST(test_addresses),
         TEST(test_names),
-        TEST(test_an_address_is_asked_once),
-        TEST(test_the_newest_stay),
-        TEST(test_who_is_slow),
-        TEST(test_a_full_ring_costs_nothing),
+        TEST(test_peer_address_is_cached),
+        TEST(test_keeps_newest_entries),
+        TEST(test_logs_only_slow_commands),
+        TEST(test_full_ring_does_not_allocate),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

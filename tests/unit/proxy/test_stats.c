@@ -1,4 +1,4 @@
-/* Counters: per command and per error, their sum over workers, and the lines of INFO. */
+/* Per-command and per-error counters, their sums across workers, and their INFO lines. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -37,7 +37,7 @@ static void assert_errors(const struct kw_stats *stats, const char *want) {
     kw_str_deinit(&out);
 }
 
-static void test_commands_are_counted_apart(void **state KW_UNUSED) {
+static void test_commands_are_counted_separately(void **state KW_UNUSED) {
     struct kw_stats stats = {0};
     assert_commands(&stats, "");
     kw_stats_command(&stats, command("get"), 10, false);
@@ -71,9 +71,9 @@ static void test_times_are_counted_by_powers_of_two(void **state KW_UNUSED) {
     kw_stats_deinit(&sum);
 }
 
-static void test_error_names_end_where_redis_ends_them(void **state KW_UNUSED) {
+static void test_parses_error_codes_like_redis(void **state KW_UNUSED) {
     struct kw_stats stats = {0};
-    error(&stats, "-ERRX y\r\n"); /* ERR is only its beginning */
+    error(&stats, "-ERRX y\r\n"); /* must not be confused with ERR */
     error(&stats, "-ERR unknown command\r\n");
     error(&stats, "-ERR\r\n");
     error(&stats, "-WRONGTYPE Operation against a key\r\n");
@@ -86,7 +86,7 @@ static void test_error_names_end_where_redis_ends_them(void **state KW_UNUSED) {
     kw_stats_deinit(&stats);
 }
 
-static void test_made_up_error_names_are_bounded(void **state KW_UNUSED) {
+static void test_number_of_error_codes_is_bounded(void **state KW_UNUSED) {
     struct kw_stats stats = {0};
     char reply[64];
     for (int i = 0; i < 1000; i++) {
@@ -94,7 +94,7 @@ static void test_made_up_error_names_are_bounded(void **state KW_UNUSED) {
         error(&stats, reply);
     }
     assert_int_equal(stats.error_count, KW_STATS_ERRORS_MAX);
-    error(&stats, "-E5 x\r\n"); /* a known one goes on counting */
+    error(&stats, "-E5 x\r\n"); /* known codes are still counted */
     assert_int_equal(stats.errors[5].count, 2);
     kw_stats_deinit(&stats);
 }
@@ -130,10 +130,10 @@ static void test_sums_over_workers(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_commands_are_counted_apart),
+        cmocka_unit_test(test_commands_are_counted_separately),
         cmocka_unit_test(test_times_are_counted_by_powers_of_two),
-        cmocka_unit_test(test_error_names_end_where_redis_ends_them),
-        cmocka_unit_test(test_made_up_error_names_are_bounded),
+        cmocka_unit_test(test_parses_error_codes_like_redis),
+        cmocka_unit_test(test_number_of_error_codes_is_bounded),
         cmocka_unit_test(test_sums_over_workers),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,6 +1,6 @@
 /*
- * A folder as text, a line for each file: two texts differ if anything in it was
- * written, made, renamed or removed in between, even if only for a moment.
+ * Describes a directory as text, one line per file. The text changes if any file is written, created, renamed or
+ * removed, even temporarily.
  */
 #ifndef KW_TESTS_UNIT_RAFT_DATA_DIR_STATE_H
 #define KW_TESTS_UNIT_RAFT_DATA_DIR_STATE_H
@@ -23,29 +23,29 @@
 #include "base/crc32.h"
 #include "base/str.h"
 
-static uint32_t folder_file_sum(int fd) {
+static uint32_t file_checksum(int fd) {
     static uint8_t block[65536];
     uint32_t sum = 0;
     for (ssize_t got; (got = read(fd, block, sizeof(block))) > 0;) sum = kw_crc32(sum, block, (size_t)got);
     return sum;
 }
 
-/* Replaces what `out` holds. The folder's own line (".") tells of names that came and went. */
-static void folder_state(const char *folder, struct kw_str *out) {
+/* Overwrites `out` with the description. The line for "." reveals temporary files through its mtime. */
+static void dir_describe(const char *dir_path, struct kw_str *out) {
     struct dirent **names = NULL;
-    int count = scandir(folder, &names, NULL, alphasort);
+    int count = scandir(dir_path, &names, NULL, alphasort);
     kw_str_clear(out);
     kw_str_append_text(out, "");
     for (int i = 0; i < count; i++) {
         char path[1024];
-        struct stat facts = {0};
-        snprintf(path, sizeof(path), "%s/%s", folder, names[i]->d_name);
+        struct stat st = {0};
+        snprintf(path, sizeof(path), "%s/%s", dir_path, names[i]->d_name);
         int fd = names[i]->d_name[0] == '.' && names[i]->d_name[1] == '.' ? -1 : open(path, O_RDONLY);
-        if (fd >= 0 && fstat(fd, &facts) == 0) {
+        if (fd >= 0 && fstat(fd, &st) == 0) {
             kw_str_printf(out, "%s: mode %o, node %llu, %lld bytes, sum %08x, written %lld.%09ld\n", names[i]->d_name,
-                          (unsigned)facts.st_mode, (unsigned long long)facts.st_ino, (long long)facts.st_size,
-                          S_ISREG(facts.st_mode) ? (unsigned)folder_file_sum(fd) : 0U, (long long)facts.st_mtim.tv_sec,
-                          facts.st_mtim.tv_nsec);
+                          (unsigned)st.st_mode, (unsigned long long)st.st_ino, (long long)st.st_size,
+                          S_ISREG(st.st_mode) ? (unsigned)file_checksum(fd) : 0U, (long long)st.st_mtim.tv_sec,
+                          st.st_mtim.tv_nsec);
         }
         if (fd >= 0) close(fd);
         free(names[i]);
@@ -53,10 +53,10 @@ static void folder_state(const char *folder, struct kw_str *out) {
     free(names);
 }
 
-/* The folder is as it was; else the first line that is another is shown. */
-static void folder_must_be(const char *folder, const struct kw_str *before) {
+/* Asserts that the directory is unchanged. Prints the first line that differs. */
+static void assert_dir_unchanged(const char *dir_path, const struct kw_str *before) {
     struct kw_str now = {0};
-    folder_state(folder, &now);
+    dir_describe(dir_path, &now);
     size_t same = 0;
     while (same < before->len && same < now.len && before->data[same] == now.data[same]) same++;
     bool equal = same == before->len && same == now.len;

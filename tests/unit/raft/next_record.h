@@ -1,4 +1,4 @@
-/* Drives a replicated state record by record. */
+/* Test helper that applies records to the state machine one at a time. */
 #ifndef KW_TESTS_UNIT_RAFT_NEXT_RECORD_H
 #define KW_TESTS_UNIT_RAFT_NEXT_RECORD_H
 
@@ -14,7 +14,7 @@
 #include "raft/state/record.h"
 #include "raft/state/state.h"
 
-static void note_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     assert_int_equal(nth, 0);
     *(struct kw_meta_result *)ctx = *result;
 }
@@ -27,7 +27,7 @@ static struct kw_meta_result next(struct kw_meta_state *meta, const struct kw_re
     kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
     kw_entry_end(&entry, 1);
     assert_int_equal(
-        kw_meta_state_apply(meta, kw_meta_state_index(meta) + 1, entry.data, entry.len, note_result, &result), 0);
+        kw_meta_state_apply(meta, kw_meta_state_index(meta) + 1, entry.data, entry.len, store_result, &result), 0);
     kw_str_deinit(&entry);
     return result;
 }

@@ -1,4 +1,4 @@
-/* raft/store/aio.c: the one call goes elsewhere, every other one passes with its arguments and its error. */
+/* Tests raft/store/aio.c: io_destroy is offloaded, and other system calls keep their arguments and errors. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -14,8 +14,8 @@
 #include "base/base.h"
 #include "raft/store/aio.h"
 
-/* What is no context is refused by the kernel; a call made elsewhere cannot say so. */
-static void test_only_destroy_goes_elsewhere(void **state KW_UNUSED) {
+/* The kernel rejects an invalid context, but an offloaded call cannot report that. */
+static void test_only_io_destroy_is_offloaded(void **state KW_UNUSED) {
     aio_context_t context = 0;
     assert_int_equal(syscall(SYS_io_destroy, 4096L), -1);
     kw_aio_offload();
@@ -28,8 +28,8 @@ static void test_only_destroy_goes_elsewhere(void **state KW_UNUSED) {
     assert_int_equal(errno, EBADF);
 }
 
-/* Six arguments arrive. */
-static void test_arguments_pass(void **state KW_UNUSED) {
+/* splice takes six arguments, the maximum. */
+static void test_forwards_all_arguments(void **state KW_UNUSED) {
     int from[2], to[2];
     char got[8] = "";
     assert_int_equal(pipe(from), 0);
@@ -43,8 +43,8 @@ static void test_arguments_pass(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_only_destroy_goes_elsewhere),
-        cmocka_unit_test(test_arguments_pass),
+        cmocka_unit_test(test_only_io_destroy_is_offloaded),
+        cmocka_unit_test(test_forwards_all_arguments),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* The handshake without sockets: two of them fed to each other, and one fed by somebody who knows less or lies. */
+/* Tests the peer handshake without sockets, between two honest peers and against misconfigured or malicious ones. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -28,23 +28,23 @@ static struct kw_handshake_self self_of(uint64_t id, const char *cluster, const 
     return self;
 }
 
-/* Gives `to` all that `bytes` holds, `chunk` bytes at a time; what it answered is in `answer`. */
-static enum kw_handshake_step give(struct kw_handshake *to, const unsigned char *bytes, size_t len, size_t chunk,
-                                   unsigned char *answer, size_t *answer_len) {
+/* Feeds `bytes` to `to`, `chunk` bytes at a time, and stores its output in `reply`. */
+static enum kw_handshake_step feed(struct kw_handshake *to, const unsigned char *bytes, size_t len, size_t chunk,
+                                   unsigned char *reply, size_t *reply_len) {
     enum kw_handshake_step step = KW_HANDSHAKE_MORE;
     const unsigned char *out;
     unsigned char *at;
     while (len > 0 && step == KW_HANDSHAKE_MORE) {
-        size_t room = kw_handshake_room(to, &at), n = len < chunk ? len : chunk;
-        assert_true(room > 0);
-        if (n > room) n = room;
+        size_t capacity = kw_handshake_input_buffer(to, &at), n = len < chunk ? len : chunk;
+        assert_true(capacity > 0);
+        if (n > capacity) n = capacity;
         memcpy(at, bytes, n);
         bytes += n;
         len -= n;
-        step = kw_handshake_took(to, n);
+        step = kw_handshake_feed(to, n);
     }
-    *answer_len = kw_handshake_out(to, &out);
-    memcpy(answer, out, *answer_len);
+    *reply_len = kw_handshake_take_output(to, &out);
+    memcpy(reply, out, *reply_len);
     return step;
 }
 
@@ -52,31 +52,31 @@ struct pair {
     struct kw_handshake_self dialer_self, acceptor_self;
     struct kw_handshake dialer, acceptor;
     enum kw_handshake_step dialer_step, acceptor_step;
-    unsigned char wire[KW_HANDSHAKE_HELLO]; /* what was said last */
-    size_t wire_len, said;
+    unsigned char wire[KW_HANDSHAKE_HELLO]; /* the last frame sent */
+    size_t wire_len, frames;
 };
 
-/* One frame passes; false when there was none. */
-static bool pass(struct pair *pair, bool to_acceptor, size_t chunk) {
+/* Delivers one frame. Returns false if none was pending. */
+static bool deliver(struct pair *pair, bool to_acceptor, size_t chunk) {
     if (pair->wire_len == 0) return false;
     unsigned char frame[KW_HANDSHAKE_HELLO];
     size_t len = pair->wire_len;
     memcpy(frame, pair->wire, len);
     enum kw_handshake_step step =
-        give(to_acceptor ? &pair->acceptor : &pair->dialer, frame, len, chunk, pair->wire, &pair->wire_len);
+        feed(to_acceptor ? &pair->acceptor : &pair->dialer, frame, len, chunk, pair->wire, &pair->wire_len);
     *(to_acceptor ? &pair->acceptor_step : &pair->dialer_step) = step;
-    pair->said++;
+    pair->frames++;
     return true;
 }
 
-static void meet(struct pair *pair, uint64_t looks_for, enum kw_handshake_purpose purpose) {
+static void start_handshake(struct pair *pair, uint64_t expected_id, enum kw_handshake_purpose purpose) {
     const unsigned char *out;
-    kw_handshake_dial(&pair->dialer, &pair->dialer_self, looks_for, purpose, nonce_a);
+    kw_handshake_dial(&pair->dialer, &pair->dialer_self, expected_id, purpose, nonce_a);
     kw_handshake_accept(&pair->acceptor, &pair->acceptor_self, nonce_b);
     pair->dialer_step = pair->acceptor_step = KW_HANDSHAKE_MORE;
-    pair->wire_len = kw_handshake_out(&pair->dialer, &out);
+    pair->wire_len = kw_handshake_take_output(&pair->dialer, &out);
     memcpy(pair->wire, out, pair->wire_len);
-    pair->said = 0;
+    pair->frames = 0;
 }
 
 static struct pair pair_of(const char *cluster_a, const char *secret_a, const char *cluster_b, const char *secret_b) {
@@ -85,19 +85,19 @@ static struct pair pair_of(const char *cluster_a, const char *secret_a, const ch
 }
 
 static void run(struct pair *pair, size_t chunk) {
-    for (bool to_acceptor = true; pass(pair, to_acceptor, chunk); to_acceptor = !to_acceptor) {
+    for (bool to_acceptor = true; deliver(pair, to_acceptor, chunk); to_acceptor = !to_acceptor) {
     }
 }
 
-static void test_both_prove_themselves(void **state) {
+static void test_mutual_authentication(void **state) {
     (void)state;
     static const enum kw_handshake_purpose purposes[] = {KW_PURPOSE_RAFT, KW_PURPOSE_HINT};
     for (size_t chunk = 1; chunk <= KW_HANDSHAKE_HELLO; chunk += chunk < 70 ? 1 : 50) {
         for (size_t i = 0; i < KW_ARRAY_LEN(purposes); i++) {
             struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-            meet(&pair, 2, purposes[i]);
+            start_handshake(&pair, 2, purposes[i]);
             run(&pair, chunk);
-            assert_int_equal(pair.said, 4);
+            assert_int_equal(pair.frames, 4);
             assert_int_equal(pair.dialer_step, KW_HANDSHAKE_DONE);
             assert_int_equal(pair.acceptor_step, KW_HANDSHAKE_DONE);
             assert_int_equal(pair.acceptor.peer_id, 1);
@@ -111,99 +111,99 @@ static void test_both_prove_themselves(void **state) {
     }
 }
 
-/* A version that knows no levels sends the same bytes as one that pretends to be it. */
+/* A version without format levels sends the same bytes as one that emulates level 1. */
 static void test_an_old_peer_reads_level_1(void **state) {
     (void)state;
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-    kw_format_pretend("1");
-    meet(&pair, 2, KW_PURPOSE_HINT);
+    kw_format_cap_level("1");
+    start_handshake(&pair, 2, KW_PURPOSE_HINT);
     run(&pair, 1000);
-    kw_format_pretend("2");
+    kw_format_cap_level("2");
     assert_int_equal(pair.dialer_step, KW_HANDSHAKE_DONE);
     assert_int_equal(pair.dialer.peer_level, 1);
 }
 
-/* The longest that may be. */
+/* Uses the maximum lengths for the cluster name and the address. */
 static void test_long_names(void **state) {
     (void)state;
     char cluster[KW_HANDSHAKE_CLUSTER_MAX + 1] = {0};
     memset(cluster, 'c', sizeof(cluster) - 1);
     struct pair pair = pair_of(cluster, "", cluster, "");
     memset(pair.dialer_self.address, 'h', sizeof(pair.dialer_self.address) - 1);
-    meet(&pair, 2, KW_PURPOSE_RAFT);
+    start_handshake(&pair, 2, KW_PURPOSE_RAFT);
     run(&pair, 1000);
     assert_int_equal(pair.acceptor_step, KW_HANDSHAKE_DONE);
     assert_string_equal(pair.acceptor.peer_address, pair.dialer_self.address);
     assert_string_equal(pair.acceptor.peer_cluster, cluster);
 }
 
-static void expect_refusal(struct pair *pair, uint64_t looks_for, enum kw_handshake_reason reason) {
-    meet(pair, looks_for, KW_PURPOSE_RAFT);
+static void expect_rejection(struct pair *pair, uint64_t expected_id, enum kw_handshake_reason reason) {
+    start_handshake(pair, expected_id, KW_PURPOSE_RAFT);
     run(pair, 1000);
-    assert_int_equal(pair->acceptor_step, KW_HANDSHAKE_REFUSED);
+    assert_int_equal(pair->acceptor_step, KW_HANDSHAKE_REJECTED);
     assert_int_equal(pair->acceptor.reason, reason);
     assert_false(pair->acceptor.by_peer);
-    assert_int_equal(pair->dialer_step, KW_HANDSHAKE_REFUSED);
+    assert_int_equal(pair->dialer_step, KW_HANDSHAKE_REJECTED);
     assert_int_equal(pair->dialer.reason, reason);
     assert_true(pair->dialer.by_peer);
 }
 
-static void test_refusals_say_why_to_both(void **state) {
+static void test_both_sides_learn_rejection_reason(void **state) {
     (void)state;
     struct pair secret = pair_of("orders", "a secret", "orders", "b secret");
-    expect_refusal(&secret, 2, KW_REASON_SECRET);
+    expect_rejection(&secret, 2, KW_REASON_SECRET);
     struct pair none = pair_of("orders", "", "orders", "b secret");
-    expect_refusal(&none, 2, KW_REASON_SECRET);
+    expect_rejection(&none, 2, KW_REASON_SECRET);
     struct pair cluster = pair_of("orders", "a secret", "order", "a secret");
-    expect_refusal(&cluster, 2, KW_REASON_CLUSTER);
+    expect_rejection(&cluster, 2, KW_REASON_CLUSTER);
     struct pair id = pair_of("orders", "a secret", "orders", "a secret");
-    expect_refusal(&id, 3, KW_REASON_NODE);
+    expect_rejection(&id, 3, KW_REASON_NODE);
     struct pair same = pair_of("orders", "a secret", "orders", "a secret");
     same.dialer_self.id = 2;
-    expect_refusal(&same, 2, KW_REASON_NODE);
+    expect_rejection(&same, 2, KW_REASON_NODE);
 }
 
-/* Whoever is dialled must know the secret, too: a welcome with a wrong proof. */
-static void test_acceptor_must_prove_itself(void **state) {
+/* Authentication is mutual: the dialer rejects a welcome with a wrong proof. */
+static void test_rejects_wrong_acceptor_proof(void **state) {
     (void)state;
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
     for (unsigned byte = 0; byte < KW_HMAC_SIZE; byte++) {
-        meet(&pair, 2, KW_PURPOSE_RAFT);
-        for (int i = 0; i < 3; i++) pass(&pair, i % 2 == 0, 1000);
+        start_handshake(&pair, 2, KW_PURPOSE_RAFT);
+        for (int i = 0; i < 3; i++) deliver(&pair, i % 2 == 0, 1000);
         assert_int_equal(pair.wire_len, KW_HANDSHAKE_WELCOME);
         pair.wire[KW_HANDSHAKE_WELCOME - 1 - byte] ^= 1;
-        pass(&pair, false, 1000);
-        assert_int_equal(pair.dialer_step, KW_HANDSHAKE_REFUSED);
+        deliver(&pair, false, 1000);
+        assert_int_equal(pair.dialer_step, KW_HANDSHAKE_REJECTED);
         assert_int_equal(pair.dialer.reason, KW_REASON_SECRET);
         assert_false(pair.dialer.by_peer);
     }
 }
 
-/* Somebody else answers: nothing is proved to it. */
-static void test_another_node_answers(void **state) {
+/* The dialer sends no proof to a node with an unexpected ID. */
+static void test_rejects_unexpected_node(void **state) {
     (void)state;
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-    meet(&pair, 2, KW_PURPOSE_RAFT);
-    pass(&pair, true, 1000);
+    start_handshake(&pair, 2, KW_PURPOSE_RAFT);
+    deliver(&pair, true, 1000);
     pair.wire[23] = 3; /* the challenge's id */
-    pass(&pair, false, 1000);
-    assert_int_equal(pair.dialer_step, KW_HANDSHAKE_REFUSED);
+    deliver(&pair, false, 1000);
+    assert_int_equal(pair.dialer_step, KW_HANDSHAKE_REJECTED);
     assert_int_equal(pair.dialer.reason, KW_REASON_NODE);
     assert_int_equal(pair.wire_len, 0);
 }
 
-/* Every bit of all four frames is covered: no change of one passes both sides. */
-static void test_no_bit_can_be_changed(void **state) {
+/* Every bit of all four frames is authenticated, so no modified handshake completes on both sides. */
+static void test_rejects_any_bit_flip(void **state) {
     (void)state;
     static const size_t sizes[] = {KW_HANDSHAKE_HELLO, KW_HANDSHAKE_CHALLENGE, KW_HANDSHAKE_PROOF,
                                    KW_HANDSHAKE_WELCOME};
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
     for (size_t frame = 0; frame < KW_ARRAY_LEN(sizes); frame++) {
         for (size_t bit = 0; bit < sizes[frame] * 8; bit++) {
-            meet(&pair, 2, KW_PURPOSE_RAFT);
-            for (size_t i = 0; i < frame; i++) pass(&pair, i % 2 == 0, 1000);
+            start_handshake(&pair, 2, KW_PURPOSE_RAFT);
+            for (size_t i = 0; i < frame; i++) deliver(&pair, i % 2 == 0, 1000);
             pair.wire[bit / 8] ^= (unsigned char)(1U << bit % 8);
-            for (size_t i = frame; pass(&pair, i % 2 == 0, 1000); i++) {
+            for (size_t i = frame; deliver(&pair, i % 2 == 0, 1000); i++) {
             }
             assert_false(pair.dialer_step == KW_HANDSHAKE_DONE && pair.acceptor_step == KW_HANDSHAKE_DONE);
             if (frame < 3) assert_int_not_equal(pair.acceptor_step, KW_HANDSHAKE_DONE);
@@ -211,147 +211,147 @@ static void test_no_bit_can_be_changed(void **state) {
     }
 }
 
-/* A proof that was heard is worth nothing against another nonce, nor in the other direction. */
-static void test_replay_and_reflection(void **state) {
+/* A captured proof is useless with another nonce or in the opposite direction. */
+static void test_rejects_replay_and_reflection(void **state) {
     (void)state;
-    unsigned char hello[KW_HANDSHAKE_HELLO], proof[KW_HANDSHAKE_PROOF], answer[KW_HANDSHAKE_HELLO];
+    unsigned char hello[KW_HANDSHAKE_HELLO], proof[KW_HANDSHAKE_PROOF], reply[KW_HANDSHAKE_HELLO];
     size_t len;
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-    meet(&pair, 2, KW_PURPOSE_RAFT);
+    start_handshake(&pair, 2, KW_PURPOSE_RAFT);
     memcpy(hello, pair.wire, sizeof(hello));
-    pass(&pair, true, 1000);
-    pass(&pair, false, 1000);
+    deliver(&pair, true, 1000);
+    deliver(&pair, false, 1000);
     memcpy(proof, pair.wire, sizeof(proof));
 
     struct kw_handshake again;
     kw_handshake_accept(&again, &pair.acceptor_self, nonce_b);
-    assert_int_equal(give(&again, hello, sizeof(hello), 1000, answer, &len), KW_HANDSHAKE_MORE);
-    assert_int_equal(give(&again, proof, sizeof(proof), 1000, answer, &len), KW_HANDSHAKE_DONE); /* the same nonce */
+    assert_int_equal(feed(&again, hello, sizeof(hello), 1000, reply, &len), KW_HANDSHAKE_MORE);
+    assert_int_equal(feed(&again, proof, sizeof(proof), 1000, reply, &len), KW_HANDSHAKE_DONE); /* the same nonce */
     kw_handshake_accept(&again, &pair.acceptor_self, nonce_a);
-    assert_int_equal(give(&again, hello, sizeof(hello), 1000, answer, &len), KW_HANDSHAKE_MORE);
-    assert_int_equal(give(&again, proof, sizeof(proof), 1000, answer, &len), KW_HANDSHAKE_REFUSED);
+    assert_int_equal(feed(&again, hello, sizeof(hello), 1000, reply, &len), KW_HANDSHAKE_MORE);
+    assert_int_equal(feed(&again, proof, sizeof(proof), 1000, reply, &len), KW_HANDSHAKE_REJECTED);
 
-    /* The dialer's own proof as a welcome. */
+    /* Reflect the dialer's proof as a welcome. */
     unsigned char welcome[KW_HANDSHAKE_WELCOME] = "kwmeta<\n";
     memcpy(welcome + sizeof(welcome) - sizeof(proof), proof, sizeof(proof));
-    assert_int_equal(give(&pair.dialer, welcome, sizeof(welcome), 1000, answer, &len), KW_HANDSHAKE_REFUSED);
+    assert_int_equal(feed(&pair.dialer, welcome, sizeof(welcome), 1000, reply, &len), KW_HANDSHAKE_REJECTED);
     assert_int_equal(pair.dialer.reason, KW_REASON_SECRET);
 }
 
-/* What one side remembers of the other. */
-struct memory {
-    uint64_t id, incarnation; /* of the peer; 0: nothing */
+/* One side's record of its peer. */
+struct peer_record {
+    uint64_t id, incarnation; /* 0 if no peer is recorded */
     bool cannot_write;
-    unsigned checked, noted;
+    unsigned checked, recorded;
 };
 
-static enum kw_handshake_reason judge(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
-    struct memory *memory = ctx;
-    (*(proved ? &memory->noted : &memory->checked))++;
-    if (memory->id == id && memory->incarnation != incarnation) return KW_REASON_INCARNATION;
-    if (memory->id == id || !proved) return KW_REASON_NONE;
-    if (memory->cannot_write) return KW_REASON_RECORD;
-    memory->id = id;
-    memory->incarnation = incarnation;
+static enum kw_handshake_reason check_peer(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
+    struct peer_record *peer_record = ctx;
+    (*(proved ? &peer_record->recorded : &peer_record->checked))++;
+    if (peer_record->id == id && peer_record->incarnation != incarnation) return KW_REASON_INCARNATION;
+    if (peer_record->id == id || !proved) return KW_REASON_NONE;
+    if (peer_record->cannot_write) return KW_REASON_RECORD;
+    peer_record->id = id;
+    peer_record->incarnation = incarnation;
     return KW_REASON_NONE;
 }
 
-/* One and two, who have met before or never. */
-static struct pair acquainted(struct memory *of_dialer, struct memory *of_acceptor) {
+/* Returns a pair of nodes 1 and 2 with the given peer records. */
+static struct pair pair_with_records(struct peer_record *of_dialer, struct peer_record *of_acceptor) {
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-    pair.dialer_self.judge = pair.acceptor_self.judge = judge;
-    pair.dialer_self.judge_ctx = of_dialer;
-    pair.acceptor_self.judge_ctx = of_acceptor;
+    pair.dialer_self.check_peer = pair.acceptor_self.check_peer = check_peer;
+    pair.dialer_self.check_peer_ctx = of_dialer;
+    pair.acceptor_self.check_peer_ctx = of_acceptor;
     return pair;
 }
 
-/* Each writes down the other when that one has proved itself, not before. */
-static void test_the_incarnation_is_noted(void **state) {
+/* Each side records its peer only after authenticating it. */
+static void test_records_incarnation_after_auth(void **state) {
     (void)state;
-    struct memory one = {0}, two = {0};
-    struct pair pair = acquainted(&one, &two);
-    meet(&pair, 2, KW_PURPOSE_RAFT);
-    pass(&pair, true, 1000);
-    assert_int_equal(two.checked + two.noted, 0); /* a claim so far */
-    pass(&pair, false, 1000);
+    struct peer_record one = {0}, two = {0};
+    struct pair pair = pair_with_records(&one, &two);
+    start_handshake(&pair, 2, KW_PURPOSE_RAFT);
+    deliver(&pair, true, 1000);
+    assert_int_equal(two.checked + two.recorded, 0); /* not authenticated yet */
+    deliver(&pair, false, 1000);
     assert_int_equal(one.checked, 1);
     assert_int_equal(one.id, 0);
-    pass(&pair, true, 1000);
+    deliver(&pair, true, 1000);
     assert_true(two.id == 1 && two.incarnation == 0x1111111111111111);
     assert_int_equal(one.id, 0);
-    pass(&pair, false, 1000);
+    deliver(&pair, false, 1000);
     assert_true(one.id == 2 && one.incarnation == 0x2222222222222222);
     assert_int_equal(pair.dialer_step, KW_HANDSHAKE_DONE);
-    meet(&pair, 2, KW_PURPOSE_HINT); /* and again */
+    start_handshake(&pair, 2, KW_PURPOSE_HINT); /* reconnect */
     run(&pair, 1000);
     assert_int_equal(pair.dialer_step, KW_HANDSHAKE_DONE);
     assert_int_equal(pair.acceptor_step, KW_HANDSHAKE_DONE);
 }
 
-/* A node whose folder is another one is refused whoever dials, and can be sure of who says so. */
-static void test_another_incarnation_is_refused(void **state) {
+/* A node with a new data directory is rejected in either direction, and the rejection is authenticated. */
+static void test_rejects_changed_incarnation(void **state) {
     (void)state;
-    struct memory none = {0}, other_one = {.id = 1, .incarnation = 7}, other_two = {.id = 2, .incarnation = 7};
-    struct pair comes = acquainted(&none, &other_one);
-    expect_refusal(&comes, 2, KW_REASON_INCARNATION);
-    assert_true(comes.dialer.proved);
-    assert_int_equal(comes.said, 4);
+    struct peer_record none = {0}, other_one = {.id = 1, .incarnation = 7}, other_two = {.id = 2, .incarnation = 7};
+    struct pair inbound = pair_with_records(&none, &other_one);
+    expect_rejection(&inbound, 2, KW_REASON_INCARNATION);
+    assert_true(inbound.dialer.proved);
+    assert_int_equal(inbound.frames, 4);
     assert_int_equal(none.id, 0);
 
-    struct pair stays = acquainted(&other_two, &none);
-    meet(&stays, 2, KW_PURPOSE_RAFT);
-    run(&stays, 1000);
-    assert_int_equal(stays.dialer_step, KW_HANDSHAKE_REFUSED);
-    assert_int_equal(stays.dialer.reason, KW_REASON_INCARNATION);
-    assert_false(stays.dialer.by_peer);
-    assert_int_equal(stays.acceptor_step, KW_HANDSHAKE_REFUSED);
-    assert_int_equal(stays.acceptor.reason, KW_REASON_INCARNATION);
-    assert_true(stays.acceptor.by_peer && stays.acceptor.proved);
+    struct pair outbound = pair_with_records(&other_two, &none);
+    start_handshake(&outbound, 2, KW_PURPOSE_RAFT);
+    run(&outbound, 1000);
+    assert_int_equal(outbound.dialer_step, KW_HANDSHAKE_REJECTED);
+    assert_int_equal(outbound.dialer.reason, KW_REASON_INCARNATION);
+    assert_false(outbound.dialer.by_peer);
+    assert_int_equal(outbound.acceptor_step, KW_HANDSHAKE_REJECTED);
+    assert_int_equal(outbound.acceptor.reason, KW_REASON_INCARNATION);
+    assert_true(outbound.acceptor.by_peer && outbound.acceptor.proved);
     assert_int_equal(none.id, 0);
 }
 
-/* What cannot be remembered is not let in. */
-static void test_a_note_that_cannot_be_written(void **state) {
+/* A peer that cannot be persisted is rejected. */
+static void test_rejects_peer_if_record_fails(void **state) {
     (void)state;
-    struct memory none = {0}, full = {.cannot_write = true};
-    struct pair comes = acquainted(&none, &full);
-    expect_refusal(&comes, 2, KW_REASON_RECORD);
-    struct pair stays = acquainted(&full, &none);
-    meet(&stays, 2, KW_PURPOSE_RAFT);
-    run(&stays, 1000);
-    assert_int_equal(stays.dialer_step, KW_HANDSHAKE_REFUSED);
-    assert_int_equal(stays.dialer.reason, KW_REASON_RECORD);
+    struct peer_record none = {0}, full = {.cannot_write = true};
+    struct pair inbound = pair_with_records(&none, &full);
+    expect_rejection(&inbound, 2, KW_REASON_RECORD);
+    struct pair outbound = pair_with_records(&full, &none);
+    start_handshake(&outbound, 2, KW_PURPOSE_RAFT);
+    run(&outbound, 1000);
+    assert_int_equal(outbound.dialer_step, KW_HANDSHAKE_REJECTED);
+    assert_int_equal(outbound.dialer.reason, KW_REASON_RECORD);
 }
 
-/* Who does not know the secret can say it in every frame, and is not believed in any. */
-static void test_a_stranger_cannot_disown(void **state) {
+/* An incarnation rejection from a peer without the secret is not trusted in any frame. */
+static void test_distrusts_unauthenticated_rejection(void **state) {
     (void)state;
-    static const size_t verdict_at[] = {0, 10, 0, 8}; /* of challenge, proof and welcome */
+    static const size_t verdict_at[] = {0, 10, 0, 8}; /* challenge, proof and welcome */
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
     for (size_t frame = 1; frame <= 3; frame++) {
-        meet(&pair, 2, KW_PURPOSE_RAFT);
-        for (size_t i = 0; i < frame; i++) pass(&pair, i % 2 == 0, 1000);
+        start_handshake(&pair, 2, KW_PURPOSE_RAFT);
+        for (size_t i = 0; i < frame; i++) deliver(&pair, i % 2 == 0, 1000);
         pair.wire[verdict_at[frame]] = KW_REASON_INCARNATION;
-        pass(&pair, frame % 2 == 0, 1000);
-        const struct kw_handshake *told = frame % 2 == 0 ? &pair.acceptor : &pair.dialer;
-        assert_int_equal(frame % 2 == 0 ? pair.acceptor_step : pair.dialer_step, KW_HANDSHAKE_REFUSED);
-        assert_false(told->proved);
-        assert_int_equal(told->reason, frame == 1 ? KW_REASON_INCARNATION : KW_REASON_SECRET);
+        deliver(&pair, frame % 2 == 0, 1000);
+        const struct kw_handshake *receiver = frame % 2 == 0 ? &pair.acceptor : &pair.dialer;
+        assert_int_equal(frame % 2 == 0 ? pair.acceptor_step : pair.dialer_step, KW_HANDSHAKE_REJECTED);
+        assert_false(receiver->proved);
+        assert_int_equal(receiver->reason, frame == 1 ? KW_REASON_INCARNATION : KW_REASON_SECRET);
     }
 }
 
-/* Who does not speak the protocol is told by its first bytes, and gets no answer. */
-static void test_garbage_at_once_and_without_an_answer(void **state) {
+/* Other protocols are detected from their first bytes and get no reply. */
+static void test_rejects_garbage_without_reply(void **state) {
     (void)state;
     static const char *const garbage[] = {"P", "*1\r\n$4\r\nPING\r\n", "GET / HTTP/1.1\r\n", "\x16\x03\x01", "kwmetb"};
     struct kw_handshake_self self = self_of(2, "orders", "a secret");
-    unsigned char answer[KW_HANDSHAKE_HELLO];
+    unsigned char reply[KW_HANDSHAKE_HELLO];
     size_t len;
     for (size_t i = 0; i < KW_ARRAY_LEN(garbage); i++) {
         struct kw_handshake shake;
         kw_handshake_accept(&shake, &self, nonce_b);
         const unsigned char *bytes = (const unsigned char *)garbage[i];
-        assert_int_equal(give(&shake, bytes, strlen(garbage[i]), 1, answer, &len), KW_HANDSHAKE_REFUSED);
+        assert_int_equal(feed(&shake, bytes, strlen(garbage[i]), 1, reply, &len), KW_HANDSHAKE_REJECTED);
         assert_int_equal(shake.reason, KW_REASON_GARBAGE);
         assert_int_equal(len, 0);
     }
@@ -361,8 +361,8 @@ static void put(unsigned char *hello, size_t at, unsigned value) {
     hello[at] = (unsigned char)value;
 }
 
-/* A hello that begins well and goes on wrongly. */
-static void test_unsound_hellos(void **state) {
+/* Each hello has a valid magic and one invalid field. */
+static void test_rejects_invalid_hello(void **state) {
     (void)state;
     static const struct {
         size_t at;
@@ -381,43 +381,43 @@ static void test_unsound_hellos(void **state) {
     };
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        meet(&pair, 2, KW_PURPOSE_RAFT);
+        start_handshake(&pair, 2, KW_PURPOSE_RAFT);
         put(pair.wire, rows[i].at, rows[i].value);
-        pass(&pair, true, 1000);
-        assert_int_equal(pair.acceptor_step, KW_HANDSHAKE_REFUSED);
+        deliver(&pair, true, 1000);
+        assert_int_equal(pair.acceptor_step, KW_HANDSHAKE_REJECTED);
         assert_int_equal(pair.acceptor.reason, rows[i].reason);
         assert_int_equal(pair.wire_len, rows[i].reason == KW_REASON_GARBAGE ? 0 : KW_HANDSHAKE_CHALLENGE);
-        for (size_t at = 16; at < pair.wire_len; at++) assert_int_equal(pair.wire[at], 0); /* nothing is given away */
+        for (size_t at = 16; at < pair.wire_len; at++) assert_int_equal(pair.wire[at], 0); /* nothing is leaked */
     }
 }
 
-/* Never a byte of what follows: the room is what is left of the frame. */
-static void test_room_ends_with_the_frame(void **state) {
+/* The handshake never reads past the current frame. */
+static void test_never_reads_past_frame(void **state) {
     (void)state;
     struct kw_handshake_self self = self_of(2, "orders", "a secret");
     struct kw_handshake shake;
     unsigned char *at;
     kw_handshake_accept(&shake, &self, nonce_b);
-    assert_int_equal(kw_handshake_room(&shake, &at), KW_HANDSHAKE_HELLO);
+    assert_int_equal(kw_handshake_input_buffer(&shake, &at), KW_HANDSHAKE_HELLO);
     static const unsigned char magic[8] = "kwmeta>\n";
     memcpy(at, magic, sizeof(magic));
-    assert_int_equal(kw_handshake_took(&shake, 8), KW_HANDSHAKE_MORE);
-    assert_int_equal(kw_handshake_room(&shake, &at), KW_HANDSHAKE_HELLO - 8);
+    assert_int_equal(kw_handshake_feed(&shake, 8), KW_HANDSHAKE_MORE);
+    assert_int_equal(kw_handshake_input_buffer(&shake, &at), KW_HANDSHAKE_HELLO - 8);
 
     struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-    meet(&pair, 2, KW_PURPOSE_RAFT);
-    assert_int_equal(kw_handshake_room(&pair.dialer, &at), KW_HANDSHAKE_CHALLENGE);
-    pass(&pair, true, 1000);
-    assert_int_equal(kw_handshake_room(&pair.acceptor, &at), KW_HANDSHAKE_PROOF);
-    pass(&pair, false, 1000);
-    assert_int_equal(kw_handshake_room(&pair.dialer, &at), KW_HANDSHAKE_WELCOME);
-    pass(&pair, true, 1000);
-    assert_int_equal(kw_handshake_room(&pair.acceptor, &at), 0);
-    pass(&pair, false, 1000);
-    assert_int_equal(kw_handshake_room(&pair.dialer, &at), 0);
+    start_handshake(&pair, 2, KW_PURPOSE_RAFT);
+    assert_int_equal(kw_handshake_input_buffer(&pair.dialer, &at), KW_HANDSHAKE_CHALLENGE);
+    deliver(&pair, true, 1000);
+    assert_int_equal(kw_handshake_input_buffer(&pair.acceptor, &at), KW_HANDSHAKE_PROOF);
+    deliver(&pair, false, 1000);
+    assert_int_equal(kw_handshake_input_buffer(&pair.dialer, &at), KW_HANDSHAKE_WELCOME);
+    deliver(&pair, true, 1000);
+    assert_int_equal(kw_handshake_input_buffer(&pair.acceptor, &at), 0);
+    deliver(&pair, false, 1000);
+    assert_int_equal(kw_handshake_input_buffer(&pair.dialer, &at), 0);
 }
 
-static void test_every_reason_has_words(void **state) {
+static void test_every_reason_has_text(void **state) {
     (void)state;
     for (unsigned i = 0; i < KW_REASON_COUNT; i++) {
         assert_true(strlen(kw_handshake_reason_text((enum kw_handshake_reason)i)) > 8);
@@ -427,22 +427,22 @@ static void test_every_reason_has_words(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_both_prove_themselves),
+        cmocka_unit_test(test_mutual_authentication),
         cmocka_unit_test(test_an_old_peer_reads_level_1),
         cmocka_unit_test(test_long_names),
-        cmocka_unit_test(test_refusals_say_why_to_both),
-        cmocka_unit_test(test_acceptor_must_prove_itself),
-        cmocka_unit_test(test_another_node_answers),
-        cmocka_unit_test(test_no_bit_can_be_changed),
-        cmocka_unit_test(test_replay_and_reflection),
-        cmocka_unit_test(test_garbage_at_once_and_without_an_answer),
-        cmocka_unit_test(test_unsound_hellos),
-        cmocka_unit_test(test_room_ends_with_the_frame),
-        cmocka_unit_test(test_every_reason_has_words),
-        cmocka_unit_test(test_the_incarnation_is_noted),
-        cmocka_unit_test(test_another_incarnation_is_refused),
-        cmocka_unit_test(test_a_note_that_cannot_be_written),
-        cmocka_unit_test(test_a_stranger_cannot_disown),
+        cmocka_unit_test(test_both_sides_learn_rejection_reason),
+        cmocka_unit_test(test_rejects_wrong_acceptor_proof),
+        cmocka_unit_test(test_rejects_unexpected_node),
+        cmocka_unit_test(test_rejects_any_bit_flip),
+        cmocka_unit_test(test_rejects_replay_and_reflection),
+        cmocka_unit_test(test_rejects_garbage_without_reply),
+        cmocka_unit_test(test_rejects_invalid_hello),
+        cmocka_unit_test(test_never_reads_past_frame),
+        cmocka_unit_test(test_every_reason_has_text),
+        cmocka_unit_test(test_records_incarnation_after_auth),
+        cmocka_unit_test(test_rejects_changed_incarnation),
+        cmocka_unit_test(test_rejects_peer_if_record_fails),
+        cmocka_unit_test(test_distrusts_unauthenticated_rejection),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

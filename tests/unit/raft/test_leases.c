@@ -1,6 +1,6 @@
 /*
- * Time for locks, with a clock of our own: when leases end, what a change of the leader does to them, and what clients
- * that wait are told. The replica is a state to which the test applies what was submitted.
+ * Tests lock leases under a fake clock: expiry, leader changes, and notification of waiting clients. The Raft node is a
+ * fake, and the test applies submitted records itself.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,57 +21,57 @@
 
 enum { SECOND = 1000, LEASE = 10 * SECOND };
 
-static struct world {
+static struct fixture {
     struct kw_meta_state *state;
     struct kw_leases *leases;
     uint64_t now_ms;
     uv_timer_t *timer;
     uv_timer_cb on_timer;
-    uint64_t timer_ms; /* 0: it does not run */
-    struct kw_str log; /* records that were submitted, not applied yet */
+    uint64_t timer_ms; /* 0 if stopped */
+    struct kw_str log; /* records submitted but not yet applied */
     unsigned log_count;
-    bool leads, mute; /* mute: what is submitted is lost */
-    bool inherits;    /* what is applied comes from an earlier leader */
+    bool leads, mute; /* mute drops submissions */
+    bool inherits;    /* applied entries come from an earlier leader */
     unsigned submitted;
-} world;
+} fixture;
 
 uint64_t __wrap_kw_clock_ms(void);
 uint64_t __wrap_kw_clock_ms(void) {
-    return world.now_ms;
+    return fixture.now_ms;
 }
 
 int __wrap_uv_timer_start(uv_timer_t *timer, uv_timer_cb cb, uint64_t timeout, uint64_t repeat);
 int __wrap_uv_timer_start(uv_timer_t *timer, uv_timer_cb cb, uint64_t timeout, uint64_t repeat) {
     assert_int_equal(repeat, 0);
-    world.timer = timer;
-    world.on_timer = cb;
-    world.timer_ms = world.now_ms + timeout;
+    fixture.timer = timer;
+    fixture.on_timer = cb;
+    fixture.timer_ms = fixture.now_ms + timeout;
     return 0;
 }
 
 int __wrap_uv_timer_stop(uv_timer_t *timer);
 int __wrap_uv_timer_stop(uv_timer_t *timer) {
     (void)timer;
-    world.timer_ms = 0;
+    fixture.timer_ms = 0;
     return 0;
 }
 
 const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
 const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
     (void)raft_node;
-    return world.state;
+    return fixture.state;
 }
 
-bool __wrap_kw_raft_node_applies_own(const struct kw_raft_node *raft_node);
-bool __wrap_kw_raft_node_applies_own(const struct kw_raft_node *raft_node) {
+bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node);
+bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node) {
     (void)raft_node;
-    return !world.inherits;
+    return !fixture.inherits;
 }
 
 void __wrap_kw_raft_node_listen(struct kw_raft_node *raft_node, kw_lock_event_fn *fn, void *ctx);
 void __wrap_kw_raft_node_listen(struct kw_raft_node *raft_node, kw_lock_event_fn *fn, void *ctx) {
     (void)raft_node;
-    kw_lock_listen(world.state, fn, ctx);
+    kw_lock_listen(fixture.state, fn, ctx);
 }
 
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
@@ -79,56 +79,56 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *r
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
                                void *ctx) {
     (void)r, (void)done, (void)ctx;
-    assert_true(world.leads);
-    world.submitted++;
-    if (world.mute) return 0;
-    kw_record_encode(&world.log, record, KW_FORMAT_LEVEL);
-    world.log_count++;
+    assert_true(fixture.leads);
+    fixture.submitted++;
+    if (fixture.mute) return 0;
+    kw_record_encode(&fixture.log, record, KW_FORMAT_LEVEL);
+    fixture.log_count++;
     return 0;
 }
 
-/* ---- a world ---- */
+/* ---- fixture ---- */
 
-static void note_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     (void)nth;
     assert_int_equal(result->code, 0);
     *(uint64_t *)ctx = result->version & ~KW_LOCK_WAITS;
 }
 
-/* Applies what was submitted; the version that its last record answers. */
+/* Applies the submitted records and returns the version of the last result. */
 static uint64_t apply_log(void) {
     struct kw_str entry = {0};
     uint64_t version = 0;
     kw_entry_begin(&entry, 0);
-    if (world.log.len) kw_str_append(&entry, world.log.data, world.log.len);
-    kw_entry_end(&entry, world.log_count);
-    world.log_count = 0;
-    kw_str_clear(&world.log);
-    uint64_t index = kw_meta_state_index(world.state) + 1;
-    assert_int_equal(kw_meta_state_apply(world.state, index, entry.data, entry.len, note_result, &version), 0);
+    if (fixture.log.len) kw_str_append(&entry, fixture.log.data, fixture.log.len);
+    kw_entry_end(&entry, fixture.log_count);
+    fixture.log_count = 0;
+    kw_str_clear(&fixture.log);
+    uint64_t index = kw_meta_state_index(fixture.state) + 1;
+    assert_int_equal(kw_meta_state_apply(fixture.state, index, entry.data, entry.len, store_result, &version), 0);
     kw_str_deinit(&entry);
     return version;
 }
 
-static void turn_end(void) {
-    if (world.log_count) apply_log();
-    kw_leases_update(world.leases, world.leads);
+static void finish_iteration(void) {
+    if (fixture.log_count) apply_log();
+    kw_leases_update(fixture.leases, fixture.leads);
 }
 
-static void pass(uint64_t ms) {
-    uint64_t until = world.now_ms + ms;
-    while (world.timer_ms && world.timer_ms <= until) {
-        if (world.now_ms < world.timer_ms) world.now_ms = world.timer_ms;
-        world.timer_ms = 0;
-        world.on_timer(world.timer);
-        turn_end();
+static void advance_clock(uint64_t ms) {
+    uint64_t until = fixture.now_ms + ms;
+    while (fixture.timer_ms && fixture.timer_ms <= until) {
+        if (fixture.now_ms < fixture.timer_ms) fixture.now_ms = fixture.timer_ms;
+        fixture.timer_ms = 0;
+        fixture.on_timer(fixture.timer);
+        finish_iteration();
     }
-    world.now_ms = until;
+    fixture.now_ms = until;
 }
 
 static void set_leader(bool leads) {
-    world.leads = leads;
-    kw_leases_update(world.leases, leads);
+    fixture.leads = leads;
+    kw_leases_update(fixture.leases, leads);
 }
 
 static uv_loop_t *loop;
@@ -138,47 +138,47 @@ static int set_up(void **state) {
     struct kw_record level = kw_record_level(value, KW_FORMAT_LEVEL);
     (void)state;
     loop = uv_default_loop();
-    world = (struct world){.state = kw_meta_state_new(), .now_ms = 5000};
-    kw_record_encode(&world.log, &level, KW_FORMAT_LEVEL);
-    world.log_count = 1;
+    fixture = (struct fixture){.state = kw_meta_state_new(), .now_ms = 5000};
+    kw_record_encode(&fixture.log, &level, KW_FORMAT_LEVEL);
+    fixture.log_count = 1;
     apply_log();
-    world.leases = kw_leases_new(loop, NULL);
+    fixture.leases = kw_leases_new(loop, NULL);
     set_leader(true);
     return 0;
 }
 
 static int tear_down(void **state) {
     (void)state;
-    kw_leases_close(world.leases, NULL, NULL);
+    kw_leases_close(fixture.leases, NULL, NULL);
     uv_run(loop, UV_RUN_DEFAULT);
-    kw_meta_state_free(world.state);
-    kw_str_deinit(&world.log);
+    kw_meta_state_free(fixture.state);
+    kw_str_deinit(&fixture.log);
     return 0;
 }
 
-/* ---- what clients ask ---- */
+/* ---- client requests ---- */
 
 static struct kw_arg arg(const char *text) {
     return (struct kw_arg){text, strlen(text)};
 }
 
 static uint64_t claim_of(const char *owner, const char *name) {
-    struct kw_arg who = arg(owner), what = arg(name);
-    return kw_claim_id(&what, &who);
+    struct kw_arg owner_arg = arg(owner), name_arg = arg(name);
+    return kw_claim_id(&name_arg, &owner_arg);
 }
 
 static uint64_t apply_request(const struct kw_lock_request *request) {
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    kw_record_encode(&world.log, &record, KW_FORMAT_LEVEL);
-    world.log_count++;
+    kw_record_encode(&fixture.log, &record, KW_FORMAT_LEVEL);
+    fixture.log_count++;
     kw_str_deinit(&value);
     return apply_log();
 }
 
-/* Applied, but the turn has not ended yet. `other`: a second lock, or NULL. */
-static uint64_t ask(enum kw_lock_op op, const char *owner, const char *name, const char *other, uint64_t wait_ms) {
+/* Applies a request without finishing the loop iteration. `other` is a second lock name, or NULL. */
+static uint64_t lock_op(enum kw_lock_op op, const char *owner, const char *name, const char *other, uint64_t wait_ms) {
     struct kw_lock_request request = {.op = op, .owner = arg(owner), .names = {arg(name)}, .name_count = 1};
     if (other) request.names[request.name_count++] = arg(other);
     if (op == KW_LOCK_ACQUIRE || op == KW_LOCK_RENEW) request.ttl_ms = LEASE;
@@ -187,20 +187,20 @@ static uint64_t ask(enum kw_lock_op op, const char *owner, const char *name, con
     return apply_request(&request);
 }
 
-static uint64_t take(const char *owner, const char *name) {
-    uint64_t token = ask(KW_LOCK_ACQUIRE, owner, name, NULL, 0);
-    turn_end();
+static uint64_t acquire_lock(const char *owner, const char *name) {
+    uint64_t token = lock_op(KW_LOCK_ACQUIRE, owner, name, NULL, 0);
+    finish_iteration();
     return token;
 }
 
-static bool has(const char *owner, const char *name) {
+static bool holds(const char *owner, const char *name) {
     struct kw_claim claim;
-    return kw_claim_read(world.state, claim_of(owner, name), &claim) && claim.token;
+    return kw_claim_read(fixture.state, claim_of(owner, name), &claim) && claim.token;
 }
 
-static bool is_there(const char *owner, const char *name) {
+static bool has_claim(const char *owner, const char *name) {
     struct kw_claim claim;
-    return kw_claim_read(world.state, claim_of(owner, name), &claim);
+    return kw_claim_read(fixture.state, claim_of(owner, name), &claim);
 }
 
 struct client {
@@ -216,73 +216,73 @@ static void on_done(void *ctx, int code) {
 
 static void wait_for(struct client *client, const char *owner, const char *name, const char *other, uint64_t wait_ms) {
     *client = (struct client){0};
-    ask(KW_LOCK_ACQUIRE, owner, name, other, wait_ms);
-    kw_leases_await(world.leases, claim_of(owner, name), on_done, client);
-    turn_end();
+    lock_op(KW_LOCK_ACQUIRE, owner, name, other, wait_ms);
+    kw_leases_await(fixture.leases, claim_of(owner, name), on_done, client);
+    finish_iteration();
 }
 
 /* ---- leases ---- */
 
-static void a_lease_lasts_as_long_as_was_said(void **state) {
+static void test_lease_expires_after_ttl(void **state) {
     (void)state;
-    assert_true(take("ann", "l") > 0);
-    pass(LEASE);
-    assert_true(has("ann", "l"));
-    pass(2);
-    assert_false(has("ann", "l"));
-    take("ann", "l");
+    assert_true(acquire_lock("ann", "l") > 0);
+    advance_clock(LEASE);
+    assert_true(holds("ann", "l"));
+    advance_clock(2);
+    assert_false(holds("ann", "l"));
+    acquire_lock("ann", "l");
     for (int i = 0; i < 5; i++) {
-        pass(LEASE - 1);
-        ask(KW_LOCK_RENEW, "ann", "l", NULL, 0);
-        turn_end();
+        advance_clock(LEASE - 1);
+        lock_op(KW_LOCK_RENEW, "ann", "l", NULL, 0);
+        finish_iteration();
     }
-    assert_true(has("ann", "l"));
-    pass(LEASE + 2);
-    assert_false(has("ann", "l"));
+    assert_true(holds("ann", "l"));
+    advance_clock(LEASE + 2);
+    assert_false(holds("ann", "l"));
 }
 
-static void a_new_leader_gives_it_anew(void **state) {
+static void test_new_leader_restarts_leases(void **state) {
     (void)state;
-    take("ann", "l");
+    acquire_lock("ann", "l");
     set_leader(false);
-    pass(3 * LEASE);
-    assert_true(has("ann", "l")); /* nobody ends it */
+    advance_clock(3 * LEASE);
+    assert_true(holds("ann", "l")); /* a follower never expires leases */
     set_leader(true);
-    pass(LEASE);
-    assert_true(has("ann", "l"));
-    pass(2);
-    assert_false(has("ann", "l"));
+    advance_clock(LEASE);
+    assert_true(holds("ann", "l"));
+    advance_clock(2);
+    assert_false(holds("ann", "l"));
 }
 
-static void an_end_that_was_lost_is_tried_again(void **state) {
+static void test_lost_expiry_is_retried(void **state) {
     (void)state;
-    take("ann", "l");
-    world.mute = true;
-    pass(LEASE + 500);
-    assert_int_equal(world.submitted, 1);
-    world.mute = false;
-    pass(SECOND);
-    assert_false(has("ann", "l"));
+    acquire_lock("ann", "l");
+    fixture.mute = true;
+    advance_clock(LEASE + 500);
+    assert_int_equal(fixture.submitted, 1);
+    fixture.mute = false;
+    advance_clock(SECOND);
+    assert_false(holds("ann", "l"));
 }
 
-static void old_signs_of_life_take_no_memory(void **state) {
+static void test_renewals_use_bounded_memory(void **state) {
     (void)state;
-    take("ann", "l");
+    acquire_lock("ann", "l");
     for (int i = 0; i < 20000; i++) {
-        ask(KW_LOCK_RENEW, "ann", "l", NULL, 0);
-        if (i % 10 == 0) turn_end();
+        lock_op(KW_LOCK_RENEW, "ann", "l", NULL, 0);
+        if (i % 10 == 0) finish_iteration();
     }
-    turn_end();
-    assert_in_range(kw_leases_count(world.leases), 1, 1100);
-    pass(LEASE + 2);
-    assert_false(has("ann", "l"));
+    finish_iteration();
+    assert_in_range(kw_leases_count(fixture.leases), 1, 1100);
+    advance_clock(LEASE + 2);
+    assert_false(holds("ann", "l"));
 }
 
 static size_t claim_count(void) {
-    return kw_ptable_count(kw_meta_state_table(world.state, KW_META_CLAIMS));
+    return kw_ptable_count(kw_meta_state_table(fixture.state, KW_META_CLAIMS));
 }
 
-/* Acquires groups of locks that all expire at once. Checks that no 5 ms see the end of more than one group. */
+/* Acquires groups of locks that all expire at once. Checks that at most one group is released per 5 ms. */
 static void check_expiry_is_paced(bool in_sessions) {
     enum { GROUPS = 4, GROUP_SIZE = 2048 };
     char name[16];
@@ -295,177 +295,171 @@ static void check_expiry_is_paced(bool in_sessions) {
         acquire.names[0] = arg(name);
         apply_request(&acquire);
     }
-    turn_end();
-    pass(LEASE);
+    finish_iteration();
+    advance_clock(LEASE);
     assert_int_equal(claim_count(), GROUPS * GROUP_SIZE);
     for (unsigned ms = 0; ms < 100; ms += 5) {
         size_t before = claim_count();
-        pass(5);
+        advance_clock(5);
         assert_in_range(before - claim_count(), 0, GROUP_SIZE);
     }
     assert_int_equal(claim_count(), 0);
 }
 
-static void mass_expiry_is_paced(void **state) {
+static void test_mass_expiry_is_paced(void **state) {
     (void)state;
     check_expiry_is_paced(true);
     check_expiry_is_paced(false);
 }
 
-/* A node that has just loaded a snapshot watches what is in it. */
-static void a_loaded_state_is_watched(void **state) {
+/* Leases loaded from a snapshot are tracked too. */
+static void test_leases_from_snapshot_expire(void **state) {
     (void)state;
-    take("ann", "l");
-    struct kw_meta_image *image = kw_meta_state_freeze(world.state);
+    acquire_lock("ann", "l");
+    struct kw_meta_image *image = kw_meta_state_freeze(fixture.state);
     struct kw_str bytes = {0};
     size_t count;
     char why[128];
-    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
-    pass(LEASE / 2);
-    assert_int_equal(kw_meta_state_load(world.state, bytes.data, bytes.len, why, sizeof(why)), 0);
-    turn_end();
-    pass(LEASE);
-    assert_true(has("ann", "l"));
-    pass(2);
-    assert_false(has("ann", "l"));
+    advance_clock(LEASE / 2);
+    assert_int_equal(kw_meta_state_load(fixture.state, bytes.data, bytes.len, why, sizeof(why)), 0);
+    finish_iteration();
+    advance_clock(LEASE);
+    assert_true(holds("ann", "l"));
+    advance_clock(2);
+    assert_false(holds("ann", "l"));
     kw_str_deinit(&bytes);
 }
 
-/* ---- clients that wait ---- */
+/* ---- waiting clients ---- */
 
-static void who_waits_is_told(void **state) {
+static void test_waiters_are_notified(void **state) {
     (void)state;
     static struct client bob, cat;
-    take("ann", "l");
+    acquire_lock("ann", "l");
     wait_for(&bob, "bob", "l", "m", LEASE / 2);
     wait_for(&cat, "cat", "l", NULL, 3 * LEASE);
-    pass(LEASE / 2);
+    advance_clock(LEASE / 2);
     assert_int_equal(bob.calls, 0);
-    pass(2);
-    assert_int_equal(bob.calls, 1); /* in vain */
-    assert_false(is_there("bob", "m"));
-    pass(LEASE / 2);
+    advance_clock(2);
+    assert_int_equal(bob.calls, 1); /* timed out */
+    assert_false(has_claim("bob", "m"));
+    advance_clock(LEASE / 2);
     assert_int_equal(cat.calls, 1);
     assert_int_equal(cat.code, 0);
-    assert_true(has("cat", "l"));
-    pass(LEASE - 10);
-    assert_true(has("cat", "l")); /* its lease began with the grant */
+    assert_true(holds("cat", "l"));
+    advance_clock(LEASE - 10);
+    assert_true(holds("cat", "l")); /* the lease started at the grant */
 }
 
-/* One client, several claims: none of them may be taken for forgotten. */
-static void several_locks_are_kept(void **state) {
+/* When one client waits for several locks, none of its claims may be treated as abandoned. */
+static void test_multi_lock_grant_is_kept(void **state) {
     (void)state;
     static struct client bob;
-    take("ann", "m");
+    acquire_lock("ann", "m");
     wait_for(&bob, "bob", "l", "m", 3 * LEASE);
-    ask(KW_LOCK_RELEASE, "ann", "m", NULL, 0);
-    turn_end();
+    lock_op(KW_LOCK_RELEASE, "ann", "m", NULL, 0);
+    finish_iteration();
     assert_int_equal(bob.calls, 1);
-    pass(LEASE - 10);
-    assert_true(has("bob", "l") && has("bob", "m"));
+    advance_clock(LEASE - 10);
+    assert_true(holds("bob", "l") && holds("bob", "m"));
 }
 
-/* Its request and the release that lets it in may share an entry of the log. */
-static void granted_before_anybody_could_wait(void **state) {
+/* A request and the release that unblocks it can share a log entry. */
+static void test_grant_before_await_notifies(void **state) {
     (void)state;
     static struct client bob = {0};
-    take("ann", "l");
-    ask(KW_LOCK_ACQUIRE, "bob", "l", NULL, LEASE);
-    ask(KW_LOCK_RELEASE, "ann", "l", NULL, 0);
-    kw_leases_await(world.leases, claim_of("bob", "l"), on_done, &bob);
+    acquire_lock("ann", "l");
+    lock_op(KW_LOCK_ACQUIRE, "bob", "l", NULL, LEASE);
+    lock_op(KW_LOCK_RELEASE, "ann", "l", NULL, 0);
+    kw_leases_await(fixture.leases, claim_of("bob", "l"), on_done, &bob);
     assert_int_equal(bob.calls, 0);
-    turn_end();
+    finish_iteration();
     assert_int_equal(bob.calls, 1);
-    pass(LEASE - 10);
-    assert_true(has("bob", "l"));
+    advance_clock(LEASE - 10);
+    assert_true(holds("bob", "l"));
 }
 
-static void a_later_request_takes_the_wait_over(void **state) {
+static void test_later_request_replaces_waiter(void **state) {
     (void)state;
     static struct client first, second;
-    take("ann", "l");
+    acquire_lock("ann", "l");
     wait_for(&first, "bob", "l", NULL, LEASE);
     wait_for(&second, "bob", "l", NULL, LEASE);
     assert_int_equal(first.calls, 1);
     assert_int_equal(first.code, KW_ECONFLICT);
-    assert_false(kw_leases_leave(world.leases, claim_of("bob", "l"), &first));
-    ask(KW_LOCK_RELEASE, "ann", "l", NULL, 0);
-    turn_end();
+    assert_false(kw_leases_cancel_wait(fixture.leases, claim_of("bob", "l"), &first));
+    lock_op(KW_LOCK_RELEASE, "ann", "l", NULL, 0);
+    finish_iteration();
     assert_int_equal(second.calls, 1);
     assert_int_equal(second.code, 0);
 }
 
-static void who_left_waits_no_more(void **state) {
+static void test_disconnected_waiter_is_removed(void **state) {
     (void)state;
     static struct client bob, cat;
-    take("ann", "l");
+    acquire_lock("ann", "l");
     wait_for(&bob, "bob", "l", NULL, LEASE);
     wait_for(&cat, "cat", "l", NULL, LEASE);
-    assert_true(kw_leases_leave(world.leases, claim_of("bob", "l"), &bob));
-    kw_leases_abandon(world.leases, claim_of("bob", "l"), 0);
-    pass(5);
-    assert_false(is_there("bob", "l"));
-    assert_true(is_there("cat", "l"));
+    assert_true(kw_leases_cancel_wait(fixture.leases, claim_of("bob", "l"), &bob));
+    kw_leases_abandon(fixture.leases, claim_of("bob", "l"), 0);
+    advance_clock(5);
+    assert_false(has_claim("bob", "l"));
+    assert_true(has_claim("cat", "l"));
     assert_int_equal(bob.calls, 0);
 }
 
-/* The clients of the leader before are not known here: they have some time to ask again. */
-static void a_new_leader_waits_for_those_who_waited(void **state) {
+/* A new leader does not know the previous leader's waiters, so it gives them a grace period to retry. */
+static void test_new_leader_gives_waiters_grace_period(void **state) {
     (void)state;
     static struct client bob, cat;
-    take("ann", "l");
+    acquire_lock("ann", "l");
     wait_for(&bob, "bob", "l", NULL, LEASE);
     wait_for(&cat, "cat", "l", NULL, LEASE);
     set_leader(false);
     assert_int_equal(bob.calls, 1);
     assert_int_equal(bob.code, KW_EINDOUBT);
     set_leader(true);
-    ask(KW_LOCK_ACQUIRE, "dan", "l", NULL, LEASE); /* of the leader before, and applied only now */
-    turn_end();
+    lock_op(KW_LOCK_ACQUIRE, "dan", "l", NULL, LEASE); /* the previous leader's entry, applied late */
+    finish_iteration();
     wait_for(&cat, "cat", "l", NULL, LEASE);
-    pass(KW_LEASES_RETURN_MS - 10);
-    assert_true(is_there("bob", "l"));
-    pass(20);
-    assert_false(is_there("bob", "l"));
-    assert_false(is_there("dan", "l"));
-    assert_true(is_there("cat", "l"));
+    advance_clock(KW_LEASES_GRACE_MS - 10);
+    assert_true(has_claim("bob", "l"));
+    advance_clock(20);
+    assert_false(has_claim("bob", "l"));
+    assert_false(has_claim("dan", "l"));
+    assert_true(has_claim("cat", "l"));
     assert_int_equal(cat.calls, 0);
 }
 
-/* What the leader before had committed may be applied here only now, and it may have told the client. */
-static void a_grant_of_the_leader_before_lasts(void **state) {
+/* The previous leader may have reported a grant that this node applies only after taking over. */
+static void test_previous_leader_grant_is_kept(void **state) {
     (void)state;
-    take("ann", "l");
-    ask(KW_LOCK_ACQUIRE, "bob", "l", NULL, LEASE);
-    ask(KW_LOCK_ACQUIRE, "cat", "l", NULL, 3 * LEASE);
+    acquire_lock("ann", "l");
+    lock_op(KW_LOCK_ACQUIRE, "bob", "l", NULL, LEASE);
+    lock_op(KW_LOCK_ACQUIRE, "cat", "l", NULL, 3 * LEASE);
     set_leader(false);
     set_leader(true);
-    world.inherits = true;
-    ask(KW_LOCK_RELEASE, "ann", "l", NULL, 0);
-    turn_end();
-    pass(LEASE - 10);
-    assert_true(has("bob", "l"));
-    world.inherits = false;
+    fixture.inherits = true;
+    lock_op(KW_LOCK_RELEASE, "ann", "l", NULL, 0);
+    finish_iteration();
+    advance_clock(LEASE - 10);
+    assert_true(holds("bob", "l"));
+    fixture.inherits = false;
 }
 
 int main(void) {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
     const struct CMUnitTest tests[] = {
-        TEST(a_lease_lasts_as_long_as_was_said),
-        TEST(a_new_leader_gives_it_anew),
-        TEST(an_end_that_was_lost_is_tried_again),
-        TEST(old_signs_of_life_take_no_memory),
-        TEST(mass_expiry_is_paced),
-        TEST(a_loaded_state_is_watched),
-        TEST(who_waits_is_told),
-        TEST(several_locks_are_kept),
-        TEST(granted_before_anybody_could_wait),
-        TEST(a_later_request_takes_the_wait_over),
-        TEST(who_left_waits_no_more),
-        TEST(a_new_leader_waits_for_those_who_waited),
-        TEST(a_grant_of_the_leader_before_lasts),
+        TEST(test_lease_expires_after_ttl),        TEST(test_new_leader_restarts_leases),
+        TEST(test_lost_expiry_is_retried),         TEST(test_renewals_use_bounded_memory),
+        TEST(test_mass_expiry_is_paced),           TEST(test_leases_from_snapshot_expire),
+        TEST(test_waiters_are_notified),           TEST(test_multi_lock_grant_is_kept),
+        TEST(test_grant_before_await_notifies),    TEST(test_later_request_replaces_waiter),
+        TEST(test_disconnected_waiter_is_removed), TEST(test_new_leader_gives_waiters_grace_period),
+        TEST(test_previous_leader_grant_is_kept),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -22,7 +22,7 @@
 
 enum { USER_QUOTA = 8000, TOTAL_QUOTA = 20000, BATCH = 8 };
 
-static struct kw_recipe_request request;
+static struct kw_emulation_request request;
 static struct kw_str value, reply;
 
 static struct kw_meta_state *new_state(unsigned level) {
@@ -33,34 +33,34 @@ static struct kw_meta_state *new_state(unsigned level) {
     record = (struct kw_record){.type = KW_RECORD_PUT,
                                 .table = KW_META_CONFIG,
                                 .expect = KW_EXPECT_ANY,
-                                .key = KW_RECIPE_PREFIX_SETTING,
-                                .key_len = strlen(KW_RECIPE_PREFIX_SETTING),
+                                .key = KW_EMULATION_PREFIX_SETTING,
+                                .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
                                 .value = "k",
                                 .value_len = 1};
     assert_int_equal(next(meta, &record).code, 0);
-    request = (struct kw_recipe_request){.op = KW_RECIPE_RUN, .now_ms = 1000, .quota = {TOTAL_QUOTA, USER_QUOTA}};
+    request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = 1000, .quota = {TOTAL_QUOTA, USER_QUOTA}};
     return meta;
 }
 
-/* `words` ends with NULL. An empty user has no quota. */
-static struct kw_record record_of(const char *user, const char *const *words) {
+/* `args` is NULL-terminated. An empty user has no quota. */
+static struct kw_record record_of(const char *user, const char *const *args) {
     request.user = (struct kw_arg){user, strlen(user)};
-    for (request.count = 0; *words; words++) request.words[request.count++] = (struct kw_arg){*words, strlen(*words)};
+    for (request.argc = 0; *args; args++) request.argv[request.argc++] = (struct kw_arg){*args, strlen(*args)};
     kw_str_clear(&value);
-    kw_recipe_request_write(&value, &request);
-    return (struct kw_record){.type = KW_RECORD_RECIPE, .value = value.data, .value_len = value.len};
+    kw_emulation_request_write(&value, &request);
+    return (struct kw_record){.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
 }
 
-static const char *run_words(struct kw_meta_state *meta, const char *user, const char *const *words) {
-    struct kw_recipe_answer answer;
-    struct kw_record record = record_of(user, words);
-    assert_true(kw_recipe_answer(meta, next(meta, &record).version, &answer));
+static const char *run_args(struct kw_meta_state *meta, const char *user, const char *const *args) {
+    struct kw_emulation_reply cached;
+    struct kw_record record = record_of(user, args);
+    assert_true(kw_emulation_reply(meta, next(meta, &record).version, &cached));
     kw_str_clear(&reply);
-    kw_str_append(&reply, answer.reply.data, answer.reply.len);
+    kw_str_append(&reply, cached.reply.data, cached.reply.len);
     return reply.data;
 }
 
-#define RUN(meta, user, ...) run_words(meta, user, (const char *const[]){__VA_ARGS__, NULL})
+#define RUN(meta, user, ...) run_args(meta, user, (const char *const[]){__VA_ARGS__, NULL})
 
 /* ---- work ---- */
 
@@ -104,8 +104,8 @@ static void fill_sorted_set(struct kw_meta_state *meta) {
     }
 }
 
-static void expensive_scripts_are_aborted_and_rolled_back(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+static void test_expensive_scripts_are_rolled_back(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     char script[256];
     fill_sorted_set(meta);
     for (size_t i = 0; i < KW_ARRAY_LEN(expensive); i++) {
@@ -130,18 +130,18 @@ static int64_t work_of(struct kw_meta_state *meta, const char *code) {
              TEXT_BYTES, TEXT_BYTES, TEXT_BYTES, LIST_ITEMS, code);
     struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
     struct kw_meta_result result = next(meta, &record);
-    struct kw_recipe_answer answer;
-    assert_true(kw_recipe_answer(meta, result.version, &answer));
-    if (answer.reply.data[0] == '-') fail_msg("%s: %.*s", code, (int)answer.reply.len, answer.reply.data);
+    struct kw_emulation_reply cached;
+    assert_true(kw_emulation_reply(meta, result.version, &cached));
+    if (cached.reply.data[0] == '-') fail_msg("%s: %.*s", code, (int)cached.reply.len, cached.reply.data);
     return (int64_t)result.work;
 }
 
 /* Each call is compared with a call of `type` on the same arguments, which leaves only the function's own charge. */
-static void library_functions_are_charged_by_size(void **state KW_UNUSED) {
+static void test_library_functions_are_charged_by_size(void **state KW_UNUSED) {
     enum { TEXT = 3 * TEXT_BYTES, LIST_WORK = 100 * LIST_ITEMS };
     static const struct {
         const char *function, *arguments;
-        int64_t least;
+        int64_t min_work;
     } calls[] = {
         {"tonumber", "A.n", TEXT},           {"math.abs", "A.n", TEXT},        {"math.ceil", "A.n", TEXT},
         {"math.floor", "A.n", TEXT},         {"math.max", "A.n", TEXT},        {"math.min", "A.n", TEXT},
@@ -151,19 +151,19 @@ static void library_functions_are_charged_by_size(void **state KW_UNUSED) {
         {"unpack", "t", LIST_WORK},          {"table.concat", "t", LIST_WORK}, {"table.insert", "t, 1, 0", LIST_WORK},
         {"table.remove", "t, 1", LIST_WORK},
     };
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     char call[64], baseline[64];
     for (size_t i = 0; i < KW_ARRAY_LEN(calls); i++) {
         snprintf(call, sizeof(call), "%s(%s)", calls[i].function, calls[i].arguments);
         snprintf(baseline, sizeof(baseline), "type(%s)", calls[i].arguments);
         int64_t work = work_of(meta, call) - work_of(meta, baseline);
-        if (work < calls[i].least) fail_msg("%s was charged only %lld units", call, (long long)work);
+        if (work < calls[i].min_work) fail_msg("%s was charged only %lld units", call, (long long)work);
     }
     kw_meta_state_free(meta);
 }
 
-static void operators_are_charged_by_their_operands(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+static void test_operators_are_charged_by_operand_size(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     int64_t small = work_of(meta, "local c = t[1] < t[1]"), text = work_of(meta, "local c = A.s < A.s");
     assert_true(text - small >= TEXT_BYTES / 8);
     assert_true(work_of(meta, "local c = A.z < A.z") - text >= 20 * (int64_t)TEXT_BYTES);
@@ -171,8 +171,8 @@ static void operators_are_charged_by_their_operands(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-static void compilation_is_charged(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+static void test_compilation_is_charged(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     struct kw_str script = {0};
     kw_str_append_text(&script, "-- a comment also ends at a carriage return\rreturn ARGV");
     for (unsigned i = 0; i < 2000; i++) kw_str_append_text(&script, " or ARGV");
@@ -181,17 +181,17 @@ static void compilation_is_charged(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-static void old_logs_keep_their_results(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL - 1);
+static void test_old_logs_keep_their_results(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL - 1);
     assert_string_equal(RUN(meta, "", "eval", "for i = 1, 40000 do end return #string.rep('', 1e6)", "0"), ":0\r\n");
     kw_meta_state_free(meta);
 }
 
 /* Reusing the slot of a deleted key depends on the new key's hash, which for a table is its address. */
-static void work_does_not_depend_on_addresses(void **state KW_UNUSED) {
+static void test_work_does_not_depend_on_addresses(void **state KW_UNUSED) {
     static const char script[] = "local t, keys = {}, {} for i = 1, 150 do keys[i] = {} t[keys[i]] = 1 "
                                  "if i > 3 then t[keys[i - 3]] = nil end end";
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
     void *padding[BATCH];
     uint64_t work = next(meta, &record).work;
@@ -207,8 +207,8 @@ static void collect(void *ctx, unsigned nth, const struct kw_meta_result *result
     ((struct kw_meta_result *)ctx)[nth] = *result;
 }
 
-static void an_entry_skips_commands_after_its_limit(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+static void test_entry_skips_commands_after_limit(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     struct kw_meta_result results[BATCH];
     struct kw_str entry = {0};
     struct kw_record record = record_of("", (const char *const[]){"eval", "for i = 1, 100000 do end", "0", NULL});
@@ -222,7 +222,7 @@ static void an_entry_skips_commands_after_its_limit(void **state KW_UNUSED) {
     for (unsigned i = 0; i < BATCH; i++) assert_int_equal(results[i].code, i == 0 ? 0 : KW_ELIMIT);
     struct kw_meta_result again = next(meta, &record);
     assert_int_equal(again.code, 0);
-    assert_false(again.known);
+    assert_false(again.duplicate);
     kw_str_deinit(&entry);
     kw_meta_state_free(meta);
 }
@@ -239,24 +239,24 @@ static unsigned fill(struct kw_meta_state *meta, const char *user) {
     }
 }
 
-static void users_have_separate_quotas_within_the_total(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+static void test_user_quotas_are_separate_within_total(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     unsigned count = fill(meta, "ann");
     assert_non_null(strstr(reply.data, "'lock-prefix-user-quota'"));
     assert_int_equal(fill(meta, "bob"), count);
     assert_in_range(fill(meta, "eve"), 1, count - 1);
     assert_non_null(strstr(reply.data, "'lock-prefix-quota'"));
-    assert_in_range(kw_recipe_stored_bytes(meta), TOTAL_QUOTA - 100, TOTAL_QUOTA);
+    assert_in_range(kw_emulation_stored_bytes(meta), TOTAL_QUOTA - 100, TOTAL_QUOTA);
     kw_meta_state_free(meta);
 }
 
-static void locks_can_be_renewed_and_released_over_quota(void **state KW_UNUSED) {
+static void test_renew_and_release_work_over_quota(void **state KW_UNUSED) {
     static const char with_marker[] =
         "redis.call('del', 'k:ann:001') return redis.call('set', 'k:marker', ('x'):rep(200))";
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     fill(meta, "ann");
     assert_string_equal(RUN(meta, "ann", "eval", with_marker, "0"), "+OK\r\n");
-    request.quota = (struct kw_recipe_usage){100, 100};
+    request.quota = (struct kw_emulation_usage){100, 100};
     assert_string_equal(RUN(meta, "ann", "pexpire", "k:ann:000", "9000"), ":1\r\n");
     assert_string_equal(RUN(meta, "someone-else", "set", "k:ann:000", "other", "xx"), "+OK\r\n");
     assert_memory_equal(RUN(meta, "ann", "set", "k:ann:000", "a longer token"), "-OOM ", 5);
@@ -265,25 +265,25 @@ static void locks_can_be_renewed_and_released_over_quota(void **state KW_UNUSED)
     kw_meta_state_free(meta);
 }
 
-static void usage_survives_a_snapshot_and_ends_with_the_keys(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_RECIPE_LIMITS_LEVEL);
+static void test_usage_survives_snapshot_until_expiry(void **state KW_UNUSED) {
+    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
     struct kw_str bytes = {0};
     struct kw_arg user;
     char why[128];
     size_t count;
     fill(meta, "ann");
-    uint64_t used = kw_recipe_largest_user(meta, &user);
+    uint64_t used = kw_emulation_largest_user(meta, &user);
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
-    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
-    assert_int_equal(kw_recipe_largest_user(meta, &user), used);
+    assert_int_equal(kw_emulation_largest_user(meta, &user), used);
     assert_true(kw_arg_is(&user, "ann"));
     request.now_ms += 6000;
     for (unsigned i = 0; i < 100; i++) RUN(meta, "ann", "exists", "k");
-    assert_int_equal(kw_recipe_largest_user(meta, &user), 0);
-    assert_int_equal(kw_recipe_stored_bytes(meta), 0);
+    assert_int_equal(kw_emulation_largest_user(meta, &user), 0);
+    assert_int_equal(kw_emulation_stored_bytes(meta), 0);
     kw_str_deinit(&bytes);
     kw_meta_state_free(meta);
 }
@@ -296,16 +296,16 @@ static int deinit(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(expensive_scripts_are_aborted_and_rolled_back),
-        cmocka_unit_test(library_functions_are_charged_by_size),
-        cmocka_unit_test(operators_are_charged_by_their_operands),
-        cmocka_unit_test(compilation_is_charged),
-        cmocka_unit_test(old_logs_keep_their_results),
-        cmocka_unit_test(work_does_not_depend_on_addresses),
-        cmocka_unit_test(an_entry_skips_commands_after_its_limit),
-        cmocka_unit_test(users_have_separate_quotas_within_the_total),
-        cmocka_unit_test(locks_can_be_renewed_and_released_over_quota),
-        cmocka_unit_test(usage_survives_a_snapshot_and_ends_with_the_keys),
+        cmocka_unit_test(test_expensive_scripts_are_rolled_back),
+        cmocka_unit_test(test_library_functions_are_charged_by_size),
+        cmocka_unit_test(test_operators_are_charged_by_operand_size),
+        cmocka_unit_test(test_compilation_is_charged),
+        cmocka_unit_test(test_old_logs_keep_their_results),
+        cmocka_unit_test(test_work_does_not_depend_on_addresses),
+        cmocka_unit_test(test_entry_skips_commands_after_limit),
+        cmocka_unit_test(test_user_quotas_are_separate_within_total),
+        cmocka_unit_test(test_renew_and_release_work_over_quota),
+        cmocka_unit_test(test_usage_survives_snapshot_until_expiry),
     };
     return cmocka_run_group_tests(tests, NULL, deinit);
 }

@@ -1,6 +1,6 @@
 /*
- * The cluster map: from a topology to bytes, to differences, to text and back;
- * and bytes that are no map. Maps are drawn at random (the seed is fixed).
+ * Tests the cluster map: encoding, diffs, conversion to and from topologies and text, and invalid input. Random maps
+ * use a fixed seed.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -27,7 +27,7 @@ static uint32_t pick(uint32_t below) {
     return (uint32_t)((seed >> 33) % below);
 }
 
-/* ---- maps to try ---- */
+/* ---- sample maps ---- */
 
 static struct kw_map *map_new(unsigned nodes, uint64_t version) {
     struct kw_map *map = kw_map_new_try(nodes);
@@ -46,7 +46,7 @@ static void set_node(struct kw_map *map, unsigned index, unsigned id, bool prima
     node->config_epoch = 1;
 }
 
-/* `shards` primaries with a replica each, slots in equal parts. */
+/* Returns `shards` primaries with one replica each and evenly divided slots. */
 static struct kw_map *even_map(unsigned shards, uint64_t version) {
     struct kw_map *map = map_new(shards * 2, version);
     for (unsigned i = 0; i < shards * 2; i++) {
@@ -66,7 +66,7 @@ static int random_primary(const struct kw_map *map) {
     return -1;
 }
 
-/* Any map over some of 40 ids. */
+/* Returns a random map over a subset of 40 node IDs. */
 static struct kw_map *random_map(uint64_t version) {
     bool used[40];
     unsigned count = 0;
@@ -90,7 +90,7 @@ static struct kw_map *random_map(uint64_t version) {
     return map;
 }
 
-/* The map with a few things changed. */
+/* Returns a copy with a few random changes. */
 static struct kw_map *changed_map(const struct kw_map *from, uint64_t version) {
     struct kw_map *map = map_new(from->node_count, version);
     map->highest_epoch = from->highest_epoch + pick(3);
@@ -132,9 +132,9 @@ static int patch(struct kw_map **out, const struct kw_map *from, const void *byt
     return rc;
 }
 
-/* ---- bytes ---- */
+/* ---- encoding ---- */
 
-static void assert_comes_back(const struct kw_map *map) {
+static void assert_round_trip(const struct kw_map *map) {
     struct kw_str bytes = {0}, again = {0};
     struct kw_map *read;
     kw_str_append(&bytes, "before", 6);
@@ -149,25 +149,25 @@ static void assert_comes_back(const struct kw_map *map) {
     kw_str_deinit(&again);
 }
 
-static void maps_come_back(void **state) {
+static void test_map_round_trip(void **state) {
     (void)state;
     struct kw_map *map = kw_map_empty();
     assert_int_equal(map->version, 0);
     assert_int_equal(map->node_count, 0);
     assert_int_equal(map->owner[0], -1);
-    assert_comes_back(map);
+    assert_round_trip(map);
     kw_map_unref(map);
     for (unsigned i = 0; i < 200; i++) {
         map = random_map(i);
-        assert_comes_back(map);
+        assert_round_trip(map);
         kw_map_unref(map);
     }
     map = even_map(KW_TOPO_NODES_MAX / 2, UINT64_MAX);
-    assert_comes_back(map);
+    assert_round_trip(map);
     kw_map_unref(map);
 }
 
-static void every_cut_and_every_flip_is_refused(void **state) {
+static void test_rejects_truncation_and_bit_flips(void **state) {
     (void)state;
     struct kw_map *map = even_map(3, 7), *read = NULL;
     struct kw_str bytes = {0};
@@ -183,103 +183,103 @@ static void every_cut_and_every_flip_is_refused(void **state) {
     kw_map_unref(map);
 }
 
-enum { HEAD = 24, NODE = KW_MAP_NODE_BYTES + 8 }; /* of even_map: all hosts are as long as "10.0.0.1" */
+enum { HEAD = 24, NODE = KW_MAP_NODE_BYTES + 8 }; /* for even_map, assuming 8-byte hosts */
 
-/* Each with its checksum right. */
-static void impossible_maps_are_refused(void **state) {
+/* Every case has a valid checksum. */
+static void test_rejects_invalid_maps(void **state) {
     (void)state;
     static const struct {
         size_t at;
         unsigned size;
         uint64_t value;
         int code;
-    } lies[] = {
-        {0, 1, 'X', KW_EPROTOCOL},                      /* another mark */
-        {4, 1, 0, KW_EPROTOCOL},                        /* no format */
-        {4, 1, 2, KW_EUNKNOWN},                         /* a format of the future */
-        {5, 1, 2, KW_EPROTOCOL},                        /* an unknown flag */
-        {5, 1, 1, KW_EPROTOCOL},                        /* standalone, with more than one node */
-        {6, 2, 65535, KW_EPROTOCOL},                    /* more nodes than there are bytes */
-        {6, 2, 3, KW_EPROTOCOL},                        /* one fewer: the rest is no slots */
-        {HEAD, 1, 0, KW_EPROTOCOL},                     /* an id with NUL */
-        {HEAD, 1, ' ', KW_EPROTOCOL},                   /* or blank */
-        {HEAD + 39, 1, '9', KW_EPROTOCOL},              /* ids out of order */
-        {HEAD + 39, 1, '2', KW_EPROTOCOL},              /* an id twice */
-        {HEAD + 40, 1, 4, KW_EPROTOCOL},                /* an unknown flag */
-        {HEAD + 40, 1, 0, KW_EPROTOCOL},                /* the owner of slots is no primary */
+    } forgeries[] = {
+        {0, 1, 'X', KW_EPROTOCOL},                      /* wrong magic */
+        {4, 1, 0, KW_EPROTOCOL},                        /* format 0 */
+        {4, 1, 2, KW_EUNKNOWN},                         /* future format */
+        {5, 1, 2, KW_EPROTOCOL},                        /* unknown flag */
+        {5, 1, 1, KW_EPROTOCOL},                        /* standalone with several nodes */
+        {6, 2, 65535, KW_EPROTOCOL},                    /* node count too high */
+        {6, 2, 3, KW_EPROTOCOL},                        /* node count too low */
+        {HEAD, 1, 0, KW_EPROTOCOL},                     /* NUL in an ID */
+        {HEAD, 1, ' ', KW_EPROTOCOL},                   /* space in an ID */
+        {HEAD + 39, 1, '9', KW_EPROTOCOL},              /* unsorted IDs */
+        {HEAD + 39, 1, '2', KW_EPROTOCOL},              /* duplicate ID */
+        {HEAD + 40, 1, 4, KW_EPROTOCOL},                /* unknown node flag */
+        {HEAD + 40, 1, 0, KW_EPROTOCOL},                /* slot owner is not a primary */
         {HEAD + 41, 2, 0, KW_EPROTOCOL},                /* port 0 */
-        {HEAD + 43, 2, 2, KW_EPROTOCOL},                /* a primary that follows another */
-        {HEAD + 43, 2, 0, KW_EPROTOCOL},                /* or nobody */
-        {HEAD + 53, 1, 0, KW_EPROTOCOL},                /* no host: what comes next does not fit */
-        {HEAD + 53, 1, 255, KW_EPROTOCOL},              /* too long a host */
-        {HEAD + 54, 1, ' ', KW_EPROTOCOL},              /* a host with a blank */
-        {HEAD + 54, 1, 0, KW_EPROTOCOL},                /* with NUL */
-        {HEAD + 54, 1, '\n', KW_EPROTOCOL},             /* with a line's end */
-        {HEAD + 54, 1, ',', KW_EPROTOCOL},              /* with what ends it in CLUSTER NODES */
-        {HEAD + 3 * NODE + 43, 2, 4, KW_EPROTOCOL},     /* a replica that follows a replica */
-        {HEAD + 3 * NODE + 43, 2, 5, KW_EPROTOCOL},     /* a node that there is not */
-        {HEAD + 3 * NODE + 43, 2, 65535, KW_EPROTOCOL}, /* nor this */
-        {HEAD + 4 * NODE, 2, 0, KW_EPROTOCOL},          /* a run of no slots */
-        {HEAD + 4 * NODE, 2, 16385, KW_EPROTOCOL},      /* of too many */
-        {HEAD + 4 * NODE, 2, 8191, KW_EPROTOCOL},       /* the last slot has no run */
-        {HEAD + 4 * NODE + 2, 2, 2, KW_EPROTOCOL},      /* neighbours with one owner */
-        {HEAD + 4 * NODE + 2, 2, 5, KW_EPROTOCOL},      /* an owner that there is not */
-        {HEAD + 4 * NODE + 2, 2, 3, KW_EPROTOCOL},      /* a replica as owner */
-        {HEAD + 4 * NODE + 2, 2, 65535, KW_EPROTOCOL},  /* none at all */
+        {HEAD + 43, 2, 2, KW_EPROTOCOL},                /* primary replicates another node */
+        {HEAD + 43, 2, 0, KW_EPROTOCOL},                /* primary with no primary index */
+        {HEAD + 53, 1, 0, KW_EPROTOCOL},                /* empty host */
+        {HEAD + 53, 1, 255, KW_EPROTOCOL},              /* host too long */
+        {HEAD + 54, 1, ' ', KW_EPROTOCOL},              /* space in a host */
+        {HEAD + 54, 1, 0, KW_EPROTOCOL},                /* NUL in a host */
+        {HEAD + 54, 1, '\n', KW_EPROTOCOL},             /* newline in a host */
+        {HEAD + 54, 1, ',', KW_EPROTOCOL},              /* CLUSTER NODES separator in a host */
+        {HEAD + 3 * NODE + 43, 2, 4, KW_EPROTOCOL},     /* replica of a replica */
+        {HEAD + 3 * NODE + 43, 2, 5, KW_EPROTOCOL},     /* replica of an unknown node */
+        {HEAD + 3 * NODE + 43, 2, 65535, KW_EPROTOCOL}, /* primary index out of range */
+        {HEAD + 4 * NODE, 2, 0, KW_EPROTOCOL},          /* empty slot run */
+        {HEAD + 4 * NODE, 2, 16385, KW_EPROTOCOL},      /* slot run too long */
+        {HEAD + 4 * NODE, 2, 8191, KW_EPROTOCOL},       /* last slot not covered */
+        {HEAD + 4 * NODE + 2, 2, 2, KW_EPROTOCOL},      /* adjacent runs with one owner */
+        {HEAD + 4 * NODE + 2, 2, 5, KW_EPROTOCOL},      /* unknown owner */
+        {HEAD + 4 * NODE + 2, 2, 3, KW_EPROTOCOL},      /* replica as owner */
+        {HEAD + 4 * NODE + 2, 2, 65535, KW_EPROTOCOL},  /* owner index out of range */
     };
     struct kw_map *map = even_map(2, 7), *read = NULL;
     struct kw_str bytes = {0};
-    for (size_t i = 0; i < KW_ARRAY_LEN(lies); i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(forgeries); i++) {
         kw_str_clear(&bytes);
         kw_map_encode(&bytes, map);
-        bytes.len -= KW_MAP_SUM;
-        kw_bytes_put(bytes.data + lies[i].at, lies[i].size, lies[i].value);
+        bytes.len -= KW_MAP_CHECKSUM_SIZE;
+        kw_bytes_put(bytes.data + forgeries[i].at, forgeries[i].size, forgeries[i].value);
         kw_map_seal(&bytes, 0);
         int rc = decode(&read, bytes.data, bytes.len);
-        if (rc != lies[i].code) fail_msg("lie %zu: %d", i, rc);
+        if (rc != forgeries[i].code) fail_msg("case %zu: %d", i, rc);
     }
     kw_str_clear(&bytes);
     kw_map_encode(&bytes, map);
-    kw_put64(bytes.data + bytes.len - KW_MAP_SUM, 0); /* something behind the slots */
+    kw_put64(bytes.data + bytes.len - KW_MAP_CHECKSUM_SIZE, 0); /* trailing data */
     kw_map_seal(&bytes, 0);
     assert_int_equal(decode(&read, bytes.data, bytes.len), KW_EPROTOCOL);
     kw_str_deinit(&bytes);
     kw_map_unref(map);
 }
 
-/* ---- differences ---- */
+/* ---- diffs ---- */
 
-/* The way there and its length; 0 where the whole is shorter. */
-static size_t assert_leads(const struct kw_map *from, const struct kw_map *to) {
-    struct kw_str diff = {0}, whole = {0};
+/* Asserts that the diff turns `from` into `to`. Returns its length, or 0 if the full map is shorter. */
+static size_t assert_diff_applies(const struct kw_map *from, const struct kw_map *to) {
+    struct kw_str diff = {0}, full = {0};
     struct kw_map *read = NULL;
     kw_str_append(&diff, "before", 6);
-    kw_map_encode(&whole, to);
+    kw_map_encode(&full, to);
     bool shorter = kw_map_diff(&diff, from, to);
     size_t len = diff.len - 6;
     if (shorter) {
-        assert_true(len < whole.len);
+        assert_true(len < full.len);
         assert_int_equal(patch(&read, from, diff.data + 6, len), 0);
         assert_same(to, read);
         kw_map_unref(read);
     } else {
         assert_int_equal(len, 0);
-        assert_memory_equal(diff.data, "before", 7); /* left as it was, with its NUL */
+        assert_memory_equal(diff.data, "before", 7); /* unchanged, including the NUL */
     }
     kw_str_deinit(&diff);
-    kw_str_deinit(&whole);
+    kw_str_deinit(&full);
     return len;
 }
 
-static void differences_lead_there(void **state) {
+static void test_diff_round_trip(void **state) {
     (void)state;
     unsigned shorter = 0;
     seed = 77;
     for (unsigned i = 0; i < 300; i++) {
         struct kw_map *from = random_map(i), *near = changed_map(from, i + 1), *other = random_map(i + 2);
-        shorter += assert_leads(from, near) > 0;
-        assert_leads(from, other);
-        assert_leads(near, from);
+        shorter += assert_diff_applies(from, near) > 0;
+        assert_diff_applies(from, other);
+        assert_diff_applies(near, from);
         kw_map_unref(from);
         kw_map_unref(near);
         kw_map_unref(other);
@@ -287,8 +287,8 @@ static void differences_lead_there(void **state) {
     assert_true(shorter > 150);
 }
 
-/* A node that comes moves the places of all behind it: still only the node is sent. */
-static void a_new_node_costs_a_node(void **state) {
+/* Inserting a node shifts all later indexes, but the diff contains only the new node. */
+static void test_added_node_diff_is_small(void **state) {
     (void)state;
     struct kw_map *from = even_map(100, 1), *to = map_new(201, 2);
     set_node(to, 0, 0, true);
@@ -297,16 +297,16 @@ static void a_new_node_costs_a_node(void **state) {
         to->nodes[i + 1].primary_index++;
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) to->owner[slot] = (int16_t)(from->owner[slot] + 1);
-    assert_in_range(assert_leads(from, to), 1, 200);
-    assert_in_range(assert_leads(to, from), 1, 200); /* and one that goes, less */
+    assert_in_range(assert_diff_applies(from, to), 1, 200);
+    assert_in_range(assert_diff_applies(to, from), 1, 200); /* removing it */
 
-    to->owner[5000] = 0; /* a slot moves to it */
-    assert_in_range(assert_leads(from, to), 1, 210);
+    to->owner[5000] = 0; /* migrate a slot to it */
+    assert_in_range(assert_diff_applies(from, to), 1, 210);
     kw_map_unref(from);
     kw_map_unref(to);
 }
 
-static void a_failover_costs_little(void **state) {
+static void test_failover_diff_is_small(void **state) {
     (void)state;
     struct kw_map *from = even_map(3, 1), *to = even_map(3, 2);
     to->nodes[0].primary = false;
@@ -318,33 +318,33 @@ static void a_failover_costs_little(void **state) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (to->owner[slot] == 0) to->owner[slot] = 3;
     }
-    assert_in_range(assert_leads(from, to), 1, 220);
+    assert_in_range(assert_diff_applies(from, to), 1, 220);
     kw_map_unref(from);
     kw_map_unref(to);
 }
 
-/* It needs exactly the map that it was made from. */
-static void another_start_is_refused(void **state) {
+/* A diff applies only to the exact map that it was computed from. */
+static void test_diff_rejects_wrong_base(void **state) {
     (void)state;
     struct kw_map *from = even_map(5, 1), *to = even_map(5, 2), *read = NULL;
-    struct kw_map *older = even_map(5, 0), *like = even_map(5, 1);
+    struct kw_map *older = even_map(5, 0), *diverged = even_map(5, 1);
     struct kw_str diff = {0};
     to->nodes[2].failed = true;
-    like->nodes[4].failed = true; /* the version is right, the map is not */
+    diverged->nodes[4].failed = true; /* same version, different content */
     assert_true(kw_map_diff(&diff, from, to));
     assert_int_equal(patch(&read, older, diff.data, diff.len), KW_EINVALID);
-    assert_int_equal(patch(&read, like, diff.data, diff.len), KW_EINVALID);
+    assert_int_equal(patch(&read, diverged, diff.data, diff.len), KW_EINVALID);
     assert_int_equal(patch(&read, to, diff.data, diff.len), KW_EINVALID);
     assert_int_equal(patch(&read, from, diff.data, diff.len), 0);
     kw_map_unref(read);
     kw_map_unref(from);
     kw_map_unref(to);
     kw_map_unref(older);
-    kw_map_unref(like);
+    kw_map_unref(diverged);
     kw_str_deinit(&diff);
 }
 
-static void damaged_differences_are_refused(void **state) {
+static void test_rejects_corrupt_diffs(void **state) {
     (void)state;
     struct kw_map *from = even_map(3, 1), *to = even_map(3, 2), *read = NULL;
     struct kw_str diff = {0};
@@ -354,12 +354,12 @@ static void damaged_differences_are_refused(void **state) {
     for (size_t len = 0; len < diff.len; len++) {
         assert_int_equal(patch(&read, from, diff.data, len), KW_EPROTOCOL);
     }
-    for (size_t i = 0; i < diff.len; i++) { /* a flip is seen; with a right checksum it leads there or nowhere */
+    for (size_t i = 0; i < diff.len; i++) { /* flips are detected; resealed, they fail or give the same map */
         for (int sealed = 0; sealed < 2; sealed++) {
             struct kw_str bad = {0};
             kw_str_append(&bad, diff.data, diff.len);
             bad.data[i] = (char)(bad.data[i] ^ 1);
-            if (sealed) bad.len -= KW_MAP_SUM;
+            if (sealed) bad.len -= KW_MAP_CHECKSUM_SIZE;
             if (sealed) kw_map_seal(&bad, 0);
             int rc = patch(&read, from, bad.data, bad.len);
             if (rc == 0) {
@@ -389,15 +389,15 @@ static struct kw_map *map_of_text(const char *text, size_t len) {
     return map;
 }
 
-/* Through CLUSTER NODES, the parser and the merge: the same map. */
-static void text_comes_back(void **state) {
+/* A map survives CLUSTER NODES formatting, parsing and merging. */
+static void test_text_round_trip(void **state) {
     (void)state;
     seed = 3;
     for (unsigned i = 0; i < 100; i++) {
         struct kw_map *map = random_map(i);
         if (map->node_count > 0) {
             struct kw_str text = {0};
-            for (unsigned j = 0; j < map->node_count; j++) map->nodes[j].failed = false; /* a vote of many */
+            for (unsigned j = 0; j < map->node_count; j++) map->nodes[j].failed = false; /* needs a quorum */
             kw_map_nodes_text(&text, map, pick(map->node_count));
             struct kw_map *read = map_of_text(text.data, text.len);
             assert_true(kw_map_equal(map, read));
@@ -408,12 +408,12 @@ static void text_comes_back(void **state) {
     }
 }
 
-static void text_is_as_redis_writes_it(void **state) {
+static void test_text_matches_redis_format(void **state) {
     (void)state;
     struct kw_map *map = even_map(2, 1);
     struct kw_str text = {0};
     map->nodes[3].failed = true;
-    map->nodes[1].port = 60000; /* no room for a bus port */
+    map->nodes[1].port = 60000; /* bus port would overflow */
     map->owner[0] = -1;
     map->owner[16383] = 0;
     kw_map_nodes_text(&text, map, 1);
@@ -429,7 +429,7 @@ static void text_is_as_redis_writes_it(void **state) {
     kw_map_unref(map);
 }
 
-static void a_topology_is_taken_whole(void **state) {
+static void test_map_from_topology(void **state) {
     (void)state;
     struct kw_topology *topo = kw_topology_standalone("127.0.0.1", 6379);
     struct kw_map *map = kw_map_from_topology(topo), *read;
@@ -459,8 +459,8 @@ static void a_topology_is_taken_whole(void **state) {
     kw_map_unref(map);
 }
 
-/* Each thing that counts makes a difference; versions and highest epochs do not. */
-static void equality(void **state) {
+/* Every field affects equality except the version and the highest epoch. */
+static void test_equality(void **state) {
     (void)state;
     struct kw_map *a = even_map(3, 1);
     for (int change = 0; change < 10; change++) {
@@ -488,17 +488,17 @@ static void equality(void **state) {
     kw_map_unref(NULL);
 }
 
-/* Nodes of these numbers, which ascend. */
+/* Returns a map of the given node IDs, which must be ascending. */
 static struct kw_map *map_of_ids(const unsigned *ids, unsigned count) {
     struct kw_map *map = map_new(count, 1);
     for (unsigned i = 0; i < count; i++) set_node(map, i, ids[i], true);
     return map;
 }
 
-static void nodes_in_two_maps(void **state) {
+static void test_detects_shared_nodes(void **state) {
     (void)state;
     static const struct {
-        unsigned a[4], b[4]; /* up to 0 */
+        unsigned a[4], b[4]; /* zero-terminated */
         bool shares;
     } cases[] = {
         {{0}, {0}, false},
@@ -507,7 +507,7 @@ static void nodes_in_two_maps(void **state) {
         {{1}, {2}, false},
         {{1, 2, 3}, {4, 5, 6}, false},
         {{1, 3, 5}, {2, 4, 6}, false},
-        {{1, 3, 5}, {5, 6}, true}, /* the last, the first */
+        {{1, 3, 5}, {5, 6}, true}, /* last matches first */
         {{1, 2, 3}, {1, 5, 6}, true},
         {{2, 4, 9}, {1, 3, 9}, true},
         {{1, 2, 9}, {9}, true},
@@ -518,7 +518,7 @@ static void nodes_in_two_maps(void **state) {
         while (a_count < 4 && cases[i].a[a_count]) a_count++;
         while (b_count < 4 && cases[i].b[b_count]) b_count++;
         struct kw_map *a = map_of_ids(cases[i].a, a_count), *b = map_of_ids(cases[i].b, b_count);
-        if (b_count > 0) snprintf(b->nodes[0].host, sizeof(b->nodes[0].host), "elsewhere"); /* the id counts */
+        if (b_count > 0) snprintf(b->nodes[0].host, sizeof(b->nodes[0].host), "elsewhere"); /* only the ID matters */
         assert_int_equal(kw_map_shares_a_node(a, b), cases[i].shares);
         assert_int_equal(kw_map_shares_a_node(b, a), cases[i].shares);
         kw_map_unref(a);
@@ -526,7 +526,7 @@ static void nodes_in_two_maps(void **state) {
     }
 }
 
-static void no_memory_leaves_nothing(void **state) {
+static void test_out_of_memory_leaks_nothing(void **state) {
     (void)state;
     struct kw_map *from = even_map(3, 1), *to = even_map(3, 2), *read;
     struct kw_str bytes = {0}, diff = {0};
@@ -549,7 +549,7 @@ static void no_memory_leaves_nothing(void **state) {
     }
     kw_alloc_fail_nth(0);
     assert_same(read, to);
-    assert_int_equal(decode_failures, 3); /* and one that was right */
+    assert_int_equal(decode_failures, 3); /* includes the successful attempt */
     assert_int_equal(patch_failures, 6);
     kw_map_unref(read);
     kw_map_unref(from);
@@ -559,10 +559,10 @@ static void no_memory_leaves_nothing(void **state) {
 }
 
 /*
- * The old primary's own view, of before, must not win over the map: it would be a primary without slots for a moment,
- * and a failover back would find no replica.
+ * The old primary's stale view must not override the map. It would briefly be a primary without slots, and a failback
+ * would find no replica.
  */
-static void the_old_primary_follows_at_the_new_epoch(void **state KW_UNUSED) {
+static void test_promote_demotes_old_primary_at_new_epoch(void **state KW_UNUSED) {
     struct kw_map *map = even_map(3, 5), *fresh = kw_map_promote(map, 4, 9, false);
     assert_int_equal(fresh->highest_epoch, 9);
     assert_true(fresh->nodes[4].primary && !fresh->nodes[1].primary);
@@ -579,21 +579,21 @@ static void the_old_primary_follows_at_the_new_epoch(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(maps_come_back),
-        cmocka_unit_test(every_cut_and_every_flip_is_refused),
-        cmocka_unit_test(impossible_maps_are_refused),
-        cmocka_unit_test(differences_lead_there),
-        cmocka_unit_test(a_new_node_costs_a_node),
-        cmocka_unit_test(a_failover_costs_little),
-        cmocka_unit_test(another_start_is_refused),
-        cmocka_unit_test(damaged_differences_are_refused),
-        cmocka_unit_test(text_comes_back),
-        cmocka_unit_test(text_is_as_redis_writes_it),
-        cmocka_unit_test(a_topology_is_taken_whole),
-        cmocka_unit_test(equality),
-        cmocka_unit_test(nodes_in_two_maps),
-        cmocka_unit_test(no_memory_leaves_nothing),
-        cmocka_unit_test(the_old_primary_follows_at_the_new_epoch),
+        cmocka_unit_test(test_map_round_trip),
+        cmocka_unit_test(test_rejects_truncation_and_bit_flips),
+        cmocka_unit_test(test_rejects_invalid_maps),
+        cmocka_unit_test(test_diff_round_trip),
+        cmocka_unit_test(test_added_node_diff_is_small),
+        cmocka_unit_test(test_failover_diff_is_small),
+        cmocka_unit_test(test_diff_rejects_wrong_base),
+        cmocka_unit_test(test_rejects_corrupt_diffs),
+        cmocka_unit_test(test_text_round_trip),
+        cmocka_unit_test(test_text_matches_redis_format),
+        cmocka_unit_test(test_map_from_topology),
+        cmocka_unit_test(test_equality),
+        cmocka_unit_test(test_detects_shared_nodes),
+        cmocka_unit_test(test_out_of_memory_leaks_nothing),
+        cmocka_unit_test(test_promote_demotes_old_primary_at_new_epoch),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Addresses of metadata nodes: what is read, how it is printed, what is refused and in which words. */
+/* Tests parsing and printing of metadata node addresses and peer lists, including the error messages. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -12,7 +12,7 @@
 #include "base/error.h"
 #include "raft/store/address.h"
 
-static void test_reads_and_prints(void **state KW_UNUSED) {
+static void test_parses_and_prints(void **state KW_UNUSED) {
     static const struct {
         const char *text, *host, *printed;
         unsigned port, raft_port;
@@ -40,7 +40,7 @@ static void test_reads_and_prints(void **state KW_UNUSED) {
     }
 }
 
-static void test_refuses(void **state KW_UNUSED) {
+static void test_rejects_invalid_addresses(void **state KW_UNUSED) {
     static const struct {
         const char *text, *reason;
     } cases[] = {
@@ -75,7 +75,7 @@ static void test_refuses(void **state KW_UNUSED) {
     }
 }
 
-static void test_length_counts(void **state KW_UNUSED) {
+static void test_respects_length_limits(void **state KW_UNUSED) {
     struct kw_meta_address address;
     char why[512], text[KW_META_HOST_MAX + 16];
     assert_int_equal(kw_meta_address_parse(&address, "h:73809999", 6, why, sizeof(why)), 0);
@@ -89,10 +89,10 @@ static void test_length_counts(void **state KW_UNUSED) {
     memset(text, 'h', sizeof(text));
     memcpy(text + KW_META_HOST_MAX + 1, ":1", 3);
     assert_int_equal(kw_meta_address_parse(&address, text, strlen(text), why, sizeof(why)), KW_EINVALID);
-    assert_true(strlen(why) < 150); /* a long text is quoted in part */
+    assert_true(strlen(why) < 150); /* long input is truncated in the message */
 }
 
-static void test_peers(void **state KW_UNUSED) {
+static void test_parses_peers(void **state KW_UNUSED) {
     struct kw_meta_peer peers[KW_META_PEERS_MAX];
     char why[256];
     int count = kw_meta_peers_parse(peers, " 3=c:7380,1=a:7380:9000 \t2=[::1]:7380, ", why, sizeof(why));
@@ -105,7 +105,7 @@ static void test_peers(void **state KW_UNUSED) {
         kw_meta_peers_parse(peers, "1=h:1,2=h:2,3=h:3,4=h:4,5=h:5,6=h:6,7=h:7,8=h:8,9=h:9", why, sizeof(why)), 9);
 }
 
-static void test_peers_refused(void **state KW_UNUSED) {
+static void test_rejects_invalid_peers(void **state KW_UNUSED) {
     static const struct {
         const char *text, *reason;
     } cases[] = {
@@ -134,9 +134,9 @@ static void test_peers_refused(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_reads_and_prints), cmocka_unit_test(test_refuses),
-        cmocka_unit_test(test_length_counts),    cmocka_unit_test(test_peers),
-        cmocka_unit_test(test_peers_refused),
+        cmocka_unit_test(test_parses_and_prints),      cmocka_unit_test(test_rejects_invalid_addresses),
+        cmocka_unit_test(test_respects_length_limits), cmocka_unit_test(test_parses_peers),
+        cmocka_unit_test(test_rejects_invalid_peers),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,7 @@
 /*
- * The metadata client against nodes of the test's own, real listeners on the same loop that say what each case needs:
- * following, maps and differences, moving to the leader, silence, strangers' bytes, asking; then the pure parts, and
- * what a pushed map does as a hint in a merge of views.
+ * Tests the metadata client against scripted fake nodes that listen on the same loop: map updates, failover, redirects,
+ * timeouts, malformed input and requests. Also covers the parsing helpers and the use of a pushed map as a discovery
+ * hint.
  */
 #include <setjmp.h>
 #include <signal.h>
@@ -34,9 +34,9 @@
 
 enum {
     NODES = 3,
-    PATIENCE_MS = 10 * 1000,
+    WAIT_MS = 10 * 1000,
     ALIVE_MS = 20,
-    AVOID_MS = 2000, /* of the client: so long a leader that could not be reached is left alone */
+    AVOID_MS = 2000, /* how long the client avoids an unreachable leader */
 };
 
 static uv_loop_t loop;
@@ -53,7 +53,7 @@ static struct kw_topology *merged(const struct kw_topo_view *view) {
     return kw_topology_merge(&view, 1, NULL);
 }
 
-/* Two shards; the first begins with `border` slots. */
+/* Returns a map of two shards. The first owns the slots below `border`. */
 static struct kw_map *new_map(uint64_t version, unsigned border) {
     char text[512];
     snprintf(text, sizeof(text),
@@ -69,7 +69,7 @@ static struct kw_map *new_map(uint64_t version, unsigned border) {
     return map;
 }
 
-/* ---- a metadata node ---- */
+/* ---- fake metadata node ---- */
 
 struct conn;
 
@@ -80,21 +80,21 @@ struct node {
     bool listening;
     char address[64];
     struct conn *conns;
-    /* How it behaves. */
-    const char *secret;   /* NULL: wants none */
-    const char *leader;   /* registrations and asks go there; NULL: it leads */
-    const char *members;  /* of STATUS: RESP of the array; NULL: none */
-    const char *answer;   /* to asks, RESP; NULL: an echo of the second word; "": none */
-    const char *greeting; /* bytes in place of the answer to WATCH */
-    uint64_t leader_id;   /* in alive */
-    bool mute;            /* takes connections and says nothing */
-    bool not_alive;       /* no signs of life */
-    struct kw_map *map;   /* own; sent when WATCH comes */
-    /* What it saw. */
-    unsigned connects, hellos, watches, registers, removes, asks, statuses;
-    uint64_t watched_version; /* of the last WATCH; 0: none said */
-    struct kw_str registered; /* own; the words of the last registration */
-    struct kw_str asked;      /* own; the words of the asks, "|" between two asks */
+    /* Behavior. */
+    const char *secret;   /* NULL if none is required */
+    const char *leader;   /* redirect target; NULL if this node is the leader */
+    const char *members;  /* RESP reply to STATUS; NULL for an empty one */
+    const char *reply;    /* RESP reply to requests; NULL echoes argv[1], "" never replies */
+    const char *greeting; /* replaces the reply to WATCH */
+    uint64_t leader_id;   /* reported in heartbeats */
+    bool mute;            /* accepts connections but never responds */
+    bool no_heartbeat;    /* sends no heartbeats */
+    struct kw_map *map;   /* owned; pushed on WATCH */
+    /* Observations. */
+    unsigned connects, hellos, watches, registers, removes, requests, statuses;
+    uint64_t watched_version;  /* from the last WATCH; 0 if absent */
+    struct kw_str registered;  /* owned; arguments of the last registration */
+    struct kw_str request_log; /* owned; arguments of all requests, separated by "|" */
 };
 
 struct conn {
@@ -104,8 +104,8 @@ struct conn {
     struct kw_request_parse parse;
     struct kw_str in;
     bool watching;
-    bool stuck;    /* an ask is not answered, so nothing behind it is */
-    unsigned owed; /* answers to STATUS */
+    bool stuck;                /* a withheld reply blocks later ones */
+    unsigned pending_statuses; /* pending STATUS replies */
     char buffer[65536];
 };
 
@@ -142,7 +142,7 @@ static void conn_send(struct conn *conn, const void *bytes, size_t len) {
     assert_int_equal(uv_write(req, (uv_stream_t *)&conn->tcp, &buf, 1, on_sent), 0);
 }
 
-static void conn_say(struct conn *conn, const char *text) {
+static void conn_send_text(struct conn *conn, const char *text) {
     conn_send(conn, text, strlen(text));
 }
 
@@ -188,51 +188,50 @@ static void push_alive(struct conn *conn) {
     kw_str_deinit(&out);
 }
 
-static bool word_is(const struct conn *conn, unsigned nth, const char *word) {
+static bool arg_is(const struct conn *conn, unsigned nth, const char *value) {
     const struct kw_request_arg *arg = &conn->parse.args[nth];
-    return nth < conn->parse.argc && arg->len == strlen(word) &&
-           strncasecmp(conn->in.data + arg->off, word, arg->len) == 0;
+    return nth < conn->parse.argc && arg->len == strlen(value) &&
+           strncasecmp(conn->in.data + arg->off, value, arg->len) == 0;
 }
 
-static void note_words(struct conn *conn, struct kw_str *to, unsigned from) {
+static void append_args(struct conn *conn, struct kw_str *to, unsigned from) {
     for (unsigned i = from; i < conn->parse.argc; i++) {
         const struct kw_request_arg *arg = &conn->parse.args[i];
         kw_str_printf(to, "%s%.*s", i > from ? " " : "", (int)arg->len, conn->in.data + arg->off);
     }
 }
 
-static void say_notleader(struct conn *conn) {
+static void send_notleader(struct conn *conn) {
     char text[100];
     snprintf(text, sizeof(text), "-NOTLEADER %s\r\n", conn->node->leader);
-    conn_say(conn, text);
+    conn_send_text(conn, text);
 }
 
 static void on_watch(struct conn *conn) {
     struct node *node = conn->node;
     node->watches++;
     node->watched_version = 0;
-    if (word_is(conn, 2, "version"))
-        node->watched_version = strtoull(conn->in.data + conn->parse.args[3].off, NULL, 10);
+    if (arg_is(conn, 2, "version")) node->watched_version = strtoull(conn->in.data + conn->parse.args[3].off, NULL, 10);
     if (node->greeting) {
-        conn_say(conn, node->greeting);
+        conn_send_text(conn, node->greeting);
         return;
     }
-    conn_say(conn, "+OK\r\n");
+    conn_send_text(conn, "+OK\r\n");
     conn->watching = true;
     if (node->map && node->watched_version != node->map->version) push_map(conn, node->map);
-    if (!node->not_alive) push_alive(conn);
+    if (!node->no_heartbeat) push_alive(conn);
 }
 
-static void on_ask(struct conn *conn) {
+static void on_command(struct conn *conn) {
     struct node *node = conn->node;
-    node->asks++;
-    if (node->asked.len) kw_str_append_text(&node->asked, "|");
-    note_words(conn, &node->asked, 1);
+    node->requests++;
+    if (node->request_log.len) kw_str_append_text(&node->request_log, "|");
+    append_args(conn, &node->request_log, 1);
     if (node->leader) {
-        say_notleader(conn);
-    } else if (node->answer) {
-        conn->stuck = conn->stuck || node->answer[0] == '\0';
-        conn_say(conn, node->answer);
+        send_notleader(conn);
+    } else if (node->reply) {
+        conn->stuck = conn->stuck || node->reply[0] == '\0';
+        conn_send_text(conn, node->reply);
     } else {
         struct kw_str out = {0};
         const struct kw_request_arg *arg = &conn->parse.args[1];
@@ -245,41 +244,41 @@ static void on_ask(struct conn *conn) {
 static void on_request(struct conn *conn) {
     struct node *node = conn->node;
     if (node->mute) return;
-    if (word_is(conn, 0, "hello")) {
+    if (arg_is(conn, 0, "hello")) {
         node->hellos++;
-        bool right = !node->secret || word_is(conn, 4, node->secret);
-        conn_say(conn, right ? "%1\r\n+proto\r\n:3\r\n"
-                       : node->secret && conn->parse.argc < 5
-                           ? "-NOAUTH Authentication required.\r\n"
-                           : "-WRONGPASS invalid username-password pair or user is disabled.\r\n");
-    } else if (word_is(conn, 1, "watch")) {
+        bool right = !node->secret || arg_is(conn, 4, node->secret);
+        conn_send_text(conn, right ? "%1\r\n+proto\r\n:3\r\n"
+                             : node->secret && conn->parse.argc < 5
+                                 ? "-NOAUTH Authentication required.\r\n"
+                                 : "-WRONGPASS invalid username-password pair or user is disabled.\r\n");
+    } else if (arg_is(conn, 1, "watch")) {
         on_watch(conn);
-    } else if (word_is(conn, 1, "status")) {
+    } else if (arg_is(conn, 1, "status")) {
         node->statuses++;
-        conn->owed += conn->stuck;
-        if (!conn->stuck) conn_say(conn, node->members ? node->members : "%0\r\n");
-    } else if (word_is(conn, 2, "register")) {
+        conn->pending_statuses += conn->stuck;
+        if (!conn->stuck) conn_send_text(conn, node->members ? node->members : "%0\r\n");
+    } else if (arg_is(conn, 2, "register")) {
         node->registers++;
         kw_str_clear(&node->registered);
-        note_words(conn, &node->registered, 3);
+        append_args(conn, &node->registered, 3);
         if (node->leader) {
-            say_notleader(conn);
+            send_notleader(conn);
         } else {
-            conn_say(conn, "+OK\r\n");
+            conn_send_text(conn, "+OK\r\n");
         }
-    } else if (word_is(conn, 2, "remove")) {
+    } else if (arg_is(conn, 2, "remove")) {
         node->removes++;
-        conn_say(conn, ":1\r\n");
+        conn_send_text(conn, ":1\r\n");
     } else {
-        on_ask(conn);
+        on_command(conn);
     }
 }
 
-/* The answer that was not given. */
-static void answer_late(struct conn *conn, const char *answer) {
-    conn_say(conn, answer);
+/* Sends the withheld reply and the replies queued after it. */
+static void reply_late(struct conn *conn, const char *reply) {
+    conn_send_text(conn, reply);
     conn->stuck = false;
-    for (; conn->owed > 0; conn->owed--) conn_say(conn, "%0\r\n");
+    for (; conn->pending_statuses > 0; conn->pending_statuses--) conn_send_text(conn, "%0\r\n");
 }
 
 static void on_conn_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
@@ -322,13 +321,13 @@ static void on_connection(uv_stream_t *server, int status) {
 
 static void on_alive(uv_timer_t *timer) {
     struct node *node = timer->data;
-    if (node->not_alive || node->mute) return;
+    if (node->no_heartbeat || node->mute) return;
     for (struct conn *conn = node->conns; conn; conn = conn->next) {
         if (conn->watching) push_alive(conn);
     }
 }
 
-/* Takes a port, the old one again after node_stop(). */
+/* Starts listening. Reuses the previous port after node_stop(). */
 static void node_start(struct node *node) {
     struct sockaddr_in address;
     int len = sizeof(address);
@@ -358,16 +357,15 @@ static void node_stop(struct node *node) {
     uv_close((uv_handle_t *)&node->server, NULL);
 }
 
-/* ---- the client under test, and what it told ---- */
+/* ---- client under test ---- */
 
 static struct kw_meta_client *client;
-static bool asking; /* no signs of life, whose replies an answer that is not given would have to come before */
-static bool hasty;  /* a node that says nothing is left soon; where that is not the subject, a machine that stands still
-                       for a while must not look like one */
+static bool request_test;   /* disables periodic requests, whose replies would queue after a withheld one */
+static bool short_timeouts; /* only for tests of timeouts, because a stalled host looks like an unresponsive node */
 static struct {
-    unsigned maps, ups, downs, facts, closed;
-    struct kw_map *map; /* reference */
-    struct kw_meta_client_facts last;
+    unsigned maps, ups, downs, updates, closed;
+    struct kw_map *map; /* holds a reference */
+    struct kw_meta_client_status last;
 } seen;
 
 static void on_map(void *ctx KW_UNUSED, struct kw_map *map) {
@@ -376,15 +374,15 @@ static void on_map(void *ctx KW_UNUSED, struct kw_map *map) {
     seen.map = kw_map_ref(map);
 }
 
-static void on_link(void *ctx KW_UNUSED, bool up, const struct kw_meta_client_facts *facts) {
+static void on_link(void *ctx KW_UNUSED, bool up, const struct kw_meta_client_status *status) {
     seen.ups += up;
     seen.downs += !up;
-    seen.last = *facts;
+    seen.last = *status;
 }
 
-static void on_facts(void *ctx KW_UNUSED, const struct kw_meta_client_facts *facts) {
-    seen.facts++;
-    seen.last = *facts;
+static void on_status(void *ctx KW_UNUSED, const struct kw_meta_client_status *status) {
+    seen.updates++;
+    seen.last = *status;
 }
 
 static void on_closed(void *ctx KW_UNUSED) {
@@ -392,75 +390,76 @@ static void on_closed(void *ctx KW_UNUSED) {
 }
 
 static uv_timer_t guard; /* open from set_up to tear_down */
-static bool late;
-static uint64_t stood_ms; /* how long the loop stood still, by nobody's doing: the nodes' timers turn it all the time */
+static bool timed_out;
+static uint64_t stalled_ms; /* time lost to host stalls, since heartbeats keep the loop busy */
 
-static void on_impatient(uv_timer_t *timer KW_UNUSED) {
-    late = true;
+static void on_wait_timeout(uv_timer_t *timer KW_UNUSED) {
+    timed_out = true;
 }
 
-static void turn(void) {
-    uint64_t began_ms = kw_clock_ms();
+static void run_once(void) {
+    uint64_t start_ms = kw_clock_ms();
     uv_run(&loop, UV_RUN_ONCE);
-    uint64_t took_ms = kw_clock_ms() - began_ms;
-    if (took_ms > 5 * ALIVE_MS) stood_ms += took_ms;
+    uint64_t elapsed_ms = kw_clock_ms() - start_ms;
+    if (elapsed_ms > 5 * ALIVE_MS) stalled_ms += elapsed_ms;
 }
 
-/* Runs the loop until `cond` holds; fails with its name if it does not. */
+/* Runs the loop until `cond` holds. Fails the test on timeout. */
 #define RUN_UNTIL(cond)                                                                                                \
     do {                                                                                                               \
-        late = false;                                                                                                  \
+        timed_out = false;                                                                                             \
         uv_update_time(&loop);                                                                                         \
-        uv_timer_start(&guard, on_impatient, PATIENCE_MS, 0);                                                          \
-        while (!(cond) && !late) turn();                                                                               \
+        uv_timer_start(&guard, on_wait_timeout, WAIT_MS, 0);                                                           \
+        while (!(cond) && !timed_out) run_once();                                                                      \
         uv_timer_stop(&guard);                                                                                         \
-        if (late) fail_msg("line %d: waited in vain for %s", __LINE__, #cond);                                         \
+        if (timed_out) fail_msg("line %d: timed out waiting for %s", __LINE__, #cond);                                 \
     } while (0)
 
 static void on_time(uv_timer_t *timer) {
     *(bool *)timer->data = true;
 }
 
-/* For what must not happen meanwhile. */
+/* Runs the loop for `ms`, to check that something does not happen. */
 static void run_for(unsigned ms) {
-    static bool over;
+    static bool expired;
     static uv_timer_t timer;
-    over = false;
+    expired = false;
     uv_timer_init(&loop, &timer);
-    timer.data = &over;
+    timer.data = &expired;
     uv_timer_start(&timer, on_time, ms, 0);
-    RUN_UNTIL(over);
+    RUN_UNTIL(expired);
     uv_close((uv_handle_t *)&timer, NULL);
     uv_run(&loop, UV_RUN_NOWAIT);
 }
 
-static void begin(struct kw_meta_client_options *opts) {
-    if (!opts->overdue_ms) opts->overdue_ms = hasty ? 300 : PATIENCE_MS * 10;
-    if (!opts->alive_timeout_ms) opts->alive_timeout_ms = hasty ? 400 : PATIENCE_MS * 10;
-    if (!opts->register_ms) opts->register_ms = asking ? PATIENCE_MS * 10 : 100;
-    if (!opts->connect_timeout_ms) opts->connect_timeout_ms = hasty ? 300 : PATIENCE_MS * 10;
-    if (!opts->ask_timeout_ms) opts->ask_timeout_ms = PATIENCE_MS * 10;
+static void client_start(struct kw_meta_client_options *opts) {
+    if (!opts->overdue_ms) opts->overdue_ms = short_timeouts ? 300 : WAIT_MS * 10;
+    if (!opts->alive_timeout_ms) opts->alive_timeout_ms = short_timeouts ? 400 : WAIT_MS * 10;
+    if (!opts->register_ms) opts->register_ms = request_test ? WAIT_MS * 10 : 100;
+    if (!opts->connect_timeout_ms) opts->connect_timeout_ms = short_timeouts ? 300 : WAIT_MS * 10;
+    if (!opts->request_timeout_ms) opts->request_timeout_ms = WAIT_MS * 10;
     opts->on_map = on_map;
     opts->on_link = on_link;
-    opts->on_facts = on_facts;
+    opts->on_status = on_status;
     assert_int_equal(kw_meta_client_new(&client, &loop, opts), 0);
 }
 
 static const struct kw_meta_client_identity identity = {"proxy-1", ":7379", "0.1.0", 4};
 
-/* With the addresses of the first `count` nodes. */
-static void begin_with(unsigned count, const char *secret, bool registers) {
+/* Starts the client with the addresses of the first `count` nodes. */
+static void client_start_with(unsigned count, const char *secret, bool registers) {
     char list[256] = "";
     for (unsigned i = 0; i < count; i++) {
         int len = snprintf(list + strlen(list), sizeof(list) - strlen(list), "%s ", nodes[i].address);
         assert_in_range(len, 1, sizeof(list) - 1);
     }
-    begin(&(struct kw_meta_client_options){.nodes = list, .secret = secret, .identity = registers ? &identity : NULL});
+    client_start(
+        &(struct kw_meta_client_options){.nodes = list, .secret = secret, .identity = registers ? &identity : NULL});
 }
 
 static int set_up(void **state KW_UNUSED) {
     kw_log_set_level(KW_LOG_WARNING);
-    asking = hasty = false;
+    request_test = short_timeouts = false;
     memset(&seen, 0, sizeof(seen));
     memset(nodes, 0, sizeof(nodes));
     uv_loop_init(&loop);
@@ -483,10 +482,10 @@ static int tear_down(void **state KW_UNUSED) {
         node_stop(&nodes[i]);
         kw_map_unref(nodes[i].map);
         kw_str_deinit(&nodes[i].registered);
-        kw_str_deinit(&nodes[i].asked);
+        kw_str_deinit(&nodes[i].request_log);
     }
     uv_close((uv_handle_t *)&guard, NULL);
-    uv_run(&loop, UV_RUN_DEFAULT); /* only what closes is left */
+    uv_run(&loop, UV_RUN_DEFAULT); /* only closing handles remain */
     assert_int_equal(uv_loop_close(&loop), 0);
     return 0;
 }
@@ -498,17 +497,17 @@ static struct node *node_named(const char *address) {
     return NULL;
 }
 
-static struct node *followed(void) {
-    struct kw_meta_client_facts facts;
-    kw_meta_client_facts(client, &facts);
-    return facts.up ? node_named(facts.node) : NULL;
+static struct node *current_node(void) {
+    struct kw_meta_client_status status;
+    kw_meta_client_status(client, &status);
+    return status.up ? node_named(status.node) : NULL;
 }
 
-/* ---- following ---- */
+/* ---- watching ---- */
 
-static void test_follows_and_registers(void **state KW_UNUSED) {
+static void test_watches_and_registers(void **state KW_UNUSED) {
     nodes[0].map = new_map(7, 8192);
-    begin_with(1, NULL, true);
+    client_start_with(1, NULL, true);
     RUN_UNTIL(seen.ups == 1 && seen.maps == 1 && nodes[0].registers >= 2 && seen.last.leader_id == 1);
     assert_true(seen.last.up);
     assert_string_equal(seen.last.node, nodes[0].address);
@@ -517,21 +516,21 @@ static void test_follows_and_registers(void **state KW_UNUSED) {
     assert_int_equal(seen.last.map_version, 7);
     assert_int_equal(seen.last.reconnects, 0);
     assert_true(kw_map_equal(seen.map, nodes[0].map));
-    /* The second one knows of the map; the host is the own end of the connection. */
+    /* The second registration includes the map version. The host is the connection's local address. */
     assert_string_equal(nodes[0].registered.data, "proxy-1 127.0.0.1:7379 0.1.0 4 7");
     assert_int_equal(nodes[0].watched_version, 0);
 }
 
 static void test_does_not_register_without_identity(void **state KW_UNUSED) {
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(nodes[0].statuses >= 3);
     assert_int_equal(nodes[0].registers, 0);
 }
 
-static void test_differences_follow_one_another(void **state KW_UNUSED) {
+static void test_applies_consecutive_diffs(void **state KW_UNUSED) {
     struct kw_map *second = new_map(8, 8191), *third = new_map(9, 8190);
     nodes[0].map = new_map(7, 8192);
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.maps == 1);
     push_diff(&nodes[0], nodes[0].map, second);
     push_diff(&nodes[0], second, third);
@@ -543,10 +542,10 @@ static void test_differences_follow_one_another(void **state KW_UNUSED) {
     kw_map_unref(third);
 }
 
-static void test_a_difference_that_does_not_fit_asks_for_the_whole(void **state KW_UNUSED) {
+static void test_mismatched_diff_requests_full_map(void **state KW_UNUSED) {
     struct kw_map *second = new_map(8, 8191), *third = new_map(9, 8190);
     nodes[0].map = new_map(7, 8192);
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.maps == 1);
     kw_map_unref(nodes[0].map);
     nodes[0].map = third;
@@ -559,23 +558,23 @@ static void test_a_difference_that_does_not_fit_asks_for_the_whole(void **state 
     kw_map_unref(second);
 }
 
-static void test_a_lost_node_is_replaced_by_the_next(void **state KW_UNUSED) {
+static void test_fails_over_to_next_node(void **state KW_UNUSED) {
     for (unsigned i = 0; i < 2; i++) nodes[i].map = new_map(7, 8192);
-    begin_with(2, NULL, true);
+    client_start_with(2, NULL, true);
     RUN_UNTIL(seen.ups == 1 && seen.maps == 1);
-    struct node *first = followed(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
+    struct node *first = current_node(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
     node_stop(first);
-    RUN_UNTIL(followed() == second); /* fails before any of the client's timeouts can expire */
+    RUN_UNTIL(current_node() == second); /* fails before any of the client's timeouts can expire */
     assert_int_equal(second->watched_version, 7);
     assert_int_equal(seen.downs, 0);
     assert_int_equal(seen.last.reconnects, 1);
-    /* It had the map already. */
+    /* The client already had this map. */
     RUN_UNTIL(second->registers > 0);
     assert_int_equal(seen.maps, 1);
 }
 
-static void test_all_gone_is_told_once_and_again_when_they_are_back(void **state KW_UNUSED) {
-    begin_with(2, NULL, false);
+static void test_reports_outage_and_recovery_once(void **state KW_UNUSED) {
+    client_start_with(2, NULL, false);
     RUN_UNTIL(seen.ups == 1);
     node_stop(&nodes[0]);
     node_stop(&nodes[1]);
@@ -586,16 +585,16 @@ static void test_all_gone_is_told_once_and_again_when_they_are_back(void **state
     assert_int_equal(seen.downs, 1);
     node_start(&nodes[1]);
     RUN_UNTIL(seen.ups == 2);
-    assert_ptr_equal(followed(), &nodes[1]);
+    assert_ptr_equal(current_node(), &nodes[1]);
     assert_int_equal(seen.downs, 1);
 }
 
-/* Who comes back may be another service, from a backup: its versions say nothing of the map that is held. */
-static void test_who_was_gone_is_asked_for_the_whole_map(void **state KW_UNUSED) {
+/* After an outage, the service may have been restored from a backup, so map versions are not comparable. */
+static void test_requests_full_map_after_outage(void **state KW_UNUSED) {
     nodes[0].map = new_map(7, 8192);
-    nodes[1].map = new_map(7, 8000); /* the same number, another map */
+    nodes[1].map = new_map(7, 8000); /* same version, different map */
     node_stop(&nodes[1]);
-    begin_with(2, NULL, false);
+    client_start_with(2, NULL, false);
     RUN_UNTIL(seen.ups == 1 && seen.maps == 1);
     node_stop(&nodes[0]);
     RUN_UNTIL(seen.downs == 1);
@@ -606,127 +605,127 @@ static void test_who_was_gone_is_asked_for_the_whole_map(void **state KW_UNUSED)
     assert_true(kw_map_equal(seen.map, nodes[1].map));
 }
 
-static void test_attempts_become_rarer(void **state KW_UNUSED) {
+static void test_reconnects_with_backoff(void **state KW_UNUSED) {
     nodes[0].greeting = "-ERR not today\r\n";
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.downs == 1);
     run_for(1500);
-    /* 50 + 100 + 200 + 400 + 800 ms, of which jitter may take half. */
+    /* The backoff is 50 + 100 + 200 + 400 + 800 ms, and jitter can halve it. */
     assert_in_range(nodes[0].connects, 1, 9);
     RUN_UNTIL(nodes[0].connects >= 3);
     assert_non_null(strstr(seen.last.why, "not today"));
 }
 
-static void test_silence_is_the_end_of_a_link(void **state KW_UNUSED) {
+static void test_heartbeat_timeout_closes_connection(void **state KW_UNUSED) {
     unsigned connects = 0;
-    hasty = true;
-    nodes[0].not_alive = true;
-    begin_with(1, NULL, false);
+    short_timeouts = true;
+    nodes[0].no_heartbeat = true;
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.ups >= 2);
     assert_int_equal(seen.downs, 1);
-    nodes[0].not_alive = false;
+    nodes[0].no_heartbeat = false;
     for (unsigned attempt = 0; attempt < 10; attempt++) {
         RUN_UNTIL(seen.last.up && seen.last.leader_id == 1);
         connects = nodes[0].connects;
-        stood_ms = 0;
+        stalled_ms = 0;
         run_for(900);
-        if (stood_ms < 200) break; /* a machine that stands still is silent, too */
+        if (stalled_ms < 200) break; /* a host stall also causes a timeout, so retry */
     }
     assert_int_equal(nodes[0].connects, connects);
 }
 
-/* Long before the link counts as dead. */
-static void test_an_overdue_node_is_left_for_another(void **state KW_UNUSED) {
+/* The client switches long before the connection times out. */
+static void test_leaves_overdue_node(void **state KW_UNUSED) {
     char both[160];
     snprintf(both, sizeof(both), "%s %s", nodes[0].address, nodes[1].address);
-    begin(&(struct kw_meta_client_options){.nodes = both, .overdue_ms = 200});
-    RUN_UNTIL(followed() && seen.last.leader_id == 1);
-    struct node *first = followed();
-    first->not_alive = true;
+    client_start(&(struct kw_meta_client_options){.nodes = both, .overdue_ms = 200});
+    RUN_UNTIL(current_node() && seen.last.leader_id == 1);
+    struct node *first = current_node();
+    first->no_heartbeat = true;
     RUN_UNTIL(seen.last.overdue);
-    RUN_UNTIL(seen.last.up && !seen.last.overdue && followed() != first);
+    RUN_UNTIL(seen.last.up && !seen.last.overdue && current_node() != first);
     assert_int_equal(seen.downs, 0);
 }
 
-static void test_the_only_node_is_kept_while_it_is_overdue(void **state KW_UNUSED) {
-    begin(&(struct kw_meta_client_options){.nodes = nodes[0].address, .overdue_ms = 200});
+static void test_keeps_only_node_while_overdue(void **state KW_UNUSED) {
+    client_start(&(struct kw_meta_client_options){.nodes = nodes[0].address, .overdue_ms = 200});
     RUN_UNTIL(seen.last.up && seen.last.leader_id == 1);
-    nodes[0].not_alive = true;
+    nodes[0].no_heartbeat = true;
     RUN_UNTIL(seen.last.overdue);
-    nodes[0].not_alive = false;
+    nodes[0].no_heartbeat = false;
     RUN_UNTIL(!seen.last.overdue);
     assert_int_equal(nodes[0].connects, 1);
 }
 
-static void test_a_node_that_takes_connections_only(void **state KW_UNUSED) {
-    hasty = true;
+static void test_skips_unresponsive_node(void **state KW_UNUSED) {
+    short_timeouts = true;
     nodes[0].mute = true;
-    begin_with(2, NULL, false);
-    RUN_UNTIL(followed() == &nodes[1]);
+    client_start_with(2, NULL, false);
+    RUN_UNTIL(current_node() == &nodes[1]);
     unsigned downs = seen.downs;
     node_stop(&nodes[1]);
     RUN_UNTIL(seen.downs == downs + 1 && nodes[0].connects >= 1);
 }
 
-/* ---- the secret ---- */
+/* ---- authentication ---- */
 
-static void test_the_secret_is_given(void **state KW_UNUSED) {
+static void test_authenticates_with_secret(void **state KW_UNUSED) {
     nodes[0].secret = "s3cret";
-    begin_with(1, "s3cret", false);
+    client_start_with(1, "s3cret", false);
     RUN_UNTIL(seen.ups == 1);
-    assert_false(seen.last.refused);
+    assert_false(seen.last.auth_failed);
 }
 
-static void test_a_wrong_secret_is_told(void **state KW_UNUSED) {
+static void test_reports_wrong_secret(void **state KW_UNUSED) {
     nodes[0].secret = "s3cret";
-    begin_with(1, "other", false);
+    client_start_with(1, "other", false);
     RUN_UNTIL(seen.downs == 1);
-    assert_true(seen.last.refused);
+    assert_true(seen.last.auth_failed);
     assert_non_null(strstr(seen.last.why, "WRONGPASS"));
     assert_null(strstr(seen.last.why, "other"));
 }
 
-static void test_a_missing_secret_is_told(void **state KW_UNUSED) {
+static void test_reports_missing_secret(void **state KW_UNUSED) {
     nodes[0].secret = "s3cret";
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.downs == 1);
-    assert_true(seen.last.refused);
+    assert_true(seen.last.auth_failed);
     assert_non_null(strstr(seen.last.why, "NOAUTH"));
 }
 
-/* ---- the leader ---- */
+/* ---- redirects ---- */
 
-static void test_the_link_moves_to_the_leader(void **state KW_UNUSED) {
-    nodes[0].leader = nodes[1].address; /* which is not in the configuration */
-    begin_with(1, NULL, true);
-    RUN_UNTIL(nodes[1].registers > 0 && followed() == &nodes[1]);
+static void test_reconnects_to_leader(void **state KW_UNUSED) {
+    nodes[0].leader = nodes[1].address; /* not a configured node */
+    client_start_with(1, NULL, true);
+    RUN_UNTIL(nodes[1].registers > 0 && current_node() == &nodes[1]);
     assert_int_equal(nodes[0].connects, 1);
     assert_int_equal(seen.downs, 0);
 }
 
-static void test_two_that_name_each_other_are_not_stormed(void **state KW_UNUSED) {
+static void test_redirect_loop_is_rate_limited(void **state KW_UNUSED) {
     nodes[0].leader = nodes[1].address;
     nodes[1].leader = nodes[0].address;
-    begin_with(2, NULL, true);
+    client_start_with(2, NULL, true);
     RUN_UNTIL(nodes[0].connects > 0 && nodes[1].connects > 0);
     run_for(1500);
     assert_in_range(nodes[0].connects + nodes[1].connects, 2, 12);
     assert_int_equal(seen.downs, 0);
 }
 
-static void test_a_leader_that_cannot_be_reached_is_left_alone(void **state KW_UNUSED) {
+static void test_avoids_unreachable_leader(void **state KW_UNUSED) {
     nodes[0].leader = nodes[2].address;
     node_stop(&nodes[2]);
-    uint64_t began_ms = kw_clock_ms();
-    begin_with(1, NULL, true);
-    RUN_UNTIL(nodes[0].connects >= 2 && followed() == &nodes[0]);
+    uint64_t start_ms = kw_clock_ms();
+    client_start_with(1, NULL, true);
+    RUN_UNTIL(nodes[0].connects >= 2 && current_node() == &nodes[0]);
     unsigned connects = nodes[0].connects;
     run_for(800);
     RUN_UNTIL(nodes[0].registers > 3);
-    assert_true(nodes[0].connects - connects <= (kw_clock_ms() - began_ms) / AVOID_MS); /* as a rule none */
+    assert_true(nodes[0].connects - connects <= (kw_clock_ms() - start_ms) / AVOID_MS); /* usually 0 */
 }
 
-/* RESP of a STATUS that names the first two nodes as members. */
+/* Returns a STATUS reply that lists the first two nodes as members. */
 static const char *two_members(void) {
     static char text[400];
     snprintf(text, sizeof(text),
@@ -736,43 +735,43 @@ static const char *two_members(void) {
     return text;
 }
 
-static void test_a_node_without_leader_is_left_for_another(void **state KW_UNUSED) {
+static void test_leaves_node_without_leader(void **state KW_UNUSED) {
     nodes[0].leader_id = 0;
     nodes[0].members = two_members();
-    begin_with(1, NULL, false);
-    RUN_UNTIL(followed() == &nodes[0]);
-    RUN_UNTIL(followed() == &nodes[1] && seen.last.leader_id == 1);
+    client_start_with(1, NULL, false);
+    RUN_UNTIL(current_node() == &nodes[0]);
+    RUN_UNTIL(current_node() == &nodes[1] && seen.last.leader_id == 1);
     assert_int_equal(seen.downs, 0);
 }
 
-static void test_members_are_learned_and_forgotten(void **state KW_UNUSED) {
+static void test_discovers_members(void **state KW_UNUSED) {
     nodes[0].members = two_members();
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(nodes[0].statuses >= 2);
     node_stop(&nodes[0]);
-    RUN_UNTIL(followed() == &nodes[1]);
+    RUN_UNTIL(current_node() == &nodes[1]);
     assert_int_equal(nodes[2].connects, 0);
 }
 
-/* ---- what strangers send ---- */
+/* ---- malformed input ---- */
 
-static void test_other_bytes_end_the_link_and_nothing_else(void **state KW_UNUSED) {
+static void test_malformed_input_closes_connection(void **state KW_UNUSED) {
     static const char *const bytes[] = {
         "HTTP/1.1 400 Bad Request\r\n\r\n",
-        "+OK\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n",                                          /* not asked for */
-        "+OK\r\n>1\r\n$6\r\nkeyway\r\n",                                                /* no more words */
-        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$4\r\nfull\r\n$3\r\nabc\r\n",  /* no map */
-        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$5\r\nother\r\n$3\r\nabc\r\n", /* neither kind */
-        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$5\r\nalive\r\n$1\r\nx\r\n:1\r\n$0\r\n\r\n",      /* no number */
+        "+OK\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n",                                          /* unsolicited */
+        "+OK\r\n>1\r\n$6\r\nkeyway\r\n",                                                /* too short */
+        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$4\r\nfull\r\n$3\r\nabc\r\n",  /* invalid map */
+        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$3\r\nmap\r\n:1\r\n$5\r\nother\r\n$3\r\nabc\r\n", /* unknown kind */
+        "+OK\r\n>5\r\n$6\r\nkeyway\r\n$5\r\nalive\r\n$1\r\nx\r\n:1\r\n$0\r\n\r\n",      /* not a number */
         "+OK\r\n>2\r\n$6\r\nkeyway\r\n*-1\r\n",
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(bytes); i++) {
         nodes[0].greeting = bytes[i];
-        nodes[0].not_alive = true;
-        begin_with(1, NULL, false);
+        nodes[0].no_heartbeat = true;
+        client_start_with(1, NULL, false);
         RUN_UNTIL(seen.downs == 1);
         assert_int_equal(seen.maps, 0);
-        assert_null(strstr(seen.last.why, "stopped responding")); /* at once */
+        assert_null(strstr(seen.last.why, "stopped responding")); /* detected without a timeout */
         kw_meta_client_close(client, on_closed, NULL);
         RUN_UNTIL(seen.closed == 1);
         memset(&seen, 0, sizeof(seen));
@@ -780,258 +779,258 @@ static void test_other_bytes_end_the_link_and_nothing_else(void **state KW_UNUSE
     client = NULL;
 }
 
-static void test_pushes_of_other_subjects_are_passed_over(void **state KW_UNUSED) {
-    begin_with(1, NULL, false);
+static void test_ignores_unknown_pushes(void **state KW_UNUSED) {
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.ups == 1);
-    conn_say(nodes[0].conns, ">2\r\n+invalidate\r\n_\r\n>3\r\n+keyway\r\n+weather\r\n:7\r\n");
+    conn_send_text(nodes[0].conns, ">2\r\n+invalidate\r\n_\r\n>3\r\n+keyway\r\n+weather\r\n:7\r\n");
     unsigned statuses = nodes[0].statuses;
     RUN_UNTIL(nodes[0].statuses > statuses + 1);
     assert_int_equal(nodes[0].connects, 1);
 }
 
-/* ---- asking ---- */
+/* ---- requests ---- */
 
 static struct {
     unsigned count;
     int err;
-    struct kw_str text; /* own; all answers, one behind the other */
-} answers;
+    struct kw_str text; /* owned; all replies, concatenated */
+} replies;
 
-static void on_answer(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
-    answers.count++;
-    answers.err = err;
-    if (err == 0) kw_str_append(&answers.text, reply, len);
+static void on_reply(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
+    replies.count++;
+    replies.err = err;
+    if (err == 0) kw_str_append(&replies.text, reply, len);
 }
 
-static int ask_as(const char *word, int resp, bool repeatable) {
-    struct kw_meta_client_ask ask = {.resp = resp, .repeatable = repeatable, .fn = on_answer};
-    kw_resp_command(&ask.command, "KEYWAY %s", word);
-    return kw_meta_client_ask(client, &ask);
+static int send_request(const char *subcommand, int resp, bool repeatable) {
+    struct kw_meta_client_request request = {.resp = resp, .idempotent = repeatable, .fn = on_reply};
+    kw_resp_command(&request.command, "KEYWAY %s", subcommand);
+    return kw_meta_client_send(client, &request);
 }
 
-static int set_up_asking(void **state) {
-    memset(&answers, 0, sizeof(answers));
+static int set_up_requests(void **state) {
+    memset(&replies, 0, sizeof(replies));
     int rc = set_up(state);
-    asking = true;
+    request_test = true;
     return rc;
 }
 
-static int tear_down_asking(void **state) {
+static int tear_down_requests(void **state) {
     int rc = tear_down(state);
-    kw_str_deinit(&answers.text);
+    kw_str_deinit(&replies.text);
     return rc;
 }
 
-static void test_answers_come_in_order(void **state KW_UNUSED) {
-    begin_with(1, NULL, false);
-    /* The first waits for the link. */
-    assert_int_equal(ask_as("ONE", 2, false), 0);
-    RUN_UNTIL(answers.count == 1);
-    assert_int_equal(ask_as("TWO", 2, false), 0);
-    assert_int_equal(ask_as("THREE", 3, true), 0);
-    assert_int_equal(answers.count, 1);
-    RUN_UNTIL(answers.count == 3);
-    assert_int_equal(answers.err, 0);
-    assert_string_equal(answers.text.data, "$3\r\nONE\r\n$3\r\nTWO\r\n$5\r\nTHREE\r\n");
+static void test_replies_arrive_in_order(void **state KW_UNUSED) {
+    client_start_with(1, NULL, false);
+    /* The first request waits for the connection. */
+    assert_int_equal(send_request("ONE", 2, false), 0);
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(send_request("TWO", 2, false), 0);
+    assert_int_equal(send_request("THREE", 3, true), 0);
+    assert_int_equal(replies.count, 1);
+    RUN_UNTIL(replies.count == 3);
+    assert_int_equal(replies.err, 0);
+    assert_string_equal(replies.text.data, "$3\r\nONE\r\n$3\r\nTWO\r\n$5\r\nTHREE\r\n");
 }
 
-static void test_answers_are_in_the_protocol_wanted(void **state KW_UNUSED) {
-    nodes[0].answer = "%1\r\n+a\r\n*2\r\n_\r\n#t\r\n";
-    begin_with(1, NULL, false);
-    assert_int_equal(ask_as("X", 3, false), 0);
-    assert_int_equal(ask_as("X", 2, false), 0);
-    RUN_UNTIL(answers.count == 2);
-    assert_string_equal(answers.text.data, "%1\r\n+a\r\n*2\r\n_\r\n#t\r\n*2\r\n+a\r\n*2\r\n$-1\r\n:1\r\n");
+static void test_replies_use_requested_protocol(void **state KW_UNUSED) {
+    nodes[0].reply = "%1\r\n+a\r\n*2\r\n_\r\n#t\r\n";
+    client_start_with(1, NULL, false);
+    assert_int_equal(send_request("X", 3, false), 0);
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(replies.count == 2);
+    assert_string_equal(replies.text.data, "%1\r\n+a\r\n*2\r\n_\r\n#t\r\n*2\r\n+a\r\n*2\r\n$-1\r\n:1\r\n");
 }
 
-static void test_nobody_there_is_an_error(void **state KW_UNUSED) {
+static void test_fails_if_no_node_is_reachable(void **state KW_UNUSED) {
     for (unsigned i = 0; i < NODES; i++) node_stop(&nodes[i]);
     char list[160];
     snprintf(list, sizeof(list), "%s %s", nodes[0].address, nodes[1].address);
-    begin(&(struct kw_meta_client_options){.nodes = list, .ask_timeout_ms = PATIENCE_MS * 2});
-    assert_int_equal(ask_as("X", 2, true), 0); /* may yet succeed */
+    client_start(&(struct kw_meta_client_options){.nodes = list, .request_timeout_ms = WAIT_MS * 2});
+    assert_int_equal(send_request("X", 2, true), 0); /* may yet succeed */
     /* This fails before ask_timeout_ms expires, so the client must report the error once it has tried every node. */
-    RUN_UNTIL(answers.count == 1);
-    assert_int_equal(answers.err, KW_EUNREACHABLE);
-    assert_int_equal(ask_as("X", 2, true), KW_EUNREACHABLE);
-    assert_int_equal(answers.count, 1);
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(replies.err, KW_EUNREACHABLE);
+    assert_int_equal(send_request("X", 2, true), KW_EUNREACHABLE);
+    assert_int_equal(replies.count, 1);
 }
 
-static void test_no_answer_in_time(void **state KW_UNUSED) {
-    nodes[0].answer = "";
-    begin(&(struct kw_meta_client_options){.nodes = nodes[0].address, .ask_timeout_ms = 2000});
+static void test_request_times_out(void **state KW_UNUSED) {
+    nodes[0].reply = "";
+    client_start(&(struct kw_meta_client_options){.nodes = nodes[0].address, .request_timeout_ms = 2000});
     RUN_UNTIL(seen.ups == 1);
-    assert_int_equal(ask_as("X", 2, false), 0);
-    RUN_UNTIL(nodes[0].asks == 1 && answers.count == 1);
-    assert_int_equal(answers.err, KW_ETIMEOUT);
-    /* The late answer is nobody's, the next one is the next one's. */
-    nodes[0].answer = NULL;
-    answer_late(nodes[0].conns, "+late\r\n");
-    assert_int_equal(ask_as("Y", 2, false), 0);
-    RUN_UNTIL(answers.count == 2);
-    assert_string_equal(answers.text.data, "$1\r\nY\r\n");
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(nodes[0].requests == 1 && replies.count == 1);
+    assert_int_equal(replies.err, KW_ETIMEOUT);
+    /* The late reply is discarded and must not be matched with the next request. */
+    nodes[0].reply = NULL;
+    reply_late(nodes[0].conns, "+late\r\n");
+    assert_int_equal(send_request("Y", 2, false), 0);
+    RUN_UNTIL(replies.count == 2);
+    assert_string_equal(replies.text.data, "$1\r\nY\r\n");
 }
 
-static void test_a_lost_link_is_told_or_asked_again(void **state KW_UNUSED) {
-    nodes[0].answer = nodes[1].answer = "";
-    begin_with(2, NULL, false);
+static void test_retries_only_repeatable_requests(void **state KW_UNUSED) {
+    nodes[0].reply = nodes[1].reply = "";
+    client_start_with(2, NULL, false);
     RUN_UNTIL(seen.ups == 1);
-    struct node *first = followed(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
-    second->answer = NULL;
-    assert_int_equal(ask_as("ONCE", 2, false), 0);
-    assert_int_equal(ask_as("AGAIN", 2, true), 0);
-    RUN_UNTIL(first->asks == 2);
+    struct node *first = current_node(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
+    second->reply = NULL;
+    assert_int_equal(send_request("ONCE", 2, false), 0);
+    assert_int_equal(send_request("AGAIN", 2, true), 0);
+    RUN_UNTIL(first->requests == 2);
     node_stop(first);
-    RUN_UNTIL(answers.count == 1);
-    assert_int_equal(answers.err, KW_ELINKLOST);
-    RUN_UNTIL(answers.count == 2);
-    assert_string_equal(answers.text.data, "$5\r\nAGAIN\r\n");
-    assert_int_equal(second->asks, 1);
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(replies.err, KW_ELINKLOST);
+    RUN_UNTIL(replies.count == 2);
+    assert_string_equal(replies.text.data, "$5\r\nAGAIN\r\n");
+    assert_int_equal(second->requests, 1);
 }
 
-/* By a node that did nothing of it; each names no leader that could be followed. */
-static const char *const refusals[] = {
+/* Errors that mean the request was not executed. None contains a usable leader address. */
+static const char *const rejections[] = {
     "-NOLEADER no leader is known\r\n", "-NOTLEADER \r\n",      "-NOTLEADER nonsense\r\n",
     "-BUSY too much at once\r\n",       "-LOADING not yet\r\n", "-BUSY\r\n",
 };
 
-static void test_a_first_try_that_is_refused_is_told_so(void **state KW_UNUSED) {
-    begin_with(1, NULL, false);
+static void test_first_rejection_is_passed_through(void **state KW_UNUSED) {
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.ups == 1);
-    for (unsigned i = 0; i < KW_ARRAY_LEN(refusals); i++) {
-        nodes[0].answer = refusals[i];
+    for (unsigned i = 0; i < KW_ARRAY_LEN(rejections); i++) {
+        nodes[0].reply = rejections[i];
         for (unsigned repeatable = 0; repeatable < 2; repeatable++) {
-            kw_str_clear(&answers.text);
-            answers.count = 0;
-            assert_int_equal(ask_as("X", 2, repeatable), 0);
-            RUN_UNTIL(answers.count == 1);
-            assert_int_equal(answers.err, 0);
-            assert_string_equal(answers.text.data, refusals[i]);
+            kw_str_clear(&replies.text);
+            replies.count = 0;
+            assert_int_equal(send_request("X", 2, repeatable), 0);
+            RUN_UNTIL(replies.count == 1);
+            assert_int_equal(replies.err, 0);
+            assert_string_equal(replies.text.data, rejections[i]);
         }
     }
-    assert_int_equal(nodes[0].asks, 2 * KW_ARRAY_LEN(refusals));
+    assert_int_equal(nodes[0].requests, 2 * KW_ARRAY_LEN(rejections));
     assert_int_equal(nodes[0].connects, 1);
 }
 
-/* The link is lost with the first try; the second one, at another node, is answered so. */
-static void ask_twice(const char *answer) {
-    nodes[0].answer = nodes[1].answer = "";
-    nodes[0].asks = nodes[1].asks = 0;
+/* Drops the connection during the first attempt. Another node answers the retry with `reply`. */
+static void send_with_retry(const char *reply) {
+    nodes[0].reply = nodes[1].reply = "";
+    nodes[0].requests = nodes[1].requests = 0;
     seen.closed = 0;
-    kw_str_clear(&answers.text);
-    answers.count = 0;
-    begin_with(2, NULL, false);
-    RUN_UNTIL(followed());
-    struct node *first = followed(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
-    second->answer = answer;
-    assert_int_equal(ask_as("X", 2, true), 0);
-    RUN_UNTIL(first->asks == 1);
+    kw_str_clear(&replies.text);
+    replies.count = 0;
+    client_start_with(2, NULL, false);
+    RUN_UNTIL(current_node());
+    struct node *first = current_node(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
+    second->reply = reply;
+    assert_int_equal(send_request("X", 2, true), 0);
+    RUN_UNTIL(first->requests == 1);
     node_drop_conns(first);
-    RUN_UNTIL(answers.count == 1);
-    assert_int_equal(second->asks, 1);
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(second->requests, 1);
     kw_meta_client_close(client, on_closed, NULL);
     client = NULL;
     RUN_UNTIL(seen.closed == 1);
 }
 
-static void test_a_second_try_that_is_refused_leaves_it_in_doubt(void **state KW_UNUSED) {
-    for (unsigned i = 0; i < KW_ARRAY_LEN(refusals); i++) {
-        ask_twice(refusals[i]);
-        assert_int_equal(answers.err, KW_ELINKLOST);
-        assert_int_equal(answers.text.len, 0);
+static void test_rejected_retry_is_in_doubt(void **state KW_UNUSED) {
+    for (unsigned i = 0; i < KW_ARRAY_LEN(rejections); i++) {
+        send_with_retry(rejections[i]);
+        assert_int_equal(replies.err, KW_ELINKLOST);
+        assert_int_equal(replies.text.len, 0);
     }
-    /* What the service has decided is the answer. */
+    /* A definitive result is passed through. */
     static const char *const decided[] = {"+OK\r\n", "-CONFLICT it has version 4\r\n", "-BUSYKEY it is there\r\n"};
     for (unsigned i = 0; i < KW_ARRAY_LEN(decided); i++) {
-        ask_twice(decided[i]);
-        assert_int_equal(answers.err, 0);
-        assert_string_equal(answers.text.data, decided[i]);
+        send_with_retry(decided[i]);
+        assert_int_equal(replies.err, 0);
+        assert_string_equal(replies.text.data, decided[i]);
     }
 }
 
-static void test_an_ask_follows_to_the_leader(void **state KW_UNUSED) {
+static void test_request_follows_redirect(void **state KW_UNUSED) {
     nodes[0].leader = nodes[1].address;
-    begin_with(1, NULL, false);
-    assert_int_equal(ask_as("X", 2, false), 0);
-    RUN_UNTIL(answers.count == 1);
-    assert_string_equal(answers.text.data, "$1\r\nX\r\n");
-    assert_int_equal(nodes[0].asks, 1);
-    assert_int_equal(nodes[1].asks, 1);
+    client_start_with(1, NULL, false);
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(replies.count == 1);
+    assert_string_equal(replies.text.data, "$1\r\nX\r\n");
+    assert_int_equal(nodes[0].requests, 1);
+    assert_int_equal(nodes[1].requests, 1);
 }
 
-static void test_an_ask_that_is_sent_round_in_circles_comes_back(void **state KW_UNUSED) {
+static void test_request_redirects_are_bounded(void **state KW_UNUSED) {
     nodes[0].leader = nodes[1].address;
     nodes[1].leader = nodes[0].address;
-    begin_with(1, NULL, false);
-    assert_int_equal(ask_as("X", 2, false), 0);
-    RUN_UNTIL(answers.count == 1);
-    assert_int_equal(answers.err, 0);
-    assert_int_equal(strncmp(answers.text.data, "-NOTLEADER ", 11), 0);
-    assert_in_range(nodes[0].asks + nodes[1].asks, 2, 5);
+    client_start_with(1, NULL, false);
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(replies.err, 0);
+    assert_int_equal(strncmp(replies.text.data, "-NOTLEADER ", 11), 0);
+    assert_in_range(nodes[0].requests + nodes[1].requests, 2, 5);
 }
 
-static void test_too_much_is_refused(void **state KW_UNUSED) {
-    nodes[0].answer = "";
-    begin_with(1, NULL, false);
-    char *large = kw_malloc(KW_META_CLIENT_ASK_BYTES_MAX + 1);
-    memset(large, 'x', KW_META_CLIENT_ASK_BYTES_MAX);
-    large[KW_META_CLIENT_ASK_BYTES_MAX] = '\0';
-    assert_int_equal(ask_as(large, 2, true), KW_ELIMIT);
+static void test_enforces_request_limits(void **state KW_UNUSED) {
+    nodes[0].reply = "";
+    client_start_with(1, NULL, false);
+    char *large = kw_malloc(KW_META_CLIENT_REQUEST_BYTES_MAX + 1);
+    memset(large, 'x', KW_META_CLIENT_REQUEST_BYTES_MAX);
+    large[KW_META_CLIENT_REQUEST_BYTES_MAX] = '\0';
+    assert_int_equal(send_request(large, 2, true), KW_ELIMIT);
     kw_free(large);
-    for (unsigned i = 0; i < KW_META_CLIENT_ASKS_MAX; i++) assert_int_equal(ask_as("X", 2, true), 0);
-    assert_int_equal(ask_as("X", 2, true), KW_ELIMIT);
-    RUN_UNTIL(nodes[0].asks == KW_META_CLIENT_ASKS_MAX);
+    for (unsigned i = 0; i < KW_META_CLIENT_REQUESTS_MAX; i++) assert_int_equal(send_request("X", 2, true), 0);
+    assert_int_equal(send_request("X", 2, true), KW_ELIMIT);
+    RUN_UNTIL(nodes[0].requests == KW_META_CLIENT_REQUESTS_MAX);
     kw_meta_client_close(client, on_closed, NULL);
     client = NULL;
-    assert_int_equal(answers.count, KW_META_CLIENT_ASKS_MAX);
-    assert_int_equal(answers.err, KW_ELINKLOST);
+    assert_int_equal(replies.count, KW_META_CLIENT_REQUESTS_MAX);
+    assert_int_equal(replies.err, KW_ELINKLOST);
     RUN_UNTIL(seen.closed);
 }
 
-static void test_an_answer_that_is_too_large(void **state KW_UNUSED) {
+static void test_rejects_oversized_reply(void **state KW_UNUSED) {
     size_t len = KW_META_CLIENT_REPLY_MAX + 1;
-    begin_with(1, NULL, false);
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.ups == 1);
-    nodes[0].answer = "";
-    assert_int_equal(ask_as("X", 2, true), 0);
-    RUN_UNTIL(nodes[0].asks == 1);
+    nodes[0].reply = "";
+    assert_int_equal(send_request("X", 2, true), 0);
+    RUN_UNTIL(nodes[0].requests == 1);
     char *large = kw_malloc(len + 32);
     int head = snprintf(large, 32, "$%zu\r\n", len);
     memset(large + head, 'x', len);
     memcpy(large + head + len, "\r\n", 3);
-    answer_late(nodes[0].conns, large);
+    reply_late(nodes[0].conns, large);
     kw_free(large);
-    RUN_UNTIL(answers.count == 1);
-    assert_int_equal(answers.err, KW_ELIMIT);
-    nodes[0].answer = NULL;
-    assert_int_equal(ask_as("Y", 2, true), 0);
-    RUN_UNTIL(answers.count == 2);
-    assert_string_equal(answers.text.data, "$1\r\nY\r\n");
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(replies.err, KW_ELIMIT);
+    nodes[0].reply = NULL;
+    assert_int_equal(send_request("Y", 2, true), 0);
+    RUN_UNTIL(replies.count == 2);
+    assert_string_equal(replies.text.data, "$1\r\nY\r\n");
     assert_int_equal(nodes[0].connects, 1);
 }
 
-static void test_answers_in_pieces(void **state KW_UNUSED) {
-    static const char whole[] = "*2\r\n$5\r\nhello\r\n:12\r\n";
-    nodes[0].answer = "";
-    begin_with(1, NULL, false);
+static void test_reassembles_fragmented_reply(void **state KW_UNUSED) {
+    static const char expected[] = "*2\r\n$5\r\nhello\r\n:12\r\n";
+    nodes[0].reply = "";
+    client_start_with(1, NULL, false);
     RUN_UNTIL(seen.ups == 1);
-    assert_int_equal(ask_as("X", 2, false), 0);
-    RUN_UNTIL(nodes[0].asks == 1);
-    nodes[0].not_alive = true; /* nothing may come in between */
-    for (size_t i = 0; i < sizeof(whole) - 2; i++) {
-        conn_send(nodes[0].conns, whole + i, 1);
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(nodes[0].requests == 1);
+    nodes[0].no_heartbeat = true; /* no pushes within the reply */
+    for (size_t i = 0; i < sizeof(expected) - 2; i++) {
+        conn_send(nodes[0].conns, expected + i, 1);
         uv_run(&loop, UV_RUN_NOWAIT);
     }
-    answer_late(nodes[0].conns, "\n");
-    nodes[0].not_alive = false;
-    RUN_UNTIL(answers.count == 1);
-    assert_string_equal(answers.text.data, whole);
+    reply_late(nodes[0].conns, "\n");
+    nodes[0].no_heartbeat = false;
+    RUN_UNTIL(replies.count == 1);
+    assert_string_equal(replies.text.data, expected);
 }
 
 /* ---- closing ---- */
 
-static void test_closing_takes_the_proxy_off_the_list(void **state KW_UNUSED) {
-    begin_with(1, NULL, true);
+static void test_close_deregisters_proxy(void **state KW_UNUSED) {
+    client_start_with(1, NULL, true);
     RUN_UNTIL(nodes[0].registers >= 2);
     kw_meta_client_close(client, on_closed, NULL);
     client = NULL;
@@ -1039,23 +1038,23 @@ static void test_closing_takes_the_proxy_off_the_list(void **state KW_UNUSED) {
     assert_int_equal(nodes[0].removes, 1);
 }
 
-static void test_closing_answers_what_waits(void **state KW_UNUSED) {
-    begin_with(1, NULL, false);
-    assert_int_equal(ask_as("X", 2, true), 0);
+static void test_close_fails_pending_requests(void **state KW_UNUSED) {
+    client_start_with(1, NULL, false);
+    assert_int_equal(send_request("X", 2, true), 0);
     kw_meta_client_close(client, on_closed, NULL);
     client = NULL;
-    assert_int_equal(answers.count, 1);
-    assert_int_equal(answers.err, KW_EUNREACHABLE);
+    assert_int_equal(replies.count, 1);
+    assert_int_equal(replies.err, KW_EUNREACHABLE);
     RUN_UNTIL(seen.closed);
 }
 
 static void test_closing_in_every_state(void **state KW_UNUSED) {
-    for (unsigned turns = 0; turns < 40; turns++) {
+    for (unsigned iterations = 0; iterations < 40; iterations++) {
         seen.closed = 0;
-        nodes[2].mute = turns % 2;
-        begin(&(struct kw_meta_client_options){.nodes = turns % 3 ? nodes[2].address : "localhost:1",
-                                               .identity = &identity});
-        for (unsigned i = 0; i < turns / 2; i++) uv_run(&loop, UV_RUN_NOWAIT);
+        nodes[2].mute = iterations % 2;
+        client_start(&(struct kw_meta_client_options){.nodes = iterations % 3 ? nodes[2].address : "localhost:1",
+                                                      .identity = &identity});
+        for (unsigned i = 0; i < iterations / 2; i++) uv_run(&loop, UV_RUN_NOWAIT);
         kw_meta_client_close(client, on_closed, NULL);
         assert_int_equal(seen.closed, 0);
         RUN_UNTIL(seen.closed == 1);
@@ -1063,7 +1062,7 @@ static void test_closing_in_every_state(void **state KW_UNUSED) {
     client = NULL;
 }
 
-static void test_bad_addresses_are_refused(void **state KW_UNUSED) {
+static void test_rejects_invalid_addresses(void **state KW_UNUSED) {
     struct kw_meta_client *none;
     kw_log_set_level(KW_LOG_WARNING + 1);
     struct kw_meta_client_options opts = {.nodes = "nocolon", .on_map = on_map, .on_link = on_link};
@@ -1072,7 +1071,7 @@ static void test_bad_addresses_are_refused(void **state KW_UNUSED) {
     assert_int_equal(kw_meta_client_new(&none, &loop, &opts), KW_EINVALID);
 }
 
-/* ---- the pure parts ---- */
+/* ---- parsing and node list ---- */
 
 static void test_resp2_of_every_type(void **state KW_UNUSED) {
     static const struct {
@@ -1099,7 +1098,7 @@ static void test_resp2_of_every_type(void **state KW_UNUSED) {
         size_t len = strlen(cases[i].from);
         assert_int_equal(kw_meta_to_resp2(&out, cases[i].from, len), 0);
         assert_string_equal(out.data, cases[i].to);
-        /* Cut anywhere it is refused, or a shorter whole. */
+        /* Truncated input must not cause an overread. */
         for (size_t cut = 0; cut < len; cut++) {
             kw_str_clear(&out);
             char *piece = kw_malloc(cut + 1);
@@ -1111,7 +1110,7 @@ static void test_resp2_of_every_type(void **state KW_UNUSED) {
     }
 }
 
-static void test_notleader_names_an_address(void **state KW_UNUSED) {
+static void test_parses_notleader_address(void **state KW_UNUSED) {
     struct kw_arg address;
     static const char named[] = "-NOTLEADER [::1]:7380\r\n", unnamed[] = "-NOTLEADER \r\n",
                       other[] = "-NOTLEADERX a:1\r\n";
@@ -1142,11 +1141,11 @@ static void test_addresses_are_kept_and_dropped(void **state KW_UNUSED) {
     assert_int_equal(learn(&list, "a:1 b:2"), -1);
     assert_int_equal(learn(&list, ""), -1);
     assert_int_equal(list.count, 4);
-    list.at = 3;
+    list.current = 3;
     kw_meta_nodes_members_begin(&list);
     kw_meta_nodes_member(&list, "10.0.0.5:5", 10);
     kw_meta_nodes_members_end(&list);
-    /* The configured ones, the one in use, the named one. */
+    /* Keeps the configured nodes, the current node and the reported member. */
     assert_int_equal(list.count, 4);
     assert_string_equal(kw_meta_nodes_current(&list)->host, "10.0.0.4");
     assert_int_equal(learn(&list, "10.0.0.3:3"), 4);
@@ -1163,10 +1162,11 @@ static void test_addresses_are_kept_and_dropped(void **state KW_UNUSED) {
     assert_false(kw_meta_nodes_avoided(&list, 1, 1001));
 }
 
-/* ---- a map as a hint ---- */
+/* ---- discovery hints ---- */
 
-/* What a merge makes of a hint (NULL: none), nodes' views up to NULL, and a map in use. */
-static struct kw_topology *hinted(const char *hint_text, const char *const *texts, const struct kw_topology *current) {
+/* Merges a hint with the NULL-terminated node views and the current topology (both optional). */
+static struct kw_topology *merge_with_hint(const char *hint_text, const char *const *texts,
+                                           const struct kw_topology *current) {
     const struct kw_topo_view *all[8];
     struct kw_disc_hint *hint = kw_disc_hint_new(view_of(hint_text));
     unsigned count = KW_DISC_HINT_VIEWS;
@@ -1183,14 +1183,14 @@ static struct kw_topology *hinted(const char *hint_text, const char *const *text
 #define REPLICA_C(of, epoch)        ID_C " 10.0.0.3:7000@17000 slave " of " 0 0 " epoch " connected\n"
 
 static const char *owner_of(const struct kw_topology *topo, unsigned slot) {
-    return topo->owner[slot] < 0 ? "nobody" : topo->nodes[topo->owner[slot]].id;
+    return topo->owner[slot] < 0 ? "unowned" : topo->nodes[topo->owner[slot]].id;
 }
 
 static const char both_shards[] =
     NODE_A("myself,master", "1", " 0-8191") NODE_B("master", "2", " 8192-16383") REPLICA_C(ID_A, "1");
 
-static void test_a_hint_alone_is_a_map(void **state KW_UNUSED) {
-    struct kw_topology *topo = hinted(both_shards, NULL, NULL);
+static void test_hint_alone_yields_topology(void **state KW_UNUSED) {
+    struct kw_topology *topo = merge_with_hint(both_shards, NULL, NULL);
     assert_int_equal(topo->node_count, 3);
     assert_int_equal(topo->owned_slots, KW_SLOT_COUNT);
     assert_int_equal(topo->primary_count, 2);
@@ -1201,13 +1201,13 @@ static void test_a_hint_alone_is_a_map(void **state KW_UNUSED) {
     kw_topology_unref(topo);
 }
 
-static void test_a_later_epoch_at_a_node_beats_the_hint(void **state KW_UNUSED) {
+static void test_newer_view_overrides_hint(void **state KW_UNUSED) {
     static const char *const views[] = {NODE_A("master,fail", "1", "") NODE_B("master", "2", " 8192-16383") ID_C
                                         " 10.0.0.3:7000@17000 myself,master - 0 0 3 connected 0-8191\n",
                                         NODE_A("master,fail", "1", "") NODE_B("myself,master", "2", " 8192-16383") ID_C
                                         " 10.0.0.3:7000@17000 master - 0 0 3 connected 0-8191\n",
                                         NULL};
-    struct kw_topology *topo = hinted(both_shards, views, NULL);
+    struct kw_topology *topo = merge_with_hint(both_shards, views, NULL);
     assert_string_equal(owner_of(topo, 0), ID_C);
     assert_int_equal(topo->node_count, 3);
     assert_true(topo->nodes[0].failed);
@@ -1215,51 +1215,51 @@ static void test_a_later_epoch_at_a_node_beats_the_hint(void **state KW_UNUSED) 
     kw_topology_unref(topo);
 }
 
-static void test_a_later_epoch_of_the_hint_beats_older_views(void **state KW_UNUSED) {
+static void test_newer_hint_overrides_views(void **state KW_UNUSED) {
     static const char hint[] = NODE_A("myself,master,fail", "1", "") NODE_B("master", "2", " 8192-16383") ID_C
         " 10.0.0.3:7000@17000 master - 0 0 3 connected 0-8191\n";
     static const char *const views[] = {
         NODE_A("master", "1", " 0-8191") NODE_B("myself,master", "2", " 8192-16383") REPLICA_C(ID_A, "1"), NULL};
-    struct kw_topology *topo = hinted(hint, views, NULL);
+    struct kw_topology *topo = merge_with_hint(hint, views, NULL);
     assert_string_equal(owner_of(topo, 0), ID_C);
     assert_string_equal(owner_of(topo, 16383), ID_B);
     kw_topology_unref(topo);
 }
 
-static void test_a_node_denies_what_the_hint_says_of_it(void **state KW_UNUSED) {
-    /* Slots given back without a new epoch. */
+static void test_self_report_overrides_hint(void **state KW_UNUSED) {
+    /* The node gave up slots without a new epoch. */
     static const char *const views[] = {
         NODE_A("myself,master", "1", " 0-99") NODE_B("master", "2", " 8192-16383") REPLICA_C(ID_A, "1"), NULL};
-    struct kw_topology *topo = hinted(both_shards, views, NULL);
+    struct kw_topology *topo = merge_with_hint(both_shards, views, NULL);
     assert_string_equal(owner_of(topo, 99), ID_A);
-    assert_string_equal(owner_of(topo, 100), "nobody");
+    assert_string_equal(owner_of(topo, 100), "unowned");
     kw_topology_unref(topo);
 }
 
-static void test_a_node_that_left_is_not_shown(void **state KW_UNUSED) {
+static void test_hint_does_not_revive_removed_node(void **state KW_UNUSED) {
     static const char *const views[] = {NODE_A("myself,master", "1", " 0-8191") NODE_B("master", "2", " 8192-16383"),
                                         NULL};
-    struct kw_topology *topo = hinted(both_shards, views, NULL);
+    struct kw_topology *topo = merge_with_hint(both_shards, views, NULL);
     assert_int_equal(topo->node_count, 2);
     kw_topology_unref(topo);
-    /* While nobody speaks it may be there. */
-    topo = hinted(both_shards, NULL, NULL);
+    /* Without any views, the hint's nodes are kept. */
+    topo = merge_with_hint(both_shards, NULL, NULL);
     assert_int_equal(topo->node_count, 3);
     kw_topology_unref(topo);
 }
 
-static void test_an_old_hint_alone_takes_nothing_back(void **state KW_UNUSED) {
+static void test_stale_hint_does_not_revert_topology(void **state KW_UNUSED) {
     static const char now[] = NODE_A("myself,master", "1", "") NODE_B("master", "5", " 0-16383");
     struct kw_topo_view *view = view_of(now);
     struct kw_topology *current = merged(view);
-    struct kw_topology *topo = hinted(both_shards, NULL, current);
+    struct kw_topology *topo = merge_with_hint(both_shards, NULL, current);
     assert_string_equal(owner_of(topo, 0), ID_B);
     kw_topology_unref(topo);
     kw_topology_unref(current);
     kw_topo_view_free(view);
 }
 
-static void test_a_hint_of_another_cluster(void **state KW_UNUSED) {
+static void test_detects_hint_from_other_cluster(void **state KW_UNUSED) {
     static const char other[] = ID_D " 10.0.9.1:7000@17000 myself,master - 0 0 1 connected 0-16383\n";
     struct kw_topo_view *view = view_of(other), *of_a = view_of(both_shards);
     struct kw_topology *topo = merged(view);
@@ -1275,67 +1275,67 @@ static void test_a_hint_of_another_cluster(void **state KW_UNUSED) {
     kw_disc_hint_free(hint);
     kw_topo_view_free(view);
     kw_topo_view_free(of_a);
-    /* With no map in use the hint says which cluster is ours. */
+    /* Without a current topology, the hint identifies the cluster. */
     const char *const texts[] = {other, NULL};
-    topo = hinted(both_shards, texts, NULL);
+    topo = merge_with_hint(both_shards, texts, NULL);
     assert_string_equal(owner_of(topo, 0), ID_A);
     assert_int_equal(topo->node_count, 3);
     kw_topology_unref(topo);
 }
 
-#define CASE(test)   cmocka_unit_test_setup_teardown(test, set_up, tear_down)
-#define ASKING(test) cmocka_unit_test_setup_teardown(test, set_up_asking, tear_down_asking)
+#define CASE(test)         cmocka_unit_test_setup_teardown(test, set_up, tear_down)
+#define REQUEST_CASE(test) cmocka_unit_test_setup_teardown(test, set_up_requests, tear_down_requests)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        CASE(test_follows_and_registers),
+        CASE(test_watches_and_registers),
         CASE(test_does_not_register_without_identity),
-        CASE(test_differences_follow_one_another),
-        CASE(test_a_difference_that_does_not_fit_asks_for_the_whole),
-        CASE(test_a_lost_node_is_replaced_by_the_next),
-        CASE(test_all_gone_is_told_once_and_again_when_they_are_back),
-        CASE(test_who_was_gone_is_asked_for_the_whole_map),
-        CASE(test_attempts_become_rarer),
-        CASE(test_silence_is_the_end_of_a_link),
-        CASE(test_an_overdue_node_is_left_for_another),
-        CASE(test_the_only_node_is_kept_while_it_is_overdue),
-        CASE(test_a_node_that_takes_connections_only),
-        CASE(test_the_secret_is_given),
-        CASE(test_a_wrong_secret_is_told),
-        CASE(test_a_missing_secret_is_told),
-        CASE(test_the_link_moves_to_the_leader),
-        CASE(test_two_that_name_each_other_are_not_stormed),
-        CASE(test_a_leader_that_cannot_be_reached_is_left_alone),
-        CASE(test_a_node_without_leader_is_left_for_another),
-        CASE(test_members_are_learned_and_forgotten),
-        CASE(test_other_bytes_end_the_link_and_nothing_else),
-        CASE(test_pushes_of_other_subjects_are_passed_over),
-        ASKING(test_answers_come_in_order),
-        ASKING(test_answers_are_in_the_protocol_wanted),
-        ASKING(test_nobody_there_is_an_error),
-        ASKING(test_no_answer_in_time),
-        ASKING(test_a_lost_link_is_told_or_asked_again),
-        ASKING(test_a_first_try_that_is_refused_is_told_so),
-        ASKING(test_a_second_try_that_is_refused_leaves_it_in_doubt),
-        ASKING(test_an_ask_follows_to_the_leader),
-        ASKING(test_an_ask_that_is_sent_round_in_circles_comes_back),
-        ASKING(test_too_much_is_refused),
-        ASKING(test_an_answer_that_is_too_large),
-        ASKING(test_answers_in_pieces),
-        CASE(test_closing_takes_the_proxy_off_the_list),
-        ASKING(test_closing_answers_what_waits),
+        CASE(test_applies_consecutive_diffs),
+        CASE(test_mismatched_diff_requests_full_map),
+        CASE(test_fails_over_to_next_node),
+        CASE(test_reports_outage_and_recovery_once),
+        CASE(test_requests_full_map_after_outage),
+        CASE(test_reconnects_with_backoff),
+        CASE(test_heartbeat_timeout_closes_connection),
+        CASE(test_leaves_overdue_node),
+        CASE(test_keeps_only_node_while_overdue),
+        CASE(test_skips_unresponsive_node),
+        CASE(test_authenticates_with_secret),
+        CASE(test_reports_wrong_secret),
+        CASE(test_reports_missing_secret),
+        CASE(test_reconnects_to_leader),
+        CASE(test_redirect_loop_is_rate_limited),
+        CASE(test_avoids_unreachable_leader),
+        CASE(test_leaves_node_without_leader),
+        CASE(test_discovers_members),
+        CASE(test_malformed_input_closes_connection),
+        CASE(test_ignores_unknown_pushes),
+        REQUEST_CASE(test_replies_arrive_in_order),
+        REQUEST_CASE(test_replies_use_requested_protocol),
+        REQUEST_CASE(test_fails_if_no_node_is_reachable),
+        REQUEST_CASE(test_request_times_out),
+        REQUEST_CASE(test_retries_only_repeatable_requests),
+        REQUEST_CASE(test_first_rejection_is_passed_through),
+        REQUEST_CASE(test_rejected_retry_is_in_doubt),
+        REQUEST_CASE(test_request_follows_redirect),
+        REQUEST_CASE(test_request_redirects_are_bounded),
+        REQUEST_CASE(test_enforces_request_limits),
+        REQUEST_CASE(test_rejects_oversized_reply),
+        REQUEST_CASE(test_reassembles_fragmented_reply),
+        CASE(test_close_deregisters_proxy),
+        REQUEST_CASE(test_close_fails_pending_requests),
         CASE(test_closing_in_every_state),
-        CASE(test_bad_addresses_are_refused),
+        CASE(test_rejects_invalid_addresses),
         cmocka_unit_test(test_resp2_of_every_type),
-        cmocka_unit_test(test_notleader_names_an_address),
+        cmocka_unit_test(test_parses_notleader_address),
         cmocka_unit_test(test_addresses_are_kept_and_dropped),
-        cmocka_unit_test(test_a_hint_alone_is_a_map),
-        cmocka_unit_test(test_a_later_epoch_at_a_node_beats_the_hint),
-        cmocka_unit_test(test_a_later_epoch_of_the_hint_beats_older_views),
-        cmocka_unit_test(test_a_node_denies_what_the_hint_says_of_it),
-        cmocka_unit_test(test_a_node_that_left_is_not_shown),
-        cmocka_unit_test(test_an_old_hint_alone_takes_nothing_back),
-        cmocka_unit_test(test_a_hint_of_another_cluster),
+        cmocka_unit_test(test_hint_alone_yields_topology),
+        cmocka_unit_test(test_newer_view_overrides_hint),
+        cmocka_unit_test(test_newer_hint_overrides_views),
+        cmocka_unit_test(test_self_report_overrides_hint),
+        cmocka_unit_test(test_hint_does_not_revive_removed_node),
+        cmocka_unit_test(test_stale_hint_does_not_revert_topology),
+        cmocka_unit_test(test_detects_hint_from_other_cluster),
     };
     signal(SIGPIPE, SIG_IGN);
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,7 +1,6 @@
 /*
- * The state machine: what each record comes to, that repeating a request does
- * nothing twice, that replaying a log gives the same bytes however often it was
- * interrupted by a snapshot, and the way of a backup.
+ * Tests the replicated state machine: the result of each record type, request deduplication, deterministic replay
+ * across snapshots, and backup and restore.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -22,7 +21,7 @@
 #include "raft/state/requests.h"
 #include "raft/state/state.h"
 
-/* ---- driving a state ---- */
+/* ---- helpers ---- */
 
 enum { RESULTS_MAX = KW_RECORD_BATCH_MAX };
 
@@ -31,7 +30,7 @@ struct results {
     struct kw_meta_result row[RESULTS_MAX];
 };
 
-static void note_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     struct results *results = ctx;
     assert_int_equal(nth, results->count);
     results->row[results->count++] = *result;
@@ -45,7 +44,7 @@ static struct kw_meta_result apply(struct kw_meta_state *meta, uint64_t index, c
     kw_entry_begin(&entry, wall_clock_ms);
     kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
     kw_entry_end(&entry, 1);
-    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, note_result, &results), 0);
+    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, store_result, &results), 0);
     assert_int_equal(results.count, 1);
     assert_true(kw_meta_state_index(meta) == index);
     kw_str_deinit(&entry);
@@ -89,17 +88,17 @@ static struct kw_meta_result del(struct kw_meta_state *meta, unsigned table, con
 static void assert_value(const struct kw_meta_state *meta, enum kw_meta_table table, const char *key,
                          const char *value) {
     struct kw_ptable_item item;
-    bool there = kw_ptable_get(kw_meta_state_table(meta, table), key, strlen(key), &item);
-    assert_int_equal(there, value != NULL);
+    bool found = kw_ptable_get(kw_meta_state_table(meta, table), key, strlen(key), &item);
+    assert_int_equal(found, value != NULL);
     if (!value) return;
     assert_int_equal(item.value_len, strlen(value));
     assert_memory_equal(item.value, value, item.value_len);
 }
 
-static void bytes_of(struct kw_str *out, struct kw_meta_state *meta) {
+static void serialize(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     assert_int_equal(out->len, kw_meta_image_bytes(image));
@@ -108,8 +107,8 @@ static void bytes_of(struct kw_str *out, struct kw_meta_state *meta) {
 
 static void assert_same_bytes(struct kw_meta_state *a, struct kw_meta_state *b) {
     struct kw_str one = {0}, other = {0};
-    bytes_of(&one, a);
-    bytes_of(&other, b);
+    serialize(&one, a);
+    serialize(&other, b);
     assert_int_equal(one.len, other.len);
     assert_memory_equal(one.data, other.data, one.len);
     kw_str_deinit(&one);
@@ -124,12 +123,12 @@ static int load(struct kw_meta_state *meta, const void *bytes, size_t len, char 
     return rc;
 }
 
-/* The state as a member has it that has just loaded it. */
-static struct kw_meta_state *reloaded(struct kw_meta_state *meta) {
+/* Returns a copy of the state loaded from a snapshot. */
+static struct kw_meta_state *reload(struct kw_meta_state *meta) {
     struct kw_str bytes = {0};
     struct kw_meta_state *fresh = kw_meta_state_new();
     char why[128] = "";
-    bytes_of(&bytes, meta);
+    serialize(&bytes, meta);
     if (load(fresh, bytes.data, bytes.len, why, sizeof(why)) != 0) fail_msg("%s", why);
     kw_str_deinit(&bytes);
     return fresh;
@@ -137,7 +136,7 @@ static struct kw_meta_state *reloaded(struct kw_meta_state *meta) {
 
 /* ---- tables ---- */
 
-static void expectations(void **state) {
+static void test_compare_and_set(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     assert_result(put(meta, KW_META_CONFIG, "a", "1", KW_EXPECT_ABSENT), 0, 1);
@@ -162,7 +161,7 @@ static void expectations(void **state) {
     kw_meta_state_free(meta);
 }
 
-static void refused_values(void **state) {
+static void test_rejects_invalid_writes(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     char *big = kw_calloc(65 * 1024 + 1, 1);
@@ -181,7 +180,7 @@ static void refused_values(void **state) {
     kw_meta_state_free(meta);
 }
 
-static void a_full_table(void **state) {
+static void test_full_table_rejects_new_keys(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     char key[32];
@@ -198,8 +197,8 @@ static void a_full_table(void **state) {
     kw_meta_state_free(meta);
 }
 
-/* Two writes of one entry have two versions: whoever made the first cannot take the second for its own. */
-static void versions_of_one_entry_differ(void **state) {
+/* Writes in the same entry get distinct versions, so compare-and-set can distinguish them. */
+static void test_writes_in_one_entry_get_distinct_versions(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str entry = {0};
@@ -210,7 +209,7 @@ static void versions_of_one_entry_differ(void **state) {
     kw_record_encode(&entry, &first, KW_FORMAT_LEVEL);
     kw_record_encode(&entry, &second, KW_FORMAT_LEVEL);
     kw_entry_end(&entry, 2);
-    assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, note_result, &results), 0);
+    assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, store_result, &results), 0);
     assert_int_equal(results.count, 2);
     assert_result(results.row[0], 0, 10);
     assert_result(results.row[1], 0, 11);
@@ -220,22 +219,22 @@ static void versions_of_one_entry_differ(void **state) {
     kw_meta_state_free(meta);
 }
 
-/* ---- entries that stop the process ---- */
+/* ---- fatal entries ---- */
 
-static void unreadable_entries_change_nothing(void **state) {
+static void test_unreadable_entries_change_nothing(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str entry = {0}, before = {0}, after = {0};
     struct results results = {0};
     struct kw_record record = put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ANY);
     next(meta, &record);
-    bytes_of(&before, meta);
+    serialize(&before, meta);
 
     static const struct {
         unsigned type, version, count;
         int code;
     } cases[] = {{99, 1, 2, KW_EUNKNOWN}, {1, 2, 2, KW_EUNKNOWN}, {0, 1, 2, KW_EPROTOCOL}, {1, 1, 3, KW_EPROTOCOL}};
-    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) { /* the first record is good, the second is not */
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) { /* only the second record is invalid */
         kw_entry_begin(&entry, 0);
         kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
         size_t second = entry.len;
@@ -243,17 +242,17 @@ static void unreadable_entries_change_nothing(void **state) {
         entry.data[second] = (char)cases[i].type;
         entry.data[second + 1] = (char)cases[i].version;
         kw_entry_end(&entry, cases[i].count);
-        assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, note_result, &results), cases[i].code);
+        assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, store_result, &results), cases[i].code);
     }
     kw_entry_begin(&entry, 0);
     kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
     kw_entry_end(&entry, 1);
-    assert_int_equal(kw_meta_state_apply(meta, 1, entry.data, entry.len, note_result, &results), KW_ERANGE);
-    assert_int_equal(kw_meta_state_apply(meta, 0, entry.data, entry.len, note_result, &results), KW_ERANGE);
+    assert_int_equal(kw_meta_state_apply(meta, 1, entry.data, entry.len, store_result, &results), KW_ERANGE);
+    assert_int_equal(kw_meta_state_apply(meta, 0, entry.data, entry.len, store_result, &results), KW_ERANGE);
     entry.data[entry.len - 1] ^= 1;
-    assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, note_result, &results), KW_EPROTOCOL);
+    assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, store_result, &results), KW_EPROTOCOL);
     assert_int_equal(results.count, 0);
-    bytes_of(&after, meta);
+    serialize(&after, meta);
     assert_int_equal(before.len, after.len);
     assert_memory_equal(before.data, after.data, before.len);
     kw_str_deinit(&entry);
@@ -292,7 +291,7 @@ static struct kw_meta_result put_map(struct kw_meta_state *meta, unsigned shards
     return result;
 }
 
-static void maps_follow_each_other(void **state) {
+static void test_map_updates_check_version(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     assert_int_equal(kw_meta_state_map(meta)->version, 0);
@@ -305,8 +304,8 @@ static void maps_follow_each_other(void **state) {
     assert_result(put_map(meta, 2, 4, 0), KW_ECONFLICT, 1);
     assert_result(put_map(meta, 2, 4, 1), 0, 2);
     assert_int_equal(kw_meta_state_map(meta)->version, 2);
-    assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 5); /* never falls */
-    assert_result(put_map(meta, 0, 0, 2), KW_EINVALID, 0);       /* that is what DETACH is for */
+    assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 5); /* never decreases */
+    assert_result(put_map(meta, 0, 0, 2), KW_EINVALID, 0);       /* an empty map requires DETACH */
     struct kw_record garbage = {.type = KW_RECORD_MAP, .expect = 2, .value = "garbage", .value_len = 7};
     assert_result(next(meta, &garbage), KW_EINVALID, 0);
     assert_int_equal(kw_meta_state_map(meta)->node_count, 2);
@@ -320,7 +319,7 @@ static void maps_follow_each_other(void **state) {
     assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 5);
     assert_result(put_map(meta, 4, 9, 3), 0, 4);
     assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 9);
-    assert_int_equal(kept->version, 1); /* what a reader kept is as it was */
+    assert_int_equal(kept->version, 1); /* a referenced map is immutable */
     assert_int_equal(kept->node_count, 3);
     kw_map_unref(kept);
     kw_meta_state_free(meta);
@@ -328,7 +327,7 @@ static void maps_follow_each_other(void **state) {
 
 /* ---- levels and groups ---- */
 
-static struct kw_meta_result raise(struct kw_meta_state *meta, unsigned level) {
+static struct kw_meta_result raise_level(struct kw_meta_state *meta, unsigned level) {
     unsigned char value[KW_LEVEL_VALUE];
     struct kw_record record = kw_record_level(value, level);
     return next(meta, &record);
@@ -348,32 +347,32 @@ static struct kw_meta_result put_group(struct kw_meta_state *meta, const struct 
     return result;
 }
 
-static void the_level_rises_and_never_falls(void **state) {
+static void test_format_level_never_decreases(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_record put_k = put_of(KW_META_CONFIG, "k", "v", KW_EXPECT_ANY);
     assert_int_equal(kw_meta_state_level(meta), 1);
-    assert_result(put_group(meta, &put_k, 1), KW_EINVALID, 0); /* nobody may have written it yet */
+    assert_result(put_group(meta, &put_k, 1), KW_EINVALID, 0); /* groups require level 2 */
     assert_value(meta, KW_META_CONFIG, "k", NULL);
-    assert_result(raise(meta, 2), 0, 2);
-    assert_result(raise(meta, 1), KW_EINVALID, 0);
+    assert_result(raise_level(meta, 2), 0, 2);
+    assert_result(raise_level(meta, 1), KW_EINVALID, 0);
     assert_int_equal(kw_meta_state_level(meta), 2);
     assert_result(put_group(meta, &put_k, 1), 0, 4);
-    struct kw_meta_state *fresh = reloaded(meta);
+    struct kw_meta_state *fresh = reload(meta);
     assert_int_equal(kw_meta_state_level(fresh), 2);
     assert_same_bytes(meta, fresh);
     kw_meta_state_free(fresh);
     kw_meta_state_free(meta);
 }
 
-/* A failover's end: the new map and the step of its operation. */
-static void a_group_is_done_as_a_whole_or_not(void **state) {
+/* Models the last step of a failover, which writes the new map and the operation's progress atomically. */
+static void test_group_is_atomic(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_map *map = sample_map(2, 5);
     struct kw_str bytes = {0};
     kw_map_encode(&bytes, map);
-    raise(meta, 2);
+    raise_level(meta, 2);
     put_map(meta, 3, 4, 0);
     assert_result(put(meta, KW_META_OPERATIONS, "failover 1", "takeover", KW_EXPECT_ABSENT), 0, 3);
 
@@ -388,7 +387,7 @@ static void a_group_is_done_as_a_whole_or_not(void **state) {
     assert_value(meta, KW_META_CONFIG, "a", NULL);
     parts[1].expect = 3;
     parts[0].expect = 7;
-    assert_result(put_group(meta, parts, 3), KW_ECONFLICT, 0); /* the first that fails */
+    assert_result(put_group(meta, parts, 3), KW_ECONFLICT, 0); /* index of the first failure */
     parts[0].expect = 1;
     assert_result(put_group(meta, parts, 3), 0, 7);
     assert_int_equal(kw_meta_state_map(meta)->version, 2);
@@ -397,7 +396,7 @@ static void a_group_is_done_as_a_whole_or_not(void **state) {
     assert_value(meta, KW_META_CONFIG, "a", "1");
 
     parts[0].expect = 2;
-    parts[0].value_len = 7; /* a map that is none */
+    parts[0].value_len = 7; /* invalid map */
     assert_result(put_group(meta, parts, 1), KW_EINVALID, 0);
     struct kw_record gone[] = {put_of(KW_META_CONFIG, "a", "2", KW_EXPECT_ANY),
                                put_of(KW_META_CONFIG, "b", "", KW_EXPECT_ANY)};
@@ -409,11 +408,11 @@ static void a_group_is_done_as_a_whole_or_not(void **state) {
     kw_meta_state_free(meta);
 }
 
-static void a_group_finds_room_for_all(void **state) {
+static void test_group_checks_total_capacity(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     char key[32];
-    raise(meta, 2);
+    raise_level(meta, 2);
     for (unsigned i = 0; i < 999; i++) {
         snprintf(key, sizeof(key), "op %u", i);
         put(meta, KW_META_OPERATIONS, key, "step", KW_EXPECT_ABSENT);
@@ -433,22 +432,22 @@ static void set_id(struct kw_record *record, uint64_t number) {
     record->request_id[KW_REQUEST_ID_SIZE - 1] = 1;
 }
 
-static void the_same_request_is_done_once(void **state) {
+static void test_request_is_idempotent(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_record record = put_of(KW_META_LOCKS, "k", "mine", KW_EXPECT_ABSENT);
     set_id(&record, 1);
     assert_result(next(meta, &record), 0, 1);
     assert_result(del(meta, KW_META_LOCKS, "k", KW_EXPECT_ANY), 0, 2);
-    assert_result(next(meta, &record), 0, 1); /* the first answer, and nothing was written */
+    assert_result(next(meta, &record), 0, 1); /* cached result, no write */
     assert_value(meta, KW_META_LOCKS, "k", NULL);
     set_id(&record, 2);
     record.expect = 44;
-    assert_result(next(meta, &record), KW_ECONFLICT, 0); /* what was refused stays refused */
+    assert_result(next(meta, &record), KW_ECONFLICT, 0); /* rejections are cached too */
     put(meta, KW_META_LOCKS, "k", "x", KW_EXPECT_ANY);
     record.expect = KW_EXPECT_ANY;
     assert_result(next(meta, &record), KW_ECONFLICT, 0);
-    struct kw_meta_state *fresh = reloaded(meta);
+    struct kw_meta_state *fresh = reload(meta);
     assert_result(next(fresh, &record), KW_ECONFLICT, 0);
     set_id(&record, 1);
     assert_result(next(fresh, &record), 0, 1);
@@ -458,7 +457,7 @@ static void the_same_request_is_done_once(void **state) {
     kw_meta_state_free(meta);
 }
 
-/* An entry of `count` writes with the ids from `first` on. */
+/* Applies one entry of `count` writes with consecutive request IDs, starting at `first`. */
 static void apply_ids(struct kw_meta_state *meta, uint64_t first, unsigned count, struct results *results) {
     struct kw_str entry = {0};
     results->count = 0;
@@ -470,18 +469,18 @@ static void apply_ids(struct kw_meta_state *meta, uint64_t first, unsigned count
     }
     kw_entry_end(&entry, count);
     uint64_t index = kw_meta_state_index(meta) + 1;
-    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, note_result, results), 0);
+    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, store_result, results), 0);
     kw_str_deinit(&entry);
 }
 
-/* What failed first is part of the answer that is kept. */
-static void a_group_is_done_once(void **state) {
+/* The cached result includes the index of the first failed write. */
+static void test_group_is_idempotent(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str scratch = {0};
     struct kw_record parts[] = {put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ABSENT),
                                 put_of(KW_META_CONFIG, "b", "1", KW_EXPECT_ABSENT)};
-    raise(meta, 2);
+    raise_level(meta, 2);
     struct kw_record record = group_of(&scratch, parts, 2);
     set_id(&record, 1);
     assert_result(next(meta, &record), 0, 3);
@@ -490,26 +489,26 @@ static void a_group_is_done_once(void **state) {
     set_id(&record, 2);
     assert_result(next(meta, &record), KW_ECONFLICT, 1);
     del(meta, KW_META_CONFIG, "b", KW_EXPECT_ANY);
-    struct kw_meta_state *fresh = reloaded(meta);
+    struct kw_meta_state *fresh = reload(meta);
     assert_result(next(fresh, &record), KW_ECONFLICT, 1);
     kw_meta_state_free(fresh);
     kw_meta_state_free(meta);
     kw_str_deinit(&scratch);
 }
 
-static void the_oldest_requests_are_forgotten(void **state) {
+static void test_oldest_results_are_evicted(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new(), *fresh = NULL;
     static struct results results;
-    enum { ROUNDS = 160, BATCH = 512 }; /* more than are remembered */
+    enum { ROUNDS = 160, BATCH = 512 }; /* exceeds the result cache */
     for (uint64_t i = 0; i < ROUNDS; i++) {
         apply_ids(meta, i * BATCH, BATCH, &results);
-        if (i == 40) fresh = reloaded(meta);
+        if (i == 40) fresh = reload(meta);
         if (i > 40) apply_ids(fresh, i * BATCH, BATCH, &results);
     }
     assert_same_bytes(meta, fresh);
     uint64_t last = ROUNDS * BATCH - 1, oldest = last + 1 - KW_REQUESTS_MAX;
-    for (uint64_t first = oldest; first < last; first += BATCH) { /* each of them is known */
+    for (uint64_t first = oldest; first < last; first += BATCH) { /* all still cached */
         apply_ids(meta, first, BATCH, &results);
         for (unsigned i = 0; i < BATCH; i++) assert_result(results.row[i], 0, first + i + 1);
     }
@@ -518,16 +517,16 @@ static void the_oldest_requests_are_forgotten(void **state) {
     assert_result(next(meta, &record), 0, last + 1);
     set_id(&record, oldest);
     assert_result(next(meta, &record), 0, oldest + 1);
-    set_id(&record, oldest - 1); /* forgotten: done anew */
+    set_id(&record, oldest - 1); /* evicted, so it runs again */
     assert_result(next(meta, &record), 0, last + 2);
-    set_id(&record, oldest); /* and now the next has gone */
+    set_id(&record, oldest); /* evicted by the previous request */
     assert_result(next(meta, &record), 0, last + 3);
     assert_in_range(kw_meta_state_bytes(meta), 65536 * 25, 65536 * 40);
     kw_meta_state_free(meta);
     kw_meta_state_free(fresh);
 }
 
-/* ---- the same log, the same bytes ---- */
+/* ---- deterministic replay ---- */
 
 static uint64_t seed;
 
@@ -536,7 +535,7 @@ static uint32_t pick(uint32_t below) {
     return (uint32_t)((seed >> 33) % below);
 }
 
-/* Appends up to four writes, which may be of the same record. */
+/* Appends up to four writes, possibly to the same key. */
 static void random_parts(struct kw_str *out) {
     for (unsigned i = pick(5); i > 0; i--) {
         char key[32];
@@ -547,7 +546,7 @@ static void random_parts(struct kw_str *out) {
     }
 }
 
-/* Any record, good or bad; what it points to is in `scratch`. */
+/* Returns a random, possibly invalid record that points into `scratch`. */
 static struct kw_record random_record(struct kw_str *scratch, const struct kw_meta_state *meta) {
     static char value[70000];
     struct kw_record record = {.type = (enum kw_record_type)(1 + pick(KW_RECORD_LEVEL)),
@@ -595,50 +594,50 @@ static void random_entry(struct kw_str *entry, const struct kw_meta_state *meta)
     kw_str_deinit(&scratch);
 }
 
-/* One member never reloads, one does now and then, one is far behind and catches up from a snapshot. */
-static void replay(uint64_t of, unsigned entries) {
-    struct kw_meta_state *steady = kw_meta_state_new(), *restless = kw_meta_state_new();
+/* Applies a random log to two members, one of which reloads from snapshots. Their states must stay identical. */
+static void replay(uint64_t log_seed, unsigned entries) {
+    struct kw_meta_state *steady = kw_meta_state_new(), *reloading = kw_meta_state_new();
     struct kw_meta_image *old = NULL;
-    struct kw_str entry = {0}, then = {0};
+    struct kw_str entry = {0}, bytes = {0};
     uint64_t index = 0;
-    seed = of;
+    seed = log_seed;
     for (unsigned i = 0; i < entries; i++) {
         struct results a = {0}, b = {0};
         index += 1 + pick(3);
         random_entry(&entry, steady);
-        assert_int_equal(kw_meta_state_apply(steady, index, entry.data, entry.len, note_result, &a), 0);
-        assert_int_equal(kw_meta_state_apply(restless, index, entry.data, entry.len, note_result, &b), 0);
+        assert_int_equal(kw_meta_state_apply(steady, index, entry.data, entry.len, store_result, &a), 0);
+        assert_int_equal(kw_meta_state_apply(reloading, index, entry.data, entry.len, store_result, &b), 0);
         assert_int_equal(a.count, b.count);
         for (unsigned n = 0; n < a.count; n++) assert_result(a.row[n], b.row[n].code, b.row[n].version);
         if (pick(200) == 0) {
-            struct kw_meta_state *fresh = reloaded(restless);
-            kw_meta_state_free(restless);
-            restless = fresh;
-            assert_same_bytes(steady, restless);
+            struct kw_meta_state *fresh = reload(reloading);
+            kw_meta_state_free(reloading);
+            reloading = fresh;
+            assert_same_bytes(steady, reloading);
         }
-        if (pick(300) == 0) { /* an image is held while entries go on */
+        if (pick(300) == 0) { /* hold a snapshot image across writes */
             kw_meta_image_free(old);
             old = kw_meta_state_freeze(steady);
         }
     }
-    assert_same_bytes(steady, restless);
-    bytes_of(&then, steady);
-    assert_true(kw_hash64(then.data, then.len, 0) != 0);
+    assert_same_bytes(steady, reloading);
+    serialize(&bytes, steady);
+    assert_true(kw_hash64(bytes.data, bytes.len, 0) != 0);
     kw_meta_image_free(old);
     kw_meta_state_free(steady);
-    kw_meta_state_free(restless);
+    kw_meta_state_free(reloading);
     kw_str_deinit(&entry);
-    kw_str_deinit(&then);
+    kw_str_deinit(&bytes);
 }
 
-static void a_log_gives_the_same_bytes(void **state) {
+static void test_replay_is_deterministic(void **state) {
     (void)state;
     replay(1, 4000);
     replay(2, 4000);
     replay(3, 1500);
 }
 
-/* ---- snapshots that are none ---- */
+/* ---- invalid snapshots ---- */
 
 static struct kw_meta_state *sample_state(void) {
     struct kw_meta_state *meta = kw_meta_state_new();
@@ -654,14 +653,14 @@ static struct kw_meta_state *sample_state(void) {
     return meta;
 }
 
-static void damaged_snapshots_are_refused(void **state) {
+static void test_rejects_corrupt_snapshots(void **state) {
     (void)state;
     struct kw_meta_state *meta = sample_state(), *other = kw_meta_state_new();
     struct kw_str bytes = {0}, before = {0}, after = {0};
     char why[128];
-    bytes_of(&bytes, meta);
+    serialize(&bytes, meta);
     put(other, KW_META_LOCKS, "kept", "x", KW_EXPECT_ANY);
-    bytes_of(&before, other);
+    serialize(&before, other);
     for (size_t len = 0; len < bytes.len; len++) {
         why[0] = '\0';
         assert_int_equal(load(other, bytes.data, len, why, sizeof(why)), KW_EPROTOCOL);
@@ -674,7 +673,7 @@ static void damaged_snapshots_are_refused(void **state) {
     }
     kw_str_append(&bytes, "x", 1);
     assert_int_equal(load(other, bytes.data, bytes.len, why, sizeof(why)), KW_EPROTOCOL);
-    bytes_of(&after, other); /* and nothing has changed */
+    serialize(&after, other); /* must be unchanged */
     assert_int_equal(before.len, after.len);
     assert_memory_equal(before.data, after.data, before.len);
     kw_str_deinit(&bytes);
@@ -684,8 +683,8 @@ static void damaged_snapshots_are_refused(void **state) {
     kw_meta_state_free(other);
 }
 
-/* The header lies, with a right checksum. */
-static void forged_headers_are_refused(void **state) {
+/* Each header has an invalid field and a valid checksum. */
+static void test_rejects_forged_headers(void **state) {
     (void)state;
     static const struct {
         size_t at;
@@ -693,11 +692,11 @@ static void forged_headers_are_refused(void **state) {
         uint64_t value;
         int code;
         const char *why;
-    } lies[] = {
+    } forgeries[] = {
         {0, 1, 'X', KW_EPROTOCOL, "not a keyway-meta snapshot"},
         {6, 2, KW_FORMAT_LEVEL + 1, KW_EUNKNOWN, "newer version"},
         {6, 2, 0, KW_EUNKNOWN, "newer version"},
-        {6, 2, 2, KW_EPROTOCOL, "invalid values"}, /* without the version that reads it */
+        {6, 2, 2, KW_EPROTOCOL, "invalid values"}, /* minimum version is missing */
         {8, 8, 7, KW_EPROTOCOL, "truncated"},
         {16, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
         {24, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
@@ -717,27 +716,27 @@ static void forged_headers_are_refused(void **state) {
     struct kw_meta_state *meta = sample_state(), *other = kw_meta_state_new();
     struct kw_str bytes = {0};
     char why[128];
-    for (size_t i = 0; i < KW_ARRAY_LEN(lies); i++) {
-        bytes_of(&bytes, meta);
-        kw_bytes_put(bytes.data + lies[i].at, lies[i].size, lies[i].value);
+    for (size_t i = 0; i < KW_ARRAY_LEN(forgeries); i++) {
+        serialize(&bytes, meta);
+        kw_bytes_put(bytes.data + forgeries[i].at, forgeries[i].size, forgeries[i].value);
         kw_put64(bytes.data + 72, kw_hash64(bytes.data, 72, 0x6d657461));
         int rc = load(other, bytes.data, bytes.len, why, sizeof(why));
-        if (rc != lies[i].code || !strstr(why, lies[i].why)) fail_msg("lie %zu: %d, %s", i, rc, why);
+        if (rc != forgeries[i].code || !strstr(why, forgeries[i].why)) fail_msg("case %zu: %d, %s", i, rc, why);
     }
     kw_str_deinit(&bytes);
     kw_meta_state_free(meta);
     kw_meta_state_free(other);
 }
 
-static void load_survives_no_memory(void **state) {
+static void test_load_survives_out_of_memory(void **state) {
     (void)state;
     struct kw_meta_state *meta = sample_state(), *other = kw_meta_state_new();
     struct kw_str bytes = {0};
     char why[128];
     int rc;
     long failures = 0;
-    bytes_of(&bytes, meta);
-    /* The state that is being filled is made first, of memory that we chose: 2 for the map, 2 a table. */
+    serialize(&bytes, meta);
+    /* Skip the allocations of the empty state, which must not fail: 2 for the map and 2 per table. */
     for (long nth = 3 + 2 * (KW_META_TABLE_COUNT + 2);
          (rc = (kw_alloc_fail_nth(nth), load(other, bytes.data, bytes.len, why, sizeof(why)))) != 0; nth++) {
         assert_int_equal(rc, KW_ENOMEM);
@@ -753,7 +752,7 @@ static void load_survives_no_memory(void **state) {
 
 /* ---- backup and restore ---- */
 
-/* A state whose image has four parts. */
+/* Returns a state whose backup has four parts. */
 static struct kw_meta_state *large_state(void) {
     struct kw_meta_state *meta = sample_state();
     static char value[20000];
@@ -785,25 +784,25 @@ static void assert_restored(const struct kw_meta_state *meta, struct kw_meta_sta
     }
     assert_value(meta, KW_META_CONFIG, "a", "1");
     assert_true(kw_map_equal(kw_meta_state_map(meta), kw_meta_state_map(from)));
-    uint64_t had = kw_meta_state_map(from)->version;
-    assert_int_equal(kw_meta_state_map(meta)->version, had ? had + KW_META_RESTORE_GAP : 0);
+    uint64_t old_version = kw_meta_state_map(from)->version;
+    assert_int_equal(kw_meta_state_map(meta)->version, old_version ? old_version + KW_META_RESTORE_GAP : 0);
     assert_int_equal(kw_meta_state_recovery_epoch(meta), kw_meta_state_recovery_epoch(from) + 1);
 }
 
-static void a_backup_comes_back(void **state) {
+static void test_backup_round_trip(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state(), *meta = kw_meta_state_new();
     struct kw_str image = {0}, scratch = {0};
     struct kw_record none;
-    bytes_of(&image, from);
+    serialize(&image, from);
     assert_in_range(image.len, 3 * 512 * 1024, 4 * 512 * 1024);
     assert_false(kw_meta_restore_part(&none, &scratch, image.data, image.len, 4));
 
-    put(meta, KW_META_PROXIES, "p2", "10.0.0.2 1.1", KW_EXPECT_ANY); /* proxies do not wait to be asked */
+    put(meta, KW_META_PROXIES, "p2", "10.0.0.2 1.1", KW_EXPECT_ANY); /* proxies can register before a restore */
     for (unsigned nth = 0; nth < 4; nth++) {
         assert_result(restore_part(meta, &image, nth, nth + 100), 0, nth == 3 ? 1 : 0);
-        if (nth < 3) assert_value(meta, KW_META_CONFIG, "a", NULL); /* not before all are there */
-        struct kw_meta_state *fresh = reloaded(meta);               /* a snapshot in between keeps them */
+        if (nth < 3) assert_value(meta, KW_META_CONFIG, "a", NULL); /* not until the last part */
+        struct kw_meta_state *fresh = reload(meta);                 /* parts survive a snapshot */
         assert_same_bytes(meta, fresh);
         kw_meta_state_free(meta);
         meta = fresh;
@@ -812,42 +811,42 @@ static void a_backup_comes_back(void **state) {
     assert_int_equal(kw_meta_state_index(meta), 5);
     assert_value(meta, KW_META_PROXIES, "p1", NULL);
     assert_value(meta, KW_META_PROXIES, "p2", "10.0.0.2 1.1");
-    assert_in_range(kw_meta_state_bytes(meta), 0, image.len * 3 / 2); /* the parts are gone */
+    assert_in_range(kw_meta_state_bytes(meta), 0, image.len * 3 / 2); /* the parts were freed */
 
-    assert_result(restore_part(meta, &image, 3, 103), 0, 1); /* repeated: the first answer */
+    assert_result(restore_part(meta, &image, 3, 103), 0, 1); /* retry: cached result */
     for (unsigned nth = 0; nth < 3; nth++) assert_result(restore_part(meta, &image, nth, nth + 100), 0, 0);
-    assert_result(restore_part(meta, &image, 3, 0), KW_ECONFLICT, 0); /* anew: no */
+    assert_result(restore_part(meta, &image, 3, 0), KW_ECONFLICT, 0); /* a new restore is rejected */
     assert_result(restore_part(meta, &image, 0, 0), KW_ECONFLICT, 0);
     struct kw_record known = put_of(KW_META_CONFIG, "with an id", "y", KW_EXPECT_ANY);
-    set_id(&known, 5); /* what was answered before the backup stays answered */
+    set_id(&known, 5); /* cached results are restored too */
     assert_result(next(meta, &known), 0, 5);
     assert_value(meta, KW_META_CONFIG, "with an id", "x");
     assert_result(put(meta, KW_META_LOCKS, "k", "v", KW_EXPECT_ANY), 0,
-                  KW_META_RESTORE_GAP + 86); /* no version comes twice */
+                  KW_META_RESTORE_GAP + 86); /* versions are never reused */
     kw_str_deinit(&image);
     kw_str_deinit(&scratch);
     kw_meta_state_free(meta);
     kw_meta_state_free(from);
 }
 
-/* A member of an older version could not load it: no member does. */
-static void a_backup_waits_for_its_level(void **state) {
+/* A backup above the cluster's format level is rejected, because an older member could not load it. */
+static void test_restore_requires_format_level(void **state) {
     (void)state;
     struct kw_meta_state *from = sample_state(), *meta = kw_meta_state_new();
     struct kw_str image = {0};
-    raise(from, 2);
-    bytes_of(&image, from);
+    raise_level(from, 2);
+    serialize(&image, from);
     assert_result(restore_part(meta, &image, 0, 0), KW_EINVALID, 0);
-    raise(meta, 2);
-    assert_result(restore_part(meta, &image, 0, 0), 0, 1); /* a new level is no write */
+    raise_level(meta, 2);
+    assert_result(restore_part(meta, &image, 0, 0), 0, 1); /* the state still counts as empty */
     assert_restored(meta, from);
     kw_meta_state_free(from);
     kw_meta_state_free(meta);
 
-    from = sample_state(); /* an old one, into a service that is ahead */
+    from = sample_state(); /* an old backup into a newer cluster */
     meta = kw_meta_state_new();
-    bytes_of(&image, from);
-    raise(meta, 2);
+    serialize(&image, from);
+    raise_level(meta, 2);
     assert_result(restore_part(meta, &image, 0, 0), 0, 1);
     assert_restored(meta, from);
     assert_int_equal(kw_meta_state_level(meta), 2);
@@ -856,13 +855,13 @@ static void a_backup_waits_for_its_level(void **state) {
     kw_meta_state_free(meta);
 }
 
-/* A second restore, of the restored one's backup, counts on. */
-static void recovery_epochs_grow(void **state) {
+/* Restoring a backup of a restored cluster increments the recovery epoch again. */
+static void test_restore_increments_recovery_epoch(void **state) {
     (void)state;
     struct kw_meta_state *meta = sample_state();
     struct kw_str image = {0};
     for (unsigned round = 1; round <= 3; round++) {
-        bytes_of(&image, meta);
+        serialize(&image, meta);
         struct kw_meta_state *fresh = kw_meta_state_new();
         assert_result(restore_part(fresh, &image, 0, 7), 0, round);
         assert_restored(fresh, meta);
@@ -877,16 +876,16 @@ static void recovery_epochs_grow(void **state) {
 static uint64_t first_version(unsigned level, uint64_t now_ms, const struct kw_str *backup, struct kw_str *image) {
     struct kw_meta_state *meta = kw_meta_state_new();
     wall_clock_ms = now_ms;
-    raise(meta, level);
+    raise_level(meta, level);
     if (backup) assert_result(restore_part(meta, backup, 0, 0), 0, 1);
     uint64_t version = put(meta, KW_META_CONFIG, "a", "1", KW_EXPECT_ANY).version;
-    if (image) bytes_of(image, meta);
+    if (image) serialize(image, meta);
     wall_clock_ms = 0;
     kw_meta_state_free(meta);
     return version;
 }
 
-static void versions_start_at_the_wall_clock(void **state) {
+static void test_versions_start_at_wall_clock(void **state) {
     (void)state;
     struct kw_str backup = {0};
     assert_int_equal(first_version(5, 7000, NULL, NULL), 2); /* older logs replay as before */
@@ -898,43 +897,43 @@ static void versions_start_at_the_wall_clock(void **state) {
     kw_str_deinit(&backup);
 }
 
-static void restore_only_into_an_empty_state(void **state) {
+static void test_restore_requires_empty_state(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state();
     struct kw_str image = {0};
-    bytes_of(&image, from);
-    for (unsigned way = 0; way < 4; way++) {
+    serialize(&image, from);
+    for (unsigned scenario = 0; scenario < 4; scenario++) {
         struct kw_meta_state *meta = kw_meta_state_new();
         assert_result(restore_part(meta, &image, 0, 0), 0, 0);
-        assert_result(next(meta, &(struct kw_record){.type = KW_RECORD_NOP}), 0, 0);  /* is no write */
-        assert_result(del(meta, KW_META_CONFIG, "k", KW_EXPECT_ANY), KW_EUNKNOWN, 0); /* nor what was refused */
+        assert_result(next(meta, &(struct kw_record){.type = KW_RECORD_NOP}), 0, 0);  /* not a write */
+        assert_result(del(meta, KW_META_CONFIG, "k", KW_EXPECT_ANY), KW_EUNKNOWN, 0); /* nor is a failed delete */
         assert_result(restore_part(meta, &image, 1, 0), 0, 0);
-        if (way == 0) put(meta, KW_META_CONFIG, "k", "v", KW_EXPECT_ANY);
-        if (way == 1) put_map(meta, 2, 5, 0);
-        if (way == 2) next(meta, &(struct kw_record){.type = KW_RECORD_DETACH, .expect = 0});
-        assert_result(restore_part(meta, &image, 2, 0), way == 3 ? 0 : KW_ECONFLICT, 0);
-        assert_result(restore_part(meta, &image, 3, 0), way == 3 ? 0 : KW_ECONFLICT, way == 3);
-        if (way == 0) assert_value(meta, KW_META_CONFIG, "k", "v");
-        if (way != 3) assert_in_range(kw_meta_state_bytes(meta), 0, 200 * 1024); /* the parts are gone */
+        if (scenario == 0) put(meta, KW_META_CONFIG, "k", "v", KW_EXPECT_ANY);
+        if (scenario == 1) put_map(meta, 2, 5, 0);
+        if (scenario == 2) next(meta, &(struct kw_record){.type = KW_RECORD_DETACH, .expect = 0});
+        assert_result(restore_part(meta, &image, 2, 0), scenario == 3 ? 0 : KW_ECONFLICT, 0);
+        assert_result(restore_part(meta, &image, 3, 0), scenario == 3 ? 0 : KW_ECONFLICT, scenario == 3);
+        if (scenario == 0) assert_value(meta, KW_META_CONFIG, "k", "v");
+        if (scenario != 3) assert_in_range(kw_meta_state_bytes(meta), 0, 200 * 1024); /* the parts were freed */
         kw_meta_state_free(meta);
     }
     kw_str_deinit(&image);
     kw_meta_state_free(from);
 }
 
-static void parts_come_in_order(void **state) {
+static void test_restore_requires_parts_in_order(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state(), *meta = kw_meta_state_new();
     struct kw_str image = {0}, other = {0};
-    bytes_of(&image, from);
+    serialize(&image, from);
     put(from, KW_META_SCRIPTS, "script 1", "x", KW_EXPECT_ANY);
-    bytes_of(&other, from);
+    serialize(&other, from);
     assert_result(restore_part(meta, &image, 1, 0), KW_EINVALID, 0);
     assert_result(restore_part(meta, &image, 0, 0), 0, 0);
-    assert_result(restore_part(meta, &image, 2, 0), KW_EINVALID, 0); /* one is missing: all over */
+    assert_result(restore_part(meta, &image, 2, 0), KW_EINVALID, 0); /* a gap aborts the restore */
     assert_result(restore_part(meta, &image, 1, 0), KW_EINVALID, 0);
     assert_result(restore_part(meta, &image, 0, 0), 0, 0);
-    assert_result(restore_part(meta, &other, 1, 0), KW_EINVALID, 0); /* of another backup */
+    assert_result(restore_part(meta, &other, 1, 0), KW_EINVALID, 0); /* from another backup */
     assert_result(restore_part(meta, &image, 0, 0), 0, 0);
     assert_result(restore_part(meta, &image, 1, 0), 0, 0);
     for (unsigned nth = 0; nth < 4; nth++) assert_result(restore_part(meta, &image, nth, 0), 0, nth == 3);
@@ -944,12 +943,12 @@ static void parts_come_in_order(void **state) {
     kw_meta_state_free(from);
 }
 
-/* A backup with one wrong byte: refused at the last part, and the state is as empty as before. */
-static void a_bad_backup_leaves_nothing(void **state) {
+/* A corrupt backup is rejected at its last part and leaves the state empty. */
+static void test_corrupt_backup_leaves_state_empty(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state(), *meta = kw_meta_state_new(), *empty = kw_meta_state_new();
     struct kw_str image = {0};
-    bytes_of(&image, from);
+    serialize(&image, from);
     image.data[image.len / 2] ^= 1;
     for (unsigned nth = 0; nth < 4; nth++) {
         assert_result(restore_part(meta, &image, nth, 0), nth == 3 ? KW_EINVALID : 0, 0);
@@ -965,13 +964,13 @@ static void a_bad_backup_leaves_nothing(void **state) {
     kw_meta_state_free(empty);
 }
 
-static void strange_parts_are_refused(void **state) {
+static void test_rejects_invalid_restore_parts(void **state) {
     (void)state;
     static const struct {
         uint32_t nth, parts;
         uint64_t total;
         size_t len;
-    } strange[] = {
+    } bad_parts[] = {
         {0, 1, 0, 0},
         {0, 0, 0, 0},
         {0, 1, 5, 4},
@@ -980,16 +979,16 @@ static void strange_parts_are_refused(void **state) {
         {0, 2, 5, 5},
         {0, UINT32_MAX, UINT64_MAX, 9},
         {0, 1, UINT64_MAX, 9},
-        {0, 1, 4, 4}, /* possible, and no backup */
+        {0, 1, 4, 4}, /* valid framing, but not a backup */
     };
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str value = {0};
-    for (size_t i = 0; i < KW_ARRAY_LEN(strange); i++) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(bad_parts); i++) {
         kw_str_clear(&value);
-        kw_str_append_number(&value, 4, strange[i].nth);
-        kw_str_append_number(&value, 4, strange[i].parts);
-        kw_str_append_number(&value, 8, strange[i].total);
-        kw_str_append(&value, "123456789", strange[i].len);
+        kw_str_append_number(&value, 4, bad_parts[i].nth);
+        kw_str_append_number(&value, 4, bad_parts[i].parts);
+        kw_str_append_number(&value, 8, bad_parts[i].total);
+        kw_str_append(&value, "123456789", bad_parts[i].len);
         struct kw_record record = {.type = KW_RECORD_RESTORE, .value = value.data, .value_len = value.len};
         assert_result(next(meta, &record), KW_EINVALID, 0);
     }
@@ -1001,12 +1000,12 @@ static void strange_parts_are_refused(void **state) {
     kw_meta_state_free(meta);
 }
 
-/* The record that restores carries an id that the backup knows: nothing breaks. */
-static void a_backup_that_knows_the_id(void **state) {
+/* The restore record's request ID may already be in the backup's result cache. */
+static void test_restore_with_request_id_in_backup(void **state) {
     (void)state;
     struct kw_meta_state *from = sample_state(), *meta = kw_meta_state_new();
     struct kw_str image = {0};
-    bytes_of(&image, from);
+    serialize(&image, from);
     assert_result(restore_part(meta, &image, 0, 5), 0, 1);
     assert_restored(meta, from);
     kw_str_deinit(&image);
@@ -1016,31 +1015,31 @@ static void a_backup_that_knows_the_id(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(expectations),
-        cmocka_unit_test(refused_values),
-        cmocka_unit_test(a_full_table),
-        cmocka_unit_test(versions_of_one_entry_differ),
-        cmocka_unit_test(unreadable_entries_change_nothing),
-        cmocka_unit_test(maps_follow_each_other),
-        cmocka_unit_test(the_level_rises_and_never_falls),
-        cmocka_unit_test(a_group_is_done_as_a_whole_or_not),
-        cmocka_unit_test(a_group_finds_room_for_all),
-        cmocka_unit_test(a_group_is_done_once),
-        cmocka_unit_test(the_same_request_is_done_once),
-        cmocka_unit_test(the_oldest_requests_are_forgotten),
-        cmocka_unit_test(a_log_gives_the_same_bytes),
-        cmocka_unit_test(damaged_snapshots_are_refused),
-        cmocka_unit_test(forged_headers_are_refused),
-        cmocka_unit_test(load_survives_no_memory),
-        cmocka_unit_test(a_backup_comes_back),
-        cmocka_unit_test(a_backup_waits_for_its_level),
-        cmocka_unit_test(recovery_epochs_grow),
-        cmocka_unit_test(versions_start_at_the_wall_clock),
-        cmocka_unit_test(restore_only_into_an_empty_state),
-        cmocka_unit_test(parts_come_in_order),
-        cmocka_unit_test(a_bad_backup_leaves_nothing),
-        cmocka_unit_test(strange_parts_are_refused),
-        cmocka_unit_test(a_backup_that_knows_the_id),
+        cmocka_unit_test(test_compare_and_set),
+        cmocka_unit_test(test_rejects_invalid_writes),
+        cmocka_unit_test(test_full_table_rejects_new_keys),
+        cmocka_unit_test(test_writes_in_one_entry_get_distinct_versions),
+        cmocka_unit_test(test_unreadable_entries_change_nothing),
+        cmocka_unit_test(test_map_updates_check_version),
+        cmocka_unit_test(test_format_level_never_decreases),
+        cmocka_unit_test(test_group_is_atomic),
+        cmocka_unit_test(test_group_checks_total_capacity),
+        cmocka_unit_test(test_group_is_idempotent),
+        cmocka_unit_test(test_request_is_idempotent),
+        cmocka_unit_test(test_oldest_results_are_evicted),
+        cmocka_unit_test(test_replay_is_deterministic),
+        cmocka_unit_test(test_rejects_corrupt_snapshots),
+        cmocka_unit_test(test_rejects_forged_headers),
+        cmocka_unit_test(test_load_survives_out_of_memory),
+        cmocka_unit_test(test_backup_round_trip),
+        cmocka_unit_test(test_restore_requires_format_level),
+        cmocka_unit_test(test_restore_increments_recovery_epoch),
+        cmocka_unit_test(test_versions_start_at_wall_clock),
+        cmocka_unit_test(test_restore_requires_empty_state),
+        cmocka_unit_test(test_restore_requires_parts_in_order),
+        cmocka_unit_test(test_corrupt_backup_leaves_state_empty),
+        cmocka_unit_test(test_rejects_invalid_restore_parts),
+        cmocka_unit_test(test_restore_with_request_id_in_backup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,6 @@
 /*
- * The transport with real sockets: peers that meet, strangers of every kind beside them, closing at every moment, the
- * crash hint against a process that is killed, and three real libraft servers over it.
+ * Tests the Raft transport over real sockets: peer connections, unauthenticated clients, closing in every state, crash
+ * detection for a killed process, and a cluster of three libraft servers.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -33,24 +33,24 @@
 #include "raft/store/handshake.h"
 #include "raft/store/transport.h"
 
-enum { PATIENCE_MS = 15000, STREAMS_MAX = 4, IDS = 4, BYTES = 100000, STRANGERS = 1000, LARGE = 4 << 20 };
+enum { WAIT_MS = 15000, STREAMS_MAX = 4, IDS = 4, BYTES = 100000, IDLE_CLIENTS = 1000, LARGE = 4 << 20 };
 
 /* Handshake timeouts. UNTIL() outlasts the first one and fails long before the second one expires. */
 enum { HANDSHAKE_MS = 10 * 1000, NEVER_MS = 600 * 1000 };
 
 static uv_loop_t loop;
-static uv_timer_t tick; /* so that conditions are looked at when nothing happens, too */
+static uv_timer_t tick; /* wakes an idle loop so that UNTIL() rechecks */
 
 #define UNTIL(condition)                                                                                               \
     do {                                                                                                               \
-        uint64_t give_up_ms = kw_clock_ms() + PATIENCE_MS;                                                             \
+        uint64_t give_up_ms = kw_clock_ms() + WAIT_MS;                                                                 \
         while (!(condition)) {                                                                                         \
             if (kw_clock_ms() > give_up_ms) fail_msg("never: %s", #condition);                                         \
             uv_run(&loop, UV_RUN_ONCE);                                                                                \
         }                                                                                                              \
     } while (0)
 
-/* A port that nobody has, as of now. */
+/* Returns a port that is currently unused. */
 static unsigned free_port(void) {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof(at);
@@ -61,12 +61,12 @@ static unsigned free_port(void) {
     return ntohs(at.sin_port);
 }
 
-/* One end of a connection that was given to "libraft": what has come in over it. */
+/* One endpoint of a connection that the transport handed over, and the data received on it. */
 struct end {
     uv_stream_t *stream;
-    unsigned char *bytes; /* BYTES of them at most */
+    unsigned char *bytes; /* capacity is BYTES */
     size_t len;
-    bool ended;
+    bool eof;
 };
 
 struct node {
@@ -80,7 +80,7 @@ struct node {
     uint64_t from_id;
     char from_address[KW_META_ADDRESS_SIZE];
     unsigned ups[IDS], downs[IDS];
-    uint64_t remembers[IDS]; /* incarnations, by id; 0: nothing */
+    uint64_t incarnations[IDS]; /* incarnations by ID; 0 if unknown */
     unsigned disowned;
     uint64_t disowned_by;
     bool closed;
@@ -106,7 +106,7 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf) {
     struct end *end = stream->data;
     (void)buf;
     if (count > 0) end->len += (size_t)count;
-    if (count < 0) end->ended = true;
+    if (count < 0) end->eof = true;
     if (count < 0) uv_read_stop(stream);
 }
 
@@ -133,11 +133,11 @@ static void on_peer(void *ctx, uint64_t id, bool up) {
     assert_true(node->ups[id] == node->downs[id] + up);
 }
 
-static enum kw_handshake_reason judge(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
+static enum kw_handshake_reason check_peer(void *ctx, uint64_t id, uint64_t incarnation, bool proved) {
     struct node *node = ctx;
     if (id >= IDS) return KW_REASON_NONE;
-    if (node->remembers[id] && node->remembers[id] != incarnation) return KW_REASON_INCARNATION;
-    if (proved) node->remembers[id] = incarnation;
+    if (node->incarnations[id] && node->incarnations[id] != incarnation) return KW_REASON_INCARNATION;
+    if (proved) node->incarnations[id] = incarnation;
     return KW_REASON_NONE;
 }
 
@@ -155,8 +155,8 @@ static struct kw_meta_transport_options options_of(struct node *node) {
                                               .handshake_timeout_ms = HANDSHAKE_MS,
                                               .on_peer = on_peer,
                                               .incarnation = 1000 + node->id,
-                                              .judge = judge,
-                                              .on_disowned = on_disowned,
+                                              .check_peer = check_peer,
+                                              .on_stale_incarnation = on_disowned,
                                               .ctx = node};
 }
 
@@ -210,7 +210,7 @@ static int attempt_start(struct attempt *attempt, struct node *from, uint64_t id
     memset(attempt, 0, sizeof(*attempt));
     attempt->req.data = attempt;
     int rc = from->raft->connect(from->raft, &attempt->req, id, address, on_connect);
-    assert_false(attempt->done); /* never inline */
+    assert_false(attempt->done); /* always asynchronous */
     return rc;
 }
 
@@ -220,13 +220,13 @@ static int attempt_run(struct attempt *attempt, struct node *from, uint64_t id, 
     return attempt->status;
 }
 
-static struct kw_meta_transport_facts facts_of(const struct node *node) {
-    struct kw_meta_transport_facts facts;
-    kw_meta_transport_facts(node->transport, &facts);
-    return facts;
+static struct kw_meta_transport_stats stats_of(const struct node *node) {
+    struct kw_meta_transport_stats stats;
+    kw_meta_transport_stats(node->transport, &stats);
+    return stats;
 }
 
-/* All that is written at one end comes out at the other. */
+/* Sends `count` bytes and asserts that they arrive intact. */
 static void pass_bytes(struct end *from, struct end *to, size_t count) {
     unsigned char *bytes = kw_malloc(count);
     size_t sent = 0, before = to->len;
@@ -244,7 +244,7 @@ static void pass_bytes(struct end *from, struct end *to, size_t count) {
     kw_free(bytes);
 }
 
-static bool finished; /* the last test came to its end */
+static bool finished; /* the current test ran to completion */
 
 static int setup(void **state) {
     (void)state;
@@ -258,18 +258,18 @@ static void on_tick(uv_timer_t *timer) {
     (void)timer;
 }
 
-static void begin(void) {
+static void start_ticking(void) {
     uv_timer_start(&tick, on_tick, 5, 5);
 }
 
-/* Nothing is left on the loop. */
+/* Drains the loop. */
 static void finish(void) {
     uv_timer_stop(&tick);
     uv_run(&loop, UV_RUN_DEFAULT);
     finished = true;
 }
 
-/* The loop of a test that failed is left alone: what is on it may be anywhere, and would never end. */
+/* Skips the loop of a failed test, whose handles may be dangling and would never close. */
 static int teardown(void **state) {
     (void)state;
     if (!finished) return 0;
@@ -278,7 +278,7 @@ static int teardown(void **state) {
     return uv_loop_close(&loop);
 }
 
-static void check_tuned(const struct end *end) {
+static void check_socket_options(const struct end *end) {
     static const struct {
         int level, option, value;
     } options[] = {{IPPROTO_TCP, TCP_NODELAY, 1},
@@ -295,37 +295,37 @@ static void check_tuned(const struct end *end) {
     }
 }
 
-static void test_peers_meet(void **state) {
+static void test_peers_connect(void **state) {
     (void)state;
     struct node a, b;
     struct attempt attempt;
-    begin();
+    start_ticking();
     node_open(&a, 1);
     node_open(&b, 2);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
     UNTIL(b.accepted_count == 1);
     assert_int_equal(b.from_id, 1);
     assert_string_equal(b.from_address, a.address);
-    check_tuned(&attempt.end);
-    check_tuned(&b.accepted[0]);
+    check_socket_options(&attempt.end);
+    check_socket_options(&b.accepted[0]);
     pass_bytes(&attempt.end, &b.accepted[0], BYTES);
     pass_bytes(&b.accepted[0], &attempt.end, BYTES);
-    assert_int_equal(facts_of(&b).accepted, 1);
-    assert_int_equal(facts_of(&b).unchecked, 1); /* these tests read in their own way, which the log says: no libraft */
+    assert_int_equal(stats_of(&b).accepted, 1);
+    assert_int_equal(stats_of(&b).unchecked, 1); /* the test's own reader bypasses the filter */
     end_close(&attempt.end);
-    UNTIL(b.accepted[0].ended);
+    UNTIL(b.accepted[0].eof);
     node_close(&a);
     node_close(&b);
     finish();
 }
 
-/* Names, IPv6 addresses, several addresses to listen on; and names that are none. */
-static void test_every_kind_of_address(void **state) {
+/* Covers host names, IPv6, multiple bind addresses, and invalid names. */
+static void test_supports_all_address_types(void **state) {
     (void)state;
     struct node a, b = {.id = 2};
     struct attempt attempt;
     char address[KW_META_ADDRESS_SIZE];
-    begin();
+    start_ticking();
     node_open(&a, 1);
     b.port = free_port();
     struct kw_meta_transport_options options = options_of(&b);
@@ -349,16 +349,16 @@ static void test_every_kind_of_address(void **state) {
     finish();
 }
 
-/*
- * A name that stands for two addresses, which no machine is sure to have; all others are looked up as they are.
- */
+/* The wrapper below resolves this name to two addresses. All other names resolve normally. */
 static const char two_addresses[] = "two-addresses.test";
 static uv_getaddrinfo_cb resolved;
 
 typedef const char *text;
-typedef const struct addrinfo *wish;
-int __real_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port, wish as);
-int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port, wish as);
+typedef const struct addrinfo *addr_hints;
+int __real_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port,
+                          addr_hints flags);
+int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port,
+                          addr_hints flags);
 
 static void add_second(uv_getaddrinfo_t *req, int status, struct addrinfo *found) {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
@@ -370,19 +370,20 @@ static void add_second(uv_getaddrinfo_t *req, int status, struct addrinfo *found
     resolved(req, status, found);
 }
 
-int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port, wish as) {
-    if (strcmp(name, two_addresses) != 0) return __real_uv_getaddrinfo(on, req, cb, name, port, as);
+int __wrap_uv_getaddrinfo(uv_loop_t *on, uv_getaddrinfo_t *req, uv_getaddrinfo_cb cb, text name, text port,
+                          addr_hints flags) {
+    if (strcmp(name, two_addresses) != 0) return __real_uv_getaddrinfo(on, req, cb, name, port, flags);
     resolved = cb;
-    return __real_uv_getaddrinfo(on, req, add_second, "127.0.0.1", port, as);
+    return __real_uv_getaddrinfo(on, req, add_second, "127.0.0.1", port, flags);
 }
 
-/* The first is deaf, the second hears. */
-static void test_the_next_address_is_tried(void **state) {
+/* Only the second address accepts connections. */
+static void test_tries_next_resolved_address(void **state) {
     (void)state;
     struct node a, b = {.id = 2, .port = free_port()};
     struct attempt attempt;
     char address[KW_META_ADDRESS_SIZE];
-    begin();
+    start_ticking();
     node_open(&a, 1);
     struct kw_meta_transport_options options = options_of(&b);
     options.bind = "127.0.0.2";
@@ -399,7 +400,7 @@ static void test_listening_fails_with_a_reason(void **state) {
     (void)state;
     struct node a, b = {.id = 2};
     struct kw_meta_transport_options options;
-    begin();
+    start_ticking();
     node_open(&a, 1);
     static const char *const binds[] = {"127.0.0.1", "no.such.name.invalid", " ", ""};
     static const char *const reasons[] = {
@@ -434,18 +435,18 @@ static void node_open_as(struct node *node, uint64_t id, uint64_t incarnation) {
     node_open_with(node, &options);
 }
 
-/* Its folder was wiped: the one who is refused is told so whoever dials, for either purpose; the other one goes on. */
-static void test_another_folder_is_refused(void **state) {
+/* A wiped node learns of its rejection in either direction, on Raft and hint connections. Its peer is unaffected. */
+static void test_rejects_changed_incarnation(void **state) {
     (void)state;
     struct node a, b;
     struct attempt attempt;
     struct raft_configuration conf;
-    begin();
+    start_ticking();
     node_open(&b, 2);
     node_open_as(&a, 1, 1001);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
-    assert_int_equal(a.remembers[2], 1002);
-    assert_int_equal(b.remembers[1], 1001);
+    assert_int_equal(a.incarnations[2], 1002);
+    assert_int_equal(b.incarnations[1], 1001);
     end_close(&attempt.end);
     node_close(&a);
 
@@ -458,24 +459,24 @@ static void test_another_folder_is_refused(void **state) {
     raft_configuration_init(&conf);
     assert_int_equal(raft_configuration_add(&conf, 1, a.address, RAFT_VOTER), 0);
     kw_meta_transport_peers(b.transport, &conf);
-    UNTIL(a.disowned == 4); /* each time */
+    UNTIL(a.disowned == 4); /* reported on every attempt */
     raft_configuration_close(&conf);
     assert_int_equal(b.disowned, 0);
     assert_int_equal(b.ups[1], 0);
     assert_int_equal(a.accepted_count, 0);
-    assert_int_equal(b.remembers[1], 1001);
-    assert_int_equal(facts_of(&b).refused_cluster, 1);
+    assert_int_equal(b.incarnations[1], 1001);
+    assert_int_equal(stats_of(&b).rejected_cluster, 1);
     node_close(&a);
     node_close(&b);
     finish();
 }
 
-/* Peers that are not ours: refused on both sides, counted by reason, while an honest one comes in. */
-static void test_wrong_peers_are_refused(void **state) {
+/* Misconfigured peers are rejected and counted by reason. A valid peer can still connect. */
+static void test_rejects_misconfigured_peers(void **state) {
     (void)state;
     struct node b, wrong;
     struct attempt attempt;
-    begin();
+    start_ticking();
     node_open(&b, 2);
     for (int i = 0; i < 4; i++) {
         wrong = (struct node){.id = i == 3 ? 2 : 1, .port = free_port()};
@@ -486,10 +487,10 @@ static void test_wrong_peers_are_refused(void **state) {
         assert_int_equal(attempt_run(&attempt, &wrong, i == 2 ? 3 : 2, b.address), RAFT_NOCONNECTION);
         node_close(&wrong);
     }
-    struct kw_meta_transport_facts facts = facts_of(&b);
-    assert_int_equal(facts.refused_secret, 1);
-    assert_int_equal(facts.refused_cluster, 3);
-    assert_int_equal(facts.refused_protocol, 0);
+    struct kw_meta_transport_stats stats = stats_of(&b);
+    assert_int_equal(stats.rejected_secret, 1);
+    assert_int_equal(stats.rejected_cluster, 3);
+    assert_int_equal(stats.rejected_protocol, 0);
     assert_int_equal(b.accepted_count, 0);
 
     struct node a;
@@ -501,8 +502,8 @@ static void test_wrong_peers_are_refused(void **state) {
     finish();
 }
 
-/* A plain socket, connected. */
-static int stranger_open(unsigned port) {
+/* Returns a connected, nonblocking socket. */
+static int raw_connect(unsigned port) {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
     at.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -512,8 +513,8 @@ static int stranger_open(unsigned port) {
     return fd;
 }
 
-/* Has the other side closed it? What it said before is dropped. */
-static bool stranger_ended(int fd) {
+/* Returns true if the peer closed the connection. Discards any received data. */
+static bool raw_is_closed(int fd) {
     char bytes[512];
     ssize_t n;
     while ((n = recv(fd, bytes, sizeof(bytes), 0)) > 0) {
@@ -521,7 +522,7 @@ static bool stranger_ended(int fd) {
     return n == 0 || (errno != EAGAIN && errno != EWOULDBLOCK);
 }
 
-static bool stranger_says(int fd, const void *bytes, size_t len) {
+static bool raw_send(int fd, const void *bytes, size_t len) {
     return send(fd, bytes, len, MSG_NOSIGNAL) == (ssize_t)len;
 }
 
@@ -530,21 +531,21 @@ static void hello_for(struct kw_handshake *shake, unsigned char hello[KW_HANDSHA
     static const unsigned char nonce[KW_HANDSHAKE_NONCE] = "once";
     const unsigned char *out;
     kw_handshake_dial(shake, self, 2, KW_PURPOSE_RAFT, nonce);
-    assert_int_equal(kw_handshake_out(shake, &out), KW_HANDSHAKE_HELLO);
+    assert_int_equal(kw_handshake_take_output(shake, &out), KW_HANDSHAKE_HELLO);
     memcpy(hello, out, KW_HANDSHAKE_HELLO);
 }
 
 static const struct kw_handshake_self honest = {
     .id = 1, .address = "127.0.0.1:1:2", .cluster = "orders", .secret = "correct horse", .secret_len = 13};
 
-/* Garbage, at once; nothing or half a handshake, when the time is up; even in drops that never end. */
-static void test_strangers_are_shown_out(void **state) {
+/* Garbage is dropped immediately. Idle, partial and trickled handshakes are dropped on timeout. */
+static void test_drops_unauthenticated_clients(void **state) {
     (void)state;
     struct node a = {.id = 1, .port = free_port()}, b = {.id = 2};
     struct attempt attempt, late;
     struct kw_handshake shake;
     unsigned char hello[KW_HANDSHAKE_HELLO], proof[KW_HANDSHAKE_PROOF] = "none";
-    begin();
+    start_ticking();
     struct kw_meta_transport_options options = options_of(&a);
     options.handshake_timeout_ms = NEVER_MS;
     node_open_with(&a, &options);
@@ -557,46 +558,46 @@ static void test_strangers_are_shown_out(void **state) {
     UNTIL(b.accepted_count == 1);
 
     /* Node a never times out a handshake, so only the garbage itself can make it close the connection. */
-    int garbage = stranger_open(a.port);
-    assert_true(stranger_says(garbage, "*1\r\n$4\r\nPING\r\n", 14));
-    UNTIL(stranger_ended(garbage));
+    int garbage = raw_connect(a.port);
+    assert_true(raw_send(garbage, "*1\r\n$4\r\nPING\r\n", 14));
+    UNTIL(raw_is_closed(garbage));
     close(garbage);
 
-    garbage = stranger_open(b.port);
-    assert_true(stranger_says(garbage, "*1\r\n$4\r\nPING\r\n", 14));
-    UNTIL(stranger_ended(garbage));
-    assert_int_equal(facts_of(&b).refused_protocol, 1);
+    garbage = raw_connect(b.port);
+    assert_true(raw_send(garbage, "*1\r\n$4\r\nPING\r\n", 14));
+    UNTIL(raw_is_closed(garbage));
+    assert_int_equal(stats_of(&b).rejected_protocol, 1);
 
-    int guess = stranger_open(b.port);
-    assert_true(stranger_says(guess, hello, sizeof(hello)) && stranger_says(guess, proof, sizeof(proof)));
-    UNTIL(stranger_ended(guess));
-    assert_int_equal(facts_of(&b).refused_secret, 1);
+    int guess = raw_connect(b.port);
+    assert_true(raw_send(guess, hello, sizeof(hello)) && raw_send(guess, proof, sizeof(proof)));
+    UNTIL(raw_is_closed(guess));
+    assert_int_equal(stats_of(&b).rejected_secret, 1);
 
-    int quitter = stranger_open(b.port);
-    assert_true(stranger_says(quitter, hello, 20));
+    int quitter = raw_connect(b.port);
+    assert_true(raw_send(quitter, hello, 20));
     close(quitter);
-    UNTIL(facts_of(&b).refused_protocol == 2);
+    UNTIL(stats_of(&b).rejected_protocol == 2);
 
-    int silent = stranger_open(b.port), half = stranger_open(b.port), hanging = stranger_open(b.port),
-        dripping = stranger_open(b.port);
-    uint64_t began_ms = uv_now(&loop); /* the time by which timers run: older than the clock's on a busy machine */
-    assert_true(stranger_says(half, hello, sizeof(hello) - 1));
-    assert_true(stranger_says(hanging, hello, sizeof(hello)));
+    int mute = raw_connect(b.port), half = raw_connect(b.port), hanging = raw_connect(b.port),
+        dripping = raw_connect(b.port);
+    uint64_t start_ms = uv_now(&loop); /* loop time, which can lag the clock on a busy host */
+    assert_true(raw_send(half, hello, sizeof(hello) - 1));
+    assert_true(raw_send(hanging, hello, sizeof(hello)));
     size_t dripped = 0;
-    while (facts_of(&b).refused_protocol < 6) {
-        assert_true(uv_now(&loop) - began_ms < PATIENCE_MS);
-        if (dripped < sizeof(hello) - 1) (void)stranger_says(dripping, hello + dripped++, 1);
+    while (stats_of(&b).rejected_protocol < 6) {
+        assert_true(uv_now(&loop) - start_ms < WAIT_MS);
+        if (dripped < sizeof(hello) - 1) (void)raw_send(dripping, hello + dripped++, 1);
         pass_bytes(&attempt.end, &b.accepted[0], 10);
         uv_run(&loop, UV_RUN_ONCE);
     }
-    assert_true(uv_now(&loop) - began_ms >= 2000);
-    UNTIL(stranger_ended(silent) && stranger_ended(half) && stranger_ended(hanging) && stranger_ended(dripping));
+    assert_true(uv_now(&loop) - start_ms >= 2000);
+    UNTIL(raw_is_closed(mute) && raw_is_closed(half) && raw_is_closed(hanging) && raw_is_closed(dripping));
 
     assert_int_equal(attempt_run(&late, &a, 2, b.address), 0);
-    assert_int_equal(facts_of(&b).accepted, 2);
-    assert_int_equal(facts_of(&b).refused_busy, 0);
-    assert_false(attempt.end.ended);
-    close(garbage), close(guess), close(silent), close(half), close(hanging), close(dripping);
+    assert_int_equal(stats_of(&b).accepted, 2);
+    assert_int_equal(stats_of(&b).rejected_busy, 0);
+    assert_false(attempt.end.eof);
+    close(garbage), close(guess), close(mute), close(half), close(hanging), close(dripping);
     end_close(&attempt.end);
     end_close(&late.end);
     node_close(&a);
@@ -604,22 +605,22 @@ static void test_strangers_are_shown_out(void **state) {
     finish();
 }
 
-/* A gigabyte after an honest hello: cut off after what the kernel's buffers hold, and none of it kept. */
-static void test_a_gigabyte(void **state) {
+/* A flood, with or without a valid hello, is cut off once the kernel buffers fill. */
+static void test_cuts_off_flood(void **state) {
     (void)state;
     enum { PIECE = 65536 };
     struct node a, b;
     struct attempt attempt;
     struct kw_handshake shake;
     unsigned char hello[KW_HANDSHAKE_HELLO], *piece = kw_calloc(1, PIECE);
-    begin();
+    start_ticking();
     node_open(&a, 1);
     node_open(&b, 2);
     hello_for(&shake, hello, &honest);
     for (int with_hello = 0; with_hello < 2; with_hello++) {
         size_t sent = 0, gigabyte = (size_t)1 << 30;
-        int fd = stranger_open(b.port);
-        if (with_hello) assert_true(stranger_says(fd, hello, sizeof(hello)));
+        int fd = raw_connect(b.port);
+        if (with_hello) assert_true(raw_send(fd, hello, sizeof(hello)));
         while (sent < gigabyte) {
             ssize_t n = send(fd, piece, PIECE, MSG_NOSIGNAL);
             if (n < 0 && errno != EAGAIN) break;
@@ -629,8 +630,8 @@ static void test_a_gigabyte(void **state) {
         assert_true(sent < gigabyte / 64);
         close(fd);
     }
-    assert_int_equal(facts_of(&b).refused_protocol, 1);
-    assert_int_equal(facts_of(&b).refused_secret, 1);
+    assert_int_equal(stats_of(&b).rejected_protocol, 1);
+    assert_int_equal(stats_of(&b).rejected_secret, 1);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
     end_close(&attempt.end);
     kw_free(piece);
@@ -645,43 +646,43 @@ static unsigned open_files(void) {
     return count;
 }
 
-/* A thousand that say nothing, or a hello: the connection of before goes on, a peer still comes in at once. */
-static void test_a_thousand_strangers(void **state) {
+/* A thousand stalled handshakes neither disturb an existing connection nor block a new peer. */
+static void test_survives_many_idle_clients(void **state) {
     (void)state;
     struct rlimit limit;
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &limit), 0);
     rlim_t before = limit.rlim_cur;
     if (limit.rlim_cur < 3000) limit.rlim_cur = 3000 < limit.rlim_max ? 3000 : limit.rlim_max;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
-    assert_true(limit.rlim_cur >= 2 * STRANGERS + 100);
+    assert_true(limit.rlim_cur >= 2 * IDLE_CLIENTS + 100);
 
     struct node a, b = {.id = 2, .port = free_port()};
     struct attempt attempt, late;
     struct kw_handshake shake;
     unsigned char hello[KW_HANDSHAKE_HELLO];
-    static int strangers[STRANGERS];
-    begin();
+    static int idle_fds[IDLE_CLIENTS];
+    start_ticking();
     node_open(&a, 1);
     struct kw_meta_transport_options options = options_of(&b);
-    options.handshake_timeout_ms = NEVER_MS; /* the peer must get in without waiting for a stranger to time out */
+    options.handshake_timeout_ms = NEVER_MS; /* the peer must connect without waiting for a timeout */
     node_open_with(&b, &options);
     hello_for(&shake, hello, &honest);
     assert_int_equal(attempt_run(&attempt, &a, 2, b.address), 0);
     UNTIL(b.accepted_count == 1);
     unsigned files = open_files();
-    for (unsigned i = 0; i < STRANGERS; i++) {
-        strangers[i] = stranger_open(b.port);
-        if (i % 2) (void)stranger_says(strangers[i], hello, sizeof(hello));
-        uv_run(&loop, UV_RUN_NOWAIT); /* newer libuv accepts one a turn: the next connect() would wait for room */
+    for (unsigned i = 0; i < IDLE_CLIENTS; i++) {
+        idle_fds[i] = raw_connect(b.port);
+        if (i % 2) (void)raw_send(idle_fds[i], hello, sizeof(hello));
+        uv_run(&loop, UV_RUN_NOWAIT); /* newer libuv accepts one connection per iteration; keep the backlog short */
         if (i % 100 == 99) pass_bytes(&attempt.end, &b.accepted[0], 100);
     }
-    UNTIL(facts_of(&b).refused_busy == STRANGERS - 64);
-    assert_int_equal(open_files(), files + STRANGERS + 64);
+    UNTIL(stats_of(&b).rejected_busy == IDLE_CLIENTS - 64);
+    assert_int_equal(open_files(), files + IDLE_CLIENTS + 64);
     assert_int_equal(attempt_run(&late, &a, 2, b.address), 0);
     UNTIL(b.accepted_count == 2);
     pass_bytes(&late.end, &b.accepted[1], 1000);
     pass_bytes(&attempt.end, &b.accepted[0], 1000);
-    for (unsigned i = 0; i < STRANGERS; i++) close(strangers[i]);
+    for (unsigned i = 0; i < IDLE_CLIENTS; i++) close(idle_fds[i]);
     UNTIL(open_files() == files + 2);
     end_close(&attempt.end);
     end_close(&late.end);
@@ -692,36 +693,36 @@ static void test_a_thousand_strangers(void **state) {
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
 }
 
-/* A plain socket that has got as far as the proof, which is to be sent. */
-static int insider_open(unsigned port, struct kw_handshake *shake, const struct kw_handshake_self *self, uint64_t id,
-                        unsigned char proof[KW_HANDSHAKE_PROOF]) {
+/* Runs the handshake on a raw socket up to the proof, which it stores for the caller to send. */
+static int raw_handshake(unsigned port, struct kw_handshake *shake, const struct kw_handshake_self *self, uint64_t id,
+                         unsigned char proof[KW_HANDSHAKE_PROOF]) {
     static const unsigned char nonce[KW_HANDSHAKE_NONCE] = "once";
     const unsigned char *out;
     unsigned char *at;
     kw_handshake_dial(shake, self, id, KW_PURPOSE_RAFT, nonce);
-    int fd = stranger_open(port);
-    size_t room = kw_handshake_out(shake, &out);
-    assert_true(stranger_says(fd, out, room));
-    room = kw_handshake_room(shake, &at);
-    UNTIL(recv(fd, at, room, MSG_PEEK) == (ssize_t)room);
-    assert_int_equal(recv(fd, at, room, 0), room);
-    assert_int_equal(kw_handshake_took(shake, room), KW_HANDSHAKE_MORE);
-    assert_int_equal(kw_handshake_out(shake, &out), KW_HANDSHAKE_PROOF);
+    int fd = raw_connect(port);
+    size_t frame_len = kw_handshake_take_output(shake, &out);
+    assert_true(raw_send(fd, out, frame_len));
+    frame_len = kw_handshake_input_buffer(shake, &at);
+    UNTIL(recv(fd, at, frame_len, MSG_PEEK) == (ssize_t)frame_len);
+    assert_int_equal(recv(fd, at, frame_len, 0), frame_len);
+    assert_int_equal(kw_handshake_feed(shake, frame_len), KW_HANDSHAKE_MORE);
+    assert_int_equal(kw_handshake_take_output(shake, &out), KW_HANDSHAKE_PROOF);
     memcpy(proof, out, KW_HANDSHAKE_PROOF);
     return fd;
 }
 
-/* The proof and what libraft says next in one packet: the handshake takes only what is its own. */
+/* The proof and the first libraft bytes arrive in one packet. The handshake must consume only the proof. */
 static void test_no_byte_is_lost(void **state) {
     (void)state;
     struct node b;
     struct kw_handshake shake;
     unsigned char bytes[KW_HANDSHAKE_PROOF + 1000];
-    begin();
+    start_ticking();
     node_open(&b, 2);
-    int fd = insider_open(b.port, &shake, &honest, 2, bytes);
+    int fd = raw_handshake(b.port, &shake, &honest, 2, bytes);
     for (size_t i = KW_HANDSHAKE_PROOF; i < sizeof(bytes); i++) bytes[i] = (unsigned char)i;
-    assert_true(stranger_says(fd, bytes, sizeof(bytes)));
+    assert_true(raw_send(fd, bytes, sizeof(bytes)));
     UNTIL(b.accepted_count == 1 && b.accepted[0].len == sizeof(bytes) - KW_HANDSHAKE_PROOF);
     assert_memory_equal(b.accepted[0].bytes, bytes + KW_HANDSHAKE_PROOF, b.accepted[0].len);
     close(fd);
@@ -729,8 +730,8 @@ static void test_no_byte_is_lost(void **state) {
     finish();
 }
 
-/* Somebody who accepts and then says nothing. */
-static int silent_listener(unsigned *port) {
+/* Returns a listening socket that never responds. */
+static int mute_listener(unsigned *port) {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof(at);
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -741,10 +742,10 @@ static int silent_listener(unsigned *port) {
     return fd;
 }
 
-/* Who does not know the secret can say it, dialling or dialled, and is not believed. */
-static void test_a_stranger_cannot_disown(void **state) {
+/* An incarnation rejection from a peer without the secret is ignored in either direction. */
+static void test_ignores_unauthenticated_rejection(void **state) {
     (void)state;
-    static const unsigned char refusal[KW_HANDSHAKE_CHALLENGE] = {
+    static const unsigned char rejection[KW_HANDSHAKE_CHALLENGE] = {
         'k', 'w', 'm', 'e', 't', 'a', '<', '\n', 0, 1, KW_REASON_INCARNATION};
     struct node a, b;
     struct attempt attempt;
@@ -752,23 +753,23 @@ static void test_a_stranger_cannot_disown(void **state) {
     unsigned char proof[KW_HANDSHAKE_PROOF];
     unsigned port;
     char address[KW_META_ADDRESS_SIZE];
-    begin();
+    start_ticking();
     node_open(&a, 1);
     node_open(&b, 2);
-    int fd = insider_open(b.port, &shake, &honest, 2, proof);
+    int fd = raw_handshake(b.port, &shake, &honest, 2, proof);
     proof[0] = KW_REASON_INCARNATION;
-    assert_true(stranger_says(fd, proof, sizeof(proof)));
-    UNTIL(stranger_ended(fd));
+    assert_true(raw_send(fd, proof, sizeof(proof)));
+    UNTIL(raw_is_closed(fd));
     close(fd);
     assert_int_equal(b.disowned, 0);
-    assert_int_equal(facts_of(&b).refused_secret, 1);
+    assert_int_equal(stats_of(&b).rejected_secret, 1);
 
-    int listener = silent_listener(&port);
+    int listener = mute_listener(&port);
     snprintf(address, sizeof(address), "127.0.0.1:1:%u", port);
     assert_int_equal(attempt_start(&attempt, &a, 2, address), 0);
     fd = accept(listener, NULL, NULL);
     assert_true(fd >= 0);
-    assert_true(stranger_says(fd, refusal, sizeof(refusal)));
+    assert_true(raw_send(fd, rejection, sizeof(rejection)));
     UNTIL(attempt.done);
     assert_int_equal(attempt.status, RAFT_NOCONNECTION);
     assert_int_equal(a.disowned, 0);
@@ -779,55 +780,55 @@ static void test_a_stranger_cannot_disown(void **state) {
     finish();
 }
 
-static void test_a_dialled_one_that_says_nothing(void **state) {
+static void test_dial_times_out(void **state) {
     (void)state;
     struct node a = {.id = 1, .port = free_port()};
     struct attempt attempt;
     unsigned port;
     char address[KW_META_ADDRESS_SIZE];
-    begin();
+    start_ticking();
     struct kw_meta_transport_options options = options_of(&a);
     options.handshake_timeout_ms = 200;
     node_open_with(&a, &options);
-    int fd = silent_listener(&port);
+    int fd = mute_listener(&port);
     snprintf(address, sizeof(address), "127.0.0.1:1:%u", port);
-    uint64_t began_ms = uv_now(&loop); /* the time by which timers run: older than the clock's on a busy machine */
+    uint64_t start_ms = uv_now(&loop); /* loop time, which can lag the clock on a busy host */
     assert_int_equal(attempt_run(&attempt, &a, 2, address), RAFT_NOCONNECTION);
-    assert_true(uv_now(&loop) - began_ms >= 200);
+    assert_true(uv_now(&loop) - start_ms >= 200);
     close(fd);
     node_close(&a);
     finish();
 }
 
-/* Closed while connections are in every state on both sides: each is cancelled, nothing is left. */
+/* Closing cancels connections in every state on both sides, without leaks. */
 static void test_closing_cancels(void **state) {
     (void)state;
     struct node a, b;
     struct attempt attempts[4];
     unsigned port;
-    char silent[KW_META_ADDRESS_SIZE], name[KW_META_ADDRESS_SIZE];
-    begin();
-    int fd = silent_listener(&port);
-    snprintf(silent, sizeof(silent), "127.0.0.1:1:%u", port);
-    for (int turns = 0; turns < 8; turns++) {
+    char mute[KW_META_ADDRESS_SIZE], name[KW_META_ADDRESS_SIZE];
+    start_ticking();
+    int fd = mute_listener(&port);
+    snprintf(mute, sizeof(mute), "127.0.0.1:1:%u", port);
+    for (int iterations = 0; iterations < 8; iterations++) {
         node_open(&a, 1);
         node_open(&b, 2);
         snprintf(name, sizeof(name), "localhost:1:%u", b.port);
-        int stranger = stranger_open(b.port);
-        assert_int_equal(attempt_start(&attempts[0], &a, 2, silent), 0);
-        assert_int_equal(attempt_start(&attempts[1], &b, 2, silent), 0);
-        UNTIL(facts_of(&b).refused_protocol == 0);
+        int idle_fd = raw_connect(b.port);
+        assert_int_equal(attempt_start(&attempts[0], &a, 2, mute), 0);
+        assert_int_equal(attempt_start(&attempts[1], &b, 2, mute), 0);
+        UNTIL(stats_of(&b).rejected_protocol == 0);
         assert_int_equal(attempt_start(&attempts[2], &a, 2, b.address), 0);
         assert_int_equal(attempt_start(&attempts[3], &a, 2, name), 0);
-        for (int i = 0; i < turns; i++) uv_run(&loop, UV_RUN_NOWAIT);
+        for (int i = 0; i < iterations; i++) uv_run(&loop, UV_RUN_NOWAIT);
         node_close(&a);
         node_close(&b);
         for (int i = 0; i < 4; i++) {
             assert_true(attempts[i].done);
-            if (i < 2 || turns == 0) assert_int_equal(attempts[i].status, RAFT_CANCELED);
+            if (i < 2 || iterations == 0) assert_int_equal(attempts[i].status, RAFT_CANCELED);
             end_close(&attempts[i].end);
         }
-        close(stranger);
+        close(idle_fd);
     }
     close(fd);
     finish();
@@ -840,10 +841,10 @@ struct closer {
     bool called;
 };
 
-/* Runs between reading and the closing of handles, where a proved connection has not been given on yet. */
+/* Runs after reads and before close callbacks, when an authenticated connection is not yet handed over. */
 static void on_check(uv_check_t *check) {
     struct closer *closer = check->data;
-    if (closer->called || facts_of(closer->watched).accepted == 0 || closer->skip-- > 0) return;
+    if (closer->called || stats_of(closer->watched).accepted == 0 || closer->skip-- > 0) return;
     closer->called = true;
     closer->victim->raft->close(closer->victim->raft, on_closed);
 }
@@ -851,7 +852,7 @@ static void on_check(uv_check_t *check) {
 static void test_closing_between_proof_and_handover(void **state) {
     (void)state;
     unsigned canceled = 0, kept = 0;
-    begin();
+    start_ticking();
     for (int skip = 0; skip < 8; skip++) {
         struct node a, b;
         struct attempt attempt;
@@ -864,7 +865,7 @@ static void test_closing_between_proof_and_handover(void **state) {
         assert_int_equal(attempt_start(&attempt, &a, 2, b.address), 0);
         UNTIL(attempt.done && closer.victim->closed);
         if (skip % 2 == 0) canceled += attempt.status == RAFT_CANCELED;
-        if (skip == 1) assert_int_equal(b.accepted_count, 0); /* proved, but never given on */
+        if (skip == 1) assert_int_equal(b.accepted_count, 0); /* authenticated but not handed over */
         kept += attempt.status == 0;
         uv_close((uv_handle_t *)&closer.check, NULL);
         end_close(&attempt.end);
@@ -878,12 +879,12 @@ static void test_closing_between_proof_and_handover(void **state) {
     finish();
 }
 
-/* What a transport does in a process of its own, until it is killed. */
+/* Runs a transport in a child process until it is killed. */
 static int serve(const char *id, const char *port) {
     struct node node = {.id = strtoull(id, NULL, 10), .port = (unsigned)strtoul(port, NULL, 10)};
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     setup(NULL);
-    begin();
+    start_ticking();
     struct kw_meta_transport_options options = options_of(&node);
     node_open_with(&node, &options);
     return uv_run(&loop, UV_RUN_DEFAULT);
@@ -917,52 +918,52 @@ static void peers_of(struct raft_configuration *conf, const struct node *nodes, 
     *conf = (struct raft_configuration){.servers = servers, .n = count};
 }
 
-/* Killed: known at once. Back: known within the retry. Left out: not spoken of again. */
-static void test_a_killed_process_is_known_at_once(void **state) {
+/* A killed peer is detected immediately, and a restarted one at the next retry. A removed peer is not reported. */
+static void test_detects_killed_peer_immediately(void **state) {
     (void)state;
     struct node nodes[3] = {{0}, {.id = 2, .port = free_port()}, {.id = 3, .port = free_port()}};
-    struct node *own = &nodes[0];
+    struct node *local = &nodes[0];
     struct raft_configuration conf;
-    unsigned fewest_turns = UINT_MAX;
-    begin();
-    node_open(own, 1);
+    unsigned min_iterations = UINT_MAX;
+    start_ticking();
+    node_open(local, 1);
     peers_of(&conf, nodes, 3);
-    kw_meta_transport_peers(own->transport, &conf);
+    kw_meta_transport_peers(local->transport, &conf);
     pid_t third = process_start(&nodes[2]);
     for (unsigned round = 1; round <= 5; round++) {
         pid_t second = process_start(&nodes[1]);
-        UNTIL(own->ups[2] == round);
+        UNTIL(local->ups[2] == round);
         process_kill(second);
-        unsigned turns = 0;
-        UNTIL((turns++, own->downs[2] == round));
-        if (turns < fewest_turns) fewest_turns = turns;
+        unsigned iterations = 0;
+        UNTIL((iterations++, local->downs[2] == round));
+        if (iterations < min_iterations) min_iterations = iterations;
     }
-    /* An idle loop turns every 5 ms, so waiting for a timeout takes many turns. A busy host does not add any. */
-    assert_in_range(fewest_turns, 1, 20);
-    UNTIL(own->ups[3] == 1);
-    assert_int_equal(own->downs[3], 0);
-    assert_int_equal(own->ups[1], 0); /* own id: never so much as dialled */
-    assert_int_equal(facts_of(own).refused_cluster, 0);
+    /* An idle loop iterates every 5 ms, so a timeout would take many iterations. A busy host does not add any. */
+    assert_in_range(min_iterations, 1, 20);
+    UNTIL(local->ups[3] == 1);
+    assert_int_equal(local->downs[3], 0);
+    assert_int_equal(local->ups[1], 0); /* never dials itself */
+    assert_int_equal(stats_of(local).rejected_cluster, 0);
 
-    kw_meta_transport_peers(own->transport, &conf); /* the same again changes nothing */
+    kw_meta_transport_peers(local->transport, &conf); /* idempotent */
     peers_of(&conf, nodes, 2);
-    kw_meta_transport_peers(own->transport, &conf);
+    kw_meta_transport_peers(local->transport, &conf);
     process_kill(third);
     pid_t second = process_start(&nodes[1]);
-    UNTIL(own->ups[2] == 6);
-    assert_int_equal(own->ups[3], 1);
-    assert_int_equal(own->downs[3], 0);
+    UNTIL(local->ups[2] == 6);
+    assert_int_equal(local->ups[3], 1);
+    assert_int_equal(local->downs[3], 0);
     process_kill(second);
-    node_close(own);
+    node_close(local);
     finish();
 }
 
-/* Both directions beside each other; the one that was dialled notices the dialler's end; closing reports nothing. */
+/* Two nodes monitor each other. The peer detects a shutdown, but closing a local connection reports nothing. */
 static void test_hints_both_ways(void **state) {
     (void)state;
     struct node nodes[2];
     struct raft_configuration conf;
-    begin();
+    start_ticking();
     node_open(&nodes[0], 1);
     node_open(&nodes[1], 2);
     peers_of(&conf, nodes, 2);
@@ -971,10 +972,10 @@ static void test_hints_both_ways(void **state) {
     kw_meta_transport_peers(nodes[1].transport, &conf);
     UNTIL(nodes[0].ups[2] == 1 && nodes[1].ups[1] == 1);
     assert_int_equal(open_files(), files + 4);
-    assert_int_equal(nodes[0].accepted_count, 0); /* not libraft's */
+    assert_int_equal(nodes[0].accepted_count, 0); /* hint connections are not handed to libraft */
     peers_of(&conf, nodes, 1);
     kw_meta_transport_peers(nodes[0].transport, &conf);
-    UNTIL(open_files() == files + 2); /* both ends have let go */
+    UNTIL(open_files() == files + 2); /* both ends closed */
     assert_int_equal(nodes[0].downs[2], 0);
     node_close(&nodes[0]);
     UNTIL(nodes[1].downs[1] == 1);
@@ -983,7 +984,7 @@ static void test_hints_both_ways(void **state) {
     finish();
 }
 
-/* Three real libraft servers. */
+/* A real libraft server. */
 struct server {
     struct kw_meta_transport *transport;
     struct raft_io io;
@@ -991,7 +992,7 @@ struct server {
     struct raft_fsm fsm;
     char dir[64], address[KW_META_ADDRESS_SIZE];
     unsigned port, applied;
-    size_t bytes; /* of what was applied */
+    size_t bytes; /* total applied */
     bool closed;
 };
 
@@ -1069,7 +1070,7 @@ static struct server *leader_of(struct server servers[3]) {
     return NULL;
 }
 
-static bool all_know(struct server servers[3], raft_id leader) {
+static bool all_agree_on_leader(struct server servers[3], raft_id leader) {
     for (int i = 0; i < 3; i++) {
         raft_id id;
         const char *address;
@@ -1093,45 +1094,45 @@ static void apply_one(struct server servers[3], struct server *leader, unsigned 
     UNTIL(outcome == 0 && servers[0].applied == nth && servers[1].applied == nth && servers[2].applied == nth);
 }
 
-/* Of one who knows the secret and has gone mad; each killed or blocked libraft by itself. */
-static void send_nonsense(const struct server *server, uint64_t id) {
-    enum { PREAMBLE = 16, ENTRY_AT = PREAMBLE + 40, WHOLE = PREAMBLE + 64 };
+/* Sends malformed messages from an authenticated peer. Without the filter, each crashes or hangs libraft. */
+static void send_malformed(const struct server *server, uint64_t id) {
+    enum { PREAMBLE = 16, ENTRY_AT = PREAMBLE + 40, MESSAGE_LEN = PREAMBLE + 64 };
     static const struct {
         size_t at;
         unsigned char value;
     } rows[] = {
-        {0, 0},             /* an unknown type of message */
-        {15, 0x80},         /* a header of 2^63 bytes */
-        {8, 16},            /* one that is too short */
-        {PREAMBLE + 32, 9}, /* more entries than it holds */
-        {PREAMBLE + 39, 1}, /* ... far more */
-        {ENTRY_AT + 8, 0},  /* an unknown type of entry */
-        {ENTRY_AT + 12, 0}, /* an entry of nothing */
+        {0, 0},             /* unknown message type */
+        {15, 0x80},         /* 2^63-byte header */
+        {8, 16},            /* header too short */
+        {PREAMBLE + 32, 9}, /* entry count too high */
+        {PREAMBLE + 39, 1}, /* huge entry count */
+        {ENTRY_AT + 8, 0},  /* unknown entry type */
+        {ENTRY_AT + 12, 0}, /* empty entry */
         {ENTRY_AT + 15, 0xff},
     };
     struct kw_handshake_self self = {
         .id = 9, .address = "127.0.0.1:9:9", .cluster = "orders", .secret = "correct horse", .secret_len = 13};
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         struct kw_handshake shake;
-        unsigned char bytes[KW_HANDSHAKE_PROOF + WHOLE] = {0}, *message = bytes + KW_HANDSHAKE_PROOF;
-        int fd = insider_open(server->port, &shake, &self, id, bytes);
+        unsigned char bytes[KW_HANDSHAKE_PROOF + MESSAGE_LEN] = {0}, *message = bytes + KW_HANDSHAKE_PROOF;
+        int fd = raw_handshake(server->port, &shake, &self, id, bytes);
         message[0] = RAFT_APPEND_ENTRIES;
-        message[8] = WHOLE - PREAMBLE;
+        message[8] = MESSAGE_LEN - PREAMBLE;
         message[PREAMBLE + 32] = 1;
         message[ENTRY_AT + 8] = RAFT_COMMAND;
         message[ENTRY_AT + 12] = 8;
         message[rows[i].at] = rows[i].value;
-        assert_true(stranger_says(fd, bytes, sizeof(bytes)));
-        UNTIL(stranger_ended(fd));
+        assert_true(raw_send(fd, bytes, sizeof(bytes)));
+        UNTIL(raw_is_closed(fd));
         close(fd);
     }
 }
 
-static void test_libraft_runs_over_it(void **state) {
+static void test_carries_libraft_cluster(void **state) {
     (void)state;
     static struct server servers[3];
     struct raft_configuration conf;
-    begin();
+    start_ticking();
     raft_configuration_init(&conf);
     for (unsigned i = 0; i < 3; i++) {
         servers[i].port = free_port();
@@ -1140,48 +1141,48 @@ static void test_libraft_runs_over_it(void **state) {
     }
     for (unsigned i = 0; i < 3; i++) server_open(&servers[i], i + 1, &conf);
     raft_configuration_close(&conf);
-    int stranger = stranger_open(servers[0].port); /* still there at the end */
+    int idle_fd = raw_connect(servers[0].port); /* stays open until the end */
     struct server *leader = NULL;
-    UNTIL((leader = leader_of(servers)) && all_know(servers, (raft_id)(leader - servers) + 1));
-    for (int i = 0; i < 3; i++) raft_set_election_timeout(&servers[i].raft, 10000); /* a busy machine unseats nobody */
+    UNTIL((leader = leader_of(servers)) && all_agree_on_leader(servers, (raft_id)(leader - servers) + 1));
+    for (int i = 0; i < 3; i++) raft_set_election_timeout(&servers[i].raft, 10000); /* avoid spurious elections */
     apply_one(servers, leader, 1, 8);
-    send_nonsense(leader, (raft_id)(leader - servers) + 1);
+    send_malformed(leader, (raft_id)(leader - servers) + 1);
     assert_int_equal(raft_state(&leader->raft), RAFT_LEADER);
-    apply_one(servers, leader, 2, LARGE); /* comes in many reads */
+    apply_one(servers, leader, 2, LARGE); /* spans many reads */
     apply_one(servers, leader, 3, 8);
     for (int i = 0; i < 3; i++) {
-        struct kw_meta_transport_facts facts;
-        kw_meta_transport_facts(servers[i].transport, &facts);
-        assert_true(facts.accepted >= 1);
-        assert_int_equal(facts.unchecked, 0); /* this libraft reads in the way that the filter knows */
+        struct kw_meta_transport_stats stats;
+        kw_meta_transport_stats(servers[i].transport, &stats);
+        assert_true(stats.accepted >= 1);
+        assert_int_equal(stats.unchecked, 0); /* the filter saw every connection */
         assert_int_equal(servers[i].bytes, 8 + LARGE + 8);
     }
     for (int i = 0; i < 3; i++) server_close(&servers[i]);
-    close(stranger);
+    close(idle_fd);
     finish();
 }
 
 int main(int argc, char **argv) {
-    signal(SIGPIPE, SIG_IGN); /* as in the programs: libraft writes to sockets whose other side may be gone */
+    signal(SIGPIPE, SIG_IGN); /* as in production: libraft writes to sockets that may be closed */
     if (argc == 4 && strcmp(argv[1], "serve") == 0) return serve(argv[2], argv[3]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_peers_meet, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_every_kind_of_address, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_the_next_address_is_tried, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_peers_connect, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_supports_all_address_types, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_tries_next_resolved_address, setup, teardown),
         cmocka_unit_test_setup_teardown(test_listening_fails_with_a_reason, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_wrong_peers_are_refused, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_another_folder_is_refused, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_stranger_cannot_disown, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_strangers_are_shown_out, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_gigabyte, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_thousand_strangers, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_rejects_misconfigured_peers, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_rejects_changed_incarnation, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_ignores_unauthenticated_rejection, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_drops_unauthenticated_clients, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_cuts_off_flood, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_survives_many_idle_clients, setup, teardown),
         cmocka_unit_test_setup_teardown(test_no_byte_is_lost, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_dialled_one_that_says_nothing, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_dial_times_out, setup, teardown),
         cmocka_unit_test_setup_teardown(test_closing_cancels, setup, teardown),
         cmocka_unit_test_setup_teardown(test_closing_between_proof_and_handover, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_killed_process_is_known_at_once, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_detects_killed_peer_immediately, setup, teardown),
         cmocka_unit_test_setup_teardown(test_hints_both_ways, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_libraft_runs_over_it, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_carries_libraft_cluster, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

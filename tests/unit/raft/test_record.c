@@ -1,11 +1,8 @@
 /*
- * Records and entries: what is written is read again, nothing else is. And the
- * committed samples of records/, one of each type and version that ever was, an
- * entry, a map, a difference and a snapshot: they are read for ever, with the
- * same result.
+ * Tests the encoding of records and entries. The samples in records/ cover every released format of records, entries,
+ * maps, diffs and snapshots, and must stay readable with the same result.
  *
- * `test_record DIR` writes the samples that DIR lacks (a new version's), and
- * never touches one that is there.
+ * `test_record DIR` writes the samples that are missing from DIR. It never overwrites one.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -29,7 +26,7 @@
 
 #define SAMPLES "tests/unit/raft/records"
 
-enum { FIRST_TABLES = 7 }; /* those of format level 1 */
+enum { FIRST_TABLES = 7 }; /* tables in format level 1 */
 
 static const struct kw_record put_record = {.type = KW_RECORD_PUT,
                                             .request_id = "sixteen bytes id",
@@ -71,7 +68,7 @@ static void assert_round_trip(const struct kw_record *record) {
     kw_str_deinit(&bytes);
 }
 
-static void each_type_comes_back(void **state) {
+static void test_record_round_trip(void **state) {
     (void)state;
     struct kw_record record = put_record;
     assert_round_trip(&record);
@@ -94,21 +91,21 @@ static void each_type_comes_back(void **state) {
     assert_round_trip(&(struct kw_record){.type = KW_RECORD_LOCK, .value = "checked later", .value_len = 13});
 }
 
-/* One byte of the record is set; the answer is that. */
-static void strange_records_are_refused(void **state) {
+/* Each case overwrites one byte of a valid record. */
+static void test_rejects_invalid_records(void **state) {
     (void)state;
     static const struct {
         size_t at;
         unsigned char value;
         int code;
     } cases[] = {
-        {0, 0, KW_EPROTOCOL},                                        /* no type */
-        {0, 99, KW_EUNKNOWN},                                        /* a type of the future */
-        {0, 255, KW_EUNKNOWN},  {1, 0, KW_EPROTOCOL},                /* no version */
-        {1, 2, KW_EUNKNOWN},                                         /* a version of the future */
-        {2, 3, KW_EUNKNOWN},                                         /* a flag of the future */
-        {3, 128, KW_EUNKNOWN},  {7, 1, KW_EPROTOCOL},                /* longer than there are bytes */
-        {7, 255, KW_EPROTOCOL}, {8 + 16 + 8 + 2, 200, KW_EPROTOCOL}, /* a key longer than the record */
+        {0, 0, KW_EPROTOCOL},                                        /* type 0 */
+        {0, 99, KW_EUNKNOWN},                                        /* future type */
+        {0, 255, KW_EUNKNOWN},  {1, 0, KW_EPROTOCOL},                /* version 0 */
+        {1, 2, KW_EUNKNOWN},                                         /* future version */
+        {2, 3, KW_EUNKNOWN},                                         /* future flag */
+        {3, 128, KW_EUNKNOWN},  {7, 1, KW_EPROTOCOL},                /* length exceeds the input */
+        {7, 255, KW_EPROTOCOL}, {8 + 16 + 8 + 2, 200, KW_EPROTOCOL}, /* key exceeds the record */
     };
     struct kw_str bytes = {0};
     struct kw_record read;
@@ -121,18 +118,18 @@ static void strange_records_are_refused(void **state) {
     }
     kw_str_clear(&bytes);
     kw_record_encode(&bytes, &put_record, KW_FORMAT_LEVEL);
-    memset(bytes.data + 8, 0, KW_REQUEST_ID_SIZE); /* an id that is none */
+    memset(bytes.data + 8, 0, KW_REQUEST_ID_SIZE); /* all-zero request ID */
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
 
     kw_str_clear(&bytes);
     kw_record_encode(&bytes, &(struct kw_record){.type = KW_RECORD_DETACH}, KW_FORMAT_LEVEL);
-    kw_put32(bytes.data + 4, kw_get32(bytes.data + 4) + 1); /* a byte too many */
+    kw_put32(bytes.data + 4, kw_get32(bytes.data + 4) + 1); /* trailing byte */
     kw_str_append(&bytes, "x", 1);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
     kw_str_deinit(&bytes);
 }
 
-static void limits_come_from_the_table(void **state) {
+static void test_enforces_table_limits(void **state) {
     (void)state;
     char *big = kw_calloc(5 * 1024 * 1024, 1);
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
@@ -174,7 +171,7 @@ static int group_check(const struct kw_str *group) {
     return kw_record_check(&(struct kw_record){.type = KW_RECORD_GROUP, .value = group->data, .value_len = group->len});
 }
 
-static void groups_hold_different_writes(void **state) {
+static void test_group_requires_distinct_writes(void **state) {
     (void)state;
     static const struct {
         enum kw_record_type type;
@@ -185,15 +182,15 @@ static void groups_hold_different_writes(void **state) {
         {KW_RECORD_PUT, KW_META_LOCKS, "k", 0},
         {KW_RECORD_DELETE, KW_META_CONFIG, "l", 0},
         {KW_RECORD_MAP, 0, "", 0},
-        {KW_RECORD_DELETE, KW_META_CONFIG, "k", KW_EINVALID}, /* the same once more */
-        {KW_RECORD_PUT, KW_META_CONFIG, "", KW_EINVALID},     /* not valid by itself */
+        {KW_RECORD_DELETE, KW_META_CONFIG, "k", KW_EINVALID}, /* duplicate key */
+        {KW_RECORD_PUT, KW_META_CONFIG, "", KW_EINVALID},     /* invalid on its own */
         {KW_RECORD_PUT, KW_META_TABLE_COUNT, "k", KW_EINVALID},
-        {KW_RECORD_NOP, 0, "", KW_EINVALID}, /* no write */
+        {KW_RECORD_NOP, 0, "", KW_EINVALID}, /* not a write */
         {KW_RECORD_RESTORE, 0, "", KW_EINVALID},
         {KW_RECORD_GROUP, 0, "", KW_EINVALID},
     };
     struct kw_str group = {0};
-    assert_int_equal(group_check(&group), KW_EINVALID); /* none */
+    assert_int_equal(group_check(&group), KW_EINVALID); /* empty group */
     for (size_t i = 0; i < KW_ARRAY_LEN(more); i++) {
         kw_str_clear(&group);
         part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
@@ -203,10 +200,10 @@ static void groups_hold_different_writes(void **state) {
     kw_str_clear(&group);
     part_add(&group, KW_RECORD_MAP, 0, "");
     part_add(&group, KW_RECORD_DETACH, 0, "");
-    assert_int_equal(group_check(&group), KW_EINVALID); /* two write the map */
+    assert_int_equal(group_check(&group), KW_EINVALID); /* two map writes */
     kw_str_clear(&group);
     kw_record_encode(&group, &put_record, KW_FORMAT_LEVEL);
-    assert_int_equal(group_check(&group), KW_EINVALID); /* a request id of its own */
+    assert_int_equal(group_check(&group), KW_EINVALID); /* nested request ID */
     kw_str_clear(&group);
     for (unsigned i = 0; i <= KW_GROUP_MAX; i++) {
         char key[8];
@@ -221,7 +218,7 @@ static void groups_hold_different_writes(void **state) {
     kw_str_deinit(&group);
 }
 
-/* Encodes a group of one write whose type is then another. */
+/* Encodes a group of one write, with that write's type overwritten by `type`. */
 static void group_with(struct kw_str *out, unsigned char type) {
     struct kw_str group = {0};
     part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
@@ -231,8 +228,8 @@ static void group_with(struct kw_str *out, unsigned char type) {
     kw_str_deinit(&group);
 }
 
-/* A group from the future ends an older member, as each of its records would: it must not be refused there only. */
-static void a_group_is_as_new_as_its_records(void **state) {
+/* An unknown record inside a group must stop an older member. Merely rejecting it would make that member diverge. */
+static void test_group_with_unknown_record_is_unknown(void **state) {
     (void)state;
     struct kw_str bytes = {0};
     struct kw_record read;
@@ -240,13 +237,13 @@ static void a_group_is_as_new_as_its_records(void **state) {
     group_with(&bytes, 99);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     kw_str_clear(&bytes);
-    group_with(&bytes, KW_RECORD_GROUP); /* never allowed, in no version */
+    group_with(&bytes, KW_RECORD_GROUP); /* invalid in every version */
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
     assert_int_equal(kw_record_check(&read), KW_EINVALID);
     kw_str_deinit(&bytes);
 }
 
-static void levels_say_what_may_be_written(void **state) {
+static void test_level_gates_record_types(void **state) {
     (void)state;
     struct kw_str group = {0};
     part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
@@ -260,8 +257,8 @@ static void levels_say_what_may_be_written(void **state) {
     kw_str_deinit(&group);
 }
 
-/* The record by which a later version raises the level says which one that is. */
-static void an_older_version_learns_which_one_it_needs(void **state) {
+/* The record that raises the format level includes the minimum Keyway version. */
+static void test_reports_required_version(void **state) {
     (void)state;
     unsigned char value[KW_LEVEL_VALUE];
     char advice[128];
@@ -290,22 +287,22 @@ static void an_older_version_learns_which_one_it_needs(void **state) {
     kw_str_deinit(&entry);
 }
 
-/* What a build of level 1 did. */
-static void a_process_can_pretend_to_be_old(void **state) {
+/* A process that emulates level 1 behaves like a build of that level. */
+static void test_emulates_older_level(void **state) {
     (void)state;
     struct kw_str bytes = {0};
     struct kw_record read;
     size_t used;
     group_with(&bytes, KW_RECORD_PUT);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
-    kw_format_pretend("1");
+    kw_format_cap_level("1");
     assert_int_equal(kw_format_level(), 1);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     assert_int_equal(kw_record_check(&read), KW_EINVALID);
     static const char *const none[] = {NULL, "", "0", "99", "x"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_pretend(none[i]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_cap_level(none[i]);
     assert_int_equal(kw_format_level(), 1);
-    kw_format_pretend("6");
+    kw_format_cap_level("6");
     kw_str_deinit(&bytes);
 }
 
@@ -318,13 +315,13 @@ static void sample_entry(struct kw_str *entry) {
     kw_entry_end(entry, 2);
 }
 
-static void entry_comes_back(void **state) {
+static void test_entry_round_trip(void **state) {
     (void)state;
     struct kw_str entry = {0};
     struct kw_entry_reader reader;
     struct kw_record record;
     kw_str_append(&entry, "left over", 9);
-    for (unsigned extra = 0; extra < 20; extra++) { /* each remainder of the padding */
+    for (unsigned extra = 0; extra < 20; extra++) { /* covers every padding length */
         kw_entry_begin(&entry, extra);
         kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
         kw_record_encode(
@@ -348,7 +345,7 @@ static void entry_comes_back(void **state) {
     kw_str_deinit(&entry);
 }
 
-static void damaged_entries_are_refused(void **state) {
+static void test_rejects_corrupt_entries(void **state) {
     (void)state;
     struct kw_str entry = {0};
     struct kw_entry_reader reader;
@@ -366,12 +363,12 @@ static void damaged_entries_are_refused(void **state) {
         entry.data[bit / 8] = (char)(entry.data[bit / 8] ^ (1 << bit % 8));
     }
     kw_str_append(&entry, "\0\0\0\0\0\0\0\0", 8);
-    assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), KW_EPROTOCOL); /* eight zeros too many */
+    assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), KW_EPROTOCOL); /* excess padding */
     kw_str_deinit(&entry);
 }
 
-/* The count must be that of the records. */
-static void miscounted_entries_are_refused(void **state) {
+/* The header's count must match the number of records. */
+static void test_rejects_wrong_record_count(void **state) {
     (void)state;
     struct kw_str entry = {0};
     struct kw_entry_reader reader;
@@ -393,7 +390,7 @@ static void miscounted_entries_are_refused(void **state) {
 
 /* ---- samples ---- */
 
-/* Two primaries and a replica; `version` and the first epoch as told. */
+/* Returns two primaries and a replica. `epoch` is the first primary's config epoch. */
 static struct kw_map *sample_map(uint64_t version, uint64_t epoch) {
     static const char text[] = "%040d 10.0.0.1:7001@17001 myself,master - 0 0 %u connected 0-8191\n"
                                "%040d 10.0.0.2:7002@17002 master - 0 0 2 connected 8192-16383\n"
@@ -432,7 +429,7 @@ static void apply_one(struct kw_meta_state *meta, uint64_t index, const struct k
     kw_str_deinit(&entry);
 }
 
-/* A request of `owner` for the locks "l" and "m"; what the record points to is in `scratch`. */
+/* Returns a request from `owner` for locks "l" and "m". The record points into `scratch`. */
 static struct kw_record lock_record(struct kw_str *scratch, const char *owner, uint64_t session) {
     const struct kw_lock_request request = {
         .op = KW_LOCK_ACQUIRE,
@@ -449,7 +446,7 @@ static struct kw_record lock_record(struct kw_str *scratch, const char *owner, u
     return (struct kw_record){.type = KW_RECORD_LOCK, .value = scratch->data, .value_len = scratch->len};
 }
 
-/* A session, a holder and one who waits. */
+/* Adds a session, a holder and a waiter. Returns the next log index. */
 static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
     const struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = 30000};
     struct kw_str scratch = {0};
@@ -464,37 +461,37 @@ static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
     return index + 3;
 }
 
-/* The poll of a lock library. */
-static struct kw_record recipe_record(struct kw_str *scratch) {
-    static struct kw_recipe_request request = {
-        .op = KW_RECIPE_RUN,
+/* Returns a typical acquire command from a lock library. */
+static struct kw_record emulation_record(struct kw_str *scratch) {
+    static struct kw_emulation_request request = {
+        .op = KW_EMULATION_RUN,
         .now_ms = UINT64_C(1700000000123),
         .db = 2,
-        .count = 6,
-        .words = {{"SET", 3}, {"lock:a", 6}, {"ann", 3}, {"NX", 2}, {"PX", 2}, {"30000", 5}},
+        .argc = 6,
+        .argv = {{"SET", 3}, {"lock:a", 6}, {"ann", 3}, {"NX", 2}, {"PX", 2}, {"30000", 5}},
     };
     kw_str_clear(scratch);
-    kw_recipe_request_write(scratch, &request);
-    return (struct kw_record){.type = KW_RECORD_RECIPE, .value = scratch->data, .value_len = scratch->len};
+    kw_emulation_request_write(scratch, &request);
+    return (struct kw_record){.type = KW_RECORD_EMULATION, .value = scratch->data, .value_len = scratch->len};
 }
 
-/* One key, where its prefix is set. */
-static void add_recipes(struct kw_meta_state *meta, uint64_t index) {
+/* Sets the lock prefix and adds one key. */
+static void add_emulated_lock(struct kw_meta_state *meta, uint64_t index) {
     struct kw_str scratch = {0};
     apply_one(meta, index,
               &(struct kw_record){.type = KW_RECORD_PUT,
                                   .table = KW_META_CONFIG,
                                   .expect = KW_EXPECT_ANY,
-                                  .key = KW_RECIPE_PREFIX_SETTING,
-                                  .key_len = strlen(KW_RECIPE_PREFIX_SETTING),
+                                  .key = KW_EMULATION_PREFIX_SETTING,
+                                  .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
                                   .value = "lock:",
                                   .value_len = 5});
-    struct kw_record record = recipe_record(&scratch);
+    struct kw_record record = emulation_record(&scratch);
     apply_one(meta, index + 1, &record);
     kw_str_deinit(&scratch);
 }
 
-/* A bit of everything that a snapshot can hold. */
+/* Serializes a state that uses every feature of format `level`. */
 static void snapshot_at(struct kw_str *out, unsigned level) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str map = {0};
@@ -529,10 +526,10 @@ static void snapshot_at(struct kw_str *out, unsigned level) {
         apply_one(meta, index++, &record);
     }
     if (level > 2) index = add_locks(meta, index);
-    if (level > 3) add_recipes(meta, index);
+    if (level > 3) add_emulated_lock(meta, index);
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
     kw_meta_state_free(meta);
@@ -563,7 +560,7 @@ static void snapshot_6_bytes(struct kw_str *out) {
     snapshot_at(out, 6);
 }
 
-/* The record of a type that has a sample; what its fields point to is in `scratch`. */
+/* Returns the sample record of a type. The record points into `scratch`. */
 static struct kw_record record_of(enum kw_record_type type, struct kw_str *scratch) {
     struct kw_record record = {.type = type, .request_id = "and an id for it"};
     kw_str_clear(scratch);
@@ -611,23 +608,23 @@ static struct kw_record record_of(enum kw_record_type type, struct kw_str *scrat
         record = lock_record(scratch, "ann", 7);
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         break;
-    case KW_RECORD_RECIPE:
-        record = recipe_record(scratch);
+    case KW_RECORD_EMULATION:
+        record = emulation_record(scratch);
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         break;
     }
     return record;
 }
 
-/* Newest version first in line of what this build writes; older rows stay for as long as there are samples. */
+/* One row per type and version. Keep old rows as long as their samples exist. */
 static const struct {
     enum kw_record_type type;
     const char *file;
 } record_samples[] = {
-    {KW_RECORD_PUT, "put-1"},       {KW_RECORD_DELETE, "delete-1"},   {KW_RECORD_MAP, "map-1"},
-    {KW_RECORD_DETACH, "detach-1"}, {KW_RECORD_RESTORE, "restore-1"}, {KW_RECORD_NOP, "nop-1"},
-    {KW_RECORD_GROUP, "group-1"},   {KW_RECORD_LEVEL, "level-1"},     {KW_RECORD_LOCK, "lock-1"},
-    {KW_RECORD_RECIPE, "recipe-1"},
+    {KW_RECORD_PUT, "put-1"},          {KW_RECORD_DELETE, "delete-1"},   {KW_RECORD_MAP, "map-1"},
+    {KW_RECORD_DETACH, "detach-1"},    {KW_RECORD_RESTORE, "restore-1"}, {KW_RECORD_NOP, "nop-1"},
+    {KW_RECORD_GROUP, "group-1"},      {KW_RECORD_LEVEL, "level-1"},     {KW_RECORD_LOCK, "lock-1"},
+    {KW_RECORD_EMULATION, "recipe-1"},
 };
 
 static const struct {
@@ -635,7 +632,7 @@ static const struct {
     void (*write)(struct kw_str *out);
 } other_samples[] = {
     {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},
-    {"snapshot-1", snapshot_bytes},   {"snapshot-2", snapshot_2_bytes}, /* of format level 2 */
+    {"snapshot-1", snapshot_bytes},   {"snapshot-2", snapshot_2_bytes}, /* format level 2 */
     {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes},
     {"snapshot-5", snapshot_5_bytes}, {"snapshot-6", snapshot_6_bytes},
 };
@@ -651,12 +648,12 @@ static void read_sample(struct kw_str *out, const char *name) {
     char path[256], part[4096];
     snprintf(path, sizeof(path), SAMPLES "/%s", name);
     FILE *file = fopen(path, "rb");
-    if (!file) fail_msg("%s is missing: run the tests from the source folder", path);
+    if (!file) fail_msg("%s is missing: run the tests from the source directory", path);
     for (size_t got; (got = fread(part, 1, sizeof(part), file)) > 0;) kw_str_append(out, part, got);
     fclose(file);
 }
 
-static void record_samples_are_read(void **state) {
+static void test_reads_record_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0}, scratch = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(record_samples); i++) {
@@ -672,11 +669,11 @@ static void record_samples_are_read(void **state) {
     kw_str_deinit(&scratch);
 }
 
-/* Each type that this build writes has a sample of the version that it writes. */
-static void what_is_written_has_a_sample(void **state) {
+/* Every format that this build writes has a matching sample. */
+static void test_current_formats_have_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0}, committed = {0};
-    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_RECIPE; type++) {
+    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_EMULATION; type++) {
         bool found = false;
         kw_str_clear(&bytes);
         sample_bytes(&bytes, (enum kw_record_type)type);
@@ -699,7 +696,7 @@ static void what_is_written_has_a_sample(void **state) {
     kw_str_deinit(&committed);
 }
 
-static void entry_sample_is_read(void **state) {
+static void test_reads_entry_sample(void **state) {
     (void)state;
     struct kw_str bytes = {0};
     struct kw_entry_reader reader;
@@ -715,7 +712,7 @@ static void entry_sample_is_read(void **state) {
     kw_str_deinit(&bytes);
 }
 
-static void map_samples_are_read(void **state) {
+static void test_reads_map_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0};
     struct kw_map *map, *from = sample_map(4, 1), *to = sample_map(5, 9);
@@ -729,15 +726,15 @@ static void map_samples_are_read(void **state) {
     kw_str_deinit(&bytes);
 }
 
-/* `backup`: it came as one, without the proxies. */
+/* Set `backup` if the state was restored from a backup, which omits the proxies. */
 static void check_snapshot_content(const struct kw_meta_state *meta, bool backup) {
     for (unsigned i = 0; i < FIRST_TABLES; i++) {
         const struct kw_ptable *table = kw_meta_state_table(meta, (enum kw_meta_table)i);
         struct kw_ptable_item item;
-        bool there = !backup || i != KW_META_PROXIES;
-        assert_int_equal(kw_ptable_count(table), there ? 20U + (i == KW_META_SCRIPTS) : 0);
-        assert_int_equal(kw_ptable_get(table, "key 7", 5, &item), there);
-        if (!there) continue;
+        bool present = !backup || i != KW_META_PROXIES;
+        assert_int_equal(kw_ptable_count(table), present ? 20U + (i == KW_META_SCRIPTS) : 0);
+        assert_int_equal(kw_ptable_get(table, "key 7", 5, &item), present);
+        if (!present) continue;
         char value[32];
         assert_int_equal(item.value_len, snprintf(value, sizeof(value), "value 7 of %u", i));
         assert_memory_equal(item.value, value, item.value_len);
@@ -750,7 +747,7 @@ static void check_snapshot_content(const struct kw_meta_state *meta, bool backup
     assert_int_equal(map->owner[8192], 1);
 }
 
-static void locks_of_a_snapshot_are_read(void **state) {
+static void test_reads_locks_from_snapshot(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str bytes = {0};
@@ -767,7 +764,7 @@ static void locks_of_a_snapshot_are_read(void **state) {
     kw_str_deinit(&bytes);
 }
 
-static void snapshot_sample_is_read(void **state) {
+static void test_reads_snapshot_samples(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str bytes = {0};
@@ -782,16 +779,16 @@ static void snapshot_sample_is_read(void **state) {
     meta = kw_meta_state_new();
     kw_str_clear(&bytes);
     read_sample(&bytes, "snapshot-2");
-    kw_format_pretend("1");
+    kw_format_cap_level("1");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), KW_EUNKNOWN);
     assert_non_null(strstr(why, "requires Keyway 0.1.0 or later"));
-    kw_format_pretend("3");
+    kw_format_cap_level("3");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
     assert_int_equal(kw_meta_state_level(meta), 2);
     check_snapshot_content(meta, false);
     kw_meta_state_free(meta);
 
-    meta = kw_meta_state_new(); /* and the record that brings the same as a backup */
+    meta = kw_meta_state_new(); /* the same content, restored from a backup */
     struct kw_record record;
     size_t used;
     kw_str_clear(&bytes);
@@ -805,7 +802,7 @@ static void snapshot_sample_is_read(void **state) {
     kw_str_deinit(&bytes);
 }
 
-/* Writes one sample where there is none yet. 0, or 1 when it could not. */
+/* Writes a sample unless it exists. Returns 0, or 1 on a write error. */
 static int write_missing(const char *dir, const char *name, const struct kw_str *bytes) {
     char path[512];
     snprintf(path, sizeof(path), "%s/%s", dir, name);
@@ -835,23 +832,23 @@ static int write_samples(const char *dir) {
 int main(int argc, char **argv) {
     if (argc > 1) return write_samples(argv[1]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(each_type_comes_back),
-        cmocka_unit_test(strange_records_are_refused),
-        cmocka_unit_test(groups_hold_different_writes),
-        cmocka_unit_test(a_group_is_as_new_as_its_records),
-        cmocka_unit_test(levels_say_what_may_be_written),
-        cmocka_unit_test(an_older_version_learns_which_one_it_needs),
-        cmocka_unit_test(a_process_can_pretend_to_be_old),
-        cmocka_unit_test(limits_come_from_the_table),
-        cmocka_unit_test(entry_comes_back),
-        cmocka_unit_test(damaged_entries_are_refused),
-        cmocka_unit_test(miscounted_entries_are_refused),
-        cmocka_unit_test(record_samples_are_read),
-        cmocka_unit_test(what_is_written_has_a_sample),
-        cmocka_unit_test(entry_sample_is_read),
-        cmocka_unit_test(map_samples_are_read),
-        cmocka_unit_test(snapshot_sample_is_read),
-        cmocka_unit_test(locks_of_a_snapshot_are_read),
+        cmocka_unit_test(test_record_round_trip),
+        cmocka_unit_test(test_rejects_invalid_records),
+        cmocka_unit_test(test_group_requires_distinct_writes),
+        cmocka_unit_test(test_group_with_unknown_record_is_unknown),
+        cmocka_unit_test(test_level_gates_record_types),
+        cmocka_unit_test(test_reports_required_version),
+        cmocka_unit_test(test_emulates_older_level),
+        cmocka_unit_test(test_enforces_table_limits),
+        cmocka_unit_test(test_entry_round_trip),
+        cmocka_unit_test(test_rejects_corrupt_entries),
+        cmocka_unit_test(test_rejects_wrong_record_count),
+        cmocka_unit_test(test_reads_record_samples),
+        cmocka_unit_test(test_current_formats_have_samples),
+        cmocka_unit_test(test_reads_entry_sample),
+        cmocka_unit_test(test_reads_map_samples),
+        cmocka_unit_test(test_reads_snapshot_samples),
+        cmocka_unit_test(test_reads_locks_from_snapshot),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

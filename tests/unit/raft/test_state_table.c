@@ -1,7 +1,6 @@
 /*
- * The table of the replicated state against a plain model: every operation,
- * sizes on both sides of each limit, images that never change, loading what
- * was written, and refusing everything else.
+ * Tests the state machine's table against a simple model. Also covers size boundaries, immutable snapshot images,
+ * loading, and corrupt input.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -22,7 +21,7 @@
 #include "raft/state/table.h"
 #include "raft/state/table_internal.h"
 
-enum { HEADER = 40 }; /* of an image */
+enum { HEADER = 40 }; /* image header size */
 
 static uint64_t seed;
 
@@ -31,24 +30,24 @@ static uint32_t pick(uint32_t below) {
     return (uint32_t)((seed >> 33) % below);
 }
 
-/* ---- images as bytes ---- */
+/* ---- serialization ---- */
 
 /* The caller frees the list. */
-static struct kw_piece *pieces_of(const struct kw_ptable_image *image, size_t *count) {
+static struct kw_pattern_part *pieces_of(const struct kw_ptable_image *image, size_t *count) {
     *count = kw_ptable_image_count(image);
-    struct kw_piece *pieces = kw_malloc(*count * sizeof(*pieces));
+    struct kw_pattern_part *pieces = kw_malloc(*count * sizeof(*pieces));
     kw_ptable_image_pieces(image, pieces);
     return pieces;
 }
 
 static void gather(struct kw_str *out, const struct kw_ptable_image *image) {
     size_t count;
-    struct kw_piece *pieces = pieces_of(image, &count);
+    struct kw_pattern_part *pieces = pieces_of(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_free(pieces);
 }
 
-static void bytes_of(struct kw_str *out, struct kw_ptable *table) {
+static void serialize(struct kw_str *out, struct kw_ptable *table) {
     struct kw_ptable_image *image = kw_ptable_freeze(table);
     gather(out, image);
     kw_ptable_image_free(image);
@@ -56,15 +55,15 @@ static void bytes_of(struct kw_str *out, struct kw_ptable *table) {
 
 static void assert_same_bytes(struct kw_ptable *a, struct kw_ptable *b) {
     struct kw_str one = {0}, other = {0};
-    bytes_of(&one, a);
-    bytes_of(&other, b);
+    serialize(&one, a);
+    serialize(&other, b);
     assert_int_equal(one.len, other.len);
     assert_memory_equal(one.data, other.data, one.len);
     kw_str_deinit(&one);
     kw_str_deinit(&other);
 }
 
-/* Loads from memory of exactly that size, so that a sanitizer sees each byte read beyond it. */
+/* Loads from an exactly sized buffer, so that the sanitizer catches overreads. */
 static int load(struct kw_ptable **out, const void *bytes, size_t len, char *why, size_t why_size) {
     unsigned char *exact = kw_malloc(len);
     size_t used = 0;
@@ -75,22 +74,22 @@ static int load(struct kw_ptable **out, const void *bytes, size_t len, char *why
     return rc;
 }
 
-static struct kw_ptable *reloaded(struct kw_ptable *table) {
+static struct kw_ptable *reload(struct kw_ptable *table) {
     struct kw_str bytes = {0};
     struct kw_ptable *copy = NULL;
     char why[128] = "";
-    bytes_of(&bytes, table);
+    serialize(&bytes, table);
     assert_int_equal(load(&copy, bytes.data, bytes.len, why, sizeof(why)), 0);
     kw_str_deinit(&bytes);
     return copy;
 }
 
-/* ---- a model: key number -> what it should hold ---- */
+/* ---- model: key number -> expected record ---- */
 
 enum { KEYS = 3000 };
 
 struct model {
-    bool there[KEYS];
+    bool present[KEYS];
     uint32_t value_len[KEYS];
     uint64_t version[KEYS];
     size_t count;
@@ -100,7 +99,7 @@ static size_t key_of(uint32_t number, char key[64]) {
     return (size_t)snprintf(key, 64, "key:%u", number);
 }
 
-/* The content of a value follows from its version. */
+/* Derives a value's content from its version. */
 static void fill(unsigned char *value, size_t len, uint64_t version) {
     for (size_t i = 0; i < len; i++) value[i] = (unsigned char)(version * 31 + i * 7);
 }
@@ -108,7 +107,7 @@ static void fill(unsigned char *value, size_t len, uint64_t version) {
 static uint32_t pick_len(void) {
     switch (pick(20)) {
     case 0: return 0;
-    case 1: return 990 + pick(60); /* about the limit of a page of one's own */
+    case 1: return 990 + pick(60); /* near the threshold for a dedicated page */
     case 2: return 3000 + pick(70000);
     default: return pick(200);
     }
@@ -120,16 +119,16 @@ static void model_step(struct kw_ptable *table, struct model *model, uint32_t ke
     uint32_t number = pick(keys);
     size_t key_len = key_of(number, key);
     if (pick(100) < 35) {
-        assert_int_equal(kw_ptable_delete(table, key, key_len), model->there[number]);
-        model->count -= model->there[number];
-        model->there[number] = false;
+        assert_int_equal(kw_ptable_delete(table, key, key_len), model->present[number]);
+        model->count -= model->present[number];
+        model->present[number] = false;
         return;
     }
     uint32_t len = pick_len();
     fill(value, len, version);
-    assert_int_equal(kw_ptable_put(table, key, key_len, value, len, version), model->there[number]);
-    model->count += !model->there[number];
-    model->there[number] = true;
+    assert_int_equal(kw_ptable_put(table, key, key_len, value, len, version), model->present[number]);
+    model->count += !model->present[number];
+    model->present[number] = true;
     model->value_len[number] = len;
     model->version[number] = version;
 }
@@ -148,9 +147,9 @@ static void check_model(const struct kw_ptable *table, const struct model *model
     size_t walked = 0;
     assert_int_equal(kw_ptable_count(table), model->count);
     for (uint32_t number = 0; number < KEYS; number++) {
-        bool there = kw_ptable_get(table, key, key_of(number, key), &item);
-        assert_int_equal(there, model->there[number]);
-        if (there) check_record(model, number, &item);
+        bool found = kw_ptable_get(table, key, key_of(number, key), &item);
+        assert_int_equal(found, model->present[number]);
+        if (found) check_record(model, number, &item);
     }
     for (uint64_t cursor = 0; kw_ptable_next(table, &cursor, &item); walked++) {
         char text[64] = "";
@@ -161,8 +160,8 @@ static void check_model(const struct kw_ptable *table, const struct model *model
     assert_int_equal(walked, model->count);
 }
 
-/* Grows, shrinks and grows again; one table is reloaded over and over and must stay the same byte for byte. */
-static void equals_model(void **state) {
+/* The table grows, shrinks and grows again. A twin that is repeatedly reloaded must stay identical. */
+static void test_matches_model(void **state) {
     (void)state;
     static struct model model, twin_model;
     struct kw_ptable *table = kw_ptable_new(), *twin = kw_ptable_new();
@@ -176,7 +175,7 @@ static void equals_model(void **state) {
             seed = at;
             model_step(twin, &twin_model, keys[phase], version);
             if (step % 1500 == 0) {
-                struct kw_ptable *copy = reloaded(twin);
+                struct kw_ptable *copy = reload(twin);
                 kw_ptable_free(twin);
                 twin = copy;
             }
@@ -190,8 +189,8 @@ static void equals_model(void **state) {
     kw_ptable_free(twin);
 }
 
-/* All deleted: the pages are given back, and the bytes are those of a table that never held anything but the newest. */
-static void shrinks_to_nothing(void **state) {
+/* Deleting all keys frees the pages and shrinks the image to that of an empty table. */
+static void test_shrinks_when_emptied(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new();
     size_t empty = kw_ptable_bytes(table);
@@ -203,13 +202,13 @@ static void shrinks_to_nothing(void **state) {
     assert_int_equal(kw_ptable_count(table), 0);
     assert_in_range(kw_ptable_bytes(table), empty, empty + 16 * 1024);
     struct kw_str bytes = {0};
-    bytes_of(&bytes, table);
+    serialize(&bytes, table);
     assert_int_equal(bytes.len, HEADER + KW_PAGE_HEADER); /* one empty page */
     kw_str_deinit(&bytes);
     kw_ptable_free(table);
 }
 
-static void any_bytes_are_keys(void **state) {
+static void test_keys_are_binary_safe(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new();
     struct kw_ptable_item item;
@@ -228,15 +227,15 @@ static void any_bytes_are_keys(void **state) {
     assert_memory_equal(item.value, "longer", 6);
     assert_int_equal(item.version, 5);
     assert_false(kw_ptable_get(table, long_key, KW_KEY_MAX - 1, &item));
-    struct kw_ptable *copy = reloaded(table);
+    struct kw_ptable *copy = reload(table);
     assert_same_bytes(table, copy);
     kw_ptable_free(copy);
     kw_ptable_free(table);
     kw_free(long_key);
 }
 
-/* A record moves between a bucket's page and one of its own; the others' references follow. */
-static void large_come_and_go(void **state) {
+/* When a record moves between a bucket page and a dedicated page, references to other records stay valid. */
+static void test_large_values_move_between_pages(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new();
     struct kw_ptable_item item;
@@ -254,20 +253,20 @@ static void large_come_and_go(void **state) {
         }
     }
     for (uint32_t i = 0; i < 50; i++) {
-        bool there = kw_ptable_get(table, key, key_of(i, key), &item);
-        assert_int_equal(there, i % 4 != 2);
-        if (!there) continue;
+        bool found = kw_ptable_get(table, key, key_of(i, key), &item);
+        assert_int_equal(found, i % 4 != 2);
+        if (!found) continue;
         assert_int_equal(item.value_len, i % 4 == 0 ? 5 : sizeof(value));
         assert_int_equal(((const char *)item.value)[0], i % 4 == 0 ? 's' : (int)('0' + i));
     }
-    struct kw_ptable *copy = reloaded(table);
+    struct kw_ptable *copy = reload(table);
     assert_same_bytes(table, copy);
     kw_ptable_free(copy);
     kw_ptable_free(table);
 }
 
-/* Any cursor is answered; those of another table's walk too. */
-static void cursors_from_strangers(void **state) {
+/* Any cursor is safe, including one from another table. */
+static void test_any_cursor_is_safe(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new();
     struct kw_ptable_item item;
@@ -284,7 +283,7 @@ static void cursors_from_strangers(void **state) {
 
 /* ---- images ---- */
 
-static void image_never_changes(void **state) {
+static void test_image_is_immutable(void **state) {
     (void)state;
     static struct model model;
     memset(&model, 0, sizeof(model));
@@ -298,10 +297,10 @@ static void image_never_changes(void **state) {
         images[i] = kw_ptable_freeze(table);
         gather(&then[i], images[i]);
     }
-    kw_ptable_image_free(images[2]); /* one from the middle: the others keep what they share with it */
+    kw_ptable_image_free(images[2]); /* the others keep their shared pages */
     for (int step = 0; step < 3000; step++) model_step(table, &model, KEYS, version++);
     check_model(table, &model);
-    kw_ptable_free(table); /* the images live on */
+    kw_ptable_free(table); /* images outlive the table */
     for (int i = 0; i < 6; i++) {
         if (i != 2) {
             kw_str_clear(&now);
@@ -315,18 +314,18 @@ static void image_never_changes(void **state) {
     kw_str_deinit(&now);
 }
 
-/* After a freeze only what is written is copied. */
-static void copies_little(void **state) {
+/* After a freeze, only modified pages are copied. */
+static void test_copy_on_write_copies_one_page(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new();
     char key[64], value[120] = {0};
     for (uint32_t i = 0; i < 50000; i++) kw_ptable_put(table, key, key_of(i, key), value, sizeof(value), 1);
     struct kw_ptable_image *image = kw_ptable_freeze(table);
     size_t count;
-    struct kw_piece *before = pieces_of(image, &count);
+    struct kw_pattern_part *before = pieces_of(image, &count);
     kw_ptable_put(table, key, key_of(77, key), value, sizeof(value), 2);
     struct kw_ptable_image *after_image = kw_ptable_freeze(table);
-    struct kw_piece *after = pieces_of(after_image, &count);
+    struct kw_pattern_part *after = pieces_of(after_image, &count);
     size_t differ = 0;
     assert_true(count > 3000);
     for (size_t i = 1; i < count; i++) differ += before[i].base != after[i].base;
@@ -346,7 +345,7 @@ struct reader {
 static uint64_t image_sum(const struct kw_ptable_image *image) {
     size_t count;
     uint64_t sum = 0;
-    struct kw_piece *pieces = pieces_of(image, &count);
+    struct kw_pattern_part *pieces = pieces_of(image, &count);
     for (size_t i = 0; i < count; i++) sum = kw_hash64(pieces[i].base, pieces[i].len, sum);
     kw_free(pieces);
     return sum;
@@ -359,8 +358,8 @@ static void *read_and_free(void *arg) {
     return NULL;
 }
 
-/* Another thread reads and frees images while this one goes on writing; for the thread sanitizer above all. */
-static void images_on_another_thread(void **state) {
+/* Another thread reads and frees images during writes. Mainly useful under ThreadSanitizer. */
+static void test_images_are_thread_safe(void **state) {
     (void)state;
     static struct model model;
     memset(&model, 0, sizeof(model));
@@ -381,7 +380,7 @@ static void images_on_another_thread(void **state) {
     kw_ptable_free(table);
 }
 
-/* ---- refusing ---- */
+/* ---- invalid images ---- */
 
 static struct kw_ptable *sample(void) {
     struct kw_ptable *table = kw_ptable_new();
@@ -393,12 +392,12 @@ static struct kw_ptable *sample(void) {
     return table;
 }
 
-static void every_cut_and_every_flip_is_refused(void **state) {
+static void test_rejects_truncation_and_bit_flips(void **state) {
     (void)state;
     struct kw_ptable *table = sample(), *out = NULL;
     struct kw_str bytes = {0};
     char why[128];
-    bytes_of(&bytes, table);
+    serialize(&bytes, table);
     for (size_t len = 0; len < bytes.len; len++) {
         why[0] = '\0';
         assert_int_equal(load(&out, bytes.data, len, why, sizeof(why)), KW_EPROTOCOL);
@@ -414,18 +413,18 @@ static void every_cut_and_every_flip_is_refused(void **state) {
     kw_ptable_free(table);
 }
 
-/* Writes the header's checksum anew. */
+/* Recomputes the header checksum. */
 static void reseal_header(char *image) {
     kw_put64(image + 32, kw_hash64(image, 32, kw_get32(image)));
 }
 
-/* Writes a page's checksum anew. */
+/* Recomputes a page checksum. */
 static void reseal_page(char *page) {
     kw_put64(page + 8, kw_hash64(page + KW_PAGE_HEADER, kw_get32(page), kw_get32(page + 4)));
 }
 
-/* Each lie is told with right checksums: the content itself gives it away. */
-static void lies_are_refused(void **state) {
+/* Each header has a valid checksum, so validation must catch the content. */
+static void test_rejects_forged_headers(void **state) {
     (void)state;
     static const struct {
         size_t at;
@@ -433,7 +432,7 @@ static void lies_are_refused(void **state) {
         uint64_t value;
         int code;
         const char *why;
-    } lies[] = {
+    } cases[] = {
         {4, 4, 2, KW_EUNKNOWN, "newer format"},
         {8, 4, 0, KW_EPROTOCOL, "page"},
         {8, 4, UINT32_MAX, KW_EPROTOCOL, "page"},
@@ -441,29 +440,29 @@ static void lies_are_refused(void **state) {
         {16, 8, 31, KW_EPROTOCOL, "record count"},
         {16, 8, UINT64_MAX, KW_EPROTOCOL, "record count"},
         {24, 8, 30, KW_EPROTOCOL, "ahead of the table"},
-        {12, 4, 1, KW_EPROTOCOL, "missing page"}, /* one large page fewer: a reference leads nowhere */
+        {12, 4, 1, KW_EPROTOCOL, "missing page"}, /* dangling reference to a large page */
     };
     struct kw_ptable *table = sample(), *out = NULL;
     struct kw_str bytes = {0};
     char why[128];
-    bytes_of(&bytes, table);
-    for (size_t i = 0; i < sizeof(lies) / sizeof(lies[0]); i++) {
-        struct kw_str lie = {0};
-        kw_str_append(&lie, bytes.data, bytes.len);
-        kw_bytes_put(lie.data + lies[i].at, lies[i].size, lies[i].value);
-        reseal_header(lie.data);
-        assert_int_equal(load(&out, lie.data, lie.len, why, sizeof(why)), lies[i].code);
-        if (!strstr(why, lies[i].why)) fail_msg("lie %zu: %s", i, why);
-        kw_str_deinit(&lie);
+    serialize(&bytes, table);
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct kw_str forged = {0};
+        kw_str_append(&forged, bytes.data, bytes.len);
+        kw_bytes_put(forged.data + cases[i].at, cases[i].size, cases[i].value);
+        reseal_header(forged.data);
+        assert_int_equal(load(&out, forged.data, forged.len, why, sizeof(why)), cases[i].code);
+        if (!strstr(why, cases[i].why)) fail_msg("case %zu: %s", i, why);
+        kw_str_deinit(&forged);
     }
     kw_str_deinit(&bytes);
     kw_ptable_free(table);
 }
 
-/* A table of one bucket with the given items, sealed. */
+/* Builds a one-bucket image with the given items and valid checksums. */
 static void forge(struct kw_str *out, const void *items, size_t len, uint64_t count) {
     struct kw_ptable *table = kw_ptable_new();
-    bytes_of(out, table);
+    serialize(out, table);
     kw_ptable_free(table);
     kw_str_append(out, items, len);
     kw_put32(out->data + HEADER, (uint32_t)len);
@@ -498,23 +497,23 @@ static void assert_forged(struct kw_str *items, uint64_t count, const char *expe
     kw_str_clear(items);
 }
 
-static void forged_pages_are_refused(void **state) {
+static void test_rejects_forged_pages(void **state) {
     (void)state;
     struct kw_str items = {0};
     put_item(&items, "a", 1, 3);
     put_item(&items, "b", 1, 3);
-    assert_forged(&items, 2, NULL); /* that is how one looks that is right */
+    assert_forged(&items, 2, NULL); /* valid baseline */
     put_item(&items, "a", 1, 3);
     put_item(&items, "b", 1, 3);
     put_item(&items, "a", 1, 5);
     assert_forged(&items, 3, "duplicate");
-    for (uint32_t i = 0; i < 200; i++) { /* so many that they are sorted */
+    for (uint32_t i = 0; i < 200; i++) { /* enough to take the sorting path */
         char key[64];
         put_item(&items, key, key_of(i, key), 1);
     }
     put_item(&items, "key:7", 5, 1);
     assert_forged(&items, 201, "duplicate");
-    put_item(&items, "a", 1, 1100); /* too large for a bucket's page */
+    put_item(&items, "a", 1, 1100); /* too large for a bucket page */
     assert_forged(&items, 1, "inconsistent");
     put_item(&items, "a", 1, 3);
     items.len--;
@@ -525,8 +524,8 @@ static void forged_pages_are_refused(void **state) {
     kw_str_deinit(&items);
 }
 
-/* A record in a bucket that is not its own. */
-static void wrong_bucket_is_refused(void **state) {
+/* Swaps two pages, which puts records in the wrong bucket. */
+static void test_rejects_wrong_bucket(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new(), *out = NULL;
     struct kw_str bytes = {0}, swapped = {0};
@@ -534,7 +533,7 @@ static void wrong_bucket_is_refused(void **state) {
     for (uint32_t i = 0; kw_ptable_bytes(table) < 4096; i++) {
         kw_ptable_put(table, key, key_of(i, key), value, sizeof(value), 1);
     }
-    bytes_of(&bytes, table);
+    serialize(&bytes, table);
     size_t first = KW_PAGE_HEADER + kw_get32(bytes.data + HEADER);
     size_t second = KW_PAGE_HEADER + kw_get32(bytes.data + HEADER + first);
     kw_str_append(&swapped, bytes.data, HEADER);
@@ -548,8 +547,8 @@ static void wrong_bucket_is_refused(void **state) {
     kw_ptable_free(table);
 }
 
-/* Memory that runs out at any point of a load leaves nothing behind. */
-static void load_survives_no_memory(void **state) {
+/* An allocation failure at any point of a load leaks nothing. */
+static void test_load_survives_out_of_memory(void **state) {
     (void)state;
     struct kw_ptable *table = sample(), *out = NULL;
     struct kw_str bytes = {0};
@@ -557,7 +556,7 @@ static void load_survives_no_memory(void **state) {
     size_t used;
     int rc = KW_ENOMEM;
     long failures = 0;
-    bytes_of(&bytes, table);
+    serialize(&bytes, table);
     for (long nth = 1; rc != 0; nth++) {
         kw_alloc_fail_nth(nth);
         rc = kw_ptable_load(&out, bytes.data, bytes.len, &used, why, sizeof(why));
@@ -573,15 +572,15 @@ static void load_survives_no_memory(void **state) {
     kw_str_deinit(&bytes);
 }
 
-/* The hash is part of the formats on disk. */
-static void hash_stays_as_it_is(void **state) {
+/* The hash is part of the on-disk format. */
+static void test_hash_is_stable(void **state) {
     (void)state;
     unsigned char bytes[100];
     for (size_t i = 0; i < sizeof(bytes); i++) bytes[i] = (unsigned char)i;
     assert_true(kw_hash64(NULL, 0, 0) == UINT64_C(0x09d331b8b0d7f47f));
     assert_true(kw_hash64("a", 1, 0) == UINT64_C(0x4cf949a26018d950));
     assert_true(kw_hash64(bytes, sizeof(bytes), 1) == UINT64_C(0xc0c58e8d2f29d02e));
-    for (size_t len = 0; len <= sizeof(bytes); len++) { /* each byte and each length counts, at any alignment */
+    for (size_t len = 0; len <= sizeof(bytes); len++) { /* depends on every byte and the seed, but not on alignment */
         unsigned char moved[110];
         uint64_t sum = kw_hash64(bytes, len, 7);
         memcpy(moved + 3, bytes, len);
@@ -597,20 +596,20 @@ static void hash_stays_as_it_is(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(equals_model),
-        cmocka_unit_test(shrinks_to_nothing),
-        cmocka_unit_test(any_bytes_are_keys),
-        cmocka_unit_test(large_come_and_go),
-        cmocka_unit_test(cursors_from_strangers),
-        cmocka_unit_test(image_never_changes),
-        cmocka_unit_test(copies_little),
-        cmocka_unit_test(images_on_another_thread),
-        cmocka_unit_test(every_cut_and_every_flip_is_refused),
-        cmocka_unit_test(lies_are_refused),
-        cmocka_unit_test(forged_pages_are_refused),
-        cmocka_unit_test(wrong_bucket_is_refused),
-        cmocka_unit_test(load_survives_no_memory),
-        cmocka_unit_test(hash_stays_as_it_is),
+        cmocka_unit_test(test_matches_model),
+        cmocka_unit_test(test_shrinks_when_emptied),
+        cmocka_unit_test(test_keys_are_binary_safe),
+        cmocka_unit_test(test_large_values_move_between_pages),
+        cmocka_unit_test(test_any_cursor_is_safe),
+        cmocka_unit_test(test_image_is_immutable),
+        cmocka_unit_test(test_copy_on_write_copies_one_page),
+        cmocka_unit_test(test_images_are_thread_safe),
+        cmocka_unit_test(test_rejects_truncation_and_bit_flips),
+        cmocka_unit_test(test_rejects_forged_headers),
+        cmocka_unit_test(test_rejects_forged_pages),
+        cmocka_unit_test(test_rejects_wrong_bucket),
+        cmocka_unit_test(test_load_survives_out_of_memory),
+        cmocka_unit_test(test_hash_is_stable),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* The filter by itself: messages as libraft writes them pass, and each length or name that would mislead it does not.
- */
+/* Tests the message filter: valid libraft messages pass, and invalid lengths, types and IDs are rejected. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -43,7 +42,7 @@ static bool preamble_passes(struct kw_filter *filter, unsigned type, unsigned ve
     return kw_filter_preamble(filter, preamble.bytes);
 }
 
-/* In memory of exactly its size, so that a sanitizer sees what is read behind it. */
+/* Checks the header in an exactly sized buffer, so that the sanitizer catches overreads. */
 static bool passes(const struct message *message, unsigned type, uint64_t payload) {
     struct kw_filter filter;
     if (!preamble_passes(&filter, type, 0, message->len)) return false;
@@ -58,19 +57,19 @@ static bool passes(const struct message *message, unsigned type, uint64_t payloa
 
 static void test_lengths_by_type(void **state) {
     (void)state;
-    static const unsigned least[] = {
+    static const unsigned min_len[] = {
         [RAFT_APPEND_ENTRIES] = 40,      [RAFT_APPEND_ENTRIES_RESULT] = 32, [RAFT_REQUEST_VOTE] = 40,
         [RAFT_REQUEST_VOTE_RESULT] = 24, [RAFT_INSTALL_SNAPSHOT] = 48,      [RAFT_TIMEOUT_NOW] = 24};
     struct kw_filter filter;
     for (unsigned type = 0; type < 256; type++) {
-        bool known = type < KW_ARRAY_LEN(least) && least[type];
+        bool known = type < KW_ARRAY_LEN(min_len) && min_len[type];
         bool grows = type == RAFT_APPEND_ENTRIES || type == RAFT_INSTALL_SNAPSHOT;
-        unsigned most = !known ? 0 : grows ? KW_FILTER_HEADER_MAX : least[type] + 256;
-        if (known) assert_true(preamble_passes(&filter, type, 2, least[type]));
+        unsigned max_len = !known ? 0 : grows ? KW_FILTER_HEADER_MAX : min_len[type] + 256;
+        if (known) assert_true(preamble_passes(&filter, type, 2, min_len[type]));
         if (known) assert_int_equal(filter.version, 2);
-        if (known) assert_false(preamble_passes(&filter, type, 2, least[type] - 1));
-        if (known) assert_true(preamble_passes(&filter, type, 2, most));
-        assert_false(preamble_passes(&filter, type, 2, most + 1));
+        if (known) assert_false(preamble_passes(&filter, type, 2, min_len[type] - 1));
+        if (known) assert_true(preamble_passes(&filter, type, 2, max_len));
+        assert_false(preamble_passes(&filter, type, 2, max_len + 1));
         assert_false(preamble_passes(&filter, type, 2, 0));
         assert_false(preamble_passes(&filter, type, 2, UINT64_MAX));
     }
@@ -101,16 +100,16 @@ static void test_entries(void **state) {
         {1, 1, RAFT_COMMAND, 8, true},
         {3, 3, RAFT_BARRIER, 8, true},
         {3, 3, RAFT_CHANGE, 64, true},
-        {2, 3, RAFT_COMMAND, 8, true}, /* a later version has more to say */
+        {2, 3, RAFT_COMMAND, 8, true}, /* a newer version may append fields */
         {16, 16, RAFT_COMMAND, (uint64_t)64 << 20, true},
-        {17, 17, RAFT_COMMAND, (uint64_t)64 << 20, false}, /* too much in all */
+        {17, 17, RAFT_COMMAND, (uint64_t)64 << 20, false}, /* total too large */
         {1, 1, 0, 8, false},
         {1, 1, RAFT_CHANGE + 1, 8, false},
         {1, 1, 255, 8, false},
         {1, 1, RAFT_COMMAND, 0, false},
         {1, 1, RAFT_COMMAND, 9, false},
         {1, 1, RAFT_COMMAND, UINT32_MAX, false},
-        {2, 1, RAFT_COMMAND, 8, false}, /* more than there are */
+        {2, 1, RAFT_COMMAND, 8, false}, /* count too high */
         {(uint64_t)1 << 32, 1, RAFT_COMMAND, 8, false},
         {((uint64_t)1 << 32) + 1, 1, RAFT_COMMAND, 8, false},
         {(uint64_t)1 << 60, 1, RAFT_COMMAND, 8, false},
@@ -118,7 +117,7 @@ static void test_entries(void **state) {
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         struct message message = entries(rows[i].count, rows[i].written, rows[i].type, rows[i].len);
-        /* The last word is not an entry's. */
+        /* The trailing 8 bytes do not belong to an entry. */
         if (passes(&message, RAFT_APPEND_ENTRIES, rows[i].count * rows[i].len) != rows[i].passes) {
             fail_msg("row %zu", i);
         }
@@ -162,14 +161,14 @@ static void test_snapshots(void **state) {
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 0, (uint64_t)1 << 32, true},
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 0, ((uint64_t)1 << 32) + 1, false},
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 0, UINT64_MAX, false},
-        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 3, 0, 8, false}, /* more servers than there are */
+        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 3, 0, 8, false}, /* count too high */
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 65, 0, 8, false},
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, UINT64_MAX, 0, 8, false},
-        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 80, 8, false}, /* beyond the header */
+        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 80, 8, false}, /* exceeds the header */
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, UINT64_MAX, 8, false},
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 8, 8, false},
-        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 30, 0, false}, /* ends within an id */
-        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 45, 0, false}, /* within an address */
+        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 30, 0, false}, /* ends inside an ID */
+        {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 45, 0, false}, /* inside an address */
         {{2, "10.0.0.2:1:2", RAFT_VOTER}, 2, 52, 0, false}, /* before a role */
         {{2, "10.0.0.2:1:2", 9}, 2, 0, 8, false},
         {{0, "10.0.0.2:1:2", RAFT_VOTER}, 2, 0, 8, false},
@@ -183,11 +182,11 @@ static void test_snapshots(void **state) {
     }
     struct server servers[2] = {{1, "10.0.0.1:1:2", RAFT_VOTER}, {2, "10.0.0.2:1:2", RAFT_VOTER}};
     struct message message = snapshot(servers, 2, 0, 8);
-    message.bytes[40] = 2; /* the configuration's format */
+    message.bytes[40] = 2; /* configuration format version */
     assert_false(passes(&message, RAFT_INSTALL_SNAPSHOT, 8));
 }
 
-static void test_as_many_servers_as_there_is_room_for(void **state) {
+static void test_limits_server_count(void **state) {
     (void)state;
     for (unsigned count = KW_FILTER_SERVERS_MAX; count <= KW_FILTER_SERVERS_MAX + 1; count++) {
         struct message message = {.len = 0};
@@ -212,7 +211,7 @@ int main(void) {
         cmocka_unit_test(test_lengths_by_type),
         cmocka_unit_test(test_entries),
         cmocka_unit_test(test_snapshots),
-        cmocka_unit_test(test_as_many_servers_as_there_is_room_for),
+        cmocka_unit_test(test_limits_server_count),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* Time, chance and processes. Events are a heap; of those with the same millisecond the first that was posted is first.
- */
+/* The simulator's event queue and random numbers. Events are kept in a min-heap; ties run in posting order. */
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -15,8 +14,8 @@ struct event {
 
 enum { EVENTS_MAX = 8192 };
 
-static struct event heap[EVENTS_MAX], kept[EVENTS_MAX];
-static unsigned heap_count, kept_count;
+static struct event heap[EVENTS_MAX], deferred[EVENTS_MAX];
+static unsigned heap_count, deferred_count;
 
 static bool is_before(const struct event *a, const struct event *b) {
     return a->due_ms != b->due_ms ? a->due_ms < b->due_ms : a->nth < b->nth;
@@ -53,41 +52,41 @@ static void deliver(const struct event *event) {
     const struct process *process = event->to >= 0 ? &sim.processes[event->to] : NULL;
     if (process && (process->state == DEAD || process->run != event->run)) return;
     if (process && process->state == FROZEN) {
-        KW_ASSERT(kept_count < EVENTS_MAX);
-        kept[kept_count++] = *event;
+        KW_ASSERT(deferred_count < EVENTS_MAX);
+        deferred[deferred_count++] = *event;
     } else {
         event->fn(event->self, event->a, event->b);
     }
 }
 
-void sim_run(uint64_t for_ms) {
-    uint64_t until = sim.now_ms + for_ms;
-    while (heap_count > 0 && heap[0].due_ms <= until && !sim.wrong) {
+void sim_run(uint64_t duration_ms) {
+    uint64_t until = sim.now_ms + duration_ms;
+    while (heap_count > 0 && heap[0].due_ms <= until && !sim.violation) {
         struct event event = pop();
         sim.now_ms = event.due_ms;
         deliver(&event);
     }
-    if (!sim.wrong) sim.now_ms = until;
+    if (!sim.violation) sim.now_ms = until;
 }
 
 void sim_thaw(int process, event_fn *late, unsigned late_ms) {
     unsigned left = 0;
-    sim.processes[process].state = RUNS;
-    for (unsigned i = 0; i < kept_count; i++) {
-        struct event event = kept[i];
+    sim.processes[process].state = RUNNING;
+    for (unsigned i = 0; i < deferred_count; i++) {
+        struct event event = deferred[i];
         if (event.to != process) {
-            kept[left++] = event;
+            deferred[left++] = event;
             continue;
         }
         event.due_ms = sim.now_ms + (event.fn == late ? late_ms : 0);
         event.nth = ++sim.count;
         push(&event);
     }
-    kept_count = left;
+    deferred_count = left;
 }
 
-void sim_forget(void) {
-    heap_count = kept_count = 0;
+void sim_clear_events(void) {
+    heap_count = deferred_count = 0;
 }
 
 unsigned sim_pick(unsigned below) {
@@ -97,16 +96,16 @@ unsigned sim_pick(unsigned below) {
     return (unsigned)((sim.random >> 20) % below);
 }
 
-bool sim_chance(unsigned in_thousand) {
-    return in_thousand && sim_pick(1000) < in_thousand;
+bool sim_chance(unsigned per_mille) {
+    return per_mille && sim_pick(1000) < per_mille;
 }
 
-uint64_t sim_way(void) {
+uint64_t sim_delay_ms(void) {
     return sim_chance(sim.late) ? sim_pick(1500) : sim_pick(3);
 }
 
 void sim_trace(const char *format, ...) {
-    if (!sim.told) return;
+    if (!sim.verbose) return;
     va_list args;
     va_start(args, format);
     printf("%6llu ", (unsigned long long)sim.now_ms);
@@ -115,7 +114,7 @@ void sim_trace(const char *format, ...) {
     va_end(args);
 }
 
-void sim_wrong(const char *what) {
-    sim_trace("WRONG: %s", what);
-    if (!sim.wrong) sim.wrong = what;
+void sim_fail(const char *violation) {
+    sim_trace("WRONG: %s", violation);
+    if (!sim.violation) sim.violation = violation;
 }

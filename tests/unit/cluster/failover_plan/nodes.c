@@ -1,10 +1,10 @@
 /*
- * Redis nodes, as far as failover meets them (Redis 7.0, as it was found to behave):
+ * A model of the Redis nodes' failover behavior, as observed in Redis 7.0.
  *
- * A replica that gets TAKEOVER takes an epoch above all that it knows, without asking anybody. The others hear of it
- * within milliseconds, follow, and synchronise; one that was frozen hears of it only after it has answered what waits
- * in its sockets. Held writes run when the pause ends, and until then a demoted node applies nothing. A primary that
- * was started anew serves after two seconds; its replicas lose what it has not saved, after a while.
+ * On TAKEOVER, a replica unilaterally takes an epoch above all that it knows. The other nodes learn of it within
+ * milliseconds, follow it and resynchronize. A frozen node learns of it only after serving the requests in its sockets.
+ * Paused writes run when the pause ends, and a demoted node applies nothing until then. A restarted primary serves
+ * after two seconds, and its replicas eventually lose the data that it had not saved.
  */
 #include <stdio.h>
 #include <string.h>
@@ -13,7 +13,7 @@
 
 enum { PAUSED_MS = KW_FAILOVER_HOLD_MS, REJOIN_MS = 2000 };
 
-static struct node *at(int nth) {
+static struct node *node_at(int nth) {
     return &sim.nodes[nth];
 }
 
@@ -21,7 +21,7 @@ static enum process_state state_of(int nth) {
     return sim.processes[NODE(nth)].state;
 }
 
-/* ---- histories */
+/* ---- Replication */
 
 static int item_new(int before, int node) {
     int nth = sim.item_count;
@@ -34,15 +34,15 @@ static int item_new(int before, int node) {
     return sim.item_count++;
 }
 
-bool item_in(int item, int head) {
+bool history_contains(int item, int head) {
     while (head > item) head = sim.items[head].before;
     return head == item;
 }
 
 void node_catch_up(int nth) {
-    struct node *node = at(nth);
-    if (node->primary || !node->linked || state_of(nth) != RUNS || node->paused_ms > sim.now_ms) return;
-    int head = at(node->master)->head;
+    struct node *node = node_at(nth);
+    if (node->primary || !node->linked || state_of(nth) != RUNNING || node->paused_ms > sim.now_ms) return;
+    int head = node_at(node->master)->head;
     while (head > node->head && sim.items[head].at_ms + node->lag_ms > sim.now_ms) head = sim.items[head].before;
     node->head = head;
 }
@@ -50,24 +50,24 @@ void node_catch_up(int nth) {
 static event_fn link_up;
 
 static void unlink_replica(int nth) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     node_catch_up(nth);
     if (node->linked) node->link_down_ms = sim.now_ms;
     node->linked = node->syncing = node->loading = false;
 }
 
-/* Its replicas have lost their link, and try to get it back. */
-static void lose_replicas(int master) {
+/* Disconnects the node's replicas, which then try to reconnect. */
+static void disconnect_replicas(int master) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (at(i)->primary || at(i)->master != master || i == master) continue;
-        if (!at(i)->linked && !at(i)->syncing) continue;
+        if (node_at(i)->primary || node_at(i)->master != master || i == master) continue;
+        if (!node_at(i)->linked && !node_at(i)->syncing) continue;
         unlink_replica(i);
         sim_post(NODE(i), 2 + sim_pick(1000), link_up, i, 0, 0);
     }
 }
 
 static void sync_done(int nth, int master, uint64_t began) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (node->primary || node->master != master || !node->syncing || node->link_down_ms != began) return;
     if (state_of(master) == DEAD) {
         unlink_replica(nth);
@@ -80,16 +80,15 @@ static void sync_done(int nth, int master, uint64_t began) {
         return;
     }
     node->syncing = node->loading = false;
-    node->head = at(master)->head;
+    node->head = node_at(master)->head;
     node->linked = true;
 }
 
-/* The primary waits some seconds for other replicas before it sends a whole copy. Until it comes the old one is there.
- */
+/* The primary waits a few seconds for other replicas before a full sync. The replica keeps its old data until then. */
 static void sync_begin(int nth, int master, uint64_t began) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (node->primary || node->master != master || node->linked || node->syncing || node->link_down_ms != began) return;
-    if (state_of(master) == DEAD || !at(master)->primary) {
+    if (state_of(master) == DEAD || !node_at(master)->primary) {
         sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
         return;
     }
@@ -98,48 +97,49 @@ static void sync_begin(int nth, int master, uint64_t began) {
 }
 
 static void link_up(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (node->primary || node->linked || node->syncing) return;
-    if (state_of(node->master) != RUNS || !at(node->master)->primary || node->paused_ms > sim.now_ms) {
+    if (state_of(node->master) != RUNNING || !node_at(node->master)->primary || node->paused_ms > sim.now_ms) {
         sim_post(NODE(nth), 5 + sim_pick(300), link_up, nth, 0, 0);
-    } else if (item_in(node->head, at(node->master)->head)) {
+    } else if (history_contains(node->head, node_at(node->master)->head)) {
         node->linked = true;
     } else {
         sim_post(NODE(nth), 5000 + sim_pick(1000), sync_begin, nth, node->master, node->link_down_ms);
     }
 }
 
-/* ---- the cluster bus */
+/* ---- Cluster bus */
 
-static event_fn hear;
+static event_fn on_gossip;
 
-static void tell(int to, int nth, int shard, uint64_t in_ms) {
-    sim_post(NODE(to), in_ms, hear, to, shard | at(nth)->owner[shard] << 8, at(nth)->owner_epoch[shard]);
+static void send_gossip(int to, int nth, int shard, uint64_t in_ms) {
+    sim_post(NODE(to), in_ms, on_gossip, to, shard | node_at(nth)->owner[shard] << 8, node_at(nth)->owner_epoch[shard]);
 }
 
-static void tell_all(int nth) {
+static void broadcast_gossip(int nth) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         if (i != nth)
-            tell(i, nth, at(nth)->shard, sim_chance(sim.slow_news ? 900 : 20) ? sim_pick(400) : 1 + sim_pick(7));
+            send_gossip(i, nth, node_at(nth)->shard,
+                        sim_chance(sim.slow_gossip ? 900 : 20) ? sim_pick(400) : 1 + sim_pick(7));
     }
 }
 
 static void claim(int nth, uint64_t epoch) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     node->epoch = node->current_epoch = node->owner_epoch[node->shard] = epoch;
     node->owner[node->shard] = nth;
-    tell_all(nth);
+    broadcast_gossip(nth);
 }
 
-/* Two primaries have the same epoch: the one with the smaller id takes another. */
-static void collide(int nth, int a KW_UNUSED, uint64_t epoch) {
-    if (at(nth)->primary && at(nth)->epoch == epoch) claim(nth, at(nth)->current_epoch + 1);
+/* Resolves an epoch collision: the primary with the smaller ID takes a new epoch. */
+static void resolve_collision(int nth, int a KW_UNUSED, uint64_t epoch) {
+    if (node_at(nth)->primary && node_at(nth)->epoch == epoch) claim(nth, node_at(nth)->current_epoch + 1);
 }
 
 static void follow(int nth, int master) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (node->primary) {
-        lose_replicas(nth);
+        disconnect_replicas(nth);
         node->link_down_ms = 0;
         sim_trace("  node %d follows %d", nth, master);
     } else {
@@ -150,12 +150,13 @@ static void follow(int nth, int master) {
     sim_post(NODE(nth), 2 + sim_pick(6), link_up, nth, 0, 0);
 }
 
-static void hear(int nth, int what, uint64_t epoch) {
-    struct node *node = at(nth);
-    int shard = what & 0xff, owner = what >> 8;
+static void on_gossip(int nth, int message, uint64_t epoch) {
+    struct node *node = node_at(nth);
+    int shard = message & 0xff, owner = message >> 8;
     if (epoch > node->current_epoch) node->current_epoch = epoch;
-    if (node->primary && owner != nth && epoch == node->epoch && strcmp(node->id, at(owner)->id) < 0) {
-        sim_post(NODE(nth), shard == node->shard ? 900 + sim_pick(3000) : sim_pick(1000), collide, nth, 0, epoch);
+    if (node->primary && owner != nth && epoch == node->epoch && strcmp(node->id, node_at(owner)->id) < 0) {
+        sim_post(NODE(nth), shard == node->shard ? 900 + sim_pick(3000) : sim_pick(1000), resolve_collision, nth, 0,
+                 epoch);
     }
     if (epoch <= node->owner_epoch[shard]) return;
     node->owner[shard] = owner;
@@ -165,36 +166,36 @@ static void hear(int nth, int what, uint64_t epoch) {
     if (node->primary || node->master != owner) follow(nth, owner);
 }
 
-/* Now and then each node exchanges news with another. */
+/* Periodically exchanges slot ownership between each node and a random peer. */
 static void gossip(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        int with = (int)sim_pick(sim.nodes_count);
-        if (with == i || state_of(i) != RUNS || state_of(with) != RUNS) continue;
+        int peer = (int)sim_pick(sim.nodes_count);
+        if (peer == i || state_of(i) != RUNNING || state_of(peer) != RUNNING) continue;
         for (int shard = 0; shard < (int)sim.shards; shard++) {
-            bool same = at(with)->owner[shard] == at(i)->owner[shard];
-            uint64_t told = at(with)->owner_epoch[shard], known = at(i)->owner_epoch[shard];
-            if (told > known || (told == known && !same)) tell(i, with, shard, 1);
+            bool same = node_at(peer)->owner[shard] == node_at(i)->owner[shard];
+            uint64_t peer_epoch = node_at(peer)->owner_epoch[shard], known = node_at(i)->owner_epoch[shard];
+            if (peer_epoch > known || (peer_epoch == known && !same)) send_gossip(i, peer, shard, 1);
         }
     }
-    sim_post(NOBODY, 500, gossip, 0, 0, 0);
+    sim_post(NONE, 500, gossip, 0, 0, 0);
 }
 
-/* ---- what clients and the leader send */
+/* ---- Commands from clients and the leader */
 
 void node_write(int nth, int proxy, uint64_t link) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (!node->primary || sim.now_ms < node->serves_ms) {
-        sim_post(NOBODY, sim_pick(3), client_hears, proxy, nth | 1 << 16, link);
+        sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth | 1 << 16, link);
     } else if (node->paused_ms > sim.now_ms) {
         node->held[proxy] = link;
     } else {
         node->head = item_new(node->head, nth);
-        sim_post(NOBODY, sim_pick(3), client_hears, proxy, nth, link | (uint64_t)node->head << 32);
+        sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth, link | (uint64_t)node->head << 32);
     }
 }
 
 static void release(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (node->paused_ms > sim.now_ms) return;
     for (int proxy = 0; proxy < PROXIES; proxy++) {
         uint64_t link = node->held[proxy];
@@ -204,11 +205,11 @@ static void release(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
 }
 
 static const char *take_over(int nth) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (node->primary) return "ERR You should send CLUSTER FAILOVER to a replica";
     if (node->loading) return "LOADING Redis is loading the dataset in memory";
     node_catch_up(nth);
-    judge_takeover(nth);
+    check_takeover(nth);
     unlink_replica(nth);
     node->primary = node->promoted = true;
     node->serves_ms = 0;
@@ -219,9 +220,9 @@ static const char *take_over(int nth) {
     return NULL;
 }
 
-/* BUMPEPOCH does nothing at a node that knows of no higher epoch than its own, and tells nobody at once. */
+/* BUMPEPOCH has no effect on a node that knows of no higher epoch, and is not broadcast immediately. */
 static void bump(int nth) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     bool highest = true;
     for (int shard = 0; shard < (int)sim.shards; shard++) highest = highest && node->owner_epoch[shard] <= node->epoch;
     if (highest || !node->primary) return;
@@ -229,7 +230,7 @@ static void bump(int nth) {
 }
 
 const char *node_run(int nth, enum command command) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     switch (command) {
     case CMD_PAUSE:
         if (node->paused_ms < sim.now_ms + PAUSED_MS) node->paused_ms = sim.now_ms + PAUSED_MS;
@@ -241,8 +242,7 @@ const char *node_run(int nth, enum command command) {
         break;
     case CMD_TAKEOVER: return take_over(nth);
     case CMD_BUMP: bump(nth); break;
-    case CMD_REJOIN:
-        return "ERR it is no primary without slots"; /* whoever calls itself a primary here has its slots */
+    case CMD_REJOIN: return "ERR it is no primary without slots"; /* in this model, every primary has slots */
     default: break;
     }
     return NULL;
@@ -253,9 +253,9 @@ uint64_t node_clock_ms(int nth) {
 }
 
 void node_info(int nth, struct kw_node_info *info) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     node_catch_up(nth);
-    if (node->primary && sim_chance(100)) node->head = item_new(node->head, nth); /* a PING of the replication */
+    if (node->primary && sim_chance(100)) node->head = item_new(node->head, nth); /* a replication PING */
     *info = (struct kw_node_info){.link_down_s = -1, .priority = 100, .offset = sim.items[node->head].offset};
     info->time_us = (long long)node_clock_ms(nth) * 1000;
     snprintf(info->run_id, sizeof(info->run_id), "%u", sim.processes[NODE(nth)].run);
@@ -267,129 +267,129 @@ void node_info(int nth, struct kw_node_info *info) {
     info->loading = node->loading;
 }
 
-bool node_fit(int nth) {
-    const struct node *node = at(nth);
-    return state_of(nth) == RUNS && !node->primary && !node->syncing && (node->linked || node->link_down_ms);
+bool node_is_eligible(int nth) {
+    const struct node *node = node_at(nth);
+    return state_of(nth) == RUNNING && !node->primary && !node->syncing && (node->linked || node->link_down_ms);
 }
 
 int node_confirmed(int primary, unsigned count) {
-    int item = at(primary)->head;
+    int item = node_at(primary)->head;
     for (; sim.items[item].before >= 0; item = sim.items[item].before) {
         unsigned copies = 0;
         for (int i = 0; i < (int)sim.nodes_count; i++) {
-            copies += i != primary && at(i)->master == primary && item_in(item, at(i)->head);
+            copies += i != primary && node_at(i)->master == primary && history_contains(item, node_at(i)->head);
         }
         if (copies >= count) break;
     }
     return item;
 }
 
-/* ---- life */
+/* ---- Lifecycle */
 
 static void stop(int nth) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     node_catch_up(nth);
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (!at(i)->primary && at(i)->master == nth) node_catch_up(i);
+        if (!node_at(i)->primary && node_at(i)->master == nth) node_catch_up(i);
     }
     node->up_ms = UINT64_MAX;
     node->stopped_ms = sim.now_ms;
-    service_last_heard(nth);
+    service_mark_last_reply(nth);
 }
 
 void node_freeze(int nth) {
-    if (state_of(nth) != RUNS) return;
+    if (state_of(nth) != RUNNING) return;
     sim_trace("* node %d freezes", nth);
     stop(nth);
     sim.processes[NODE(nth)].state = FROZEN;
-    service_notice(nth);
+    service_notify(nth);
 }
 
 void node_thaw(int nth) {
     if (state_of(nth) != FROZEN) return;
     sim_trace("* node %d thaws", nth);
-    at(nth)->up_ms = sim.now_ms;
-    sim_thaw(NODE(nth), hear, 3 + sim_pick(87));
-    service_notice(nth);
+    node_at(nth)->up_ms = sim.now_ms;
+    sim_thaw(NODE(nth), on_gossip, 3 + sim_pick(87));
+    service_notify(nth);
 }
 
 void node_kill(int nth) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (state_of(nth) == DEAD) return;
-    /* Known to be dead: another may take its place, also when it is back. */
+    /* A node that is known to be dead may be replaced, even if it restarts. */
     node->promoted = false;
     if (sim.promotions[node->shard].node == nth) sim.promotions[node->shard].nth = 0;
     sim_trace("* node %d dies%s", nth, node->primary ? ", a primary" : "");
     stop(nth);
     sim.processes[NODE(nth)].state = DEAD;
     sim.processes[NODE(nth)].run++;
-    if (node->primary) lose_replicas(nth);
+    if (node->primary) disconnect_replicas(nth);
     node->linked = node->syncing = node->loading = false;
     node->paused_ms = 0;
     memset(node->held, 0, sizeof(node->held));
-    for (int proxy = 0; proxy < PROXIES; proxy++) sim_post(NOBODY, sim_pick(5), proxy_loses, proxy, nth, 0);
-    service_notice(nth);
+    for (int proxy = 0; proxy < PROXIES; proxy++) sim_post(NONE, sim_pick(5), proxy_disconnect, proxy, nth, 0);
+    service_notify(nth);
 }
 
 void node_restart(int nth, bool with_data) {
-    struct node *node = at(nth);
+    struct node *node = node_at(nth);
     if (state_of(nth) != DEAD) return;
     sim_trace("* node %d is started%s", nth, with_data ? "" : ", without data");
-    sim.processes[NODE(nth)].state = RUNS;
+    sim.processes[NODE(nth)].state = RUNNING;
     node->up_ms = sim.now_ms;
     node->link_down_ms = 0;
     node->serves_ms = sim.now_ms + REJOIN_MS;
     if (!with_data) node->head = item_new(-1, nth);
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         int from = (int)sim_pick(sim.nodes_count);
-        if (from != nth && state_of(from) == RUNS) tell(nth, from, shard, 5 + sim_pick(15));
+        if (from != nth && state_of(from) == RUNNING) send_gossip(nth, from, shard, 5 + sim_pick(15));
     }
     if (!node->primary) sim_post(NODE(nth), sim_pick(20), link_up, nth, 0, 0);
-    service_notice(nth);
+    service_notify(nth);
 }
 
-/* In no order that means anything: the smaller id wins where epochs are equal. */
-static void name_nodes(void) {
+/* Assigns IDs in random order, because the smaller ID wins epoch collisions. */
+static void assign_ids(void) {
     unsigned first = sim_pick(97), step = 1 + sim_pick(96);
     for (unsigned i = 0; i < sim.nodes_count; i++) {
         snprintf(sim.nodes[i].id, sizeof(sim.nodes[i].id), "%040u", (first + i * step) % 97);
     }
 }
 
-int node_of(const char *id) {
+int node_index(const char *id) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (strcmp(at(i)->id, id) == 0) return i;
+        if (strcmp(node_at(i)->id, id) == 0) return i;
     }
-    return NOBODY;
+    return NONE;
 }
 
-void nodes_begin(void) {
+void nodes_start(void) {
     sim.item_count = 0;
     sim.nodes_count = 0;
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         int primary = (int)sim.nodes_count, head = item_new(-1, primary);
         unsigned size = 2 + sim_pick(3);
         for (unsigned i = 0; i < size; i++) {
-            *at((int)sim.nodes_count) = (struct node){.shard = shard,
-                                                      .primary = i == 0,
-                                                      .master = primary,
-                                                      .epoch = (uint64_t)shard + 1,
-                                                      .current_epoch = sim.shards,
-                                                      .head = head,
-                                                      .lag_ms = sim_pick(4) ? sim_pick(4) : sim_pick(100),
-                                                      .linked = i > 0,
-                                                      .link_down_ms = 0};
-            sim.processes[NODE(sim.nodes_count)] = (struct process){RUNS, 1};
+            *node_at((int)sim.nodes_count) = (struct node){.shard = shard,
+                                                           .primary = i == 0,
+                                                           .master = primary,
+                                                           .epoch = (uint64_t)shard + 1,
+                                                           .current_epoch = sim.shards,
+                                                           .head = head,
+                                                           .lag_ms = sim_pick(4) ? sim_pick(4) : sim_pick(100),
+                                                           .linked = i > 0,
+                                                           .link_down_ms = 0};
+            sim.processes[NODE(sim.nodes_count)] = (struct process){RUNNING, 1};
             sim.nodes_count++;
         }
         sim.primary[shard] = primary;
     }
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         for (int shard = 0; shard < (int)sim.shards; shard++) {
-            at(i)->owner[shard] = sim.primary[shard];
-            at(i)->owner_epoch[shard] = (uint64_t)shard + 1;
+            node_at(i)->owner[shard] = sim.primary[shard];
+            node_at(i)->owner_epoch[shard] = (uint64_t)shard + 1;
         }
     }
-    name_nodes();
-    sim_post(NOBODY, 500, gossip, 0, 0, 0);
+    assign_ids();
+    sim_post(NONE, 500, gossip, 0, 0, 0);
 }

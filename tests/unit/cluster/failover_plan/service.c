@@ -1,10 +1,9 @@
 /*
- * The metadata service: three nodes with the product's failover code, whose replica, prober, timers and clock are
- * replaced by what is written here. Entries are committed in one order; a leader that is cut off learns late that it
- * leads no more, and what it had submitted may or may not have been committed.
+ * The simulated metadata service: three nodes that run the real failover code on a fake Raft node, prober, timers and
+ * clock. Entries are committed in a single order. A partitioned leader learns late that it was deposed, and its pending
+ * entries may or may not have been committed.
  *
- * The judgement of a node's health is that of cluster/topology/prober.c: health_of, heard, compare_run and on_up are
- * copied from there.
+ * The failure detector is copied from cluster/topology/prober.c.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -23,21 +22,21 @@
 
 enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 512, WAITERS_MAX = 8, LOG_MAX = 512 };
 
-/* ---- what the product's code sees as its replica and prober */
+/* ---- Fake Raft node and prober */
 
-/* A Redis node as a metadata node sees it. */
-struct place {
+/* A metadata node's view of a Redis node. */
+struct peer_state {
     struct kw_probe probe;
     bool watched, linked, refused;
-    unsigned run; /* of the process that it is linked with */
-    uint64_t heard_ms, born_ms, restarted_ms;
-    uint64_t to_ms, from_ms; /* the last message on the connection: the next does not overtake it */
+    unsigned run; /* of the connected process */
+    uint64_t last_reply_ms, added_ms, restarted_ms;
+    uint64_t to_ms, from_ms; /* last delivery times, which keep messages in order */
 };
 
 struct kw_prober {
     struct kw_raft_node *owner;
     struct kw_prober_options options;
-    struct place places[NODES_MAX];
+    struct peer_state peer_states[NODES_MAX];
 };
 
 struct waiter {
@@ -47,22 +46,22 @@ struct waiter {
 
 struct kw_raft_node {
     int nth;
-    bool leads, blind;
+    bool leads, partitioned;
     uint64_t froze_ms;
     struct kw_meta_state *state;
     unsigned applied;
     struct kw_failover *failover;
     struct kw_prober prober;
     struct kw_str vote;
-    uint64_t fenced[PROXIES]; /* versions */
+    uint64_t fenced[PROXIES]; /* operation version that each proxy has acknowledged */
     struct waiter read;
 };
 
 static struct kw_raft_node metas[METAS];
 
-/* ---- the log */
+/* ---- Raft log */
 
-/* What was submitted in one turn: one entry. */
+/* The records submitted in one loop iteration, which form one log entry. */
 struct batch {
     enum { FREE, OPEN, SENT, SETTLED } state;
     int meta;
@@ -78,10 +77,10 @@ static unsigned batch_count;
 static struct kw_str entries[LOG_MAX];
 static unsigned log_count;
 static uint64_t term;
-static struct kw_meta_state *truth; /* all that is committed */
+static struct kw_meta_state *committed; /* all committed entries applied */
 
-static bool runs(int meta) {
-    return sim.processes[META(meta)].state == RUNS;
+static bool is_running(int meta) {
+    return sim.processes[META(meta)].state == RUNNING;
 }
 
 static struct kw_failover_op checked_op;
@@ -95,66 +94,66 @@ static void check_transition(void *ctx KW_UNUSED, unsigned nth KW_UNUSED,
                              const struct kw_meta_result *result KW_UNUSED) {
     struct kw_ptable_item item;
     struct kw_failover_op before = checked_op;
-    const struct kw_ptable *table = kw_meta_state_table(truth, KW_META_OPERATIONS);
-    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
-    uint64_t version = there ? item.version : 0;
+    const struct kw_ptable *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
+    bool exists = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    uint64_t version = exists ? item.version : 0;
     if (version == checked_version) return;
-    if (there) KW_ASSERT(kw_failover_op_parse(&checked_op, item.value, item.value_len));
-    KW_ASSERT(kw_failover_op_may_follow(checked_version ? &before : NULL, there ? &checked_op : NULL));
+    if (exists) KW_ASSERT(kw_failover_op_parse(&checked_op, item.value, item.value_len));
+    KW_ASSERT(kw_failover_op_may_follow(checked_version ? &before : NULL, exists ? &checked_op : NULL));
     checked_version = version;
 }
 
 static void note_op(void) {
     struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(truth, KW_META_OPERATIONS);
-    bool there = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
-    uint64_t version = there ? item.version : 0;
+    const struct kw_ptable *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
+    bool exists = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    uint64_t version = exists ? item.version : 0;
     if (version == sim.op_version) return;
     bool fresh = !sim.op_version;
     sim.op_version = version;
-    if (there) KW_ASSERT(kw_failover_op_parse(&sim.op, item.value, item.value_len));
-    sim_trace("  = %.*s", there ? (int)item.value_len : 12, there ? (const char *)item.value : "no operation");
+    if (exists) KW_ASSERT(kw_failover_op_parse(&sim.op, item.value, item.value_len));
+    sim_trace("  = %.*s", exists ? (int)item.value_len : 12, exists ? (const char *)item.value : "no operation");
     if (fresh) sim.begun++;
     sim.steps = fresh ? 1 : sim.steps + 1;
-    judge_record();
+    check_record();
 }
 
 static void note_map(void) {
-    struct kw_map *map = kw_meta_state_map(truth);
+    struct kw_map *map = kw_meta_state_map(committed);
     if (map == sim.map) return;
     kw_map_unref(sim.map);
     sim.map = kw_map_ref(map);
-    judge_map();
+    check_map();
 }
 
-/* Followers catch up when they are elected: until then they only watch, and the nodes stay the same. */
+/* Commits an entry. Followers apply it only once elected, since until then they just probe a fixed set of nodes. */
 static void commit(const struct kw_str *entry) {
     KW_ASSERT(log_count < LOG_MAX);
     kw_str_append(&entries[log_count++], entry->data, entry->len);
-    KW_ASSERT(kw_meta_state_apply(truth, log_count, entry->data, entry->len, check_transition, NULL) == 0);
+    KW_ASSERT(kw_meta_state_apply(committed, log_count, entry->data, entry->len, check_transition, NULL) == 0);
     uint64_t op = sim.op_version;
     const struct kw_map *map = sim.map;
     note_map();
     note_op();
-    if (op != sim.op_version || map != sim.map) proxies_told();
-    sim_moment();
+    if (op != sim.op_version || map != sim.map) proxies_push();
+    sim_fault_point();
 }
 
-static void take_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
     struct batch *batch = ctx;
     if (batch) batch->results[nth] = *result;
 }
 
-/* `batch`: of the last entry; NULL: it is another's. */
+/* Applies entries up to `count`. `batch` gets the last entry's results, and is NULL if another node submitted it. */
 static bool apply_to(struct kw_raft_node *raft_node, unsigned count, struct batch *batch) {
-    bool news = raft_node->applied < count;
+    bool changed = raft_node->applied < count;
     while (raft_node->applied < count) {
         const struct kw_str *entry = &entries[raft_node->applied++];
-        struct batch *own = raft_node->applied == log_count ? batch : NULL;
-        KW_ASSERT(
-            kw_meta_state_apply(raft_node->state, raft_node->applied, entry->data, entry->len, take_result, own) == 0);
+        struct batch *submitted = raft_node->applied == log_count ? batch : NULL;
+        KW_ASSERT(kw_meta_state_apply(raft_node->state, raft_node->applied, entry->data, entry->len, store_result,
+                                      submitted) == 0);
     }
-    return news;
+    return changed;
 }
 
 static bool apply(struct kw_raft_node *raft_node, struct batch *batch) {
@@ -165,7 +164,7 @@ static void catch_up(int nth, int force, uint64_t b KW_UNUSED) {
     if (apply(&metas[nth], NULL) || force) kw_failover_update(metas[nth].failover);
 }
 
-static void settle(struct batch *batch, int code) {
+static void complete_batch(struct batch *batch, int code) {
     batch->state = SETTLED;
     for (unsigned i = 0; i < batch->count; i++) {
         struct waiter *waiter = &batch->waiters[i];
@@ -174,19 +173,19 @@ static void settle(struct batch *batch, int code) {
 }
 
 static void in_doubt(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
-    if (batches[nth].state != SETTLED) settle(&batches[nth], KW_EINDOUBT);
+    if (batches[nth].state != SETTLED) complete_batch(&batches[nth], KW_EINDOUBT);
 }
 
 static void on_majority(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     struct batch *batch = &batches[nth];
     if (batch->state != SENT || batch->term != term) return;
-    if (!runs(batch->meta)) {
-        sim_post(NOBODY, 10, on_majority, nth, 0, 0); /* the next election decides */
+    if (!is_running(batch->meta)) {
+        sim_post(NONE, 10, on_majority, nth, 0, 0); /* the next election decides */
         return;
     }
     commit(&batch->entry);
     apply(&metas[batch->meta], batch);
-    settle(batch, 0);
+    complete_batch(batch, 0);
     kw_failover_update(metas[batch->meta].failover);
 }
 
@@ -195,23 +194,23 @@ static void send_batch(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     kw_entry_end(&batch->entry, batch->count);
     batch->state = SENT;
     if (batch->term == term) {
-        sim_post(NOBODY, 1 + sim_way(), on_majority, nth, 0, 0);
+        sim_post(NONE, 1 + sim_delay_ms(), on_majority, nth, 0, 0);
     } else {
         sim_post(META(batch->meta), sim_pick(300), in_doubt, nth, 0, 0);
     }
 }
 
-/* ---- leaders */
+/* ---- Leadership */
 
-/* What the old leader had sent is committed up to some point, or not at all. */
-static void inherit(void) {
+/* Commits a random prefix of the old leader's pending entries. */
+static void resolve_pending(void) {
     bool lost = false;
     for (unsigned i = 0; i < batch_count; i++) {
         struct batch *batch = &batches[i];
         if (batch->state != SENT || batch->term != term) continue;
         lost = lost || sim_pick(2);
         if (!lost) commit(&batch->entry);
-        batch->term = UINT64_MAX; /* nothing more comes of it */
+        batch->term = UINT64_MAX; /* can no longer commit */
         sim_post(META(batch->meta), sim_pick(20), in_doubt, (int)i, 0, 0);
     }
 }
@@ -222,45 +221,45 @@ static void step_down(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     kw_failover_update(metas[nth].failover);
 }
 
-/* The new leader knows that it leads before it has all that was committed. `wish`: the node to elect; 0: any. */
-static void elect(int a KW_UNUSED, int anyway, uint64_t wish) {
-    int old = sim.leader, next = wish ? (int)wish - 1 : (int)sim_pick(METAS);
-    if (!anyway && old != NOBODY && runs(old) && metas[old].leads) return;
-    if (!runs(next) || next == old) {
-        sim_post(NOBODY, sim_pick(100), elect, 0, anyway, 0);
+/* Elects node ID `preferred`, or any node if it is 0. The new leader starts before applying all committed entries. */
+static void elect(int a KW_UNUSED, int force, uint64_t preferred) {
+    int old = sim.leader, next = preferred ? (int)preferred - 1 : (int)sim_pick(METAS);
+    if (!force && old != NONE && is_running(old) && metas[old].leads) return;
+    if (!is_running(next) || next == old) {
+        sim_post(NONE, sim_pick(100), elect, 0, force, 0);
         return;
     }
     unsigned known = log_count > 3 ? log_count - sim_pick(3) : log_count;
-    inherit();
+    resolve_pending();
     term++;
     sim.leader = next;
     sim_trace("* metadata node %d leads", next);
-    if (old != NOBODY) sim_post(META(old), sim_pick(4), step_down, old, 0, 0);
+    if (old != NONE) sim_post(META(old), sim_pick(4), step_down, old, 0, 0);
     metas[next].leads = true;
     memset(metas[next].fenced, 0, sizeof(metas[next].fenced));
     apply_to(&metas[next], known, NULL);
     kw_failover_update(metas[next].failover);
     sim_post(META(next), 1 + sim_pick(4), catch_up, next, 1, 0);
-    proxies_told();
+    proxies_push();
 }
 
-void leader_moves(void) {
-    sim_post(NOBODY, 0, elect, 0, 1, 0);
+void leader_transfer(void) {
+    sim_post(NONE, 0, elect, 0, 1, 0);
 }
 
 int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
 int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
     (void)raft_node, (void)done, (void)ctx;
-    if (runs((int)id - 1)) sim_post(NOBODY, sim_pick(10), elect, 0, 1, id);
+    if (is_running((int)id - 1)) sim_post(NONE, sim_pick(10), elect, 0, 1, id);
     return 0;
 }
 
 static void leader_lost(int nth) {
-    if (sim.leader == nth) sim_post(NOBODY, 300 + sim_pick(300), elect, 0, 0, 0);
+    if (sim.leader == nth) sim_post(NONE, 300 + sim_pick(300), elect, 0, 0, 0);
 }
 
 void leader_fenced(int proxy, uint64_t version) {
-    if (sim.leader == NOBODY || !runs(sim.leader)) return;
+    if (sim.leader == NONE || !is_running(sim.leader)) return;
     metas[sim.leader].fenced[proxy] = version;
     kw_failover_update(metas[sim.leader].failover);
 }
@@ -273,20 +272,20 @@ static bool are_fenced(void *ctx, uint64_t version) {
     return true;
 }
 
-static void on_asked(void *ctx KW_UNUSED, const char *why) {
-    sim.answered++;
-    sim_trace("  answer: %s", why ? why : "OK");
+static void on_request_done(void *ctx KW_UNUSED, const char *error) {
+    sim.replied++;
+    sim_trace("  answer: %s", error ? error : "OK");
 }
 
-void leader_asked(int from, int to, bool force) {
-    if (sim.leader == NOBODY || !runs(sim.leader)) return;
+void leader_request_failover(int from, int to, bool force) {
+    if (sim.leader == NONE || !is_running(sim.leader)) return;
     sim_trace("* failover of %d to %d is asked for%s", from, to, force ? ", by force" : "");
-    sim.asked++;
-    kw_failover_request(metas[sim.leader].failover, sim.nodes[from].id, to == NOBODY ? NULL : sim.nodes[to].id, force,
-                        on_asked, NULL);
+    sim.requested++;
+    kw_failover_request(metas[sim.leader].failover, sim.nodes[from].id, to == NONE ? NULL : sim.nodes[to].id, force,
+                        on_request_done, NULL);
 }
 
-/* ---- the replica's functions */
+/* ---- Raft node API */
 
 int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *record, kw_raft_node_done *done,
                                void *ctx);
@@ -315,7 +314,7 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *
     return submit(at, record, done, ctx);
 }
 
-/* A round trip to a majority. */
+/* Completes a linearizable read after a round trip to a quorum. */
 static void on_read(int nth, int round, uint64_t b KW_UNUSED) {
     struct waiter read = metas[nth].read;
     bool leads = sim.leader == nth;
@@ -334,7 +333,7 @@ int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *
     if (!raft_node->leads) return KW_ENOTLEADER;
     KW_ASSERT(!raft_node->read.done);
     raft_node->read = (struct waiter){done, ctx};
-    sim_post(META(raft_node->nth), sim_way(), on_read, raft_node->nth, 0, 0);
+    sim_post(META(raft_node->nth), sim_delay_ms(), on_read, raft_node->nth, 0, 0);
     return 0;
 }
 
@@ -354,8 +353,8 @@ unsigned __wrap_kw_raft_node_level(const struct kw_raft_node *raft_node) {
     return KW_FORMAT_LEVEL;
 }
 
-void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out);
-void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_node_facts *out) {
+void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_node_stats *out);
+void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_node_stats *out) {
     out->id = (uint64_t)raft_node->nth + 1;
     out->member_count = METAS;
     for (unsigned i = 0; i < METAS; i++) {
@@ -364,7 +363,7 @@ void __wrap_kw_raft_node_facts(struct kw_raft_node *raft_node, struct kw_raft_no
     }
 }
 
-/* ---- votes */
+/* ---- Votes */
 
 static void on_vote(int voter, int leader, uint64_t b KW_UNUSED) {
     kw_failover_vote(metas[leader].failover, (uint64_t)voter + 1, metas[voter].vote.data, metas[voter].vote.len);
@@ -386,8 +385,8 @@ void __wrap_kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *
     struct kw_raft_node *raft_node = (void *)reporter;
     kw_str_clear(&raft_node->vote);
     kw_str_append(&raft_node->vote, vote->data, vote->len);
-    if (sim.leader == NOBODY || sim.leader == raft_node->nth || sim_chance(sim.loss)) return;
-    sim_post(META(sim.leader), 1 + sim_way(), on_vote, raft_node->nth, sim.leader, 0);
+    if (sim.leader == NONE || sim.leader == raft_node->nth || sim_chance(sim.loss)) return;
+    sim_post(META(sim.leader), 1 + sim_delay_ms(), on_vote, raft_node->nth, sim.leader, 0);
 }
 
 void __wrap_kw_reporter_free(struct kw_reporter *reporter);
@@ -395,9 +394,9 @@ void __wrap_kw_reporter_free(struct kw_reporter *reporter) {
     (void)reporter;
 }
 
-/* ---- the prober: what a metadata node sees of a Redis node */
+/* ---- Failure detection */
 
-/* A command, or INFO, whose answer is awaited. */
+/* A command or INFO probe that awaits its reply. */
 struct call {
     bool used;
     unsigned serial;
@@ -412,49 +411,50 @@ struct call {
     struct kw_str text;
 };
 
-/* The conditions of a TAKEOVER, by its call's serial number. */
-enum { PROMISES = 4096 };
-static struct promise {
+/* The preconditions of each TAKEOVER, indexed by call serial number. */
+enum { GUARDS = 4096 };
+static struct guard {
     uint64_t expiry_ms; /* by the node's clock */
     unsigned run;
-} promises[PROMISES];
+} guards[GUARDS];
 
 static struct call calls[CALLS_MAX];
 static unsigned serial;
 
-static struct place *place_of(int meta, int node) {
-    return &metas[meta].prober.places[node];
+static struct peer_state *peer_state_of(int meta, int node) {
+    return &metas[meta].prober.peer_states[node];
 }
 
-static bool hears(int meta, int node) {
-    const struct place *place = place_of(meta, node);
+static bool is_reachable(int meta, int node) {
+    const struct peer_state *peer_state = peer_state_of(meta, node);
     const struct process *process = &sim.processes[NODE(node)];
-    return place->linked && !metas[meta].blind && process->state == RUNS && place->run == process->run;
+    return peer_state->linked && !metas[meta].partitioned && process->state == RUNNING &&
+           peer_state->run == process->run;
 }
 
 static enum kw_health health_of(int meta, int node) {
-    struct place *place = place_of(meta, node);
-    if (hears(meta, node)) place->heard_ms = sim.now_ms;
-    if (place->refused) return KW_HEALTH_GONE;
-    if (place->restarted_ms && sim.now_ms - place->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
-    if (!place->heard_ms) {
-        return sim.now_ms - place->born_ms >= DOWN_AFTER_MS ? KW_HEALTH_SILENT : KW_HEALTH_UNKNOWN;
+    struct peer_state *peer_state = peer_state_of(meta, node);
+    if (is_reachable(meta, node)) peer_state->last_reply_ms = sim.now_ms;
+    if (peer_state->refused) return KW_HEALTH_GONE;
+    if (peer_state->restarted_ms && sim.now_ms - peer_state->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
+    if (!peer_state->last_reply_ms) {
+        return sim.now_ms - peer_state->added_ms >= DOWN_AFTER_MS ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UNKNOWN;
     }
-    return sim.now_ms - place->heard_ms >= DOWN_AFTER_MS ? KW_HEALTH_SILENT : KW_HEALTH_UP;
+    return sim.now_ms - peer_state->last_reply_ms >= DOWN_AFTER_MS ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UP;
 }
 
-static void judge(int meta, int node, uint64_t b KW_UNUSED) {
-    struct place *place = place_of(meta, node);
-    if (!place->watched) return;
+static void update_health(int meta, int node, uint64_t b KW_UNUSED) {
+    struct peer_state *peer_state = peer_state_of(meta, node);
+    if (!peer_state->watched) return;
     enum kw_health health = health_of(meta, node);
-    if (health == place->probe.health) return;
-    place->probe.health = health;
-    metas[meta].prober.options.on_news(metas[meta].prober.options.ctx, &place->probe);
+    if (health == peer_state->probe.health) return;
+    peer_state->probe.health = health;
+    metas[meta].prober.options.on_update(metas[meta].prober.options.ctx, &peer_state->probe);
 }
 
-/* NULL: the connection has ended. */
-static void answer(struct call *call, bool lost) {
-    struct place *place = place_of(call->meta, call->node);
+/* Completes the call. `lost` means that the connection closed. */
+static void complete_call(struct call *call, bool lost) {
+    struct peer_state *peer_state = peer_state_of(call->meta, call->node);
     redisReply reply = {.type = call->error ? REDIS_REPLY_ERROR : REDIS_REPLY_STRING};
     call->used = false;
     if (call->command != CMD_INFO) {
@@ -463,38 +463,39 @@ static void answer(struct call *call, bool lost) {
         call->fn(call->ctx, lost ? NULL : &reply);
         return;
     }
-    if (call->wanted) place->probe.asked_ms = 0;
+    if (call->wanted) peer_state->probe.queried_ms = 0;
     if (lost) return;
-    const char *before = place->probe.info.run_id;
+    const char *before = peer_state->probe.info.run_id;
     if (before[0] && strcmp(before, call->info.run_id) != 0) {
-        place->restarted_ms = sim.now_ms;
-        sim_post(META(call->meta), RESTARTED_MS + sim_pick(50), judge, call->meta, call->node, 0);
+        peer_state->restarted_ms = sim.now_ms;
+        sim_post(META(call->meta), RESTARTED_MS + sim_pick(50), update_health, call->meta, call->node, 0);
     }
-    if (kw_node_info_is_replica(&call->info)) place->restarted_ms = 0;
-    place->probe.info = call->info;
-    place->probe.info_ms = call->sent_ms;
-    place->probe.told_ms = sim.now_ms;
-    judge(call->meta, call->node, 0);
-    if (call->wanted) metas[call->meta].prober.options.on_news(metas[call->meta].prober.options.ctx, &place->probe);
+    if (kw_node_info_is_replica(&call->info)) peer_state->restarted_ms = 0;
+    peer_state->probe.info = call->info;
+    peer_state->probe.info_ms = call->sent_ms;
+    peer_state->probe.replied_ms = sim.now_ms;
+    update_health(call->meta, call->node, 0);
+    if (call->wanted)
+        metas[call->meta].prober.options.on_update(metas[call->meta].prober.options.ctx, &peer_state->probe);
 }
 
-static event_fn notice;
+static event_fn refresh_link;
 
 static void lose_link(int meta, int node, uint64_t b KW_UNUSED) {
-    struct place *place = place_of(meta, node);
-    if (!place->linked) return;
-    place->linked = false;
+    struct peer_state *peer_state = peer_state_of(meta, node);
+    if (!peer_state->linked) return;
+    peer_state->linked = false;
     for (unsigned i = 0; i < CALLS_MAX; i++) {
-        if (calls[i].used && calls[i].meta == meta && calls[i].node == node) answer(&calls[i], true);
+        if (calls[i].used && calls[i].meta == meta && calls[i].node == node) complete_call(&calls[i], true);
     }
-    sim_post(META(meta), 1 + sim_pick(100), notice, meta, node, 0);
+    sim_post(META(meta), 1 + sim_pick(100), refresh_link, meta, node, 0);
 }
 
 static void on_reply(int nth, int expected, uint64_t b KW_UNUSED) {
     struct call *call = &calls[nth];
     if (!call->used || (int)call->serial != expected) return;
-    sim_moment();
-    answer(call, false);
+    sim_fault_point();
+    complete_call(call, false);
 }
 
 static void on_timeout(int nth, int expected, uint64_t b KW_UNUSED) {
@@ -518,36 +519,36 @@ static void print_view(struct call *call) {
 }
 
 static uint64_t in_order(uint64_t *last_ms) {
-    uint64_t due = sim.now_ms + sim_way();
+    uint64_t due = sim.now_ms + sim_delay_ms();
     if (due < *last_ms) due = *last_ms;
     *last_ms = due;
     return due - sim.now_ms;
 }
 
-/* What the script around TAKEOVER says. */
-static const char *refusal(int node, unsigned nth) {
-    const struct promise *promise = &promises[nth % PROMISES];
-    if (node_clock_ms(node) > promise->expiry_ms) return "ERR too late";
-    return promise->run != sim.processes[NODE(node)].run ? "ERR restarted" : NULL;
+/* Returns the error of the script that guards TAKEOVER, or NULL. */
+static const char *guard_error(int node, unsigned nth) {
+    const struct guard *guard = &guards[nth % GUARDS];
+    if (node_clock_ms(node) > guard->expiry_ms) return "ERR too late";
+    return guard->run != sim.processes[NODE(node)].run ? "ERR restarted" : NULL;
 }
 
-/* The node runs the command also when nobody waits for the answer any more. */
-static void on_command(int nth, int expected, uint64_t what) {
+/* The node runs the command even if the caller has stopped waiting for the reply. */
+static void on_command(int nth, int expected, uint64_t message) {
     struct call *call = &calls[nth];
-    int node = (int)(what >> 8);
+    int node = (int)(message >> 8);
     bool awaited = call->used && (int)call->serial == expected;
-    if ((what & 0xff) != CMD_INFO) sim_moment();
-    const char *error = (what & 0xff) == CMD_TAKEOVER ? refusal(node, (unsigned)expected) : NULL;
-    if (!error) error = node_run(node, (enum command)(what & 0xff));
+    if ((message & 0xff) != CMD_INFO) sim_fault_point();
+    const char *error = (message & 0xff) == CMD_TAKEOVER ? guard_error(node, (unsigned)expected) : NULL;
+    if (!error) error = node_run(node, (enum command)(message & 0xff));
     if (!awaited) return;
     call->error = error;
     kw_str_clear(&call->text);
     if (call->command == CMD_INFO) node_info(node, &call->info);
     if (call->command == CMD_VIEW) print_view(call);
     if (call->command != CMD_INFO && sim_chance(sim.loss)) {
-        sim_post(META(call->meta), sim_way(), lose_link, call->meta, node, 0);
+        sim_post(META(call->meta), sim_delay_ms(), lose_link, call->meta, node, 0);
     } else {
-        sim_post(META(call->meta), in_order(&place_of(call->meta, node)->from_ms), on_reply, nth, expected, 0);
+        sim_post(META(call->meta), in_order(&peer_state_of(call->meta, node)->from_ms), on_reply, nth, expected, 0);
     }
 }
 
@@ -564,59 +565,60 @@ static struct call *call_new(int meta, int node, enum command command) {
     call->wanted = false;
     call->sent_ms = sim.now_ms;
     sim_post(META(meta), 2 * DOWN_AFTER_MS, on_timeout, (int)nth, (int)serial, 0);
-    if (metas[meta].blind) return call;
+    if (metas[meta].partitioned) return call;
     if (command != CMD_INFO && sim_chance(sim.loss)) {
-        sim_post(META(meta), sim_way(), lose_link, meta, node, 0);
+        sim_post(META(meta), sim_delay_ms(), lose_link, meta, node, 0);
         return call;
     }
-    sim_post(NODE(node), in_order(&place_of(meta, node)->to_ms), on_command, (int)nth, (int)serial,
+    sim_post(NODE(node), in_order(&peer_state_of(meta, node)->to_ms), on_command, (int)nth, (int)serial,
              (uint64_t)command | (uint64_t)node << 8);
     return call;
 }
 
-static void ask_info(int meta, int node, uint64_t again) {
-    if (place_of(meta, node)->watched && place_of(meta, node)->linked) call_new(meta, node, CMD_INFO);
-    if (again) sim_post(META(meta), INFO_MS, ask_info, meta, node, 1);
+static void poll_info(int meta, int node, uint64_t again) {
+    if (peer_state_of(meta, node)->watched && peer_state_of(meta, node)->linked) call_new(meta, node, CMD_INFO);
+    if (again) sim_post(META(meta), INFO_MS, poll_info, meta, node, 1);
 }
 
-/* Something may have changed: the connection ends or is refused, or there is a new one. */
-static void notice(int meta, int node, uint64_t b KW_UNUSED) {
-    struct place *place = place_of(meta, node);
+/* Refreshes the connection state, which may now be closed, refused or reestablished. */
+static void refresh_link(int meta, int node, uint64_t b KW_UNUSED) {
+    struct peer_state *peer_state = peer_state_of(meta, node);
     const struct process *process = &sim.processes[NODE(node)];
-    if (!place->watched) return;
-    if (!metas[meta].blind && (process->state == DEAD || place->run != process->run)) lose_link(meta, node, 0);
-    if (!metas[meta].blind && process->state == DEAD) {
-        place->refused = true;
-        place->probe.info_ms = 0;
-    } else if (!metas[meta].blind && process->state == RUNS) {
-        bool fresh = !place->linked;
-        place->linked = true;
-        place->run = process->run;
-        place->refused = false;
-        place->heard_ms = sim.now_ms;
-        if (fresh) ask_info(meta, node, 0);
+    if (!peer_state->watched) return;
+    if (!metas[meta].partitioned && (process->state == DEAD || peer_state->run != process->run))
+        lose_link(meta, node, 0);
+    if (!metas[meta].partitioned && process->state == DEAD) {
+        peer_state->refused = true;
+        peer_state->probe.info_ms = 0;
+    } else if (!metas[meta].partitioned && process->state == RUNNING) {
+        bool fresh = !peer_state->linked;
+        peer_state->linked = true;
+        peer_state->run = process->run;
+        peer_state->refused = false;
+        peer_state->last_reply_ms = sim.now_ms;
+        if (fresh) poll_info(meta, node, 0);
     }
-    judge(meta, node, 0);
+    update_health(meta, node, 0);
 }
 
-/* It falls silent now: the last answer was that to some PING. */
-static void last_heard(int meta, int node) {
-    if (hears(meta, node)) place_of(meta, node)->heard_ms = sim.now_ms - sim_pick(100);
+/* Called when the node stops responding. Its last reply was to a recent PING. */
+static void mark_last_reply(int meta, int node) {
+    if (is_reachable(meta, node)) peer_state_of(meta, node)->last_reply_ms = sim.now_ms - sim_pick(100);
 }
 
-void service_last_heard(int node) {
-    for (int meta = 0; meta < METAS; meta++) last_heard(meta, node);
+void service_mark_last_reply(int node) {
+    for (int meta = 0; meta < METAS; meta++) mark_last_reply(meta, node);
 }
 
-static void notice_soon(int meta, int node) {
-    sim_post(META(meta), sim_chance(50) ? sim_pick(400) : sim_pick(6), notice, meta, node, 0);
-    /* Silence is judged at the next tick. */
-    sim_post(META(meta), DOWN_AFTER_MS + sim_pick(50), judge, meta, node, 0);
+static void schedule_refresh(int meta, int node) {
+    sim_post(META(meta), sim_chance(50) ? sim_pick(400) : sim_pick(6), refresh_link, meta, node, 0);
+    /* Unresponsiveness is detected on the next tick. */
+    sim_post(META(meta), DOWN_AFTER_MS + sim_pick(50), update_health, meta, node, 0);
 }
 
-void service_notice(int node) {
+void service_notify(int node) {
     for (int meta = 0; meta < METAS; meta++) {
-        if (metas[meta].failover) notice_soon(meta, node);
+        if (metas[meta].failover) schedule_refresh(meta, node);
     }
 }
 
@@ -625,11 +627,11 @@ void __wrap_kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inac
     (void)reporter, (void)inaccessible, (void)text;
 }
 
-/* ---- the prober's functions */
+/* ---- Prober API */
 
 static int watched(const struct kw_prober *prober, const char *id) {
-    int node = node_of(id);
-    return node != NOBODY && prober->places[node].watched ? node : NOBODY;
+    int node = node_index(id);
+    return node != NONE && prober->peer_states[node].watched ? node : NONE;
 }
 
 struct kw_prober *__wrap_kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options);
@@ -639,33 +641,33 @@ struct kw_prober *__wrap_kw_prober_new(uv_loop_t *loop, const struct kw_prober_o
     return &raft_node->prober;
 }
 
-void __wrap_kw_prober_follow(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count);
-void __wrap_kw_prober_follow(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count) {
+void __wrap_kw_prober_set_targets(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count);
+void __wrap_kw_prober_set_targets(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count) {
     for (unsigned i = 0; i < count; i++) {
-        int node = node_of(targets[i].id);
-        struct place *place = &prober->places[node];
-        if (place->watched) continue;
-        place->watched = true;
-        place->born_ms = sim.now_ms;
-        memcpy(place->probe.id, targets[i].id, sizeof(place->probe.id));
-        sim_post(META(prober->owner->nth), sim_pick(20), notice, prober->owner->nth, node, 0);
-        sim_post(META(prober->owner->nth), DOWN_AFTER_MS + sim_pick(50), judge, prober->owner->nth, node, 0);
-        sim_post(META(prober->owner->nth), sim_pick(INFO_MS), ask_info, prober->owner->nth, node, 1);
+        int node = node_index(targets[i].id);
+        struct peer_state *peer_state = &prober->peer_states[node];
+        if (peer_state->watched) continue;
+        peer_state->watched = true;
+        peer_state->added_ms = sim.now_ms;
+        memcpy(peer_state->probe.id, targets[i].id, sizeof(peer_state->probe.id));
+        sim_post(META(prober->owner->nth), sim_pick(20), refresh_link, prober->owner->nth, node, 0);
+        sim_post(META(prober->owner->nth), DOWN_AFTER_MS + sim_pick(50), update_health, prober->owner->nth, node, 0);
+        sim_post(META(prober->owner->nth), sim_pick(INFO_MS), poll_info, prober->owner->nth, node, 1);
     }
 }
 
 const struct kw_probe *__wrap_kw_prober_find(const struct kw_prober *prober, const char *id);
 const struct kw_probe *__wrap_kw_prober_find(const struct kw_prober *prober, const char *id) {
     int node = watched(prober, id);
-    return node == NOBODY ? NULL : &prober->places[node].probe;
+    return node == NONE ? NULL : &prober->peer_states[node].probe;
 }
 
-void __wrap_kw_prober_ask(struct kw_prober *prober, const char *id);
-void __wrap_kw_prober_ask(struct kw_prober *prober, const char *id) {
+void __wrap_kw_prober_query(struct kw_prober *prober, const char *id);
+void __wrap_kw_prober_query(struct kw_prober *prober, const char *id) {
     int node = watched(prober, id);
-    if (node == NOBODY || !prober->places[node].linked) return;
+    if (node == NONE || !prober->peer_states[node].linked) return;
     call_new(prober->owner->nth, node, CMD_INFO)->wanted = true;
-    prober->places[node].probe.asked_ms = sim.now_ms;
+    prober->peer_states[node].probe.queried_ms = sim.now_ms;
 }
 
 static enum command command_of(const char **argv) {
@@ -685,13 +687,13 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
     (void)lens;
     static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN"};
     int node = watched(to, id);
-    if (node == NOBODY || !to->places[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
+    if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
     enum command command = command_of(v);
     sim_trace("  %d: %s to node %d", to->owner->nth, names[command], node);
     if (command == CMD_TAKEOVER) {
-        struct promise *promise = &promises[(serial + 1) % PROMISES];
-        promise->expiry_ms = strtoull(v[3], NULL, 10) / 1000;
-        promise->run = (unsigned)strtoul(v[4], NULL, 10);
+        struct guard *guard = &guards[(serial + 1) % GUARDS];
+        guard->expiry_ms = strtoull(v[3], NULL, 10) / 1000;
+        guard->run = (unsigned)strtoul(v[4], NULL, 10);
     }
     struct call *call = call_new(to->owner->nth, node, command);
     call->fn = fn;
@@ -701,11 +703,11 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 
 void __wrap_kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);
 void __wrap_kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx) {
-    for (int i = 0; i < NODES_MAX; i++) prober->places[i].watched = false;
+    for (int i = 0; i < NODES_MAX; i++) prober->peer_states[i].watched = false;
     closed(ctx);
 }
 
-/* ---- timers */
+/* ---- Timers */
 
 static uint64_t starts;
 
@@ -770,7 +772,7 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
     closed(handle);
 }
 
-/* ---- the observer: brings the map in line with the nodes */
+/* ---- Observer: reconciles the slot map with the nodes */
 
 static struct kw_map *observed(const struct kw_map *map) {
     struct kw_map *fresh = kw_map_new_try(map->node_count);
@@ -783,16 +785,16 @@ static struct kw_map *observed(const struct kw_map *map) {
         uint64_t epoch = map->nodes[owner].config_epoch;
         for (int i = 0; i < (int)sim.nodes_count; i++) {
             const struct node *node = &sim.nodes[i];
-            if (sim.processes[NODE(i)].state != RUNS || node->owner_epoch[shard] <= epoch) continue;
+            if (sim.processes[NODE(i)].state != RUNNING || node->owner_epoch[shard] <= epoch) continue;
             owner = kw_map_find(map, sim.nodes[node->owner[shard]].id);
             epoch = node->owner_epoch[shard];
         }
         for (unsigned i = 0; i < map->node_count; i++) {
-            int node = node_of(map->nodes[i].id);
+            int node = node_index(map->nodes[i].id);
             if (sim.nodes[node].shard != (int)shard) continue;
             fresh->nodes[i].primary = (int)i == owner;
             fresh->nodes[i].primary_index = owner;
-            fresh->nodes[i].failed = sim.processes[NODE(node)].state != RUNS;
+            fresh->nodes[i].failed = sim.processes[NODE(node)].state != RUNNING;
             if ((int)i == owner) fresh->nodes[i].config_epoch = epoch;
         }
         for (unsigned slot = shard * width; slot < (shard + 1) * width; slot++) fresh->owner[slot] = (int16_t)owner;
@@ -801,9 +803,9 @@ static struct kw_map *observed(const struct kw_map *map) {
 }
 
 static void observe(int a, int b, uint64_t c) {
-    struct kw_raft_node *raft_node = sim.leader == NOBODY ? NULL : &metas[sim.leader];
-    sim_post(NOBODY, (sim.slow_news ? 3000 : 200) + sim_pick(1500), observe, a, b, c);
-    if (!raft_node || !runs(raft_node->nth) || raft_node->blind) return;
+    struct kw_raft_node *raft_node = sim.leader == NONE ? NULL : &metas[sim.leader];
+    sim_post(NONE, (sim.slow_gossip ? 3000 : 200) + sim_pick(1500), observe, a, b, c);
+    if (!raft_node || !is_running(raft_node->nth) || raft_node->partitioned) return;
     const struct kw_map *map = kw_meta_state_map(raft_node->state);
     struct kw_map *fresh = observed(map);
     if (!kw_map_equal(map, fresh)) {
@@ -817,7 +819,7 @@ static void observe(int a, int b, uint64_t c) {
     kw_map_unref(fresh);
 }
 
-/* ---- life */
+/* ---- Lifecycle */
 
 static void meta_start(int nth) {
     static const bool enabled = true;
@@ -842,7 +844,7 @@ static void meta_start(int nth) {
     kw_failover_update(raft_node->failover);
 }
 
-/* What the process had asked for is answered only to free its memory. */
+/* Stops the node. Pending operations are completed only to free their memory. */
 static void meta_stop(int nth) {
     struct kw_raft_node *raft_node = &metas[nth];
     if (!raft_node->failover) return;
@@ -853,9 +855,9 @@ static void meta_stop(int nth) {
     for (unsigned i = 0; i < batch_count; i++) {
         if (batches[i].meta == nth && batches[i].run == sim.processes[META(nth)].run && batches[i].state != SETTLED) {
             bool sent = batches[i].state == SENT;
-            settle(&batches[i], KW_ECLOSED);
+            complete_batch(&batches[i], KW_ECLOSED);
             batches[i].count = 0;
-            if (sent) batches[i].state = SENT; /* others may have it */
+            if (sent) batches[i].state = SENT; /* peers may have received it */
         }
     }
     kw_meta_state_free(raft_node->state);
@@ -876,41 +878,42 @@ void meta_kill(int nth) {
 void meta_restart(int nth) {
     if (sim.processes[META(nth)].state != DEAD) return;
     sim_trace("* metadata node %d is started", nth);
-    sim.processes[META(nth)].state = RUNS;
+    sim.processes[META(nth)].state = RUNNING;
     meta_start(nth);
 }
 
 void meta_freeze(int nth) {
-    if (!runs(nth)) return;
+    if (!is_running(nth)) return;
     sim_trace("* metadata node %d freezes", nth);
     sim.processes[META(nth)].state = FROZEN;
     metas[nth].froze_ms = sim.now_ms;
     leader_lost(nth);
 }
 
-/* Its own sleep is nobody's silence. */
+/* Time spent frozen does not count toward the Redis nodes' timeouts. */
 void meta_thaw(int nth) {
     if (sim.processes[META(nth)].state != FROZEN) return;
     sim_trace("* metadata node %d thaws", nth);
     sim_thaw(META(nth), NULL, 0);
     for (int node = 0; node < (int)sim.nodes_count; node++) {
-        if (place_of(nth, node)->heard_ms) place_of(nth, node)->heard_ms += sim.now_ms - metas[nth].froze_ms;
-        notice_soon(nth, node);
+        if (peer_state_of(nth, node)->last_reply_ms)
+            peer_state_of(nth, node)->last_reply_ms += sim.now_ms - metas[nth].froze_ms;
+        schedule_refresh(nth, node);
     }
 }
 
-void meta_blind(int nth, bool blind) {
-    if (metas[nth].blind == blind || !metas[nth].failover) return;
-    sim_trace("* metadata node %d %s the Redis nodes", nth, blind ? "is cut off from" : "reaches");
+void meta_set_partitioned(int nth, bool partitioned) {
+    if (metas[nth].partitioned == partitioned || !metas[nth].failover) return;
+    sim_trace("* metadata node %d %s the Redis nodes", nth, partitioned ? "is cut off from" : "reaches");
     for (int node = 0; node < (int)sim.nodes_count; node++) {
-        if (blind) last_heard(nth, node);
-        notice_soon(nth, node);
+        if (partitioned) mark_last_reply(nth, node);
+        schedule_refresh(nth, node);
     }
-    metas[nth].blind = blind;
+    metas[nth].partitioned = partitioned;
 }
 
-bool service_quiet(void) {
-    return sim.leader != NOBODY && runs(sim.leader) && metas[sim.leader].applied == log_count;
+bool service_is_idle(void) {
+    return sim.leader != NONE && is_running(sim.leader) && metas[sim.leader].applied == log_count;
 }
 
 static void submit_first_map(void) {
@@ -919,8 +922,8 @@ static void submit_first_map(void) {
     for (unsigned name = 0; name < 97; name++) {
         char id[KW_TOPO_ID_LEN + 1];
         snprintf(id, sizeof(id), "%040u", name);
-        int node = node_of(id);
-        if (node == NOBODY) continue;
+        int node = node_index(id);
+        if (node == NONE) continue;
         struct kw_map_node *to = &map->nodes[at++];
         memcpy(to->id, id, sizeof(id));
         snprintf(to->host, sizeof(to->host), "10.0.0.1");
@@ -929,7 +932,7 @@ static void submit_first_map(void) {
         to->config_epoch = sim.nodes[node].epoch;
     }
     for (unsigned i = 0; i < map->node_count; i++) {
-        int shard = sim.nodes[node_of(map->nodes[i].id)].shard;
+        int shard = sim.nodes[node_index(map->nodes[i].id)].shard;
         map->nodes[i].primary_index = kw_map_find(map, sim.nodes[sim.primary[shard]].id);
     }
     for (unsigned slot = 0; slot < width * sim.shards; slot++) {
@@ -951,19 +954,19 @@ static void submit_first_map(void) {
     kw_map_unref(map);
 }
 
-void service_begin(void) {
-    truth = kw_meta_state_new();
+void service_start(void) {
+    committed = kw_meta_state_new();
     checked_version = 0;
     term = 1;
-    sim.leader = NOBODY;
-    for (int i = 0; i < METAS; i++) sim.processes[META(i)] = (struct process){RUNS, 1};
+    sim.leader = NONE;
+    for (int i = 0; i < METAS; i++) sim.processes[META(i)] = (struct process){RUNNING, 1};
     submit_first_map();
     for (int i = 0; i < METAS; i++) meta_start(i);
     elect(0, 1, 0);
-    sim_post(NOBODY, 200 + sim_pick(1500), observe, 0, 0, 0);
+    sim_post(NONE, 200 + sim_pick(1500), observe, 0, 0, 0);
 }
 
-void service_end(void) {
+void service_stop(void) {
     for (int i = 0; i < METAS; i++) meta_stop(i);
     for (unsigned i = 0; i < log_count; i++) kw_str_deinit(&entries[i]);
     for (unsigned i = 0; i < batch_count; i++) kw_str_deinit(&batches[i].entry);
@@ -972,7 +975,7 @@ void service_end(void) {
     memset(batches, 0, sizeof(batches));
     memset(calls, 0, sizeof(calls));
     log_count = batch_count = 0;
-    kw_meta_state_free(truth);
+    kw_meta_state_free(committed);
     kw_map_unref(sim.map);
     sim.map = NULL;
 }

@@ -1,12 +1,12 @@
-/* What drives the world, for the test and for the processes' own files. */
+/* The simulator's event loop, used by the test and the process models. */
 #ifndef KW_TESTS_FAILOVER_EVENTS_H
 #define KW_TESTS_FAILOVER_EVENTS_H
 
 #include "sim.h"
 
-void sim_run(uint64_t for_ms);
-/* What has waited comes now, in order; where `late` is called it comes later by that much. */
+void sim_run(uint64_t duration_ms);
+/* Delivers the process's deferred events in order. Those whose handler is `late` are delayed by `late_ms`. */
 void sim_thaw(int process, event_fn *late, unsigned late_ms);
-void sim_forget(void);
+void sim_clear_events(void);
 
 #endif
