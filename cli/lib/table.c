@@ -70,6 +70,7 @@ void kw_cli_table_end_row(struct kw_cli_table *table) {
 void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_str *out) {
     size_t widths[KW_CLI_TABLE_COLUMNS_MAX] = {0}, before_last = 0, last_max = SIZE_MAX;
     unsigned columns = count_columns(table);
+    KW_ASSERT(columns > 0 && columns <= KW_CLI_TABLE_COLUMNS_MAX);
     for (unsigned i = 0; i < columns; i++) widths[i] = strlen(title_text(table->titles[i]));
     const char *cell = table->all.data;
     for (unsigned i = 0; i < table->cells; i++, cell += strlen(cell) + 1) {

@@ -131,7 +131,7 @@ struct kw_worker {
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
     struct kw_monitor_state *monitor;
-    struct kw_users *users; /* see acl/publish.h */
+    struct kw_users *users; /* see acl/user_store.h */
     uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/emulation.h */
     uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_hot_keys hot_keys;

@@ -118,7 +118,7 @@ static bool add_one(struct kw_emulation_run *run, const struct kw_arg *name, dou
 void kw_emulation_zadd(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
     static const char *const options[] = {"nx", "xx", "gt", "lt", "ch", "incr"};
     struct kw_emulation_value value;
-    double score;
+    double score = 0;
     long long added = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(options); i++) {
         if (!kw_arg_is(&call->argv[2], options[i])) continue;

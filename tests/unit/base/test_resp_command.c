@@ -26,9 +26,10 @@ static void test_commands_are_appended(void **state KW_UNUSED) {
 }
 
 static void test_values_are_binary_safe(void **state KW_UNUSED) {
-    struct kw_str out = {0}, empty = {0};
+    struct kw_str out = {0};
+    const char *volatile no_data = NULL; /* volatile, because GCC rejects a constant NULL for %s */
     struct kw_arg value = {"a\0 %s\r\n", 7};
-    kw_resp_command(&out, "%s {%s}%% %.*s %.*s", "", "x y", KW_ARG(value), KW_ARG(empty));
+    kw_resp_command(&out, "%s {%s}%% %.*s %.*s", "", "x y", KW_ARG(value), 0, no_data);
     assert_frame(&out, "*4\r\n$0\r\n\r\n$6\r\n{x y}%\r\n$7\r\na\0 %s\r\n\r\n$0\r\n\r\n");
 }
 
