@@ -70,7 +70,7 @@ static void finish_iteration(struct kw_worker *worker);
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_dispatch_run_passes(worker, KW_RUN_DUE);
-    if (!kw_requeue_retry(worker) && !worker->dispatch.irregular_count) {
+    if (!kw_requeue_retry(worker) && !worker->dispatch.waiting_count) {
         uv_timer_stop(handle);
         worker->thread->retry_armed = false;
     }
@@ -161,7 +161,7 @@ static void free_worker_state(struct kw_worker *worker) {
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_node_sweep(worker);
     kw_free(worker->routes.node_table);
-    kw_free(worker->dispatch.irregular);
+    kw_free(worker->dispatch.waiting);
     kw_topology_unref(worker->topology);
     kw_request_parse_deinit(&worker->parse);
     kw_planner_free(worker->planner);

@@ -39,7 +39,7 @@
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
 #include "proxy/loop.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
@@ -103,7 +103,7 @@ static void settings_changed(struct kw_process *process) {
 int kw_apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     struct kw_process *self = process;
     settings_changed(self);
-    if (self->server.follow) kw_follow_record_durable(self->server.follow);
+    if (self->server.meta_sync) kw_meta_sync_record_durable(self->server.meta_sync);
     return 0;
 }
 
@@ -172,7 +172,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
         process->fingerprint =
             kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
     }
-    if (process->settings->meta_nodes[0]) kw_follow_topology(topology);
+    if (process->settings->meta_nodes[0]) kw_meta_sync_on_topology(topology);
     kw_user_store_set_topology(process->server.user_store, topology);
     share_topology(process);
 }
@@ -239,9 +239,9 @@ static void on_discovery_closed(void *ctx) {
     ((struct kw_process *)ctx)->discovery = NULL;
 }
 
-static void on_follow_closed(void *ctx) {
+static void on_meta_sync_closed(void *ctx) {
     struct kw_process *process = ctx;
-    process->server.follow = NULL;
+    process->server.meta_sync = NULL;
     kw_discovery_close(process->discovery, on_discovery_closed, process);
 }
 
@@ -255,8 +255,8 @@ static void on_wakeup(uv_async_t *handle) {
     if (!done || uv_is_closing((uv_handle_t *)handle)) return;
     kw_status_close(process->status);
     kw_user_store_close(process->server.user_store);
-    if (process->server.follow) {
-        kw_follow_close(process->server.follow, on_follow_closed, process);
+    if (process->server.meta_sync) {
+        kw_meta_sync_close(process->server.meta_sync, on_meta_sync_closed, process);
     } else {
         kw_discovery_close(process->discovery, on_discovery_closed, process);
     }
@@ -386,11 +386,11 @@ static int start_discovery(struct kw_process *process) {
     return 0;
 }
 
-static int start_follow(struct kw_process *process) {
+static int start_meta_sync(struct kw_process *process) {
     const struct kw_settings *settings = process->settings;
     process->server.may_lock_known = !settings->meta_nodes[0];
     if (!settings->meta_nodes[0]) return 0;
-    struct kw_follow_options options = {
+    struct kw_meta_sync_options options = {
         .nodes = settings->meta_nodes,
         .secret = settings->meta_secret,
         .id = process->server.info.run_id,
@@ -405,7 +405,7 @@ static int start_follow(struct kw_process *process) {
         .report_ctx = process->status,
         .on_users = kw_user_store_refresh,
     };
-    int err = kw_follow_start(&process->server.follow, &process->loop, &options);
+    int err = kw_meta_sync_start(&process->server.meta_sync, &process->loop, &options);
     if (err)
         fprintf(stderr, "keyway-proxy: Cannot use 'meta-nodes' value '%s': %s\n", settings->meta_nodes,
                 kw_error_text(err));
@@ -466,8 +466,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_daemon_signals_start(&process->signals, &process->loop);
     uv_timer_init(&process->loop, &process->tick);
     uv_timer_start(&process->tick, on_tick, TICK_MS, TICK_MS);
-    /* Start the workers last, because they read server.follow from their first tick. */
-    if (start_discovery(process) || start_follow(process) || start_workers(process)) return 1;
+    /* Start the workers last, because they read server.meta_sync from their first tick. */
+    if (start_discovery(process) || start_meta_sync(process) || start_workers(process)) return 1;
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);
     /*

@@ -212,7 +212,7 @@ static int open_raft_node(struct kw_meta_server *server, char *why, size_t why_s
         .bind = settings->bind,
         .dir = settings->dir,
         .secret = settings->secret,
-        .secret_also = settings->secret_also,
+        .alternate_secret = settings->alternate_secret,
         .cluster = settings->cluster_name,
         .peers = server->identity.peer_count ? server->identity.peers : NULL,
         .peer_count = server->identity.peer_count,

@@ -52,7 +52,7 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("dir", KW_CONFIG_STRING, dir, 0, ".", "Data directory for the Raft log, the snapshots and the node's identity", NULL, NULL),
     TEXT("cluster-name", KW_CONFIG_STRING, cluster_name, 0, "keyway", "Name of the metadata service. Metadata nodes with a different name are rejected", valid_name, NULL),
     TEXT("secret", KW_CONFIG_SECRET, secret, 0, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
-    TEXT("secret-also", KW_CONFIG_SECRET, secret_also, 0, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
+    TEXT("secret-also", KW_CONFIG_SECRET, alternate_secret, 0, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
     INT("heartbeat", heartbeat_ms, 0, "50", 10, 10000, "milliseconds", "Interval between the leader's heartbeats"),
     INT("election-timeout", election_timeout_ms, 0, "300", 50, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. Must be at least twice the heartbeat interval"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),

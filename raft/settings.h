@@ -30,7 +30,7 @@ struct kw_meta_settings {
     char *dir;
     char *cluster_name;
     char *secret;
-    char *secret_also;
+    char *alternate_secret;
     long long heartbeat_ms;
     long long election_timeout_ms;
     long long disk_timeout_ms;

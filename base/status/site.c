@@ -1,4 +1,7 @@
-/* The metrics port. Each request is matched against `routes`, authorized, and passed to the route's handler. */
+/*
+ * The metrics port: the status page, /metrics, /healthz and /readyz. Each request is matched against `routes`,
+ * authorized, and passed to the route's handler.
+ */
 #include "base/status/site.h"
 
 #include <stdio.h>

@@ -6,7 +6,11 @@
 #include "cli/lib/report.h"
 #include "cli/manage/migration.h"
 
-static struct { const char *slots, *only, *from, *to; } request;
+struct reshard_args {
+    const char *slots, *only, *from, *to;
+};
+
+static struct reshard_args request;
 
 static const struct kw_cli_option options[] = {
     {"slots", "N", "Migrate N slots", .string = &request.slots},

@@ -15,7 +15,7 @@
 #include "proxy/acl/file.h"
 #include "proxy/acl/mark.h"
 #include "proxy/core/server.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 #include "proxy/meta/users.h"
 
 enum { RETRY_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
@@ -115,19 +115,19 @@ static bool deny_all(struct kw_user_store *store) {
 static void start_next_read(struct kw_user_store *store) {
     if (store->busy || store->closed || !(store->stale || store->changes)) return;
     /* Adopting the users admits the clients, so it comes last. Without the families, keys would get the wrong names. */
-    if (denies_all(store) && !store->changes && !kw_follow_is_loaded(store->server->follow)) {
-        bool soon = kw_follow_has_leader(store->server->follow);
+    if (denies_all(store) && !store->changes && !kw_meta_sync_is_loaded(store->server->meta_sync)) {
+        bool soon = kw_meta_sync_has_leader(store->server->meta_sync);
         uv_timer_start(&store->retry_timer, on_retry_timer, soon ? LOAD_POLL_MS : RETRY_MS, 0);
         return;
     }
     store->busy = true;
     store->stale = false;
-    kw_users_record_read(&store->record, store->server->follow);
+    kw_users_record_read(&store->record, store->server->meta_sync);
 }
 
 void kw_user_store_refresh(struct kw_user_store *store) {
     /* A proxy that never read the lost metadata knows neither the users nor the key families. */
-    if (store->configured && !store->closed && kw_follow_rejects_service(store->server->follow)) deny_all(store);
+    if (store->configured && !store->closed && kw_meta_sync_rejects_service(store->server->meta_sync)) deny_all(store);
     store->stale = true;
     start_next_read(store);
 }
@@ -171,7 +171,7 @@ static void write_users(struct kw_user_store *store, struct kw_users *users) {
     struct kw_str text = {0};
     store->written = users;
     kw_users_describe(users, KW_FORM_SHARED, &text);
-    kw_users_record_write(&store->record, store->server->follow, &text);
+    kw_users_record_write(&store->record, store->server->meta_sync, &text);
     kw_str_deinit(&text);
 }
 

@@ -6,7 +6,7 @@
 
 #include <string.h>
 
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 
 static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
     struct kw_server *server = snapshot->server;
@@ -39,10 +39,10 @@ static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snap
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
-    if (!server->follow) return;
+    if (!server->meta_sync) return;
     kw_expose_family(e, "keyway_metadata_up", KW_GAUGE,
                      "1 if the metadata service is reachable and has a leader, otherwise 0.");
-    kw_expose_value(e, kw_follow_has_leader(server->follow));
+    kw_expose_value(e, kw_meta_sync_has_leader(server->meta_sync));
 }
 
 static void write_commands(struct kw_exposition *e, const struct kw_stats *stats) {

@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "proxy/core/worker.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"
 
@@ -112,11 +112,11 @@ static void on_overview(void *ctx, int err, const char *reply, size_t len) {
 }
 
 static void query_service(struct collection *collection) {
-    struct kw_follow *follow = collection->options.server->follow;
+    struct kw_meta_sync *sync = collection->options.server->meta_sync;
     struct kw_meta_client_request query = {.resp = 3, .fn = on_overview, .ctx = collection};
-    if (!follow) return;
+    if (!sync) return;
     kw_resp_command(&query.command, "KEYWAY OVERVIEW");
-    collection->pending += kw_meta_client_send(kw_follow_client(follow), &query) == 0;
+    collection->pending += kw_meta_client_send(kw_meta_sync_client(sync), &query) == 0;
 }
 
 void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options) {

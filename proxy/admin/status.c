@@ -13,7 +13,7 @@
 #include "cluster/acl/users.h"
 #include "proxy/admin/report.h"
 #include "proxy/admin/snapshot.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 
 enum { COOLDOWN_MS = 50 };
 
@@ -127,7 +127,7 @@ static void write_status(void *ctx, json_t *json) {
     kw_status_put_cluster(&cluster, snapshot);
     kw_status_put_traffic(&traffic, snapshot);
     json_object_set_new(json, "cluster", kw_json_from_resp(cluster.data, cluster.len));
-    if (snapshot->server->follow)
+    if (snapshot->server->meta_sync)
         json_object_set_new(json, "service", kw_json_from_resp(snapshot->service.data, snapshot->service.len));
     json_object_set_new(json, "reports", json_pack("[o]", kw_json_from_resp(traffic.data, traffic.len)));
     kw_str_deinit(&cluster);
@@ -149,7 +149,7 @@ static void send_report(void *arg, bool ok) {
     kw_status_put_traffic(&report, status->snapshot);
     struct kw_meta_client_request request = {.resp = 2, .fn = on_reported, .ctx = status};
     kw_resp_command(&request.command, "KEYWAY PROXY REPORT %s %.*s", server->info.run_id, KW_ARG(report));
-    status->reporting = kw_meta_client_send(kw_follow_client(server->follow), &request) == 0;
+    status->reporting = kw_meta_client_send(kw_meta_sync_client(server->meta_sync), &request) == 0;
     kw_str_deinit(&report);
 }
 

@@ -198,7 +198,7 @@ static struct set_context *set_context_new(const struct kw_server *server, const
     struct set_context *context = kw_calloc(1, sizeof(*context));
     struct kw_args *store = &context->store;
     kw_args_add(&context->proxy_args, proxy_args->argv, proxy_args->argc);
-    for (size_t i = 0; server->follow && !server->detached && i < node_args->argc; i += 2) {
+    for (size_t i = 0; server->meta_sync && !server->detached && i < node_args->argc; i += 2) {
         if (!kw_node_config_is_storable(&node_args->argv[i])) continue;
         if (store->argc == 0) kw_args_add(store, command, KW_ARRAY_LEN(command));
         kw_args_add(store, &node_args->argv[i], 2);

@@ -25,7 +25,7 @@
 #include "proxy/commands/info_merge.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/elements.h"
 #include "proxy/request/group.h"
@@ -258,7 +258,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
 /* Discovery uses proxy_id to detect a proxy configured as a Redis node. See cluster/topology/discovery_peer.c. */
 static void print_metadata(struct info *info, struct kw_str *out) {
     kw_str_printf(out, "%s# Metadata\r\nproxy_id:%s\r\n", out->len ? "\r\n" : "", info->server->info.run_id);
-    kw_follow_print(info->server->follow, out);
+    kw_meta_sync_print(info->server->meta_sync, out);
 }
 
 /* ---- The reply. */

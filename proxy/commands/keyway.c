@@ -164,7 +164,7 @@ void kw_cmd_keyway(struct kw_command_call *call) {
     const struct subcommand *subcommand = find_subcommand(argv, (size_t)(call->argv + call->argc - argv));
     if (subcommand && subcommand->run && !linear) {
         run_subcommand(call, subcommand);
-    } else if (!call->session->worker->server->follow) {
+    } else if (!call->session->worker->server->meta_sync) {
         kw_str_resp_error(call->out, "ERR No metadata service is configured. Set 'meta-nodes'.");
     } else if (!subcommand || subcommand->run || (linear && subcommand->mutates)) {
         kw_str_resp_error(call->out,

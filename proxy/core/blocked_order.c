@@ -71,8 +71,8 @@ bool kw_blocked_order_is_next(const struct kw_request *req) {
 
 static void on_wakeup(struct kw_worker *worker, void *ctx) {
     uint64_t *client_id = ctx;
-    for (uint32_t i = 0; i < worker->dispatch.irregular_count; i++) {
-        if (worker->dispatch.irregular[i]->id == *client_id) worker->dispatch.irregular[i]->needs_pass = true;
+    for (uint32_t i = 0; i < worker->dispatch.waiting_count; i++) {
+        if (worker->dispatch.waiting[i]->id == *client_id) worker->dispatch.waiting[i]->needs_pass = true;
     }
     kw_free(client_id);
 }

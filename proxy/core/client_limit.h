@@ -1,6 +1,6 @@
 /*
  * The effective client limit: `maxclients`, lowered if there are too few file descriptors. Backend connections need
- * descriptors too, so the limit is recomputed when the cluster grows.
+ * descriptors too, so the limit is recomputed when the cluster grows. For the buffer limits, see session/flow.h.
  */
 #ifndef KW_PROXY_CORE_CLIENT_LIMIT_H
 #define KW_PROXY_CORE_CLIENT_LIMIT_H

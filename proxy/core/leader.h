@@ -1,6 +1,6 @@
 /*
  * A worker's connection to the metadata leader, shared by its clients for LOCK and SESSION. Slot maps and settings
- * arrive separately, through follow.h. Worker thread only.
+ * arrive separately, through meta/sync.h. Worker thread only.
  */
 #ifndef KW_PROXY_CORE_LEADER_H
 #define KW_PROXY_CORE_LEADER_H

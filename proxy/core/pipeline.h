@@ -54,7 +54,7 @@ struct kw_pipeline {
     struct kw_request *active_head, *active_tail;
     uint64_t id;              /* CLIENT ID */
     size_t held_bytes;        /* size of the replies that wait for earlier ones */
-    uint32_t irregular_index; /* 1-based index in worker->dispatch.irregular; 0: nothing is parked */
+    uint32_t waiting_index;   /* 1-based index in worker->dispatch.waiting; 0: nothing is parked */
     uint32_t pass_due_ms;     /* latest time for the next retry of parked requests */
     uint32_t route_seq;       /* worker->routes.seq when nothing was in flight */
     uint32_t inflight;        /* requests in `queue` */

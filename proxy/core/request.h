@@ -132,9 +132,9 @@ struct kw_request {
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t moment;  /* logical time of a PUBLISH (receivers.h) or EVALSHA (scripts.h) */
-    uint32_t arrival; /* worker->dispatch.arrivals when it became active */
-    int16_t slot;     /* -1: any primary will do */
+    uint32_t logical_time; /* of a PUBLISH (receivers.h) or EVALSHA (scripts.h); functions.c: a node index */
+    uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
+    int16_t slot;          /* -1: any primary will do */
     uint8_t state;
     uint8_t attempts;
     bool asking;         /* send it to `target` after ASKING */

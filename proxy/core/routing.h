@@ -35,8 +35,8 @@ struct kw_dispatch_state {
     struct kw_slot_use multikey[KW_SLOT_COUNT];
     uint32_t arrivals;                        /* counts the requests for nodes; wraps */
     uint32_t last_arrival[KW_SLOT_COUNT + 1]; /* of the newest request for each slot, by slot + 1 */
-    struct kw_pipeline **irregular;           /* owned array of the pipelines with parked requests */
-    uint32_t irregular_count, irregular_cap;
+    struct kw_pipeline **waiting;             /* owned array of the pipelines with parked requests */
+    uint32_t waiting_count, waiting_cap;
     bool retry_wanted; /* start the retry timer at the end of this loop iteration */
 };
 

@@ -16,7 +16,7 @@
 #include "proxy/settings.h"
 
 struct kw_config;
-struct kw_follow;
+struct kw_meta_sync;
 struct kw_family_barrier;
 struct kw_scripts;
 struct kw_receivers;
@@ -41,7 +41,7 @@ struct kw_server {
     struct kw_receivers *receivers; /* owned */
     struct kw_alert alert;
     struct kw_family_barrier *family_barrier; /* borrowed; see keyspace/family_barrier.h */
-    struct kw_follow *follow;                 /* owned; NULL without a metadata service */
+    struct kw_meta_sync *meta_sync;           /* owned; NULL without a metadata service */
     const char *meta_nodes, *meta_secret;     /* borrowed; "": none */
     const char *lock_prefix;                  /* borrowed; "": none */
     struct kw_config *cfg;                    /* borrowed; main thread */

@@ -216,7 +216,7 @@ static void prepare_script_call(struct kw_worker *worker, struct kw_request *req
     }
     if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
     req->flags |= KW_REQF_EVALSHA;
-    req->moment = kw_scripts_sequence(worker->server->scripts);
+    req->logical_time = kw_scripts_sequence(worker->server->scripts);
 }
 
 static void forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
@@ -435,7 +435,7 @@ __attribute__((noinline)) static bool run_with_undeclared_keys(struct kw_session
     req->sets_seed = kw_current_script_analyze(worker) & KW_ANALYSIS_RANDOMSEED;
     req->flags |= KW_REQF_EVALSHA;
     req->script_use = worker->scripts.use;
-    req->moment = kw_scripts_sequence(worker->server->scripts);
+    req->logical_time = kw_scripts_sequence(worker->server->scripts);
     req->replicas = worker->keyspace.names_durable;
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     kw_command_send(session, req, frame);
@@ -693,7 +693,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     struct kw_worker *worker = session->worker;
     const struct kw_request_parse *parse = &intake->parse;
     uint32_t argc_seen = parse->argc_seen;
-    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->carry->data, argc_seen)) return false;
+    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->partial->data, argc_seen)) return false;
     const struct kw_command *cmd = kw_command_lookup(worker->argv[0].data, worker->argv[0].len);
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
@@ -704,7 +704,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
     if (session->pipeline.ns) {
         if (!kw_map_streamed_command(session, cmd, intake)) return false;
-        (void)fill_argv(worker, parse, intake->carry->data, argc_seen); /* argv is already large enough */
+        (void)fill_argv(worker, parse, intake->partial->data, argc_seen); /* argv is already large enough */
     }
     if (!kw_planner_plan_early(worker->planner, cmd, worker->argv, parse->argc, argc_seen, &slot)) return false;
     struct kw_key_positions keys;

@@ -34,8 +34,8 @@ bool kw_mapped_command_init(struct kw_session *session, const struct kw_command 
                             const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
                             struct kw_str *error);
 /*
- * Maps the start of a command in intake->carry before its large value is streamed. Returns false and changes nothing if
- * mapping requires the complete command.
+ * Maps the start of a command in intake->partial before its large value is streamed. Returns false and changes nothing
+ * if mapping requires the complete command.
  */
 bool kw_map_streamed_command(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake);
 

@@ -22,7 +22,7 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/meta/families.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/fence.h"
 #include "proxy/request/group.h"
@@ -86,7 +86,7 @@ static void release(struct change *change) {
 
 static void on_drop(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct change *change = ctx;
-    kw_family_change_abort(kw_follow_families(change->worker->server->follow));
+    kw_family_change_abort(kw_meta_sync_families(change->worker->server->meta_sync));
     release(change);
 }
 
@@ -125,11 +125,11 @@ static void on_done(void *ctx, const char *error) {
 
 static void on_main(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct change *change = ctx;
-    struct kw_families_follow *follow = kw_follow_families(change->worker->server->follow);
+    struct kw_family_sync *sync = kw_meta_sync_families(change->worker->server->meta_sync);
     if (change->step == WATCH)
-        kw_family_change_watch(follow, kw_families_text(change->from), kw_families_text(change->to), on_done, change);
+        kw_family_change_watch(sync, kw_families_text(change->from), kw_families_text(change->to), on_done, change);
     else
-        kw_family_change_commit(follow, change->force, on_done, change);
+        kw_family_change_commit(sync, change->force, on_done, change);
 }
 
 /* Hands the step to the main thread. */
@@ -278,7 +278,7 @@ static void start_change(struct kw_command_call *call, const struct kw_arg *args
         release(change);
         return;
     }
-    if (!worker->server->follow) {
+    if (!worker->server->meta_sync) {
         release(change);
         kw_str_resp_error(call->out, "ERR Changing families at run time requires the metadata service. Set "
                                      "'meta-nodes', or use the 'family' directive on every proxy.");

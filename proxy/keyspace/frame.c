@@ -88,10 +88,10 @@ static bool may_stream(const struct kw_namespace *ns, const struct kw_arg *argv,
     return keys->count > 0;
 }
 
-/* Replaces the carry buffer with a copy that has stored names, and adjusts the parser's offsets. */
-static bool rename_carry(struct kw_session *session, struct kw_intake *intake, const struct kw_key_positions *keys) {
+/* Replaces the partial-frame buffer with a copy that has stored names, and adjusts the parser's offsets. */
+static bool rename_partial(struct kw_session *session, struct kw_intake *intake, const struct kw_key_positions *keys) {
     struct kw_request_parse *parse = &intake->parse;
-    struct kw_chunk *old = intake->carry;
+    struct kw_chunk *old = intake->partial;
     struct kw_frame_source from = {
         .parse = parse, .base = old->data, .len = old->len, .bigs = intake->bigs, .big_count = intake->big_count};
     struct copy copy = {.from = &from};
@@ -112,7 +112,7 @@ static bool rename_carry(struct kw_session *session, struct kw_intake *intake, c
     copy_upto(&copy, old->len);
     parse->pos += copy.to->len - old->len;
     parse->scanned = 0;
-    intake->carry = copy.to;
+    intake->partial = copy.to;
     kw_chunk_unref(old);
     return true;
 }
@@ -123,7 +123,7 @@ bool kw_map_streamed_command(struct kw_session *session, const struct kw_command
     kw_key_positions_init(&keys);
     bool ok = kw_name_rule(cmd) == KW_NAMES_KEYS &&
               kw_command_keys_early(cmd, argv, intake->parse.argc, intake->parse.argc_seen, &keys) > 0 &&
-              may_stream(kw_namespace_get(session->pipeline.ns), argv, &keys) && rename_carry(session, intake, &keys);
+              may_stream(kw_namespace_get(session->pipeline.ns), argv, &keys) && rename_partial(session, intake, &keys);
     kw_key_positions_deinit(&keys);
     return ok;
 }

@@ -11,7 +11,7 @@
 #include "base/random.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/meta/follow.h"
+#include "proxy/meta/sync.h"
 #include "proxy/request/visit.h"
 
 enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
@@ -64,7 +64,7 @@ static void send_call(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct kw_meta_client_request request = {
         .resp = meta_call->on_reply ? 2 : job->resp, .idempotent = true, .fn = on_meta_reply, .ctx = meta_call};
     kw_resp_command_argv(&request.command, job->argv, job->argc);
-    int err = kw_meta_client_send(kw_follow_client(job->home->server->follow), &request);
+    int err = kw_meta_client_send(kw_meta_sync_client(job->home->server->meta_sync), &request);
     if (err) on_meta_reply(meta_call, err, NULL, 0);
 }
 

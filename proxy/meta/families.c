@@ -26,7 +26,7 @@ enum {
     STATE_FIELDS = 5, /* of the reply to FAMILY STATE */
 };
 
-static void reconcile(struct kw_families_follow *follow);
+static void reconcile(struct kw_family_sync *sync);
 
 /* ---- Reading the state */
 
@@ -66,46 +66,45 @@ static void on_repeat(uv_timer_t *timer) {
     kw_families_refresh(timer->data);
 }
 
-static void repeat_in(struct kw_families_follow *follow, uint64_t ms) {
-    if (!follow->closing) uv_timer_start(&follow->repeat, on_repeat, ms, 0);
+static void repeat_in(struct kw_family_sync *sync, uint64_t ms) {
+    if (!sync->closing) uv_timer_start(&sync->repeat, on_repeat, ms, 0);
 }
 
 static void on_state(void *ctx, int err, const char *reply, size_t len) {
-    struct kw_families_follow *follow = ctx;
-    follow->reading = false;
-    if (follow->closing || follow->exiting) return;
-    if (err || !kw_families_read_state(&follow->state, reply, len)) {
-        repeat_in(follow, REPEAT_MS);
+    struct kw_family_sync *sync = ctx;
+    sync->reading = false;
+    if (sync->closing || sync->exiting) return;
+    if (err || !kw_families_read_state(&sync->state, reply, len)) {
+        repeat_in(sync, REPEAT_MS);
         return;
     }
-    reconcile(follow);
-    if (follow->state.change && !uv_is_active((uv_handle_t *)&follow->repeat)) repeat_in(follow, REPEAT_MS);
-    if (follow->reread) kw_families_refresh(follow);
+    reconcile(sync);
+    if (sync->state.change && !uv_is_active((uv_handle_t *)&sync->repeat)) repeat_in(sync, REPEAT_MS);
+    if (sync->reread) kw_families_refresh(sync);
 }
 
-void kw_families_refresh(struct kw_families_follow *follow) {
-    follow->reread = follow->reading;
-    if (follow->reading) return;
-    follow->reading =
-        kw_meta_client_command(follow->client, on_state, follow, "KEYWAY FAMILY STATE %s", follow->id) == 0;
+void kw_families_refresh(struct kw_family_sync *sync) {
+    sync->reread = sync->reading;
+    if (sync->reading) return;
+    sync->reading = kw_meta_client_command(sync->client, on_state, sync, "KEYWAY FAMILY STATE %s", sync->id) == 0;
 }
 
 /* ---- Startup */
 
-static void admit_clients(struct kw_families_follow *follow) {
-    if (follow->open) return;
-    follow->open = true;
-    follow->hooks.on_ready(follow->hooks.ready_ctx);
+static void admit_clients(struct kw_family_sync *sync) {
+    if (sync->open) return;
+    sync->open = true;
+    sync->hooks.on_ready(sync->hooks.ready_ctx);
 }
 
-void kw_families_unreachable(struct kw_families_follow *follow) {
-    if (follow->entered && follow->state.phase != KW_FAMILIES_WATCHED)
+void kw_families_unreachable(struct kw_family_sync *sync) {
+    if (sync->entered && sync->state.phase != KW_FAMILIES_WATCHED)
         kw_log(KW_LOG_WARNING, "Lost the metadata service during a key family change. Commands on keys in database 0 "
                                "wait until it responds. Start the metadata nodes.");
-    if (follow->open) return;
+    if (sync->open) return;
     kw_log(KW_LOG_WARNING, "Cannot get the key families from the metadata service. Using the 'family' lines of the "
                            "configuration until a metadata node responds.");
-    admit_clients(follow);
+    admit_clients(sync);
 }
 
 static void on_removed(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
@@ -117,14 +116,14 @@ static void on_exit_timer(uv_timer_t *timer KW_UNUSED) {
 }
 
 /* Deregisters this proxy, so that changes do not wait for it, and exits. */
-static void exit_on_mismatch(struct kw_families_follow *follow, const char *reason) {
+static void exit_on_mismatch(struct kw_family_sync *sync, const char *reason) {
     kw_log(KW_LOG_WARNING,
            "Exiting: the configured key families differ from the cluster's (%s). Remove the 'family' lines to use the "
            "cluster's families, and change those with KEYWAY FAMILY SET and KEYWAY FAMILY DEL.",
            reason);
-    follow->exiting = true;
-    uv_timer_start(&follow->repeat, on_exit_timer, EXIT_TIMEOUT_MS, 0);
-    kw_meta_client_command(follow->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", follow->id);
+    sync->exiting = true;
+    uv_timer_start(&sync->repeat, on_exit_timer, EXIT_TIMEOUT_MS, 0);
+    kw_meta_client_command(sync->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", sync->id);
 }
 
 static void on_written(void *ctx, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
@@ -132,129 +131,127 @@ static void on_written(void *ctx, int err KW_UNUSED, const char *reply KW_UNUSED
 }
 
 /* Seeds a service that has no families with those of the first proxy. Returns true if this proxy has none either. */
-static bool seed_if_first(struct kw_families_follow *follow) {
-    if (!follow->active[0]) return true;
-    if (follow->config_checked || !follow->state.others) {
-        kw_meta_client_command(follow->client, on_written, follow, "KEYWAY PUT families %s %s EXPECT ABSENT",
-                               KW_FAMILIES_ROW, follow->active);
-    } else if (follow->waits++ < OTHERS_WAITS) {
-        repeat_in(follow, OTHERS_MS);
+static bool seed_if_first(struct kw_family_sync *sync) {
+    if (!sync->active[0]) return true;
+    if (sync->config_checked || !sync->state.others) {
+        kw_meta_client_command(sync->client, on_written, sync, "KEYWAY PUT families %s %s EXPECT ABSENT",
+                               KW_FAMILIES_ROW, sync->active);
+    } else if (sync->waits++ < OTHERS_WAITS) {
+        repeat_in(sync, OTHERS_MS);
     } else {
-        exit_on_mismatch(follow, "the other proxies have none");
+        exit_on_mismatch(sync, "the other proxies have none");
     }
     return false;
 }
 
 /* Checks the configured families against the cluster's, once. Returns false until they are known to match. */
-static bool check_config(struct kw_families_follow *follow) {
-    if (follow->config_checked)
-        return follow->state.version || seed_if_first(follow); /* a new service has no families */
-    if (!follow->state.version && !seed_if_first(follow)) return false;
-    if (follow->state.version && follow->active[0] && strcmp(follow->active, follow->state.lines) != 0) {
+static bool check_config(struct kw_family_sync *sync) {
+    if (sync->config_checked) return sync->state.version || seed_if_first(sync); /* a new service has no families */
+    if (!sync->state.version && !seed_if_first(sync)) return false;
+    if (sync->state.version && sync->active[0] && strcmp(sync->active, sync->state.lines) != 0) {
         char reason[160];
         struct kw_str difference = {0};
-        struct kw_families *cluster_families = kw_families_new(follow->state.lines, reason, sizeof(reason));
+        struct kw_families *cluster_families = kw_families_new(sync->state.lines, reason, sizeof(reason));
         if (cluster_families) kw_families_append_diff(kw_namespace_families(), cluster_families, &difference);
-        exit_on_mismatch(follow, difference.data ? difference.data : "this proxy cannot read the cluster's families");
+        exit_on_mismatch(sync, difference.data ? difference.data : "this proxy cannot read the cluster's families");
         kw_str_deinit(&difference);
         kw_families_free(cluster_families);
         return false;
     }
-    follow->config_checked = true;
+    sync->config_checked = true;
     return true;
 }
 
 /* ---- Following a change */
 
 /* Vetoes the change by writing the reason into its record, where the coordinator reads it. */
-static void veto(struct kw_families_follow *follow, const char *reason) {
+static void veto(struct kw_family_sync *sync, const char *reason) {
     char text[512];
     snprintf(text, sizeof(text), "refused: %s", reason);
-    kw_meta_client_command(follow->client, NULL, NULL, "KEYWAY PUT families %s %s EXPECT %llu", KW_FAMILIES_CHANGE,
-                           text, (unsigned long long)follow->entered);
+    kw_meta_client_command(sync->client, NULL, NULL, "KEYWAY PUT families %s %s EXPECT %llu", KW_FAMILIES_CHANGE, text,
+                           (unsigned long long)sync->entered);
 }
 
 static void on_entered(void *ctx, const char *reason) {
-    struct kw_families_follow *follow = ctx;
-    follow->busy = false;
-    follow->agreed = !reason;
-    if (reason && follow->entered) veto(follow, reason);
-    reconcile(follow);
+    struct kw_family_sync *sync = ctx;
+    sync->busy = false;
+    sync->agreed = !reason;
+    if (reason && sync->entered) veto(sync, reason);
+    reconcile(sync);
 }
 
 static void on_changed(void *ctx, const char *reason KW_UNUSED) {
-    struct kw_families_follow *follow = ctx;
-    follow->busy = false;
-    kw_family_change_applied(follow);
-    reconcile(follow);
+    struct kw_family_sync *sync = ctx;
+    sync->busy = false;
+    kw_family_change_applied(sync);
+    reconcile(sync);
 }
 
-static void enter(struct kw_families_follow *follow, enum kw_family_phase phase, const char *lines, uint64_t version) {
-    follow->busy = true;
-    follow->entered = version;
-    follow->agreed = false;
-    follow->hooks.enter(follow->hooks.ctx, phase, lines, phase == KW_FAMILIES_CHANGED ? on_changed : on_entered,
-                        follow);
+static void enter(struct kw_family_sync *sync, enum kw_family_phase phase, const char *lines, uint64_t version) {
+    sync->busy = true;
+    sync->entered = version;
+    sync->agreed = false;
+    sync->hooks.enter(sync->hooks.ctx, phase, lines, phase == KW_FAMILIES_CHANGED ? on_changed : on_entered, sync);
 }
 
-static void reconcile(struct kw_families_follow *follow) {
-    const struct kw_families_state *state = &follow->state;
-    if (follow->busy || follow->closing || !check_config(follow)) return;
-    if (strcmp(follow->active, state->lines) != 0) {
-        kw_free(follow->active);
-        follow->active = kw_strdup(state->lines);
-        enter(follow, KW_FAMILIES_CHANGED, state->lines, 0);
+static void reconcile(struct kw_family_sync *sync) {
+    const struct kw_families_state *state = &sync->state;
+    if (sync->busy || sync->closing || !check_config(sync)) return;
+    if (strcmp(sync->active, state->lines) != 0) {
+        kw_free(sync->active);
+        sync->active = kw_strdup(state->lines);
+        enter(sync, KW_FAMILIES_CHANGED, state->lines, 0);
         return;
     }
     bool change = state->phase != KW_FAMILIES_SETTLED;
-    if (change && follow->entered != state->change) {
-        enter(follow, state->phase, state->next, state->change);
-    } else if (change && follow->agreed) {
-        kw_meta_client_command(follow->client, NULL, NULL, "KEYWAY PROXY AGREES %s %llu", follow->id,
-                               (unsigned long long)follow->entered);
-    } else if (!change && follow->entered) {
-        enter(follow, KW_FAMILIES_SETTLED, "", 0);
+    if (change && sync->entered != state->change) {
+        enter(sync, state->phase, state->next, state->change);
+    } else if (change && sync->agreed) {
+        kw_meta_client_command(sync->client, NULL, NULL, "KEYWAY PROXY AGREES %s %llu", sync->id,
+                               (unsigned long long)sync->entered);
+    } else if (!change && sync->entered) {
+        enter(sync, KW_FAMILIES_SETTLED, "", 0);
     }
-    follow->loaded = true;
-    admit_clients(follow);
+    sync->loaded = true;
+    admit_clients(sync);
 }
 
-bool kw_families_are_loaded(const struct kw_families_follow *follow) {
-    return follow->loaded;
+bool kw_families_are_loaded(const struct kw_family_sync *sync) {
+    return sync->loaded;
 }
 
 /* ---- Lifecycle */
 
-struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
-                                                  const struct kw_family_hooks *hooks) {
-    struct kw_families_follow *follow = kw_calloc(1, sizeof(*follow));
-    follow->client = client;
-    follow->id = id;
-    follow->hooks = *hooks;
-    follow->active = kw_strdup(kw_families_text(kw_namespace_families()));
-    uv_timer_init(loop, &follow->repeat);
-    uv_timer_init(loop, &follow->change.timer);
-    follow->repeat.data = follow->change.timer.data = follow;
-    return follow;
+struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
+                                          const struct kw_family_hooks *hooks) {
+    struct kw_family_sync *sync = kw_calloc(1, sizeof(*sync));
+    sync->client = client;
+    sync->id = id;
+    sync->hooks = *hooks;
+    sync->active = kw_strdup(kw_families_text(kw_namespace_families()));
+    uv_timer_init(loop, &sync->repeat);
+    uv_timer_init(loop, &sync->change.timer);
+    sync->repeat.data = sync->change.timer.data = sync;
+    return sync;
 }
 
 static void on_closed(uv_handle_t *handle) {
-    struct kw_families_follow *follow = handle->data;
-    if (--follow->handles) return;
-    kw_families_state_deinit(&follow->state);
-    kw_free(follow->active);
-    kw_free(follow->change.next);
-    kw_free(follow);
+    struct kw_family_sync *sync = handle->data;
+    if (--sync->handles) return;
+    kw_families_state_deinit(&sync->state);
+    kw_free(sync->active);
+    kw_free(sync->change.next);
+    kw_free(sync);
 }
 
-void kw_families_follow_stop(struct kw_families_follow *follow) {
-    follow->closing = true;
-    uv_timer_stop(&follow->repeat);
-    uv_timer_stop(&follow->change.timer);
+void kw_family_sync_stop(struct kw_family_sync *sync) {
+    sync->closing = true;
+    uv_timer_stop(&sync->repeat);
+    uv_timer_stop(&sync->change.timer);
 }
 
-void kw_families_follow_close(struct kw_families_follow *follow) {
-    follow->handles = 2;
-    uv_close((uv_handle_t *)&follow->repeat, on_closed);
-    uv_close((uv_handle_t *)&follow->change.timer, on_closed);
+void kw_family_sync_close(struct kw_family_sync *sync) {
+    sync->handles = 2;
+    uv_close((uv_handle_t *)&sync->repeat, on_closed);
+    uv_close((uv_handle_t *)&sync->change.timer, on_closed);
 }

@@ -35,21 +35,21 @@ struct kw_family_hooks {
     void *ctx, *ready_ctx;
 };
 
-struct kw_families_follow;
+struct kw_family_sync;
 
 /* `client` and `id` (this process's ID) are borrowed and must outlive the result. */
-struct kw_families_follow *kw_families_follow_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
-                                                  const struct kw_family_hooks *hooks);
+struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
+                                          const struct kw_family_hooks *hooks);
 /* Rereads the state. Call when the service pushes an update or becomes reachable. */
-void kw_families_refresh(struct kw_families_follow *follow);
+void kw_families_refresh(struct kw_family_sync *sync);
 /* Returns true once all workers have received the families from the service. */
-bool kw_families_are_loaded(const struct kw_families_follow *follow);
+bool kw_families_are_loaded(const struct kw_family_sync *sync);
 /* Call when no metadata node is reachable. A starting proxy then uses its configured families. */
-void kw_families_unreachable(struct kw_families_follow *follow);
+void kw_families_unreachable(struct kw_family_sync *sync);
 /* Stops sending requests. Call before closing the client. */
-void kw_families_follow_stop(struct kw_families_follow *follow);
+void kw_family_sync_stop(struct kw_family_sync *sync);
 /* Call it after the client has closed. The loop frees the memory. */
-void kw_families_follow_close(struct kw_families_follow *follow);
+void kw_family_sync_close(struct kw_family_sync *sync);
 
 /* ---- family_change.c: changes that this proxy coordinates, one at a time */
 
@@ -60,11 +60,11 @@ extern const char kw_family_change_conflict[];
  * Starts a change. Every proxy watches its clients' writes until kw_family_change_commit() or kw_family_change_abort().
  * `from` is the definition that `lines` was derived from, and must still be current.
  */
-void kw_family_change_watch(struct kw_families_follow *follow, const char *from, const char *lines,
-                            kw_family_done_fn *done, void *ctx);
+void kw_family_change_watch(struct kw_family_sync *sync, const char *from, const char *lines, kw_family_done_fn *done,
+                            void *ctx);
 /* Switches all proxies to the new families. With `force`, proceeds even if new keys would become inaccessible. */
-void kw_family_change_commit(struct kw_families_follow *follow, bool force, kw_family_done_fn *done, void *ctx);
+void kw_family_change_commit(struct kw_family_sync *sync, bool force, kw_family_done_fn *done, void *ctx);
 /* Rolls back the change. */
-void kw_family_change_abort(struct kw_families_follow *follow);
+void kw_family_change_abort(struct kw_family_sync *sync);
 
 #endif

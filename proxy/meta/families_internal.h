@@ -45,7 +45,7 @@ struct kw_family_change {
     uv_timer_t timer;
 };
 
-struct kw_families_follow {
+struct kw_family_sync {
     struct kw_meta_client *client; /* borrowed */
     const char *id;                /* borrowed */
     struct kw_family_hooks hooks;
@@ -71,6 +71,6 @@ bool kw_families_read_state(struct kw_families_state *state, const char *reply, 
 void kw_families_state_deinit(struct kw_families_state *state);
 
 /* Notifies the coordinator that this proxy has applied new families. */
-void kw_family_change_applied(struct kw_families_follow *follow);
+void kw_family_change_applied(struct kw_family_sync *sync);
 
 #endif

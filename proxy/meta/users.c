@@ -9,8 +9,8 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "base/resp/reader.h"
-#include "proxy/meta/follow.h"
-#include "proxy/meta/live.h"
+#include "proxy/meta/overrides.h"
+#include "proxy/meta/sync.h"
 
 static const char key[] = "of-all-proxies";
 static const char no_leader[] =
@@ -19,7 +19,7 @@ static const char no_leader[] =
 static void on_read(void *ctx, int err, const char *reply, size_t len) {
     static const char no_table[] = "-ERR there is no table"; /* from a service version without ACL users */
     struct kw_users_record *record = ctx;
-    redisReply *page = err ? NULL : kw_live_parse_scan(reply, len);
+    redisReply *page = err ? NULL : kw_overrides_parse_scan(reply, len);
     if (!page && (err || len < sizeof(no_table) || memcmp(reply, no_table, sizeof(no_table) - 1) != 0)) {
         record->read(record, NULL, no_leader);
         return;
@@ -37,8 +37,8 @@ static void on_read(void *ctx, int err, const char *reply, size_t len) {
     if (page) freeReplyObject(page);
 }
 
-void kw_users_record_read(struct kw_users_record *record, struct kw_follow *follow) {
-    int err = kw_meta_client_command(kw_follow_client(follow), on_read, record, "KEYWAY LINEAR SCAN users 0");
+void kw_users_record_read(struct kw_users_record *record, struct kw_meta_sync *sync) {
+    int err = kw_meta_client_command(kw_meta_sync_client(sync), on_read, record, "KEYWAY LINEAR SCAN users 0");
     if (err) on_read(record, err, NULL, 0);
 }
 
@@ -62,11 +62,11 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
     }
 }
 
-void kw_users_record_write(struct kw_users_record *record, struct kw_follow *follow, const struct kw_str *text) {
+void kw_users_record_write(struct kw_users_record *record, struct kw_meta_sync *sync, const struct kw_str *text) {
     char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
     kw_random_hex(id, sizeof(id));
     if (record->version) snprintf(expect, sizeof(expect), "%llu", (unsigned long long)record->version);
-    int err = kw_meta_client_command(kw_follow_client(follow), on_written, record,
+    int err = kw_meta_client_command(kw_meta_sync_client(sync), on_written, record,
                                      "KEYWAY ID %s PUT users %s %s EXPECT %s", id, key, text->data, expect);
     if (err) on_written(record, err, NULL, 0);
 }

@@ -10,7 +10,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
-struct kw_follow;
+struct kw_meta_sync;
 
 /* Each operation calls its callback once, possibly inline. `error` is the text for a client, or NULL on success. */
 struct kw_users_record {
@@ -22,7 +22,7 @@ struct kw_users_record {
 };
 
 /* The read is linearizable, so a lagging node cannot restore a revoked permission. The write is a compare-and-swap. */
-void kw_users_record_read(struct kw_users_record *record, struct kw_follow *follow);
-void kw_users_record_write(struct kw_users_record *record, struct kw_follow *follow, const struct kw_str *text);
+void kw_users_record_read(struct kw_users_record *record, struct kw_meta_sync *sync);
+void kw_users_record_write(struct kw_users_record *record, struct kw_meta_sync *sync, const struct kw_str *text);
 
 #endif

@@ -18,13 +18,13 @@
 
 void kw_publish_mark(struct kw_worker *worker, struct kw_request *req) {
     req->flags |= KW_REQF_PUBLISH;
-    req->moment = kw_receivers_version(worker->server->receivers);
+    req->logical_time = kw_receivers_version(worker->server->receivers);
 }
 
 static long long receivers(const struct kw_link *link, const struct kw_request *req, enum kw_topic_kind kind,
                            const struct kw_arg *channel, const char *number) {
     return kw_receivers_of(link->worker->server->receivers, kind, channel->data, channel->len, link->node->addr,
-                           strtoll(number + 1, NULL, 10), req->moment);
+                           strtoll(number + 1, NULL, 10), req->logical_time);
 }
 
 static void count_one(struct kw_link *link, struct kw_request *req, const char *reply, struct kw_str *out) {

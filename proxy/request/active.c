@@ -30,25 +30,25 @@ void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
     pipeline->active_tail = req;
 }
 
-static void irregular_set(struct kw_pipeline *pipeline, bool on) {
+static void set_waiting(struct kw_pipeline *pipeline, bool on) {
     struct kw_worker *worker = pipeline->worker;
-    if ((pipeline->irregular_index > 0) == on) return;
+    if ((pipeline->waiting_index > 0) == on) return;
     if (on) {
-        if (worker->dispatch.irregular_count == worker->dispatch.irregular_cap) {
-            worker->dispatch.irregular_cap = worker->dispatch.irregular_cap ? worker->dispatch.irregular_cap * 2 : 16;
-            worker->dispatch.irregular = kw_realloc(
-                worker->dispatch.irregular, worker->dispatch.irregular_cap * sizeof(*worker->dispatch.irregular));
+        if (worker->dispatch.waiting_count == worker->dispatch.waiting_cap) {
+            worker->dispatch.waiting_cap = worker->dispatch.waiting_cap ? worker->dispatch.waiting_cap * 2 : 16;
+            worker->dispatch.waiting =
+                kw_realloc(worker->dispatch.waiting, worker->dispatch.waiting_cap * sizeof(*worker->dispatch.waiting));
         }
-        worker->dispatch.irregular[worker->dispatch.irregular_count++] = pipeline;
-        pipeline->irregular_index = worker->dispatch.irregular_count;
+        worker->dispatch.waiting[worker->dispatch.waiting_count++] = pipeline;
+        pipeline->waiting_index = worker->dispatch.waiting_count;
         kw_worker_arm_retry(worker);
         return;
     }
     /* Swap-remove, so callers must iterate over the array backward. */
-    struct kw_pipeline *last = worker->dispatch.irregular[--worker->dispatch.irregular_count];
-    worker->dispatch.irregular[pipeline->irregular_index - 1] = last;
-    last->irregular_index = pipeline->irregular_index;
-    pipeline->irregular_index = 0;
+    struct kw_pipeline *last = worker->dispatch.waiting[--worker->dispatch.waiting_count];
+    worker->dispatch.waiting[pipeline->waiting_index - 1] = last;
+    last->waiting_index = pipeline->waiting_index;
+    pipeline->waiting_index = 0;
 }
 
 /* Schedules a pass for the end of this loop iteration. */
@@ -60,7 +60,7 @@ static void request_pass(struct kw_pipeline *pipeline) {
 void kw_dispatch_remove(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return;
-    if (req->state == KW_REQ_PARKED && --pipeline->parked == 0) irregular_set(pipeline, false);
+    if (req->state == KW_REQ_PARKED && --pipeline->parked == 0) set_waiting(pipeline, false);
     if (req->active_prev) {
         req->active_prev->active_next = req->active_next;
     } else {
@@ -79,7 +79,7 @@ void kw_dispatch_remove(struct kw_request *req) {
 
 void kw_dispatch_unpark(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
-    if (--pipeline->parked == 0) irregular_set(pipeline, false);
+    if (--pipeline->parked == 0) set_waiting(pipeline, false);
     kw_request_set_state(req, KW_REQ_INFLIGHT);
 }
 
@@ -89,12 +89,12 @@ void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
     req->link = NULL;
     req->retry_us = delay_us ? kw_worker_now_us(pipeline->worker) + delay_us : 0;
     pipeline->parked++;
-    irregular_set(pipeline, true);
+    set_waiting(pipeline, true);
     request_pass(pipeline);
 }
 
 void kw_dispatch_drop(struct kw_pipeline *pipeline) {
-    irregular_set(pipeline, false);
+    set_waiting(pipeline, false);
     for (struct kw_request *req = pipeline->active_head; req && pipeline->multikey > 0; req = req->active_next) {
         if (req->flags & KW_REQF_MULTIKEY) count_multikey(pipeline, req, -1);
     }
@@ -111,6 +111,6 @@ void kw_dispatch_retry_now(struct kw_pipeline *pipeline) {
 }
 
 void kw_dispatch_retry_all(struct kw_worker *worker) {
-    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++)
-        kw_dispatch_retry_now(worker->dispatch.irregular[at]);
+    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++)
+        kw_dispatch_retry_now(worker->dispatch.waiting[at]);
 }

@@ -35,7 +35,7 @@ void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, uns
 /* Returns true if failovers protect a write that `replicas` replicas have: see kw_durability_weakest(). */
 static inline bool kw_durable_is_recorded(const struct kw_worker *worker, unsigned replicas) {
     unsigned recorded = worker->server->durable_recorded;
-    return !worker->server->follow || (recorded && recorded <= replicas);
+    return !worker->server->meta_sync || (recorded && recorded <= replicas);
 }
 
 /* Returns true if the node has enough replicas for the write and is not about to be replaced. */

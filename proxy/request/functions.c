@@ -28,7 +28,7 @@ static const char missing[] = "-ERR Function not found";
 
 /* Returns the node being checked. If its table row was reused, the new node harmlessly gets the libraries. */
 static struct kw_node *checked_node(const struct kw_worker *worker, const struct kw_request *req) {
-    return req->moment < worker->routes.node_table_size ? worker->routes.node_table[req->moment] : NULL;
+    return req->logical_time < worker->routes.node_table_size ? worker->routes.node_table[req->logical_time] : NULL;
 }
 
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
@@ -43,7 +43,7 @@ static void send_command(struct kw_node *to, struct kw_node *subject, const stru
     int err = dump ? kw_link_send_command(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
                    : kw_link_send_command(link, &handler, "FUNCTION DUMP");
     if (err) return;
-    link->tail->moment = subject->index;
+    link->tail->logical_time = subject->index;
     subject->functions.pending++;
 }
 
@@ -81,8 +81,8 @@ static void finish_check(struct kw_node *node) {
     if (restored) {
         kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
     }
-    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++) {
-        struct kw_pipeline *pipeline = worker->dispatch.irregular[at];
+    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++) {
+        struct kw_pipeline *pipeline = worker->dispatch.waiting[at];
         for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
             if (waits_for(req, node)) req->overtaken = !restored;
         }

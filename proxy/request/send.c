@@ -241,9 +241,9 @@ static void pass(struct kw_pipeline *pipeline) {
 }
 
 void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) {
-    for (uint32_t at = worker->dispatch.irregular_count; at > 0; at--) {
-        if (at > worker->dispatch.irregular_count) continue;
-        struct kw_pipeline *pipeline = worker->dispatch.irregular[at - 1];
+    for (uint32_t at = worker->dispatch.waiting_count; at > 0; at--) {
+        if (at > worker->dispatch.waiting_count) continue;
+        struct kw_pipeline *pipeline = worker->dispatch.waiting[at - 1];
         bool due = which == KW_RUN_ALL ||
                    (which == KW_RUN_DUE && (int32_t)(kw_worker_now_ms(worker) - pipeline->pass_due_ms) >= 0);
         if (due || pipeline->needs_pass) pass(pipeline);
@@ -254,10 +254,10 @@ void kw_dispatch_expire(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
     bool stranded = !worker->topology && kw_server_is_stranded(worker->server);
-    for (uint32_t at = worker->dispatch.irregular_count; at > 0; at--) {
-        if (at > worker->dispatch.irregular_count) continue;
+    for (uint32_t at = worker->dispatch.waiting_count; at > 0; at--) {
+        if (at > worker->dispatch.waiting_count) continue;
         struct kw_request *next;
-        for (struct kw_request *req = worker->dispatch.irregular[at - 1]->active_head; req; req = next) {
+        for (struct kw_request *req = worker->dispatch.waiting[at - 1]->active_head; req; req = next) {
             next = req->active_next;
             if (req->state != KW_REQ_PARKED || req->flags & KW_REQF_ASYNC) continue;
             bool late = now_us - req->start_us >= timeout_us;

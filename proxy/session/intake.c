@@ -1,7 +1,7 @@
 /*
  * Parses client input into commands. A frame that is entirely in the read buffer is parsed in place. Any other is
- * copied to a separate chunk, the carry buffer, except that large arguments are kept by reference. Under backpressure,
- * input goes to the backlog and reading stops.
+ * copied to a separate chunk, the partial-frame buffer, except that large arguments are kept by reference. Under
+ * backpressure, input goes to the backlog and reading stops.
  */
 #include "proxy/session/intake.h"
 
@@ -50,11 +50,11 @@ static struct kw_intake *intake_get(struct kw_session *session) {
 static void frame_clear(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_pool *pool = session->worker->pool;
-    if (intake->carry) kw_chunk_unref(intake->carry);
+    if (intake->partial) kw_chunk_unref(intake->partial);
     for (unsigned i = 0; i < intake->big_count; i++) kw_outq_clear(&intake->bigs[i].data, pool);
     kw_free(intake->bigs);
     kw_request_parse_reset(&intake->parse);
-    intake->carry = NULL;
+    intake->partial = NULL;
     intake->bigs = NULL;
     intake->big_count = 0;
     intake->big_left = intake->big_bytes = 0;
@@ -84,13 +84,13 @@ size_t kw_intake_backlog(const struct kw_session *session) {
 size_t kw_intake_bytes_held(const struct kw_session *session) {
     const struct kw_intake *intake = session->intake;
     if (!intake) return 0;
-    return (intake->carry ? intake->carry->len : 0) + intake->big_bytes + intake->backlog.bytes;
+    return (intake->partial ? intake->partial->len : 0) + intake->big_bytes + intake->backlog.bytes;
 }
 
 /* An idle connection holds no input buffers. */
 static void release_if_idle(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
-    if (intake && !intake->carry && !intake->streaming && intake->backlog.bytes == 0) kw_intake_free(session);
+    if (intake && !intake->partial && !intake->streaming && intake->backlog.bytes == 0) kw_intake_free(session);
 }
 
 static void protocol_error(struct kw_session *session, const char *text) {
@@ -105,27 +105,27 @@ static void protocol_error(struct kw_session *session, const char *text) {
     kw_request_complete(worker, req);
 }
 
-static bool carry_reserve(struct kw_session *session, size_t more) {
+static bool partial_reserve(struct kw_session *session, size_t more) {
     struct kw_intake *intake = session->intake;
-    size_t have = intake->carry ? intake->carry->len : 0;
-    if (intake->carry && intake->carry->cap - have >= more) return true;
+    size_t have = intake->partial ? intake->partial->len : 0;
+    if (intake->partial && intake->partial->cap - have >= more) return true;
     size_t cap = have + more;
     if (cap < have * 2) cap = have * 2;
     if (cap < CARRY_MIN) cap = CARRY_MIN;
     struct kw_chunk *grown = kw_chunk_new_try(session->worker->pool, cap);
     if (!grown) return false;
-    if (have) memcpy(grown->data, intake->carry->data, have);
+    if (have) memcpy(grown->data, intake->partial->data, have);
     grown->len = have;
-    if (intake->carry) kw_chunk_unref(intake->carry);
-    intake->carry = grown;
+    if (intake->partial) kw_chunk_unref(intake->partial);
+    intake->partial = grown;
     return true;
 }
 
-static bool carry_append(struct kw_session *session, struct input *in, size_t len) {
-    if (!carry_reserve(session, len)) return false;
-    struct kw_chunk *carry = session->intake->carry;
-    memcpy(carry->data + carry->len, in->chunk->data + in->off, len);
-    carry->len += len;
+static bool partial_append(struct kw_session *session, struct input *in, size_t len) {
+    if (!partial_reserve(session, len)) return false;
+    struct kw_chunk *partial = session->intake->partial;
+    memcpy(partial->data + partial->len, in->chunk->data + in->off, len);
+    partial->len += len;
     advance(in, len);
     return true;
 }
@@ -139,8 +139,8 @@ static void out_of_memory(struct kw_session *session) {
     kw_session_close(session);
 }
 
-/* Moves an incomplete frame from the read buffer to the carry buffer, together with the parser's state. */
-static bool carry_over(struct kw_session *session, struct input *in, size_t len) {
+/* Moves an incomplete frame from the read buffer to the partial-frame buffer, together with the parser's state. */
+static bool save_partial(struct kw_session *session, struct input *in, size_t len) {
     struct kw_worker *worker = session->worker;
     struct kw_intake *intake = intake_get(session);
     struct kw_request_parse spare = intake->parse;
@@ -148,7 +148,7 @@ static bool carry_over(struct kw_session *session, struct input *in, size_t len)
     worker->parse = spare;
     kw_request_parse_reset(&worker->parse);
     size_t need = intake->parse.need < KW_BIG_MIN * 2 ? intake->parse.need : 0;
-    if (!carry_reserve(session, len + need) || !carry_append(session, in, len)) {
+    if (!partial_reserve(session, len + need) || !partial_append(session, in, len)) {
         out_of_memory(session);
         return false;
     }
@@ -172,13 +172,13 @@ static bool big_begin(struct kw_session *session) {
     return true;
 }
 
-/* Streams the part of the carry buffer that has not been sent yet. */
-static void stream_carry(struct kw_session *session) {
+/* Streams the part of the partial-frame buffer that has not been sent yet. */
+static void stream_partial(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
-    if (intake->carry && intake->upload.sent < intake->carry->len) {
-        kw_upload_bytes(&session->pipeline, intake->carry, intake->upload.sent,
-                        intake->carry->len - intake->upload.sent);
-        intake->upload.sent = intake->carry->len;
+    if (intake->partial && intake->upload.sent < intake->partial->len) {
+        kw_upload_bytes(&session->pipeline, intake->partial, intake->upload.sent,
+                        intake->partial->len - intake->upload.sent);
+        intake->upload.sent = intake->partial->len;
     }
 }
 
@@ -186,7 +186,7 @@ static void big_bytes(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
     size_t take = in->len < intake->big_left ? in->len : intake->big_left;
     if (intake->streaming) {
-        stream_carry(session);
+        stream_partial(session);
         kw_upload_bytes(&session->pipeline, in->chunk, in->off, take);
     } else {
         if (kw_outq_add_try(&intake->bigs[intake->big_count - 1].data, session->worker->pool, in->chunk, in->off,
@@ -200,8 +200,8 @@ static void big_bytes(struct kw_session *session, struct input *in) {
     advance(in, take);
 }
 
-/* Returns how many bytes to carry next: the minimum that the parser needs, or the rest of the current line. */
-static size_t bytes_to_carry(const struct kw_intake *intake, const struct input *in) {
+/* Returns how many bytes to copy next: the minimum that the parser needs, or the rest of the current line. */
+static size_t bytes_to_copy(const struct kw_intake *intake, const struct input *in) {
     size_t need = intake->parse.need;
     if (need > 1) return need < in->len ? need : in->len;
     const char *start = in->chunk->data + in->off;
@@ -209,14 +209,14 @@ static size_t bytes_to_carry(const struct kw_intake *intake, const struct input 
     return lf ? (size_t)(lf - start) + 1 : in->len;
 }
 
-/* Runs the complete frame in the carry buffer, or keeps it there if it must wait. */
+/* Runs the complete frame in the partial-frame buffer, or keeps it there if it must wait. */
 static void run_carried(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_frame_source frame = {
         .parse = &intake->parse,
-        .base = intake->carry->data,
-        .chunk = intake->carry,
-        .len = intake->carry->len,
+        .base = intake->partial->data,
+        .chunk = intake->partial,
+        .len = intake->partial->len,
         .bigs = intake->bigs,
         .big_count = intake->big_count,
     };
@@ -226,13 +226,14 @@ static void run_carried(struct kw_session *session) {
 
 static void carried_frame_done(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
-    /* After an unusual line ending, the carry buffer may extend past the frame. Return those bytes to the input. */
-    size_t surplus = intake->carry->len - intake->parse.frame_len;
+    /* After an unusual line ending, the partial-frame buffer may extend past the frame. Return those bytes to the
+     * input. */
+    size_t surplus = intake->partial->len - intake->parse.frame_len;
     in->off -= surplus;
     in->len += surplus;
-    intake->carry->len -= surplus;
+    intake->partial->len -= surplus;
     if (intake->streaming) {
-        stream_carry(session);
+        stream_partial(session);
         kw_upload_sent(&session->pipeline);
         frame_clear(session);
         return;
@@ -240,18 +241,18 @@ static void carried_frame_done(struct kw_session *session, struct input *in) {
     run_carried(session);
 }
 
-/* Continues parsing the frame in the carry buffer. */
+/* Continues parsing the frame in the partial-frame buffer. */
 static void step_carried(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
     if (intake->big_left > 0) {
         big_bytes(session, in);
         return;
     }
-    if (!carry_append(session, in, bytes_to_carry(intake, in))) {
+    if (!partial_append(session, in, bytes_to_copy(intake, in))) {
         out_of_memory(session);
         return;
     }
-    switch (kw_request_parse(&intake->parse, limits_of(session), intake->carry->data, intake->carry->len)) {
+    switch (kw_request_parse(&intake->parse, limits_of(session), intake->partial->data, intake->partial->len)) {
     case KW_REQUEST_COMPLETE: carried_frame_done(session, in); break;
     case KW_REQUEST_EMPTY: frame_clear(session); break;
     case KW_REQUEST_BIG: big_begin(session); break;
@@ -282,22 +283,22 @@ static void step_fresh(struct kw_session *session, struct input *in) {
     }
     case KW_REQUEST_EMPTY: advance(in, parse->frame_len); break;
     case KW_REQUEST_BIG:
-        if (carry_over(session, in, parse->pos)) big_begin(session);
+        if (save_partial(session, in, parse->pos)) big_begin(session);
         return;
-    case KW_REQUEST_MORE: carry_over(session, in, in->len); return;
+    case KW_REQUEST_MORE: save_partial(session, in, in->len); return;
     case KW_REQUEST_ERROR: protocol_error(session, parse->error); break;
     case KW_REQUEST_NOMEM: out_of_memory(session); break;
     }
     kw_request_parse_reset(parse);
 }
 
-/* Returns true if the carry buffer holds a complete frame. */
+/* Returns true if the partial-frame buffer holds a complete frame. */
 static bool is_ready(const struct kw_session *session) {
     return session->intake && session->intake->ready;
 }
 
 static bool in_progress(const struct kw_session *session) {
-    return session->intake && session->intake->carry;
+    return session->intake && session->intake->partial;
 }
 
 /* Runs commands from the input until it is empty or flow control stops the session. */

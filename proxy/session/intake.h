@@ -13,21 +13,21 @@ struct kw_command;
 
 /* A large payload of the frame being received. */
 struct kw_big {
-    size_t at; /* offset in the carry buffer where it belongs */
+    size_t at; /* offset in the partial-frame buffer where it belongs */
     struct kw_outq data;
 };
 
 /* A partially received frame, and the buffered input after it. */
 struct kw_intake {
     struct kw_request_parse parse;
-    struct kw_chunk *carry; /* owned; the frame's bytes without its large payloads */
-    struct kw_big *bigs;    /* owned; one per large argument, in order */
+    struct kw_chunk *partial; /* owned; the frame's bytes without its large payloads */
+    struct kw_big *bigs;      /* owned; one per large argument, in order */
     unsigned big_count;
     size_t big_left;         /* remaining bytes of the current payload */
     size_t big_bytes;        /* total size of `bigs` */
     struct kw_upload upload; /* streaming state; the pipeline points to it */
     bool streaming;          /* the frame is being streamed or discarded */
-    bool ready;              /* the frame in `carry` is complete and waiting to run */
+    bool ready;              /* the frame in `partial` is complete and waiting to run */
     struct kw_outq backlog;  /* received but not parsed yet */
     uint64_t received_us;    /* when the backlog's first byte arrived */
 };

@@ -71,7 +71,7 @@ static unsigned shard_of(void *ctx, unsigned slot) {
 static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
     const struct kw_server *server = ((struct kw_worker *)ctx)->server;
     if (server->may_lock) return KW_TXN_LOCKING_AVAILABLE;
-    if (!server->follow) {
+    if (!server->meta_sync) {
         *reason =
             "Cross-slot writes require the metadata service: set 'meta-nodes', or give the keys a common hash tag.";
     } else if (server->detached) {
@@ -401,7 +401,7 @@ void kw_txn_engine_abandon(struct kw_worker *worker) {
 }
 
 void kw_txn_engine_tick(struct kw_worker *worker) {
-    bool sweeps = worker->index == 0 && worker->server->follow && !worker->draining && !worker->stopping;
+    bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
     if (sweeps) kw_txn_recovery_sweep(kw_txn_engine_of(worker));
     if (!worker->txn) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {

@@ -19,8 +19,8 @@ void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const 
 /* Queues everything that must precede a request with KW_REQF_RUNS_SCRIPTS, including the above. */
 void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
 
-/* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `moment` (scripts.h), or if out of memory. */
-bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t moment);
+/* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `logical_time` (scripts.h) or memory ran out. */
+bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time);
 
 /* Borrows the digest from the request's frame. Returns false if the frame has none. */
 bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len);

@@ -72,8 +72,8 @@ void kw_node_close_links(struct kw_node *node, const char *why) {
 }
 
 static bool is_request_target(struct kw_worker *worker, const struct kw_node *node) {
-    for (uint32_t at = 0; at < worker->dispatch.irregular_count; at++) {
-        for (struct kw_request *req = worker->dispatch.irregular[at]->active_head; req; req = req->active_next) {
+    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++) {
+        for (struct kw_request *req = worker->dispatch.waiting[at]->active_head; req; req = req->active_next) {
             if (req->target == node) return true;
         }
     }

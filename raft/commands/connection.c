@@ -43,7 +43,7 @@ bool kw_api_secret_equals(const char *secret, const struct kw_arg *given) {
 bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
     bool ok = user->len == 7 && memcmp(user->data, "default", 7) == 0;
     if (kw_api_needs_secret(api)) {
-        const char *alternate = api->options.settings->secret_also;
+        const char *alternate = api->options.settings->alternate_secret;
         bool other = alternate && alternate[0] && kw_api_secret_equals(alternate, password);
         ok = (kw_api_secret_equals(api->options.settings->secret, password) || other) && ok;
     }

@@ -89,7 +89,7 @@ static void compute_proof(const struct kw_handshake *shake, bool dialer, const u
     memcpy(transcript.hello, shake->hello, sizeof(transcript.hello));
     memcpy(transcript.challenge, shake->challenge, sizeof(transcript.challenge));
     memcpy(transcript.verdict, verdict, sizeof(transcript.verdict));
-    const char *secret = shake->uses_alternate ? shake->self->secret_also : shake->self->secret;
+    const char *secret = shake->uses_alternate ? shake->self->alternate_secret : shake->self->secret;
     kw_hmac(secret, shake->uses_alternate ? strlen(secret) : shake->self->secret_len, &transcript, sizeof(transcript),
             mac);
 }
@@ -217,7 +217,7 @@ static void put_welcome(struct kw_handshake *shake, enum kw_handshake_reason ver
 
 static enum kw_handshake_step on_proof(struct kw_handshake *shake) {
     bool proved = verify_proof(shake, true, shake->in);
-    shake->uses_alternate = !proved && shake->self->secret_also && shake->self->secret_also[0];
+    shake->uses_alternate = !proved && shake->self->alternate_secret && shake->self->alternate_secret[0];
     if (shake->uses_alternate) proved = verify_proof(shake, true, shake->in);
     shake->proved = proved;
     if (proved && shake->in[0] != KW_REASON_NONE) return rejected_by_peer(shake, shake->in[0]);

@@ -78,7 +78,7 @@ struct kw_handshake_self {
     char cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     const char *secret;
     size_t secret_len;
-    const char *secret_also; /* alternate secret that a dialer may use; NULL or "" for none */
+    const char *alternate_secret; /* a dialer may use it instead; NULL or "" for none */
     /*
      * Checks a peer's incarnation. Returns NONE if it matches or is new, and INCARNATION if it differs. If `proved`,
      * the peer is authenticated, and a new one must be durably recorded first (RECORD on failure). NULL accepts every
@@ -103,7 +103,7 @@ struct kw_handshake {
     enum kw_handshake_purpose purpose;
     enum kw_handshake_reason reason;
     bool by_peer;        /* the peer rejected this node */
-    bool uses_alternate; /* the proofs use secret_also */
+    bool uses_alternate; /* the proofs use alternate_secret */
     bool proved;         /* the peer knows the secret */
 
     /* Private. */

@@ -155,7 +155,7 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
         .bind = node->options.bind,
         .raft_port = node->options.address.raft_port,
         .secret = node->options.secret,
-        .secret_also = node->options.secret_also,
+        .alternate_secret = node->options.alternate_secret,
         .cluster = node->options.cluster,
         .on_peer = on_peer,
         .term = current_term,

@@ -36,8 +36,8 @@ struct kw_raft_node_options {
     const char *bind;               /* space-separated listen addresses */
     const char *dir;
     const char *secret;
-    const char *secret_also; /* borrowed; see handshake.h */
-    const char *cluster;     /* name */
+    const char *alternate_secret; /* borrowed; see handshake.h */
+    const char *cluster;          /* name */
     const struct kw_meta_peer
         /* initial members, including this node; used only to bootstrap. If empty, the node waits to be added */
         *peers;

@@ -85,7 +85,7 @@ int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
     transport->options.secret = transport->secret = kw_strdup(options->secret);
     transport->self.secret = transport->secret;
     transport->self.secret_len = secret_len;
-    transport->self.secret_also = options->secret_also;
+    transport->self.alternate_secret = options->alternate_secret;
     transport->options.cluster = memcpy(transport->self.cluster, options->cluster, cluster_len + 1);
     if (!options->handshake_timeout_ms) transport->options.handshake_timeout_ms = HANDSHAKE_TIMEOUT_MS;
     if (!options->pending_max) transport->options.pending_max = PENDING_MAX;

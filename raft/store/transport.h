@@ -26,7 +26,7 @@ struct kw_meta_transport_options {
     const char *bind; /* space-separated listen addresses, or "*"; copied */
     unsigned raft_port;
     const char *secret;            /* copied; "" is allowed for loopback addresses only (the caller checks) */
-    const char *secret_also;       /* borrowed; see handshake.h */
+    const char *alternate_secret;  /* borrowed; see handshake.h */
     const char *cluster;           /* 1 to 64 bytes; must match the peer's; copied */
     unsigned handshake_timeout_ms; /* for connecting, and again for authenticating; default 2000 */
     unsigned pending_max;          /* unauthenticated connections; the oldest is evicted; default 64 */

@@ -16,25 +16,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { INPUT_MAX = 32 * 1024 }; /* below the line limit, whose error depends on fragmentation */
 
-/* A client stream and its partial frame. As in the proxy, large payloads are kept outside `carry`. */
+/* A client stream and its partial frame. As in the proxy, large payloads are kept outside `partial`. */
 struct stream {
     const char *bytes;
     size_t len;
     size_t at;
     size_t big_left;
-    char *carry; /* owned; exactly carry_len bytes */
-    size_t carry_len;
+    char *partial; /* owned; exactly partial_len bytes */
+    size_t partial_len;
     struct kw_str bigs; /* the frame's large payloads, concatenated */
     struct kw_request_parse parse;
 };
 
-static void carry_set(struct stream *s, size_t keep, size_t more) {
+static void partial_resize(struct stream *s, size_t keep, size_t more) {
     char *exact = kw_malloc(keep + more);
-    if (keep) memcpy(exact, s->carry, keep);
+    if (keep) memcpy(exact, s->partial, keep);
     if (more) memcpy(exact + keep, s->bytes + s->at, more);
-    kw_free(s->carry);
-    s->carry = exact;
-    s->carry_len = keep + more;
+    kw_free(s->partial);
+    s->partial = exact;
+    s->partial_len = keep + more;
     s->at += more;
 }
 
@@ -50,13 +50,13 @@ static enum kw_request_result feed(struct stream *s, const struct kw_request_lim
     for (;;) {
         consume_big(s, upto);
         if (s->big_left > 0) return KW_REQUEST_MORE;
-        carry_set(s, s->carry_len, upto - s->at);
-        enum kw_request_result result = kw_request_parse(&s->parse, limits, s->carry, s->carry_len);
+        partial_resize(s, s->partial_len, upto - s->at);
+        enum kw_request_result result = kw_request_parse(&s->parse, limits, s->partial, s->partial_len);
         KW_ASSERT(result != KW_REQUEST_MORE || s->parse.need >= 1);
         if (result != KW_REQUEST_BIG) return result;
         KW_ASSERT((size_t)s->parse.bulk_len >= limits->big_min);
-        s->at -= s->carry_len - s->parse.pos;
-        carry_set(s, s->parse.pos, 0);
+        s->at -= s->partial_len - s->parse.pos;
+        partial_resize(s, s->parse.pos, 0);
         s->big_left = (size_t)s->parse.bulk_len;
     }
 }
@@ -71,7 +71,7 @@ static void describe(const struct stream *s, enum kw_request_result result, stru
     size_t big_at = 0;
     for (uint32_t i = 0; i < p->argc; i++) {
         const struct kw_request_arg *arg = &p->args[i];
-        const char *from = (p->is_inline ? p->unquoted : s->carry) + arg->off;
+        const char *from = (p->is_inline ? p->unquoted : s->partial) + arg->off;
         if (arg->big) {
             from = s->bigs.data + big_at;
             big_at += arg->len;
@@ -89,7 +89,7 @@ static bool next_frame(struct stream *s, const struct kw_request_limits *limits,
     size_t upto = s->at;
     kw_request_parse_reset(&s->parse);
     kw_str_clear(&s->bigs);
-    carry_set(s, 0, 0);
+    partial_resize(s, 0, 0);
     while (result == KW_REQUEST_MORE && upto < s->len) {
         *seed = *seed * 1664525 + 1013904223;
         size_t piece = piece_max == SIZE_MAX ? SIZE_MAX : 1 + (*seed >> 8) % piece_max;
@@ -98,8 +98,8 @@ static bool next_frame(struct stream *s, const struct kw_request_limits *limits,
     }
     describe(s, result, out);
     if (result != KW_REQUEST_COMPLETE && result != KW_REQUEST_EMPTY) return false;
-    KW_ASSERT(s->parse.frame_len > 0 && s->parse.frame_len <= s->carry_len);
-    s->at -= s->carry_len - s->parse.frame_len;
+    KW_ASSERT(s->parse.frame_len > 0 && s->parse.frame_len <= s->partial_len);
+    s->at -= s->partial_len - s->parse.frame_len;
     kw_str_printf(out, "ends at %zu\n", s->at);
     return true;
 }
@@ -112,7 +112,7 @@ static void parse_stream(const char *bytes, size_t len, const struct kw_request_
     }
     kw_request_parse_deinit(&s.parse);
     kw_str_deinit(&s.bigs);
-    kw_free(s.carry);
+    kw_free(s.partial);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -36,13 +36,13 @@ struct outcome {
 struct feed {
     struct kw_request_parse parse;
     const char *input;
-    size_t at;   /* next byte of the input */
-    size_t left; /* unread bytes of a large payload */
-    char *carry; /* owned; sized exactly, so that sanitizers catch overreads */
-    size_t carry_len;
+    size_t at;     /* next byte of the input */
+    size_t left;   /* unread bytes of a large payload */
+    char *partial; /* owned; sized exactly, so that sanitizers catch overreads */
+    size_t partial_len;
     size_t big_at[16]; /* input offsets of the large payloads */
     unsigned bigs;
-    size_t needed; /* carry length required by the last KW_REQUEST_MORE */
+    size_t needed; /* partial_len required by the last KW_REQUEST_MORE */
 };
 
 static void feed_init(struct feed *feed, const char *input) {
@@ -52,17 +52,17 @@ static void feed_init(struct feed *feed, const char *input) {
 
 static void feed_deinit(struct feed *feed) {
     kw_request_parse_deinit(&feed->parse);
-    free(feed->carry);
+    free(feed->partial);
 }
 
-static void carry_set(struct feed *feed, size_t keep, size_t more) {
+static void partial_resize(struct feed *feed, size_t keep, size_t more) {
     char *exact = malloc(keep + more + (keep + more == 0));
     assert_non_null(exact);
-    if (keep) memcpy(exact, feed->carry, keep);
+    if (keep) memcpy(exact, feed->partial, keep);
     if (more) memcpy(exact + keep, feed->input + feed->at, more);
-    free(feed->carry);
-    feed->carry = exact;
-    feed->carry_len = keep + more;
+    free(feed->partial);
+    feed->partial = exact;
+    feed->partial_len = keep + more;
     feed->at += more;
 }
 
@@ -73,16 +73,16 @@ static enum kw_request_result feed_upto(struct feed *feed, const struct kw_reque
         feed->at += skip;
         feed->left -= skip;
         if (feed->left > 0) return KW_REQUEST_MORE;
-        carry_set(feed, feed->carry_len, upto - feed->at);
-        enum kw_request_result result = kw_request_parse(&feed->parse, limits, feed->carry, feed->carry_len);
+        partial_resize(feed, feed->partial_len, upto - feed->at);
+        enum kw_request_result result = kw_request_parse(&feed->parse, limits, feed->partial, feed->partial_len);
         if (result == KW_REQUEST_MORE) {
             assert_true(feed->parse.need >= 1);
-            feed->needed = feed->carry_len + feed->parse.need;
+            feed->needed = feed->partial_len + feed->parse.need;
         }
         if (result != KW_REQUEST_BIG) return result;
         assert_true(feed->bigs < KW_ARRAY_LEN(feed->big_at));
-        feed->at -= feed->carry_len - feed->parse.pos;
-        carry_set(feed, feed->parse.pos, 0);
+        feed->at -= feed->partial_len - feed->parse.pos;
+        partial_resize(feed, feed->parse.pos, 0);
         feed->big_at[feed->bigs++] = feed->at;
         feed->left = (size_t)feed->parse.bulk_len;
     }
@@ -93,13 +93,13 @@ static void take_outcome(const struct feed *feed, enum kw_request_result result,
     *out = (struct outcome){.result = result, .bigs = feed->bigs, .is_inline = p->is_inline};
     if (result == KW_REQUEST_ERROR) snprintf(out->error, sizeof(out->error), "%s", p->error);
     if (result != KW_REQUEST_COMPLETE && result != KW_REQUEST_EMPTY) return;
-    assert_true(p->frame_len <= feed->carry_len);
-    out->taken = feed->at - (feed->carry_len - p->frame_len);
+    assert_true(p->frame_len <= feed->partial_len);
+    out->taken = feed->at - (feed->partial_len - p->frame_len);
     if (result == KW_REQUEST_EMPTY) return;
     assert_int_equal(p->argc, p->argc_seen);
     for (unsigned i = 0, nth = 0; i < p->argc; i++) {
         const struct kw_request_arg *arg = &p->args[i];
-        const char *from = p->is_inline ? p->unquoted + arg->off : feed->carry + arg->off;
+        const char *from = p->is_inline ? p->unquoted + arg->off : feed->partial + arg->off;
         if (arg->big) from = feed->input + feed->big_at[nth++];
         kw_str_append(&out->args, "<", 1);
         kw_str_append(&out->args, from, arg->len);

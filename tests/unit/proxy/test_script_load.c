@@ -85,7 +85,7 @@ static void append_command(struct kw_str *frame, const char *name, const char *s
 
 /* Prepares the link for an EVALSHA of `sha1`. Returns the number of scripts sent. */
 static size_t ensure(const char *sha1) {
-    struct kw_request req = {.moment = kw_scripts_sequence(scripts)};
+    struct kw_request req = {.logical_time = kw_scripts_sequence(scripts)};
     struct kw_str frame = {0};
     append_command(&frame, "EVALSHA", sha1);
     drain();
@@ -161,13 +161,13 @@ static void test_unknown_script_is_looked_up_again(void **state KW_UNUSED) {
 /* Pipelines are read ahead, but an EVALSHA must not see a script that was registered after it. */
 static void test_ignores_scripts_registered_later(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_request before = {.moment = kw_scripts_sequence(scripts)};
+    struct kw_request before = {.logical_time = kw_scripts_sequence(scripts)};
     struct kw_str frame = {0};
     register_script(4, sha1);
     append_command(&frame, "EVALSHA", sha1);
     kw_script_ensure(upstream, &before, frame.data, frame.len);
     assert_int_equal(worker->links.awaited, 0);
-    assert_false(kw_script_send(upstream, sha1, KW_SHA1_HEX, before.moment));
+    assert_false(kw_script_send(upstream, sha1, KW_SHA1_HEX, before.logical_time));
     register_script(4, sha1); /* registering it again changes nothing */
     assert_int_equal(ensure(sha1), 1);
     kw_str_deinit(&frame);
@@ -273,7 +273,7 @@ static void test_truncated_frames(void **state KW_UNUSED) {
     append_command(&frame, "EVALSHA", sha1);
     size_t digest_end = (size_t)(strstr(frame.data, sha1) - frame.data) + KW_SHA1_HEX;
     for (int transaction = 0; transaction < 2; transaction++) {
-        struct kw_request req = {.skip_total = transaction ? 2 : 0, .moment = kw_scripts_sequence(scripts)};
+        struct kw_request req = {.skip_total = transaction ? 2 : 0, .logical_time = kw_scripts_sequence(scripts)};
         for (size_t len = 0; len < frame.len; len++) {
             char *exact = malloc(len + 1);
             assert_non_null(exact);
@@ -292,7 +292,7 @@ static void test_truncated_frames(void **state KW_UNUSED) {
 static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     struct kw_str frame = {0};
-    struct kw_request req = {.moment = kw_scripts_sequence(scripts)};
+    struct kw_request req = {.logical_time = kw_scripts_sequence(scripts)};
     const char *digest;
     size_t len;
     register_script(1, sha1);
@@ -305,7 +305,7 @@ static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     assert_non_null(kw_outq_copy_try(&req.frame.rest, worker->pool, "x", 1, 64));
     assert_true(kw_script_digest(&req, &digest, &len));
     drain();
-    req.moment = kw_scripts_sequence(scripts);
+    req.logical_time = kw_scripts_sequence(scripts);
     kw_script_ensure(upstream, &req, NULL, 0);
     assert_int_equal(worker->links.awaited, 1);
     kw_frame_clear(worker, &req.frame);

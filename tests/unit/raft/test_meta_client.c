@@ -849,7 +849,7 @@ static void test_fails_if_no_node_is_reachable(void **state KW_UNUSED) {
     snprintf(list, sizeof(list), "%s %s", nodes[0].address, nodes[1].address);
     client_start(&(struct kw_meta_client_options){.nodes = list, .request_timeout_ms = WAIT_MS * 2});
     assert_int_equal(send_request("X", 2, true), 0); /* may yet succeed */
-    /* This fails before ask_timeout_ms expires, so the client must report the error once it has tried every node. */
+    /* This fails before request_timeout_ms expires, so the client must report the error after trying every node. */
     RUN_UNTIL(replies.count == 1);
     assert_int_equal(replies.err, KW_EUNREACHABLE);
     assert_int_equal(send_request("X", 2, true), KW_EUNREACHABLE);

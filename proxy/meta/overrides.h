@@ -2,30 +2,30 @@
  * Cluster-wide settings from the metadata service. They override this proxy's own configuration until they are removed
  * there. Main thread.
  */
-#ifndef KW_PROXY_META_LIVE_H
-#define KW_PROXY_META_LIVE_H
+#ifndef KW_PROXY_META_OVERRIDES_H
+#define KW_PROXY_META_OVERRIDES_H
 
 #include <stddef.h>
 
 #include "base/str.h"
 
 struct kw_config;
-struct kw_live;
+struct kw_overrides;
 
 /* `cfg` is borrowed. */
-struct kw_live *kw_live_new(struct kw_config *cfg);
-void kw_live_free(struct kw_live *live);
+struct kw_overrides *kw_overrides_new(struct kw_config *cfg);
+void kw_overrides_free(struct kw_overrides *overrides);
 
 /*
  * Applies the changed settings in `reply`, the RESP2 reply to KEYWAY SCAN config. Appends each result to `report`, in
  * the format of raft/commands/cluster_config.c. Returns 0, or KW_EPROTOCOL if the reply is malformed.
  */
-int kw_live_apply(struct kw_live *live, const char *reply, size_t len, struct kw_str *report);
+int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report);
 
 /* Returns a copy of the local value, which the caller frees. Returns NULL if it is empty or the service has a value. */
-char *kw_live_local_value(struct kw_live *live, const char *name);
+char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name);
 
 /* Parses a RESP2 reply to KEYWAY SCAN (cursor; key, value, version ...). The caller frees it. NULL if malformed. */
-struct redisReply *kw_live_parse_scan(const char *reply, size_t len);
+struct redisReply *kw_overrides_parse_scan(const char *reply, size_t len);
 
 #endif

@@ -3,8 +3,8 @@
  * settings, registers this proxy, and sends commands. If no metadata node responds, the hint is withdrawn because it
  * may be stale, and the proxy relies on the Redis nodes alone.
  */
-#ifndef KW_PROXY_META_FOLLOW_H
-#define KW_PROXY_META_FOLLOW_H
+#ifndef KW_PROXY_META_SYNC_H
+#define KW_PROXY_META_SYNC_H
 
 #include <uv.h>
 
@@ -12,14 +12,14 @@
 #include "proxy/meta/families.h"
 #include "raft/client/meta_client.h"
 
-struct kw_follow;
+struct kw_meta_sync;
 struct kw_discovery;
 struct kw_config;
 struct kw_user_store;
 struct kw_server;
 struct kw_topology;
 
-struct kw_follow_options {
+struct kw_meta_sync_options {
     const char *nodes, *secret;
     const char *id;                  /* ID of this process */
     const char *address;             /* "host:port" that this proxy listens on; the host may be a wildcard */
@@ -35,39 +35,39 @@ struct kw_follow_options {
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */
-int kw_follow_start(struct kw_follow **out, uv_loop_t *loop, const struct kw_follow_options *opts);
+int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts);
 
 /*
  * Registers this proxy's weakest level of "durable" with the service, unless it is already registered. Durable writes
  * wait until that has succeeded. Repeated on each heartbeat. Main thread.
  */
-void kw_follow_record_durable(struct kw_follow *follow);
+void kw_meta_sync_record_durable(struct kw_meta_sync *sync);
 
 /* Returns the client, for sending commands. Borrowed. Main thread. */
-struct kw_meta_client *kw_follow_client(const struct kw_follow *follow);
+struct kw_meta_client *kw_meta_sync_client(const struct kw_meta_sync *sync);
 
 /* The size, with the NUL, of a random ID for KEYWAY ID, which makes a write safe to retry. */
 enum { KW_REQUEST_ID_TEXT = 33 };
 
 /* Returns the handle for starting key family changes. Main thread. */
-struct kw_families_follow *kw_follow_families(struct kw_follow *follow);
+struct kw_family_sync *kw_meta_sync_families(struct kw_meta_sync *sync);
 
 /* Returns true if connected to a metadata node that knows a leader. Main thread. */
-bool kw_follow_has_leader(const struct kw_follow *follow);
+bool kw_meta_sync_has_leader(const struct kw_meta_sync *sync);
 
 /* Decides from a new topology whether an empty service is acceptable (raft/client/meta_link.h). Main thread. */
-void kw_follow_topology(const struct kw_topology *topology);
+void kw_meta_sync_on_topology(const struct kw_topology *topology);
 
 /* Returns true while the service is rejected because it is empty. Main thread. */
-bool kw_follow_rejects_service(const struct kw_follow *follow);
+bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync);
 
 /* Returns true once the service's key families and cluster-wide settings have been applied. Main thread. */
-bool kw_follow_is_loaded(const struct kw_follow *follow);
+bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync);
 
-/* Appends the fields for INFO. `follow` is NULL when no service is configured. Any thread. */
-void kw_follow_print(struct kw_follow *follow, struct kw_str *out);
+/* Appends the fields for INFO. `sync` is NULL when no service is configured. Any thread. */
+void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out);
 
 /* Closes the connection. `closed` runs from the loop, when all memory is freed. Main thread. */
-void kw_follow_close(struct kw_follow *follow, void (*closed)(void *ctx), void *ctx);
+void kw_meta_sync_close(struct kw_meta_sync *sync, void (*closed)(void *ctx), void *ctx);
 
 #endif

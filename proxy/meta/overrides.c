@@ -2,7 +2,7 @@
  * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
  * settings and 'lock-prefix' are only compared, and a mismatch exits the process.
  */
-#include "proxy/meta/live.h"
+#include "proxy/meta/overrides.h"
 
 #include <string.h>
 #include <sys/queue.h>
@@ -33,17 +33,17 @@ struct setting {
     bool seen;
 };
 
-struct kw_live {
+struct kw_overrides {
     struct kw_config *cfg;
     bool prefix_seen;              /* the service has a lock-prefix */
     bool databases_checked;        /* the database settings match the cluster's */
     LIST_HEAD(, setting) settings; /* owned; the applied cluster-wide settings */
 };
 
-struct kw_live *kw_live_new(struct kw_config *cfg) {
-    struct kw_live *live = kw_calloc(1, sizeof(*live));
-    live->cfg = cfg;
-    return live;
+struct kw_overrides *kw_overrides_new(struct kw_config *cfg) {
+    struct kw_overrides *overrides = kw_calloc(1, sizeof(*overrides));
+    overrides->cfg = cfg;
+    return overrides;
 }
 
 static void drop(struct setting *item) {
@@ -53,28 +53,28 @@ static void drop(struct setting *item) {
     kw_free(item);
 }
 
-void kw_live_free(struct kw_live *live) {
-    while (!LIST_EMPTY(&live->settings)) drop(LIST_FIRST(&live->settings));
-    kw_free(live);
+void kw_overrides_free(struct kw_overrides *overrides) {
+    while (!LIST_EMPTY(&overrides->settings)) drop(LIST_FIRST(&overrides->settings));
+    kw_free(overrides);
 }
 
 static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value) {
     *(char **)ctx = kw_strdup(value);
 }
 
-static char *current_value(struct kw_live *live, const char *name) {
+static char *current_value(struct kw_overrides *overrides, const char *name) {
     struct kw_arg pattern = {name, strlen(name)};
     char *value = NULL;
-    kw_config_get(live->cfg, &pattern, 1, keep_value, &value);
+    kw_config_get(overrides->cfg, &pattern, 1, keep_value, &value);
     return value;
 }
 
 /*
  * Exits if this proxy's 'lock-prefix' differs from the cluster's. With two prefixes, one lock could have two holders.
  */
-static void check_lock_prefix(struct kw_live *live, const char *value) {
-    char *local = current_value(live, KW_EMULATION_PREFIX_SETTING);
-    live->prefix_seen = true;
+static void check_lock_prefix(struct kw_overrides *overrides, const char *value) {
+    char *local = current_value(overrides, KW_EMULATION_PREFIX_SETTING);
+    overrides->prefix_seen = true;
     if (local && strcmp(local, value) != 0) {
         kw_log(KW_LOG_WARNING,
                "Exiting: 'lock-prefix' is '%s' on this proxy but '%s' in the cluster. Set it to the cluster's value, "
@@ -92,11 +92,12 @@ static bool is_same(const char *a, const char *b) {
     return kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask;
 }
 
-static void check_setting(struct kw_live *live, const redisReply *items, const char *name, const char *value) {
+static void check_setting(struct kw_overrides *overrides, const redisReply *items, const char *name,
+                          const char *value) {
     for (size_t i = 0; i < items->elements; i += 3) {
         if (strcmp(items->element[i]->str, name) == 0) value = items->element[i + 1]->str;
     }
-    char *local = current_value(live, name);
+    char *local = current_value(overrides, name);
     if (local && !is_same(local, value)) {
         kw_log(KW_LOG_WARNING,
                "Exiting: database setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
@@ -111,11 +112,11 @@ static void check_setting(struct kw_live *live, const redisReply *items, const c
  * Checks the database settings once, on the first read. Proxies never store them, because a misconfigured new proxy
  * could then make all the others exit.
  */
-static void check_databases(struct kw_live *live, const redisReply *items) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !live->databases_checked; i++) {
-        check_setting(live, items, compared[i].name, compared[i].fallback);
+static void check_databases(struct kw_overrides *overrides, const redisReply *items) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++) {
+        check_setting(overrides, items, compared[i].name, compared[i].fallback);
     }
-    live->databases_checked = true;
+    overrides->databases_checked = true;
 }
 
 static bool is_compared(const char *name) {
@@ -124,28 +125,28 @@ static bool is_compared(const char *name) {
     return found;
 }
 
-static struct setting *find(const struct kw_live *live, const char *name) {
-    struct setting *item = LIST_FIRST(&live->settings);
+static struct setting *find(const struct kw_overrides *overrides, const char *name) {
+    struct setting *item = LIST_FIRST(&overrides->settings);
     while (item && strcmp(item->name, name) != 0) item = LIST_NEXT(item, entry);
     return item;
 }
 
-char *kw_live_local_value(struct kw_live *live, const char *name) {
-    bool shared = find(live, name) || (live->prefix_seen && strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0);
-    char *local = shared ? NULL : current_value(live, name);
+char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name) {
+    bool shared = find(overrides, name) || (overrides->prefix_seen && strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0);
+    char *local = shared ? NULL : current_value(overrides, name);
     if (local && local[0]) return local;
     kw_free(local);
     return NULL;
 }
 
 /* Applies one setting. Returns 0, or an error code with the reason in `err`. */
-static int apply_setting(struct kw_live *live, const char *name, const char *value, unsigned long long version,
-                         struct kw_config_error *err) {
-    struct setting *item = find(live, name);
+static int apply_setting(struct kw_overrides *overrides, const char *name, const char *value,
+                         unsigned long long version, struct kw_config_error *err) {
+    struct setting *item = find(overrides, name);
     if (item) item->seen = true;
     if (item && item->version == version) return 0;
-    char *before = item ? NULL : current_value(live, name);
-    int rc = kw_config_set(live->cfg, name, value, err);
+    char *before = item ? NULL : current_value(overrides, name);
+    int rc = kw_config_set(overrides->cfg, name, value, err);
     if (rc) {
         kw_log(KW_LOG_WARNING, "Cannot apply cluster-wide setting '%s' on this proxy: %s", name, err->text);
         kw_free(before);
@@ -157,18 +158,18 @@ static int apply_setting(struct kw_live *live, const char *name, const char *val
         item->name = kw_strdup(name);
         item->local_value = before;
         item->seen = true;
-        LIST_INSERT_HEAD(&live->settings, item, entry);
+        LIST_INSERT_HEAD(&overrides->settings, item, entry);
     }
     item->version = version;
     return 0;
 }
 
-static void restore_removed(struct kw_live *live) {
+static void restore_removed(struct kw_overrides *overrides) {
     struct kw_config_error err;
-    for (struct setting *item = LIST_FIRST(&live->settings), *next; item; item = next) {
+    for (struct setting *item = LIST_FIRST(&overrides->settings), *next; item; item = next) {
         next = LIST_NEXT(item, entry);
         if (item->seen) continue;
-        int rc = kw_config_set(live->cfg, item->name, item->local_value, &err);
+        int rc = kw_config_set(overrides->cfg, item->name, item->local_value, &err);
         kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", item->name,
                rc ? "Cannot restore this proxy's own value: " : "Restored this proxy's own value.", rc ? err.text : "");
         drop(item);
@@ -196,22 +197,23 @@ static bool is_scan(const redisReply *reply) {
     return true;
 }
 
-static void apply_all(struct kw_live *live, const redisReply *items, struct kw_str *report) {
-    for (struct setting *item = LIST_FIRST(&live->settings); item; item = LIST_NEXT(item, entry)) item->seen = false;
-    live->prefix_seen = false;
-    check_databases(live, items);
+static void apply_all(struct kw_overrides *overrides, const redisReply *items, struct kw_str *report) {
+    for (struct setting *item = LIST_FIRST(&overrides->settings); item; item = LIST_NEXT(item, entry))
+        item->seen = false;
+    overrides->prefix_seen = false;
+    check_databases(overrides, items);
     for (size_t i = 0; i < items->elements; i += 3) {
         const char *name = items->element[i]->str, *value = items->element[i + 1]->str;
         unsigned long long version = (unsigned long long)items->element[i + 2]->integer;
         struct kw_config_error err = {""};
-        if (strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(live, value);
-        int rc = is_compared(name) ? 0 : apply_setting(live, name, value, version, &err);
+        if (strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(overrides, value);
+        int rc = is_compared(name) ? 0 : apply_setting(overrides, name, value, version, &err);
         append_result(report, name, version, rc ? err.text : NULL);
     }
-    restore_removed(live);
+    restore_removed(overrides);
 }
 
-redisReply *kw_live_parse_scan(const char *reply, size_t len) {
+redisReply *kw_overrides_parse_scan(const char *reply, size_t len) {
     redisReader *reader = redisReaderCreate();
     void *parsed = NULL;
     if (!reader) return NULL;
@@ -222,10 +224,10 @@ redisReply *kw_live_parse_scan(const char *reply, size_t len) {
     return NULL;
 }
 
-int kw_live_apply(struct kw_live *live, const char *reply, size_t len, struct kw_str *report) {
-    redisReply *page = kw_live_parse_scan(reply, len);
+int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report) {
+    redisReply *page = kw_overrides_parse_scan(reply, len);
     if (!page) return KW_EPROTOCOL;
-    apply_all(live, page->element[1], report);
+    apply_all(overrides, page->element[1], report);
     freeReplyObject(page);
     return 0;
 }

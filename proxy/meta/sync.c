@@ -1,0 +1,511 @@
+/*
+ * Handles the metadata service's pushes: slot maps, fences, migrations, settings, users and key families. The
+ * connection status is copied under a lock, because workers read it for INFO.
+ */
+#include "proxy/meta/sync.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "base/net/bind.h"
+#include "base/resp/reader.h"
+#include "base/warning.h"
+#include "cluster/failover/witness.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/topology/discovery.h"
+#include "cluster/topology/lock_module.h"
+#include "cluster/topology/topology.h"
+#include "proxy/core/server.h"
+#include "proxy/meta/families.h"
+#include "proxy/meta/flush.h"
+#include "proxy/meta/overrides.h"
+#include "proxy/request/durable.h"
+#include "raft/client/meta_link.h"
+#include "raft/state/emulation/emulation.h"
+
+enum {
+    LEADERLESS_MS = 2000, /* an election takes less time */
+    CONFIRMED_MS = 1,     /* replicas usually acknowledge sooner */
+    PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
+    UNDECIDED_MS = 10000, /* the leader decides on cross-slot writes sooner, unless it is an older version */
+};
+
+static const char service[] = "metadata service";
+
+struct kw_meta_sync {
+    struct kw_meta_client *client;   /* owned */
+    struct kw_discovery *discovery;  /* borrowed */
+    struct kw_server *server;        /* borrowed */
+    char *id;                        /* owned; ID of this process */
+    uint64_t fence;                  /* version of the failover whose old primary is fenced, or 0 */
+    bool published;                  /* the published topology includes the fence */
+    unsigned barriers;               /* in flight; the fence is in effect after the last one */
+    uv_timer_t fence_timer;          /* polls until writes to the fenced node have drained */
+    uv_timer_t migration_timer;      /* keeps a finished migration visible until workers have the new map */
+    struct kw_map *map;              /* owned reference; NULL until the first map */
+    bool hinted;                     /* discovery uses the map as its hint */
+    bool down;                       /* the loss of the service has been logged */
+    struct kw_overrides *overrides;  /* owned */
+    struct kw_flush *flush;          /* owned */
+    bool reading_settings;           /* a read of the cluster-wide settings is in flight */
+    bool reread_settings;            /* they changed during that read */
+    bool settings_loaded;            /* they were applied at least once */
+    bool was_connected;              /* this is not the first connection */
+    unsigned durable_sent;           /* the level of "durable" being registered, or 0 */
+    bool durable_stale;              /* its record may have been deleted or lost */
+    struct kw_family_sync *families; /* owned */
+    enum { CROSS_SLOT_UNDECIDED, CROSS_SLOT_DISABLED, CROSS_SLOT_ENABLED } cross_slot; /* the record, as last read */
+    bool reading_cross_slot;                                                           /* a read of it is in flight */
+    bool cross_slot_stale;                                                             /* it must be read again */
+    uint64_t undecided_ms; /* when the wait for a decision started, or 0 */
+    void (*on_users)(struct kw_user_store *store);
+    uv_mutex_t lock;
+    struct kw_meta_client_status status; /* guarded by `lock` */
+    void (*on_report)(void *ctx);
+    void *report_ctx;
+    void (*closed)(void *ctx);
+    void *closed_ctx;
+};
+
+/* ---- an empty service ---- */
+
+/*
+ * An empty service is acceptable only with evidence that the cluster is not attached. A running proxy remembers that it
+ * received a slot map. A new proxy relies on the Redis nodes, whose own failover is disabled while they are attached.
+ * Once the guard is on, it stays on.
+ */
+void kw_meta_sync_on_topology(const struct kw_topology *topology) {
+    bool reachable = false;
+    for (unsigned i = 0; i < topology->node_count; i++) reachable |= topology->nodes[i].reachable;
+    if (!reachable || kw_meta_guard_get() == KW_META_GUARD_ON) return;
+    kw_meta_guard_set(topology->failover_disabled ? KW_META_GUARD_ON : KW_META_GUARD_OFF);
+}
+
+bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync) {
+    return sync->status.empty;
+}
+
+bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync) {
+    return sync->settings_loaded && kw_families_are_loaded(sync->families);
+}
+
+static void log_empty_service(const char *node) {
+    kw_log(KW_LOG_WARNING,
+           "Ignoring the metadata service, because node %s is empty. Locks and failover are unavailable. If the "
+           "metadata was lost, run `keyway-cli meta restore`. For a new deployment, run `keyway-cli attach`.",
+           node);
+}
+
+/* ---- cross-slot writes ---- */
+
+/* Derives `may_lock` and `may_lock_known` from the record, the map and the state of the connection. */
+static void publish_cross_slot(struct kw_meta_sync *sync) {
+    bool no_cluster = sync->map && (sync->map->node_count == 0 || sync->map->standalone);
+    bool waiting = sync->cross_slot == CROSS_SLOT_UNDECIDED && !no_cluster && !sync->down;
+    if (!waiting) sync->undecided_ms = 0;
+    if (waiting && !sync->undecided_ms) sync->undecided_ms = kw_clock_ms();
+    bool known = !waiting || kw_clock_ms() - sync->undecided_ms >= UNDECIDED_MS;
+    /* In this order, a worker never sees a known state that is wrong. */
+    if (!known) sync->server->may_lock_known = false;
+    sync->server->may_lock = sync->cross_slot == CROSS_SLOT_ENABLED && !no_cluster;
+    sync->server->may_lock_known = known;
+}
+
+static void read_cross_slot(struct kw_meta_sync *sync);
+
+static void on_cross_slot(void *ctx, int err, const char *reply, size_t len) {
+    static const char enabled[] = "\n" KW_CROSS_SLOT_ENABLED "\r";
+    struct kw_meta_sync *sync = ctx;
+    sync->reading_cross_slot = false;
+    if (sync->closed) return;
+    if (err || reply[0] != '$') {
+        sync->cross_slot_stale = true; /* retried with the next heartbeat */
+        return;
+    }
+    sync->cross_slot = reply[1] == '-'                                ? CROSS_SLOT_UNDECIDED
+                       : memmem(reply, len, enabled, strlen(enabled)) ? CROSS_SLOT_ENABLED
+                                                                      : CROSS_SLOT_DISABLED;
+    publish_cross_slot(sync);
+    if (sync->cross_slot_stale) read_cross_slot(sync);
+}
+
+static void read_cross_slot(struct kw_meta_sync *sync) {
+    sync->cross_slot_stale = true;
+    if (sync->reading_cross_slot || sync->closed) return;
+    if (kw_meta_client_command(sync->client, on_cross_slot, sync, "KEYWAY GET families %s", KW_CROSS_SLOT_KEY)) return;
+    sync->reading_cross_slot = true;
+    sync->cross_slot_stale = false;
+}
+
+/* ---- slot map ---- */
+
+static void update_hint(struct kw_meta_sync *sync) {
+    struct kw_topo_view *view = sync->map ? kw_map_view(sync->map) : NULL;
+    if (!view && !sync->hinted) return;
+    sync->hinted = view != NULL;
+    kw_discovery_hint(sync->discovery, view);
+}
+
+static void on_map(void *ctx, struct kw_map *map) {
+    struct kw_meta_sync *sync = ctx;
+    bool changed = !sync->map || sync->map->version != map->version;
+    kw_log(changed ? KW_LOG_NOTICE : KW_LOG_VERBOSE,
+           "Received slot map version %llu from the metadata service: %u node%s%s.", (unsigned long long)map->version,
+           map->node_count, map->node_count == 1 ? "" : "s", map->node_count == 0 ? " (no cluster is attached)" : "");
+    if (map->version > 0) kw_meta_guard_set(KW_META_GUARD_ON);
+    kw_map_unref(sync->map);
+    sync->map = kw_map_ref(map);
+    sync->server->detached = map->node_count == 0 && map->version > 0;
+    publish_cross_slot(sync);
+    update_hint(sync);
+}
+
+/* ---- fences ---- */
+
+static void on_fence_timer(uv_timer_t *timer);
+
+static void on_fence_acked(void *ctx KW_UNUSED, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
+    /* Without the acknowledgment, the leader continues after a few seconds. */
+    if (err) kw_log(KW_LOG_VERBOSE, "Cannot acknowledge a fence to the metadata leader: %s.", kw_error_text(err));
+}
+
+/* Acknowledges the fence once all workers have applied it and drained their writes. */
+static void on_fence_applied(void *ctx, bool drained) {
+    struct kw_meta_sync *sync = ctx;
+    if (--sync->barriers > 0 || !sync->published || sync->closed || !sync->fence) return;
+    if (!drained) {
+        uv_timer_start(&sync->fence_timer, on_fence_timer, CONFIRMED_MS, 0);
+        return;
+    }
+    kw_meta_client_command(sync->client, on_fence_acked, NULL, "KEYWAY PROXY FENCED %s %llu", sync->id,
+                           (unsigned long long)sync->fence);
+}
+
+static void on_fence_published(void *ctx) {
+    struct kw_meta_sync *sync = ctx;
+    if (sync->closed) return;
+    sync->published = true;
+    sync->barriers++;
+    kw_server_barrier(sync->server, kw_durable_is_settled, on_fence_applied, sync);
+}
+
+static void on_fence_timer(uv_timer_t *timer) {
+    on_fence_published(timer->data);
+}
+
+/* An empty node ID lifts the fence. A planned fence holds back only the writes that replicas must confirm. */
+static void on_fence(struct kw_meta_sync *sync, const struct kw_meta_push *push) {
+    char id[KW_TOPO_ID_LEN + 1] = "";
+    uint64_t version = push->number;
+    bool planned = push->kind == KW_META_PUSH_LEAVING;
+    if (push->bytes.len < sizeof(id)) memcpy(id, push->bytes.data, push->bytes.len);
+    if (!version && !sync->fence) return;
+    sync->fence = version;
+    sync->published = false;
+    uv_timer_stop(&sync->fence_timer);
+    kw_discovery_fence(sync->discovery, id, planned, version ? on_fence_published : NULL, sync);
+}
+
+/* ---- slot migrations ---- */
+
+static void on_migration_timer(uv_timer_t *timer) {
+    atomic_store_explicit(&((struct kw_meta_sync *)timer->data)->server->migration_id, 0, memory_order_relaxed);
+}
+
+static void on_migration(struct kw_meta_sync *sync, uint32_t migration_id) {
+    uv_timer_stop(&sync->migration_timer);
+    if (migration_id)
+        atomic_store_explicit(&sync->server->migration_id, migration_id, memory_order_relaxed);
+    else
+        uv_timer_start(&sync->migration_timer, on_migration_timer, PUBLISHED_MS, 0);
+}
+
+/* ---- durability ---- */
+
+/* Returns the fewest replicas that confirm any durable write of this proxy, or 0 if no write is durable. */
+static unsigned weakest_durable(const struct kw_meta_sync *sync) {
+    const struct kw_families *families = kw_namespace_families();
+    unsigned weakest = kw_server_limits(sync->server)->durable;
+    if (weakest) return weakest; /* a family can only raise it */
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
+        if (level && (!weakest || level < weakest)) weakest = level;
+    }
+    return weakest;
+}
+
+static void on_durable_recorded(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_meta_sync *sync = ctx;
+    unsigned level = sync->durable_sent;
+    sync->durable_sent = 0;
+    if (err || (reply[0] == '-' && !kw_resp_is_error(reply, len, "CONFLICT"))) {
+        sync->durable_stale = true; /* retried with the next heartbeat */
+    } else {
+        sync->server->durable_recorded = level;
+    }
+}
+
+void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
+    unsigned level = weakest_durable(sync);
+    if (!level || sync->durable_sent || sync->closed) return;
+    if (level == sync->server->durable_recorded && !sync->durable_stale) return;
+    char key[KW_DURABLE_KEY_SIZE];
+    snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+    if (kw_meta_client_command(sync->client, on_durable_recorded, sync, "KEYWAY PUT families %s promised EXPECT ABSENT",
+                               key))
+        return;
+    sync->durable_sent = level;
+    sync->durable_stale = false;
+}
+
+/* ---- families ---- */
+
+struct kw_family_sync *kw_meta_sync_families(struct kw_meta_sync *sync) {
+    return sync->families;
+}
+
+/* ---- cluster-wide settings ---- */
+
+static void read_settings(struct kw_meta_sync *sync);
+
+/* A failed registration is retried when the settings are reread, after any change or reconnect. */
+static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
+    if (!err && (reply[0] != '-' || kw_resp_is_error(reply, len, "CONFLICT"))) return;
+    kw_log(KW_LOG_WARNING, "Cannot register this proxy's '%s' setting with the metadata service yet: %.*s",
+           KW_EMULATION_PREFIX_SETTING, err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
+}
+
+/* The first proxy that has a lock prefix makes it a cluster-wide setting. */
+static void register_prefix(struct kw_meta_sync *sync) {
+    char *value = kw_overrides_local_value(sync->overrides, KW_EMULATION_PREFIX_SETTING);
+    if (!value) return;
+    kw_meta_client_command(sync->client, on_prefix_registered, NULL, "KEYWAY PUT config %s %s EXPECT ABSENT",
+                           KW_EMULATION_PREFIX_SETTING, value);
+    kw_free(value);
+}
+
+static void on_settings(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_meta_sync *sync = ctx;
+    struct kw_str report = {0};
+    sync->reading_settings = false;
+    if (sync->closed) return;
+    if (!err) err = kw_overrides_apply(sync->overrides, reply, len, &report);
+    if (err) {
+        /* They are requested again after the next connect or the next change. */
+        kw_log(KW_LOG_WARNING,
+               "Cannot read the cluster-wide settings from the metadata service: %s. This proxy keeps its current "
+               "settings.",
+               kw_error_text(err));
+    } else {
+        sync->settings_loaded = true;
+        kw_meta_client_report(sync->client, report.data);
+        register_prefix(sync);
+    }
+    kw_str_deinit(&report);
+    if (sync->reread_settings) read_settings(sync);
+}
+
+static void read_settings(struct kw_meta_sync *sync) {
+    sync->reread_settings = sync->reading_settings;
+    if (sync->reading_settings) return;
+    sync->reading_settings =
+        kw_meta_client_command(sync->client, on_settings, sync, "KEYWAY SCAN config 0 COUNT 1000") == 0;
+}
+
+/* ---- connection ---- */
+
+/* Warns if there is no leader for longer than an election takes, which means that the service has lost its quorum. */
+static void watch_leader(const struct kw_meta_client_status *status) {
+    if (!status->up) return; /* on_link() has logged it */
+    if (status->leader_id == 0) {
+        kw_warning_ongoing(service, LEADERLESS_MS,
+                           "No leader is elected. Failover, locks and cluster-wide changes are unavailable, but other "
+                           "commands still work. Make sure that a majority of the metadata nodes are running and can "
+                           "reach each other. Run `keyway-cli status` for details.");
+        return;
+    }
+    uint64_t lasted_ms = kw_warning_clear(service);
+    if (lasted_ms) {
+        kw_log(KW_LOG_NOTICE, "%s: Leader %s is available after %.1fs without a leader.", service, status->leader,
+               (double)lasted_ms / 1000);
+    }
+}
+
+static void on_status(void *ctx, const struct kw_meta_client_status *status) {
+    struct kw_meta_sync *sync = ctx;
+    bool found_empty = status->empty && !sync->status.empty;
+    watch_leader(status);
+    if (found_empty) log_empty_service(status->node);
+    /* A node without a leader does not receive fences either. */
+    kw_discovery_require_majority(sync->discovery, !status->up || status->overdue || status->leader_id == 0);
+    uv_mutex_lock(&sync->lock);
+    sync->status = *status;
+    uv_mutex_unlock(&sync->lock);
+    if (found_empty) sync->on_users(sync->server->user_store); /* before kw_families_unreachable() admits clients */
+    if (status->up) kw_meta_sync_record_durable(sync);
+    if (status->up && sync->cross_slot_stale) read_cross_slot(sync);
+    publish_cross_slot(sync);
+}
+
+static void on_link(void *ctx, bool up, const struct kw_meta_client_status *status) {
+    struct kw_meta_sync *sync = ctx;
+    sync->durable_stale = sync->cross_slot_stale = true;
+    on_status(ctx, status);
+    if (up) {
+        /* The client switches nodes during an election, which does not warrant a notice. */
+        kw_log(sync->down || !sync->was_connected ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "%s to metadata node %s.",
+               sync->down ? "Reconnected" : "Connected", status->node);
+        sync->was_connected = true;
+        sync->on_users(sync->server->user_store);
+        kw_families_refresh(sync->families);
+        sync->down = false;
+        publish_cross_slot(sync);
+        if (!sync->hinted) update_hint(sync);
+        return;
+    }
+    sync->down = true;
+    publish_cross_slot(sync);
+    if (!status->empty) {
+        kw_log(KW_LOG_WARNING,
+               "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
+               status->node, status->why,
+               status->auth_failed ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
+    }
+    kw_families_unreachable(sync->families);
+    /* Keep any fence, because the leader may be relying on it. */
+    if (sync->hinted) kw_discovery_hint(sync->discovery, NULL);
+    sync->hinted = false;
+}
+
+static void on_push(void *ctx, const struct kw_meta_push *push) {
+    struct kw_meta_sync *sync = ctx;
+    switch (push->kind) {
+    case KW_META_PUSH_FENCE:
+    case KW_META_PUSH_LEAVING: on_fence(sync, push); break;
+    case KW_META_PUSH_CONFIG: read_settings(sync); break;
+    case KW_META_PUSH_REPORT: sync->on_report(sync->report_ctx); break;
+    case KW_META_PUSH_FLUSH: kw_flush_apply(sync->flush, push->number); break;
+    case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number); break;
+    case KW_META_PUSH_USERS: sync->on_users(sync->server->user_store); break;
+    case KW_META_PUSH_FAMILIES:
+        sync->durable_stale = true;
+        kw_families_refresh(sync->families);
+        read_cross_slot(sync);
+        break;
+    default: break;
+    }
+}
+
+bool kw_meta_sync_has_leader(const struct kw_meta_sync *sync) {
+    return sync->status.up && sync->status.leader_id != 0;
+}
+
+struct kw_meta_client *kw_meta_sync_client(const struct kw_meta_sync *sync) {
+    return sync->client;
+}
+
+void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out) {
+    kw_str_printf(out, "meta_configured:%d\r\n", sync != NULL);
+    if (!sync) return;
+    uv_mutex_lock(&sync->lock);
+    struct kw_meta_client_status status = sync->status;
+    uv_mutex_unlock(&sync->lock);
+    long long idle_ms = status.last_seen_ms ? (long long)(kw_clock_ms() - status.last_seen_ms) : -1;
+    kw_str_printf(
+        out,
+        "meta_link:%s\r\nmeta_node:%s\r\nmeta_leader:%s\r\nmeta_map_version:%llu\r\nmeta_last_seen_ms:%lld\r\n"
+        "meta_reconnects:%llu\r\nmeta_last_error:%s\r\n",
+        status.up ? "up" : "down", status.node, status.leader, (unsigned long long)status.map_version, idle_ms,
+        (unsigned long long)status.reconnects, status.up ? "" : status.why);
+    bool known = sync->server->may_lock_known;
+    kw_str_printf(out, "meta_cross_slot_writes:%s\r\n",
+                  sync->server->may_lock ? KW_CROSS_SLOT_ENABLED
+                  : known                ? KW_CROSS_SLOT_DISABLED
+                                         : "unknown");
+}
+
+/* ---- lifecycle ---- */
+
+int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts) {
+    const char *colon = strrchr(opts->address, ':');
+    bool is_wildcard = colon && kw_bind_is_wildcard(opts->address, (size_t)(colon - opts->address));
+    struct kw_meta_client_identity identity = {
+        .id = opts->id,
+        .address = is_wildcard ? colon : opts->address,
+        .version = KW_VERSION,
+        .workers = opts->workers,
+    };
+    struct kw_meta_sync *sync = kw_calloc(1, sizeof(*sync));
+    sync->discovery = opts->discovery;
+    sync->server = opts->server;
+    sync->on_report = opts->on_report;
+    sync->report_ctx = opts->report_ctx;
+    sync->on_users = opts->on_users;
+    sync->id = kw_strdup(opts->id);
+    sync->overrides = kw_overrides_new(opts->cfg);
+    struct kw_meta_client_options options = {
+        .nodes = opts->nodes,
+        .secret = opts->secret,
+        .identity = &identity,
+        .on_map = on_map,
+        .on_link = on_link,
+        .on_status = on_status,
+        .on_push = on_push,
+        .ctx = sync,
+    };
+    kw_meta_guard_set(opts->has_seeds ? KW_META_GUARD_UNDECIDED : KW_META_GUARD_ON);
+    int err = kw_meta_client_new(&sync->client, loop, &options);
+    if (err) {
+        kw_overrides_free(sync->overrides);
+        kw_free(sync->id);
+        kw_free(sync);
+        return err;
+    }
+    sync->flush = kw_flush_new(loop, opts->server, sync->client, sync->id);
+    sync->families = kw_family_sync_new(loop, sync->client, sync->id, &opts->families);
+    uv_timer_init(loop, &sync->fence_timer);
+    sync->fence_timer.data = sync;
+    uv_timer_init(loop, &sync->migration_timer);
+    sync->migration_timer.data = sync;
+    int rc = uv_mutex_init(&sync->lock);
+    KW_ASSERT(rc == 0);
+    *out = sync;
+    return 0;
+}
+
+static void on_timer_closed(uv_handle_t *timer) {
+    struct kw_meta_sync *sync = timer->data;
+    void (*closed)(void *ctx) = sync->closed;
+    void *closed_ctx = sync->closed_ctx;
+    kw_map_unref(sync->map);
+    uv_mutex_destroy(&sync->lock);
+    kw_overrides_free(sync->overrides);
+    kw_free(sync->id);
+    kw_free(sync);
+    closed(closed_ctx);
+}
+
+static void on_fence_timer_closed(uv_handle_t *timer) {
+    uv_close((uv_handle_t *)&((struct kw_meta_sync *)timer->data)->migration_timer, on_timer_closed);
+}
+
+static void on_closed(void *ctx) {
+    struct kw_meta_sync *sync = ctx;
+    kw_flush_close(sync->flush);
+    kw_family_sync_close(sync->families);
+    uv_close((uv_handle_t *)&sync->fence_timer, on_fence_timer_closed);
+}
+
+void kw_meta_sync_close(struct kw_meta_sync *sync, void (*closed)(void *ctx), void *ctx) {
+    sync->closed = closed;
+    sync->closed_ctx = ctx;
+    kw_family_sync_stop(sync->families);
+    kw_meta_client_close(sync->client, on_closed, sync);
+}
