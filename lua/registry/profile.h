@@ -1,5 +1,5 @@
 /*
- * What one worker knows about the scripts that run in the cross-slot runtime.
+ * One worker's profiles of the scripts that run in the cross-slot runtime.
  *
  * A new script is on probation. The runtime compiles it on every call, and it takes the token in case it needs an
  * undeclared key on another shard. Once it has run, it is embedded in its own copy of the runtime, which the nodes

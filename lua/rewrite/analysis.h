@@ -23,8 +23,7 @@ unsigned kw_script_analyze(const char *text, size_t len);
 /* Returns the combined flags for a library's functions, assuming that their first parameter is named keys or KEYS. */
 unsigned kw_script_analyze_library(const char *text, size_t len);
 
-/* Returns KW_ANALYSIS_NODE_WIDE and KW_ANALYSIS_RANDOMSEED as they apply to a script or a library. Takes linear time.
- */
+/* Returns KW_ANALYSIS_NODE_WIDE and KW_ANALYSIS_RANDOMSEED as they apply to a script or library, in linear time. */
 unsigned kw_script_side_effects(const char *text, size_t len);
 
 #endif

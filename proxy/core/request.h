@@ -81,7 +81,7 @@ enum kw_guard {
     KW_GUARD_SKIP_ONCE, /* send it once without the guard */
 };
 
-/* What a fenced request carries, which determines the form of its reply: see request/fence.h. */
+/* The payload of a fenced request, which determines the form of its reply: see request/fence.h. */
 enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */

@@ -85,8 +85,7 @@ enum kw_failover_mode {
 /* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
 enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
 
-/* Returns true if Redis node `id` needs a resync hold (node_config.h), because its shard's primary may have lost data.
- */
+/* Returns true if Redis node `id` needs a resync hold (node_config.h), because its primary may have lost data. */
 bool kw_failover_wants_hold(const struct kw_failover *failover, const char *id);
 
 /*

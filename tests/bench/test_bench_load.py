@@ -33,10 +33,10 @@ INVALID_OPTIONS = [
     ("", "--targets is missing"),
     ("--targets HERE --requests 1", "--workload is missing"),
     ("--targets HERE --workload get", "--requests or --seconds is missing"),
-    ("--targets HERE --workload get --requests 1 --seconds 1", "exclude each other"),
-    ("--targets HERE --workload nothing --requests 1", "there is no workload 'nothing'"),
-    ("--targets HERE --workload get --requests 1 --speed 9", "there is no option '--speed'"),
-    ("--targets HERE --workload get --requests", "--requests takes a value"),
+    ("--targets HERE --workload get --requests 1 --seconds 1", "are mutually exclusive"),
+    ("--targets HERE --workload nothing --requests 1", "unknown workload 'nothing'"),
+    ("--targets HERE --workload get --requests 1 --speed 9", "unknown option '--speed'"),
+    ("--targets HERE --workload get --requests", "--requests requires a value"),
     ("--targets HERE --workload get --requests 1x", "not '1x'"),
     ("--targets HERE --workload get --requests -1", "not '-1'"),
     ("--targets HERE --workload get --requests +1", "not '+1'"),
@@ -44,10 +44,10 @@ INVALID_OPTIONS = [
     ("--targets HERE --workload get --requests 1 --rate 0", "not '0'"),
     ("--targets HERE --workload get --seconds soon", "not 'soon'"),
     ("--targets nowhere --workload get --requests 1", "--targets"),
-    ("--targets HERE --workload command --requests 1", "wants --command"),
+    ("--targets HERE --workload command --requests 1", "requires --command"),
     ("--targets HERE --workload get --requests 1 --command PING", "workload command only"),
-    ("--targets HERE --workload fanout --requests 1", "wants --subscribers"),
-    ("--targets HERE --workload fanout --requests 1 --subscribers 1 --size 8", "32 bytes at least"),
+    ("--targets HERE --workload fanout --requests 1", "requires --subscribers"),
+    ("--targets HERE --workload fanout --requests 1 --subscribers 1 --size 8", "at least 32 bytes"),
     ("--targets HERE --workload get --requests 1 --subscribers 1", "fanout only"),
     ("--targets HERE --workload ping --requests 1 --fill", "nothing to --fill"),
     ("--targets HERE --workload get --requests 1 --fill --size 1048576", "fewer --keys"),
@@ -401,7 +401,7 @@ class Generator(harness.ProxyTest):
         channel = harness.wait_until(lambda: server("PUBSUB", "CHANNELS"))[0]
         server("PUBLISH", channel, b"%08d:%013d:%08d:" % (0, 1 << 40, 0) + b"x" * 32)
         out, err = proc.communicate(timeout=30)
-        self.check_failed(proc.returncode, out, err, "in place of")
+        self.check_failed(proc.returncode, out, err, "instead of")
 
     def test_connection_refused(self):
         code, out, err = run("%s:%d" % (harness.HOST, harness.free_port()), ["--workload", "get", "--requests", 1])

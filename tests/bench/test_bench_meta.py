@@ -155,16 +155,16 @@ class Load(unittest.TestCase):
 
     def test_bad_options(self):
         for args, message in (
-            (["--nonesuch"], "no option '--nonesuch'"),
-            (["--workload"], "takes a value"),
-            (["--workload", "nonesuch"], "no workload 'nonesuch'"),
-            (["--protocol", "nonesuch"], "no protocol 'nonesuch'"),
+            (["--nonesuch"], "unknown option '--nonesuch'"),
+            (["--workload"], "requires a value"),
+            (["--workload", "nonesuch"], "unknown workload 'nonesuch'"),
+            (["--protocol", "nonesuch"], "unknown protocol 'nonesuch'"),
             (["--workload", "put"], "either --requests or --seconds"),
             (["--workload", "put", "--seconds", "1", "--requests", "1"], "either --requests or --seconds"),
             (["--workload", "put", "--seconds", "x"], "a number above 0"),
             (["--workload", "put", "--requests", "-1"], "a number from 1"),
-            (["--workload", "failover"], "wants --kill"),
-            (["--workload", "push"], "wants --leader"),
+            (["--workload", "failover"], "requires --kill"),
+            (["--workload", "push"], "requires --leader"),
             (["--protocol", "etcd", "--workload", "ping", "--requests", "1"], "etcd has no workload ping"),
             (["--targets", "nonsense"], "--targets"),
         ):

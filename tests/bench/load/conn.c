@@ -77,7 +77,7 @@ size_t load_conn_read(const struct load_conn *conn, char *buf, size_t size) {
     ssize_t got = recv(conn->fd, buf, size, 0);
     if (got > 0) return (size_t)got;
     if (got == 0) {
-        load_die("%s:%u closed a connection; %u replies were due", conn->node->host, conn->node->port,
+        load_die("%s:%u closed a connection; %u replies were pending", conn->node->host, conn->node->port,
                  conn->pending_count);
     }
     if (errno != EAGAIN && errno != EINTR) load_die("%s:%u: read: %m", conn->node->host, conn->node->port);

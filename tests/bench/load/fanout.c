@@ -100,7 +100,7 @@ static void on_delivery(struct fanout *fanout, struct load_run *run, struct subs
                  subscriber->head);
     }
     if (label.number != subscriber->next[label.publisher]) {
-        load_die("subscriber %u got message %llu of publisher %llu in place of %llu", index,
+        load_die("subscriber %u got message %llu of publisher %llu instead of %llu", index,
                  (unsigned long long)label.number, (unsigned long long)label.publisher,
                  (unsigned long long)subscriber->next[label.publisher]);
     }

@@ -132,7 +132,7 @@ static void option_apply(struct load_options *options, const struct option *opti
     case OPTION_ADDRESSES: addresses_parse(option->name, value, (struct load_addresses *)(void *)field); break;
     case OPTION_WORKLOAD:
         options->workload = load_workload_find(value);
-        if (!options->workload) usage_error("there is no workload '%s'", value);
+        if (!options->workload) usage_error("unknown workload '%s'", value);
         break;
     case OPTION_COMMAND:
         if (options->command_count == LOAD_COMMANDS_MAX) usage_error("more than %d commands", LOAD_COMMANDS_MAX);
@@ -147,7 +147,7 @@ static const struct option *option_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(table); i++) {
         if (strcmp(table[i].name, name) == 0) return &table[i];
     }
-    usage_error("there is no option '%s'", name);
+    usage_error("unknown option '%s'", name);
 }
 
 /* Checks the constraints between options. */
@@ -158,20 +158,20 @@ static void validate(const struct load_options *options) {
     bool idle = workload->kind == LOAD_IDLE;
     bool fanout = workload->kind == LOAD_FANOUT;
     bool custom_commands = workload->kind == LOAD_COMMANDS && !workload->commands[0];
-    if (options->requests > 0 && options->seconds > 0) usage_error("--requests and --seconds exclude each other");
+    if (options->requests > 0 && options->seconds > 0) usage_error("--requests and --seconds are mutually exclusive");
     if (!idle && options->requests == 0 && options->seconds == 0) usage_error("--requests or --seconds is missing");
     if (idle && (options->requests > 0 || options->seconds > 0 || options->rate > 0 || options->warmup > 0)) {
-        usage_error("workload idle ends with its standard input: no --requests, --seconds, --rate or --warmup");
+        usage_error("workload idle runs until stdin closes; omit --requests, --seconds, --rate or --warmup");
     }
-    if (custom_commands && options->command_count == 0) usage_error("workload command wants --command");
+    if (custom_commands && options->command_count == 0) usage_error("workload command requires --command");
     if (!custom_commands && options->command_count > 0) usage_error("--command is for workload command only");
-    if (fanout && options->subscribers == 0) usage_error("workload fanout wants --subscribers");
+    if (fanout && options->subscribers == 0) usage_error("workload fanout requires --subscribers");
     if (fanout && options->size < LOAD_MESSAGE_MIN)
-        usage_error("a message of fanout has %d bytes at least", LOAD_MESSAGE_MIN);
+        usage_error("a fanout message must be at least %d bytes", LOAD_MESSAGE_MIN);
     if (!fanout && options->subscribers > 0) usage_error("--subscribers is for workload fanout only");
     if (options->fill && !workload->fill) usage_error("workload %s has nothing to --fill", workload->name);
     if (options->fill && options->keys * options->size > FILL_BYTES_MAX) {
-        usage_error("--fill would write %.1f GiB: fewer --keys, or a smaller --size",
+        usage_error("--fill would write %.1f GiB: use fewer --keys or a smaller --size",
                     (double)(options->keys * options->size) / (double)(1ULL << 30));
     }
 }
@@ -189,7 +189,7 @@ void load_options_parse(struct load_options *options, int argc, char **argv) {
             option_apply(options, option, NULL);
             continue;
         }
-        if (++i == argc) usage_error("%s takes a value", option->name);
+        if (++i == argc) usage_error("%s requires a value", option->name);
         option_apply(options, option, argv[i]);
     }
     validate(options);

@@ -63,7 +63,7 @@ static void items_write(const struct load_options *options, const struct load_no
     load_run_init(&run, &run_options, nodes, source, &generator, pool);
     load_run_phase(&run, options->keys, 0);
     if (run.stats.errors > 0) {
-        load_die("%llu of %llu writes of --fill failed: %s", (unsigned long long)run.stats.errors,
+        load_die("%llu of %llu --fill writes failed: %s", (unsigned long long)run.stats.errors,
                  (unsigned long long)options->keys, run.stats.first_error.data);
     }
     load_run_deinit(&run);

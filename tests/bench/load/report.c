@@ -8,7 +8,7 @@
 
 static double clock_read(clockid_t clock) {
     struct timespec used = {0};
-    if (clock_gettime(clock, &used) != 0) load_die("a process of --watch is gone");
+    if (clock_gettime(clock, &used) != 0) load_die("a process passed to --watch has exited");
     return (double)used.tv_sec + (double)used.tv_nsec / (double)LOAD_NS_PER_SECOND;
 }
 

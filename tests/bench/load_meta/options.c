@@ -114,7 +114,7 @@ static void protocol_parse(struct meta_options *options, const char *text) {
     for (size_t i = 0; i < KW_ARRAY_LEN(known); i++) {
         if (strcmp(known[i]->name, text) == 0) options->protocol = known[i];
     }
-    if (!options->protocol) usage_error("there is no protocol '%s'", text);
+    if (!options->protocol) usage_error("unknown protocol '%s'", text);
 }
 
 static void work_parse(struct meta_options *options, const char *text) {
@@ -125,7 +125,7 @@ static void work_parse(struct meta_options *options, const char *text) {
         options->request = workloads[i].request;
         options->workload = workloads[i].name;
     }
-    if (options->work == META_WORK_NONE) usage_error("there is no workload '%s'", text);
+    if (options->work == META_WORK_NONE) usage_error("unknown workload '%s'", text);
 }
 
 static void option_apply(struct meta_options *options, const struct option *option, const char *value) {
@@ -154,9 +154,9 @@ static void validate(const struct meta_options *options) {
     if (!resp && (options->request == META_PING || options->work == META_WORK_PUSH)) {
         usage_error("etcd has no workload %s", options->workload);
     }
-    if (options->work == META_WORK_FAILOVER && options->kill == 0) usage_error("workload failover wants --kill");
+    if (options->work == META_WORK_FAILOVER && options->kill == 0) usage_error("workload failover requires --kill");
     if (options->work == META_WORK_PUSH && (options->leader_count != 1 || !options->text[0] || !options->text[1])) {
-        usage_error("workload push wants --leader, --text-a and --text-b");
+        usage_error("workload push requires --leader, --text-a and --text-b");
     }
 }
 
@@ -164,7 +164,7 @@ static const struct option *option_find(const char *name) {
     for (size_t i = 0; i < KW_ARRAY_LEN(table); i++) {
         if (strcmp(table[i].name, name) == 0) return &table[i];
     }
-    usage_error("there is no option '%s'", name);
+    usage_error("unknown option '%s'", name);
 }
 
 void meta_options_parse(struct meta_options *options, int argc, char **argv) {
@@ -183,7 +183,7 @@ void meta_options_parse(struct meta_options *options, int argc, char **argv) {
         }
         const struct option *option = option_find(argv[i]);
         bool flag = option->kind == OPTION_FLAG;
-        if (!flag && i + 1 == argc) usage_error("%s takes a value", option->name);
+        if (!flag && i + 1 == argc) usage_error("%s requires a value", option->name);
         option_apply(options, option, flag ? NULL : argv[++i]);
     }
     validate(options);

@@ -129,9 +129,9 @@ class ComparisonBase(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls):
-        cls.folder = tempfile.mkdtemp(prefix="keyway-probe-")
-        cls.addClassCleanup(shutil.rmtree, cls.folder)
-        program = compile_probe(cls.folder)
+        cls.directory = tempfile.mkdtemp(prefix="keyway-probe-")
+        cls.addClassCleanup(shutil.rmtree, cls.directory)
+        program = compile_probe(cls.directory)
         cls.redis = cls.start_server(REDIS)
         cls.valkey = cls.start_server(VALKEY)
         cls.probe_proc = subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)

@@ -157,7 +157,7 @@ static void test_every_command_has_a_row(void **state KW_UNUSED) {
         rows += count;
         if (!listed) continue;
         if (row_has(row, "| Unsupported |") != is_unsupported(cmd))
-            assert_string_equal(cmd->name, "a command that the planner refuses");
+            assert_string_equal(cmd->name, "a command that the planner rejects");
         assert_false(row_has(row, "| Unsupported |  |"));
     }
     /* There must be no other rows. Table headers do not match this prefix. */

@@ -103,7 +103,7 @@ static void test_rejects_malformed_operations(void **state) {
     struct kw_failover_op op;
     char noise[600];
     for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++) {
-        if (parse(&op, texts[i])) fail_msg("taken for an operation: '%s'", texts[i]);
+        if (parse(&op, texts[i])) fail_msg("wrongly parsed as an operation: '%s'", texts[i]);
     }
     memset(noise, 'x', sizeof(noise));
     assert_false(kw_failover_op_parse(&op, noise, sizeof(noise)));

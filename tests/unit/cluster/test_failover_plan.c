@@ -191,15 +191,15 @@ void check_takeover(int nth) {
     const struct node *node = &sim.nodes[nth];
     int from = node_index(sim.op.from);
     bool named = sim.op_version && sim.op.step == KW_FAILOVER_PROMOTE && node_index(sim.op.to) == nth;
-    if (!named) sim_fail("a replica is promoted that the committed operation does not name");
+    if (!named) sim_fail("the promoted replica is not the one in the committed operation");
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *other = &sim.nodes[i];
         if (i == nth || i == from || other->shard != node->shard || sim.processes[NODE(i)].state == DEAD) continue;
-        if (other->primary && other->promoted) sim_fail("two living replicas of a shard are promoted");
+        if (other->primary && other->promoted) sim_fail("two live replicas of a shard were promoted");
         if (sim.op.reason == KW_FAILOVER_DEAD && sim.reliable && node_is_eligible(i) &&
             sim.now_ms - other->up_ms > 1000 && is_running(i) &&
             sim.items[other->head].offset > sim.items[node->head].offset + 1) {
-            sim_fail("another replica had got further");
+            sim_fail("another replica had a higher offset");
         }
     }
     if (sim.freeze_at == FREEZE_PROMOTED) {
@@ -219,11 +219,11 @@ void check_ack(const struct item *item) {
     /* The exception is a primary that restarted and was frozen before it learned of its successor. */
     bool restarted = last->reason == KW_FAILOVER_DEAD && sim.processes[NODE(item->node)].run > 1;
     if (last->node != item->node && last->nth < item->nth && !restarted) {
-        sim_fail("an old primary's acknowledgement reaches a client");
+        sim_fail("an old primary's acknowledgment reached a client");
     }
     int nth = (int)(item - sim.items);
     if (last->reason == KW_FAILOVER_PLANNED && last->nth > item->nth && !history_contains(nth, last->head)) {
-        sim_fail("a write is acknowledged that the planned failover has lost");
+        sim_fail("a planned failover lost an acknowledged write");
     }
 }
 
@@ -236,13 +236,13 @@ static void check_correlated_failure(void) {
         bool frozen = sim.processes[NODE(sim.primary[shard])].state == FROZEN;
         down += frozen && node->stopped_ms <= when + 5 && node->stopped_ms + 5 >= when;
     }
-    if (down > 1 && down * 3 > sim.shards) sim_fail("more than a third of the shards fell silent at once");
+    if (down > 1 && down * 3 > sim.shards) sim_fail("more than a third of the shards were unresponsive at once");
 }
 
 void check_record(void) {
     if (!sim.op_version) return;
     if (sim.steps > RECORDS_MAX) sim_fail("an operation has too many records");
-    if (sim.begun > 4 + 6 * sim.faults) sim_fail("operations begin again and again");
+    if (sim.begun > 4 + 6 * sim.faults) sim_fail("operations keep restarting");
     if (sim.freeze_at == FREEZE_CHOSEN && sim.op.step == KW_FAILOVER_PROMOTE) {
         sim.freeze_at = FREEZE_NEVER;
         sim_post(NONE, 0, on_freeze, node_index(sim.op.to), 0, 0);
@@ -264,7 +264,7 @@ void check_map(void) {
         sim.epochs[shard] = sim.map->nodes[index].config_epoch;
         if (node == sim.primary[shard]) continue;
         if (sim.reliable && sim.shards > 1 && sim.map->nodes[index].config_epoch <= epoch) {
-            sim_fail("a new primary has no higher epoch than the one before");
+            sim_fail("a new primary's epoch did not increase");
         }
         sim_trace("  = map: node %d is the primary of shard %u, epoch %llu", node, shard,
                   (unsigned long long)sim.map->nodes[index].config_epoch);
@@ -294,7 +294,7 @@ static const char *shard_problem(int shard) {
     if (!is_running(sim.primary[shard]) && sim.map->nodes[index].config_epoch > sim.nodes[owner].epoch) {
         return NULL; /* only the dead node has the latest writes, so an operator must decide */
     }
-    if (sim.primary[shard] != owner) return "the map names another primary than the nodes";
+    if (sim.primary[shard] != owner) return "the slot map and the nodes disagree on a primary";
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         if (is_running(i) && sim.nodes[i].owner[shard] != owner) return "the nodes do not agree about a primary";
     }
@@ -303,7 +303,7 @@ static const char *shard_problem(int shard) {
 
 static const char *cluster_problem(void) {
     if (!service_is_idle()) return "there is no leader";
-    if (sim.op_version) return "an operation is left";
+    if (sim.op_version) return "an operation is still running";
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         const char *violation = shard_problem(shard);
         if (violation) return violation;
@@ -319,7 +319,7 @@ static void check_no_loss(void) {
     }
     for (int i = 0; i < sim.item_count; i++) {
         if (!sim.items[i].acked) continue;
-        sim_fail("an acknowledged write is lost, though no Redis node had a fault");
+        sim_fail("an acknowledged write was lost without a Redis node fault");
         return;
     }
 }
@@ -532,13 +532,13 @@ static const char *run_frozen_candidate(uint64_t seed, bool verbose) {
     node_kill(sim.primary[0]);
     sim.faults = 2;
     sim_run(SCENARIO_MS);
-    if (sim.freeze_at) sim_fail("nobody is chosen");
+    if (sim.freeze_at) sim_fail("no replica was chosen");
     const char *problem = shard_problem(0);
     if (problem) sim_fail(problem);
     int other = sim.primary[1];
     node_kill(other);
     sim_run(1500);
-    if (sim.primary[1] == other) sim_fail("another shard has to wait");
+    if (sim.primary[1] == other) sim_fail("another shard's failover was delayed");
     return scenario_finish();
 }
 
@@ -621,7 +621,7 @@ static void test_each_safety_rule_is_needed(void **state) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
         uint64_t seed = rules[i].first_seed, last = seed + MUTANT_SEEDS;
         while (seed < last && !run_random_faults(seed, &rules[i], false)) seed++;
-        if (seed == last) fail_msg("without the rule '%s' nothing goes wrong", rules[i].name);
+        if (seed == last) fail_msg("disabling rule '%s' caused no violation", rules[i].name);
     }
 }
 

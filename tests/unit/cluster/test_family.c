@@ -53,7 +53,7 @@ static void test_patterns(void **state) {
     };
     for (size_t i = 0; i < sizeof(invalid) / sizeof(invalid[0]); i++) {
         char reason[160] = "";
-        if (kw_families_new(invalid[i], reason, sizeof(reason))) fail_msg("%s was taken", invalid[i]);
+        if (kw_families_new(invalid[i], reason, sizeof(reason))) fail_msg("%s was accepted", invalid[i]);
         assert_non_null(strstr(reason, "family 'a': "));
     }
     struct kw_families *families = parse_families("a x:{*}:*\nb {rq}:* tag add\nc {*} tag required");
@@ -233,7 +233,7 @@ static void check_pattern(const struct kw_families *families, const char *name, 
         if (!kw_glob_match(pattern.data, pattern.len, name, len, false)) continue;
         if (kw_families_widen_pattern(families, &pattern, &wide)) pattern = (struct kw_arg){wide.data, wide.len};
         if (!kw_glob_match(pattern.data, pattern.len, stored, size, false))
-            fail_msg("%s leaves out %.*s, stored as %.*s", patterns[i], (int)len, name, (int)size, stored);
+            fail_msg("%s does not match %.*s, stored as %.*s", patterns[i], (int)len, name, (int)size, stored);
         kw_str_deinit(&wide);
     }
 }

@@ -215,7 +215,7 @@ static void check_invariants(void) {
 static void check_final_state(void) {
     for (int key = 0; key < KEYS && !world.failure; key++) {
         if (primary_of(SOURCE)->has[key] + primary_of(TARGET)->has[key] != !world.deleted[key])
-            world.failure = "a key is not at one shard alone";
+            world.failure = "a key is not on exactly one shard";
     }
     for (int slot = 0; slot < SLOTS && !world.failure; slot++) {
         if (primary_of(SOURCE)->open[slot] || primary_of(TARGET)->open[slot]) world.failure = "a slot is left open";
@@ -366,7 +366,7 @@ static const char *run_seed(uint64_t seed, bool verbose) {
     struct kw_migration_transfer *leg = kw_migration_op_add(&world.op, ID_A, ID_B);
     for (unsigned slot = 0; slot < SLOTS; slot++) kw_slot_set_add(&leg->slots, slot);
     while (world.op.step != KW_MIGRATION_ENDED && !world.failure && world.now_ms < TIME_MS) step();
-    if (world.op.step != KW_MIGRATION_ENDED && !world.failure) world.failure = "it does not end";
+    if (world.op.step != KW_MIGRATION_ENDED && !world.failure) world.failure = "the migration does not finish";
     if (!world.failure) check_final_state();
     kw_migration_op_deinit(&world.op);
     return world.failure;
@@ -413,7 +413,7 @@ int main(int argc, char **argv) {
     };
     if (argc > 1) {
         const char *failure = run_seed(strtoull(argv[1], NULL, 10), true);
-        printf("%s\n", failure ? failure : "all is well");
+        printf("%s\n", failure ? failure : "OK");
         return failure != NULL;
     }
     return cmocka_run_group_tests(tests, NULL, NULL);

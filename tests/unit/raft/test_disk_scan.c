@@ -261,8 +261,7 @@ static unsigned count_open_segments(const char *directory) {
     return count;
 }
 
-/* libraft preallocates two spare segments in the background. Without this wait, the child can exit before they exist.
- */
+/* libraft preallocates two spare segments in the background. Wait, or the child can exit before they exist. */
 static void wait_for_open_segments(const char *directory, uint64_t count) {
     while (count_open_segments(directory) < count) uv_run(&loop, UV_RUN_ONCE);
 }

@@ -158,7 +158,8 @@ static void test_record_ids_avoid_sequential_request_ids(void **state KW_UNUSED)
             memcpy(next, call.request_id, sizeof(next));
             id_add(next, step, s % 2);
             for (unsigned nth = 1; nth < RECORDS; nth++) {
-                if (memcmp(ids[nth], next, sizeof(next)) == 0) fail_msg("record %u has the id %u further", nth, step);
+                if (memcmp(ids[nth], next, sizeof(next)) == 0)
+                    fail_msg("the ID of record %u is the request ID plus %u", nth, step);
             }
         }
     }

@@ -447,7 +447,7 @@ static void test_level_after_a_restart(void **state KW_UNUSED) {
     settle();
     for (uint64_t id = 1; id <= 3; id++) stop(id);
     start_three();
-    if (!wait_for(group_is_accepted, &tally)) fail_msg("the level is forgotten");
+    if (!wait_for(group_is_accepted, &tally)) fail_msg("the format level was lost");
     raise_election_timeouts();
     await(&tally, 1);
     assert_int_equal(tally.succeeded, 1);
@@ -624,7 +624,7 @@ static void test_snapshots(void **state KW_UNUSED) {
     assert_true(t.nodes[lagging].applied_calls > 0);
     for (uint64_t id = 1; id <= 3; id++) stop(id);
     start(lagging, 3);
-    if (!wait_for(has_applied, &t.nodes[lagging])) fail_msg("on_applied does not come");
+    if (!wait_for(has_applied, &t.nodes[lagging])) fail_msg("on_applied was not called");
     assert_true(has(&t.nodes[lagging], "key-100", "key-100")); /* from its snapshot, with no leader */
     for (uint64_t id = 1; id <= 3; id++) {
         if (id != lagging) start(id, 3);
@@ -696,7 +696,7 @@ static void test_membership(void **state KW_UNUSED) {
     assert_int_equal(kw_raft_node_remove(head->raft_node, 9, on_done, &tally), KW_EINVALID);
 
     assert_int_equal(kw_raft_node_remove(head->raft_node, 4, on_done, &tally), 0);
-    if (!wait_for(is_fatal, &t.nodes[4])) fail_msg("the removed node does not notice");
+    if (!wait_for(is_fatal, &t.nodes[4])) fail_msg("the removed node did not detect its removal");
     assert_int_equal(t.nodes[4].fatal_code, KW_EINVALID);
     assert_string_equal(t.nodes[4].why, "Node 4 was removed from the metadata service.");
     stop(4);
@@ -724,7 +724,7 @@ static void test_removes_leader_and_dead_node(void **state KW_UNUSED) {
     assert_int_equal(kw_raft_node_remove(head->raft_node, old, on_done, &tally), 0);
     await(&tally, 2);
     assert_int_equal(tally.last, 0);
-    if (!wait_for(is_fatal, head)) fail_msg("the removed leader does not notice");
+    if (!wait_for(is_fatal, head)) fail_msg("the removed leader did not detect its removal");
     assert_int_equal(head->fatal_code, KW_EINVALID);
     raft_set_election_timeout(&t.nodes[6 - dead - old].raft_node->raft, SHORT_ELECTION_MS); /* the remaining node */
     stop(old);

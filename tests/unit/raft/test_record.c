@@ -682,7 +682,7 @@ static void test_current_formats_have_samples(void **state) {
             read_sample(&committed, record_samples[i].file);
             found = committed.len == bytes.len && memcmp(committed.data, bytes.data, bytes.len) == 0;
         }
-        if (!found) fail_msg("no sample of what is written for type %u: add one, keep the old", type);
+        if (!found) fail_msg("no sample of the current encoding of type %u: add one and keep the old ones", type);
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(other_samples); i++) {
         kw_str_clear(&bytes);

@@ -274,12 +274,12 @@ static bool are_fenced(void *ctx, uint64_t version) {
 
 static void on_request_done(void *ctx KW_UNUSED, const char *error) {
     sim.replied++;
-    sim_trace("  answer: %s", error ? error : "OK");
+    sim_trace("  reply: %s", error ? error : "OK");
 }
 
 void leader_request_failover(int from, int to, bool force) {
     if (sim.leader == NONE || !is_running(sim.leader)) return;
-    sim_trace("* failover of %d to %d is asked for%s", from, to, force ? ", by force" : "");
+    sim_trace("* failover of %d to %d is requested%s", from, to, force ? ", forced" : "");
     sim.requested++;
     kw_failover_request(metas[sim.leader].failover, sim.nodes[from].id, to == NONE ? NULL : sim.nodes[to].id, force,
                         on_request_done, NULL);
