@@ -44,7 +44,9 @@ struct rewrite {
 static void append_eval(struct rewrite *rewrite, struct kw_arg script, const struct kw_arg *keys, size_t key_count,
                         const struct kw_arg *args, size_t arg_count) {
     struct kw_str *out = &rewrite->out;
-    kw_resp_command_start(out, key_count + 1 + arg_count + 1, "EVAL %.*s %zu", KW_ARG(script), key_count + 1);
+    kw_resp_command_start(out, 2 + key_count + 1 + arg_count + 1, "EVAL");
+    kw_str_resp_bulk(out, script.data, script.len); /* a client's script can be too long for KW_ARG() */
+    kw_str_resp_count(out, key_count + 1);
     kw_resp_args(out, keys, key_count);
     kw_str_resp_bulk(out, rewrite->record.data, rewrite->record.len);
     kw_resp_args(out, args, arg_count);
