@@ -40,9 +40,8 @@ static struct kw_arg take_piece(const char **format, va_list *values, char digit
     }
     if (strncmp(at, "%.*s", 4) == 0) {
         *format += 4;
-        int len = va_arg(*values, int);
-        KW_ASSERT(len >= 0);
-        return (struct kw_arg){va_arg(*values, const char *), (size_t)len};
+        unsigned len = va_arg(*values, unsigned); /* a client's argument can exceed INT_MAX bytes */
+        return (struct kw_arg){va_arg(*values, const char *), len};
     }
     ++*format;
     return take_integer(format, values, digits);

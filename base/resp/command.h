@@ -21,7 +21,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
-/* Expands a struct kw_arg or kw_str, which must be shorter than 2 GiB, to the two values of "%.*s". */
+/* Expands a struct kw_arg or kw_str, which must be shorter than 4 GiB, to the two values of "%.*s". */
 #define KW_ARG(arg) (int)(arg).len, (arg).data
 
 /* Frames for the per-request path, where formatting would be wasteful. */
