@@ -40,8 +40,11 @@ static struct kw_arg take_piece(const char **format, va_list *values, char digit
     }
     if (strncmp(at, "%.*s", 4) == 0) {
         *format += 4;
-        unsigned len = va_arg(*values, unsigned); /* a client's argument can exceed INT_MAX bytes */
-        return (struct kw_arg){va_arg(*values, const char *), len};
+        int len = va_arg(*values, int);
+        const void *data = va_arg(*values, const char *);
+        if (len == -1) return *(const struct kw_arg *)data; /* see KW_ARG() */
+        KW_ASSERT(len >= 0);
+        return (struct kw_arg){data, (size_t)len};
     }
     ++*format;
     return take_integer(format, values, digits);

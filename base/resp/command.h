@@ -16,13 +16,19 @@
 #ifndef KW_BASE_RESP_COMMAND_H
 #define KW_BASE_RESP_COMMAND_H
 
+#include <limits.h>
 #include <stdarg.h>
 
 #include "base/arg.h"
 #include "base/str.h"
 
-/* Expands a struct kw_arg or kw_str, which must be shorter than 4 GiB, to the two values of "%.*s". */
-#define KW_ARG(arg) (int)(arg).len, (arg).data
+/*
+ * Expands a struct kw_arg or kw_str to the two values of "%.*s". 'proto-max-bulk-len' can allow a length that does not
+ * fit in an int. Such a value is passed as -1 and the address of a struct kw_arg, which printf() does not understand.
+ */
+#define KW_ARG(arg)                                                                                                    \
+    (arg).len > INT_MAX ? -1 : (int)(arg).len,                                                                         \
+        (arg).len > INT_MAX ? (const char *)&(struct kw_arg){(arg).data, (arg).len} : (arg).data
 
 /* Frames for the per-request path, where formatting would be wasteful. */
 #define KW_RESP_MULTI "*1\r\n$5\r\nMULTI\r\n"

@@ -192,7 +192,7 @@ static bool check_page(const struct kw_worker *worker, struct change *change, co
                  stop && stop - text < NAME_SHOWN_BYTES ? (int)(stop - text) : 0, text);
         return false;
     }
-    snprintf(change->cursor, sizeof(change->cursor), "%.*s", KW_ARG(cursor));
+    snprintf(change->cursor, sizeof(change->cursor), "%.*s", (int)cursor.len, cursor.data);
     for (size_t left = kw_resp_take_array(&reader); left > 0; left--) {
         struct kw_arg key = kw_resp_take_string(&reader);
         if (is_hidden(worker, &key) || kw_families_keep_key(change->from, change->to, key.data, key.len)) continue;

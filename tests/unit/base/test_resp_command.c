@@ -4,6 +4,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include <cmocka.h>
 
@@ -31,6 +32,23 @@ static void test_values_are_binary_safe(void **state KW_UNUSED) {
     struct kw_arg value = {"a\0 %s\r\n", 7};
     kw_resp_command(&out, "%s {%s}%% %.*s %.*s", "", "x y", KW_ARG(value), 0, no_data);
     assert_frame(&out, "*4\r\n$0\r\n\r\n$6\r\n{x y}%\r\n$7\r\na\0 %s\r\n\r\n$0\r\n\r\n");
+}
+
+/* Shortens the value before passing it on, so that the test does not need gigabytes of memory. */
+static void append_first_byte(struct kw_str *out, int len, const char *data) {
+    assert_int_equal(len, -1);
+    struct kw_arg value;
+    memcpy(&value, data, sizeof(value));
+    assert_int_equal(value.len, (size_t)INT_MAX + 1);
+    value.len = 1;
+    kw_resp_command(out, "WATCH %.*s %d", len, (const char *)&value, 7);
+}
+
+static void test_length_beyond_int(void **state KW_UNUSED) {
+    struct kw_str out = {0};
+    struct kw_arg value = {"k", (size_t)INT_MAX + 1};
+    append_first_byte(&out, KW_ARG(value));
+    assert_frame(&out, "*3\r\n$5\r\nWATCH\r\n$1\r\nk\r\n$1\r\n7\r\n");
 }
 
 static void test_integers(void **state KW_UNUSED) {
@@ -61,11 +79,9 @@ static void test_error_code_must_match_exactly(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_commands_are_appended),
-        cmocka_unit_test(test_values_are_binary_safe),
-        cmocka_unit_test(test_integers),
-        cmocka_unit_test(test_argument_vectors),
-        cmocka_unit_test(test_error_code_must_match_exactly),
+        cmocka_unit_test(test_commands_are_appended), cmocka_unit_test(test_values_are_binary_safe),
+        cmocka_unit_test(test_length_beyond_int),     cmocka_unit_test(test_integers),
+        cmocka_unit_test(test_argument_vectors),      cmocka_unit_test(test_error_code_must_match_exactly),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
