@@ -1,48 +1,75 @@
-/* Converts RESP to JSON by recursive descent. The static functions return NULL for input that cannot be converted. */
+/*
+ * Converts RESP to JSON text by recursive descent. It builds no Jansson tree, which takes several times as long and
+ * would delay the heartbeats of a metadata leader. The static functions return false for input that cannot be
+ * converted.
+ */
 #include "base/resp/json.h"
 
 #include "base/resp/cursor.h"
 
 enum { DEPTH_MAX = 16 };
 
-static json_t *read_value(struct kw_resp_cursor *cursor, unsigned depth);
+static bool append_value(struct kw_str *out, struct kw_resp_cursor *cursor, unsigned depth);
 
-static json_t *read_aggregate(struct kw_resp_cursor *cursor, const struct kw_resp_item *header, unsigned depth) {
-    bool map = header->type == '%';
-    json_t *result = map ? json_object() : json_array();
-    for (uint64_t i = 0; i < header->count; i += map ? 2 : 1) {
-        struct kw_resp_item key = {0};
-        bool valid = !map || (kw_resp_next(cursor, &key) && key.type == '$' && !key.null);
-        json_t *value = valid ? read_value(cursor, depth + 1) : NULL;
-        if (!value) {
-            json_decref(result);
-            return NULL;
-        }
-        if (map)
-            kw_json_set_bytes(result, key.at.data, key.at.len, value);
-        else
-            json_array_append_new(result, value);
+static bool needs_escaping(struct kw_arg text) {
+    for (size_t i = 0; i < text.len; i++) {
+        if (text.data[i] < ' ' || text.data[i] > '~' || text.data[i] == '"' || text.data[i] == '\\') return true;
     }
-    return result;
+    return false;
 }
 
-static json_t *read_value(struct kw_resp_cursor *cursor, unsigned depth) {
+static void append_string(struct kw_str *out, struct kw_arg text) {
+    if (needs_escaping(text)) {
+        kw_json_append(out, kw_json_bytes(text.data, text.len));
+        return;
+    }
+    kw_str_append(out, "\"", 1);
+    kw_str_append(out, text.data, text.len);
+    kw_str_append(out, "\"", 1);
+}
+
+static bool append_key(struct kw_str *out, struct kw_resp_cursor *cursor) {
+    struct kw_resp_item key;
+    if (!kw_resp_next(cursor, &key) || key.type != '$' || key.null) return false;
+    append_string(out, key.at);
+    kw_str_append(out, ":", 1);
+    return true;
+}
+
+static bool append_aggregate(struct kw_str *out, struct kw_resp_cursor *cursor, const struct kw_resp_item *header,
+                             unsigned depth) {
+    bool map = header->type == '%';
+    kw_str_append(out, map ? "{" : "[", 1);
+    for (uint64_t i = 0; i < header->count; i += map ? 2 : 1) {
+        if (i > 0) kw_str_append(out, ",", 1);
+        if ((map && !append_key(out, cursor)) || !append_value(out, cursor, depth + 1)) return false;
+    }
+    kw_str_append(out, map ? "}" : "]", 1);
+    return true;
+}
+
+static bool append_value(struct kw_str *out, struct kw_resp_cursor *cursor, unsigned depth) {
     struct kw_resp_item item;
     long long number;
-    if (depth > DEPTH_MAX || !kw_resp_next(cursor, &item)) return NULL;
+    if (depth > DEPTH_MAX || !kw_resp_next(cursor, &item)) return false;
     switch (item.null ? '_' : item.type) {
-    case '_': return json_null();
+    case '_': kw_str_append_text(out, "null"); return true;
     case '$':
-    case '+': return kw_json_bytes(item.at.data, item.at.len);
-    case ':': return kw_arg_int(&item.at, &number) ? json_integer(number) : NULL;
+    case '+': append_string(out, item.at); return true;
+    case ':':
+        if (!kw_arg_int(&item.at, &number)) return false;
+        kw_str_append(out, item.at.data, item.at.len); /* only the canonical form parses */
+        return true;
     case '*':
     case '~':
-    case '%': return read_aggregate(cursor, &item, depth);
-    default: return NULL;
+    case '%': return append_aggregate(out, cursor, &item, depth);
+    default: return false;
     }
 }
 
-json_t *kw_json_from_resp(const char *resp, size_t len) {
-    json_t *value = len > 0 ? read_value(&(struct kw_resp_cursor){resp, resp + len}, 0) : NULL;
-    return value ? value : json_null();
+void kw_json_append_resp(struct kw_str *out, const char *resp, size_t len) {
+    size_t start = out->len;
+    if (len > 0 && append_value(out, &(struct kw_resp_cursor){resp, resp + len}, 0)) return;
+    out->len = start;
+    kw_str_append_text(out, "null");
 }

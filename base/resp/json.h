@@ -5,9 +5,9 @@
 #include "base/json.h"
 
 /*
- * Converts one untrusted RESP3 value: maps become objects, and arrays and sets become arrays. Returns a new reference.
- * The whole result is JSON null if the input is empty, contains an error, is malformed, or is nested too deeply.
+ * Appends one untrusted RESP3 value as JSON: maps become objects, and arrays and sets become arrays. Appends only null
+ * if the input is empty, contains an error, is malformed, or is nested too deeply.
  */
-json_t *kw_json_from_resp(const char *resp, size_t len);
+void kw_json_append_resp(struct kw_str *out, const char *resp, size_t len);
 
 #endif

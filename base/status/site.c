@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/http/server.h"
+#include "base/json.h"
 #include "base/log.h"
 #include "base/metrics/process.h"
 #include "base/net/address.h"
@@ -95,9 +96,10 @@ static void serve_status(const struct call *call) {
     json_t *status = json_pack("{s:s, s:s, s:o, s:o, s:s}", "program", site->source->program, "version", KW_VERSION,
                                "started", kw_json_uint(site->started_s), "now",
                                kw_json_uint(kw_clock_wall_us() / 1000000), "unready", why ? why : "");
-    site->source->status(site->ctx, status);
     kw_json_append(&body, status);
-    kw_str_append_text(&body, "\n");
+    body.data[body.len - 1] = ','; /* reopens the object */
+    site->source->status(site->ctx, &body);
+    kw_str_append_text(&body, "}\n");
     kw_http_respond(call->exchange, KW_HTTP_OK, "application/json", body.data, body.len);
     kw_str_deinit(&body);
 }

@@ -11,7 +11,6 @@
 
 #include "base/arg.h"
 #include "base/config/config.h"
-#include "base/json.h"
 #include "base/metrics/exposition.h"
 #include "base/status/settings.h"
 
@@ -35,8 +34,8 @@ struct kw_site_source {
     /* Refreshes the content. Must call `done` exactly once, now or later, before the site is closed. */
     void (*gather)(void *ctx, enum kw_site_content content, kw_site_gathered_fn *done, void *arg);
     void (*metrics)(void *ctx, struct kw_exposition *e);
-    /* Sets the members "cluster", "service" and "reports" of /status.json, as status/page/model.js reads them. */
-    void (*status)(void *ctx, json_t *status);
+    /* Appends the members "cluster", "service" and "reports" of /status.json, as status/page/model.js reads them. */
+    void (*status)(void *ctx, struct kw_str *json);
 };
 
 struct kw_site_options {

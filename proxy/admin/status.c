@@ -121,15 +121,20 @@ static void write_metrics(void *ctx, struct kw_exposition *e) {
     kw_metrics_write(e, ((struct kw_status *)ctx)->snapshot);
 }
 
-static void write_status(void *ctx, json_t *json) {
+static void write_status(void *ctx, struct kw_str *json) {
     const struct kw_snapshot *snapshot = ((struct kw_status *)ctx)->snapshot;
     struct kw_str cluster = {0}, traffic = {0};
     kw_status_put_cluster(&cluster, snapshot);
     kw_status_put_traffic(&traffic, snapshot);
-    json_object_set_new(json, "cluster", kw_json_from_resp(cluster.data, cluster.len));
-    if (snapshot->server->meta_sync)
-        json_object_set_new(json, "service", kw_json_from_resp(snapshot->service.data, snapshot->service.len));
-    json_object_set_new(json, "reports", json_pack("[o]", kw_json_from_resp(traffic.data, traffic.len)));
+    kw_str_append_text(json, "\"cluster\":");
+    kw_json_append_resp(json, cluster.data, cluster.len);
+    if (snapshot->server->meta_sync) {
+        kw_str_append_text(json, ",\"service\":");
+        kw_json_append_resp(json, snapshot->service.data, snapshot->service.len);
+    }
+    kw_str_append_text(json, ",\"reports\":[");
+    kw_json_append_resp(json, traffic.data, traffic.len);
+    kw_str_append_text(json, "]");
     kw_str_deinit(&cluster);
     kw_str_deinit(&traffic);
 }

@@ -122,12 +122,14 @@ static void handle_proxy_reports(struct kw_api_call *call) {
     }
 }
 
-json_t *kw_api_reports_json(const struct kw_api *api) {
-    const struct reports *all = state_of(api);
-    json_t *json = json_array();
-    for (const struct report *report = next_report(all, NULL); report; report = next_report(all, report))
-        json_array_append_new(json, kw_json_from_resp(report->bytes.data, report->bytes.len));
-    return json;
+void kw_api_reports_json(const struct kw_api *api, struct kw_str *json) {
+    const struct report *first = next_report(state_of(api), NULL);
+    kw_str_append_text(json, "[");
+    for (const struct report *report = first; report; report = next_report(state_of(api), report)) {
+        if (report != first) kw_str_append_text(json, ",");
+        kw_json_append_resp(json, report->bytes.data, report->bytes.len);
+    }
+    kw_str_append_text(json, "]");
 }
 
 static void deactivate(struct kw_api *api) {

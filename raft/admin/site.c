@@ -36,21 +36,21 @@ static void write_metrics(void *ctx, struct kw_exposition *e) {
     kw_api_metrics(ctx, e);
 }
 
-/* Runs a command without arguments and returns its reply as a new JSON value. */
-static json_t *reply_as_json(struct kw_api *api, kw_api_handler *handler) {
+/* Appends `prefix`, and then the reply of a command without arguments as JSON. */
+static void append_reply(struct kw_str *json, const char *prefix, struct kw_api *api, kw_api_handler *handler) {
     struct kw_str reply = {0};
     handler(&(struct kw_api_call){.api = api, .resp = 3, .out = &reply});
-    json_t *json = kw_json_from_resp(reply.data, reply.len);
+    kw_str_append_text(json, prefix);
+    kw_json_append_resp(json, reply.data, reply.len);
     kw_str_deinit(&reply);
-    return json;
 }
 
-static void write_status(void *ctx, json_t *json) {
-    json_object_set_new(json, "cluster",
-                        json_pack("{s:o, s:o}", "shards", reply_as_json(ctx, kw_api_shards), "nodes",
-                                  reply_as_json(ctx, kw_api_nodes)));
-    json_object_set_new(json, "service", reply_as_json(ctx, kw_api_overview));
-    json_object_set_new(json, "reports", kw_api_reports_json(ctx));
+static void write_status(void *ctx, struct kw_str *json) {
+    append_reply(json, "\"cluster\":{\"shards\":", ctx, kw_api_shards);
+    append_reply(json, ",\"nodes\":", ctx, kw_api_nodes);
+    append_reply(json, "},\"service\":", ctx, kw_api_overview);
+    kw_str_append_text(json, ",\"reports\":");
+    kw_api_reports_json(ctx, json);
 }
 
 int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {

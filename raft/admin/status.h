@@ -5,7 +5,6 @@
 #ifndef KW_RAFT_ADMIN_STATUS_H
 #define KW_RAFT_ADMIN_STATUS_H
 
-#include "base/json.h"
 #include "base/metrics/exposition.h"
 #include "raft/api/call.h"
 
@@ -24,7 +23,7 @@ kw_api_handler kw_api_overview;
 /* ---- reports.c */
 /* Requests new reports from the proxies. They arrive asynchronously. */
 void kw_api_reports_refresh(struct kw_api *api);
-/* Returns the stored reports as a new JSON array. */
-json_t *kw_api_reports_json(const struct kw_api *api);
+/* Appends the stored reports as a JSON array. */
+void kw_api_reports_json(const struct kw_api *api, struct kw_str *json);
 
 #endif

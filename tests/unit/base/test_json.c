@@ -8,10 +8,11 @@
 #include <math.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/resp/json.h"
 
-#define REPLACEMENT        "\xef\xbf\xbd"
-#define FROM_RESP(literal) kw_json_from_resp(literal, sizeof(literal) - 1)
+#define REPLACEMENT                    "\xef\xbf\xbd"
+#define ASSERT_RESP(literal, expected) assert_resp(literal, sizeof(literal) - 1, expected)
 
 static void assert_json(json_t *value, const char *expected) {
     struct kw_str text = {0};
@@ -36,25 +37,45 @@ static void test_out_of_range_numbers(void **state KW_UNUSED) {
     assert_json(json_real(NAN), "null");
 }
 
-static void test_maps_keep_their_order_and_the_last_duplicate(void **state KW_UNUSED) {
-    assert_json(FROM_RESP("%3\r\n$1\r\nb\r\n:1\r\n$1\r\na\r\n*2\r\n_\r\n+x\r\n$1\r\nb\r\n:-2\r\n"),
-                "{\"b\":-2,\"a\":[null,\"x\"]}");
-    assert_json(FROM_RESP("%1\r\n$3\r\n\0k\xff\r\n:1\r\n"), "{\"" REPLACEMENT "k" REPLACEMENT "\":1}");
+static void assert_resp(const char *resp, size_t len, const char *expected) {
+    struct kw_str text = {0};
+    kw_json_append_resp(&text, resp, len);
+    assert_string_equal(text.data, expected);
+    kw_str_deinit(&text);
+}
+
+static void test_maps_keep_their_order(void **state KW_UNUSED) {
+    ASSERT_RESP("%2\r\n$1\r\nb\r\n:-2\r\n$1\r\na\r\n*2\r\n_\r\n+x\r\n", "{\"b\":-2,\"a\":[null,\"x\"]}");
+    ASSERT_RESP("%1\r\n$3\r\n\0k\xff\r\n+\"\\\r\n", "{\"\\u0000k" REPLACEMENT "\":\"\\\"\\\\\"}");
 }
 
 static void test_invalid_resp_becomes_null(void **state KW_UNUSED) {
-    assert_json(kw_json_from_resp(NULL, 0), "null");
-    assert_json(FROM_RESP("*2\r\n:1\r\n"), "null");
-    assert_json(FROM_RESP("*1\r\n-ERR no\r\n"), "null");
-    assert_json(FROM_RESP("%1\r\n:1\r\n:1\r\n"), "null");
+    assert_resp(NULL, 0, "null");
+    ASSERT_RESP("*2\r\n:1\r\n", "null");
+    ASSERT_RESP("*1\r\n-ERR no\r\n", "null");
+    ASSERT_RESP("%1\r\n:1\r\n:1\r\n", "null");
+    ASSERT_RESP(":01\r\n", "null");
+    ASSERT_RESP(":+1\r\n", "null");
+}
+
+static void *forbid_malloc(size_t size KW_UNUSED) {
+    return NULL;
+}
+
+/* A metadata leader converts megabytes of reports on the thread that sends its heartbeats. */
+static void test_plain_resp_needs_no_jansson_values(void **state KW_UNUSED) {
+    json_set_alloc_funcs(forbid_malloc, kw_free);
+    ASSERT_RESP("%1\r\n$1\r\na\r\n*3\r\n:1\r\n+x\r\n%0\r\n", "{\"a\":[1,\"x\",{}]}");
+    json_set_alloc_funcs(kw_malloc, kw_free);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_strings_may_contain_any_bytes),
         cmocka_unit_test(test_out_of_range_numbers),
-        cmocka_unit_test(test_maps_keep_their_order_and_the_last_duplicate),
+        cmocka_unit_test(test_maps_keep_their_order),
         cmocka_unit_test(test_invalid_resp_becomes_null),
+        cmocka_unit_test(test_plain_resp_needs_no_jansson_values),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

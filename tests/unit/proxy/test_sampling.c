@@ -67,7 +67,7 @@ static void test_alternating_keys_share_rate_and_decay(void **state KW_UNUSED) {
 static void assert_history_begins(struct kw_history *history, uint64_t now_s, const char *points) {
     struct kw_str resp = {0}, json = {0};
     kw_history_print(history, now_s * second, &resp);
-    kw_json_append(&json, kw_json_from_resp(resp.data, resp.len));
+    kw_json_append_resp(&json, resp.data, resp.len);
     assert_memory_equal(strchr(json.data, '['), points, strlen(points));
     kw_str_deinit(&resp);
     kw_str_deinit(&json);
