@@ -265,7 +265,8 @@ static void on_op_ended(struct kw_failover *failover) {
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
     }
-    kw_failover_complete_requests(failover, failover->op.from, why.data);
+    /* If the next operation has already begun, `op_version` is its version, and its request keeps waiting. */
+    kw_failover_complete_requests(failover, failover->op.from, failover->op_version, why.data);
     kw_str_deinit(&why);
     failover->cancel_reason = NULL;
 }
@@ -276,26 +277,36 @@ static uint64_t still_fenced(const struct kw_failover *failover, const struct kw
     return same && before->reason != KW_FAILOVER_PLANNED ? failover->progress.fenced_ms : 0;
 }
 
+/*
+ * Returns true if `after` belongs to a later operation than `before`. The deletion between them is never seen if both
+ * are applied in one loop iteration. A forced failover that replaces a blocked one continues the same operation.
+ */
+static bool is_next_op(const struct kw_failover_op *before, const struct kw_failover_op *after) {
+    if (strcmp(before->from, after->from) != 0) return true;
+    return after->step == KW_FAILOVER_FENCE && !kw_failover_op_may_follow(before, after);
+}
+
 void kw_failover_load_op(struct kw_failover *failover) {
     struct kw_ptable_item item;
-    struct kw_failover_op before = failover->op;
+    struct kw_failover_op before = failover->op, after = {0};
     bool exists = kw_meta_state_get(kw_failover_state(failover), KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
     if (item.version == failover->op_version) return;
     bool had_op = failover->op_version != 0;
+    bool parsed = exists && kw_failover_op_parse(&after, item.value, item.value_len);
+    bool ended = had_op && (!exists || (parsed && !failover->op_unsupported && is_next_op(&before, &after)));
     failover->op_version = item.version;
-    failover->op_unsupported = exists && !kw_failover_op_parse(&failover->op, item.value, item.value_len);
-    if (!exists) {
-        if (had_op && failover->is_leader) on_op_ended(failover);
-        failover->op = (struct kw_failover_op){0};
-    } else if (failover->op_unsupported) {
+    failover->op_unsupported = exists && !parsed;
+    if (ended && failover->is_leader) on_op_ended(failover);
+    failover->op = after;
+    if (failover->op_unsupported) {
         kw_log(KW_LOG_WARNING,
                "failover: Ignoring an operation that this version does not support. Upgrade this metadata node.");
-    } else if (failover->is_leader) {
+    } else if (exists && failover->is_leader) {
         log_begin(failover);
     }
     kw_str_clear(&failover->step_error);
-    failover->progress = (struct kw_failover_progress){.since_ms = kw_clock_ms(),
-                                                       .fenced_ms = had_op ? still_fenced(failover, &before) : 0};
+    failover->progress = (struct kw_failover_progress){
+        .since_ms = kw_clock_ms(), .fenced_ms = had_op && !ended ? still_fenced(failover, &before) : 0};
 }
 
 /* ---- events */
@@ -347,7 +358,7 @@ static void report_stuck_step(struct kw_failover *failover) {
     struct kw_str why = {0};
     if (!kw_failover_step_error(failover) || kw_clock_ms() - failover->step_error_ms < STUCK_STEP_MS) return;
     kw_str_printf(&why, "%s. The leader keeps retrying", failover->step_error.data);
-    kw_failover_complete_requests(failover, failover->op.from, why.data);
+    kw_failover_complete_requests(failover, failover->op.from, 0, why.data);
     kw_str_deinit(&why);
 }
 
@@ -409,7 +420,7 @@ void kw_failover_update(struct kw_failover *failover) {
         kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
         if (!is_leader) kw_lost_writes_prune(failover->lost_writes, NULL);
         if (!is_leader)
-            kw_failover_complete_requests(failover, NULL,
+            kw_failover_complete_requests(failover, NULL, 0,
                                           "this node is no longer the leader. Check KEYWAY OPS on the new leader");
     }
     kw_reporter_follow(failover->reporter);
@@ -485,7 +496,8 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx) {
     failover->task.refs += failover->prober ? 2 : 1; /* for the prober and for `tick` */
     kw_task_close(&failover->task, closed, ctx);
-    kw_failover_complete_requests(failover, NULL, "this metadata node is stopping. Check KEYWAY OPS on the new leader");
+    kw_failover_complete_requests(failover, NULL, 0,
+                                  "this metadata node is stopping. Check KEYWAY OPS on the new leader");
     if (failover->prober) kw_prober_close(failover->prober, kw_task_unref, &failover->task);
     failover->prober = NULL;
     kw_maintenance_free(failover->maintenance);

@@ -150,7 +150,11 @@ bool kw_failover_take_over(struct kw_failover *failover);
 
 /* ---- manual failover requests */
 
-/* Completes the requests whose operation has started, only for primary `from` if given. `why` is NULL on success. */
-void kw_failover_complete_requests(struct kw_failover *failover, const char *from, const char *why);
+/*
+ * Completes the requests whose operation has started, only for primary `from` if given. Skips the request that wrote
+ * the record with `except_version`, if that is not 0. `why` is NULL on success.
+ */
+void kw_failover_complete_requests(struct kw_failover *failover, const char *from, uint64_t except_version,
+                                   const char *why);
 
 #endif

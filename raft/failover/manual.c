@@ -12,7 +12,7 @@ struct kw_failover_waiter {
     char from[KW_TOPO_ID_LEN + 1];
     kw_failover_done *done;
     void *ctx;
-    bool started; /* its operation is committed, and will complete it */
+    uint64_t version; /* of the record that began its operation, or 0 until that is committed */
 };
 
 static void complete_request(struct kw_failover_waiter *waiter, const char *why) {
@@ -21,11 +21,13 @@ static void complete_request(struct kw_failover_waiter *waiter, const char *why)
     kw_free(waiter);
 }
 
-void kw_failover_complete_requests(struct kw_failover *failover, const char *from, const char *why) {
+void kw_failover_complete_requests(struct kw_failover *failover, const char *from, uint64_t except_version,
+                                   const char *why) {
     struct kw_failover_waiter *next;
     for (struct kw_failover_waiter *waiter = LIST_FIRST(&failover->waiters); waiter; waiter = next) {
         next = LIST_NEXT(waiter, entry);
-        if (waiter->started && (!from || strcmp(waiter->from, from) == 0)) complete_request(waiter, why);
+        if (!waiter->version || waiter->version == except_version) continue;
+        if (!from || strcmp(waiter->from, from) == 0) complete_request(waiter, why);
     }
 }
 
@@ -36,7 +38,7 @@ static void on_request_committed(void *ctx, int code, const struct kw_meta_resul
     if (code) {
         complete_request(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));
     } else {
-        waiter->started = true;
+        waiter->version = result->version;
     }
     kw_task_unref(&failover->task);
 }

@@ -162,6 +162,10 @@ void __wrap_kw_failover_plan(struct kw_failover_next *next, const struct kw_fail
     plan_input.world.durable = sim.durable;
     if (!disabled_rule) {
         __real_kw_failover_plan(next, &plan_input.world);
+        if (next->action == KW_DO_FINISH && sim.at_finish) {
+            sim_post(NONE, 0, sim.at_finish, 0, 0, 0);
+            sim.at_finish = NULL;
+        }
         return;
     }
     plan_input.world.nodes = plan_input.nodes;
@@ -654,6 +658,35 @@ static void test_partitioned_leader_steps_down(void **state) {
     }
 }
 
+static void request_other_shard(int self KW_UNUSED, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    leader_request_failover(sim.primary[1], NONE, false);
+}
+
+static void request_same_primary(int self KW_UNUSED, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    leader_request_failover(node_index(sim.op.from), NONE, false);
+}
+
+static void assert_consecutive_requests(event_fn *second, unsigned succeeded) {
+    scenario_init(1, NULL, false);
+    sim.shards = SHARDS_MAX;
+    sim.reliable = true;
+    scenario_start();
+    sim.at_finish = second;
+    leader_request_failover(sim.primary[0], NONE, false);
+    sim_run(SCENARIO_MS);
+    unsigned replied = sim.replied; /* stopping the service completes the remaining requests */
+    assert_null(scenario_finish());
+    assert_int_equal(replied, 2);
+    assert_int_equal(sim.succeeded, succeeded);
+}
+
+/* Each request gets its own result. A second one for the same primary fails, because that node is now a replica. */
+static void test_one_entry_ends_a_failover_and_begins_the_next(void **state) {
+    (void)state;
+    assert_consecutive_requests(request_other_shard, 2);
+    assert_consecutive_requests(request_same_primary, 1);
+}
+
 static int run_seeds(const char *which, const char *disabled) {
     char *end;
     uint64_t first = strtoull(which, &end, 10), last = *end == '-' ? strtoull(end + 1, NULL, 10) : first;
@@ -677,6 +710,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_regression_seeds),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_partitioned_leader_steps_down),
+        cmocka_unit_test(test_one_entry_ends_a_failover_and_begins_the_next),
         cmocka_unit_test(test_each_safety_rule_is_needed),
         cmocka_unit_test(test_durable_writes_need_quorum),
     };

@@ -274,6 +274,7 @@ static bool are_fenced(void *ctx, uint64_t version) {
 
 static void on_request_done(void *ctx KW_UNUSED, const char *error) {
     sim.replied++;
+    sim.succeeded += !error;
     sim_trace("  reply: %s", error ? error : "OK");
 }
 

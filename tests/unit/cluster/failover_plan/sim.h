@@ -162,7 +162,8 @@ struct sim {
         uint64_t nth;
         enum kw_failover_reason reason;
     } promotions[SHARDS_MAX];
-    unsigned requested, replied;
+    unsigned requested, replied, succeeded; /* manual failovers */
+    event_fn *at_finish;                    /* runs once, in time to write to the entry that ends a failover */
     unsigned faults_left, faults;
     struct item items[ITEMS_MAX]; /* must be last, since it is not cleared between seeds */
 };
