@@ -68,7 +68,7 @@ void kw_api_pending_advance(struct kw_api_session *session) {
         if (pending->reply.len) kw_api_send(session, pending->reply.data, pending->reply.len);
         pending_free(pending);
     }
-    if (!session->closing && session->watch.due) kw_api_watch_resume(session);
+    if (!session->closing && (session->watch.due || session->watch.topics_due)) kw_api_watch_resume(session);
     if (!session->closing && (session->paused || session->held)) kw_api_mark_dirty(session);
 }
 

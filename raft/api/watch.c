@@ -151,7 +151,7 @@ static void push_topic(struct kw_api_session *session, enum topic topic) {
     bool planned = topic == FENCE && watchers->versions[FENCE] && watchers->fence.reason == KW_FAILOVER_PLANNED;
     struct kw_str frame = {0};
     if (in_long_reply(session)) {
-        session->watch.topics_due |= 1U << topic;
+        if (topic != REPORT) session->watch.topics_due |= 1U << topic;
         return;
     }
     session->watch.topics_due &= ~(1U << topic);
@@ -268,7 +268,7 @@ void kw_api_on_applied(struct kw_api *api) {
 void kw_api_watch_resume(struct kw_api_session *session) {
     if (!session->api->raft_node) return;
     push_map(session);
-    for (enum topic topic = 0; topic < REPORT; topic++) {
+    for (enum topic topic = 0; topic < REPORT && !session->closing; topic++) {
         if (session->watch.topics_due & 1U << topic) push_topic(session, topic);
     }
 }
@@ -367,6 +367,7 @@ void kw_api_watch_stop(struct kw_api_session *session) {
     kw_map_unref(session->watch.sent);
     session->watch.sent = NULL;
     session->watch.due = false;
+    session->watch.topics_due = 0;
     if (!session->watch.active) return;
     session->watch.active = false;
     api->watchers->lock_subscribers -= session->watch.lock_events;

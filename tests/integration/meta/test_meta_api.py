@@ -988,6 +988,25 @@ class SlowWatcher(MetaTest):
         lines = cluster_text(tag, 2).split("\n")
         return "\n".join(" ".join(line.split()[:-1] + list(map(str, range(i, 16384, 2)))) for i, line in enumerate(lines))
 
+    def test_push_deferred_by_a_backup_is_sent_afterward(self):
+        node, admin = self.meta.nodes[0], self.raw()
+        keys = ["s%d" % i for i in range(200)]  # 12 MB, more than the socket and the output queue hold
+        self.addCleanup(admin.pipeline, [("KEYWAY", "DELETE", "scripts", key) for key in keys])
+        admin.pipeline([("KEYWAY", "PUT", "scripts", key, b"x" * 60000) for key in keys])
+        with self.watcher(node, rcvbuf=65536) as watcher:
+            self.next_push(watcher, b"fence")  # the last of the initial pushes
+            sent = int(node.info("clients")["total_net_output_bytes"])
+            watcher.send(encode("KEYWAY", "BACKUP"))
+            wait_until(lambda: int(node.info("clients")["total_net_output_bytes"]) > sent + 60000, 15, "the backup to start")
+            version = admin.ok("KEYWAY", "PUT", CONF, "a", "1")
+            pushes = []
+            while (reply := watcher.read()) != b"PONG":
+                if isinstance(reply, Push):
+                    pushes.append(reply[1:])
+                else:  # the backup
+                    watcher.send(encode("PING"))
+            self.assertIn([b"config", version], pushes)
+
     def test_slow_watcher_is_disconnected_without_affecting_others(self):
         node = self.meta.nodes[0]
         slow, quick = self.watcher(node, rcvbuf=4096), self.watcher(node)
