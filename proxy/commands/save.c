@@ -17,7 +17,7 @@
 
 void kw_cmd_bgsave(struct kw_command_call *call) {
     /* Some shards may have finished already when Valkey's BGSAVE CANCEL arrives. */
-    bool cancels = call->argc == 3 && kw_arg_is(&call->argv[2], "cancel");
+    bool cancels = call->argc == 2 && kw_arg_is(&call->argv[1], "cancel");
     kw_gather(call, kw_gather_first_status, &(struct kw_broadcast_options){.tolerant = cancels});
 }
 

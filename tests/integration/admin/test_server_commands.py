@@ -128,6 +128,16 @@ class ServerCommands(harness.ReferenceTest):
         self.wait_for_children()
         self.assert_same_replies(["BGSAVE", "x"], ["BGSAVE", "CANCEL"], ["SAVE", "x"], ["MULTI"], ["SAVE"], ["EXEC"])
 
+    def test_bgsave_cancel_when_only_one_shard_is_saving(self):
+        self.wait_for_children()
+        if "syntax" in self.c("BGSAVE", "CANCEL").text:
+            return  # only Valkey can cancel
+        self.configure("rdb-key-save-delay", 60000000)
+        self.c.ok("SET", self.keys[1], 1)
+        self.assertEqual(self.primaries[1]("BGSAVE"), b"Background saving started")
+        self.assertEqual(self.c("BGSAVE", "CANCEL"), b"Background saving cancelled")
+        self.wait_for_children()
+
     def test_saving_requires_permission(self):
         self.c.ok("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin")
         self.addCleanup(self.c, "ACL", "DELUSER", "app")
