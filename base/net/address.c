@@ -28,5 +28,7 @@ bool kw_address_is_loopback(const struct sockaddr *addr) {
 }
 
 bool kw_host_is_loopback(const char *host) {
-    return strncmp(host, "127.", 4) == 0 || strcmp(host, "::1") == 0;
+    struct in_addr v4;
+    if (inet_pton(AF_INET, host, &v4) == 1) return ntohl(v4.s_addr) >> 24 == IN_LOOPBACKNET;
+    return strcmp(host, "::1") == 0;
 }
