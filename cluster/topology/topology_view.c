@@ -252,7 +252,7 @@ bool kw_topo_view_self_primary(const struct kw_topo_view *view) {
 static bool view_node_equal(const struct kw_topo_view_node *a, const struct kw_topo_view_node *b) {
     return strcmp(a->id, b->id) == 0 && strcmp(a->primary_id, b->primary_id) == 0 && strcmp(a->host, b->host) == 0 &&
            strcmp(a->name, b->name) == 0 && a->port == b->port && a->primary == b->primary && a->fail == b->fail &&
-           a->nofailover == b->nofailover && a->epoch == b->epoch;
+           a->nofailover == b->nofailover && a->unusable_address == b->unusable_address && a->epoch == b->epoch;
 }
 
 bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b) {

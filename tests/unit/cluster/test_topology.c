@@ -290,6 +290,21 @@ static void test_view_equality(void **state) {
     kw_topo_view_free(fail);
 }
 
+static struct kw_topo_view *view_with_peer_at(const char *host) {
+    struct kw_str text = {0};
+    add_node(&text, 'a', "myself,master", 0, 1, "0-16383");
+    kw_str_printf(&text, "%s %s:7001@17001 master - 0 0 2 connected\n", id_of('b'), host);
+    return view_of(&text);
+}
+
+static void test_unusable_address_differs_from_missing_address(void **state) {
+    struct kw_topo_view *missing = view_with_peer_at(""), *unusable = view_with_peer_at(id_of('c'));
+    (void)state;
+    assert_false(kw_topo_view_equal(missing, unusable));
+    kw_topo_view_free(missing);
+    kw_topo_view_free(unusable);
+}
+
 /* ---- Merging ---- */
 
 static void test_merges_healthy_cluster(void **state) {
@@ -603,6 +618,7 @@ int main(void) {
         cmocka_unit_test(test_reports_out_of_memory),
         cmocka_unit_test(test_truncated_input_is_safe),
         cmocka_unit_test(test_view_equality),
+        cmocka_unit_test(test_unusable_address_differs_from_missing_address),
         cmocka_unit_test(test_merges_healthy_cluster),
         cmocka_unit_test(test_newest_epoch_wins),
         cmocka_unit_test(test_stale_view_does_not_revert_failover),
