@@ -79,3 +79,15 @@ enum kw_name_rule kw_name_rule(const struct kw_command *cmd) {
     }
     return (enum kw_name_rule)(entry - 1);
 }
+
+size_t kw_fenced_skip_prefix(const struct kw_command **cmd, const struct kw_arg *argv, size_t argc) {
+    size_t first = 0;
+    while (kw_name_rule(*cmd) == KW_NAMES_FENCED && argc - first > KW_FENCED_PREFIX_ARGC) {
+        size_t next = first + KW_FENCED_PREFIX_ARGC;
+        const struct kw_command *inner = kw_command_resolve(argv + next, argc - next);
+        if (!inner) break;
+        *cmd = inner;
+        first = next;
+    }
+    return first;
+}

@@ -28,6 +28,12 @@ enum kw_name_rule {
 
 enum { KW_FENCED_PREFIX_ARGC = 3 }; /* "FENCED name token" precedes the wrapped command */
 
+/*
+ * If `*cmd` is FENCED, replaces it with the innermost known command that it wraps. Returns the index of that command's
+ * name in `argv`, which is 0 if nothing is wrapped. The request need not be valid.
+ */
+size_t kw_fenced_skip_prefix(const struct kw_command **cmd, const struct kw_arg *argv, size_t argc);
+
 /* Returns the rule of any command in the catalog, including learned ones. Thread-safe. */
 enum kw_name_rule kw_name_rule(const struct kw_command *cmd);
 

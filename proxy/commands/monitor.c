@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/alert.h"
@@ -89,10 +90,10 @@ static void print_arg(struct kw_str *line, const struct kw_arg *arg, const struc
 
 static void print_args(struct kw_str *line, const struct kw_command *cmd, const struct kw_arg *argv,
                        const struct kw_request_parse *parse, const struct kw_big *bigs) {
-    size_t secret = 0;
+    size_t secret = 0, first = kw_fenced_skip_prefix(&cmd, argv, parse->argc_seen);
     size_t next_big = 0;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
-        if (secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
+        if (secret == 0 && i > first) secret = kw_secret_args(cmd->name, &argv[i - 1], i - first);
         const struct kw_big *big = bigs && parse->args[i].big ? &bigs[next_big++] : NULL;
         if (secret > 0) {
             secret--;

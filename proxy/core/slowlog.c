@@ -17,6 +17,7 @@
 #include "base/net/address.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/pipeline.h"
@@ -138,8 +139,9 @@ static size_t first_arg(const struct kw_request *req) {
 /* Adds the arguments that are shown, with secrets redacted unless `cmd` is NULL. */
 static void pack_argv(struct kw_str *packed, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
+    size_t first = cmd ? kw_fenced_skip_prefix(&cmd, argv, shown) : 0;
     for (size_t i = 0; i < shown; i++) {
-        if (cmd && secret == 0 && i > 0) secret = kw_secret_args(cmd->name, &argv[i - 1], i);
+        if (cmd && secret == 0 && i > first) secret = kw_secret_args(cmd->name, &argv[i - 1], i - first);
         if (secret > 0) {
             secret--;
             pack(packed, KW_SECRET_REDACTED, sizeof(KW_SECRET_REDACTED) - 1, ARG_BYTES_MAX);

@@ -70,6 +70,8 @@ class Secrets(harness.ProxyTest):
             ("KEYWAY", "PUT", "config", "requirepass", s["live"]), ("HELLO", 3, "AUTH", "default", s["asked"]), ("HELLO", 2),
             ("EVAL", "return redis.call('CONFIG', 'SET', ARGV[1], ARGV[2])", 0, "masterauth", s["nested"]),
             ("EVAL", "return redis.call('AUTH', '%s')" % "x", 0), ("AUTH", s["typed"]), ("AUTH", "default", s["typed"]), ("AUTH", "u", s["typed"], "x"),
+            ("FENCED", "lock", 1, "AUTH", s["typed"]), ("FENCED", "lock", 1, "CONFIG", "SET", "masterauth", s["typed"]),
+            ("FENCED", "lock", 1, "FENCED", "lock", 1, "HELLO", 3, "AUTH", "default", s["asked"]),
             ("MULTI",), ("CONFIG", "SET", "masterauth", s["typed"]), ("AUTH", s["typed"]), ("DISCARD",), ("AUTH", s["front"]),
         )  # fmt: skip
         for args in lines:
