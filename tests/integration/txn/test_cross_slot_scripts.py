@@ -219,6 +219,17 @@ class Scripts(ComparisonTest):
             *multi("FCALL both 1 a", "FCALL pay 2 b c 1"), "FCALL far 1 c",
         )  # fmt: skip
 
+    def test_function_error_messages(self):
+        """txn/errors.lua must recognize the function wrapper to report the function's name and line."""
+        library = """#!lua name=failing
+redis.register_function('bad_call', function(keys)
+    redis.call('GET', keys[1])
+    redis.call('GET', keys[2])
+end)
+redis.register_function('raises', function() error('x') end)"""
+        self.assertSameReplies(("FUNCTION", "LOAD", "REPLACE", library), "RPUSH b x", "FCALL bad_call 2 a b", "FCALL raises 2 a b")
+        self.assertIn("on @user_function:4.", self.c("FCALL", "bad_call", 2, "a", "b").text)
+
     def test_a_looping_script_can_be_killed(self):
         for node in self.cluster.nodes:
             self.configure(node, "busy-reply-threshold", 20)
