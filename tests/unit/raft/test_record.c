@@ -302,7 +302,6 @@ static void test_emulates_older_level(void **state) {
     static const char *const none[] = {NULL, "", "0", "99", "x"};
     for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_cap_level(none[i]);
     assert_int_equal(kw_format_level(), 1);
-    kw_format_cap_level("6");
     kw_str_deinit(&bytes);
 }
 
@@ -829,6 +828,15 @@ static int write_samples(const char *dir) {
     return failed;
 }
 
+/* Teardown for tests that cap the format level, which applies to the whole process. */
+static int restore_level(void **state) {
+    (void)state;
+    char level[16];
+    snprintf(level, sizeof(level), "%d", KW_FORMAT_LEVEL);
+    kw_format_cap_level(level);
+    return 0;
+}
+
 int main(int argc, char **argv) {
     if (argc > 1) return write_samples(argv[1]);
     const struct CMUnitTest tests[] = {
@@ -838,7 +846,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_group_with_unknown_record_is_unknown),
         cmocka_unit_test(test_level_gates_record_types),
         cmocka_unit_test(test_reports_required_version),
-        cmocka_unit_test(test_emulates_older_level),
+        cmocka_unit_test_teardown(test_emulates_older_level, restore_level),
         cmocka_unit_test(test_enforces_table_limits),
         cmocka_unit_test(test_entry_round_trip),
         cmocka_unit_test(test_rejects_corrupt_entries),
@@ -847,7 +855,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_current_formats_have_samples),
         cmocka_unit_test(test_reads_entry_sample),
         cmocka_unit_test(test_reads_map_samples),
-        cmocka_unit_test(test_reads_snapshot_samples),
+        cmocka_unit_test_teardown(test_reads_snapshot_samples, restore_level),
         cmocka_unit_test(test_reads_locks_from_snapshot),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
