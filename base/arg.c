@@ -57,10 +57,11 @@ bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out) {
 }
 
 struct kw_arg kw_arg_cut(struct kw_arg *rest, char separator) {
-    const char *end = rest->len > 0 ? memchr(rest->data, separator, rest->len) : NULL;
+    if (rest->len == 0) return *rest;
+    const char *end = memchr(rest->data, separator, rest->len);
     struct kw_arg part = {rest->data, end ? (size_t)(end - rest->data) : rest->len};
     size_t used = part.len + (end != NULL);
-    if (used > 0) *rest = (struct kw_arg){rest->data + used, rest->len - used};
+    *rest = (struct kw_arg){rest->data + used, rest->len - used};
     return part;
 }
 
