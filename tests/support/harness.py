@@ -414,6 +414,13 @@ def slot_of(key):
     return binascii.crc_hqx(key, 0) % SLOTS
 
 
+def cluster_nodes_lines(node):
+    """Returns the lines of CLUSTER NODES. In a mixed cluster, Valkey can report arbitrary bytes as a Redis node's IP."""
+    text = node("CLUSTER", "NODES").decode(errors="replace")
+    text = re.sub(r"(?ms)^([0-9a-f]{40} )(.*?)(?=:\d+@\d)", lambda match: match[1] + re.sub(r"\s", "?", match[2]), text)
+    return text.splitlines()
+
+
 def lock_hash(key):
     """Returns the name of the lock hash in the key's slot. The tags are those of kw_slot_tag()."""
     tags = (bytes(0x40 | number >> shift & 0xF for shift in (12, 8, 4, 0)) for number in range(16384))
@@ -676,13 +683,13 @@ class Cluster:
         return all(len(r) == 3 + self.replicas for node in self.nodes for r in node("CLUSTER", "SLOTS"))
 
     def _all_met(self):
-        known = self.nodes[0]("CLUSTER", "NODES").decode()
+        known = "".join(cluster_nodes_lines(self.nodes[0]))
         for node in self.nodes[1:]:
             # Send MEET again if the previous handshake timed out.
             if ":%d@" % node.port not in known:
                 self.nodes[0]("CLUSTER", "MEET", node.machine.host, node.port, node.bus_port)
         for node in self.nodes:
-            lines = node("CLUSTER", "NODES").decode().splitlines()
+            lines = cluster_nodes_lines(node)
             if len(lines) != len(self.nodes) or any("handshake" in line or " disconnected" in line for line in lines):
                 return False
         return True
@@ -697,7 +704,7 @@ class Cluster:
             info = parse_info(node("CLUSTER", "INFO"))
             if info["cluster_state"] != "ok" or int(info["cluster_slots_ok"]) != SLOTS:
                 return False
-            rows = [line.split() for line in node("CLUSTER", "NODES").decode().splitlines()]
+            rows = [line.split() for line in cluster_nodes_lines(node)]
             if sum("slave" in row[2].split(",") for row in rows) != self.primaries * self.replicas:
                 return False
             known = [row for row in rows if row[0] in ids]
@@ -718,7 +725,7 @@ class Cluster:
     def node_table(self, at=None):
         """Returns CLUSTER NODES as a list of (node ID, set of flags, primary ID or "-", slot ranges)."""
         rows = []
-        for line in (at or self.live_nodes()[0])("CLUSTER", "NODES").decode().splitlines():
+        for line in cluster_nodes_lines(at or self.live_nodes()[0]):
             f = line.split()
             rows.append((f[0], set(f[2].split(",")), f[3], [s for s in f[8:] if not s.startswith("[")]))
         return rows
@@ -733,7 +740,7 @@ class Cluster:
 
     def owner_reported(self, slot, at):
         """Returns the slot's (owner, config epoch) according to the node `at`, or None if it knows of no owner."""
-        for line in at("CLUSTER", "NODES").decode().splitlines():
+        for line in cluster_nodes_lines(at):
             f = line.split()
             node = self.by_id(f[0])
             for r in f[8:]:

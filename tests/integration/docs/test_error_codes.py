@@ -13,7 +13,7 @@ SOURCES = [
 
 # The ways in which the sources build an error reply. Code that only recognizes a node's error matches none of them.
 REPLIES = [
-    re.compile(r'(?:resp_error|reply_error|answer_error|mapping_fail|recipe_refuse|fail_when_run)\([^";()]*"([A-Z]{3,})(?: [^"]|" KW_)'),
+    re.compile(r'(?:resp_error|reply_error|API_REJECT|mapping_fail|emulation_reject)\([^";()]*"([A-Z]{3,})(?: [^"]|" KW_)'),
     re.compile(r'"-([A-Z]{3,}) (?:[^"\n]|"\s+")*\\r\\n"'),
     re.compile(r"""(?:err ?= ?|error_reply\()(?:string\.format)?\(?['"]([A-Z]{3,}) """),
 ]
