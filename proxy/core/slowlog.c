@@ -137,7 +137,8 @@ static size_t first_arg(const struct kw_request *req) {
 }
 
 /* Adds the arguments that are shown, with secrets redacted unless `cmd` is NULL. */
-static void pack_argv(struct kw_str *packed, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+static inline void pack_argv(struct kw_str *packed, const struct kw_command *cmd, const struct kw_arg *argv,
+                             size_t argc) {
     size_t shown = argc > ARGS_MAX ? ARGS_MAX - 1 : argc, secret = 0;
     size_t first = cmd ? kw_fenced_skip_prefix(&cmd, argv, shown) : 0;
     for (size_t i = 0; i < shown; i++) {
