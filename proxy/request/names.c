@@ -247,7 +247,7 @@ static void map_reply(struct pass *pass, const struct kw_command *cmd, const str
         map_first(pass);
     } else if (rule == KW_NAMES_STREAMS) {
         map_streams(pass);
-    } else if (rule == KW_NAMES_SCRIPT && (first = kw_db_script_args_start(argv, count))) {
+    } else if (rule == KW_NAMES_SCRIPT && argv && (first = kw_db_script_args_start(argv, count))) {
         map_database_script(pass, argv + first, count - first);
     } else {
         move_element(pass);
