@@ -91,7 +91,9 @@ class FaultTest(harness.ProxyTest):
     def setUp(self):
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 3, 30, "the replicas to be online")
         self.home, self.participant = self.cluster.primary_of(HOME), self.cluster.primary_of(PARTICIPANT)
-        self.replicas = {node: self.cluster.replicas_of(node)[0] for node in (self.home, self.participant)}
+        primaries = (self.home, self.participant)
+        wait_until(lambda: all(self.cluster.replicas_of(node) for node in primaries), 30, "gossip to report the replicas")
+        self.replicas = {node: self.cluster.replicas_of(node)[0] for node in primaries}
         self.addCleanup(self.thaw, *self.replicas)
         self.a, self.b = self.cluster.key(HOME, "a"), self.cluster.key(PARTICIPANT, "b")
         self.transfers = {
