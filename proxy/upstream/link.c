@@ -384,6 +384,7 @@ static int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix) {
     char head[KW_RESP_HEADER_MAX + sizeof(link->locks.tag)];
     const char *bytes = kw_frame_head(frame).data;
+    KW_ASSERT(bytes);
     size_t argc = 0, at = 1;
     for (; bytes[at] != '\r'; at++) argc = argc * 10 + (size_t)(bytes[at] - '0');
     size_t skip = at + 2, len = kw_resp_header(head, '*', argc + 1);

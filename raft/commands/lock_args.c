@@ -135,7 +135,8 @@ static bool parse_options(struct kw_str *out, const struct command *command, con
         bool is_flag = option & (SHARED | ALL);
         if (option == 0 || (!is_flag && at + 1 == count)) return KW_API_REJECT(out, "ERR syntax error");
         *given |= option;
-        if (!parse_option(out, parsed, row, is_flag ? NULL : &args[++at])) return false;
+        if (!is_flag) at++;
+        if (!parse_option(out, parsed, row, &args[at])) return false;
     }
     return true;
 }

@@ -212,7 +212,10 @@ static void handle_rebalance(struct kw_api_call *call) {
 /* Parses FROM node TO node. Returns false after writing an error. */
 static bool parse_source_target(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args,
                                 struct kw_rebalance_shard **from, struct kw_rebalance_shard **to) {
-    if (!kw_arg_is(&args[0], "from") || !kw_arg_is(&args[2], "to")) return kw_api_syntax_error(call);
+    if (!kw_arg_is(&args[0], "from") || !kw_arg_is(&args[2], "to")) {
+        (void)kw_api_syntax_error(call);
+        return false;
+    }
     *from = find_shard(call, plan, &args[1]);
     *to = *from ? find_shard(call, plan, &args[3]) : NULL;
     if (*to && *to == *from) kw_str_resp_error(call->out, "ERR the source and target nodes are in the same shard");
