@@ -241,11 +241,18 @@ class Migration(harness.ProxyTest):
             self.assertIn("Remove the replica first", self.cli("node", "remove", fresh.addr)[2])
             self.assertEqual(self.cli("rebalance")[0], 0)
             leader = self.meta.leader()
-            leaving = harness.Worker(self.cli, "shard", "remove", fresh.addr)
-            wait_until(lambda: leader.keyway("OPS"), 30, "the migration to start")
-            leader.keyway("PAUSE", "move")
-            self.assertEqual(self.cli("failover", fresh.addr)[0], 0)
-            leader.keyway("RESUME", "move")
+            share = leader("CONFIG", "GET", "move-share")
+            leader("CONFIG", "SET", "move-share", 5)  # the migration must not finish before it is paused
+            try:
+                leaving = harness.Worker(self.cli, "shard", "remove", fresh.addr)
+                wait_until(lambda: leader.keyway("OPS"), 30, "the migration to start")
+                self.assertEqual(self.cli("ops", "pause")[0], 0)
+            finally:
+                leader("CONFIG", "SET", *share)
+            wait_until(lambda: self.last()[1].startswith("move ready"), 30, "the current window to finish")
+            code, out, err = self.cli("failover", fresh.addr)
+            self.assertEqual(code, 0, out + err)
+            self.assertEqual(self.cli("ops", "resume")[0], 0)
             leaving.finish(130)
             self.assertEqual([len(node("CLUSTER", "NODES").splitlines()) for node in (fresh, replica)], [1, 1])
         self.check_integrity()
