@@ -88,7 +88,7 @@ int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct k
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     int code = dir ? 0 : kw_disk_error_io(why, "list", NULL);
-    while (code == 0) {
+    while (dir && code == 0) {
         errno = 0;
         const struct dirent *entry = readdir(dir);
         if (!entry) break;
