@@ -14,6 +14,10 @@ long long kw_signed_digits(const char *at, const char *end) {
     return strtoll(text, NULL, 10);
 }
 
+bool kw_arg_is(const struct kw_arg *arg, const char *word) {
+    return arg->data && arg->len == strlen(word) && strncasecmp(arg->data, word, arg->len) == 0;
+}
+
 bool kw_arg_is_option(const struct kw_arg *arg, const char *word) {
     size_t len = strlen(word);
     if (!arg->data || arg->len < len || (arg->len > len && arg->data[len])) return false;

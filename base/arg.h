@@ -6,7 +6,6 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <string.h>
-#include <strings.h>
 
 struct kw_arg {
     const char *data; /* borrowed; not NUL-terminated; NULL when the argument is large and not contiguous */
@@ -32,10 +31,8 @@ static inline bool kw_starts_with(const char *text, size_t len, const char *pref
 /* Like strtoll(), for bytes that are not NUL-terminated. Returns 0 if there is no number. */
 long long kw_signed_digits(const char *at, const char *end);
 
-/* Returns true if the argument equals `word`, ignoring case. Inline, so that the length of a literal is a constant. */
-static inline bool kw_arg_is(const struct kw_arg *arg, const char *word) {
-    return arg->data && arg->len == strlen(word) && strncasecmp(arg->data, word, arg->len) == 0;
-}
+/* Returns true if the argument equals `word`, ignoring case. */
+bool kw_arg_is(const struct kw_arg *arg, const char *word);
 /* Like kw_arg_is, but ignores everything after a NUL, as Redis does when it compares command options. */
 bool kw_arg_is_option(const struct kw_arg *arg, const char *word);
 /* Returns true if it has only printable ASCII without spaces, which Redis requires of client names. */

@@ -61,9 +61,10 @@ static const struct kw_arg *arg_at(struct scan *scan, long i) {
     return NULL;
 }
 
-static bool arg_is(struct scan *scan, long i, const char *option) {
+/* Inlined, so that most arguments are rejected by comparing their first letter with a constant. */
+__attribute__((always_inline)) static inline bool arg_is(struct scan *scan, long i, const char *option) {
     const struct kw_arg *arg = arg_at(scan, i);
-    return arg && kw_arg_is_option(arg, option);
+    return arg && arg->data && arg->len && (arg->data[0] | 0x20) == (option[0] | 0x20) && kw_arg_is_option(arg, option);
 }
 
 /* Parses a non-negative number like Redis's string2ll(): digits only, no leading zero. Returns -1 on failure. */

@@ -161,8 +161,10 @@ static void plan_by_keys(struct kw_planner *planner, const struct kw_command *cm
 
 /* XREAD and XREADGROUP block only with the BLOCK option. */
 static bool stream_read_blocks(const struct kw_arg *argv, size_t argc) {
-    for (size_t i = 1; i < argc && !kw_arg_is(&argv[i], "streams"); i++) {
-        if (kw_arg_is(&argv[i], "block")) return true;
+    /* This runs for every stream read, so the lengths are compared before the calls. */
+    for (size_t i = 1; i < argc; i++) {
+        if (argv[i].len == strlen("streams") && kw_arg_is(&argv[i], "streams")) break;
+        if (argv[i].len == strlen("block") && kw_arg_is(&argv[i], "block")) return true;
     }
     return false;
 }
