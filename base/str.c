@@ -7,18 +7,14 @@
 
 #include "base/alloc.h"
 
-/* Not inlined, which keeps the common case of every append short. */
-__attribute__((noinline)) static void grow(struct kw_str *str, size_t more) {
+static void reserve(struct kw_str *str, size_t more) {
+    if (more < str->cap - str->len) return;                    /* "<" leaves room for the NUL */
     KW_ASSERT(more < SIZE_MAX / 4 && str->len < SIZE_MAX / 4); /* catches a negative length, which the sum would hide */
     size_t need = str->len + more + 1;
     size_t cap = str->cap ? str->cap : 64;
     while (cap < need) cap *= 2;
     str->data = kw_realloc(str->data, cap);
     str->cap = cap;
-}
-
-static void reserve(struct kw_str *str, size_t more) {
-    if (more >= str->cap - str->len) grow(str, more); /* the NUL needs one more byte */
 }
 
 void kw_str_deinit(struct kw_str *str) {
