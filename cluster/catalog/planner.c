@@ -161,10 +161,11 @@ static void plan_by_keys(struct kw_planner *planner, const struct kw_command *cm
 
 /* XREAD and XREADGROUP block only with the BLOCK option. */
 static bool stream_read_blocks(const struct kw_arg *argv, size_t argc) {
-    /* This runs for every stream read, so the lengths are compared before the calls. */
     for (size_t i = 1; i < argc; i++) {
-        if (argv[i].len == strlen("streams") && kw_arg_is(&argv[i], "streams")) break;
-        if (argv[i].len == strlen("block") && kw_arg_is(&argv[i], "block")) return true;
+        /* This runs for every stream read, so the first letter is compared before any call. */
+        int first = argv[i].data && argv[i].len ? argv[i].data[0] | 0x20 : 0;
+        if (first == 's' && kw_arg_is(&argv[i], "streams")) break;
+        if (first == 'b' && kw_arg_is(&argv[i], "block")) return true;
     }
     return false;
 }
