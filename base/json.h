@@ -14,7 +14,7 @@
 
 /* A string of arbitrary bytes, including NUL. Each byte that is not part of valid UTF-8 becomes U+FFFD. */
 json_t *kw_json_bytes(const char *bytes, size_t len);
-/* The same for a C string. NULL becomes null. */
+/* Converts a C string to a JSON string, or NULL to null. */
 json_t *kw_json_text(const char *text);
 /* An integer. Jansson's integers are signed, so a value above INT64_MAX becomes the nearest real. */
 json_t *kw_json_uint(uint64_t value);

@@ -11,7 +11,7 @@ void kw_address_print(const struct sockaddr *addr, char *out, size_t len);
 
 /* Returns true for 127.0.0.0/8 and ::1. */
 bool kw_address_is_loopback(const struct sockaddr *addr);
-/* The same for an address as text. Host names are not resolved. */
+/* Returns true if `host` is a loopback address. Host names are not resolved. */
 bool kw_host_is_loopback(const char *host);
 
 #endif

@@ -1,4 +1,4 @@
--- Job queues. Each one is a stream. An entry stays there until its job is done or has failed for good, so the stream's length
+-- Job queues. Each one is a stream. An entry stays there until its job is done or has finally failed, so the stream's length
 -- is the number of unfinished jobs, and no waiting job is ever trimmed.
 --
 -- `due` is a sorted set of the jobs that are leased or waiting for a retry, scored by the time when any worker may claim

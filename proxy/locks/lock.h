@@ -12,7 +12,7 @@ struct kw_session;
 struct kw_worker;
 
 /*
- * Sends `argv` to the metadata leader in place of the client's command, which gets the reply. Set `grants` if the
+ * Sends `argv` to the metadata leader instead of the client's command, which gets the reply. Set `grants` if the
  * command may acquire a lock, so that the lock is released if the client has disconnected.
  */
 void kw_lock_forward(struct kw_command_call *call, const struct kw_arg *argv, size_t argc, bool grants);

@@ -99,13 +99,13 @@ void kw_migration_reset_progress(struct kw_migration *mig);
 /* Starts a script call with a deadline. */
 void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
                                enum kw_migration_script script);
-/* The same for a script whose first argument is the name of the spare. */
+/* Starts a script call whose first argument is the name of the backup key. */
 void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
                                      struct kw_migration_call *call, enum kw_migration_script script);
 /* Sends a command as part of the step. `fn` must finish with kw_migration_reply_done(). */
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
                             kw_control_link_reply_fn *fn);
-/* The same for a short command, whose arguments are separated by single spaces and contain none. */
+/* Sends a short command. Single spaces separate its arguments, which must not contain any. */
 void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
                           const char *format, ...) KW_PRINTF(4, 5);
 /* The reply handler for a command that only has to succeed. */
