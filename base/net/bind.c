@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
+#include "base/net/listening.h"
 
 enum { NAME_SIZE = 256 };
 
@@ -41,21 +42,6 @@ bool kw_bind_next(const char **cursor, struct kw_bind_host *out) {
         out->len--;
     }
     return true;
-}
-
-/* Returns the descriptor of a listening socket, or a negative errno. */
-static int listen_on(const struct addrinfo *at, int backlog) {
-    int fd = socket(at->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd < 0) return -errno;
-    int on = 1;
-    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
-    /* An IPv6 socket accepts no IPv4 clients, so that `bind` can name both families. */
-    if (at->ai_family == AF_INET6) setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &on, sizeof(on));
-    /* Two processes can bind the same port while neither listens, so only listen() detects the conflict. */
-    if (bind(fd, at->ai_addr, at->ai_addrlen) == 0 && listen(fd, backlog) == 0) return fd;
-    int err = -errno;
-    close(fd);
-    return err;
 }
 
 /* Returns true if the error means that this host lacks the address or its protocol. */
@@ -91,7 +77,7 @@ static int open_all(struct bind_state *o, const struct kw_bind_host *entry, cons
         }
         if (o->count == KW_BIND_MAX)
             return kw_error_explain(KW_EINVALID, o->why, o->why_size, "'bind' has more than %d addresses", KW_BIND_MAX);
-        int fd = listen_on(at, o->backlog);
+        int fd = kw_listening_open(at->ai_addr, at->ai_addrlen, o->backlog);
         if (fd >= 0) {
             o->fds[o->count++] = fd;
             any = true;

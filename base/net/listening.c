@@ -1,0 +1,122 @@
+/*
+ * Keeps two lists of descriptors: opened and inherited. Owners close their sockets without telling this module, so each
+ * entry has its socket's inode, which reveals a descriptor that was closed or reused.
+ */
+#include "base/net/listening.h"
+
+#include <errno.h>
+#include <netinet/in.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+enum { SOCKETS_MAX = 256 }; /* more than all port directives can open on the most addresses that `bind` allows */
+
+struct sockets {
+    struct {
+        int fd;
+        ino_t inode;
+    } each[SOCKETS_MAX];
+    size_t count;
+};
+
+static struct sockets opened, inherited;
+static bool is_handed_over;
+
+static ino_t inode_of(int fd) {
+    struct stat info;
+    return fstat(fd, &info) == 0 && S_ISSOCK(info.st_mode) ? info.st_ino : 0;
+}
+
+static void forget_closed(void) {
+    for (size_t i = opened.count; i-- > 0;) {
+        if (inode_of(opened.each[i].fd) != opened.each[i].inode) opened.each[i] = opened.each[--opened.count];
+    }
+}
+
+/* Returns false if the list is full. */
+static bool add(struct sockets *list, int fd) {
+    if (list->count == SOCKETS_MAX) return false;
+    list->each[list->count].fd = fd;
+    list->each[list->count++].inode = inode_of(fd);
+    return true;
+}
+
+static bool is_bound_to(int fd, const struct sockaddr *address, socklen_t len) {
+    union {
+        struct sockaddr any;
+        struct sockaddr_un local;
+        struct sockaddr_storage storage;
+    } bound = {.storage = {0}};
+    socklen_t bound_len = sizeof(bound);
+    if (getsockname(fd, &bound.any, &bound_len) != 0 || bound.any.sa_family != address->sa_family) return false;
+    if (address->sa_family != AF_UNIX) return bound_len == len && memcmp(&bound, address, len) == 0;
+    const struct sockaddr_un *local = (const void *)address;
+    return strncmp(bound.local.sun_path, local->sun_path, sizeof(local->sun_path)) == 0;
+}
+
+/* Returns the index of the inherited socket with this address, or inherited.count. */
+static size_t find_inherited(const struct sockaddr *address, socklen_t len) {
+    size_t at = 0;
+    while (at < inherited.count && !is_bound_to(inherited.each[at].fd, address, len)) at++;
+    return at;
+}
+
+bool kw_listening_is_inherited(const struct sockaddr *address, socklen_t len) {
+    return find_inherited(address, len) < inherited.count;
+}
+
+static int close_with_errno(int fd) {
+    int err = -errno;
+    close(fd);
+    return err;
+}
+
+/* Returns a socket that is bound to the address, or a negative errno. */
+static int bound_socket(const struct sockaddr *address, socklen_t len) {
+    size_t at = find_inherited(address, len);
+    if (at < inherited.count) {
+        int fd = inherited.each[at].fd;
+        inherited.each[at] = inherited.each[--inherited.count];
+        return fd;
+    }
+    int on = 1, fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (fd < 0) return -errno;
+    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
+    /* This lets `bind` name both families. */
+    if (address->sa_family == AF_INET6) setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &on, sizeof(on));
+    return bind(fd, address, len) == 0 ? fd : close_with_errno(fd);
+}
+
+int kw_listening_open(const struct sockaddr *address, socklen_t len, int backlog) {
+    int fd = bound_socket(address, len);
+    if (fd < 0) return fd;
+    /* Two processes can bind the same port while neither listens, so only listen() detects the conflict. */
+    if (listen(fd, backlog) != 0) return close_with_errno(fd);
+    forget_closed();
+    if (add(&opened, fd)) return fd;
+    close(fd);
+    return -EMFILE;
+}
+
+void kw_listening_inherit(int fd) {
+    if (!add(&inherited, fd)) close(fd);
+}
+
+void kw_listening_close_unused(void) {
+    while (inherited.count > 0) close(inherited.each[--inherited.count].fd);
+}
+
+void kw_listening_each(void (*visit)(void *ctx, int fd), void *ctx) {
+    forget_closed();
+    for (size_t i = 0; i < opened.count; i++) visit(ctx, opened.each[i].fd);
+}
+
+void kw_listening_set_handed_over(bool handed_over) {
+    is_handed_over = handed_over;
+}
+
+bool kw_listening_is_handed_over(void) {
+    return is_handed_over;
+}
