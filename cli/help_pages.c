@@ -321,6 +321,51 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli ops cancel",
     },
     {
+        .name = "proxy",
+        .summary = "List, drain and remove proxies",
+        .description = "Manages the proxies (keyway-proxy). See docs/operate/drain.md.",
+    },
+    {
+        .name = "proxy list",
+        .summary = "List the registered proxies",
+        .usage = "[--json] [options]",
+        .description = "Shows the address, state, version and ID of each proxy that is registered with the metadata "
+                       "service.",
+        .examples = "# List the proxies\n"
+                    "keyway-cli proxy list --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "proxy drain",
+        .summary = "Move the clients off a proxy",
+        .usage = "HOST:PORT [--delay SECONDS] [--redirect HOST[:PORT]] [options]\n"
+                 "HOST:PORT --cancel [options]",
+        .description = "Makes the proxy fail /readyz, waits for load balancers to notice, and then closes its client "
+                       "connections between requests. Open transactions may finish first. The command returns when "
+                       "those connections are closed.\n\n"
+                       "The proxy keeps running, and serves any client that still connects to it. Stop it, or pass "
+                       "--cancel to put it back into service. You can repeat the command at any time.",
+        .examples = "# Drain a proxy before you reboot its host\n"
+                    "keyway-cli proxy drain 10.0.0.14:7379\n\n"
+                    "# Also send clients that support maintenance notifications to another address\n"
+                    "keyway-cli proxy drain 10.0.0.14:7379 --redirect redis.example.com:7379\n\n"
+                    "# Put the proxy back into service\n"
+                    "keyway-cli proxy drain 10.0.0.14:7379 --cancel",
+        .exit_codes = "0    The connections were closed, or --cancel succeeded\n"
+                      "1    The proxy is unreachable, or another command canceled the drain\n"
+                      "130  You pressed Ctrl-C, and the drain is still running",
+    },
+    {
+        .name = "proxy remove",
+        .summary = "Remove the registration of a proxy that is gone",
+        .usage = "PROXY [--force] [options]",
+        .description = "Tells the metadata service that a proxy has stopped permanently, so that failovers and key "
+                       "family changes no longer wait for it. PROXY is its address or ID. A proxy that shuts down "
+                       "cleanly removes itself.\n\n"
+                       "The command fails if the proxy still responds.",
+        .examples = "# Remove a proxy whose host was destroyed\n"
+                    "keyway-cli proxy remove 10.0.0.14:7379 --meta 10.0.0.1:7380",
+    },
+    {
         .name = "meta",
         .summary = "Manage, back up and restore the metadata service",
         .description = "Manages the nodes of the metadata service (keyway-meta) and the state that they store. "

@@ -42,6 +42,7 @@ static const struct {
     {&kw_cli_command_reshard, NULL},
     {&kw_cli_command_rebalance, NULL},
     {&kw_cli_command_ops, NULL},
+    {&kw_cli_command_proxy, NULL},
     {&kw_cli_command_meta, NULL},
     {&kw_cli_command_families, "Manage application features"},
     {&kw_cli_command_lock, NULL},
@@ -59,8 +60,9 @@ static void names_print(void) {
 
 static void print_action_cases(void) {
     static const struct kw_cli_command *const parents[] = {
-        &kw_cli_command_local, &kw_cli_command_node,     &kw_cli_command_shard,   &kw_cli_command_ops,
-        &kw_cli_command_lock,  &kw_cli_command_families, &kw_cli_command_library, &kw_cli_command_meta};
+        &kw_cli_command_local,   &kw_cli_command_node, &kw_cli_command_shard,
+        &kw_cli_command_ops,     &kw_cli_command_lock, &kw_cli_command_families,
+        &kw_cli_command_library, &kw_cli_command_meta, &kw_cli_command_proxy};
     for (size_t i = 0; i < KW_ARRAY_LEN(parents); i++) {
         (void)printf("            %s) words='", parents[i]->name);
         for (const struct kw_cli_command *action = parents[i]->actions; action->name != NULL; action++)

@@ -24,6 +24,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/drain/clients.h"
 #include "proxy/keyspace/family.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
@@ -153,7 +154,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_family_stats_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
     kw_history_record(worker->server->history, &worker->stats, kw_worker_now_us(worker));
-    if (worker->draining && kw_drain_step(worker)) begin_stop(worker);
+    if (worker->drain && kw_drain_step(worker)) begin_stop(worker);
 }
 
 static void free_worker_state(struct kw_worker *worker) {
@@ -171,6 +172,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_free(worker->tracking);
     kw_stats_deinit(&worker->stats);
     kw_hot_keys_deinit(&worker->hot_keys);
+    kw_free(worker->drain);
     kw_free(worker->argv);
     kw_script_mapper_free(worker->keyspace.script_mapper);
     kw_script_registry_deinit(worker);
@@ -273,7 +275,6 @@ void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topol
     if (!kw_mailbox_call(&worker->mailbox, on_topology_message, kw_topology_ref(topology))) kw_topology_unref(topology);
 }
 
-void kw_worker_drain(struct kw_worker *worker, void *ctx KW_UNUSED) {
-    worker->draining = true;
+void kw_worker_exit_if_drained(struct kw_worker *worker, void *ctx KW_UNUSED) {
     if (kw_drain_step(worker)) begin_stop(worker);
 }

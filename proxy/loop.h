@@ -2,8 +2,6 @@
 #ifndef KW_PROXY_LOOP_H
 #define KW_PROXY_LOOP_H
 
-#include <stdbool.h>
-
 struct kw_server;
 struct kw_topology;
 struct kw_worker;
@@ -19,9 +17,7 @@ void kw_worker_deinit(struct kw_worker *worker);
 void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind);
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology);
 
-/* Starts the worker's shutdown; see drain.c. A kw_thread_fn that ignores `ctx`. */
-void kw_worker_drain(struct kw_worker *worker, void *ctx);
-/* Advances the shutdown, on every tick. Returns true when the worker may exit. */
-bool kw_drain_step(struct kw_worker *worker);
+/* Checks the final drain (drain/drain.h) now instead of on the next tick. A kw_thread_fn that ignores `ctx`. */
+void kw_worker_exit_if_drained(struct kw_worker *worker, void *ctx);
 
 #endif

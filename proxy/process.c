@@ -35,6 +35,7 @@
 #include "proxy/core/history.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/drain/drain.h"
 #include "proxy/keyspace/family_switch.h"
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
@@ -264,28 +265,36 @@ static void on_wakeup(uv_async_t *handle) {
     process->proxies = NULL;
     kw_fingerprint_free(process->fingerprint);
     kw_family_switch_close(process->families);
+    kw_drain_close(process->server.drain);
     uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
     kw_daemon_signals_close(&process->signals);
     uv_close((uv_handle_t *)&process->tick, NULL);
     uv_close((uv_handle_t *)&process->startup_timer, NULL);
 }
 
+/* The final drain has begun to close the clients. */
+static void stop_serving(void *ctx) {
+    struct kw_process *process = ctx;
+    process->stopping = true;
+    kw_status_set_phase(process->status, KW_STATUS_STOPPING);
+    kw_listener_close(process->listener);
+    kw_server_broadcast(&process->server, kw_worker_exit_if_drained, NULL);
+    uv_thread_create(&process->joiner, join_workers, process);
+}
+
 static void on_signal(void *ctx, const char *name) {
     struct kw_process *process = ctx;
-    if (process->stopping) {
+    if (kw_drain_is_final(process->server.drain)) {
         kw_log(KW_LOG_WARNING,
                "Received a second signal (%s). Exiting immediately without completing in-flight requests.", name);
         _exit(1);
     }
-    process->stopping = true;
-    kw_status_set_phase(process->status, KW_STATUS_STOPPING);
-    kw_systemd_notify("STOPPING=1\nSTATUS=Waiting for in-flight requests");
-    kw_log(KW_LOG_NOTICE, "Received %s. Waiting up to %llds for in-flight requests.", name,
-           process->settings->shutdown_timeout_s);
-    kw_listener_close(process->listener);
-    process->server.drain_deadline_us = kw_clock_us() + (uint64_t)process->settings->shutdown_timeout_s * 1000000;
-    kw_server_broadcast(&process->server, kw_worker_drain, NULL);
-    uv_thread_create(&process->joiner, join_workers, process);
+    char reason[32];
+    snprintf(reason, sizeof(reason), "Received %s", name);
+    /* Ctrl-C does not wait. Neither does a proxy that has never been ready. */
+    bool graceful = strcmp(name, "SIGTERM") == 0 && process->topology_known && process->families_known;
+    kw_systemd_notify("STOPPING=1\nSTATUS=Draining the client connections");
+    kw_drain_and_exit(process->server.drain, graceful ? KW_DRAIN_GRACEFUL : KW_DRAIN_IMMEDIATE, reason);
 }
 
 static void on_tick(uv_timer_t *timer KW_UNUSED) {
@@ -301,6 +310,7 @@ static long long announced_port(const struct kw_settings *settings) {
 static void fill_identity(struct kw_server *server, const struct kw_settings *settings) {
     server->info = (struct kw_server_info){
         .config_file = kw_config_path(server->cfg) ? kw_config_path(server->cfg) : "",
+        .unix_socket = "",
         .bind = settings->bind,
         .port = (unsigned)settings->port,
         .tls_port = (unsigned)settings->tls.port,
@@ -442,6 +452,7 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     uv_mutex_init(&process->server.mailbox.lock);
     uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_wakeup);
     process->server.mailbox.wakeup.data = process;
+    process->server.drain = kw_drain_new(&process->loop, &process->server, settings, stop_serving, process);
     fill_identity(&process->server, settings);
     unsigned databases;
     if (kw_namespace_parse_spread(settings->databases_spread, &databases)) kw_namespace_set_spread(databases);

@@ -50,6 +50,25 @@ static int valid_spread(const char *value, char *why, size_t why_size) {
     return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a list of databases from 1 to 15");
 }
 
+bool kw_settings_parse_redirect(struct kw_arg text, struct kw_seed *out) {
+    static const char host_bytes[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_";
+    const char *colon = memchr(text.data, ':', text.len);
+    size_t host_len = colon ? (size_t)(colon - text.data) : text.len;
+    uint64_t port = 0;
+    if (host_len == 0 || host_len > KW_SEED_HOST_MAX) return false;
+    if (colon && (!kw_arg_uint((struct kw_arg){colon + 1, text.len - host_len - 1}, UINT16_MAX, &port) || !port))
+        return false;
+    snprintf(out->host, sizeof(out->host), "%.*s", (int)host_len, text.data);
+    out->port = (unsigned)port;
+    return strspn(out->host, host_bytes) == host_len;
+}
+
+static int valid_redirect(const char *value, char *why, size_t why_size) {
+    struct kw_seed seed;
+    if (!value[0] || kw_settings_parse_redirect(kw_arg_of(value), &seed)) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size, "argument must be " KW_REDIRECT_SYNTAX);
+}
+
 static uint64_t available_memory(void) {
     uint64_t all = uv_get_total_memory(), allowed = uv_get_constrained_memory();
     return allowed > 0 && allowed < all ? allowed : all;
@@ -137,7 +156,10 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Maximum number of slow log entries per worker", kw_apply_limits),
     INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Count scripts and functions that take longer than this many milliseconds as slow in KEYWAY SCRIPTS, and log a rate-limited warning. 0 disables both", kw_apply_limits),
     INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its 'busy-reply-threshold'. 0 disables it", kw_apply_limits),
-    INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "Maximum time in seconds to wait after SIGTERM for in-flight requests to finish and for elements popped for disconnected clients to be returned. Unfinished work is logged", kw_apply_limits),
+    INT("drain-delay", drain_delay_s, KW_CONFIG_MUTABLE, "0", 0, KW_DRAIN_MAX_S, "seconds", "Time in seconds between SIGTERM and closing the client connections. During it, /readyz fails but clients are still served. Set it longer than your load balancer needs to mark the proxy as down. SIGINT skips it", NULL),
+    INT("drain-timeout", drain_timeout_s, KW_CONFIG_MUTABLE, "5", 0, KW_DRAIN_MAX_S, "seconds", "Maximum time in seconds that a drain waits for a client to finish its WATCH or MULTI, or to reconnect after a MOVING notification. SIGINT skips it", NULL),
+    TEXT("drain-redirect", KW_CONFIG_STRING, drain_redirect, KW_CONFIG_MUTABLE, "", "Address to which a drain sends the clients that support maintenance notifications, as host or host:port. Clients keep using it afterward, so use a stable address such as your load balancer's. If unset, the connections are closed instead", valid_redirect, NULL),
+    INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "Maximum time in seconds that a drain or shutdown waits for in-flight requests to finish and for elements popped for disconnected clients to be returned. Unfinished work is logged", kw_apply_limits),
     INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If you do not set this directive, the port is skipped when it is already in use, and serves only local clients unless a password is set", NULL),
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses for 'metrics-port' to listen on. If unset, the 'bind' addresses are used", NULL, NULL),
     {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve 'metrics-port' over HTTPS, using 'tls-cert-file' and 'tls-auth-clients'", NULL, NULL},

@@ -24,6 +24,11 @@ enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST
 /* Bits that identify a client port. 0 is `port`. */
 enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_KINDS = 4 };
 
+enum { KW_DRAIN_MAX_S = 3600 };
+
+/* Client libraries split the endpoint of MOVING at the first colon, so it cannot be an IPv6 address. */
+#define KW_REDIRECT_SYNTAX "a host name or an IPv4 address, optionally followed by :port"
+
 struct kw_settings {
     char *bind;
     long long port;
@@ -72,6 +77,9 @@ struct kw_settings {
     long long script_slow_ms;
     long long script_kill_ms;
     long long shutdown_timeout_s;
+    long long drain_delay_s;
+    long long drain_timeout_s;
+    char *drain_redirect;
     struct kw_site_settings metrics;
     struct kw_daemon_settings daemon;
 };
@@ -133,6 +141,9 @@ int kw_apply_cluster_username(void *process, char *why, size_t why_size);
 int kw_apply_requirepass(void *process, char *why, size_t why_size);
 int kw_apply_maxclients(void *process, char *why, size_t why_size);
 int kw_apply_log(void *process, char *why, size_t why_size);
+
+/* Parses a value of drain-redirect. The port is 0 if there is none. Returns false if it is empty or invalid. */
+bool kw_settings_parse_redirect(struct kw_arg text, struct kw_seed *out);
 
 /* Checks that creating the restricted user cannot reset an administrator. Returns 0, or KW_EINVALID with the reason. */
 int kw_settings_check_usernames(const struct kw_settings *settings, char *why, size_t why_size);

@@ -5,6 +5,12 @@
 #include <stdio.h>
 #include <string.h>
 
+union kw_address kw_address_of(const struct sockaddr_storage *addr) {
+    union kw_address address;
+    memcpy(&address, addr, sizeof(address));
+    return address;
+}
+
 void kw_address_print(const struct sockaddr *addr, char *out, size_t len) {
     char host[INET6_ADDRSTRLEN] = "?";
     unsigned port = 0;

@@ -47,9 +47,10 @@ int kw_cli_status_code(const struct kw_cli_status *status);
 void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out);
 json_t *kw_cli_status_json(const struct kw_cli_status *status); /* returns a new reference */
 
-/* These format only the metadata nodes, or only the shards. */
+/* These format only the metadata nodes, the shards or the proxies. */
 json_t *kw_cli_status_members_json(const struct kw_cli_status *status); /* returns a new reference */
 void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out);
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out);
+void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out);
 
 #endif

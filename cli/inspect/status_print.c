@@ -124,11 +124,12 @@ void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned wi
     kw_cli_table_print(&table, width, out);
 }
 
-static void proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
-    struct kw_cli_table table = {.titles = {"ADDRESS", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
+void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {"ADDRESS", "STATE", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
     KW_CLI_FOREACH (proxy, proxies) {
         long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
         kw_cli_table_text(&table, kw_cli_map_text(proxy, "address"));
+        kw_cli_table_text(&table, kw_cli_map_int(proxy, "draining", 0) ? "draining" : "serving");
         kw_cli_table_text(&table, kw_cli_map_text(proxy, "version"));
         kw_cli_table_number(&table, kw_cli_map_int(proxy, "workers", 0));
         kw_cli_table_number(&table, kw_cli_map_int(proxy, "map_version", 0));
@@ -210,7 +211,7 @@ void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, str
     }
     if (kw_cli_list_len(status->proxies) > 0) {
         kw_str_append_text(out, "\nPROXIES\n");
-        proxies_print(status->proxies, width, out);
+        kw_cli_status_proxies_print(status->proxies, width, out);
     } else {
         kw_str_append_text(out, "\nNo proxies are registered.\n");
     }

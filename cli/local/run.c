@@ -134,8 +134,9 @@ static unsigned signal_all(const struct kw_process *processes, unsigned count, i
     return sent;
 }
 
-static int stop_processes(const struct kw_process *processes, unsigned count, unsigned *stopped, unsigned *killed) {
-    *stopped += signal_all(processes, count, SIGTERM);
+static int stop_processes(const struct kw_process *processes, unsigned count, int sig, unsigned *stopped,
+                          unsigned *killed) {
+    *stopped += signal_all(processes, count, sig);
     if (kw_process_wait_gone(processes, count, STOP_TERM_MS) == 0) return 0;
     *killed += signal_all(processes, count, SIGKILL);
     return kw_process_wait_gone(processes, count, STOP_KILL_MS);
@@ -150,8 +151,8 @@ int kw_cli_local_stop_all(const struct kw_cli_local_state *state, unsigned *stop
     /* Stop each tier before the one that it monitors, so that none of them logs a failure. */
     *stopped = 0;
     *killed = 0;
-    int rc = stop_processes(&state->proxy, 1, stopped, killed);
-    if (rc == 0) rc = stop_processes(metas, state->meta_count, stopped, killed);
-    if (rc == 0) rc = stop_processes(nodes, state->node_count, stopped, killed);
+    int rc = stop_processes(&state->proxy, 1, SIGINT, stopped, killed); /* SIGTERM waits for open transactions */
+    if (rc == 0) rc = stop_processes(metas, state->meta_count, SIGTERM, stopped, killed);
+    if (rc == 0) rc = stop_processes(nodes, state->node_count, SIGTERM, stopped, killed);
     return rc;
 }

@@ -52,6 +52,7 @@ enum {
     KW_TRAIT_NEWER = 1 << 15,
     KW_TRAIT_CURSOR = 1 << 16,
     KW_TRAIT_VALKEY_ONLY = 1 << 17,
+    KW_TRAIT_STATE = 1 << 18,
 };
 
 /* Handler IDs of the LOCAL rows. The functions are in proxy/dispatch/handlers.c. */

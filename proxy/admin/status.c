@@ -108,6 +108,7 @@ static bool is_loading_users(struct kw_server *server) {
 static const char *unready_reason(void *ctx) {
     const struct kw_status *status = ctx;
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
+    if (atomic_load(&status->next.server->drain_phase) != KW_DRAIN_OFF) return "draining";
     if (is_loading_users(status->next.server)) return "ACL users are not loaded yet";
     return kw_topology_served_slots(status->next.topology) > 0 ? NULL : "no shard is reachable";
 }

@@ -10,6 +10,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/drain/handlers.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/meta/call.h"
 #include "proxy/scripting/handlers.h"
@@ -32,6 +33,11 @@ static const struct subcommand {
      "Return the clients of this proxy and their pending requests. Accepts the filters of CLIENT LIST."},
     {"databases", NULL, kw_cmd_keyway_databases, false, 0, "",
      "Return each database with its key count and its share of the keys on its shard."},
+    {"drain", "start", kw_cmd_keyway_drain_start, false, 4, "[DELAY <seconds>] [REDIRECT <host>[:<port>]]",
+     "Report this proxy as not ready, and after the delay, redirect or close its other clients."},
+    {"drain", "status", kw_cmd_keyway_drain_status, false, 0, "",
+     "Return the state of the drain and the number of other clients."},
+    {"drain", "cancel", kw_cmd_keyway_drain_cancel, false, 0, "", "Report this proxy as ready again."},
     {"family", "set", kw_cmd_keyway_family_change, false, SIZE_MAX / 2,
      "<name> <pattern> [<option> <value> ...] [FORCE]",
      "Define a key family on all proxies. Fails if existing keys would become inaccessible, unless FORCE is given."},

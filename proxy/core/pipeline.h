@@ -80,6 +80,7 @@ struct kw_pipeline {
     bool tracking : 1;        /* CLIENT TRACKING is on; see kw_pipeline_client.tracking_link */
     bool no_touch : 1;        /* CLIENT NO-TOUCH is on */
     bool stalls_link : 1;     /* a link is paused until this client reads */
+    bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

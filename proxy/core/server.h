@@ -26,10 +26,14 @@ struct kw_server_info {
     char run_id[41];
     char executable[512];
     const char *config_file;               /* "": none */
+    const char *unix_socket;               /* path; "": none */
     const char *bind;                      /* space-separated addresses */
     unsigned port, tls_port, metrics_port; /* 0: none */
     uint64_t started_ms;                   /* monotonic */
 };
+
+/* See drain/drain.h. */
+enum kw_drain_phase { KW_DRAIN_OFF, KW_DRAIN_WAITING, KW_DRAIN_CLOSING };
 
 struct kw_server {
     _Atomic(struct kw_limits *) limits; /* owned; chains older versions, which workers may still read */
@@ -51,8 +55,9 @@ struct kw_server {
     uv_mutex_t users_lock;
     struct kw_client_limit client_limit;
     struct kw_server_info info;
-    char address[80];           /* host:port that clients connect to */
-    uint64_t drain_deadline_us; /* monotonic; set before the workers start to drain */
+    char address[80];       /* host:port that clients connect to */
+    struct kw_drain *drain; /* owned; main thread */
+    _Atomic enum kw_drain_phase drain_phase;
     _Atomic uint64_t next_client_id;
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */

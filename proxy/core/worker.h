@@ -98,10 +98,11 @@ struct kw_worker {
     struct kw_worker_thread *thread; /* owned by loop.c */
     struct kw_mailbox mailbox;
     struct kw_worker_clock clock;
-    bool draining, stopping;     /* see drain.c */
-    unsigned async_count;        /* requests that it must complete before it exits; see request/visit.h */
-    uint32_t abandoned;          /* blocked requests of disconnected clients; see request/abandoned.h */
-    struct kw_requeue *requeues; /* owned list; see request/requeue.h */
+    struct kw_worker_drain *drain; /* owned; NULL unless it is closing clients; see drain/clients.h */
+    bool draining, stopping;       /* it exits after this drain; it is closing its handles */
+    unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
+    uint32_t abandoned;            /* blocked requests of disconnected clients; see request/abandoned.h */
+    struct kw_requeue *requeues;   /* owned list; see request/requeue.h */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;

@@ -10,6 +10,7 @@
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/exec.h"
+#include "proxy/drain/handlers.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/locks/handlers.h"
 #include "proxy/pubsub/handlers.h"

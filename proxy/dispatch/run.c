@@ -27,6 +27,7 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/exec.h"
+#include "proxy/drain/moving.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/family_barrier.h"
@@ -406,6 +407,15 @@ __attribute__((noinline)) static bool rejects_reserved_keys(struct kw_session *s
     return true;
 }
 
+/* Rejects a command that adds connection state if the client is about to switch connections. */
+__attribute__((noinline)) static bool rejects_state(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str *error = &session->worker->scratch;
+    kw_str_clear(error);
+    if (!kw_moving_rejects_state(session, error)) return false;
+    kw_command_reject(session, cmd, error);
+    return true;
+}
+
 typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* Starts a cross-slot operation once all earlier commands have completed. */
@@ -480,8 +490,11 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
     kw_hot_keys_observe(&worker->hot_keys, &plan, worker->argv);
-    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH) && kw_cross_slot_record_watch(session, worker->argv, argc, &plan)) {
-        return run_cross_slot(session, cmd, argc, kw_cross_slot_watch);
+    if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH)) {
+        if (rejects_state(session, cmd)) return true;
+        session->has_watched = true;
+        if (kw_cross_slot_record_watch(session, worker->argv, argc, &plan))
+            return run_cross_slot(session, cmd, argc, kw_cross_slot_watch);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
@@ -505,6 +518,7 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
         break;
     case KW_PLAN_LOCAL:
         if (must_wait(session, cmd, plan.kind)) return false;
+        if (cmd->traits & KW_TRAIT_STATE && rejects_state(session, cmd)) break;
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_transaction_exec_in_steps(session, cmd);
         kw_command_run(session, cmd, worker->argv, argc);

@@ -82,7 +82,7 @@ static void reply_aborted(struct kw_worker *worker, struct kw_request *req, cons
                            text + start);
 }
 
-/* Closes the client without a reply if its command was unblocked for a shutdown or disconnect. Nothing was popped. */
+/* Closes the client without a reply if its command was unblocked for a drain or disconnect. Nothing was popped. */
 static void close_if_unblocked(struct kw_request *req, const char *text, size_t len) {
     if (!kw_starts_with(text, len, "-UNBLOCKED client unblocked")) return;
     struct kw_request *root = req->parent ? req->parent : req;
@@ -92,7 +92,9 @@ static void close_if_unblocked(struct kw_request *req, const char *text, size_t 
 /* Handles a complete error reply: follows a redirect, or passes the error to the client. */
 static void handle_error(struct kw_link *link, const char *text, size_t len) {
     struct kw_request *req = kw_link_pop(link);
-    if (link->worker->draining || (req->pipeline && req->pipeline->input_closed)) close_if_unblocked(req, text, len);
+    const struct kw_pipeline *pipeline = req->pipeline;
+    if (link->worker->draining || (pipeline && (pipeline->input_closed || pipeline->leaving)))
+        close_if_unblocked(req, text, len);
     bool retrying = kw_redirect_handle(link, req, text, len);
     if (!retrying || !kw_reply_is_node_busy(text, len)) kw_node_errors_record(link->node, text, len);
     if (retrying) {

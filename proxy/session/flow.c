@@ -9,6 +9,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/exclusive.h"
+#include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 
@@ -64,12 +65,16 @@ static bool window_is_full(const struct kw_session *session) {
     return expected > WINDOW_BYTES || session->worker->links.awaited * reply_bytes > WORKER_BYTES;
 }
 
+bool kw_flow_is_leaving(const struct kw_session *session) {
+    if (!session->pipeline.leaving || session->pipeline.input_closed) return false;
+    return session->grace_expired || !(session->transaction || kw_watch_is_active(&session->pipeline));
+}
+
 bool kw_flow_full(const struct kw_session *session) {
     if (session->pipeline.closing || session->pipeline.close_after_reply) return true;
     if (session->pipeline.hold)
         return !(session->intake && session->intake->streaming && kw_upload_ready(&session->pipeline));
-    /* During shutdown, finish the running requests but start no new ones. */
-    if (session->worker->draining && !session->pipeline.input_closed) return true;
+    if (KW_UNLIKELY(session->pipeline.leaving) && kw_flow_is_leaving(session)) return true;
     if (session->pipeline.wait_idle || session->wait_unpause || session->wait_script || session->throttled) return true;
     size_t max = kw_server_limits(session->worker->server)->max_inflight;
     if (session->pipeline.inflight >= max) return true;

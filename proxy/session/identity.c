@@ -14,6 +14,7 @@ void kw_session_set_user(struct kw_session *session, const struct kw_user *user)
 void kw_session_logout(struct kw_session *session) {
     if (session->authenticated) kw_quota_remove_connection(session->user->quota);
     session->authenticated = false;
+    session->moving_endpoint = KW_MOVING_OFF; /* after MOVING, the client would be its configured user again */
     kw_session_set_user(session, session->worker->users->default_user);
 }
 

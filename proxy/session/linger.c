@@ -42,7 +42,8 @@ static const struct kw_stream_ops lingerer = {
 bool kw_linger_begin(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (worker->stopping || worker->clients.lingerer_count >= LINGERERS_MAX) return false;
-    if (queued(session, SIOCOUTQ) == 0 && queued(session, SIOCINQ) == 0) return false;
+    bool sending = session->pipeline.leaving && session->intake; /* a drain interrupted its pipeline */
+    if (!sending && queued(session, SIOCOUTQ) == 0 && queued(session, SIOCINQ) == 0) return false;
     /* A client that read its reply and closed would reset on close_notify, which looks like a failed delivery. */
     if (!kw_delivery_pending(session)) kw_stream_notify_close(&session->stream);
     if (shutdown(kw_stream_fd(&session->stream), SHUT_WR)) return false;

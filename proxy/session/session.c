@@ -283,7 +283,8 @@ static void flush(struct kw_session *session) {
         session->pipeline.stalls_link = false;
         worker->links.recheck_paused = true;
     }
-    if (session->pipeline.close_after_reply && is_drained(session)) {
+    bool leaving = KW_UNLIKELY(session->pipeline.leaving) && kw_flow_is_leaving(session);
+    if ((session->pipeline.close_after_reply || leaving) && is_drained(session)) {
         session->all_replied = true;
         kw_session_close(session);
         return;
@@ -360,9 +361,19 @@ bool kw_session_is_disconnected(const struct kw_session *session) {
     return session->pipeline.closing || kw_stream_at_eof(&session->stream);
 }
 
-void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
+union kw_address kw_session_peer_address(const struct kw_session *session) {
     struct sockaddr_storage addr = kw_stream_peer(&session->stream);
-    kw_address_print((struct sockaddr *)&addr, out, len);
+    return kw_address_of(&addr);
+}
+
+union kw_address kw_session_local_address(const struct kw_session *session) {
+    struct sockaddr_storage addr = kw_stream_local(&session->stream);
+    return kw_address_of(&addr);
+}
+
+void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
+    union kw_address addr = kw_session_peer_address(session);
+    kw_address_print(&addr.any, out, len);
 }
 
 const char *kw_session_describe(const struct kw_session *session) {
@@ -376,8 +387,8 @@ const char *kw_session_describe(const struct kw_session *session) {
 }
 
 void kw_session_local(const struct kw_session *session, char *out, size_t len) {
-    struct sockaddr_storage addr = kw_stream_local(&session->stream);
-    kw_address_print((struct sockaddr *)&addr, out, len);
+    union kw_address addr = kw_session_local_address(session);
+    kw_address_print(&addr.any, out, len);
 }
 
 struct kw_session_cold *kw_session_cold(struct kw_session *session) {

@@ -10,6 +10,7 @@
 
 #include "base/base.h"
 #include "base/buffer.h"
+#include "base/net/address.h"
 #include "base/net/stream.h"
 #include "proxy/core/pipeline.h"
 
@@ -40,6 +41,14 @@ struct kw_session_cold {
     const char *script_error;             /* static; the error to return, or NULL to run the command */
 };
 
+/* Where MOVING may send a client; see drain/moving.h. */
+enum kw_moving_endpoint {
+    KW_MOVING_OFF,
+    KW_MOVING_TO_ANY,  /* an IP address or a host name */
+    KW_MOVING_TO_NAME, /* a host name */
+    KW_MOVING_TO_SAME, /* the address in its own configuration */
+};
+
 struct kw_session {
     struct kw_stream stream;
     struct kw_pipeline pipeline;
@@ -68,6 +77,7 @@ struct kw_session {
     bool monitor : 1;
     bool ran_script : 1;      /* its last script's MONITOR output may be pending; see commands/monitor_scripts.h */
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
+    bool by_unix_socket : 1;
     bool all_replied : 1;     /* all replies have been written */
     bool lingering : 1;       /* see linger.h */
     bool quiet : 1;           /* no input since the last tick; see linger.h */
@@ -76,6 +86,13 @@ struct kw_session {
     bool capa_redirect : 1;   /* CLIENT CAPA redirect */
     bool reply_skip_next : 1; /* CLIENT REPLY SKIP */
     bool intake_due : 1;      /* buffered input can be processed now */
+    /* See drain/. */
+    unsigned moving_endpoint : 2; /* enum kw_moving_endpoint */
+    bool has_watched : 1;         /* it has used WATCH, so it is likely to do so again while MOVING is in flight */
+    bool moving : 1;              /* it has been sent MOVING */
+    bool controls_drain : 1;      /* it sent KEYWAY DRAIN START, so only the final drain closes it */
+    bool drain_selected : 1;      /* a drain will close it */
+    bool grace_expired : 1;       /* it may no longer finish its transaction */
 };
 
 /* Returns the session that contains a pipeline. Accepts NULL. */
@@ -133,6 +150,9 @@ void kw_session_resume(struct kw_session *session);
 /* Checks limits and timeouts. Call it about ten times per second. */
 void kw_session_tick(struct kw_session *session);
 
+/* Return the client's address, and the address that it connected to. */
+union kw_address kw_session_peer_address(const struct kw_session *session);
+union kw_address kw_session_local_address(const struct kw_session *session);
 /* Format the client's address and the local address as ip:port. */
 void kw_session_peer(const struct kw_session *session, char *out, size_t len);
 void kw_session_local(const struct kw_session *session, char *out, size_t len);

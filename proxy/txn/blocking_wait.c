@@ -495,7 +495,7 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
     uint64_t now_us = kw_worker_now_us(engine->worker);
     if (!waits) return;
     for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
-        bool must_close = engine->worker->draining && wait->state == ASLEEP && wait->client->pipeline;
+        bool must_close = wait->state == ASLEEP && wait->client->pipeline && wait->client->pipeline->leaving;
         if (must_close) kw_pipeline_client.close(wait->client->pipeline);
     }
     if (TAILQ_FIRST(&waits->queue)) {

@@ -69,7 +69,8 @@ struct kw_meta_client {
     bool idle;            /* idle_deadline_ms() has passed once; the next check is final */
     uint64_t register_due_ms;
     bool register_sent, status_sent, registered;
-    uint64_t leaderless_due_ms; /* 0 while the node has a leader */
+    bool draining, register_stale; /* a registration was due while one was in flight */
+    uint64_t leaderless_due_ms;    /* 0 while the node has a leader */
     struct kw_backoff leaderless;
     int switch_to; /* node index; -1 if no switch is planned */
     uint64_t switch_due_ms, switched_ms;
@@ -167,13 +168,18 @@ static void send_watch(struct kw_meta_client *c, bool full_map) {
 
 static void send_register(struct kw_meta_client *c) {
     char address[KW_META_CLIENT_ADDRESS_SIZE + 16], host[64] = "";
+    c->register_stale = c->register_sent;
     if (!c->id || c->register_sent) return;
     if (c->address[0] == ':') kw_meta_link_local_host(c->link, host, sizeof(host));
     snprintf(address, sizeof(address), strchr(host, ':') ? "[%s]%s" : "%s%s", host, c->address);
     c->register_sent = true;
+    /* The flag is an item of the report, because older metadata nodes store and skip items that they do not know. */
+    struct kw_str report = {0};
+    kw_str_printf(&report, "%s%s", c->draining ? "draining;" : "", c->settings ? c->settings : "");
     send_internal(c, KW_META_CALL_REGISTER,
-                  c->settings ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
-                  c->id, address, c->proxy_version, c->workers, (unsigned long long)c->status.map_version, c->settings);
+                  report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
+                  c->id, address, c->proxy_version, c->workers, (unsigned long long)c->status.map_version, report.data);
+    kw_str_deinit(&report);
 }
 
 static void send_heartbeat(struct kw_meta_client *c) {
@@ -352,6 +358,7 @@ static void on_registered(struct kw_meta_client *c, const char *bytes, size_t le
     struct kw_arg leader;
     c->register_sent = false;
     c->registered = bytes[0] != '-';
+    if (c->registered && c->register_stale) send_register(c);
     if (c->registered) return;
     c->register_due_ms = earlier(c->register_due_ms, kw_clock_ms() + jittered(RETRY_REGISTER_MS));
     if (kw_meta_is_notleader(bytes, len, &leader)) {
@@ -692,6 +699,13 @@ void kw_meta_client_report(struct kw_meta_client *c, const char *settings) {
     if (strcmp(c->settings ? c->settings : "", settings ? settings : "") == 0) return;
     kw_free(c->settings);
     c->settings = settings ? kw_strdup(settings) : NULL;
+    c->register_due_ms = kw_clock_ms();
+    arm_timer(c);
+}
+
+void kw_meta_client_set_draining(struct kw_meta_client *c, bool draining) {
+    if (c->draining == draining) return;
+    c->draining = draining;
     c->register_due_ms = kw_clock_ms();
     arm_timer(c);
 }

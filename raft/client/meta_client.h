@@ -108,6 +108,9 @@ int kw_meta_client_command(struct kw_meta_client *client, kw_meta_client_reply_f
  */
 void kw_meta_client_report(struct kw_meta_client *client, const char *settings);
 
+/* Sets the `draining` field of this proxy in KEYWAY PROXIES, and registers again if it changed. */
+void kw_meta_client_set_draining(struct kw_meta_client *client, bool draining);
+
 void kw_meta_client_status(const struct kw_meta_client *client, struct kw_meta_client_status *status);
 
 /*

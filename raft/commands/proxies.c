@@ -1,7 +1,8 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
- * change: "address version workers map_version settings" (see cluster_config.c for settings). The leader tracks when it
- * last saw each proxy, in memory, and deletes the record after 30 seconds. A new leader counts from its election.
+ * change: "address version workers map_version settings" (see cluster_config.c for settings, whose first item may be
+ * "draining"). The leader tracks when it last saw each proxy, in memory, and deletes the record after 30 seconds. A new
+ * leader counts from its election.
  */
 #include <string.h>
 
@@ -204,13 +205,14 @@ void kw_api_proxies(struct kw_api_call *call) {
         struct kw_arg address = kw_api_next_token(&at, end), version = kw_api_next_token(&at, end);
         struct kw_arg workers = kw_api_next_token(&at, end), map_version = kw_api_next_token(&at, end);
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
-        kw_str_resp_map(call->out, call->resp, 6);
+        kw_str_resp_map(call->out, call->resp, 7);
         kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_pair_bulk(call->out, "address", address.data, address.len);
         kw_api_pair_bulk(call->out, "version", version.data, version.len);
         kw_str_resp_named_int(call->out, "workers", number_of(workers));
         kw_str_resp_named_int(call->out, "map_version", number_of(map_version));
         kw_str_resp_named_int(call->out, "idle_ms", state && state->registered ? (long long)(now - state->at_ms) : -1);
+        kw_str_resp_named_int(call->out, "draining", kw_starts_with(at, (size_t)(end - at), " draining;"));
     }
 }
 

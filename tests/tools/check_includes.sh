@@ -52,7 +52,7 @@ proxy/clients/pause
 proxy/keyspace
 proxy/scripting
 proxy/locks
-proxy/clients
+proxy/clients proxy/drain
 proxy/acl
 proxy/commands
 proxy/dispatch proxy/admin

@@ -61,6 +61,9 @@ def own_container(summary, group):
 
 # Keyway's own commands. COMMAND reports them only when requested by name, so that its lists match those of Redis.
 OWN = {
+    "client|maint_notifications": {
+        "arity": -3, "flags": {"noscript", "loading", "stale"}, "cats": {"slow", "connection"},
+        "docs": {"summary": "Enables or disables maintenance notifications.", "since": "0.1.0", "group": "connection"}},
     "fenced": {"arity": -5, "flags": {"write", "denyoom", "noscript"}, "cats": {"write", "slow"},
                "docs": {"summary": "Runs a command, script or transaction only if the fencing token is still valid.",
                         "since": "0.1.0", "group": "generic"}},
@@ -229,10 +232,15 @@ def merge(redis, valkey):
         if name in MAY_REPLICATE:
             row["flags"] = row["flags"] | {"may_replicate"}
         rows[name] = row
+    own = {name: own_row(name, OWN[name]) for name in sorted(OWN)}
+    for name in [name for name in own if name.partition("|")[0] in rows]:  # subcommands of the servers' containers
+        rows[name] = own.pop(name)
+        container = rows[name.partition("|")[0]]
+        container["subs"] = sorted(container["subs"] + [name])
     order = [name for name in rows if "|" not in name]
     for name in list(order):
         order += rows[name]["subs"]
-    return [rows[name] for name in order] + [own_row(name, OWN[name]) for name in sorted(OWN)]
+    return [rows[name] for name in order] + list(own.values())
 
 
 def own_row(name, row):

@@ -1,0 +1,231 @@
+/*
+ * `keyway-cli proxy`. The actions list and remove use the registry of the metadata service. The action drain connects
+ * only to the proxy, so it also works without that service.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/inspect/status.h"
+#include "cli/lib/command.h"
+#include "cli/lib/json.h"
+#include "cli/lib/link.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cli/lib/screen.h"
+
+enum { ON_LIST = 1, ON_REMOVE = 2 };
+enum { POLL_MS = 100, DELAY_MAX_S = 3600, ID_LEN = 40, ERROR_SIZE = 256 };
+
+static int list(struct kw_cli_context *cli) {
+    struct kw_str out = {0};
+    redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
+    if (proxies == NULL) return KW_EXIT_FAILED;
+    if (cli->json)
+        kw_cli_json_print(kw_cli_json_maps(proxies));
+    else if (kw_cli_list_len(proxies) == 0)
+        kw_str_append_text(&out, "No proxies are registered.\n");
+    else
+        kw_cli_status_proxies_print(proxies, kw_cli_screen_width(), &out);
+    kw_cli_output(&out);
+    freeReplyObject(proxies);
+    return KW_EXIT_OK;
+}
+
+/* ---- remove */
+
+static bool is_id(const char *text) {
+    return strlen(text) == ID_LEN && strspn(text, "0123456789abcdef") == ID_LEN;
+}
+
+static bool remove_check(struct kw_cli_context *cli) {
+    struct kw_seed seed;
+    if (is_id(cli->args[0]) || kw_seed_parse(cli->args[0], strlen(cli->args[0]), &seed)) return true;
+    kw_report_error("Invalid proxy '%s'. Pass an address or a full ID from `keyway-cli proxy list`.", cli->args[0]);
+    return false;
+}
+
+/* Returns true if the registered proxy may be the process that responds at its address. */
+static bool responds(const redisReply *proxy) {
+    char error[ERROR_SIZE], id[ID_LEN + 1];
+    const struct kw_cli_login anonymous = {0};
+    const char *address = kw_cli_map_text(proxy, "address");
+    redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
+    /* A rejected login is a response too. */
+    if (link == NULL) link = kw_cli_link_open_address(KW_TLS_PROXIES, address, &anonymous, 2000, error, sizeof(error));
+    redisReply *info = kw_cli_link_command(link, "INFO metadata");
+    kw_cli_info_text(kw_cli_reply_text(info), "proxy_id", id, sizeof(id));
+    bool same = info != NULL && (id[0] == '\0' || strcmp(id, kw_cli_map_text(proxy, "id")) == 0);
+    freeReplyObject(info);
+    redisFree(link);
+    return same;
+}
+
+static int remove_id(struct kw_cli_context *cli, const char *id) {
+    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PROXY", "REMOVE", id, NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    freeReplyObject(reply);
+    (void)printf("Proxy %s is no longer registered.\n", id);
+    return KW_EXIT_OK;
+}
+
+static bool matches(const redisReply *proxy, const char *name) {
+    return strcmp(kw_cli_map_text(proxy, is_id(name) ? "id" : "address"), name) == 0;
+}
+
+/* An address can have several registrations, because a proxy gets a new ID whenever it starts. */
+static int remove_matching(struct kw_cli_context *cli, const redisReply *proxies) {
+    const char *name = cli->args[0];
+    bool found = false;
+    KW_CLI_FOREACH (proxy, proxies) {
+        if (!matches(proxy, name)) continue;
+        found = true;
+        if (cli->force || !responds(proxy)) continue;
+        kw_report_error("The proxy at %s is still running and would register again. Stop it instead, or pass --force.",
+                        kw_cli_map_text(proxy, "address"));
+        return KW_EXIT_FAILED;
+    }
+    /* The service also remembers the IDs of expired proxies, which it does not list. */
+    if (is_id(name)) return remove_id(cli, name);
+    if (!found) (void)printf("No proxy is registered at %s.\n", name);
+    KW_CLI_FOREACH (proxy, proxies) {
+        if (matches(proxy, name) && remove_id(cli, kw_cli_map_text(proxy, "id")) != KW_EXIT_OK) return KW_EXIT_FAILED;
+    }
+    return KW_EXIT_OK;
+}
+
+static int remove_proxy(struct kw_cli_context *cli) {
+    redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
+    int code = proxies != NULL ? remove_matching(cli, proxies) : KW_EXIT_FAILED;
+    freeReplyObject(proxies);
+    return code;
+}
+
+/* ---- drain */
+
+static struct {
+    struct kw_seed proxy;
+    unsigned delay_s;
+    bool has_delay, cancel;
+    const char *redirect;
+} drain_options;
+
+static bool drain_check(struct kw_cli_context *cli) {
+    if (!kw_seed_parse(cli->args[0], strlen(cli->args[0]), &drain_options.proxy)) {
+        kw_report_error("Invalid address '%s'. Use HOST:PORT, and put an IPv6 host in brackets.", cli->args[0]);
+        return false;
+    }
+    if (drain_options.cancel && (drain_options.has_delay || drain_options.redirect != NULL)) {
+        kw_report_error("--cancel cannot be combined with --delay or --redirect.");
+        return false;
+    }
+    if (drain_options.redirect != NULL && strcmp(drain_options.redirect, cli->args[0]) == 0) {
+        kw_report_error("--redirect names the proxy that is being drained. Pass another address.");
+        return false;
+    }
+    cli->host = drain_options.proxy.host;
+    cli->port = drain_options.proxy.port;
+    return true;
+}
+
+static bool drain_start(struct kw_cli_context *cli, char error[ERROR_SIZE]) {
+    char delay[24] = "", format[64];
+    if (drain_options.has_delay) (void)snprintf(delay, sizeof(delay), " DELAY %u", drain_options.delay_s);
+    (void)snprintf(format, sizeof(format), "KEYWAY DRAIN START%s%s", delay,
+                   drain_options.redirect != NULL ? " REDIRECT %s" : "");
+    return kw_cli_link_succeeds(cli->proxy, error, ERROR_SIZE, format, drain_options.redirect);
+}
+
+static void print_drained(const char *address, long long clients) {
+    if (clients > 0) {
+        (void)printf("%lld client%s connected again during the drain. Check that your load balancer uses /readyz, and "
+                     "that no application uses this proxy's own address.\n",
+                     clients, KW_CLI_PLURAL(clients));
+    }
+    (void)printf("Drained %s. You can stop it, or run `keyway-cli proxy drain %s --cancel`.\n", address, address);
+}
+
+/* Prints each new state. Returns an exit code, or -1 while the drain is running. */
+static int drain_report(const char *address, const redisReply *status, char last_state[16]) {
+    const char *state = kw_cli_map_text(status, "state");
+    long long clients = kw_cli_map_int(status, "clients", 0), closing = kw_cli_map_int(status, "closing", 0);
+    bool changed = strcmp(state, last_state) != 0;
+    (void)snprintf(last_state, 16, "%s", state);
+    if (strcmp(state, "waiting") == 0) {
+        if (changed)
+            kw_report_progress("%s reports not ready. Waiting for load balancers to notice (%lld client%s).", address,
+                               clients, KW_CLI_PLURAL(clients));
+    } else if (strcmp(state, "closing") == 0) {
+        if (changed)
+            kw_report_progress("Waiting for %lld client%s to finish or move.", closing, KW_CLI_PLURAL(closing));
+    } else if (strcmp(state, "drained") == 0) {
+        print_drained(address, clients);
+        return KW_EXIT_OK;
+    } else {
+        kw_report_error("The drain of %s did not finish: %s.", address,
+                        state[0] != '\0' ? "another command canceled it"
+                                         : kw_cli_reply_error(status, "the proxy stopped responding"));
+        return KW_EXIT_FAILED;
+    }
+    return -1;
+}
+
+static int drain_wait(struct kw_cli_context *cli) {
+    char state[16] = "";
+    kw_cli_screen_catch_signals();
+    for (; !kw_cli_screen_interrupted(); kw_cli_screen_wait(POLL_MS)) {
+        redisReply *status = kw_cli_link_command(cli->proxy, "KEYWAY DRAIN STATUS");
+        int code = kw_cli_screen_interrupted() ? -1 : drain_report(cli->args[0], status, state);
+        freeReplyObject(status);
+        if (code >= 0) return code;
+    }
+    (void)printf("The drain is still running. Repeat the command to wait for it, or pass --cancel.\n");
+    return KW_EXIT_INTERRUPTED;
+}
+
+static int drain(struct kw_cli_context *cli) {
+    char error[ERROR_SIZE];
+    bool cancel = drain_options.cancel;
+    if (!(cancel ? kw_cli_link_succeeds(cli->proxy, error, sizeof(error), "KEYWAY DRAIN CANCEL")
+                 : drain_start(cli, error))) {
+        kw_report_error("Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", cli->args[0], error);
+        return KW_EXIT_FAILED;
+    }
+    if (!cancel) return drain_wait(cli);
+    (void)printf("%s is in service.\n", cli->args[0]);
+    return KW_EXIT_OK;
+}
+
+static const struct kw_cli_option drain_option_table[] = {
+    {"delay", "SECONDS",
+     "Report not ready for this long before closing connections (default: the proxy's 'drain-delay', but at least 5)",
+     .flag = &drain_options.has_delay, .number = &drain_options.delay_s, .max = DELAY_MAX_S},
+    {"redirect", "HOST[:PORT]",
+     "Send clients that support maintenance notifications to this address permanently (default: the proxy's "
+     "'drain-redirect')",
+     .string = &drain_options.redirect},
+    {"cancel", NULL, "Put the proxy back into service", .flag = &drain_options.cancel},
+    KW_CLI_PASSWORD_OPTION,
+    {0},
+};
+
+static const struct kw_cli_option options[] = {
+    KW_CLI_META_OPTIONS,
+    {"force", NULL, "Remove the proxy even if its address responds", .flag = &kw_cli.force, .actions = ON_REMOVE},
+    KW_CLI_JSON_OPTION(ON_LIST),
+    {0},
+};
+
+static const struct kw_cli_command actions[] = {
+    {"list", list, ON_LIST, .synopsis = ""},
+    {"drain", drain, .options = drain_option_table, .check = drain_check, .needs = KW_CLI_PROXY, .min_args = 1,
+     .max_args = 1, .synopsis = "HOST:PORT"},
+    {"remove", remove_proxy, ON_REMOVE, .check = remove_check, .min_args = 1, .max_args = 1, .synopsis = "PROXY"},
+    {0},
+};
+
+const struct kw_cli_command kw_cli_command_proxy = {
+    .name = "proxy",
+    .options = options,
+    .needs = KW_CLI_META,
+    .actions = actions,
+};

@@ -1,0 +1,42 @@
+/*
+ * Takes the proxy out of service, for KEYWAY DRAIN or before the process exits. A drain has two phases:
+ *
+ *   waiting  /readyz fails and the registry lists the proxy as draining, but clients are served as usual
+ *   closing  the workers redirect or close their clients (clients.h)
+ *
+ * The current phase is in server->drain_phase. Main thread only.
+ */
+#ifndef KW_PROXY_DRAIN_DRAIN_H
+#define KW_PROXY_DRAIN_DRAIN_H
+
+#include <uv.h>
+
+#include "proxy/core/server.h"
+
+enum kw_drain_exit {
+    KW_DRAIN_GRACEFUL,  /* waits for drain-delay, and gives clients drain-timeout to move or finish a transaction */
+    KW_DRAIN_IMMEDIATE, /* only completes the requests in flight */
+    /*
+     * Another process serves this proxy's address now. There is no waiting phase and no redirect, and the registry does
+     * not list the address as draining. Transactions get drain-timeout.
+     */
+    KW_DRAIN_REPLACED,
+};
+
+/*
+ * `server` and `settings` are borrowed. `on_exit` runs once, when the closing phase of kw_drain_and_exit() has begun.
+ * It must stop accepting clients and call kw_worker_exit_if_drained() on the workers.
+ */
+struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
+                              void (*on_exit)(void *ctx), void *ctx);
+
+/* Starts the final drain, which cannot be canceled. Call it at most once. `reason` starts a sentence in the log. */
+void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const char *reason);
+
+/* Returns true after kw_drain_and_exit(). */
+bool kw_drain_is_final(const struct kw_drain *drain);
+
+/* Frees the drain from the loop. Call it after the workers have exited. */
+void kw_drain_close(struct kw_drain *drain);
+
+#endif
