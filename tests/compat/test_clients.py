@@ -31,6 +31,7 @@ PROGRAMS = [
     "node_redis_flows.js",
     "node_redis_pubsub.js",
     "node_redis_cache.js",
+    "moving.js",
     "cluster_clients.js",
     "bullmq.js",
     "bullmq_database.js",
