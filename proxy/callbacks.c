@@ -60,9 +60,8 @@ static const char *client_name(const struct kw_pipeline *pipeline) {
     return session->cold && session->cold->name ? session->cold->name : "";
 }
 
-static int client_address(const struct kw_pipeline *pipeline, struct sockaddr *addr, int *addr_size) {
-    return uv_tcp_getpeername(&KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline)->stream.tcp, addr,
-                              addr_size);
+static union kw_address client_address(const struct kw_pipeline *pipeline) {
+    return kw_session_peer_address(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
 const struct kw_pipeline_client kw_pipeline_client = {

@@ -11,13 +11,14 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/net/bind.h"
+#include "base/net/unix_socket.h"
 #include "base/warning.h"
 
 enum { ACCEPT_BATCH = 256, PAUSE_MS = 100 };
 
 static const char *const directives[KW_PORT_KINDS] = {"port", "cluster-port", "tls-port", "tls-cluster-port"};
 
-enum { SOCKETS_MAX = KW_PORT_KINDS * KW_BIND_MAX };
+enum { SOCKETS_MAX = KW_PORT_KINDS * KW_BIND_MAX + 1 };
 
 struct kw_listener {
     uv_poll_t polls[SOCKETS_MAX];
@@ -26,12 +27,14 @@ struct kw_listener {
     unsigned count;
     uv_timer_t pause; /* retries accept() after running out of descriptors */
     struct kw_listener_hooks hooks;
+    struct kw_proxy_protocol *proxy_protocol; /* owned */
+    const char *unix_socket;                  /* borrowed; "": none */
     bool closed;
 };
 
-static int check_ports(const long long ports[KW_PORT_KINDS]) {
-    if (!ports[0] && !ports[KW_PORT_TLS]) {
-        fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port' or 'tls-port'.\n");
+static int check_ports(const long long ports[KW_PORT_KINDS], const char *unix_socket) {
+    if (!ports[0] && !ports[KW_PORT_TLS] && !unix_socket[0]) {
+        fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port', 'tls-port' or 'unixsocket'.\n");
         return KW_EINVALID;
     }
     for (unsigned kind = 1; kind < KW_PORT_KINDS; kind++) {
@@ -45,10 +48,8 @@ static int check_ports(const long long ports[KW_PORT_KINDS]) {
     return 0;
 }
 
-static int open_port(struct kw_listener *listener, const struct kw_settings *settings, unsigned port, unsigned kind) {
-    char why[256];
-    int count = kw_bind_open(listener->fds + listener->count, settings->bind, port, (int)settings->tcp_backlog, why,
-                             sizeof(why));
+/* Watches the next `count` descriptors in listener->fds. A negative `count` is an error with the reason `why`. */
+static int add_sockets(struct kw_listener *listener, int count, unsigned kind, const char *why) {
     if (count < 0) {
         fprintf(stderr, "keyway-proxy: %s\n", why);
         return count;
@@ -62,6 +63,22 @@ static int open_port(struct kw_listener *listener, const struct kw_settings *set
     return 0;
 }
 
+static int open_port(struct kw_listener *listener, const struct kw_settings *settings, unsigned port, unsigned kind) {
+    char why[256];
+    int count = kw_bind_open(listener->fds + listener->count, settings->bind, port, (int)settings->tcp_backlog, why,
+                             sizeof(why));
+    return add_sockets(listener, count, kind, why);
+}
+
+static int open_unix_socket(struct kw_listener *listener, const struct kw_settings *settings) {
+    char why[256];
+    int fd = listener->fds[listener->count] = kw_unix_socket_open(
+        settings->unix_socket, (unsigned)settings->unix_socket_mode, (int)settings->tcp_backlog, why, sizeof(why));
+    return add_sockets(listener, fd < 0 ? fd : 1, KW_PORT_UNIX, why);
+}
+
+static kw_proxy_protocol_fn admit;
+
 int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings,
                      const struct kw_listener_hooks *hooks) {
     const long long ports[KW_PORT_KINDS] = {settings->port, settings->cluster_port, settings->tls.port,
@@ -70,15 +87,21 @@ int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_
     listener->hooks = *hooks;
     uv_timer_init(loop, &listener->pause);
     listener->pause.data = listener;
-    int err = check_ports(ports);
+    listener->unix_socket = settings->unix_socket;
+    struct kw_proxy_protocol_options header = {&settings->proxy_protocol, &settings->proxy_protocol_from,
+                                               "proxy-protocol", admit, listener};
+    listener->proxy_protocol = kw_proxy_protocol_new(loop, &header);
+    int err = check_ports(ports, settings->unix_socket);
     for (unsigned kind = 0; kind < KW_PORT_KINDS && !err; kind++) {
         if (ports[kind]) err = open_port(listener, settings, (unsigned)ports[kind], kind);
     }
+    if (!err && settings->unix_socket[0]) err = open_unix_socket(listener, settings);
     return err; /* an error is fatal, so nothing is cleaned up */
 }
 
 const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port) {
     for (unsigned i = 0; i < listener->count; i++) {
+        if (listener->kinds[i] == KW_PORT_UNIX) continue;
         if (kw_bind_listens_on(&listener->fds[i], 1, host, port)) return directives[listener->kinds[i]];
     }
     return NULL;
@@ -93,6 +116,17 @@ static void reject_client(int fd) {
     while (recv(fd, unread, sizeof(unread), MSG_DONTWAIT) == sizeof(unread)) continue;
     (void)ignored;
     close(fd);
+}
+
+static void admit(void *ctx, int fd, unsigned kind, const struct kw_origin *origin) {
+    const struct kw_listener_hooks *hooks = &((struct kw_listener *)ctx)->hooks;
+    if (hooks->may_accept(hooks->ctx, fd)) {
+        hooks->on_client(hooks->ctx, fd, kind, origin);
+    } else if (kind & KW_PORT_TLS) {
+        close(fd); /* sending an error would require a handshake */
+    } else {
+        reject_client(fd);
+    }
 }
 
 static void on_pause_expired(uv_timer_t *timer) {
@@ -117,13 +151,7 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
             }
             return;
         }
-        if (listener->hooks.may_accept(listener->hooks.ctx, fd)) {
-            listener->hooks.on_client(listener->hooks.ctx, fd, kind);
-        } else if (kind & KW_PORT_TLS) {
-            close(fd); /* sending an error would require a handshake */
-        } else {
-            reject_client(fd);
-        }
+        kw_proxy_protocol_accept(listener->proxy_protocol, fd, kind);
     }
 }
 
@@ -142,6 +170,8 @@ static void on_poll_closed(uv_handle_t *handle) {
 void kw_listener_close(struct kw_listener *listener) {
     if (listener->closed) return;
     listener->closed = true;
+    kw_proxy_protocol_close(listener->proxy_protocol);
+    if (listener->unix_socket[0]) kw_unix_socket_remove(listener->unix_socket);
     for (unsigned i = 0; i < listener->count; i++) {
         uv_poll_stop(&listener->polls[i]);
         uv_close((uv_handle_t *)&listener->polls[i], on_poll_closed);

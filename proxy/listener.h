@@ -8,17 +8,21 @@
 #include <stdbool.h>
 #include <uv.h>
 
+#include "base/net/proxy_protocol.h"
 #include "proxy/settings.h"
 
 struct kw_listener;
 
 struct kw_listener_hooks {
-    void (*on_client)(void *ctx, int fd, unsigned port_kind); /* takes ownership of `fd` */
+    kw_proxy_protocol_fn *on_client; /* the tag has the KW_PORT_ bits */
     bool (*may_accept)(void *ctx, int fd);
     void *ctx;
 };
 
-/* Binds the ports on every `bind` address. Returns 0, or prints the reason and returns KW_EIO or KW_EINVALID. */
+/*
+ * Binds the ports on every `bind` address, and the Unix socket. Borrows `settings`. Returns 0, or prints the reason and
+ * returns KW_EIO or KW_EINVALID.
+ */
 int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings,
                      const struct kw_listener_hooks *hooks);
 /* Returns the directive of the listening port at host:port, or NULL. May block on name resolution. */

@@ -247,18 +247,22 @@ struct client_message {
     uint64_t id;
     int fd;
     unsigned port_kind;
+    bool has_origin;
+    struct kw_origin origin;
 };
 
 static void on_client_message(struct kw_worker *worker, void *ctx) {
     struct client_message *client = ctx;
-    kw_session_accept(worker, client->fd, client->id, client->port_kind);
+    kw_session_accept(worker, client->fd, client->id, client->port_kind, client->has_origin ? &client->origin : NULL);
     kw_free(client);
 }
 
-void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind) {
+void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind, const struct kw_origin *origin) {
     struct client_message *client = kw_malloc(sizeof(*client));
     /* The ID is assigned here, not on the worker, so that IDs increase in the order in which clients were accepted. */
-    *client = (struct client_message){atomic_fetch_add(&worker->server->next_client_id, 1), fd, port_kind};
+    *client = (struct client_message){atomic_fetch_add(&worker->server->next_client_id, 1), fd, port_kind,
+                                      .has_origin = origin != NULL};
+    if (origin) client->origin = *origin;
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
     if (kw_mailbox_call(&worker->mailbox, on_client_message, client)) return;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);

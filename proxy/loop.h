@@ -2,6 +2,7 @@
 #ifndef KW_PROXY_LOOP_H
 #define KW_PROXY_LOOP_H
 
+struct kw_origin;
 struct kw_server;
 struct kw_topology;
 struct kw_worker;
@@ -13,8 +14,8 @@ void kw_worker_join(struct kw_worker *worker);
 /* Frees the remaining state. Call it once no thread can post to the worker. */
 void kw_worker_deinit(struct kw_worker *worker);
 
-/* Send the worker a new client or topology. Thread-safe. */
-void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind);
+/* Send the worker a new client or topology. `origin` is copied and may be NULL. Thread-safe. */
+void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind, const struct kw_origin *origin);
 void kw_worker_post_topology(struct kw_worker *worker, struct kw_topology *topology);
 
 /* Checks the final drain (drain/drain.h) now instead of on the next tick. A kw_thread_fn that ignores `ctx`. */

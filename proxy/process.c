@@ -190,7 +190,7 @@ static void on_stranded(void *ctx) {
 }
 
 /* Assigns the client to the least busy worker, breaking ties round-robin. */
-static void on_client(void *ctx, int fd, unsigned port_kind) {
+static void on_client(void *ctx, int fd, unsigned port_kind, const struct kw_origin *origin) {
     struct kw_process *process = ctx;
     static unsigned next_worker;
     unsigned best = next_worker++ % process->server.worker_count;
@@ -202,7 +202,7 @@ static void on_client(void *ctx, int fd, unsigned port_kind) {
             best = i;
         }
     }
-    kw_worker_post_client(&process->server.workers[best], fd, port_kind);
+    kw_worker_post_client(&process->server.workers[best], fd, port_kind, origin);
 }
 
 static bool may_accept(void *ctx, int fd) {
@@ -310,7 +310,7 @@ static long long announced_port(const struct kw_settings *settings) {
 static void fill_identity(struct kw_server *server, const struct kw_settings *settings) {
     server->info = (struct kw_server_info){
         .config_file = kw_config_path(server->cfg) ? kw_config_path(server->cfg) : "",
-        .unix_socket = "",
+        .unix_socket = settings->unix_socket,
         .bind = settings->bind,
         .port = (unsigned)settings->port,
         .tls_port = (unsigned)settings->tls.port,
@@ -429,7 +429,8 @@ static int start_tls(const struct kw_settings *settings) {
     uses.dials[KW_TLS_NODES] = settings->tls.cluster;
     uses.dials[KW_TLS_META] = settings->tls.replication;
     /* cluster-announce-proxies lists plaintext ports whenever cluster clients have one. */
-    uses.dials[KW_TLS_PROXIES] = !settings->cluster_port && (settings->tls_cluster_port || !settings->port);
+    uses.dials[KW_TLS_PROXIES] =
+        !settings->cluster_port && (settings->tls_cluster_port || (!settings->port && settings->tls.port));
     int err = kw_tls_start(&settings->tls, &uses, why, sizeof(why));
     if (err) fprintf(stderr, "keyway-proxy: Cannot configure TLS: %s\n", why);
     return err;
@@ -497,6 +498,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     if (settings->cluster_port)
         kw_log(KW_LOG_NOTICE, "Listening for cluster clients on port %lld.", settings->cluster_port);
     if (settings->tls.port) kw_log(KW_LOG_NOTICE, "Listening for TLS clients on port %lld.", settings->tls.port);
+    if (settings->unix_socket[0]) kw_log(KW_LOG_NOTICE, "Listening on the Unix socket %s.", settings->unix_socket);
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");

@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/net/proxy_protocol.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/discovery.h"
@@ -109,8 +110,12 @@ static int valid_memory_limit(const char *value, char *why, size_t why_size) {
 /* clang-format off */
 const struct kw_config_row kw_settings_rows[] = {
     TEXT("bind", KW_CONFIG_LIST, bind, 0, "127.0.0.1", "Addresses to listen on. Use '*' for all IPv4 addresses and '::*' for all IPv6 addresses. Prefix an address with '-' to skip it if the host does not have it", NULL, NULL),
-    INT("port", port, 0, "7379", 0, 65535, NULL, "TCP port for standalone clients. 0 disables it and requires 'tls-port'", NULL),
+    INT("port", port, 0, "7379", 0, 65535, NULL, "TCP port for standalone clients. 0 disables it and requires 'tls-port' or 'unixsocket'", NULL),
     INT("cluster-port", cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster-aware clients, on the 'bind' addresses. On this port, the proxies present themselves as the nodes of a Redis Cluster. 0 disables it", NULL),
+    TEXT("unixsocket", KW_CONFIG_STRING, unix_socket, 0, "", "Path of a Unix socket for standalone clients on this host. If unset, the proxy listens only on TCP", NULL, NULL),
+    INT("unixsocketperm", unix_socket_mode, KW_CONFIG_OCTAL, "0", 0, 0777, NULL, "Permissions of 'unixsocket' in octal, such as 770. Clients need write permission. With 0, the umask applies", NULL),
+    TEXT("proxy-protocol-from", KW_CONFIG_LIST, proxy_protocol_from, KW_CONFIG_MUTABLE, "", "IP addresses or networks, such as 10.0.1.0/24, of the load balancers that send the PROXY protocol (version 1 or 2). They can claim any client address. If unset, the protocol is not accepted", kw_network_check, NULL),
+    ENUM("proxy-protocol", proxy_protocol, "required", kw_proxy_protocol_mode_names, "Whether connections from 'proxy-protocol-from' to the client ports start with a PROXY protocol header. Use 'optional' while you reconfigure the load balancer", NULL),
     INT("workers", workers, 0, "0", 0, 256, "threads", "Number of worker threads. 0 starts one per CPU core", NULL),
     INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Maximum number of connected clients. Further connections receive an error and are closed. The value is reduced at startup if the file descriptor limit is too low", kw_apply_maxclients),
     INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client connection after it has been idle for this many seconds. 0 disables the timeout", kw_apply_limits),
@@ -163,6 +168,7 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If you do not set this directive, the port is skipped when it is already in use, and serves only local clients unless a password is set", NULL),
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses for 'metrics-port' to listen on. If unset, the 'bind' addresses are used", NULL, NULL),
     {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve 'metrics-port' over HTTPS, using 'tls-cert-file' and 'tls-auth-clients'", NULL, NULL},
+    ENUM("metrics-proxy-protocol", metrics_proxy_protocol, "off", kw_proxy_protocol_mode_names, "Whether connections from 'proxy-protocol-from' to 'metrics-port' start with a PROXY protocol header. Some load balancers also send it in health checks", NULL),
     ENUM("loglevel", daemon.loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", kw_apply_log),
     ENUM("log-format", daemon.log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", kw_apply_log),
     INT("log-rate-limit", daemon.log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Maximum number of notices, and separately of warnings, to log per second. The log reports how many were suppressed. 0 disables the limit", kw_apply_log),

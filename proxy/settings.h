@@ -23,6 +23,7 @@ enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST
 
 /* Bits that identify a client port. 0 is `port`. */
 enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_KINDS = 4 };
+enum { KW_PORT_UNIX = 64 }; /* `unixsocket`; not combined with the other bits */
 
 enum { KW_DRAIN_MAX_S = 3600 };
 
@@ -34,6 +35,10 @@ struct kw_settings {
     long long port;
     long long cluster_port;     /* 0: none */
     long long tls_cluster_port; /* 0: none */
+    char *unix_socket;          /* "": none */
+    long long unix_socket_mode;
+    char *proxy_protocol_from;
+    int proxy_protocol, metrics_proxy_protocol; /* enum kw_proxy_protocol_mode */
     struct kw_tls_settings tls;
     int tls_auth_clients_user;
     long long workers;

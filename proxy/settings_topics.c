@@ -2,7 +2,8 @@
 #include "proxy/settings.h"
 
 const struct kw_config_topic kw_settings_topics[] = {
-    {"Network", "bind port tcp-backlog tcp-keepalive timeout"},
+    {"Network", "bind port unixsocket unixsocketperm tcp-backlog tcp-keepalive timeout"},
+    {"PROXY protocol", "proxy-protocol-from proxy-protocol metrics-proxy-protocol"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout topology-refresh node-links"},
     {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},

@@ -7,11 +7,13 @@
  */
 #include "base/http/server.h"
 
+#include <fcntl.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/net/bind.h"
+#include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"
 #include "base/str.h"
 
@@ -26,6 +28,7 @@ struct kw_http_exchange {
     enum state state;
     bool closed; /* the stream is closed; only a pending response keeps the exchange alive */
     uint64_t deadline_ms;
+    union kw_address proxied_peer; /* from the PROXY protocol header; AF_UNSPEC: none */
     struct kw_http_request request;
     struct kw_outq out;
     size_t len;
@@ -36,10 +39,11 @@ struct kw_http_server {
     struct kw_http_options options;
     uv_tcp_t listeners[KW_BIND_MAX];
     unsigned listener_count;
-    uv_timer_t sweep;                   /* runs while there are exchanges */
-    struct kw_pool *pool;               /* owned */
-    struct kw_http_exchange *exchanges; /* owned; newest first */
-    unsigned refs;                      /* handles and exchanges */
+    struct kw_proxy_protocol *proxy_protocol; /* owned; may be NULL */
+    uv_timer_t sweep;                         /* runs while there are exchanges */
+    struct kw_pool *pool;                     /* owned */
+    struct kw_http_exchange *exchanges;       /* owned; newest first */
+    unsigned refs;                            /* handles and exchanges */
 };
 
 static const struct status_row {
@@ -177,7 +181,14 @@ static void on_read(struct kw_stream *stream, size_t len) {
 }
 
 struct sockaddr_storage kw_http_peer(const struct kw_http_exchange *exchange) {
-    return kw_stream_peer(&exchange->stream);
+    struct sockaddr_storage peer = {0};
+    memcpy(&peer, &exchange->proxied_peer, sizeof(exchange->proxied_peer));
+    return peer.ss_family != AF_UNSPEC ? peer : kw_stream_peer(&exchange->stream);
+}
+
+bool kw_http_is_local(const struct kw_http_exchange *exchange) {
+    struct sockaddr_storage client = kw_http_peer(exchange), sender = kw_stream_peer(&exchange->stream);
+    return kw_address_is_loopback((struct sockaddr *)&client) && kw_address_is_loopback((struct sockaddr *)&sender);
 }
 
 /* ---- listening ---- */
@@ -194,26 +205,55 @@ static void evict_if_full(struct kw_http_server *server) {
     if (count > EXCHANGES_MAX && oldest_idle) exchange_close(oldest_idle);
 }
 
-static void on_connection(uv_stream_t *listener, int err) {
+static void on_client(void *ctx, int fd, unsigned tag KW_UNUSED, const struct kw_origin *origin) {
     static const struct kw_stream_ops callbacks = {
         .alloc = alloc_read_buffer, .on_read = on_read, .on_end = on_end, .on_flushed = flush, .on_closed = on_closed};
-    struct kw_http_server *server = listener->data;
-    if (err) return; /* out of file descriptors; libuv has dropped the client */
+    struct kw_http_server *server = ctx;
     struct kw_http_exchange *exchange = kw_calloc(1, sizeof(*exchange));
     exchange->server = server;
-    exchange->deadline_ms = uv_now(listener->loop) + DEADLINE_MS;
+    exchange->deadline_ms = uv_now(server->sweep.loop) + DEADLINE_MS;
     exchange->next = server->exchanges;
     server->exchanges = exchange;
     server->refs++;
-    kw_stream_init(&exchange->stream, listener->loop, &callbacks);
-    if (uv_accept(listener, (uv_stream_t *)&exchange->stream.tcp) ||
+    kw_stream_init(&exchange->stream, server->sweep.loop, &callbacks);
+    if (kw_stream_open(&exchange->stream, fd) ||
         (server->options.tls && kw_stream_secure(&exchange->stream, KW_TLS_SERVER, NULL))) {
         exchange_close(exchange);
         return;
     }
+    if (origin) {
+        exchange->proxied_peer = origin->peer;
+        kw_stream_set_tls_peer(&exchange->stream, &origin->peer);
+    }
     kw_stream_read(&exchange->stream, true);
     evict_if_full(server);
     if (!uv_is_active((uv_handle_t *)&server->sweep)) uv_timer_start(&server->sweep, on_sweep, SWEEP_MS, SWEEP_MS);
+}
+
+static void free_handle(uv_handle_t *handle) {
+    kw_free(handle);
+}
+
+/* Returns the pending connection as a plain descriptor, or -1. libuv accepts only into a handle. */
+static int accept_descriptor(uv_stream_t *listener) {
+    uv_tcp_t *tcp = kw_malloc(sizeof(*tcp));
+    uv_os_fd_t fd;
+    uv_tcp_init(listener->loop, tcp);
+    bool accepted = uv_accept(listener, (uv_stream_t *)tcp) == 0 && uv_fileno((uv_handle_t *)tcp, &fd) == 0;
+    int copy = accepted ? fcntl(fd, F_DUPFD_CLOEXEC, 0) : -1;
+    uv_close((uv_handle_t *)tcp, free_handle);
+    return copy;
+}
+
+static void on_connection(uv_stream_t *listener, int err) {
+    struct kw_http_server *server = listener->data;
+    int fd = err ? -1 : accept_descriptor(listener);
+    if (fd < 0) return; /* out of file descriptors; the client has been dropped */
+    if (server->proxy_protocol) {
+        kw_proxy_protocol_accept(server->proxy_protocol, fd, 0);
+    } else {
+        on_client(server, fd, 0, NULL);
+    }
 }
 
 int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_http_options *options, char *why,
@@ -228,6 +268,9 @@ int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_h
     server->refs = server->listener_count + 1;
     uv_timer_init(loop, &server->sweep);
     server->sweep.data = server;
+    struct kw_proxy_protocol_options header = {options->proxy_protocol, options->proxy_protocol_from,
+                                               "metrics-proxy-protocol", on_client, server};
+    if (options->proxy_protocol) server->proxy_protocol = kw_proxy_protocol_new(loop, &header);
     for (int i = 0; i < count; i++) {
         uv_tcp_t *tcp = &server->listeners[i];
         uv_tcp_init(loop, tcp);
@@ -245,6 +288,7 @@ static void on_handle_closed(uv_handle_t *handle) {
 }
 
 void kw_http_close(struct kw_http_server *server) {
+    if (server->proxy_protocol) kw_proxy_protocol_close(server->proxy_protocol);
     for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next)
         exchange_close(exchange);
     for (unsigned i = 0; i < server->listener_count; i++) {

@@ -17,7 +17,10 @@ struct kw_http_exchange;
 struct kw_http_options {
     const char *bind; /* see base/net/bind.h */
     unsigned port;
-    bool tls;            /* uses the context from base/tls/tls.h */
+    bool tls; /* uses the context from base/tls/tls.h */
+    /* Borrowed settings for base/net/proxy_protocol.h. NULL disables the protocol. */
+    const int *proxy_protocol;
+    char *const *proxy_protocol_from;
     const char *headers; /* borrowed; CRLF-terminated lines added to every response */
     /* Must call kw_http_respond exactly once, now or later. The exchange and the request are valid until then. */
     void (*on_request)(void *ctx, struct kw_http_exchange *exchange, const struct kw_http_request *request);
@@ -30,7 +33,10 @@ int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_h
 /* Closes all sockets. The server frees itself once every request has been responded to. */
 void kw_http_close(struct kw_http_server *server);
 
+/* Returns the client's address, which comes from the PROXY protocol header if there is one. */
 struct sockaddr_storage kw_http_peer(const struct kw_http_exchange *exchange);
+/* Returns true if the client is on this host. A client that is local to a remote load balancer is not. */
+bool kw_http_is_local(const struct kw_http_exchange *exchange);
 
 /* Sends a copy of the body if the client is still connected. `type` is its media type. */
 void kw_http_respond(struct kw_http_exchange *exchange, enum kw_http_status status, const char *type, const char *body,

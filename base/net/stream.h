@@ -11,6 +11,7 @@
 #include <uv.h>
 
 #include "base/buffer.h"
+#include "base/net/address.h"
 #include "base/tls/tls.h"
 
 struct kw_stream;
@@ -48,6 +49,8 @@ int kw_stream_open(struct kw_stream *stream, int fd);
  * `host` is the dialed host, or NULL for a server. Returns 0 or UV_ENOMEM. `on_end` reports TLS failures as UV_EPROTO.
  */
 int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host);
+/* Names the client behind a load balancer in the log message about a failed handshake. Ignored without TLS. */
+void kw_stream_set_tls_peer(struct kw_stream *stream, const union kw_address *peer);
 bool kw_stream_in_handshake(const struct kw_stream *stream);
 /* Returns true if TLS failed because of something that the peer sent, as opposed to a closed connection. */
 bool kw_stream_tls_rejected(const struct kw_stream *stream);

@@ -32,7 +32,7 @@ struct kw_stream_tls {
     struct kw_stream *stream; /* borrowed until it is closed */
     SSL *ssl;                 /* owned */
     int fd;
-    struct sockaddr_storage peer; /* saved for the log, because a reset makes it unavailable */
+    union kw_address peer; /* saved for the log, because a reset makes it unavailable */
     uv_timer_t timer;
     struct kw_str early;        /* owned; data written before the handshake completed */
     struct kw_str why;          /* owned; the TLS error, if `read_status` is UV_EPROTO */
@@ -131,8 +131,8 @@ static void handshake_failed(struct kw_stream_tls *tls) {
     fail(tls, "the peer closed the connection during the handshake");
     kw_tls_count(accepted, KW_TLS_FAILED);
     if (!accepted) return;
-    char name[INET6_ADDRSTRLEN + 16];
-    kw_address_print((struct sockaddr *)&tls->peer, name, sizeof(name));
+    char name[KW_ADDRESS_TEXT_SIZE];
+    kw_address_format(&tls->peer, name, sizeof(name));
     kw_log_limited(&limit, KW_LOG_WARNING, "TLS handshake with %s failed: %s. See docs/security/tls.md.", name,
                    tls->why.data);
 }
@@ -305,13 +305,18 @@ int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char
     tls->stream = stream;
     tls->ssl = ssl;
     tls->fd = kw_stream_fd(stream);
-    tls->peer = kw_stream_peer(stream);
+    struct sockaddr_storage peer = kw_stream_peer(stream);
+    tls->peer = kw_address_of(&peer);
     BIO_set_data(bio, tls);
     SSL_set_bio(ssl, bio, bio);
     uv_timer_init(stream->tcp.loop, &tls->timer);
     uv_timer_start(&tls->timer, on_timer, timeout_ms, 0);
     if (role == KW_TLS_CLIENT) continue_handshake(tls); /* only sends ClientHello, since reads_left is 0 */
     return 0;
+}
+
+void kw_stream_set_tls_peer(struct kw_stream *stream, const union kw_address *peer) {
+    if (stream->tls) stream->tls->peer = *peer;
 }
 
 bool kw_stream_in_handshake(const struct kw_stream *stream) {

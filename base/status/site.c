@@ -130,8 +130,7 @@ static const struct route routes[] = {
  * browser.
  */
 static const char *protected_mode_error(const struct call *call) {
-    struct sockaddr_storage peer = kw_http_peer(call->exchange);
-    bool local = kw_address_is_loopback((const struct sockaddr *)&peer);
+    bool local = kw_http_is_local(call->exchange);
     if (!local && call->site->local_only) {
         return "Remote access is denied by default. Set a password, or see docs/operate/monitoring.md.";
     }
@@ -250,6 +249,8 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
         .bind = settings->bind[0] ? settings->bind : options->bind,
         .port = (unsigned)settings->port,
         .tls = settings->tls,
+        .proxy_protocol = options->proxy_protocol,
+        .proxy_protocol_from = options->proxy_protocol_from,
         .headers = headers,
         .on_request = on_request,
         .ctx = site,

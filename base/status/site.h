@@ -41,8 +41,10 @@ struct kw_site_source {
 struct kw_site_options {
     const struct kw_site_settings *settings;
     const struct kw_config *cfg;
-    const char *bind; /* the program's `bind` */
-    bool tls_only;    /* there is no plaintext port, so certificates may be the only access control */
+    const char *bind;          /* the program's `bind` */
+    bool tls_only;             /* there is no plaintext port, so certificates may be the only access control */
+    const int *proxy_protocol; /* optional, like the next field; see struct kw_http_options */
+    char *const *proxy_protocol_from;
     const struct kw_site_source *source;
     void *ctx;
 };

@@ -107,7 +107,7 @@ void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bo
 }
 
 void kw_acl_log_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name) {
-    char peer[96], subject[112];
+    char peer[KW_ADDRESS_TEXT_SIZE], subject[KW_ADDRESS_TEXT_SIZE + 16];
     struct kw_worker *worker = session->worker;
     add_entry(session, &(struct kw_verdict){KW_DENIED_AUTH, *command, 0}, name, false);
     worker->stats.logins_denied++;

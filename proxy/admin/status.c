@@ -178,6 +178,8 @@ int kw_status_open(struct kw_status **out, uv_loop_t *loop, struct kw_server *se
         .cfg = server->cfg,
         .bind = settings->bind,
         .tls_only = settings->port == 0,
+        .proxy_protocol = &settings->metrics_proxy_protocol,
+        .proxy_protocol_from = &settings->proxy_protocol_from,
         .source = &source,
         .ctx = status,
     };

@@ -31,6 +31,7 @@ void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_
         {kw_tracking_is_broken(session), 'R'},
         {tracking && tracking->bcast, 'B'},
         {session->pipeline.close_after_reply || session->pipeline.input_closed, 'c'},
+        {session->by_unix_socket, 'U'},
         {session->no_evict, 'e'},
         {session->pipeline.no_touch, 'T'},
     };
@@ -109,12 +110,12 @@ static long long field_number(const struct kw_session *session, enum field field
 }
 
 /* Returns NULL for an empty value. The result may be in `buffer`. */
-static const char *field_text(const struct kw_session *session, enum field field, char buffer[KW_CLIENT_ADDR_MAX]) {
+static const char *field_text(const struct kw_session *session, enum field field, char buffer[KW_ADDRESS_TEXT_SIZE]) {
     const struct kw_session_cold *cold = session->cold;
     const struct kw_command *last = session->last_command ? kw_command_by_id(session->last_command - 1U) : NULL;
     switch (field) {
-    case ADDR: kw_session_peer(session, buffer, KW_CLIENT_ADDR_MAX); return buffer;
-    case LADDR: kw_session_local(session, buffer, KW_CLIENT_ADDR_MAX); return buffer;
+    case ADDR: kw_session_peer(session, buffer, KW_ADDRESS_TEXT_SIZE); return buffer;
+    case LADDR: kw_session_local(session, buffer, KW_ADDRESS_TEXT_SIZE); return buffer;
     case FLAGS: kw_client_flags(session, buffer); return buffer;
     case NAME: return cold ? cold->name : NULL;
     case LIB_NAME: return cold ? cold->lib_name : NULL;
@@ -163,7 +164,7 @@ void kw_client_fields_init_keyway(struct kw_client_fields *fields) {
 
 void kw_client_fields_print(const struct kw_client_fields *fields, const struct kw_session *session,
                             struct kw_str *out) {
-    char buffer[KW_CLIENT_ADDR_MAX];
+    char buffer[KW_ADDRESS_TEXT_SIZE];
     for (size_t i = 0; i < fields->count; i++) {
         const struct kw_client_field *field = &fields->list[i];
         if (i) kw_str_append(out, " ", 1);

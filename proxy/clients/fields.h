@@ -12,7 +12,7 @@
 struct kw_session;
 struct kw_server_profile;
 
-enum { KW_CLIENT_ADDR_MAX = 80, KW_CLIENT_FLAGS_MAX = 16, KW_CLIENT_FIELDS_MAX = 64 };
+enum { KW_CLIENT_FLAGS_MAX = 16, KW_CLIENT_FIELDS_MAX = 64 };
 
 /* A line format, parsed once and reused for each client. Safe to copy. */
 struct kw_client_fields {

@@ -251,7 +251,7 @@ static bool text_equals(const char *text, const char *want) {
 
 /* Compares the client's address without its port, and without brackets for IPv6. */
 static bool has_ip(const struct kw_session *session, const char *ip) {
-    char address[KW_CLIENT_ADDR_MAX];
+    char address[KW_ADDRESS_TEXT_SIZE];
     kw_session_peer(session, address, sizeof(address));
     char *colon = strrchr(address, ':');
     if (colon) *colon = '\0';
@@ -271,7 +271,7 @@ static bool has_flags(const struct kw_session *session, const char *letters) {
 }
 
 static bool has_address(const struct kw_session *session, const char *want, bool local) {
-    char address[KW_CLIENT_ADDR_MAX];
+    char address[KW_ADDRESS_TEXT_SIZE];
     (local ? kw_session_local : kw_session_peer)(session, address, sizeof(address));
     return strcmp(address, want) == 0;
 }

@@ -31,8 +31,8 @@ struct view {
 
 void kw_local_address_get(struct kw_session *session, struct kw_local_address *address) {
     const struct sockaddr_storage name = kw_stream_local(&session->stream);
-    *address = (struct kw_local_address){"127.0.0.1", 0};
-    if (!name.ss_family) return;
+    *address = (struct kw_local_address){"127.0.0.1", session->worker->server->info.port};
+    if (name.ss_family != AF_INET && name.ss_family != AF_INET6) return;
     if (name.ss_family == AF_INET6) {
         const struct sockaddr_in6 *v6 = (const struct sockaddr_in6 *)&name;
         uv_ip6_name(v6, address->host, sizeof(address->host));

@@ -117,8 +117,12 @@ static void print_prefix(struct kw_str *line, unsigned database, const char *sou
 void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line) {
     if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR || cmd->flags & KW_CMD_ADMIN) return;
-    char peer[80];
-    kw_session_peer(session, peer, sizeof(peer));
+    char peer[KW_ADDRESS_TEXT_SIZE];
+    if (session->by_unix_socket) {
+        snprintf(peer, sizeof(peer), "unix:%s", session->worker->server->info.unix_socket);
+    } else {
+        kw_session_peer(session, peer, sizeof(peer));
+    }
     print_prefix(line, session->pipeline.database, peer);
     print_args(line, cmd, argv, parse, bigs);
 }

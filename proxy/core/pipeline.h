@@ -10,9 +10,9 @@
 
 #include <stdbool.h>
 #include <stdint.h>
-#include <sys/socket.h>
 
 #include "base/buffer.h"
+#include "base/net/address.h"
 #include "base/str.h"
 
 struct kw_link;
@@ -111,9 +111,9 @@ struct kw_pipeline_client {
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
-    /* Return the client's name (borrowed, "" if unset) and its address (0 or a libuv error). */
+    /* Return the client's name (borrowed, "" if unset) and its address. */
     const char *(*name)(const struct kw_pipeline *pipeline);
-    int (*address)(const struct kw_pipeline *pipeline, struct sockaddr *addr, int *addr_size);
+    union kw_address (*address)(const struct kw_pipeline *pipeline);
 };
 extern const struct kw_pipeline_client kw_pipeline_client;
 

@@ -32,7 +32,7 @@ enum { ADDRESSES = 1024 };
 
 struct known_address {
     uint64_t client_id; /* 0: the row is free */
-    union kw_slow_address address;
+    union kw_address address;
 };
 
 struct kw_slowlog {
@@ -209,14 +209,12 @@ static void describe_args(struct kw_slow_entry *entry, const struct kw_request *
 }
 
 /* Caches the address, because slow requests tend to come in bursts. */
-static const union kw_slow_address *address_of(struct kw_slowlog *log, const struct kw_pipeline *pipeline) {
+static const union kw_address *address_of(struct kw_slowlog *log, const struct kw_pipeline *pipeline) {
     if (!log->addresses) log->addresses = kw_calloc(ADDRESSES, sizeof(*log->addresses));
     struct known_address *known = &log->addresses[pipeline->id & (ADDRESSES - 1)];
     if (known->client_id != pipeline->id) {
-        int size = sizeof(known->address);
         known->client_id = pipeline->id;
-        int err = kw_pipeline_client.address(pipeline, &known->address.any, &size);
-        if (err) known->address.any.sa_family = AF_UNSPEC;
+        known->address = kw_pipeline_client.address(pipeline);
     }
     return &known->address;
 }
@@ -366,8 +364,8 @@ void kw_slow_entry_print_args(struct kw_str *out, const struct kw_slow_entry *en
 void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *entry) {
     const char *at = entry->packed.data;
     struct kw_arg name = unpack(&at, NAME_BYTES_MAX);
-    char address[INET6_ADDRSTRLEN + 16] = "";
-    if (entry->client_id) kw_address_print(&entry->address.any, address, sizeof(address));
+    char address[KW_ADDRESS_TEXT_SIZE] = "";
+    if (entry->client_id) kw_address_format(&entry->address, address, sizeof(address));
     kw_str_resp_text(out, address);
     kw_str_resp_bulk(out, name.data, name.len);
 }

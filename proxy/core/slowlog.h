@@ -8,10 +8,10 @@
 #ifndef KW_PROXY_CORE_SLOWLOG_H
 #define KW_PROXY_CORE_SLOWLOG_H
 
-#include <netinet/in.h>
 #include <stdint.h>
 
 #include "base/arg.h"
+#include "base/net/address.h"
 #include "base/str.h"
 
 struct kw_command;
@@ -19,12 +19,6 @@ struct kw_pipeline;
 struct kw_worker;
 struct kw_request;
 struct kw_slowlog;
-
-union kw_slow_address {
-    struct sockaddr any; /* AF_UNSPEC: not known */
-    struct sockaddr_in in;
-    struct sockaddr_in6 in6;
-};
 
 struct kw_slow_entry {
     uint64_t id;
@@ -34,7 +28,7 @@ struct kw_slow_entry {
     uint64_t client_id; /* 0: the client had disconnected */
     size_t argc;
     struct kw_str packed; /* owned; the client's name and the arguments, packed by slowlog.c */
-    union kw_slow_address address;
+    union kw_address address;
 };
 
 struct kw_slowlog *kw_slowlog_new(void);

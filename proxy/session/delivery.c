@@ -55,8 +55,10 @@ bool kw_delivery_is_known(const struct kw_session *session) {
     int fd = kw_stream_fd(&session->stream);
     struct tcp_info info = {0};
     socklen_t size = sizeof(info);
-    return fd < 0 || all_acked(fd) || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) ||
-           info.tcpi_state == TCP_CLOSE;
+    if (fd < 0 || all_acked(fd)) return true;
+    /* The queue of a Unix socket empties when the client reads it, or closes without doing so, which sets SO_ERROR. */
+    if (session->by_unix_socket) return false;
+    return getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) || info.tcpi_state == TCP_CLOSE;
 }
 
 static bool is_delivered(const struct kw_session *session) {

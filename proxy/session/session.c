@@ -7,6 +7,7 @@
 
 #include <netinet/in.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/socket.h>
 
 #include "base/alloc.h"
@@ -39,6 +40,7 @@ static void free_cold(struct kw_session *session) {
     struct kw_session_cold *cold = session->cold;
     if (!cold) return;
     kw_outq_clear(&cold->pipeline.pushes, session->worker->pool);
+    kw_free(cold->origin);
     kw_free(cold->name);
     kw_free(cold->lib_name);
     kw_free(cold->lib_version);
@@ -228,13 +230,15 @@ static void on_secured(struct kw_stream *stream) {
 static const struct kw_stream_ops stream_user = {kw_session_read_buffer, on_read,   on_end, on_flushed,
                                                  kw_session_closed,      on_secured};
 
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind) {
+void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
+                       const struct kw_origin *origin) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));
     session->worker = session->pipeline.worker = worker;
     kw_stream_init(&session->stream, &worker->loop, &stream_user);
     session->pipeline.id = id;
     kw_session_select(session, 0);
     session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
+    session->by_unix_socket = port_kind & KW_PORT_UNIX;
     session->pipeline.reply_avg = INITIAL_REPLY_AVG;
     session->created_s = session->last_s = kw_worker_now_s(worker);
     kw_session_login_default(session);
@@ -246,9 +250,15 @@ void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned p
         kw_session_close(session);
         return;
     }
-    uv_tcp_nodelay(&session->stream.tcp, 1);
-    unsigned keepalive_s = kw_server_limits(worker->server)->tcp_keepalive_s;
-    if (keepalive_s) uv_tcp_keepalive(&session->stream.tcp, 1, keepalive_s);
+    if (origin) {
+        kw_session_cold(session)->origin = memcpy(kw_malloc(sizeof(*origin)), origin, sizeof(*origin));
+        kw_stream_set_tls_peer(&session->stream, &origin->peer);
+    }
+    if (!session->by_unix_socket) {
+        uv_tcp_nodelay(&session->stream.tcp, 1);
+        unsigned keepalive_s = kw_server_limits(worker->server)->tcp_keepalive_s;
+        if (keepalive_s) uv_tcp_keepalive(&session->stream.tcp, 1, keepalive_s);
+    }
     kw_stream_read(&session->stream, true);
 }
 
@@ -361,24 +371,33 @@ bool kw_session_is_disconnected(const struct kw_session *session) {
     return session->pipeline.closing || kw_stream_at_eof(&session->stream);
 }
 
+/* A client of a Unix socket has no address, so Redis shows the path for both ends. */
+static union kw_address unix_address(const struct kw_session *session) {
+    return (union kw_address){.un = {AF_UNIX, session->worker->server->info.unix_socket}};
+}
+
 union kw_address kw_session_peer_address(const struct kw_session *session) {
+    if (session->cold && session->cold->origin) return session->cold->origin->peer;
+    if (session->by_unix_socket) return unix_address(session);
     struct sockaddr_storage addr = kw_stream_peer(&session->stream);
     return kw_address_of(&addr);
 }
 
 union kw_address kw_session_local_address(const struct kw_session *session) {
+    if (session->cold && session->cold->origin) return session->cold->origin->local;
+    if (session->by_unix_socket) return unix_address(session);
     struct sockaddr_storage addr = kw_stream_local(&session->stream);
     return kw_address_of(&addr);
 }
 
 void kw_session_peer(const struct kw_session *session, char *out, size_t len) {
     union kw_address addr = kw_session_peer_address(session);
-    kw_address_print(&addr.any, out, len);
+    kw_address_format(&addr, out, len);
 }
 
 const char *kw_session_describe(const struct kw_session *session) {
-    static _Thread_local char text[192];
-    char peer[INET6_ADDRSTRLEN + 16];
+    static _Thread_local char text[256];
+    char peer[KW_ADDRESS_TEXT_SIZE];
     const char *name = session->cold ? session->cold->name : NULL;
     kw_session_peer(session, peer, sizeof(peer));
     snprintf(text, sizeof(text), "client id=%llu addr=%s%s%.64s", (unsigned long long)session->pipeline.id, peer,
@@ -388,7 +407,7 @@ const char *kw_session_describe(const struct kw_session *session) {
 
 void kw_session_local(const struct kw_session *session, char *out, size_t len) {
     union kw_address addr = kw_session_local_address(session);
-    kw_address_print(&addr.any, out, len);
+    kw_address_format(&addr, out, len);
 }
 
 struct kw_session_cold *kw_session_cold(struct kw_session *session) {

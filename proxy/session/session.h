@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "base/buffer.h"
-#include "base/net/address.h"
+#include "base/net/proxy_header.h"
 #include "base/net/stream.h"
 #include "proxy/core/pipeline.h"
 
@@ -26,6 +26,7 @@ struct kw_session_cold {
     char *name;                           /* owned */
     char *lib_name;                       /* owned */
     char *lib_version;                    /* owned */
+    struct kw_origin *origin;             /* owned; from the PROXY protocol header */
     struct kw_subscriber *sub;            /* owned; see pubsub.h */
     struct kw_tracker *tracker;           /* owned; see tracking.h */
     struct kw_session *monitor_next;      /* in the worker's list; see monitor.h */
@@ -115,9 +116,10 @@ extern const struct kw_session_reader kw_session_reader;
 
 /*
  * Takes ownership of a connected socket. `id` is the CLIENT ID, and `port_kind` has the listening port's KW_PORT_ bits.
- * Worker thread only.
+ * `origin` is copied, and replaces the addresses of the socket unless it is NULL. Worker thread only.
  */
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind);
+void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
+                       const struct kw_origin *origin);
 
 /* Closes the session immediately and drops unsent replies. Idempotent. */
 void kw_session_close(struct kw_session *session);
@@ -150,10 +152,10 @@ void kw_session_resume(struct kw_session *session);
 /* Checks limits and timeouts. Call it about ten times per second. */
 void kw_session_tick(struct kw_session *session);
 
-/* Return the client's address, and the address that it connected to. */
+/* Return the client's address, and the address that it connected to, which may be a load balancer's. */
 union kw_address kw_session_peer_address(const struct kw_session *session);
 union kw_address kw_session_local_address(const struct kw_session *session);
-/* Format the client's address and the local address as ip:port. */
+/* Format those addresses, in at most KW_ADDRESS_TEXT_SIZE bytes. */
 void kw_session_peer(const struct kw_session *session, char *out, size_t len);
 void kw_session_local(const struct kw_session *session, char *out, size_t len);
 /* Returns "client id=7 addr=10.0.0.9:40112 name=jobs" for the log, in a thread-local buffer. */

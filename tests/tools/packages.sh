@@ -16,7 +16,7 @@ packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-d
 packages_package=("${packages_run[@]}" dpkg-dev file)
 packages_charts=(python3-pygal)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
-    "${packages_charts[@]}" valkey-server valkey-tools
+    "${packages_charts[@]}" valkey-server valkey-tools haproxy
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck strace valgrind
     # Client libraries and frameworks
@@ -27,7 +27,7 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     chromium prometheus prometheus-redis-exporter python3-prometheus-client
     # Playbooks and their test hosts
     ansible-core ansible-lint ansible-mitogen iproute2 mmdebstrap openssh-client)
-packages_bench=("${packages_ci[@]}" etcd-server haproxy nutcracker)
+packages_bench=("${packages_ci[@]}" etcd-server nutcracker)
 
 # On Debian 12, these packages come from bookworm-backports.
 packages_backported=(libraft-dev valkey-server valkey-tools)

@@ -39,7 +39,7 @@ static unsigned peer_lookups, clock_reads, allocations;
 
 int __wrap_uv_tcp_getpeername(const uv_tcp_t *tcp, struct sockaddr *out, int *size);
 int __wrap_uv_tcp_getpeername(const uv_tcp_t *tcp KW_UNUSED, struct sockaddr *out, int *size) {
-    union kw_slow_address address = {0};
+    union kw_address address = {0};
     peer_lookups++;
     if (!peer_text) return UV_ENOTCONN;
     bool is_in6 = strchr(peer_text, ':') != NULL;
