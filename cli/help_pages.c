@@ -4,7 +4,7 @@
  */
 #include "cli/lib/help.h"
 
-#define WITHOUT_META "If you do not run the metadata service, pass the address of any Redis node as HOST:PORT."
+#define WITHOUT_META "To bypass the metadata service and the proxies, pass any Redis node as HOST:PORT."
 #define NODE_NAMES   "NODE is the address or ID of a Redis node, or a shard number from `keyway-cli status`."
 #define MIGRATION                                                                                                      \
     "The command prints its plan and, on a terminal, asks for confirmation. Ctrl-C stops the progress display, but "   \
@@ -20,15 +20,17 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "status",
         .summary = "Show the health of shards, proxies and metadata nodes",
         .usage = "[options]",
-        .description = "Queries the metadata service and lists the Redis nodes with their roles, replication "
-                       "offsets and slots, the metadata nodes and their leader, the proxies, and any running "
-                       "operations. Problems are listed first.",
+        .description =
+            "Queries the metadata service and lists the Redis nodes with their roles, replication "
+            "offsets and slots, the metadata nodes and their leader, the proxies, and any running "
+            "operations. Problems are listed first.\n\n"
+            "If the service is down or you do not run it, shows the shards as the proxy in --proxy sees them.",
         .examples = "# Check the cluster once\n"
-                    "keyway-cli status --meta 10.0.0.1:7380\n\n"
+                    "keyway-cli status --proxy 10.0.0.1:7379\n\n"
                     "# Refresh the display every second\n"
                     "keyway-cli status --meta 10.0.0.1:7380 --watch",
         .exit_codes = "0  The cluster is healthy, possibly with warnings\n"
-                      "1  The metadata service is unreachable\n"
+                      "1  Neither the metadata service nor a proxy is reachable\n"
                       "3  The cluster is degraded\n"
                       "4  The cluster is down: some slots are unavailable",
     },
@@ -108,7 +110,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                        "its share of that shard's keys, and the number of commands that this proxy has served for "
                        "it.",
         .examples = "# Query the proxy on 10.0.0.1\n"
-                    "keyway-cli databases --host 10.0.0.1",
+                    "keyway-cli databases --proxy 10.0.0.1:7379",
     },
     {
         .name = "advice",
@@ -118,7 +120,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                        "long those commands take. For each group, it suggests a key family or numbered database "
                        "that would put the keys in one slot.",
         .examples = "# Query the proxy on 10.0.0.1\n"
-                    "keyway-cli advice --host 10.0.0.1",
+                    "keyway-cli advice --proxy 10.0.0.1:7379",
     },
 
     /* ---- manage the cluster */
@@ -477,10 +479,10 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Find keys that violate their family's rules",
         .usage = "[HOST:PORT] [--family DEFINITION ...]\n"
                  "  [--share PERCENT] [options]",
-        .description =
-            "Scans every shard at a limited rate. Reports keys that lack a required hash tag, keys "
-            "that are inaccessible because they were written before their family existed, and slots "
-            "that a family has overloaded.\n\n" WITHOUT_META " In that case, also pass each family with --family.",
+        .description = "Scans every shard at a limited rate. Reports keys that lack a required hash tag, keys "
+                       "that are inaccessible because they were written before their family existed, and slots "
+                       "that a family has overloaded.\n\n" WITHOUT_META
+                       " Without the metadata service, pass each family with --family.",
         .examples = "# Check the existing families\n"
                     "keyway-cli families check\n\n"
                     "# Preview the effect of a new family\n"
@@ -543,7 +545,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .description = "Loads the version that is bundled with this keyway-cli, replacing any version that is "
                        "already loaded.",
         .examples = "# Load or upgrade the library through the proxy on 10.0.0.1\n"
-                    "keyway-cli library load --host 10.0.0.1",
+                    "keyway-cli library load --proxy 10.0.0.1:7379",
     },
     {
         .name = "library list",

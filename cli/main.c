@@ -18,7 +18,7 @@ enum { COMMAND_COLUMN = 14 };
 static int print_completion(struct kw_cli_context *cli);
 
 static const struct kw_cli_option no_options[] = {{0}};
-static const struct kw_cli_command completion = {"completion", print_completion, .options = no_options,
+static const struct kw_cli_command completion = {"completion", print_completion, .options = no_options, .offline = true,
                                                  .max_args = KW_CLI_ANY_ARGS};
 
 static const struct {
@@ -129,11 +129,14 @@ static void overview_print(void) {
                 "  keyway-cli local up\n"
                 "  keyway-cli status\n\n"
                 "  # Diagnose a remote cluster\n"
-                "  keyway-cli doctor --meta 10.0.0.1:7380 --credentials credentials.conf\n\n"
+                "  keyway-cli doctor --proxy 10.0.0.1:7379 --credentials credentials.conf\n\n"
                 "Options:\n",
                 stdout);
     kw_cli_help_option(stdout, "version", NULL, "Print the version");
     kw_cli_help_option(stdout, "help", NULL, "Show this help");
+    (void)puts("\nCluster options (for every command except 'local'; one address is enough):");
+    for (const struct kw_cli_option *option = kw_cli_cluster_options; option->name != NULL; option++)
+        kw_cli_help_option(stdout, option->name, option->value, option->help);
     kw_cli_credentials_help();
     kw_cli_tls_help();
     kw_cli_help_environment(stdout);
@@ -158,8 +161,9 @@ static int help(const char *name) {
         return KW_EXIT_OK;
     }
     const struct kw_cli_command *command = command_find(name);
-    if (command != NULL) kw_cli_help_print(stdout, name, command->options, command->bit);
-    return command != NULL ? KW_EXIT_OK : KW_EXIT_USAGE;
+    if (command == NULL) return KW_EXIT_USAGE;
+    kw_cli_help_print(stdout, name, command->options, command->offline ? NULL : kw_cli_cluster_options, command->bit);
+    return KW_EXIT_OK;
 }
 
 int main(int argc, char **argv) {
@@ -168,6 +172,11 @@ int main(int argc, char **argv) {
     int given = argc;
     argc = kw_cli_tls_take_options(argc, argv);
     if (argc < 0) return KW_EXIT_USAGE;
+    bool has_tls_options = argc < given;
+    int at = 1;
+    if (!kw_cli_command_take_cluster_options(argc, argv, &at)) return KW_EXIT_USAGE;
+    argc -= at - 1;
+    argv += at - 1;
     if (argc < 2) {
         usage_print(stderr);
         return KW_EXIT_USAGE;
@@ -180,13 +189,14 @@ int main(int argc, char **argv) {
     }
     const struct kw_cli_command *command = command_find(argv[1]);
     if (command == NULL) return KW_EXIT_USAGE;
-    bool local = command == &kw_cli_command_local;
-    if (local && argc < given) {
+    if (command->offline && at > 1) {
+        kw_report_error("Pass the options of `keyway-cli %s` after the command.", command->name);
+        return KW_EXIT_USAGE;
+    }
+    if (command == &kw_cli_command_local && has_tls_options) {
         kw_report_error("Local clusters do not support TLS. Remove the TLS options, or see docs/security/tls.md to set "
                         "up a cluster with TLS.");
         return KW_EXIT_USAGE;
     }
-    bool connects = !local && command != &completion;
-    if (connects && !(kw_cli_credentials_load() && kw_cli_tls_start())) return KW_EXIT_USAGE;
     return kw_cli_command_run(command, argc - 1, argv + 1);
 }

@@ -51,13 +51,14 @@ struct kw_config_row {
     long long min, max;       /* INT and BYTES: inclusive; both 0 allows any non-negative value */
     const char *const *names; /* for ENUM, and for `e` in a shape: NULL-terminated, static */
     /*
-     * TABLE: one letter per field: `e` one of `names`, `b` bytes, `i` integer >= 0, `s` text. NULL allows any number of
-     * fields. If the first letter is `e`, the table is keyed: it has one entry per name, and a line or CONFIG SET
-     * updates only the entries that it lists. CONFIG SET replaces any other table, and the first line for it replaces
-     * the default. An entry overrides an earlier one with the same first field. A lone "" clears the table.
+     * TABLE: one letter per field: `e` one of `names`, `b` bytes, `i` integer >= 0, `d` seconds or a duration, `s`
+     * text. NULL allows any number of fields. If the first letter is `e`, the table is keyed: it has one entry per
+     * name, and a line or CONFIG SET updates only the entries that it lists. CONFIG SET replaces any other table, and
+     * the first line for it replaces the default. An entry overrides an earlier one with the same first field. A lone
+     * "" clears the table.
      */
     const char *shape;
-    const char *unit; /* "milliseconds", "connections"; NULL: none */
+    const char *unit; /* "connections"; NULL: none. With "milliseconds" and the like, an INT accepts "5s" */
     const char *help; /* one or more sentences on one line; the final period is optional */
     /*
      * Optional. Validates a value that has already been parsed: the text of a scalar, one list item, or one table entry

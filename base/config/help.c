@@ -5,6 +5,7 @@
 
 #include "base/base.h"
 #include "base/config/internal.h"
+#include "base/duration.h"
 #include "base/str.h"
 
 enum { HELP_INDENT = 6, HELP_COLUMNS = 80, PAGE_COLUMNS = 120 };
@@ -22,6 +23,7 @@ static void describe_range(const struct kw_config_row *row, char *buf, size_t si
     long long min, max;
     kw_config_range(row, &min, &max);
     const char *kind = row->type == KW_CONFIG_BYTES ? "size" : (row->flags & KW_CONFIG_OCTAL ? "octal" : "integer");
+    if (kw_duration_unit(row->unit)) kind = "duration";
     print_number(low, sizeof(low), row, min);
     print_number(high, sizeof(high), row, max);
     if (max == LLONG_MAX) {
@@ -42,7 +44,7 @@ static void describe_shape(const struct kw_config_row *row, char *buf, size_t si
     for (const char *letter = row->shape; *letter && used < size; letter++) {
         char names[200] = "text";
         if (*letter == 'e') kw_config_names_join(row->names, "|", names, sizeof(names));
-        const char *field = *letter == 'b' ? "size" : (*letter == 'i' ? "integer" : names);
+        const char *field = *letter == 'b' ? "size" : *letter == 'i' ? "integer" : *letter == 'd' ? "seconds" : names;
         int n = snprintf(buf + used, size - used, "%s<%s>", used ? " " : "", field);
         used += (size_t)n;
     }

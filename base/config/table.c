@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
+#include "base/duration.h"
 #include "base/error.h"
 
 /* ---- lists ---- */
@@ -137,8 +138,10 @@ static int append_field(const struct kw_config_row *row, char letter, const stru
         ok = kw_config_parse_bytes(field->data, field->len, &value);
         if (!ok) snprintf(why, why_size, "'%.40s' must be a memory value (such as 100, 64kb, 1gb)", field->data);
         break;
+    case 'd':
     case 'i':
-        ok = kw_config_parse_int(field->data, field->len, 10, &value) && value >= 0;
+        ok = (kw_config_parse_int(field->data, field->len, 10, &value) && value >= 0) ||
+             (letter == 'd' && kw_duration_parse(field->data, field->len, KW_SECOND, &value) == 0);
         if (!ok) snprintf(why, why_size, "'%.40s' must be a non-negative integer", field->data);
         break;
     default: kw_config_text_token(entry, field->data, field->len); return 0;

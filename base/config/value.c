@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
+#include "base/duration.h"
 #include "base/error.h"
 #include "base/secret.h"
 
@@ -165,6 +166,15 @@ static int parse_number(const struct kw_config_row *row, const struct kw_arg *to
         if (!kw_config_parse_bytes(token->data, token->len, number))
             return kw_error_explain(KW_EINVALID, why, why_size,
                                     "argument must be a memory value (such as 100, 64kb, 1gb)");
+    } else if (kw_duration_unit(row->unit) && !kw_config_parse_int(token->data, token->len, base, number)) {
+        int rc = kw_duration_parse(token->data, token->len, kw_duration_unit(row->unit), number);
+        if (rc == KW_ERANGE)
+            return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a whole number of %s", row->unit);
+        if (rc)
+            return kw_error_explain(
+                KW_EINVALID, why, why_size,
+                "argument couldn't be parsed into an integer (%lld to %lld) of %s, or a duration such as 5s", min, max,
+                row->unit);
     } else if (!kw_config_parse_int(token->data, token->len, base, number)) {
         return kw_error_explain(KW_EINVALID, why, why_size,
                                 base == 8 ? "argument couldn't be parsed as an octal number (%llo to %llo)"

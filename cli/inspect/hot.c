@@ -50,6 +50,7 @@ static int hottest_first(const void *a, const void *b) {
 void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
                       unsigned limit) {
     *hot = (struct kw_cli_hot){0};
+    if (proxy == NULL && pool->proxy[0] != '\0') proxy = pool->proxy;
     if (proxy != NULL) {
         query_proxy(hot, proxy, subcommand, limit);
     } else if (pool->meta != NULL) {

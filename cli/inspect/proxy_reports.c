@@ -88,7 +88,7 @@ static int advice(struct kw_cli_context *cli) {
     return print_list(cli, print_advice);
 }
 
-static const struct kw_cli_option options[] = {KW_CLI_HOST_OPTIONS, KW_CLI_PASSWORD_OPTION, KW_CLI_JSON_OPTION(0), {0}};
+static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
 
 const struct kw_cli_command kw_cli_command_databases = {
     .name = "databases",

@@ -16,7 +16,6 @@ enum { WATCH_MS = 1000, TIMEOUT_S = 2 };
 static bool watch;
 
 static const struct kw_cli_option options[] = {
-    KW_CLI_META_OPTIONS,
     {"watch", NULL, "Refresh every second until you press Ctrl-C", .flag = &watch},
     {"json", NULL, "Print output as JSON, one line per refresh", .flag = &kw_cli.json},
     {0},
@@ -35,8 +34,8 @@ static int show_status(const struct kw_cli_context *cli) {
         else
             kw_cli_output(&out);
     } else {
-        kw_report_error("Cannot get the status from any metadata node (%s). Last error: %s", cli->meta->target.origin,
-                        status.error);
+        kw_report_error("Cannot get the status from any %s (%s). Last error: %s",
+                        cli->meta->relayed ? "proxy" : "metadata node", cli->meta->target.origin, status.error);
     }
     int code = kw_cli_status_code(&status);
     kw_cli_status_deinit(&status);

@@ -1,6 +1,6 @@
 /*
  * The status of a cluster according to the metadata service. status_read.c fetches and evaluates it, and status_print.c
- * formats it. Main thread.
+ * formats it. Without the service, status_proxy.c does both with a proxy's view. Main thread.
  */
 #ifndef KW_CLI_INSPECT_STATUS_H
 #define KW_CLI_INSPECT_STATUS_H
@@ -24,7 +24,10 @@ struct kw_cli_status {
     redisReply *proxies;
     redisReply *operations;
     struct kw_cli_meta_view members[KW_CLI_STATUS_MEMBERS_MAX]; /* in the order of `members` in status */
-    struct kw_str reasons;                                      /* owned; why the cluster is degraded, one per line */
+    redisReply *proxy_info;                                     /* owned; if set, it replaces all other replies */
+    char proxy_address[KW_CLI_ADDRESS_SIZE];
+    long long proxy_unavailable_slots;
+    struct kw_str reasons; /* owned; why the cluster is degraded, one per line */
 };
 
 /* Fetches and evaluates the status. Overwrites `status`. Free its contents with kw_cli_status_deinit. */
@@ -36,6 +39,12 @@ void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta
 
 /* Like kw_cli_status_read, for the metadata nodes and proxies only. */
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link);
+
+/* Sets `proxy_info` and `reached` if one of the target's proxies responds. For a status that was not `reached`. */
+void kw_cli_status_read_proxy(struct kw_cli_status *status, const struct kw_cli_target *target);
+/* These format the details in `proxy_info`. The second adds them to `object` and returns it. */
+void kw_cli_status_proxy_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out);
+json_t *kw_cli_status_proxy_json(const struct kw_cli_status *status, json_t *object);
 
 /* Returns the number of slots that the metadata service considers unavailable. */
 long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status);

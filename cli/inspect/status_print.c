@@ -202,6 +202,12 @@ void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, str
         kw_str_printf(out, "Cannot get the status from any metadata node. Last error: %s\n", status->error);
         return;
     }
+    if (status->proxy_info != NULL) {
+        kw_str_printf(out, "Cluster: %s\n", cluster_state_name(status));
+        kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
+        kw_cli_status_proxy_print(status, width, out);
+        return;
+    }
     summary_print(status, width, out);
     kw_str_append_text(out, "\nMETADATA NODES\n");
     kw_cli_status_members_print(status, width, out);
@@ -246,6 +252,7 @@ json_t *kw_cli_status_json(const struct kw_cli_status *status) {
     json_t *object =
         json_pack("{ss so}", "state", cluster_state_name(status), "reasons", kw_cli_json_lines(&status->reasons));
     if (!status->reached) return kw_cli_json_add(object, "{so}", "error", kw_json_text(status->error));
+    if (status->proxy_info != NULL) return kw_cli_status_proxy_json(status, object);
     const redisReply *warnings = kw_cli_map_get(status->status, "warnings");
     json_t *metadata = kw_cli_json_map(status->status);
     json_object_del(metadata, "members");

@@ -2,13 +2,14 @@
  * Fetches the cluster's status from the metadata leader, then queries each metadata node for its role. Without a
  * leader, it uses any node's local state and warns that it may be stale.
  *
- * If no node responds, `reached` is false and `error` is set. Every other problem adds a line to `reasons`, which marks
- * the cluster as degraded.
+ * If neither a node nor a proxy responds, `reached` is false and `error` is set. Every other problem adds a line to
+ * `reasons`, which marks the cluster as degraded.
  */
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/error.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/reply.h"
@@ -43,15 +44,37 @@ static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_l
     return reply;
 }
 
-static void check_members(struct kw_cli_status *status, const char *secret) {
+/*
+ * Queries each member. Behind a proxy, a member that asks for the secret is running. If none responds, this host has no
+ * route to them, which says nothing about their health. Returns false in that case.
+ */
+static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
+    bool any = !link->relayed;
+    for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        struct kw_cli_meta_view *member = &status->members[i];
+        const redisReply *map = kw_cli_list_at(members, i);
+        kw_cli_meta_view_read(member, kw_cli_map_text(map, "address"), link->relayed ? "" : link->target.secret);
+        if (link->relayed && member->denied) {
+            bool leads = kw_cli_map_int(map, "id", 0) == kw_cli_map_int(status->status, "leader", 0);
+            *member = (struct kw_cli_meta_view){.reachable = true, .term = -1, .applied_index = -1};
+            (void)snprintf(member->role, sizeof(member->role), "%s", leads ? "leader" : "follower");
+        }
+        any = any || member->reachable;
+    }
+    return any;
+}
+
+static void check_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+    const redisReply *members = kw_cli_map_get(status->status, "members");
+    bool checked = read_members(status, link);
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
         const char *address = kw_cli_map_text(map, "address");
         struct kw_cli_meta_view *member = &status->members[i];
-        kw_cli_meta_view_read(member, address, secret);
         long long id = kw_cli_map_int(map, "id", 0);
-        if (!member->reachable)
+        if (!checked) (void)snprintf(member->error, sizeof(member->error), "not checked: no route from this host");
+        if (checked && !member->reachable)
             reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
         else if (kw_cli_map_int(map, "voter", 1) == 0)
             reason_add(status, "Metadata node %lld (%s) is not a voting member yet.", id, address);
@@ -125,7 +148,7 @@ void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta
     memset(status, 0, sizeof(*status));
     status->status = fetch_status(status, link);
     status->reached = status->status != NULL;
-    if (status->reached) check_members(status, link->target.secret);
+    if (status->reached) check_members(status, link);
 }
 
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
@@ -138,7 +161,11 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
 
 void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     kw_cli_status_read_members(status, link);
-    if (!status->reached) return;
+    if (!status->reached) {
+        /* A rejected login is the user's problem, and must not make the cluster look degraded. */
+        if (link->absent || link->code != KW_EINVALID) kw_cli_status_read_proxy(status, &link->target);
+        return;
+    }
     status->shards = fetch_list(status, link, "SHARDS");
     status->nodes = fetch_list(status, link, "NODES");
     status->proxies = fetch_list(status, link, "PROXIES");
@@ -150,14 +177,15 @@ void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *l
 }
 
 void kw_cli_status_deinit(struct kw_cli_status *status) {
-    redisReply *replies[] = {status->status, status->shards, status->nodes, status->proxies, status->operations};
+    redisReply *replies[] = {status->status,  status->shards,     status->nodes,
+                             status->proxies, status->operations, status->proxy_info};
     for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) freeReplyObject(replies[i]);
     kw_str_deinit(&status->reasons);
     memset(status, 0, sizeof(*status));
 }
 
 long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
-    return kw_cli_map_int(status->status, "unavailable_slots", 0);
+    return kw_cli_map_int(status->status, "unavailable_slots", status->proxy_unavailable_slots);
 }
 
 int kw_cli_status_code(const struct kw_cli_status *status) {

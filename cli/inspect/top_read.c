@@ -221,7 +221,8 @@ static void proxies_find(struct kw_top *top) {
         top->cli->pool.meta != NULL ? kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
     for (size_t i = 0; i < kw_cli_list_len(list) && top->cli->only_proxy == NULL; i++)
         proxy_connect(top, kw_cli_map_text(kw_cli_list_at(list, i), "address"));
-    if (top->cli->only_proxy != NULL) proxy_connect(top, top->cli->only_proxy);
+    const char *only = top->cli->only_proxy != NULL ? top->cli->only_proxy : top->cli->pool.proxy;
+    if (only[0] != '\0') proxy_connect(top, only);
     freeReplyObject(list);
 }
 

@@ -8,6 +8,8 @@
 #include <string.h>
 
 #include "base/arg.h"
+#include "base/duration.h"
+#include "base/error.h"
 #include "cli/lib/report.h"
 
 enum { NAME_MAX_LEN = 31, NEAR_MAX = 2 };
@@ -46,7 +48,8 @@ const char *kw_cli_args_closer(const char *word, const char *best, const char *n
     return edits < (best != NULL ? edits_needed(word, best) : NEAR_MAX + 1) && edits < strlen(name) ? name : best;
 }
 
-static void report_unknown(const struct kw_cli_option *options, const char *command, const char *word) {
+static void report_unknown(const struct kw_cli_option *options, const struct kw_cli_option *shared, const char *command,
+                           const char *word) {
     char name[NAME_MAX_LEN + 2];
     const char *near = NULL;
     if (word[1] == '-')
@@ -54,15 +57,17 @@ static void report_unknown(const struct kw_cli_option *options, const char *comm
     else
         (void)snprintf(name, sizeof(name), "%s", word + 1);
     for (; options->name != NULL; options++) near = kw_cli_args_closer(name, near, options->name);
+    for (; shared != NULL && shared->name != NULL; shared++) near = kw_cli_args_closer(name, near, shared->name);
     if (near != NULL)
         kw_report_error("Unknown option '%s'. Did you mean '--%s'?", word, near);
     else
         kw_report_error("Unknown option '%s'. Run `keyway-cli %s --help` to list the options.", word, command);
 }
 
-static const struct kw_cli_option *option_find(const struct kw_cli_option *options, const char *word) {
+const struct kw_cli_option *kw_cli_args_find(const struct kw_cli_option *options, const char *word) {
+    if (strncmp(word, "--", 2) != 0) return NULL;
     size_t len = strcspn(word + 2, "=");
-    for (; word[1] == '-' && options->name != NULL; options++) {
+    for (; options->name != NULL; options++) {
         if (strncmp(options->name, word + 2, len) == 0 && options->name[len] == '\0') return options;
     }
     return NULL;
@@ -85,11 +90,40 @@ static char *take_value(int argc, char **argv, int *at, const char *name, const 
     return NULL;
 }
 
+/* Parses a duration into a multiple of `unit_us`. A bare number is a multiple of `bare_us`. */
+static bool store_duration(const struct kw_cli_option *option, const char *text, long long bare_us, long long unit_us,
+                           unsigned *out) {
+    char bare[32];
+    long long value = 0;
+    const char *full = text, *unit = unit_us == KW_SECOND ? "s" : "ms";
+    if (text[strspn(text, "0123456789.")] == '\0' && strlen(text) < sizeof(bare) - 2) {
+        (void)snprintf(bare, sizeof(bare), "%.29s%s", text, bare_us == KW_SECOND ? "s" : "ms");
+        full = bare;
+    }
+    int rc = kw_duration_parse(full, strlen(full), unit_us, &value);
+    if (rc == 0 && value >= option->min && value <= option->max) {
+        *out = (unsigned)value;
+        return true;
+    }
+    if (rc == KW_ERANGE)
+        kw_report_error("Invalid value '%s': --%s takes a whole number of %s.", text, option->name,
+                        unit_us == KW_SECOND ? "seconds" : "milliseconds");
+    else
+        kw_report_error("Invalid value '%s': --%s takes a duration from %u%s to %u%s, such as 30s or 2m.", text,
+                        option->name, option->min, unit, option->max, unit);
+    return false;
+}
+
 static bool store_value(const struct kw_cli_option *option, const char *value) {
     char name[NAME_MAX_LEN + 3];
     uint64_t number;
+    long long unit_us = kw_duration_unit(option->value);
     if (option->string != NULL) *option->string = value;
-    if (option->number != NULL) {
+    if (option->duration_ms != NULL) {
+        if (!store_duration(option, value, KW_SECOND, KW_MILLISECOND, option->duration_ms)) return false;
+    } else if (option->number != NULL && unit_us != 0) {
+        if (!store_duration(option, value, unit_us, unit_us, option->number)) return false;
+    } else if (option->number != NULL) {
         (void)snprintf(name, sizeof(name), "--%s", option->name);
         if (!kw_cli_args_number(name, value, option->min, option->max, &number)) return false;
         *option->number = (unsigned)number;
@@ -97,11 +131,12 @@ static bool store_value(const struct kw_cli_option *option, const char *value) {
     return option->parse == NULL || option->parse(value);
 }
 
-bool kw_cli_args_option(const struct kw_cli_option *options, unsigned action, const char *command, int argc,
-                        char **argv, int *at) {
-    const struct kw_cli_option *option = option_find(options, argv[*at]);
+bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli_option *shared, unsigned action,
+                        const char *command, int argc, char **argv, int *at) {
+    const struct kw_cli_option *option = kw_cli_args_find(options, argv[*at]);
+    if (option == NULL && shared != NULL) option = kw_cli_args_find(shared, argv[*at]);
     if (option == NULL) {
-        report_unknown(options, command, argv[*at]);
+        report_unknown(options, shared, command, argv[*at]);
     } else if (!kw_cli_option_applies(option, action)) {
         kw_report_error("The command `keyway-cli %s` has no option --%s.", command, option->name);
     } else if (option->value == NULL && strchr(argv[*at], '=') != NULL) {

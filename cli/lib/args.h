@@ -9,7 +9,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* One option, and the variables that receive it. A table of options ends with a row that has no name. */
+/*
+ * One option, and the variables that receive it. A table of options ends with a row that has no name. A `number` whose
+ * `value` is SECONDS or MILLISECONDS also accepts a duration such as 2m.
+ */
 struct kw_cli_option {
     const char *name;                 /* without its dashes */
     const char *value;                /* name of the value in the help; NULL if the option takes none */
@@ -17,6 +20,7 @@ struct kw_cli_option {
     bool *flag;                       /* set to true if the option is present */
     const char **string;              /* set to the value, which is borrowed from argv */
     unsigned *number, min, max;       /* set to the value, which must be in this range */
+    unsigned *duration_ms;            /* like `number`, for a value that is in seconds unless it has a unit */
     bool (*parse)(const char *value); /* handles any other type; returns false after reporting an error */
     unsigned actions;                 /* mask of the actions that accept the option; 0 for all */
 };
@@ -26,12 +30,16 @@ static inline bool kw_cli_option_applies(const struct kw_cli_option *option, uns
     return option->actions == 0 || (option->actions & action) != 0;
 }
 
+/* Returns the option that `word`, such as "--name=value", refers to, or NULL. */
+const struct kw_cli_option *kw_cli_args_find(const struct kw_cli_option *options, const char *word);
+
 /*
- * Stores the option at argv[*at], and advances *at if its value is a separate argument. `command` is for messages.
- * Returns false after reporting an error.
+ * Stores the option at argv[*at], and advances *at if its value is a separate argument. Options that are not in
+ * `options` are looked up in `shared`, which may be NULL. `command` is for messages. Returns false after reporting an
+ * error.
  */
-bool kw_cli_args_option(const struct kw_cli_option *options, unsigned action, const char *command, int argc,
-                        char **argv, int *at);
+bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli_option *shared, unsigned action,
+                        const char *command, int argc, char **argv, int *at);
 
 /* An option that applies to every command and may appear anywhere on the command line. */
 struct kw_cli_global_option {

@@ -4,14 +4,37 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "cli/lib/help.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/tls.h"
 
 enum { DEFAULT_TIMEOUT_S = 5, DEFAULT_PROXY_PORT = 7379, CONTINUE = -1 /* instead of an exit code */ };
 
-struct kw_cli_context kw_cli = {.host = "127.0.0.1", .port = DEFAULT_PROXY_PORT};
+struct kw_cli_context kw_cli;
+
+/* Each help page lists the first KW_CLI_MAIN_CLUSTER_OPTIONS. */
+const struct kw_cli_option kw_cli_cluster_options[] = {
+    {"proxy", "HOST:PORT,...", "Use the cluster of these proxies (KEYWAY_PROXY)",
+     .string = &kw_cli.meta_options.proxies},
+    {"meta", "HOST:PORT,...", "Use the cluster of these metadata nodes (KEYWAY_META)",
+     .string = &kw_cli.meta_options.meta},
+    {"dir", "DIR", "Use the local cluster in DIR", .string = &kw_cli.meta_options.dir},
+    {"host", "HOST", "Use the proxy on this host (default: 127.0.0.1)", .string = &kw_cli.host},
+    {"port", "PORT", "Use the proxy on this port (default: 7379)", .number = &kw_cli.port, .min = 1, .max = UINT16_MAX},
+    {"secret-file", "FILE", "Read the metadata secret from FILE instead of KEYWAY_SECRET",
+     .string = &kw_cli.meta_options.secret_file},
+    {"password", "PASSWORD",
+     "Log in to the proxies with this password. Other users can see it in the process list, so prefer "
+     "KEYWAY_REQUIREPASS.",
+     .string = &kw_cli.password},
+    {0},
+};
+
+static struct kw_seed proxy_seed; /* holds kw_cli.host */
 
 struct parser {
     const struct kw_cli_command *root;
@@ -23,9 +46,13 @@ static bool is_help(const char *word) {
     return strcmp(word, "--help") == 0 || strcmp(word, "-h") == 0;
 }
 
+static const struct kw_cli_option *shared_options(const struct parser *parser) {
+    return parser->root->offline ? NULL : kw_cli_cluster_options;
+}
+
 static int print_help(const struct parser *parser, int code) {
     kw_cli_help_print(code == KW_EXIT_OK ? stdout : stderr, kw_cli.command, parser->selected.options,
-                      parser->selected.bit);
+                      shared_options(parser), parser->selected.bit);
     return code;
 }
 
@@ -92,6 +119,46 @@ static bool add_arg(struct parser *parser, char *word) {
     return false;
 }
 
+/* Turns --host and --port into --proxy. */
+static bool merge_proxy_options(struct kw_cli_context *cli) {
+    static char address[KW_CLI_ADDRESS_SIZE];
+    bool named = cli->host != NULL || cli->port != 0;
+    if (named && cli->meta_options.proxies != NULL) {
+        kw_report_error("Pass either --proxy, or --host and --port, not both.");
+        return false;
+    }
+    if (cli->host == NULL) cli->host = "127.0.0.1";
+    if (cli->port == 0) cli->port = DEFAULT_PROXY_PORT;
+    if (named) cli->meta_options.proxies = kw_cli_address_format(address, cli->host, cli->port);
+    return true;
+}
+
+static void set_proxy(struct kw_cli_context *cli, const char *addresses) {
+    if (addresses == NULL || !kw_seed_parse(addresses, strcspn(addresses, ", "), &proxy_seed)) return;
+    cli->host = proxy_seed.host;
+    cli->port = proxy_seed.port;
+}
+
+/* Selects the cluster, and loads the credentials and certificates. Returns false after reporting an error. */
+static bool select_cluster(struct kw_cli_context *cli) {
+    struct kw_cli_target_options *options = &cli->meta_options;
+    if (!merge_proxy_options(cli)) return false;
+    /* If something else names the cluster, --proxy selects a proxy within it. */
+    if (cli->only_proxy == NULL && (options->meta != NULL || options->dir != NULL || cli->arg_count > 0))
+        cli->only_proxy = options->proxies;
+    if (!kw_cli_target_select(options)) return false;
+    if (cli->password != NULL) kw_cli_credentials_set_proxy_password(cli->password);
+    set_proxy(cli, options->proxies);
+    return kw_cli_tls_start();
+}
+
+bool kw_cli_command_take_cluster_options(int argc, char **argv, int *at) {
+    for (; *at < argc && kw_cli_args_find(kw_cli_cluster_options, argv[*at]) != NULL; ++*at) {
+        if (!kw_cli_args_option(kw_cli_cluster_options, NULL, 0, "help", argc, argv, at)) return false;
+    }
+    return true;
+}
+
 /* Parses the arguments from argv[at] on. Returns CONTINUE or an exit code. */
 static int parse_args(struct parser *parser, int argc, char **argv, int at) {
     const struct kw_cli_command *command = &parser->selected;
@@ -102,7 +169,8 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
             options_ended = true;
         } else if (is_help(argv[at])) {
             return print_help(parser, KW_EXIT_OK);
-        } else if (!kw_cli_args_option(command->options, command->bit, parser->error_name, argc, argv, &at)) {
+        } else if (!kw_cli_args_option(command->options, shared_options(parser), command->bit, parser->error_name, argc,
+                                       argv, &at)) {
             return KW_EXIT_USAGE;
         }
     }
@@ -112,6 +180,7 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
         report_arg_count(command);
         return KW_EXIT_USAGE;
     }
+    if (!parser->root->offline && !select_cluster(&kw_cli)) return KW_EXIT_USAGE;
     if (command->check != NULL && !command->check(&kw_cli)) return KW_EXIT_USAGE;
     return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;
 }
@@ -119,12 +188,47 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
 /* Returns CONTINUE or an exit code. */
 static int parse(struct parser *parser, int argc, char **argv) {
     const struct kw_cli_command *root = parser->root;
-    const char *first = argc > 1 ? argv[1] : "";
-    bool uses_default = root->run != NULL && (argc < 2 || first[0] == '-');
-    if (root->actions == NULL || root->action_anywhere || uses_default) return parse_args(parser, argc, argv, 1);
-    if (argc < 2 && root->action_error != KW_CLI_LIST_AND_REFER_TO_HELP) return print_help(parser, KW_EXIT_USAGE);
+    int at = 1;
+    if (root->actions != NULL && !root->offline && !kw_cli_command_take_cluster_options(argc, argv, &at))
+        return KW_EXIT_USAGE;
+    const char *first = at < argc ? argv[at] : "";
+    bool uses_default = root->run != NULL && (at == argc || first[0] == '-');
+    if (root->actions == NULL || root->action_anywhere || uses_default) return parse_args(parser, argc, argv, at);
+    if (at == argc && root->action_error != KW_CLI_LIST_AND_REFER_TO_HELP) return print_help(parser, KW_EXIT_USAGE);
     if (root->run == NULL && (is_help(first) || strcmp(first, "help") == 0)) return print_help(parser, KW_EXIT_OK);
-    return select_action(parser, first) ? parse_args(parser, argc, argv, 2) : KW_EXIT_USAGE;
+    return select_action(parser, first) ? parse_args(parser, argc, argv, at + 1) : KW_EXIT_USAGE;
+}
+
+/* Adds the registered proxies to a target that has none. Returns false after reporting an error. */
+static bool find_proxies(struct kw_cli_meta_link *link, const char *command) {
+    struct kw_cli_target *target = &link->target;
+    redisReply *list = kw_cli_meta_query(link, "PROXIES", command);
+    if (list == NULL) return false;
+    target->proxies = kw_calloc(kw_cli_list_len(list) + 1, sizeof(*target->proxies));
+    KW_CLI_FOREACH (proxy, list) {
+        const char *address = kw_cli_map_text(proxy, "address");
+        target->proxy_count += kw_seed_parse(address, strlen(address), &target->proxies[target->proxy_count]);
+    }
+    freeReplyObject(list);
+    if (target->proxy_count == 0)
+        kw_report_error("Command '%s' failed: the metadata service knows no proxy. Start one, or pass --proxy.",
+                        command);
+    return target->proxy_count > 0;
+}
+
+bool kw_cli_open_proxy(struct kw_cli_context *cli) {
+    char error[256], address[KW_CLI_ADDRESS_SIZE];
+    redisFree(cli->proxy);
+    cli->proxy = NULL;
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&cli->meta_options, DEFAULT_TIMEOUT_S * 1000);
+    if (link != NULL && (link->target.proxy_count > 0 || find_proxies(link, cli->command))) {
+        cli->proxy = kw_cli_link_open_any_proxy(link->target.proxies, link->target.proxy_count, cli->timeout_s * 1000,
+                                                address, error, sizeof(error));
+        set_proxy(cli, address);
+        if (cli->proxy == NULL) kw_report_error("Cannot connect to the proxy at %s: %s", address, error);
+    }
+    kw_cli_meta_close(link);
+    return cli->proxy != NULL;
 }
 
 bool kw_cli_open_node_pool(struct kw_cli_context *cli) {
@@ -134,15 +238,8 @@ bool kw_cli_open_node_pool(struct kw_cli_context *cli) {
 }
 
 static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
-    char error[256];
     if (needs & KW_CLI_NODE_POOL) return kw_cli_open_node_pool(cli);
-    if (needs & KW_CLI_PROXY) {
-        cli->proxy =
-            kw_cli_link_open_proxy_at(cli->host, cli->port, cli->password, cli->timeout_s * 1000, error, sizeof(error));
-        if (cli->proxy == NULL)
-            kw_report_error("Cannot connect to the proxy at %s:%u: %s", cli->host, cli->port, error);
-        return cli->proxy != NULL;
-    }
+    if ((needs & KW_CLI_PROXY) != 0 && !kw_cli_open_proxy(cli)) return false;
     if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
     cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
     return cli->meta != NULL &&

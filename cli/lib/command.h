@@ -2,6 +2,8 @@
  * Runs a command from its description: selects the action, parses the options and arguments, opens the connections
  * that the command needs, calls it, and closes them. Options may appear anywhere before `--`. A process runs one
  * command, so options are bound to static variables. Main thread.
+ *
+ * Every command accepts the cluster options, such as --proxy and --meta, without listing them.
  */
 #ifndef KW_CLI_LIB_COMMAND_H
 #define KW_CLI_LIB_COMMAND_H
@@ -21,9 +23,10 @@ struct kw_cli_context {
     /* Options that several commands share. */
     bool json, yes, force;
     unsigned timeout_s; /* for each request on `meta` or `proxy` */
-    struct kw_cli_meta_options meta_options;
+    struct kw_cli_target_options meta_options;
     struct kw_cli_login login; /* for the Redis nodes */
-    const char *host, *password, *only_proxy;
+    const char *password, *only_proxy;
+    const char *host; /* with `port`: the proxy in `proxy`, or else the first one that the user has named */
     unsigned port;
 
     /* Opened as the command's `needs` specify, and closed when it returns. */
@@ -46,32 +49,20 @@ extern struct kw_cli_context kw_cli;
 #define KW_CLI_LOGIN_OPTION                                                                                            \
     KW_CLI_OPTION("username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)",        \
                   .string = &kw_cli.login.user)
-#define KW_CLI_META_OPTIONS                                                                                            \
-    KW_CLI_OPTION("meta", "HOST:PORT,...",                                                                             \
-                  "Connect to these metadata nodes; one is enough (default: the local cluster in the current "         \
-                  "directory, or 127.0.0.1:7380)",                                                                     \
-                  .string = &kw_cli.meta_options.addresses),                                                           \
-        KW_CLI_OPTION("secret-file", "FILE", "Read the metadata secret from FILE instead of KEYWAY_SECRET",            \
-                      .string = &kw_cli.meta_options.secret_file),                                                     \
-        KW_CLI_OPTION("dir", "DIR", "Use the metadata nodes and secret of the local cluster in DIR",                   \
-                      .string = &kw_cli.meta_options.dir)
 
-/* For commands that connect to one proxy. */
-#define KW_CLI_HOST_OPTIONS                                                                                            \
-    KW_CLI_OPTION("host", "HOST", "Connect to the proxy on this host (default: 127.0.0.1)", .string = &kw_cli.host),   \
-        KW_CLI_OPTION("port", "PORT", "Connect to the proxy on this port (default: 7379)", .number = &kw_cli.port,     \
-                      .min = 1, .max = UINT16_MAX)
+/* Redundant, because every command accepts the cluster options. */
+#define KW_CLI_META_OPTIONS                                                                                            \
+    KW_CLI_OPTION("meta", "HOST:PORT,...", "Connect to these metadata nodes", .string = &kw_cli.meta_options.meta)
+#define KW_CLI_HOST_OPTIONS KW_CLI_OPTION("host", "HOST", "Connect to the proxy on this host", .string = &kw_cli.host)
 #define KW_CLI_PASSWORD_OPTION                                                                                         \
-    KW_CLI_OPTION("password", "PASSWORD",                                                                              \
-                  "Log in to the proxy with this password. Other users can see it in the process list, so prefer "     \
-                  "KEYWAY_REQUIREPASS.",                                                                               \
-                  .string = &kw_cli.password)
+    KW_CLI_OPTION("password", "PASSWORD", "Log in to the proxy with this password", .string = &kw_cli.password)
 
 /* For commands that connect to every Redis node. Their optional argument is the address of one node. */
-#define KW_CLI_NODE_POOL_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS
+#define KW_CLI_NODE_POOL_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION
 #define KW_CLI_NODE_POOL_ARGS    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node."
 #define KW_CLI_PROXY_OPTION(mask)                                                                                      \
-    KW_CLI_OPTION("proxy", "HOST:PORT", "Query only this proxy (default: all proxies known to the metadata service)",  \
+    KW_CLI_OPTION("only-proxy", "HOST:PORT",                                                                           \
+                  "Query only this proxy (default: all proxies known to the metadata service)",                        \
                   .string = &kw_cli.only_proxy, .actions = (mask))
 
 /* The members of the context that are set up before a command runs. */
@@ -95,6 +86,8 @@ struct kw_cli_command {
     unsigned needs;                            /* enum kw_cli_need */
     unsigned timeout_s;                        /* default of kw_cli_context.timeout_s; 0 for 5 seconds */
 
+    bool offline; /* it has no cluster options, and does not read the credentials */
+
     unsigned min_args, max_args;
     const char *missing_args;   /* the error for too few arguments */
     const char *extra_arg_hint; /* optional; follows the error for too many */
@@ -106,8 +99,23 @@ struct kw_cli_command {
     bool count_args_early; /* report a `synopsis` at the first extra argument, instead of after all options */
 };
 
+/* The options that select a cluster. */
+extern const struct kw_cli_option kw_cli_cluster_options[];
+
+/*
+ * Stores the cluster options that start at argv[*at], and advances *at past them. Returns false after reporting an
+ * error.
+ */
+bool kw_cli_command_take_cluster_options(int argc, char **argv, int *at);
+
 /* Runs `command` with the arguments after argv[0], which it reorders. Returns an enum kw_exit. */
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv);
+
+/*
+ * Opens or reopens cli->proxy: one of the proxies that the user has named, or else one that the metadata service knows.
+ * Sets cli->host and cli->port. Returns false after reporting an error.
+ */
+bool kw_cli_open_proxy(struct kw_cli_context *cli);
 
 /* Opens or reopens cli->pool. Returns false after reporting an error. */
 bool kw_cli_open_node_pool(struct kw_cli_context *cli);

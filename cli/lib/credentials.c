@@ -1,12 +1,13 @@
 /*
  * Reads the credentials file with the configuration parser of the servers. Loading fails if the file is unreadable or
- * invalid, or if other users can access it. Error messages never quote the file, because any word in it may be a
- * secret.
+ * invalid, or if other users can access its secrets. Error messages never quote the file, because any word in it may be
+ * a secret.
  */
 #include "cli/lib/credentials.h"
 
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,24 +22,33 @@
 #include "cli/lib/help.h"
 #include "cli/lib/report.h"
 
-enum { DIRECTIVE_COLUMN = 27 };
+#define USER_FILE   "keyway/cli.conf"
+#define SYSTEM_FILE "/etc/keyway/cli.conf"
+
+enum { DIRECTIVE_COLUMN = 27, TLS_ROWS = 11 };
 
 /* Values from the file. An empty string means not set. */
 struct settings {
+    char *proxies, *meta;
     char *meta_secret;
     char *cluster_user, *cluster_password;
     char *proxy_user, *proxy_password;
     char *source_user, *source_password;
     char *tls_key_passphrase;
+    char *tls[TLS_ROWS];
 };
 
-#define ROW(directive, field, text)                                                                                    \
+#define TYPED_ROW(kind, directive, field, text)                                                                        \
     {                                                                                                                  \
-        .name = (directive), .type = KW_CONFIG_SECRET, .offset = KW_CONFIG_TEXT_AT(struct settings, field),            \
-        .value = "", .help = (text)                                                                                    \
+        .name = (directive), .type = (kind), .offset = KW_CONFIG_TEXT_AT(struct settings, field), .value = "",         \
+        .help = (text)                                                                                                 \
     }
+#define ROW(directive, field, text) TYPED_ROW(KW_CONFIG_SECRET, directive, field, text)
+#define TLS_ROW(directive, index)   TYPED_ROW(KW_CONFIG_STRING, directive, tls[index], "Same as --" directive)
 
 static const struct kw_config_row rows[] = {
+    TYPED_ROW(KW_CONFIG_LIST, "proxy", proxies, "Addresses of proxies, as with --proxy"),
+    TYPED_ROW(KW_CONFIG_LIST, "meta", meta, "Addresses of metadata nodes, as with --meta"),
     ROW("meta-secret", meta_secret, "Secret of the metadata service"),
     ROW("cluster-username", cluster_user, "ACL user for the Redis nodes"),
     ROW("cluster-password", cluster_password, "Password for the Redis nodes"),
@@ -47,14 +57,27 @@ static const struct kw_config_row rows[] = {
     ROW("source-username", source_user, "ACL user for the source of 'import'"),
     ROW("source-password", source_password, "Password for the source of 'import'"),
     ROW("tls-key-file-pass", tls_key_passphrase, "Passphrase of the TLS private key"),
+    TLS_ROW("tls", 0),
+    TLS_ROW("tls-for", 1),
+    TLS_ROW("cacert", 2),
+    TLS_ROW("cacertdir", 3),
+    TLS_ROW("cert", 4),
+    TLS_ROW("key", 5),
+    TLS_ROW("sni", 6),
+    TLS_ROW("verify-host", 7),
+    TLS_ROW("insecure", 8),
+    TLS_ROW("tls-ciphers", 9),
+    TLS_ROW("tls-ciphersuites", 10),
 };
 
-static const struct kw_cli_global_option option = {"credentials", "FILE", "KEYWAY_CREDENTIALS",
-                                                   "Read user names and passwords from FILE (KEYWAY_CREDENTIALS)"};
+static const struct kw_cli_global_option option = {
+    "credentials", "FILE", "KEYWAY_CREDENTIALS",
+    "Read addresses, passwords and TLS options from FILE (KEYWAY_CREDENTIALS)"};
 
 static char *option_value;       /* borrowed from main's arguments */
 static struct kw_config *config; /* owns the strings in `settings` until the process exits */
 static struct settings settings;
+static bool file_is_default; /* the environment overrides `settings` */
 static struct kw_cli_credentials credentials;
 
 static char *nonempty(char *text) {
@@ -73,6 +96,17 @@ static void environment_read(void) {
     };
 }
 
+static char *row_value(const struct kw_config_row *row) {
+    return nonempty(*(char **)((char *)&settings + row->offset));
+}
+
+static bool has_secrets(void) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
+        if (rows[i].type == KW_CONFIG_SECRET && row_value(&rows[i]) != NULL) return true;
+    }
+    return false;
+}
+
 /* Checks the open descriptor, so that the file cannot be replaced between the check and the read. Pipes are allowed. */
 static bool permissions_check(int fd, const char *path) {
     struct stat status;
@@ -80,7 +114,8 @@ static bool permissions_check(int fd, const char *path) {
         kw_report_error("Cannot check the credentials file '%s': %s.", path, strerror(errno));
         return false;
     }
-    if (!S_ISREG(status.st_mode) || (status.st_mode & (S_IROTH | S_IWOTH)) == 0) return true;
+    mode_t forbidden = has_secrets() ? S_IROTH | S_IWOTH : S_IWOTH; /* a writer could redirect the passwords */
+    if (!S_ISREG(status.st_mode) || (status.st_mode & forbidden) == 0) return true;
     kw_report_error("The credentials file '%s' is accessible to all users (mode %04o), so it was not used. Run `chmod "
                     "600 %s`.",
                     path, (unsigned)(status.st_mode & ALLPERMS), path);
@@ -106,11 +141,16 @@ static bool file_parse(int fd, const char *path) {
     return false;
 }
 
+/* Returns true if a value from the file takes precedence over one from the environment. */
+static bool file_wins(char *from_file, const char *from_environment) {
+    return nonempty(from_file) != NULL && (!file_is_default || from_environment == NULL || from_environment[0] == '\0');
+}
+
 /* Replaces a login as a whole, so that a password from the file is never paired with a user from the environment. */
 static bool login_apply(struct kw_cli_login *login, char *user, char *password, const char *prefix) {
-    if (nonempty(password) != NULL) {
+    if (file_wins(password, login->password)) {
         *login = (struct kw_cli_login){nonempty(user), password};
-    } else if (nonempty(user) != NULL) {
+    } else if (nonempty(user) != NULL && nonempty(password) == NULL) {
         kw_report_error("The credentials file sets '%s-username' without a password. Add '%s-password'.", prefix,
                         prefix);
         return false;
@@ -119,8 +159,9 @@ static bool login_apply(struct kw_cli_login *login, char *user, char *password, 
 }
 
 static bool settings_apply(void) {
-    if (nonempty(settings.meta_secret) != NULL) credentials.meta_secret = settings.meta_secret;
-    if (nonempty(settings.tls_key_passphrase) != NULL) credentials.tls_key_passphrase = settings.tls_key_passphrase;
+    if (file_wins(settings.meta_secret, credentials.meta_secret)) credentials.meta_secret = settings.meta_secret;
+    if (file_wins(settings.tls_key_passphrase, credentials.tls_key_passphrase))
+        credentials.tls_key_passphrase = settings.tls_key_passphrase;
     return login_apply(&credentials.cluster, settings.cluster_user, settings.cluster_password, "cluster") &&
            login_apply(&credentials.proxy, settings.proxy_user, settings.proxy_password, "proxy") &&
            login_apply(&credentials.source, settings.source_user, settings.source_password, "source");
@@ -128,6 +169,13 @@ static bool settings_apply(void) {
 
 int kw_cli_credentials_take_option(int argc, char **argv) {
     return kw_cli_args_extract(argc, argv, &option, 1, &option_value);
+}
+
+/* Closes `fd`. */
+static bool file_load(int fd, const char *path) {
+    bool loaded = file_parse(fd, path) && permissions_check(fd, path);
+    (void)close(fd);
+    return loaded && settings_apply();
 }
 
 bool kw_cli_credentials_load(void) {
@@ -140,9 +188,36 @@ bool kw_cli_credentials_load(void) {
                         option_value != NULL ? "--credentials" : option.variable);
         return false;
     }
-    bool loaded = permissions_check(fd, path) && file_parse(fd, path);
-    (void)close(fd);
-    return loaded && settings_apply();
+    return file_load(fd, path);
+}
+
+/* The system's file is often readable only by root, so an unreadable file is skipped like a missing one. */
+bool kw_cli_credentials_load_default(void) {
+    char user_file[PATH_MAX] = "";
+    const char *base = nonempty(getenv("XDG_CONFIG_HOME")), *home = nonempty(getenv("HOME"));
+    const char *const paths[] = {user_file, SYSTEM_FILE};
+    if (config != NULL) return true;
+    if (base != NULL || home != NULL)
+        (void)snprintf(user_file, sizeof(user_file), "%s/%s" USER_FILE, base != NULL ? base : home,
+                       base != NULL ? "" : ".config/");
+    file_is_default = true;
+    for (size_t i = 0; i < KW_ARRAY_LEN(paths); i++) {
+        int fd = open(paths[i], O_RDONLY | O_CLOEXEC);
+        if (fd >= 0) return file_load(fd, paths[i]);
+    }
+    return true;
+}
+
+char *kw_cli_credentials_setting(const char *directive, const char *variable) {
+    char *from_environment = variable != NULL ? nonempty(getenv(variable)) : NULL;
+    if (config == NULL) return from_environment;
+    const struct kw_config_row *row = kw_config_find(config, directive, strlen(directive));
+    KW_ASSERT(row != NULL);
+    return file_wins(row_value(row), from_environment) ? row_value(row) : from_environment;
+}
+
+void kw_cli_credentials_set_proxy_password(const char *password) {
+    credentials.proxy.password = password;
 }
 
 const struct kw_cli_credentials *kw_cli_credentials(void) {
@@ -151,7 +226,14 @@ const struct kw_cli_credentials *kw_cli_credentials(void) {
 
 void kw_cli_credentials_help(void) {
     kw_cli_help_option(stdout, option.name, option.value, option.help);
-    (void)puts("\nCredentials file (one 'directive value' per line; overrides the environment):");
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++)
-        kw_cli_help_row(stdout, rows[i].name, DIRECTIVE_COLUMN, rows[i].help);
+    (void)puts("\nCredentials file (one 'directive value' per line):");
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows) - TLS_ROWS; i++) {
+        char term[DIRECTIVE_COLUMN];
+        (void)snprintf(term, sizeof(term), "%s%s", rows[i].name,
+                       rows[i].type == KW_CONFIG_LIST ? " HOST:PORT ..." : "");
+        kw_cli_help_row(stdout, term, DIRECTIVE_COLUMN, rows[i].help);
+    }
+    (void)puts("\nEach TLS option is also a directive, as in 'tls yes'. The default file is\n"
+               "~/.config/" USER_FILE " or " SYSTEM_FILE ". A file that you name\n"
+               "overrides the environment, and the environment overrides the default file.");
 }

@@ -1,6 +1,7 @@
 /*
- * Provides the user names and passwords of keyway-cli. Each comes from the credentials file (--credentials or
- * KEYWAY_CREDENTIALS) if the file sets it, and otherwise from the environment. Main thread.
+ * Provides the user names, passwords and other connection settings of keyway-cli. A credentials file that is named by
+ * --credentials or KEYWAY_CREDENTIALS overrides the environment, which overrides a file in a default location. At most
+ * one file is read. Main thread.
  */
 #ifndef KW_CLI_LIB_CREDENTIALS_H
 #define KW_CLI_LIB_CREDENTIALS_H
@@ -26,6 +27,15 @@ int kw_cli_credentials_take_option(int argc, char **argv);
 
 /* Reads the environment and the file, if one is named. Call it once. Returns false after reporting an error. */
 bool kw_cli_credentials_load(void);
+
+/* Reads the first default file that exists, unless a file was named. Returns false after reporting an error. */
+bool kw_cli_credentials_load_default(void);
+
+/* Returns the value of `directive` or of the environment `variable` (may be NULL), or NULL. Valid until exit. */
+char *kw_cli_credentials_setting(const char *directive, const char *variable);
+
+/* Replaces the password for the proxies. `password` is borrowed. */
+void kw_cli_credentials_set_proxy_password(const char *password);
 
 /* Returns the credentials, which are all NULL before kw_cli_credentials_load. */
 const struct kw_cli_credentials *kw_cli_credentials(void);

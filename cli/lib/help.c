@@ -79,26 +79,25 @@ static bool has_option(const struct kw_cli_option *options, unsigned action, con
     return options->name != NULL && kw_cli_option_applies(options, action);
 }
 
-/* Lists the credentials for each kind of server that a command connects to. `redis_role` is NULL for no Redis. */
-static void environment_print(FILE *out, bool meta, const char *redis_role, bool proxy) {
-    if (!meta && redis_role == NULL && !proxy) return;
+static void redis_password_print(FILE *out, const char *role) {
+    char text[TERM_BYTES];
+    (void)snprintf(text, sizeof(text), "Password for %s", role != NULL ? role : CLUSTER_NODES);
     (void)fputs("\nEnvironment:\n", out);
-    kw_cli_help_row(out, "KEYWAY_CREDENTIALS", OPTION_COLUMN, "Credentials file, as with --credentials FILE");
-    if (meta) kw_cli_help_row(out, "KEYWAY_SECRET", OPTION_COLUMN, "Secret of the metadata service");
-    if (redis_role != NULL) {
-        char text[TERM_BYTES];
-        (void)snprintf(text, sizeof(text), "Password for %s", redis_role);
-        kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN, text);
-    }
-    if (proxy) {
-        kw_cli_help_row(out, "KEYWAY_REQUIREPASS", OPTION_COLUMN, "Password of the proxy's default user");
-        kw_cli_help_row(out, "KEYWAY_PROXY_USER", OPTION_COLUMN, "ACL user to log in to the proxy as instead");
-        kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
-    }
+    kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN, text);
 }
 
 void kw_cli_help_environment(FILE *out) {
-    environment_print(out, true, CLUSTER_NODES, true);
+    redis_password_print(out, NULL);
+    kw_cli_help_row(out, "KEYWAY_SECRET", OPTION_COLUMN, "Secret of the metadata service");
+    kw_cli_help_row(out, "KEYWAY_REQUIREPASS", OPTION_COLUMN, "Password of the proxy's default user");
+    kw_cli_help_row(out, "KEYWAY_PROXY_USER", OPTION_COLUMN, "ACL user to log in to the proxy as instead");
+    kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
+}
+
+static void cluster_options_print(FILE *out, const struct kw_cli_option *options) {
+    (void)fputs("\nCluster options (`keyway-cli help` lists the rest, and the credentials):\n", out);
+    for (size_t i = 0; i < KW_CLI_MAIN_CLUSTER_OPTIONS; i++)
+        kw_cli_help_option(out, options[i].name, options[i].value, options[i].help);
 }
 
 /* ---- pages */
@@ -129,7 +128,8 @@ static void usage_print(FILE *out, const struct kw_cli_help_page *page) {
 }
 
 /* A command with actions shows the usage, the summary and the first example of each action. */
-void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *options, unsigned action) {
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *options,
+                       const struct kw_cli_option *cluster_options, unsigned action) {
     const struct kw_cli_help_page *page = kw_cli_help_find(name);
     KW_ASSERT(page != NULL);
     size_t actions = actions_count(page);
@@ -156,10 +156,8 @@ void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *
         if (kw_cli_option_applies(option, action)) kw_cli_help_option(out, option->name, option->value, option->help);
     }
     kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
-    const char *redis_role = page->redis_role != NULL ? page->redis_role : CLUSTER_NODES;
-    environment_print(out, has_option(options, action, "secret-file"),
-                      has_option(options, action, "username") ? redis_role : NULL,
-                      has_option(options, action, "proxy") || has_option(options, action, "host"));
+    if (cluster_options != NULL) cluster_options_print(out, cluster_options);
+    if (has_option(options, action, "username")) redis_password_print(out, page->redis_role);
     if (page->exit_codes != NULL) {
         (void)fputs("\nExit codes:\n", out);
         lines_print(out, page->exit_codes, false);

@@ -31,6 +31,10 @@ struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
     return addresses[link->fd];
 }
 
+void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms) {
+    (void)redisSetTimeout(link, (struct timeval){(long)(timeout_ms / 1000), (long)(timeout_ms % 1000) * 1000L});
+}
+
 /* Starts TLS and sends PING. In TLS 1.3, only the first reply shows whether the client certificate was accepted. */
 static bool start_tls(redisContext *link, const char *host, struct timeval timeout, char *error, size_t error_size) {
     int err = kw_cli_tls_secure(link->fd, host);
@@ -86,6 +90,22 @@ redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const c
     const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
     if (password == NULL) password = login->password;
     return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, login->user, password, timeout_ms, error, error_size);
+}
+
+redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned count, unsigned timeout_ms,
+                                         char address[KW_CLI_ADDRESS_SIZE], char *error, size_t error_size) {
+    enum { CONNECT_MS = 5000 };
+    (void)snprintf(error, error_size, "no proxy is known");
+    for (unsigned i = 0; i < count; i++) {
+        kw_cli_address_format(address, proxies[i].host, proxies[i].port);
+        redisContext *link =
+            kw_cli_link_open_proxy_at(proxies[i].host, proxies[i].port, NULL,
+                                      timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
+        if (link == NULL) continue;
+        kw_cli_link_set_timeout(link, timeout_ms);
+        return link;
+    }
+    return NULL;
 }
 
 redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,

@@ -9,6 +9,7 @@
 
 #include "base/tls/tls.h"
 #include "cli/lib/credentials.h"
+#include "cli/lib/target.h"
 
 /* Connects to 127.0.0.1:port, with `timeout_ms` for each command. Returns NULL on failure. Close with redisFree. */
 redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms);
@@ -24,6 +25,9 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
 redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,
                                        unsigned timeout_ms, char *error, size_t error_size);
 
+/* Sets the timeout of each further command. */
+void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms);
+
 /* Returns the peer's address, whose family is 0 if it is unknown. */
 struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
@@ -33,6 +37,12 @@ struct sockaddr_storage kw_cli_link_address(const redisContext *link);
  */
 redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
                                         char *error, size_t error_size);
+/*
+ * Connects to the first of `count` proxies that accepts the connection, and stores its address, or that of the last one
+ * tried. Returns NULL and sets `error` on failure.
+ */
+redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned count, unsigned timeout_ms,
+                                         char address[KW_CLI_ADDRESS_SIZE], char *error, size_t error_size);
 /* Connects to the proxy at "host:port", with a 2-second timeout. */
 redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size);
 

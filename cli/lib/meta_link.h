@@ -1,6 +1,7 @@
 /*
  * A blocking client of the metadata service. It follows NOTLEADER redirects, waits while there is no leader, and
- * retries idempotent commands, all within one timeout per call. Main thread.
+ * retries idempotent commands, all within one timeout per call. If only proxies are known, it asks one for the
+ * metadata nodes, or sends its commands through the proxy. Main thread.
  */
 #ifndef KW_CLI_LIB_META_LINK_H
 #define KW_CLI_LIB_META_LINK_H
@@ -8,19 +9,24 @@
 #include <hiredis/hiredis.h>
 #include <stddef.h>
 
-#include "cli/lib/meta_target.h"
+#include "cli/lib/target.h"
 
 struct kw_cli_meta_link {
-    struct kw_cli_meta_target target;
+    struct kw_cli_target target;
     unsigned limit_ms;                /* for each call, including its retries; the caller may change it */
     int code;                         /* of the last call that returned NULL */
     char error[512];                  /* of that call */
     char node[KW_SEED_HOST_MAX + 16]; /* "host:port" of the node that was tried last */
 
+    bool relayed; /* commands go through a proxy, with the permissions of its user */
+    bool absent;  /* the proxy has reported that it has no metadata service */
+
     /* Private. */
-    redisContext *context; /* owned; NULL if not connected */
-    struct kw_seed hint;   /* the leader from the last redirect; port 0 if none */
-    unsigned next;         /* index of the next node to try */
+    bool searched;          /* the search for a direct connection is over */
+    char direct_error[384]; /* why it failed */
+    redisContext *context;  /* owned; NULL if not connected */
+    struct kw_seed hint;    /* the leader from the last redirect; port 0 if none */
+    unsigned next;          /* index of the next node to try */
 };
 
 enum kw_cli_meta_mode {
@@ -32,7 +38,7 @@ enum kw_cli_meta_mode {
 };
 
 /* Finds the metadata nodes, but does not connect yet. Returns NULL after reporting an error. */
-struct kw_cli_meta_link *kw_cli_meta_open(const struct kw_cli_meta_options *options, unsigned limit_ms);
+struct kw_cli_meta_link *kw_cli_meta_open(const struct kw_cli_target_options *options, unsigned limit_ms);
 void kw_cli_meta_close(struct kw_cli_meta_link *link); /* NULL is allowed */
 
 /*
@@ -47,6 +53,12 @@ redisReply *kw_cli_meta_call(struct kw_cli_meta_link *link, enum kw_cli_meta_mod
 redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
                                   const size_t *lens, size_t count);
 
+/*
+ * Makes sure that commands go directly to the metadata nodes. Call it before the first step of a change that a proxy
+ * cannot relay in full. Returns false after reporting an error for `command`.
+ */
+bool kw_cli_meta_require_direct(struct kw_cli_meta_link *link, const char *command);
+
 /* Reports why the last call failed, as a failure of `command`. Returns KW_EXIT_FAILED. */
 int kw_cli_meta_failed(const struct kw_cli_meta_link *link, const char *command);
 
@@ -56,6 +68,7 @@ redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcomm
 /* The status of one metadata node, as it reports it. */
 struct kw_cli_meta_view {
     bool reachable;   /* if false, only `error` is set */
+    bool denied;      /* not `reachable`, although it runs: it needs another secret */
     bool attached;    /* a cluster is attached */
     bool impaired;    /* it reports a problem that may prevent a failover */
     char role[16];    /* leader, follower or candidate */

@@ -1,7 +1,7 @@
 /*
  * Reads CLUSTER NODES from a seed node, connects to every node that it lists, and merges their views. The seed comes
- * from the user or the metadata service. Opening fails if no seed returns a topology. A node that fails later only
- * loses its connection.
+ * from the user, the metadata service or a proxy. Opening fails if no seed returns a topology. A node that fails later
+ * only loses its connection.
  */
 #include "cli/lib/node_pool.h"
 
@@ -21,7 +21,13 @@
 
 #define FAMILIES_ROW "of-all-proxies" /* must match proxy/meta/families_internal.h */
 
-enum { TIMEOUT_MS = 3000, FAILED_NODE_TIMEOUT_MS = 300, MIN_TIMEOUT_MS = 50, SEED_TIMEOUT_MS = 1000 };
+enum {
+    TIMEOUT_MS = 3000,
+    FAILED_NODE_TIMEOUT_MS = 300,
+    MIN_TIMEOUT_MS = 50,
+    SEED_TIMEOUT_MS = 1000,
+    PROXY_TIMEOUT_MS = 10000
+};
 
 /* ---- Single nodes */
 
@@ -64,8 +70,7 @@ static void node_connect(struct kw_cli_pool_node *node, const struct kw_cli_logi
 /* ---- All nodes */
 
 static void set_timeout(struct kw_cli_pool_node *node, uint64_t ms) {
-    struct timeval timeout = {.tv_sec = (long)(ms / 1000), .tv_usec = (long)(ms % 1000) * 1000L};
-    if (node->link != NULL) (void)redisSetTimeout(node->link, timeout);
+    if (node->link != NULL) kw_cli_link_set_timeout(node->link, ms);
 }
 
 /* The nodes work in parallel, so they share one deadline. */
@@ -222,23 +227,49 @@ static struct kw_topology *fetch_topology(const struct kw_cli_login *login, cons
     return topology;
 }
 
+static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
+    struct kw_topology *topology = fetch_topology(pool->login, address, complete);
+    if (topology == NULL) return false;
+    adopt_topology(pool, topology);
+    if (!topology->standalone) views_merge(pool);
+    return true;
+}
+
+static bool report_no_topology(void) {
+    kw_report_error("Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
+                    "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
+    return false;
+}
+
 /* Prefers the nodes that the service reaches, and among them those that know every address. */
 static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply *nodes) {
     enum { COMPLETE, REACHABLE, UNREACHABLE };
     for (int pass = COMPLETE; pass <= UNREACHABLE; pass++) {
         KW_CLI_FOREACH (node, nodes) {
             if ((kw_cli_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
-            struct kw_topology *topology =
-                fetch_topology(pool->login, kw_cli_map_text(node, "address"), pass == COMPLETE);
-            if (topology == NULL) continue;
-            adopt_topology(pool, topology);
-            if (!topology->standalone) views_merge(pool);
-            return true;
+            if (discover_from_seed(pool, kw_cli_map_text(node, "address"), pass == COMPLETE)) return true;
         }
     }
-    kw_report_error("Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
-                    "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
-    return false;
+    return report_no_topology();
+}
+
+/* Uses the primaries that a proxy without a metadata service lists. */
+static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
+    char error[128];
+    struct kw_cli_info_shard shard;
+    bool found = false;
+    redisContext *proxy = kw_cli_link_open_any_proxy(pool->meta->target.proxies, pool->meta->target.proxy_count,
+                                                     PROXY_TIMEOUT_MS, pool->proxy, error, sizeof(error));
+    redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
+    for (int complete = 1; complete >= 0; complete--) {
+        for (const char *at = kw_cli_reply_text(info); !found && kw_cli_info_next_shard(&at, &shard);)
+            found = discover_from_seed(pool, shard.primary, complete);
+    }
+    freeReplyObject(info);
+    redisFree(proxy);
+    kw_cli_meta_close(pool->meta);
+    pool->meta = NULL;
+    return found || report_no_topology();
 }
 
 redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
@@ -256,13 +287,15 @@ static void load_families(struct kw_cli_node_pool *pool) {
     freeReplyObject(reply);
 }
 
-static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_meta_options *meta,
+static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
                                const char *command) {
-    pool->meta = kw_cli_meta_open(meta, TIMEOUT_MS);
+    pool->meta = kw_cli_meta_open(target, TIMEOUT_MS);
     if (pool->meta == NULL) return false;
     redisReply *nodes = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "NODES", NULL);
     bool good = false;
-    if (nodes == NULL) {
+    if (pool->meta->absent) {
+        good = discover_from_proxy(pool);
+    } else if (nodes == NULL) {
         (void)kw_cli_meta_failed(pool->meta, command);
         kw_report_error(
             "To run without the metadata service, pass the address of any Redis node: `keyway-cli %s HOST:PORT`.",
@@ -278,10 +311,10 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
     return good;
 }
 
-bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_meta_options *meta,
+bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
                            const struct kw_cli_login *login, const char *address, const char *command) {
     *pool = (struct kw_cli_node_pool){.login = login};
-    return address != NULL ? discover_from_address(pool, address) == 0 : discover_from_meta(pool, meta, command);
+    return address != NULL ? discover_from_address(pool, address) == 0 : discover_from_meta(pool, target, command);
 }
 
 void kw_cli_node_pool_close(struct kw_cli_node_pool *pool) {

@@ -20,7 +20,8 @@ struct kw_cli_pool_node {
 
 struct kw_cli_node_pool {
     const struct kw_cli_login *login; /* borrowed */
-    struct kw_cli_meta_link *meta;    /* owned; NULL if the user passed a Redis node */
+    struct kw_cli_meta_link *meta;    /* owned; NULL if the user passed a Redis node, or if there is no service */
+    char proxy[KW_CLI_ADDRESS_SIZE];  /* without `meta`: the proxy that named the nodes, or "" */
     struct kw_topology *topology;     /* holds a reference */
     struct kw_cli_pool_node *nodes;   /* owned; in topology order */
     unsigned count;
@@ -29,10 +30,10 @@ struct kw_cli_node_pool {
 };
 
 /*
- * Discovers the cluster from the Redis node at `address`, or from the metadata service if that is NULL, and connects to
+ * Discovers the cluster from the Redis node at `address`, or from `target` if that is NULL, and connects to
  * its nodes. Returns false after reporting an error. Call kw_cli_node_pool_close either way. `login` is borrowed.
  */
-bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_meta_options *meta,
+bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
                            const struct kw_cli_login *login, const char *address, const char *command);
 void kw_cli_node_pool_close(struct kw_cli_node_pool *pool);
 

@@ -87,3 +87,13 @@ double kw_cli_info_cpu_s(const char *info) {
     const char *user = info_find(info, "used_cpu_user_main_thread"), *sys = info_find(info, "used_cpu_sys_main_thread");
     return (user != NULL ? strtod(user, NULL) : 0) + (sys != NULL ? strtod(sys, NULL) : 0);
 }
+
+bool kw_cli_info_next_shard(const char **info, struct kw_cli_info_shard *shard) {
+    for (const char *line; (line = strstr(*info, "\nshard")) != NULL;) {
+        *info = line + 1;
+        if (sscanf(*info, "shard%*u:primary=%287[^,],slots=%u,replicas=%u,state=%15[a-z]", shard->primary,
+                   &shard->slots, &shard->replicas, shard->state) == 4)
+            return true;
+    }
+    return false;
+}

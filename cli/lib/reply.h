@@ -43,4 +43,13 @@ const char *kw_cli_info_text(const char *info, const char *name, char *out, size
 unsigned long long kw_cli_info_keys(const char *info); /* in database 0, the only one in a cluster */
 double kw_cli_info_cpu_s(const char *info);            /* user and system time of the main thread */
 
+/* A shard as a proxy lists it in INFO keyway. */
+struct kw_cli_info_shard {
+    char primary[288], state[16];
+    unsigned slots, replicas;
+};
+
+/* Reads the next shard, and advances *info past it. Returns false if there is none. */
+bool kw_cli_info_next_shard(const char **info, struct kw_cli_info_shard *shard);
+
 #endif

@@ -102,8 +102,8 @@ static bool relays_start(void) {
 /* ---- Options */
 
 static char *value_of(enum option option) {
-    char *value = given[option] != NULL ? given[option] : getenv(options[option].variable);
-    return value != NULL && value[0] != '\0' ? value : NULL;
+    if (given[option] != NULL) return given[option];
+    return kw_cli_credentials_setting(options[option].name, options[option].variable);
 }
 
 static bool is_on(enum option option) {

@@ -1,6 +1,6 @@
 /*
- * TLS for every command, configured by redis-cli's options or the environment. The options may appear anywhere, so they
- * are removed before a command parses its arguments. Main thread.
+ * TLS for every command, configured by redis-cli's options, the environment or the credentials file. The options may
+ * appear anywhere, so they are removed before a command parses its arguments. Main thread.
  */
 #ifndef KW_CLI_LIB_TLS_H
 #define KW_CLI_LIB_TLS_H

@@ -91,7 +91,7 @@ static bool registered_step(const struct kw_cli_local_state *state, struct kw_cl
 static int poll_step(const struct kw_cli_local_state *state, bool attach, uint64_t since_ms, uint64_t deadline_ms) {
     char why[KW_CLI_LOCAL_WHY_SIZE] = "";
     if (state->meta_count == 0) return 0;
-    struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_meta_options){.dir = state->dir}, CALL_MS);
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_target_options){.dir = state->dir}, CALL_MS);
     if (link == NULL) return KW_EINVALID;
     bool done;
     for (;; kw_process_pause_ms(POLL_MS)) {

@@ -76,6 +76,7 @@ static const struct kw_cli_command actions[] = {
 
 const struct kw_cli_command kw_cli_command_local = {
     .name = "local",
+    .offline = true,
     .options = options,
     .actions = actions,
     .action_error = KW_CLI_LIST_AND_SUGGEST,

@@ -19,9 +19,9 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "base/str.h"
-#include "cli/lib/meta_target.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
+#include "cli/lib/target.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
 

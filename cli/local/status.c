@@ -10,9 +10,9 @@
 #include "base/error.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
-#include "cli/lib/meta_target.h"
 #include "cli/lib/port.h"
 #include "cli/lib/report.h"
+#include "cli/lib/target.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
 

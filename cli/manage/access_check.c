@@ -73,6 +73,7 @@ static bool check_member(const struct check *check, const redisReply *member, co
 
 bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
                          unsigned count) {
+    if (!kw_cli_meta_require_direct(link, command)) return false;
     struct check check = {command, nodes, count, kw_calloc(count + 1, sizeof(bool))};
     redisReply *status = kw_cli_meta_query(link, "STATUS", command);
     bool passed = status != NULL;

@@ -22,7 +22,6 @@ static bool replace;
 static const struct kw_cli_option options[] = {
     KW_CLI_LOGIN_OPTION,
     {"replace", NULL, "Replace the cluster that is currently attached", .flag = &replace},
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -173,7 +173,7 @@ static int run(struct kw_cli_context *cli) {
     return code;
 }
 
-static const struct kw_cli_option options[] = {KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS, {0}};
+static const struct kw_cli_option options[] = {KW_CLI_LOGIN_OPTION, {0}};
 
 const struct kw_cli_command kw_cli_command_create = {
     .name = "create",

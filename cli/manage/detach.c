@@ -25,7 +25,6 @@ static const struct kw_cli_option options[] = {
      "permanently lost.",
      .string = &first_node},
     KW_CLI_LOGIN_OPTION,
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -24,7 +24,6 @@ static const struct kw_cli_option options[] = {
      "Promote immediately, even if the primary is unreachable. Writes that the replica has not received are lost.",
      .flag = &kw_cli.force},
     KW_CLI_JSON_OPTION(0),
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

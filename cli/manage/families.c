@@ -16,8 +16,6 @@
 enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
 
 static const struct kw_cli_option options[] = {
-    KW_CLI_HOST_OPTIONS,
-    KW_CLI_PASSWORD_OPTION,
     {"force", NULL, "Apply the change even if it makes existing keys inaccessible", .flag = &kw_cli.force,
      .actions = ON_CHANGE},
     {0},

@@ -68,7 +68,7 @@ static int print(struct kw_cli_context *cli KW_UNUSED) {
     return KW_EXIT_OK;
 }
 
-static const struct kw_cli_option options[] = {KW_CLI_HOST_OPTIONS, {0}};
+static const struct kw_cli_option options[] = {{0}};
 static const struct kw_cli_command actions[] = {
     {"load", load, .needs = KW_CLI_PROXY}, {"list", list, .needs = KW_CLI_PROXY}, {"print", .run = print}, {0}};
 

@@ -26,7 +26,6 @@ static const struct kw_cli_option options[] = {
     KW_CLI_JSON_OPTION(ON_LIST | ON_INFO),
     {"owner", "OWNER", "Release only this owner's hold on the lock, or remove it from the queue", .string = &only_owner,
      .actions = ON_RELEASE},
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -108,7 +108,6 @@ static int transfer(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_option options[] = {
-    KW_CLI_META_OPTIONS,
     {"timeout", "SECONDS", "Fail if the action takes longer than this (default: 45)", .number = &kw_cli.timeout_s,
      .min = 1, .max = TIMEOUT_MAX_S},
     {"force", NULL, "Overwrite FILE if it exists", .flag = &kw_cli.force, .actions = ON_BACKUP},

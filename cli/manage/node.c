@@ -20,7 +20,6 @@ static const struct kw_cli_option options[] = {
     {"timeout", "SECONDS", "Stop waiting after this long (default: 600)", .number = &request.timeout_s, .min = 1,
      .max = TIMEOUT_MAX_S},
     KW_CLI_LOGIN_OPTION,
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -84,7 +84,7 @@ static int resume_migration(struct kw_cli_context *cli) {
     return change(cli, "RESUME", "Resumed the slot migration.");
 }
 
-static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), KW_CLI_META_OPTIONS, {0}};
+static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
 static const struct kw_cli_command actions[] = {{"list", .run = list},
                                                 {"watch", .run = watch},
                                                 {"pause", .run = pause_migration},

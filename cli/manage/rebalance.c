@@ -80,7 +80,6 @@ static const struct kw_cli_option options[] = {
      .parse = parse_weights},
     KW_CLI_MIGRATION_OPTIONS,
     KW_CLI_LOGIN_OPTION,
-    KW_CLI_META_OPTIONS,
     {0},
 };
 
@@ -234,10 +233,10 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
 static int run(struct kw_cli_context *cli) {
     bool by_count = request.by == KW_CLI_COST_SLOTS;
     int code = KW_EXIT_FAILED;
-    if (by_count) cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
-    struct kw_cli_meta_link *link = by_count ? cli->meta : kw_cli_open_node_pool(cli) ? cli->pool.meta : NULL;
-    if (link != NULL && kw_cli_cluster_read(&cli->cluster, link, cli->command))
-        code = by_count ? by_slots(link, cli) : by_costs(&cli->pool, cli);
+    if (by_count)
+        code = by_slots(cli->meta, cli);
+    else if (kw_cli_open_node_pool(cli))
+        code = by_costs(&cli->pool, cli);
     for (unsigned i = 0; i < request.weight_count; i++) kw_free(request.weights[i].name);
     return code;
 }
@@ -246,4 +245,5 @@ const struct kw_cli_command kw_cli_command_rebalance = {
     .name = "rebalance",
     .run = run,
     .options = options,
+    .needs = KW_CLI_CLUSTER,
 };

@@ -18,7 +18,6 @@ static const struct kw_cli_option options[] = {
     {"from", "NODE", "Take the slots from this node's shard (required)", .string = &request.from},
     {"to", "NODE", "Give the slots to this node's shard (required)", .string = &request.to},
     KW_CLI_MIGRATION_OPTIONS,
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -44,7 +44,6 @@ static const struct kw_cli_option options_table[] = {
     KW_CLI_YES_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -215,7 +215,7 @@ class Status(CliTest):
         where = os.path.join(home, ".keyway", "local")
         self.healthy("--dir", where, meta=False, secret="something else")
         self.assertExit(self.cli("status", "--dir", home, meta=False), FAILED, "no local cluster")
-        self.assertExit(self.cli("status", "--dir", where), FAILED, "either --meta or --dir")
+        self.assertExit(self.cli("status", "--dir", where), USAGE, "either --meta or --dir")
 
 
 class Create(CliTest):
