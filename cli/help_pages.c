@@ -60,7 +60,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                        "measured on the proxies and includes the round trip to Redis. P50 and P99 are percentiles "
                        "of the execution time on the Redis nodes. If the output is not a terminal, each refresh "
                        "is appended to the previous one.\n\n" WITHOUT_META,
-        .examples = "# Watch the cluster until you press Ctrl-C\n"
+        .examples = "# Watch the cluster until you press q\n"
                     "keyway-cli top --meta 10.0.0.1:7380\n\n"
                     "# Measure for 10 seconds and print the result as JSON\n"
                     "keyway-cli top --once --interval 10 --json",
@@ -493,9 +493,29 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     },
     {
         .name = "lock",
-        .summary = "Inspect and release distributed locks",
-        .description = "Shows the locks that applications hold in the metadata service, and lets you release one "
-                       "that is stuck.",
+        .summary = "Run a command under a distributed lock, or inspect locks",
+        .description = "Locks are stored in the metadata service. You can hold one while a command runs, see the ones "
+                       "that applications hold, and release one that is stuck.",
+    },
+    {
+        .name = "lock run",
+        .summary = "Run a command while holding a lock",
+        .usage = "NAME [options] -- COMMAND [ARGUMENT ...]",
+        .description =
+            "Waits for the lock, runs COMMAND while renewing the lease, and releases the lock. COMMAND gets the "
+            "fencing token in KEYWAY_LOCK_TOKEN, and receives the termination signals that are sent to keyway-cli.\n\n"
+            "If the lease cannot be renewed, the command's process group gets SIGTERM and then SIGKILL, before the "
+            "lease can expire. It is also stopped if the lock is released by force. See docs/develop/locks.md.",
+        .examples = "# Run a migration on one host at a time\n"
+                    "keyway-cli lock run migrate -- ./manage.py migrate\n\n"
+                    "# From cron on every host, run a job on only one of them\n"
+                    "keyway-cli lock run report --no-wait --hold 5m --skip-status 0 -- ./report",
+        .exit_codes = "75   The lock is held, so the command was skipped\n"
+                      "124  The lock was lost, so the command was stopped\n"
+                      "125  The lock could not be requested, so the command did not run\n"
+                      "126  The command is not executable\n"
+                      "127  The command was not found\n"
+                      "Otherwise, the command's own status, or 128 plus the signal that killed it",
     },
     {
         .name = "lock list",

@@ -32,16 +32,22 @@ struct kw_listener {
     bool closed;
 };
 
-static int check_ports(const long long ports[KW_PORT_KINDS], const char *unix_socket) {
-    if (!ports[0] && !ports[KW_PORT_TLS] && !unix_socket[0]) {
+static long long port_of(const struct kw_settings *settings, unsigned kind) {
+    const long long ports[KW_PORT_KINDS] = {settings->port, settings->cluster_port, settings->tls.port,
+                                            settings->tls_cluster_port};
+    return ports[kind];
+}
+
+int kw_listener_check(const struct kw_settings *settings) {
+    if (!port_of(settings, 0) && !port_of(settings, KW_PORT_TLS) && !settings->unix_socket[0]) {
         fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port', 'tls-port' or 'unixsocket'.\n");
         return KW_EINVALID;
     }
     for (unsigned kind = 1; kind < KW_PORT_KINDS; kind++) {
         for (unsigned other = 0; other < kind; other++) {
-            if (!ports[kind] || ports[kind] != ports[other]) continue;
+            if (!port_of(settings, kind) || port_of(settings, kind) != port_of(settings, other)) continue;
             fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
-                    directives[kind], ports[kind], directives[other]);
+                    directives[kind], port_of(settings, kind), directives[other]);
             return KW_EINVALID;
         }
     }
@@ -81,8 +87,6 @@ static kw_proxy_protocol_fn admit;
 
 int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_settings *settings,
                      const struct kw_listener_hooks *hooks) {
-    const long long ports[KW_PORT_KINDS] = {settings->port, settings->cluster_port, settings->tls.port,
-                                            settings->tls_cluster_port};
     struct kw_listener *listener = *out = kw_calloc(1, sizeof(*listener));
     listener->hooks = *hooks;
     uv_timer_init(loop, &listener->pause);
@@ -91,9 +95,9 @@ int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_
     struct kw_proxy_protocol_options header = {&settings->proxy_protocol, &settings->proxy_protocol_from,
                                                "proxy-protocol", admit, listener};
     listener->proxy_protocol = kw_proxy_protocol_new(loop, &header);
-    int err = check_ports(ports, settings->unix_socket);
+    int err = kw_listener_check(settings);
     for (unsigned kind = 0; kind < KW_PORT_KINDS && !err; kind++) {
-        if (ports[kind]) err = open_port(listener, settings, (unsigned)ports[kind], kind);
+        if (port_of(settings, kind)) err = open_port(listener, settings, (unsigned)port_of(settings, kind), kind);
     }
     if (!err && settings->unix_socket[0]) err = open_unix_socket(listener, settings);
     return err; /* an error is fatal, so nothing is cleaned up */

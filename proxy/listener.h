@@ -31,4 +31,7 @@ void kw_listener_start(struct kw_listener *listener);
 /* Stops accepting connections. Free the listener with kw_free() after the loop has ended. */
 void kw_listener_close(struct kw_listener *listener);
 
+/* Checks that the client ports are enabled and distinct. Returns 0, or KW_EINVALID after printing an error. */
+int kw_listener_check(const struct kw_settings *settings);
+
 #endif

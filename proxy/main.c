@@ -5,6 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/config/config.h"
+#include "base/daemon_check.h"
 #include "cluster/catalog/command_reference.h"
 #include "proxy/process.h"
 #include "proxy/settings.h"
@@ -14,7 +15,7 @@ enum { EXIT_BAD_SETTING = 2 };
 static const char usage[] = "Serve a Redis Cluster to clients as if it were a single Redis server.\n"
                             "\n"
                             "Usage:\n"
-                            "  keyway-proxy [FILE] [--directive value ...]\n"
+                            "  keyway-proxy [FILE] [--directive value ...] [--check-config]\n"
                             "\n"
                             "FILE is a configuration file in redis.conf syntax, or - for standard input.\n"
                             "Every directive is also a command-line option, which overrides the file.\n"
@@ -36,6 +37,8 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "      Show this help.\n"
                             "  -v, --version\n"
                             "      Print the version.\n"
+                            "  --check-config\n"
+                            "      Validate the configuration, the users and the certificates, and exit.\n"
                             "  --reference\n"
                             "      Print the directives as Markdown, grouped by topic.\n"
                             "  --commands\n"
@@ -43,12 +46,17 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
 
 static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, char **argv) {
     struct kw_config_error err;
+    bool only_check = kw_daemon_take_check_option(&argc, argv);
     if (kw_config_load_args(cfg, argc, argv, &err) ||
         kw_settings_check_usernames(settings, err.text, sizeof(err.text))) {
         fprintf(stderr, "keyway-proxy: %s\n", err.text);
         return EXIT_BAD_SETTING;
     }
     kw_config_hide_args(cfg, argc, argv);
+    if (only_check)
+        return kw_process_check(settings) && kw_daemon_finish_check("keyway-proxy", &settings->daemon)
+                   ? 0
+                   : EXIT_BAD_SETTING;
     if (kw_daemon_open_log(&settings->daemon)) {
         fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->daemon.logfile, strerror(errno));
         return EXIT_BAD_SETTING;

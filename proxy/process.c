@@ -436,6 +436,12 @@ static int start_tls(const struct kw_settings *settings) {
     return err;
 }
 
+bool kw_process_check(const struct kw_settings *settings) {
+    if (!kw_user_store_check(settings) || kw_listener_check(settings) || start_tls(settings)) return false;
+    kw_tls_stop();
+    return true;
+}
+
 static void process_init(struct kw_process *process, struct kw_config *cfg, struct kw_settings *settings) {
     process->server.cfg = cfg;
     process->server.meta_nodes = settings->meta_nodes;

@@ -8,4 +8,7 @@
 /* Runs until SIGTERM or SIGINT and waits for the workers. Returns the exit code. Borrows `cfg` and `settings`. */
 int kw_process_run(struct kw_config *cfg, struct kw_settings *settings);
 
+/* Runs the startup checks that need neither the ports nor other servers. Returns false after printing an error. */
+bool kw_process_check(const struct kw_settings *settings);
+
 #endif

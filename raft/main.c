@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/config/config.h"
+#include "base/daemon_check.h"
 #include "raft/server.h"
 #include "raft/settings.h"
 #include "raft/state/level.h"
@@ -14,7 +15,7 @@ static const char usage[] =
     "Run a node of the Keyway metadata service, which handles failover, slot migration and locks.\n"
     "\n"
     "Usage:\n"
-    "  keyway-meta [FILE] [--DIRECTIVE VALUE ...]\n"
+    "  keyway-meta [FILE] [--DIRECTIVE VALUE ...] [--check-config]\n"
     "  keyway-meta --check-dir DIR\n"
     "\n"
     "Set directives in the configuration file FILE or on the command line, which overrides the file.\n"
@@ -27,6 +28,8 @@ static const char usage[] =
     "  keyway-meta --dir ./meta --peers 1=127.0.0.1:7380\n"
     "\n"
     "Options:\n"
+    "  --check-config\n"
+    "      Validate the configuration and the certificates, and exit\n"
     "  --check-dir DIR\n"
     "      Check the data directory of a stopped node for corruption and exit\n"
     "  --reference\n"
@@ -74,11 +77,16 @@ static int check_dir(const char *dir) {
 
 static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int argc, char **argv) {
     struct kw_config_error err;
+    bool only_check = kw_daemon_take_check_option(&argc, argv);
     if (kw_config_load_args(cfg, argc, argv, &err)) {
         fprintf(stderr, "keyway-meta: %s\n", err.text);
         return KW_META_EXIT_CONFIG;
     }
     kw_config_hide_args(cfg, argc, argv);
+    if (only_check)
+        return kw_meta_server_check(settings) && kw_daemon_finish_check("keyway-meta", &settings->daemon)
+                   ? 0
+                   : KW_META_EXIT_CONFIG;
     kw_format_cap_level(getenv("KEYWAY_META_FORMATS")); /* for tests only */
     if (kw_daemon_open_log(&settings->daemon)) {
         fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->daemon.logfile, strerror(errno));

@@ -293,6 +293,17 @@ static void start_leader_work(struct kw_meta_server *server) {
     server->leases = kw_leases_new(&server->loop, server->raft_node);
 }
 
+bool kw_meta_server_check(struct kw_meta_settings *settings) {
+    struct kw_meta_server server = {.settings = settings};
+    char why[WHY_SIZE] = "";
+    if (kw_meta_settings_check(settings, &server.identity, why, sizeof(why)) || start_tls(&server, why, sizeof(why))) {
+        fprintf(stderr, "keyway-meta: %s\n", why);
+        return false;
+    }
+    kw_tls_stop();
+    return true;
+}
+
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings) {
     static struct kw_meta_server instance; /* static, so that a failed startup need not clean up */
     struct kw_meta_server *server = &instance;

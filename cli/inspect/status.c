@@ -16,7 +16,7 @@ enum { WATCH_MS = 1000, TIMEOUT_S = 2 };
 static bool watch;
 
 static const struct kw_cli_option options[] = {
-    {"watch", NULL, "Refresh every second until you press Ctrl-C", .flag = &watch},
+    {"watch", NULL, "Refresh every second until you press q or Ctrl-C", .flag = &watch},
     {"json", NULL, "Print output as JSON, one line per refresh", .flag = &kw_cli.json},
     {0},
 };
@@ -47,6 +47,7 @@ static int run(struct kw_cli_context *cli) {
     int code = KW_EXIT_OK;
     if (!watch) return show_status(cli);
     kw_cli_screen_catch_signals();
+    kw_cli_screen_catch_quit_key();
     while (!kw_cli_screen_interrupted()) {
         code = show_status(cli);
         kw_cli_screen_wait(WATCH_MS);

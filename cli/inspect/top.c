@@ -1,5 +1,5 @@
 /*
- * `keyway-cli top`: shows live throughput and latency by proxy, shard and command until Ctrl-C.
+ * `keyway-cli top`: shows live throughput and latency by proxy, shard and command until q or Ctrl-C.
  *
  * Latency on a node is execution time. Latency on a proxy is what clients see, apart from their own network. The
  * difference is queueing plus the round trip to the nodes.
@@ -21,12 +21,12 @@
 enum { COMMANDS_SHOWN = 15 };
 
 static bool once;
-static unsigned interval_s = 1;
+static unsigned interval_ms = 1000;
 
 static const struct kw_cli_option options[] = {
     {"once", NULL, "Print one measurement and exit", .flag = &once},
-    {"interval", "SECONDS", "Measure and refresh at this interval (default: 1)", .number = &interval_s, .min = 1,
-     .max = 3600},
+    {"interval", "DURATION", "Measure and refresh at this interval (default: 1s)", .duration_ms = &interval_ms,
+     .min = 100, .max = 3600000},
     KW_CLI_PROXY_OPTION(0),
     KW_CLI_NODE_POOL_OPTIONS,
     {0},
@@ -243,9 +243,10 @@ static int run(struct kw_cli_context *cli) {
     struct kw_top top = {.cli = cli};
     int code = kw_top_open(&top) ? KW_EXIT_OK : KW_EXIT_FAILED;
     kw_cli_screen_catch_signals();
+    if (!once) kw_cli_screen_catch_quit_key();
     if (code == KW_EXIT_OK) kw_top_sample(&top);
     while (code == KW_EXIT_OK && !kw_cli_screen_interrupted()) {
-        kw_cli_screen_wait(interval_s * 1000);
+        kw_cli_screen_wait(interval_ms);
         if (kw_cli_screen_interrupted()) break;
         (void)kw_top_open(&top); /* a failure is retried later */
         kw_top_sample(&top);

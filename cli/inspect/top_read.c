@@ -190,8 +190,8 @@ void kw_top_sample(struct kw_top *top) {
     for (size_t i = 0; i < top->count; i++) {
         struct kw_top_source *source = &top->sources[i];
         if (source->at == NULL || source->at->link == NULL) continue;
-        (void)redisAppendCommand(source->at->link,
-                                 source->shard > 0 ? "INFO everything" : "INFO clients commandstats keyway");
+        (void)redisAppendCommand(source->at->link, source->shard > 0 ? "INFO clients memory cpu commandstats keyspace"
+                                                                     : "INFO clients commandstats keyway");
         if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
         kw_cli_pool_node_flush(source->at);
     }

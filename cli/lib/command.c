@@ -152,6 +152,14 @@ static bool select_cluster(struct kw_cli_context *cli) {
     return kw_cli_tls_start();
 }
 
+static bool run_check(const struct kw_cli_command *command, struct kw_cli_context *cli) {
+    static char address[KW_CLI_ADDRESS_SIZE];
+    const char *host = cli->host;
+    if (!command->check(cli)) return false;
+    if (cli->host != host) cli->meta_options.proxies = kw_cli_address_format(address, cli->host, cli->port);
+    return true;
+}
+
 bool kw_cli_command_take_cluster_options(int argc, char **argv, int *at) {
     for (; *at < argc && kw_cli_args_find(kw_cli_cluster_options, argv[*at]) != NULL; ++*at) {
         if (!kw_cli_args_option(kw_cli_cluster_options, NULL, 0, "help", argc, argv, at)) return false;
@@ -165,6 +173,7 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
     for (bool options_ended = false; at < argc; at++) {
         if (options_ended || argv[at][0] != '-' || argv[at][1] == '\0') {
             if (!add_arg(parser, argv[at])) return KW_EXIT_USAGE;
+            kw_cli.literal_arg_count += options_ended;
         } else if (strcmp(argv[at], "--") == 0) {
             options_ended = true;
         } else if (is_help(argv[at])) {
@@ -181,7 +190,7 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
         return KW_EXIT_USAGE;
     }
     if (!parser->root->offline && !select_cluster(&kw_cli)) return KW_EXIT_USAGE;
-    if (command->check != NULL && !command->check(&kw_cli)) return KW_EXIT_USAGE;
+    if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
     return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;
 }
 

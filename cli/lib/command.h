@@ -3,7 +3,8 @@
  * that the command needs, calls it, and closes them. Options may appear anywhere before `--`. A process runs one
  * command, so options are bound to static variables. Main thread.
  *
- * Every command accepts the cluster options, such as --proxy and --meta, without listing them.
+ * Every command accepts the cluster options, such as --proxy and --meta, without listing them. A command that acts on
+ * one specific proxy sets `host` and `port` in its `check`.
  */
 #ifndef KW_CLI_LIB_COMMAND_H
 #define KW_CLI_LIB_COMMAND_H
@@ -19,6 +20,7 @@ struct kw_cli_context {
     char command[32]; /* such as "meta add" */
     char **args;      /* the positional arguments, followed by NULL */
     unsigned arg_count;
+    unsigned literal_arg_count; /* how many of them came after `--` */
 
     /* Options that several commands share. */
     bool json, yes, force;

@@ -227,13 +227,11 @@ const struct kw_cli_credentials *kw_cli_credentials(void) {
 void kw_cli_credentials_help(void) {
     kw_cli_help_option(stdout, option.name, option.value, option.help);
     (void)puts("\nCredentials file (one 'directive value' per line):");
-    for (size_t i = 0; i < KW_ARRAY_LEN(rows) - TLS_ROWS; i++) {
-        char term[DIRECTIVE_COLUMN];
-        (void)snprintf(term, sizeof(term), "%s%s", rows[i].name,
-                       rows[i].type == KW_CONFIG_LIST ? " HOST:PORT ..." : "");
-        kw_cli_help_row(stdout, term, DIRECTIVE_COLUMN, rows[i].help);
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
+        if (rows[i].type == KW_CONFIG_SECRET) kw_cli_help_row(stdout, rows[i].name, DIRECTIVE_COLUMN, rows[i].help);
     }
-    (void)puts("\nEach TLS option is also a directive, as in 'tls yes'. The default file is\n"
-               "~/.config/" USER_FILE " or " SYSTEM_FILE ". A file that you name\n"
-               "overrides the environment, and the environment overrides the default file.");
+    (void)puts("\nThe options --proxy and --meta and the TLS options are also directives, as in\n"
+               "'proxy 10.0.0.1:7379' and 'tls yes'. A file that you name overrides the\n"
+               "environment, which overrides the default file: ~/.config/" USER_FILE ",\n"
+               "or else " SYSTEM_FILE ".");
 }

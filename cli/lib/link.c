@@ -2,6 +2,7 @@
 #include "cli/lib/link.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <uv.h>
@@ -59,6 +60,7 @@ static redisContext *connect_to(const char *host, unsigned port, bool tls, unsig
     redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
     if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
         record_address(link->fd);
+        (void)fcntl(link->fd, F_SETFD, FD_CLOEXEC); /* a child must not inherit an authenticated connection */
         if (!tls || start_tls(link, host, timeout, error, error_size)) return link;
     } else {
         (void)snprintf(error, error_size, "%s",

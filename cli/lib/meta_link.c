@@ -309,6 +309,7 @@ static enum outcome attempt(struct kw_cli_meta_link *link, const struct request 
     uint64_t left_ms = deadline_ms > now ? deadline_ms - now : 1;
     if (is_retriable(link, request->mode) && left_ms > link->limit_ms / 2)
         left_ms = link->limit_ms / 2 + 1; /* leaves time for another node */
+    left_ms += link->block_ms;
     kw_cli_link_set_timeout(link->context, left_ms);
     *reply = send_request(link, request);
     if (*reply == NULL) {

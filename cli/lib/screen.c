@@ -1,10 +1,13 @@
 /* The first frame clears the terminal, and later frames overwrite it line by line. Signal handlers only set a flag. */
 #include "cli/lib/screen.h"
 
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <termios.h>
 #include <unistd.h>
 
 #include "cli/lib/process.h"
@@ -13,6 +16,8 @@
 enum { STEP_MS = 50, MIN_WIDTH = 80 };
 
 static volatile sig_atomic_t interrupted;
+static bool reads_keys;
+static struct termios original_mode; /* valid if `reads_keys` */
 
 static void on_signal(int sig) {
     (void)sig;
@@ -30,6 +35,38 @@ void kw_cli_screen_restore_signals(void) {
     (void)signal(SIGTERM, SIG_DFL);
 }
 
+/* A background process that reads or changes its terminal is stopped. The call fails if it is not our controlling one.
+ */
+static bool owns_terminal(void) {
+    pid_t group = tcgetpgrp(STDIN_FILENO);
+    return group < 0 || group == getpgrp();
+}
+
+static void restore_terminal(void) {
+    if (owns_terminal()) (void)tcsetattr(STDIN_FILENO, TCSANOW, &original_mode);
+}
+
+void kw_cli_screen_catch_quit_key(void) {
+    if (!isatty(STDOUT_FILENO) || !owns_terminal() || tcgetattr(STDIN_FILENO, &original_mode) != 0) return;
+    reads_keys = atexit(restore_terminal) == 0;
+    (void)sigaction(SIGQUIT, &(struct sigaction){.sa_handler = on_signal}, NULL);
+}
+
+/* Sets the mode each time, because a shell resets it after Ctrl-Z. */
+static void read_keys(void) {
+    char key;
+    struct termios mode = original_mode;
+    struct pollfd input = {.fd = STDIN_FILENO, .events = POLLIN};
+    if (!reads_keys || !owns_terminal()) return;
+    mode.c_lflag &= ~(tcflag_t)(ICANON | ECHO);
+    mode.c_cc[VMIN] = 1;
+    mode.c_cc[VTIME] = 0;
+    (void)tcsetattr(STDIN_FILENO, TCSANOW, &mode);
+    while (poll(&input, 1, 0) > 0 && read(STDIN_FILENO, &key, 1) == 1) {
+        if (key == 'q' || key == 'Q') interrupted = 1;
+    }
+}
+
 bool kw_cli_screen_interrupted(void) {
     return interrupted != 0 || ferror(stdout) != 0;
 }
@@ -37,6 +74,7 @@ bool kw_cli_screen_interrupted(void) {
 void kw_cli_screen_wait(unsigned ms) {
     for (unsigned waited = 0; !kw_cli_screen_interrupted() && waited < ms; waited += STEP_MS) {
         kw_process_pause_ms(ms - waited < STEP_MS ? ms - waited : STEP_MS);
+        read_keys();
     }
 }
 

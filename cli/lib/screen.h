@@ -13,6 +13,9 @@ bool kw_cli_screen_interrupted(void);
 /* Restores the default signal handlers. */
 void kw_cli_screen_restore_signals(void);
 
+/* On a terminal, makes the q key interrupt too. The terminal's settings are restored at exit. */
+void kw_cli_screen_catch_quit_key(void);
+
 /* Sleeps for `ms`, or until interrupted. */
 void kw_cli_screen_wait(unsigned ms);
 

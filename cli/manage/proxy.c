@@ -204,12 +204,10 @@ static const struct kw_cli_option drain_option_table[] = {
      "'drain-redirect')",
      .string = &drain_options.redirect},
     {"cancel", NULL, "Put the proxy back into service", .flag = &drain_options.cancel},
-    KW_CLI_PASSWORD_OPTION,
     {0},
 };
 
 static const struct kw_cli_option options[] = {
-    KW_CLI_META_OPTIONS,
     {"force", NULL, "Remove the proxy even if its address responds", .flag = &kw_cli.force, .actions = ON_REMOVE},
     KW_CLI_JSON_OPTION(ON_LIST),
     {0},

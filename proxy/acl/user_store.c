@@ -371,6 +371,20 @@ void kw_user_store_validate_commands(struct kw_user_store *store) {
     if (store->configured) kw_user_store_refresh(store);
 }
 
+bool kw_user_store_check(const struct kw_settings *settings) {
+    const struct kw_user_store store = {.settings = settings};
+    struct kw_users *users = read_configured(&store, true);
+    if (!users) return false;
+    kw_users_unref(users);
+    users = read_configured(&store, false);
+    if (users)
+        kw_users_unref(users);
+    else
+        fputs("keyway-proxy: Warning: The proxy will exit unless the Redis nodes have that command or category.\n",
+              stderr);
+    return true;
+}
+
 struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
                                         void (*on_ready)(void *ctx), void *ctx) {
     struct kw_user_store *store = kw_malloc(sizeof(*store));

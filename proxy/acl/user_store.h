@@ -69,4 +69,8 @@ void kw_user_store_update_config(struct kw_user_store *store);
  */
 void kw_users_publish(struct kw_server *server, struct kw_users *users);
 
+/* Validates the configured users. Returns false after printing an error. Warns about names that only nodes can confirm.
+ */
+bool kw_user_store_check(const struct kw_settings *settings);
+
 #endif

@@ -27,7 +27,7 @@ lua/registry lua/library
 cli/lib
 cli/inspect
 cli/manage
-cli/local cli/import cli/doctor
+cli/local cli/lock cli/import cli/doctor
 cli
 
 raft/state

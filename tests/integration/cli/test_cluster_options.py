@@ -2,6 +2,10 @@
 
 import json
 import os
+import pty
+import subprocess
+import termios
+import time
 
 import pytest
 
@@ -92,6 +96,33 @@ class ThroughProxy(AttachedTest):
         self.assertSuccess(self.bare("ops", env={"XDG_CONFIG_HOME": write_file("keyway/cli.conf", right)[0]}))
         self.assertSuccess(self.bare("ops", env={"XDG_CONFIG_HOME": "", "HOME": write_file(".config/keyway/cli.conf", right)[0]}))
         self.assertSuccess(self.bare("ops", env={"XDG_CONFIG_HOME": write_file("keyway/cli.conf", wrong)[0], **here}))
+
+    def test_top_sends_few_commands_and_q_quits(self):
+        node = self.cluster.nodes[0]
+        with self.proxy.client() as c:
+            for database in (0, 1):
+                c.ok("SELECT", database)
+                c.ok("MSET", *(word for n in range(1000) for word in (n, n)))
+                c.ok("EXPIRE", 1, 1000)
+
+        def commands():
+            return int(harness.parse_info(node("INFO", "stats"))["total_commands_processed"])
+
+        before, began = commands(), time.monotonic()
+        self.assertSuccess(self.bare("top", "--once", "--proxy", self.address), self.address)
+        # The proxy and the metadata service poll the node all the time.
+        self.assertLess(commands() - before, 200 * (time.monotonic() - began))
+
+        master, slave = pty.openpty()
+        self.addCleanup(os.close, master)
+        self.addCleanup(os.close, slave)
+        mode = termios.tcgetattr(slave)
+        argv = [harness.bin_path("keyway-cli"), "top", "--interval", "1h", "--proxy", self.address]
+        top = subprocess.Popen(argv, stdin=slave, stdout=slave, env={**os.environ, **LOGIN})
+        self.addCleanup(top.kill)
+        wait_until(lambda: termios.tcgetattr(slave) != mode, what="top to read keys")
+        os.write(master, b"q")
+        self.assertEqual((top.wait(60 * harness.TIME_SCALE), termios.tcgetattr(slave)), (0, mode))
 
     def test_a_file_without_secrets_may_be_public(self):
         self.assertSuccess(self.bare("ops", "--credentials", write_file("public", f"proxy {self.address}", 0o644)[1]))

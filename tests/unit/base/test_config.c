@@ -899,7 +899,7 @@ static void test_generates_help_and_reference(void **state) {
     assert_non_null(strstr(
         text, "  --port <integer, 1 to 65535>\n      TCP port.\n      (default: 7379; changes require a restart)\n"));
     assert_non_null(
-        strstr(text, "  --timeout <integer, 0 to 1000> seconds\n      Idle clients.\n      (default: 0)\n"));
+        strstr(text, "  --timeout <duration, 0 to 1000> seconds\n      Idle clients.\n      (default: 0)\n"));
     assert_non_null(
         strstr(text, "  --client-output-buffer-limit <<normal|pubsub> <size> <size> <integer>; may be rep"));
     free(text);

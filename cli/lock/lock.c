@@ -1,5 +1,5 @@
 /*
- * `keyway-cli lock`: lists, inspects, watches and releases the locks in the metadata service.
+ * `keyway-cli lock`: lists, inspects, watches and releases the locks in the metadata service. run.c has `run`.
  *
  * Every action reads from the leader. `release` first reads the current holders and then releases each by name, so an
  * owner that acquires the lock in between keeps it.
@@ -16,6 +16,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
+#include "cli/lock/run.h"
 
 enum { WATCH_MS = 200 };
 enum { ON_LIST = 1, ON_INFO = 2, ON_RELEASE = 4, ON_WATCH = 8 };
@@ -240,6 +241,8 @@ static int watch(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_command actions[] = {
+    {"run", kw_cli_lock_run, .options = kw_cli_lock_run_options, .check = kw_cli_lock_run_check, .needs = KW_CLI_META,
+     .max_args = KW_CLI_ANY_ARGS},
     {"list", list, ON_LIST, .synopsis = ""},
     {"info", info, ON_INFO, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
     {"release", release, ON_RELEASE, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
