@@ -297,13 +297,12 @@ static int import_cluster(const struct kw_import_options *options) {
 
 /* ---- Command line */
 
-static struct kw_import_options request = {.proxy = "127.0.0.1:7379", .share = DEFAULT_SHARE, .into = UINT_MAX};
+static struct kw_import_options request = {.share = DEFAULT_SHARE, .into = UINT_MAX};
 
 static const struct kw_cli_option options_table[] = {
     {"db", "N", "Import this database of the source (default: 0)", .number = &request.database, .max = INT32_MAX},
     {"into", "N", "Write to this database, which must be empty (default: same as --db)", .number = &request.into,
      .max = DATABASES - 1},
-    {"proxy", "HOST:PORT", "Write through this proxy (default: 127.0.0.1:7379)", .string = &request.proxy},
     {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", .flag = &request.cluster},
     {"switch", NULL,
      "Once in sync, pause writes, copy the last changes and make the source read-only. This blocks writes to ALL "
@@ -321,9 +320,12 @@ static const struct kw_cli_option options_table[] = {
 };
 
 static int run_import(struct kw_cli_context *cli) {
+    static char proxy[KW_CLI_ADDRESS_SIZE];
     request.source = cli->args[0];
     request.json = cli->json;
     if (!kw_cli_login_complete_source(&request.login)) return KW_EXIT_USAGE;
+    if (!kw_cli_open_proxy(cli)) return KW_EXIT_FAILED;
+    request.proxy = kw_cli_address_format(proxy, cli->host, cli->port);
     if (request.into == UINT_MAX) request.into = request.database;
     return request.cluster ? import_cluster(&request) : import_from(&request, &request.source, 1);
 }
