@@ -18,6 +18,15 @@ struct kw_daemon_settings {
 bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg,
                           const struct kw_config_topic *topics);
 
+/* Removes --check-config from main's arguments. Returns true if it was there. */
+bool kw_daemon_take_check_option(int *argc, char **argv);
+
+/*
+ * Finishes --check-config after the program's own checks have passed: checks that the log file could be opened, without
+ * creating it, and prints the verdict. Returns false if it could not.
+ */
+bool kw_daemon_finish_check(const char *program, const struct kw_daemon_settings *settings);
+
 /* Opens and configures the log. Returns 0, or KW_EIO with errno set. */
 int kw_daemon_open_log(const struct kw_daemon_settings *settings);
 /* Applies the log settings that can change at run time. */

@@ -5,7 +5,6 @@
 
 #include "base/alloc.h"
 #include "base/config/config.h"
-#include "base/daemon_check.h"
 #include "cluster/catalog/command_reference.h"
 #include "proxy/process.h"
 #include "proxy/settings.h"

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/config/config.h"
-#include "base/daemon_check.h"
 #include "raft/server.h"
 #include "raft/settings.h"
 #include "raft/state/level.h"
