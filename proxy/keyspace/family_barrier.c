@@ -63,7 +63,8 @@ static bool uses_renamed_key(const struct kw_family_barrier *barrier, const stru
     const struct kw_families *from = atomic_load(&barrier->from), *to = atomic_load(&barrier->next);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     struct kw_key_positions keys;
-    bool found = false;
+    /* A script was mapped with the old families, and may compute the name of any key. */
+    bool found = cmd && kw_name_rule_runs_script(kw_name_rule(cmd));
     kw_key_positions_init(&keys);
     if (cmd && kw_command_keys(cmd, argv, argc, &keys) > 0) {
         for (unsigned i = 0; i < keys.count && !found; i++) {

@@ -34,7 +34,8 @@ struct kw_family_barrier {
 bool kw_family_barrier_blocks(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                               size_t argc, bool spans_databases);
 
-/* Returns true if a command in `frames` (contiguous RESP, stored names) uses a key whose stored name would change. */
+/* Returns true if a command in `frames` (contiguous RESP, stored names) may use a key whose stored name would change.
+ */
 bool kw_family_barrier_affects(const struct kw_family_barrier *barrier, const char *frames, size_t len);
 
 #endif

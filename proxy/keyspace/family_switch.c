@@ -24,7 +24,9 @@
 #include "proxy/keyspace/family_barrier.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
+#include "proxy/request/watch_set.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/engine.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/upstream.h"
 
@@ -83,28 +85,39 @@ static bool links_are_drained(const struct kw_worker *worker, uint64_t since_us)
     return true;
 }
 
-static bool is_drained(const struct kw_worker *worker) {
-    uint64_t since_us = atomic_load(&worker->server->family_barrier->since_us);
-    bool held = since_us == UINT64_MAX;
-    if (held && (worker->abandoned || worker->requeues)) return false;
-    return clients_are_drained(worker, since_us) && links_are_drained(worker, since_us);
-}
-
-/* Returns true if the client is blocked on a key whose stored name changes. */
-static bool blocks_on_renamed_key(const struct kw_session *session) {
-    const struct kw_request *req = session->pipeline.queue_head;
-    if (!req || !session->pipeline.hold || session->pipeline.database) return false;
+/* Returns true if `req` is a blocking command on a key whose stored name changes. It may wait on a node or here. */
+static bool blocks_on_renamed_key(const struct kw_session *session, const struct kw_request *req) {
+    if (!req || session->pipeline.database) return false;
+    bool waits_here = req->flags & KW_REQF_ASYNC && req->cmd && req->cmd->flags & KW_CMD_BLOCKING;
+    if (!waits_here && !session->pipeline.hold) return false;
     if (req->group) req = req->group->parts[0];
-    if (!req || !(req->flags & KW_REQF_UNBOUNDED) || !req->frame.chunk || req->frame.rest.bytes) return false;
+    if (!req || !(waits_here || req->flags & KW_REQF_UNBOUNDED) || !req->frame.chunk || req->frame.rest.bytes)
+        return false;
     return kw_family_barrier_affects(session->worker->server->family_barrier, req->frame.chunk->data + req->frame.off,
                                      req->frame.len);
 }
 
+/* Returns true if a write can still happen although commands are paused, and no forwarded write is in flight. */
+static bool has_deferred_writes(const struct kw_worker *worker) {
+    for (const struct kw_session *session = worker->sessions; session; session = session->next) {
+        if (blocks_on_renamed_key(session, session->pipeline.queue_tail)) return true;
+    }
+    return worker->abandoned || worker->requeues || kw_txn_engine_uses_database_0(worker);
+}
+
+static bool is_drained(const struct kw_worker *worker) {
+    uint64_t since_us = atomic_load(&worker->server->family_barrier->since_us);
+    bool held = since_us == UINT64_MAX;
+    if (held && has_deferred_writes(worker)) return false;
+    return clients_are_drained(worker, since_us) && links_are_drained(worker, since_us);
+}
+
+/* A client whose blocking command follows other commands first gets their replies. */
 static void close_blocked_clients(struct kw_worker *worker, void *ctx KW_UNUSED) {
     struct kw_session *next;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
-        if (blocks_on_renamed_key(session)) kw_session_close(session);
+        if (blocks_on_renamed_key(session, session->pipeline.queue_head)) kw_session_close(session);
     }
 }
 
@@ -121,6 +134,7 @@ static void rename_session(struct kw_session *session) {
     if (session->pipeline.database == 0 || kw_transaction_spans_databases(session)) {
         if (queued && kw_family_barrier_affects(change, queued->data, queued->len)) kw_transaction_mark_dirty(session);
         if (watching) kw_link_close(watching, "key families changed");
+        if (kw_watch_spans_slots(&session->pipeline)) kw_watch_set_mark_changed(kw_watch_widen(&session->pipeline));
     }
     if (subscribes_by_old_names(session)) kw_session_close(session);
 }
@@ -194,8 +208,8 @@ static const char *written(struct kw_family_switch *sw, char *error, size_t size
     uv_mutex_lock(&sw->barrier.lock);
     bool any = sw->barrier.written[0] != '\0';
     snprintf(error, size,
-             "A client just wrote key '%s', which this change would make inaccessible. No changes were made. Define a "
-             "family before writing its keys, or use FORCE.",
+             "A client just wrote key '%s', which this change would make inaccessible. No changes were made. Use "
+             "keyway-cli families set with --migrate, or add FORCE.",
              sw->barrier.written);
     uv_mutex_unlock(&sw->barrier.lock);
     return any && sw->phase == KW_FAMILIES_HELD ? error : NULL;
@@ -220,6 +234,7 @@ static void on_drain_result(struct kw_family_switch *sw, bool ok) {
 }
 
 static void poll_drained(struct kw_family_switch *sw) {
+    if (sw->phase != KW_FAMILIES_WATCHED) kw_server_broadcast(sw->server, close_blocked_clients, NULL);
     poll_workers(sw, is_drained, on_drain_result);
 }
 
@@ -237,7 +252,6 @@ static void set_phase(struct kw_family_switch *sw, int phase, uint64_t since_us)
 
 static void hold(struct kw_family_switch *sw) {
     set_phase(sw, KW_BARRIER_PAUSED, UINT64_MAX);
-    kw_server_broadcast(sw->server, close_blocked_clients, NULL);
     poll_drained(sw);
 }
 

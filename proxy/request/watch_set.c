@@ -147,6 +147,10 @@ void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx)
     settle(set);
 }
 
+void kw_watch_set_mark_changed(struct kw_watch_set *set) {
+    set->changed = true;
+}
+
 bool kw_watch_set_has_changed(const struct kw_watch_set *set) {
     for (const struct member *member = set->members; member && !set->changed; member = member->next) {
         for (size_t i = 0; i < member->slots.len / sizeof(unsigned); i++) {

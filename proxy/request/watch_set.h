@@ -38,6 +38,9 @@ void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx)
 /* Checks whether any key has changed, with an empty transaction on each link. That ends the watching. */
 void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx);
 
+/* Makes the set count as changed. */
+void kw_watch_set_mark_changed(struct kw_watch_set *set);
+
 /* Returns true if the set is already known to have changed. */
 bool kw_watch_set_has_changed(const struct kw_watch_set *set);
 

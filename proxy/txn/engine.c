@@ -10,6 +10,7 @@
 #include "base/log.h"
 #include "cluster/catalog/command.h"
 #include "cluster/failover/witness.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -387,6 +388,17 @@ enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
 
 bool kw_txn_engine_is_busy(const struct kw_worker *worker) {
     return worker->txn && worker->txn->runs;
+}
+
+bool kw_txn_engine_uses_database_0(const struct kw_worker *worker) {
+    for (const struct kw_txn_run *run = worker->txn ? worker->txn->runs : NULL; run; run = run->next) {
+        const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+        if (program->key_count == 0) return true;
+        for (size_t i = 0; i < program->key_count; i++) {
+            if (kw_namespace_database_of(program->keys[i]->name, program->keys[i]->len) == 0) return true;
+        }
+    }
+    return false;
 }
 
 void kw_txn_engine_abandon(struct kw_worker *worker) {
