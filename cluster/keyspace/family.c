@@ -92,6 +92,14 @@ size_t kw_families_store(const struct kw_families *families, const char *name, s
     return len;
 }
 
+static bool is_reserved(const struct kw_families *families, const char *stored, size_t len) {
+    struct tag tag;
+    for (size_t i = 0; i < families->count; i++) {
+        if (families->list[i].reserves && matches_stored(&families->list[i], stored, len, &tag)) return true;
+    }
+    return false;
+}
+
 struct kw_arg kw_families_restore(const struct kw_families *families, const char *stored, size_t len, char *buf) {
     struct kw_arg same = {stored, len};
     struct tag tag, again;
@@ -107,7 +115,7 @@ struct kw_arg kw_families_restore(const struct kw_families *families, const char
             return (struct kw_arg){buf, len - KW_FAMILY_GROWTH};
     }
     const struct kw_family *family = family_of(families, stored, len, &tag);
-    return family && family->adds_tag ? (struct kw_arg){NULL, 0} : same;
+    return (family && family->adds_tag) || is_reserved(families, stored, len) ? (struct kw_arg){NULL, 0} : same;
 }
 
 /* Returns true if storing and then restoring the name yields the same name. */
@@ -151,6 +159,9 @@ void kw_families_append_error(const struct kw_families *families, const struct k
         size_t len = write_tagged(name->data, name->len, &tag, buf);
         kw_str_resp_error(out, "NOTAG Key '%.*s' has no hash tag, but family '%s' requires one. Use '%.*s'.", shown,
                           name->data, family->name, len > SHOWN ? SHOWN : (int)len, buf);
+    } else if (is_reserved(families, name->data, name->len)) {
+        kw_str_resp_error(out, "ERR The key name '%.*s' is reserved while a key family is being migrated.", shown,
+                          name->data);
     } else {
         struct kw_arg client_name = kw_families_restore(families, name->data, name->len, buf);
         if (!client_name.data) client_name = *name;

@@ -6,6 +6,9 @@
  * text, or a * that matches up to the character after the braces. The first matching family wins. The mapping is
  * injective: a name that collides with another name's stored form is rejected.
  *
+ * A family with `tag reserved` changes no names. It makes the stored names of its pattern unreachable, unless another
+ * family stores keys under them. A migration (cli/families/migration.h) keeps its copies there.
+ *
  * Immutable after creation, and thread-safe.
  */
 #ifndef KW_CLUSTER_KEYSPACE_FAMILY_H
@@ -70,7 +73,7 @@ size_t kw_families_store(const struct kw_families *families, const char *name, s
 
 /*
  * Returns the application's name for a stored name. It points into `buf` (`len` bytes) or is `stored` itself. Its data
- * is NULL if the key is unreachable because it was stored before the family existed.
+ * is NULL if the key is unreachable, because it was stored before the family existed or its name is reserved.
  */
 struct kw_arg kw_families_restore(const struct kw_families *families, const char *stored, size_t len, char *buf);
 

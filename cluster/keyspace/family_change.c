@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/keyspace/family_internal.h"
 
 /* ---- Lists. */
@@ -39,6 +40,36 @@ struct kw_families *kw_families_edit(const struct kw_families *families, const s
     return edited;
 }
 
+bool kw_families_equal(const struct kw_families *a, const struct kw_families *b) {
+    return strcmp(kw_families_text(a), kw_families_text(b)) == 0;
+}
+
+const char *kw_families_tag_pattern(const struct kw_families *families, const char *name) {
+    for (size_t i = 0; i < families->count; i++) {
+        if (families->list[i].adds_tag && strcmp(families->list[i].name, name) == 0) return families->list[i].pattern;
+    }
+    return NULL;
+}
+
+const char *kw_families_reserved(const struct kw_families *families) {
+    for (size_t i = 0; i < families->count; i++) {
+        if (families->list[i].reserves) return families->list[i].name;
+    }
+    return NULL;
+}
+
+struct kw_families *kw_families_without_reserved(const struct kw_families *families) {
+    struct kw_str lines = {0};
+    char why[160];
+    for (size_t i = 0; i < families->count; i++) {
+        if (!families->list[i].reserves) kw_family_append_line(&lines, &families->list[i]);
+    }
+    struct kw_families *rest = kw_families_new(lines.data ? lines.data : "", why, sizeof(why));
+    KW_ASSERT(rest);
+    kw_str_deinit(&lines);
+    return rest;
+}
+
 /* Appends the lines of `of` that `other` lacks, and returns their number. */
 static size_t append_unique(struct kw_str *out, const char *where, const struct kw_families *of,
                             const struct kw_families *other) {
@@ -60,7 +91,7 @@ static size_t append_unique(struct kw_str *out, const char *where, const struct 
 }
 
 void kw_families_append_diff(const struct kw_families *local, const struct kw_families *remote, struct kw_str *out) {
-    if (strcmp(kw_families_text(local), kw_families_text(remote)) == 0) return;
+    if (kw_families_equal(local, remote)) return;
     size_t found = append_unique(out, "only on this proxy: ", local, remote);
     found += append_unique(out, found ? "; only in the cluster: " : "only in the cluster: ", remote, local);
     if (!found) kw_str_append_text(out, "the families are in a different order");
@@ -75,8 +106,9 @@ bool kw_families_same_mapping(const struct kw_families *from, const struct kw_fa
     for (size_t i = 0; i < from->count; i++) {
         const struct kw_family *a = &from->list[i], *b = &to->list[i];
         if (a->wildcard != b->wildcard || a->open != b->open || a->adds_tag != b->adds_tag ||
-            a->requires_tag != b->requires_tag || !is_same_piece(&a->before, &b->before) ||
-            !is_same_piece(&a->tag, &b->tag) || !is_same_piece(&a->after, &b->after)) {
+            a->requires_tag != b->requires_tag || a->reserves != b->reserves ||
+            !is_same_piece(&a->before, &b->before) || !is_same_piece(&a->tag, &b->tag) ||
+            !is_same_piece(&a->after, &b->after)) {
             return false;
         }
     }

@@ -19,6 +19,17 @@
 struct kw_families *kw_families_edit(const struct kw_families *families, const struct kw_arg *args, size_t count,
                                      char *why, size_t why_size);
 
+/* Returns true if both lists have the same families in the same order. */
+bool kw_families_equal(const struct kw_families *a, const struct kw_families *b);
+
+/* Returns the pattern (borrowed) of the family with this name if it adds a hash tag, or NULL. */
+const char *kw_families_tag_pattern(const struct kw_families *families, const char *name);
+
+/* Returns the name (borrowed) of a family with `tag reserved`, which shows that a migration is in progress, or NULL. */
+const char *kw_families_reserved(const struct kw_families *families);
+/* Returns a new list (owned) without such families. */
+struct kw_families *kw_families_without_reserved(const struct kw_families *families);
+
 /* Appends a description of the differences between two lists, or nothing if they are equal. */
 void kw_families_append_diff(const struct kw_families *local, const struct kw_families *remote, struct kw_str *out);
 

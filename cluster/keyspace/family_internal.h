@@ -21,6 +21,7 @@ struct kw_family {
     bool adds_tag;                             /* Keyway adds the tag */
     bool requires_tag;                         /* untagged names are rejected */
     bool warns;                                /* untagged names are counted */
+    bool reserves;                             /* tagged names are hidden and rejected, during a migration */
     struct kw_family_rules rules;
 };
 

@@ -72,7 +72,7 @@ void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len) {
     kw_str_append(out, "\"", 1);
 }
 
-static const char *const tag_modes[] = {"add", "required", "warn"};
+static const char *const tag_modes[] = {"add", "required", "warn", "reserved"};
 
 /* Numeric options that can follow the pattern. */
 static const struct number {
@@ -97,6 +97,7 @@ void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
     kw_str_append(out, " ", 1);
     kw_family_append_arg(out, family->pattern, strlen(family->pattern));
     if (family->requires_tag || family->warns) kw_str_printf(out, " tag %s", tag_modes[family->requires_tag ? 1 : 2]);
+    if (family->reserves) kw_str_printf(out, " tag %s", tag_modes[3]);
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         long long value = *number_at(&rules, &numbers[i]);
         if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
@@ -189,8 +190,10 @@ static const char *parse_family(const struct kw_families *families, struct kw_fa
     if (!tag && count > 2 && !strpbrk(args[1].data, "{}")) return parse_plain(family, args[1].data);
     family->requires_tag = tag && kw_arg_is(tag, tag_modes[1]);
     family->warns = tag && kw_arg_is(tag, tag_modes[2]);
+    family->reserves = tag && kw_arg_is(tag, tag_modes[3]);
     family->adds_tag = !tag || kw_arg_is(tag, tag_modes[0]);
-    if (!family->requires_tag && !family->warns && !family->adds_tag) return "'tag' must be add, required or warn";
+    if (!family->requires_tag && !family->warns && !family->reserves && !family->adds_tag)
+        return "'tag' must be add, required or warn";
     return parse_pattern(family, args[1].data);
 }
 

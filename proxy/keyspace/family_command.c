@@ -198,7 +198,7 @@ static bool check_page(const struct kw_worker *worker, struct change *change, co
         if (is_hidden(worker, &key) || kw_families_keep_key(change->from, change->to, key.data, key.len)) continue;
         snprintf(change->error, sizeof(change->error),
                  "Cannot update the families: existing key '%.*s' would become inaccessible. No changes were made. "
-                 "Delete the affected keys first, or add FORCE.",
+                 "To rename such keys, use keyway-cli families set or del with --migrate. To abandon them, add FORCE.",
                  key.len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)key.len, key.data);
         return false;
     }
@@ -237,10 +237,17 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
     return kw_steps_continue(worker, parent);
 }
 
-/* Derives the new families from the current ones. Returns false and sets change->error if they are invalid. */
+/* Derives the new families from the current ones. Returns false and sets change->error if that fails. */
 static bool edit(struct change *change) {
     kw_families_free(change->to);
+    change->to = NULL;
     change->from = kw_namespace_families();
+    if (kw_families_reserved(change->from)) {
+        snprintf(change->error, sizeof(change->error),
+                 "Cannot update the families during a migration. Repeat its keyway-cli command to finish it, or run "
+                 "keyway-cli families cancel.");
+        return false;
+    }
     change->to = kw_families_edit(change->from, change->definition.argv, change->definition.argc, change->error,
                                   sizeof(change->error));
     if (change->to) change->error[0] = '\0';

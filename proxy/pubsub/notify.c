@@ -237,15 +237,20 @@ static void put_layout(const struct kw_notification *notification, const char *l
     }
 }
 
-void kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
+bool kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
                                struct kw_str *payload) {
     const struct kw_arg *stored = &notification->key;
     unsigned database = databases > 1 ? kw_namespace_database_of(stored->data, stored->len) : 0;
     const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
     char *buf = kw_malloc(stored->len + 1);
-    struct kw_arg key = kw_namespace_client_name(ns, *stored, buf);
+    struct kw_arg key = ns ? kw_namespace_restore(ns, stored->data, stored->len, buf) : *stored;
+    if (!key.data) {
+        kw_free(buf);
+        return false;
+    }
     kw_str_printf(channel, "%s%u__:", notification->format->prefix, database);
     put_layout(notification, notification->format->channel, &key, channel);
     put_layout(notification, notification->format->payload, &key, payload);
     kw_free(buf);
+    return true;
 }

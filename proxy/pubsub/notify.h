@@ -52,8 +52,8 @@ struct kw_notification {
 /* Parses a node's message. Returns NULL unless it is a well-formed notification of database 0. The caller frees it. */
 struct kw_notification *kw_notification_new(enum kw_topic_kind kind, const struct kw_outq *frame);
 
-/* Appends the channel and the payload that clients receive. */
-void kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
+/* Appends the channel and the payload that clients receive. Returns false if they cannot reach the key. */
+bool kw_notification_translate(const struct kw_notification *notification, unsigned databases, struct kw_str *channel,
                                struct kw_str *payload);
 
 /* Reads "LENGTH:BYTES" from the start of `text` into `out`, and advances `text`. Returns false if it is malformed. */

@@ -430,7 +430,8 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
     struct kw_worker *worker = topic->pubsub->worker;
     enum kw_topic_kind kind = topic->kind;
     struct kw_str channel = {0}, payload = {0}, text = {0};
-    kw_notification_translate(notification, kw_server_limits(worker->server)->databases, &channel, &payload);
+    if (!kw_notification_translate(notification, kw_server_limits(worker->server)->databases, &channel, &payload))
+        return;
     struct kw_membership *next;
     for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
         next = LIST_NEXT(member, entry);

@@ -97,6 +97,10 @@ static void test_detects_inaccessible_keys(void **state) {
         {"", "a x:{*}:*", "y:1:a", true},
         {"", "a x:{*}:*", "x:1", true},
         {"", "a {rq}:*", "{rq}:1", false}, /* the name is now rejected */
+        {"", "a x:{*}:* tag reserved", "x:1:a", true},
+        {"", "a x:{*}:* tag reserved", "x:{1}:a", false},
+        {"a x:{*}:*", "a x:{*}:*\nb x:{*}:* tag reserved", "x:{1}:a", true},
+        {"a x:{*}:* tag reserved", "a x:{*}:*", "x:{1}:a", true}, /* was inaccessible */
         {"a x:{*}:*", "", "x:{1}:a", false},
         {"a x:{*}:*", "", "x:1:a", true}, /* was inaccessible, and is now accessible again */
         {"a x:{*}:*", "a x:{*}:*\nb y:{*}:*", "x:{1}:a", true},
