@@ -1,7 +1,7 @@
-# Copies one database from a standalone Redis server, which stays online:
+# Copies all databases from a standalone Redis server, which stays online:
 #   ansible-playbook import.yml -e source=10.0.0.5:6379
 # To cut over, add -e switch=yes. That makes the source read-only, so point its clients at Keyway afterward.
-# Optional variables: source_user, source_password, source_tls, db (default: 0) and into (default: same as db).
+# Optional variables: source_user, source_password, source_tls, and db and into to copy only one database.
 # Put source_password in a file and pass -e @FILE, because other users can see your command line.
 # If the import is interrupted, run the same command again to resume. See docs/migrate/from-redis.md.
 - name: Import data from a Redis server
@@ -41,8 +41,8 @@
         - name: Copy and verify the keys
           ansible.builtin.command:
             cmd: >-
-              keyway-cli import {{ source }} --db {{ db | default(0) }} --into {{ into | default(db | default(0)) }}
-              --proxy {{ keyway_ip }}:{{ keyway_proxy_port }} {{ '--username ' ~ source_user if source_user is defined else '' }}
+              keyway-cli import {{ source }} {{ '--db ' ~ db if db is defined else '' }} {{ '--into ' ~ into if into is defined else '' }}
+              --proxy {{ keyway_ip }}:{{ keyway_proxy_port }} {{ '--source-username ' ~ source_user if source_user is defined else '' }}
               {{ '--switch' if switch | default(false) | bool else '--no-follow' }}
               {{ '--tls-for proxy' if keyway_tls and not source_tls | default(false) | bool else '' }}
             chdir: /var/cache/keyway

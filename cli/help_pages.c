@@ -13,6 +13,10 @@
     "0    The command succeeded\n"                                                                                     \
     "1    The command failed, or some slots were not migrated\n"                                                       \
     "130  You pressed Ctrl-C, and the migration is still running"
+#define FAMILY_MIGRATION                                                                                               \
+    "With --migrate, existing keys are renamed while clients keep running. That needs memory for a second copy of "    \
+    "them, and briefly pauses all commands in database 0. If the command is interrupted, run it again to resume. "     \
+    "See docs/develop/families.md."
 
 const struct kw_cli_help_page kw_cli_help_pages[] = {
     /* ---- inspect */
@@ -445,11 +449,11 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families set",
         .summary = "Create or change a key family",
-        .usage = "NAME PATTERN [RULE ...] [--force] [options]\n"
+        .usage = "NAME PATTERN [RULE ...] [--migrate] [options]\n"
                  "NAME preset PRESET [prefix TEXT] [RULE ...]\n"
-                 "  [--force] [options]",
+                 "  [--migrate] [options]",
         .description = "Applies the family on all proxies at the same time. Requires the metadata service. The "
-                       "change is rejected if it would make existing keys inaccessible.\n\n"
+                       "change is rejected if it would make existing keys inaccessible.\n\n" FAMILY_MIGRATION "\n\n"
                        "PATTERN is the stored key name, with braces around the hash tag. PRESET is bullmq, "
                        "bullmq-flows, rq, leaderboard, limiter or stream. Add 'prefix TEXT' if your keys do not "
                        "use the preset's default prefix. RULE is one of:\n\n"
@@ -462,17 +466,27 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .examples = "# Keep all keys of each rate limiter in one slot\n"
                     "keyway-cli families set limiter 'limiter:{*}:*'\n\n"
                     "# Use the preset for BullMQ\n"
-                    "keyway-cli families set jobs preset bullmq",
+                    "keyway-cli families set jobs preset bullmq\n\n"
+                    "# Also rename the keys that exist already\n"
+                    "keyway-cli families set jobs preset bullmq --migrate",
     },
     {
         .name = "families del",
         .summary = "Delete a key family",
-        .usage = "NAME [--force] [options]",
-        .description = "Removes the family from all proxies at the same time. Requires the metadata service. No "
-                       "keys are deleted or renamed, so the change is rejected if it would make existing keys "
-                       "inaccessible.",
+        .usage = "NAME [--migrate] [options]",
+        .description = "Removes the family from all proxies at the same time. Requires the metadata service. The "
+                       "change is rejected if it would make existing keys inaccessible.\n\n" FAMILY_MIGRATION,
         .examples = "# Delete the family named limiter\n"
                     "keyway-cli families del limiter",
+    },
+    {
+        .name = "families cancel",
+        .summary = "Abandon an unfinished migration of a family's keys",
+        .usage = "[options]",
+        .description = "Deletes the copies that --migrate has made, and keeps the previous families. If the proxies "
+                       "already use the new key names, finishes the migration instead.",
+        .examples = "# Clean up after an interrupted migration\n"
+                    "keyway-cli families cancel",
     },
     {
         .name = "families check",
@@ -590,10 +604,10 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "import",
         .summary = "Migrate data from a running Redis server or cluster",
         .usage = "SOURCE [options]",
-        .description = "Copies every key in one database of SOURCE (HOST:PORT) into Keyway, compares both sides, "
+        .description = "Copies every key in every database of SOURCE (HOST:PORT) into Keyway, compares both sides, "
                        "and then keeps replicating changes until you press Ctrl-C. The source stays online. If "
                        "the import is interrupted, run the same command in the same directory to resume.",
-        .examples = "# Copy database 0 and keep it in sync\n"
+        .examples = "# Copy all databases and keep them in sync\n"
                     "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
                     "# Cut over: copy the last changes and make the source read-only\n"
                     "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch\n\n"
@@ -601,7 +615,22 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli import 10.0.0.5:6379 --cluster --proxy 10.0.0.1:7379",
         .exit_codes = "0  All keys were copied and, with --switch, the source is read-only\n"
                       "1  The import failed or is incomplete",
-        .redis_role = "the source",
+        .redis_role = "the source, if it has none of its own",
+    },
+    {
+        .name = "export",
+        .summary = "Copy all data to a standalone Redis server",
+        .usage = "TARGET [options]",
+        .description = "Copies every database and function library to TARGET (HOST:PORT), with the key names that "
+                       "applications use. It compares both sides, and then keeps replicating changes until you press "
+                       "Ctrl-C. The cluster stays online. If the export is interrupted, run the same command in the "
+                       "same directory to resume.",
+        .examples = "# Copy the data and keep it in sync\n"
+                    "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
+                    "# Cut over: copy the last changes and make the cluster read-only\n"
+                    "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch",
+        .exit_codes = "0  All keys were copied and, with --switch, the cluster is read-only\n"
+                      "1  The export failed or is incomplete",
     },
     {
         .name = "snapshot",

@@ -48,6 +48,7 @@ static const struct {
     {&kw_cli_command_lock, NULL},
     {&kw_cli_command_library, NULL},
     {&kw_cli_command_import, "Migrate and back up"},
+    {&kw_cli_command_export, NULL},
     {&kw_cli_command_snapshot, NULL},
     {&kw_cli_command_local, "Development and tools"},
     {&completion, NULL},

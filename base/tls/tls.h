@@ -13,8 +13,9 @@
 #include "base/str.h"
 #include "base/tls/settings.h"
 
-/* The kinds of peer that a process connects to. */
-enum kw_tls_peer { KW_TLS_NODES, KW_TLS_META, KW_TLS_RAFT, KW_TLS_PROXIES, KW_TLS_PEERS };
+/* The kinds of peer that a process connects to. An external one is the source of an import or the target of an export.
+ */
+enum kw_tls_peer { KW_TLS_NODES, KW_TLS_META, KW_TLS_RAFT, KW_TLS_PROXIES, KW_TLS_EXTERNAL, KW_TLS_PEERS };
 
 /* Where a process uses TLS. Fixed at startup. */
 struct kw_tls_uses {

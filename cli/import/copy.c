@@ -10,117 +10,70 @@
 #include "base/base.h"
 #include "cli/import/import.h"
 #include "cli/import/rebuild.h"
-#include "cli/lib/keys.h"
 #include "cli/lib/reply.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
-enum { UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000 };
-
-/* ---- Key sets */
-
-struct kw_import_key *kw_import_key_new(const char *name, size_t len) {
-    struct kw_import_key *key = kw_calloc(1, sizeof(*key) + len + 1);
-    memcpy(key->name, name, len);
-    key->len = len;
-    return key;
-}
-
-void kw_import_set_add(struct kw_import_set *set, const char *name, size_t len) {
-    if (kw_module_is_record(name, len) || kw_table_find(&set->table, name, len) != NULL) return;
-    struct kw_import_key *key = kw_import_key_new(name, len);
-    kw_table_add(&set->table, &key->node, key->name, len);
-    if (set->last != NULL)
-        set->last->next = key;
-    else
-        set->first = key;
-    set->last = key;
-}
-
-unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *page[KW_IMPORT_PAGE]) {
-    unsigned count = 0;
-    for (; set->first != NULL && count < KW_IMPORT_PAGE; count++) {
-        page[count] = set->first;
-        set->first = page[count]->next;
-        kw_table_remove(&set->table, &page[count]->node);
-    }
-    if (set->first == NULL) set->last = NULL;
-    return count;
-}
-
-bool kw_import_set_has(const struct kw_import_set *set, const struct kw_import_key *key) {
-    return kw_table_find(&set->table, key->name, key->len) != NULL;
-}
-
-static void set_remove(struct kw_import_set *set, const struct kw_import_key *key) {
-    const struct kw_table_node *node = kw_table_find(&set->table, key->name, key->len);
-    struct kw_import_key *previous = NULL, **link = &set->first;
-    if (node == NULL) return;
-    for (; &(*link)->node != node; link = &previous->next) previous = *link;
-    struct kw_import_key *found = *link;
-    *link = found->next;
-    if (set->last == found) set->last = previous;
-    kw_table_remove(&set->table, &found->node);
-    kw_free(found->reason);
-    kw_free(found);
-}
-
-void kw_import_set_clear(struct kw_import_set *set) {
-    for (struct kw_import_key *key = set->first, *next; key != NULL; key = next) {
-        next = key->next;
-        kw_free(key->reason);
-        kw_free(key);
-    }
-    kw_table_deinit(&set->table);
-    *set = (struct kw_import_set){0};
-}
-
-void kw_import_requeue(struct kw_import *import, const struct kw_import_key *key) {
-    kw_import_set_add(&import->changed, key->name, key->len);
-    import->has_requeued = true;
-}
-
-const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]) {
-    struct kw_str text = {0};
-    kw_cli_keys_format(&text, key->name, key->len, KW_IMPORT_SHOWN / 5);
-    (void)snprintf(out, KW_IMPORT_SHOWN, "%s", text.len > 0 ? text.data : "''");
-    kw_str_deinit(&text);
-    return out;
-}
+enum { UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000, PROPERTIES = 4 };
 
 /* ---- Pipelines */
 
-static void append(redisContext *link, const char *command, const struct kw_import_key *key) {
-    (void)redisAppendCommand(link, command, key->name, key->len);
+static void ask_source(const char *command, const struct kw_import_key *key) {
+    (void)redisAppendCommand(key->from, command, key->name, key->len);
 }
 
-redisReply *kw_import_next_reply(struct kw_import *import, redisContext *link) {
+static void ask_target(const char *command, const struct kw_import_key *key) {
+    (void)redisAppendCommand(key->to, command, key->copy, key->copy_len);
+}
+
+static redisReply *next_reply(struct kw_import_job *job, redisContext *link, const char *address) {
     void *reply = NULL;
     if (link->err == 0 && redisGetReply(link, &reply) == REDIS_OK && reply != NULL) return reply;
-    if (import->error[0] == '\0')
-        (void)snprintf(import->error, sizeof(import->error),
-                       "Lost the connection to %s (%.128s). Run the same command again to resume.",
-                       link == import->source ? import->options->source : import->options->proxy, link->errstr);
+    kw_import_fail(job, "Lost the connection to %s (%s). Run the same command again to resume.", address, link->errstr);
     return NULL;
 }
 
+redisReply *kw_import_source_reply(struct kw_import *import, const struct kw_import_key *key) {
+    return next_reply(import->job, key->from, import->address);
+}
+
+redisReply *kw_import_target_reply(struct kw_import *import, const struct kw_import_key *key) {
+    struct kw_import_job *job = import->job;
+    const char *address = job->options->target;
+    if (address == NULL) address = kw_import_owner(job, (struct kw_arg){key->copy, key->copy_len})->address;
+    return next_reply(job, key->to, address);
+}
+
+static bool has_code(const char *error, const char *code) {
+    return strncmp(error, code, strlen(code)) == 0;
+}
+
+static bool is_redirect(const char *error) {
+    return has_code(error, "MOVED ") || has_code(error, "ASK ");
+}
+
+/* A job that runs in place routes its copies by the slot map that it began with. */
+static void fail_slots_moved(struct kw_import_job *job, const char *redirect) {
+    kw_import_fail(job,
+                   "The %s stopped because the cluster has failed over or is migrating slots (%s). Run the same "
+                   "command again to resume.",
+                   job->options->noun, redirect);
+}
+
 /*
- * Returns true if `reply` redirects to another primary of the source cluster, whose replication stream also reports the
- * key. Sets `error` if that primary is not one of the sources. Running the command again adds it.
+ * Hands a key to the source that a redirect names. While its slot is migrating, the two sources pass the key back and
+ * forth. Fails the job if that primary is not one of the sources. Running the command again adds it.
  */
-static bool is_redirected(struct kw_import *import, const redisReply *reply) {
-    if (!kw_redis_is(reply, REDIS_REPLY_ERROR)) return false;
-    if (strncmp(reply->str, "MOVED ", 6) != 0 && strncmp(reply->str, "ASK ", 4) != 0) return false;
-    const char *address = strrchr(reply->str, ' ') + 1;
-    for (unsigned i = 0; i < import->options->source_count; i++) {
-        if (strcmp(import->options->sources[i], address) == 0) return true;
+static void follow_redirect(struct kw_import *import, const struct kw_import_key *key, const char *redirect) {
+    struct kw_import_job *job = import->job;
+    const char *address = strrchr(redirect, ' ') + 1;
+    for (unsigned i = 0; i < job->count && job->options->target != NULL; i++) {
+        if (strcmp(job->sources[i].address, address) != 0) continue;
+        kw_import_hand_over(&job->sources[i], key);
+        return;
     }
-    if (import->error[0] == '\0')
-        (void)snprintf(import->error, sizeof(import->error),
-                       "The source cluster has changed: %.100s now serves slots that were on %.100s. Run the same "
-                       "command again to resume.",
-                       address, import->options->source);
-    return true;
+    kw_import_requeue(import, key);
+    fail_slots_moved(job, redirect);
 }
 
 /* Returns true if a cross-slot transaction on the source holds the key. It can be read again within moments. */
@@ -141,38 +94,35 @@ static bool is_transient(const char *error) {
     return kw_module_is_rejection(error);
 }
 
-static bool has_code(const char *error, const char *code) {
-    return strncmp(error, code, strlen(code)) == 0;
-}
-
 void kw_import_record_result(struct kw_import *import, const struct kw_import_key *key, const char *error) {
-    if (error == NULL && import->error[0] == '\0') {
+    struct kw_import_job *job = import->job;
+    if (error == NULL && !kw_import_failed(job)) {
         import->copied++;
-        set_remove(&import->rejected, key);
+        kw_import_set_remove(&import->rejected, key);
     } else if (error == NULL || is_transient(error) || has_code(error, "NOGROUP")) {
         kw_import_requeue(import, key);
-    } else if (has_code(error, "OOM") || has_code(error, "NO")) {
+        if (error != NULL && is_redirect(error) && job->options->target == NULL) fail_slots_moved(job, error);
+    } else if (has_code(error, "OOM") || has_code(error, "NO") || has_code(error, "READONLY")) {
         kw_import_requeue(import, key);
-        (void)snprintf(import->error, sizeof(import->error),
-                       "The import stopped because the cluster is rejecting writes: %.200s", error);
+        kw_import_fail(job, "The %s stopped because %s is rejecting writes: %s", job->options->noun,
+                       job->options->target != NULL ? job->options->target : "a shard", error);
     } else if (!kw_import_set_has(&import->rejected, key)) {
-        kw_import_set_add(&import->rejected, key->name, key->len);
+        kw_import_set_add(&import->rejected, key);
         import->rejected.last->reason = kw_strdup(error);
     }
 }
 
 void kw_import_record_read_error(struct kw_import *import, const struct kw_import_key *key, const redisReply *error) {
-    const char *text = kw_redis_is(error, REDIS_REPLY_ERROR) ? error->str : "unexpected reply";
-    bool changed = has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key");
-    if (is_redirected(import, error)) return;
-    if (changed) { /* The replication stream reports the change too, so the saved position can advance. */
-        kw_import_set_add(&import->changed, key->name, key->len);
-        return;
+    const char *text = kw_cli_reply_error(error, "unexpected reply");
+    if (is_redirect(text)) {
+        follow_redirect(import, key, text);
+    } else if (has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key")) {
+        /* The replication stream reports the change too, so the saved position can advance. */
+        kw_import_set_add(&import->changed, key);
+    } else {
+        kw_import_requeue(import, key);
+        if (!is_locked(error)) kw_import_fail(import->job, "Cannot read keys from %s: %s", import->address, text);
     }
-    kw_import_requeue(import, key);
-    if (!is_locked(error) && import->error[0] == '\0')
-        (void)snprintf(import->error, sizeof(import->error), "Cannot read keys from %s: %.150s",
-                       import->options->source, text);
 }
 
 /* Queues RESTORE with an absolute expiry time, or with a relative TTL if the source is older than Redis 7. */
@@ -180,47 +130,49 @@ static void restore_append(const struct kw_import *import, const struct kw_impor
                            long long ttl_ms) {
     char ttl[24];
     (void)snprintf(ttl, sizeof(ttl), "%lld", ttl_ms > 0 ? ttl_ms : 0);
-    const char *argv[] = {"RESTORE", key->name, ttl, value->str, "REPLACE", "ABSTTL"};
-    const size_t lens[] = {7, key->len, strlen(ttl), value->len, 7, 6};
-    (void)redisAppendCommandArgv(import->proxy, import->expires_at && ttl_ms > 0 ? 6 : 5, argv, lens);
+    const char *argv[] = {"RESTORE", key->copy, ttl, value->str, "REPLACE", "ABSTTL"};
+    const size_t lens[] = {7, key->copy_len, strlen(ttl), value->len, 7, 6};
+    (void)redisAppendCommandArgv(key->to, import->expires_at && ttl_ms > 0 ? 6 : 5, argv, lens);
 }
 
-/* Queues one command that restores or deletes the key. After a read error, queues PING and leaves the key unchanged. */
-static void queue_write(struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
+/* Queues one command that restores or deletes the copy. Returns false after a read error, and queues nothing. */
+static bool queue_write(struct kw_import *import, const struct kw_import_key *key, const redisReply *value,
                         const redisReply *ttl) {
     bool valid = kw_redis_is(ttl, REDIS_REPLY_INTEGER) &&
                  (kw_redis_is(value, REDIS_REPLY_STRING) || kw_redis_is(value, REDIS_REPLY_NIL));
-    if (!valid) kw_import_record_read_error(import, key, kw_redis_is(value, REDIS_REPLY_ERROR) ? value : ttl);
     if (!valid)
-        (void)redisAppendCommand(import->proxy, "PING");
+        kw_import_record_read_error(import, key, kw_redis_is(value, REDIS_REPLY_ERROR) ? value : ttl);
     else if (value->type == REDIS_REPLY_STRING && ttl->integer != KW_IMPORT_MISSING)
         restore_append(import, key, value, ttl->integer);
     else
-        append(import->proxy, "UNLINK %b", key);
+        ask_target("UNLINK %b", key);
+    return valid;
 }
 
-/* Copies keys with DUMP and RESTORE. Returns the number of keys in `unreadable`, whose payload the cluster rejected. */
+/* Copies keys with DUMP and RESTORE. Returns the number of keys in `unreadable`, whose payload the target rejected. */
 static unsigned restore_batch(struct kw_import *import, struct kw_import_key *const *keys, unsigned count,
                               struct kw_import_key **unreadable) {
     unsigned unreadable_count = 0;
+    bool queued[KW_IMPORT_PAGE];
     for (unsigned i = 0; i < count; i++) {
-        append(import->source, "DUMP %b", keys[i]);
-        append(import->source, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", keys[i]);
+        ask_source("DUMP %b", keys[i]);
+        ask_source(import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", keys[i]);
     }
     for (unsigned i = 0; i < count; i++) {
-        redisReply *value = kw_import_next_reply(import, import->source);
-        redisReply *ttl = kw_import_next_reply(import, import->source);
-        queue_write(import, keys[i], value, ttl);
+        redisReply *value = kw_import_source_reply(import, keys[i]);
+        redisReply *ttl = kw_import_source_reply(import, keys[i]);
+        queued[i] = queue_write(import, keys[i], value, ttl);
         freeReplyObject(value);
         freeReplyObject(ttl);
     }
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_next_reply(import, import->proxy);
-        const char *error = kw_redis_is(reply, REDIS_REPLY_ERROR) ? reply->str : NULL;
+        if (!queued[i]) continue;
+        redisReply *reply = kw_import_target_reply(import, keys[i]);
+        const char *error = kw_cli_reply_error(reply, NULL);
         if (error != NULL && strstr(error, "payload version") != NULL) {
             import->formats_differ = true;
             unreadable[unreadable_count++] = keys[i];
-        } else if (strcmp(kw_cli_reply_text(reply), "PONG") != 0) { /* PONG: nothing was copied */
+        } else {
             kw_import_record_result(import, keys[i], error);
         }
         freeReplyObject(reply);
@@ -230,10 +182,10 @@ static unsigned restore_batch(struct kw_import *import, struct kw_import_key *co
 
 /* A partial or outdated copy of a rejected key could pass the comparison after a restart, so it is removed. */
 static void remove_rejected(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
-    for (unsigned i = 0; i < count && import->error[0] == '\0'; i++) {
+    for (unsigned i = 0; i < count && !kw_import_failed(import->job); i++) {
         if (!kw_import_set_has(&import->rejected, keys[i])) continue;
-        append(import->proxy, "UNLINK %b", keys[i]);
-        redisReply *reply = kw_import_next_reply(import, import->proxy);
+        ask_target("UNLINK %b", keys[i]);
+        redisReply *reply = kw_import_target_reply(import, keys[i]);
         if (reply == NULL || (reply->type == REDIS_REPLY_ERROR && is_transient(reply->str)))
             kw_import_requeue(import, keys[i]);
         freeReplyObject(reply);
@@ -251,20 +203,19 @@ static void batch_copy(struct kw_import *import, struct kw_import_key *const *ke
     remove_rejected(import, keys, count);
 }
 
-bool kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     long long sizes[KW_IMPORT_PAGE];
-    for (unsigned i = 0; i < count; i++) append(import->source, "MEMORY USAGE %b", keys[i]);
+    for (unsigned i = 0; i < count; i++) ask_source("MEMORY USAGE %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_next_reply(import, import->source);
+        redisReply *reply = kw_import_source_reply(import, keys[i]);
         sizes[i] = kw_cli_reply_int(reply, kw_redis_is(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
         freeReplyObject(reply);
     }
-    for (unsigned from = 0, to; from < count && import->error[0] == '\0'; from = to) {
+    for (unsigned from = 0, to; from < count && !kw_import_failed(import->job); from = to) {
         long long bytes = sizes[from];
         for (to = from + 1; to < count && bytes + sizes[to] <= KW_IMPORT_BATCH_BYTES; to++) bytes += sizes[to];
         batch_copy(import, keys + from, to - from, bytes);
     }
-    return import->error[0] == '\0';
 }
 
 /* ---- Comparing */
@@ -321,21 +272,24 @@ static bool ttl_equal(const struct kw_import *import, const redisReply *a, const
     return one == other || (!import->expires_at && one > 0 && other > 0 && llabs(one - other) < TTL_SLACK_MS);
 }
 
-static void request_properties(const struct kw_import *import, redisContext *link, const struct kw_import_key *key,
+static void request_properties(const struct kw_import *import, const struct kw_import_key *key,
                                const redisReply *type) {
-    append(link, "TYPE %b", key);
-    append(link, import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", key);
-    append(link, length_command(type), key);
-    append(link, strcmp(kw_cli_reply_text(type), "stream") == 0 ? "XINFO STREAM %b" : "EXISTS %b", key);
+    const char *const commands[PROPERTIES] = {
+        "TYPE %b", import->expires_at ? "PEXPIRETIME %b" : "PTTL %b", length_command(type),
+        strcmp(kw_cli_reply_text(type), "stream") == 0 ? "XINFO STREAM %b" : "EXISTS %b"};
+    for (unsigned i = 0; i < PROPERTIES; i++) {
+        ask_source(commands[i], key);
+        ask_target(commands[i], key);
+    }
 }
 
-static bool properties_equal(struct kw_import *import) {
+/* A key that has moved to another source counts as equal, because that source's stream reports it. */
+static bool properties_equal(struct kw_import *import, const struct kw_import_key *key) {
     bool same = true;
-    for (unsigned i = 0; i < 4; i++) {
-        redisReply *one = kw_import_next_reply(import, import->source),
-                   *other = kw_import_next_reply(import, import->proxy);
+    for (unsigned i = 0; i < PROPERTIES; i++) {
+        redisReply *one = kw_import_source_reply(import, key), *other = kw_import_target_reply(import, key);
         bool equals = i == 1 ? ttl_equal(import, one, other) : property_equal(one, other);
-        same = (equals || is_redirected(import, one)) && same;
+        same = (equals || is_redirect(kw_cli_reply_error(one, ""))) && same;
         freeReplyObject(one);
         freeReplyObject(other);
     }
@@ -343,22 +297,21 @@ static bool properties_equal(struct kw_import *import) {
 }
 
 void kw_import_compare(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, bool *same) {
-    for (unsigned i = 0; i < count; i++) append(import->source, "TYPE %b", keys[i]);
+    for (unsigned i = 0; i < count; i++) ask_source("TYPE %b", keys[i]);
     redisReply *type[KW_IMPORT_PAGE];
-    for (unsigned i = 0; i < count; i++) type[i] = kw_import_next_reply(import, import->source);
+    for (unsigned i = 0; i < count; i++) type[i] = kw_import_source_reply(import, keys[i]);
     for (unsigned i = 0; i < count; i++) {
-        request_properties(import, import->source, keys[i], type[i]);
-        request_properties(import, import->proxy, keys[i], type[i]);
+        request_properties(import, keys[i], type[i]);
         freeReplyObject(type[i]);
     }
-    for (unsigned i = 0; i < count; i++) same[i] = properties_equal(import);
+    for (unsigned i = 0; i < count; i++) same[i] = properties_equal(import, keys[i]);
 }
 
-void kw_import_sweep(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
-    for (unsigned i = 0; i < count; i++) append(import->source, "EXISTS %b", keys[i]);
+void kw_import_sweep(struct kw_import *const *owners, struct kw_import_key *const *keys, unsigned count) {
+    for (unsigned i = 0; i < count; i++) ask_source("EXISTS %b", keys[i]);
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_next_reply(import, import->source);
-        if (kw_cli_reply_int(reply, 1) == 0 || is_locked(reply)) kw_import_requeue(import, keys[i]);
+        redisReply *reply = kw_import_source_reply(owners[i], keys[i]);
+        if (kw_cli_reply_int(reply, 0) == 0) kw_import_hand_over(owners[i], keys[i]);
         freeReplyObject(reply);
     }
 }

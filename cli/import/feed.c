@@ -4,7 +4,7 @@
  * PSYNC is sent with the source's own replication ID and offset, so the source sends no snapshot. A source that has
  * never had a replica has no backlog. Requesting a full sync creates one, and that connection is closed right away.
  *
- * If the backlog overflows or the source restarts, changes are missed, and `needs_rescan` restarts the import.
+ * If the backlog overflows or the source restarts, changes are missed, and `needs_rescan` restarts the job.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -18,7 +18,7 @@
 #include "cli/lib/reply.h"
 #include "cluster/catalog/command.h"
 
-enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64 };
+enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
 
 /* ---- Stream position */
 
@@ -35,8 +35,8 @@ static bool read_position(struct kw_import *import) {
 
 static redisContext *link_open(const struct kw_import *import) {
     char error[128];
-    return kw_cli_link_open_address(KW_TLS_NODES, import->options->source, &import->options->login, TIMEOUT_MS, error,
-                                    sizeof(error));
+    const struct kw_cli_login *login = &import->job->options->source_login;
+    return kw_cli_link_open_address(login->peer, import->address, login, TIMEOUT_MS, error, sizeof(error));
 }
 
 static bool create_backlog(struct kw_import *import) {
@@ -67,10 +67,9 @@ static bool start_psync(struct kw_import *import, redisContext *link) {
     redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
     bool good = parse_psync_reply(import, reply);
     if (!good && reply != NULL && reply->type == REDIS_REPLY_ERROR)
-        (void)snprintf(import->error, sizeof(import->error),
-                       "Cannot replicate from %s (%.150s). The import requires permission to run PSYNC and REPLCONF on "
-                       "the source.",
-                       import->options->source, reply->str);
+        kw_import_fail(import->job,
+                       "Cannot replicate from %s (%s). The %s requires permission to run PSYNC and REPLCONF there.",
+                       import->address, reply->str, import->job->options->noun);
     freeReplyObject(known);
     freeReplyObject(reply);
     if (good)
@@ -86,10 +85,10 @@ bool kw_import_feed_open(struct kw_import *import) {
     if (link == NULL) return false;
     if (import->replid[0] != '\0') {
         if (start_psync(import, link)) return true;
-        if (import->error[0] != '\0') return false;
+        if (kw_import_failed(import->job)) return false;
         link = link_open(import); /* the source is sending a snapshot on the old connection */
     }
-    import->needs_rescan = true;
+    import->job->needs_rescan = true;
     bool good = link != NULL && (read_position(import) || create_backlog(import)) && start_psync(import, link);
     import->safe_offset = import->round_offset = import->offset;
     if (!good) import->replid[0] = '\0';
@@ -98,7 +97,32 @@ bool kw_import_feed_open(struct kw_import *import) {
 
 /* ---- Changes */
 
-static void query_keys(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
+static void record_key(struct kw_import *import, unsigned database, struct kw_arg name) {
+    struct kw_import_key *key = kw_import_key_new(import, database, name);
+    if (key != NULL) kw_import_set_add(&import->changed, key);
+    kw_free(key);
+}
+
+/* Records a changed key in `database`, or in every database of the job if that is KW_IMPORT_UNKNOWN. */
+static void record_change(struct kw_import *import, int database, struct kw_arg name) {
+    if (database != KW_IMPORT_UNKNOWN) record_key(import, (unsigned)database, name);
+    for (unsigned each = 0; database == KW_IMPORT_UNKNOWN && each < KW_DATABASES_MAX; each++) {
+        if (import->job->claimed >> each & 1) record_key(import, each, name);
+    }
+}
+
+/* In place, the stream also shows copies being deleted. The job may not have done that: the server may have evicted
+ * them. */
+static void record_deleted_copies(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
+    for (size_t i = 1; i < argc; i++) {
+        struct kw_import *owner;
+        struct kw_import_key *key = kw_import_key_of_copy(import->job, 0, argv[i], &owner);
+        if (key != NULL) kw_import_set_add(&owner->suspects, key);
+        kw_free(key);
+    }
+}
+
+static void query_keys(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
     const char **getkeys = (const char **)kw_calloc(argc + 2, sizeof(*getkeys));
     size_t *lens = kw_calloc(argc + 2, sizeof(*lens));
     getkeys[0] = "COMMAND";
@@ -110,38 +134,46 @@ static void query_keys(struct kw_import *import, const struct kw_arg *argv, size
     }
     redisReply *reply = redisCommandArgv(import->source, (int)argc + 2, getkeys, lens);
     KW_CLI_FOREACH (key, reply) {
-        if (key->type == REDIS_REPLY_STRING) kw_import_set_add(&import->changed, key->str, key->len);
+        if (key->type == REDIS_REPLY_STRING) record_change(import, database, (struct kw_arg){key->str, key->len});
     }
     freeReplyObject(reply);
     kw_free((void *)getkeys);
     kw_free(lens);
 }
 
-static void record_keys(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
+static void record_keys(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
     struct kw_key_positions keys;
     const struct kw_command *command = kw_command_resolve(argv, argc);
     kw_key_positions_init(&keys);
     int count = command != NULL ? kw_command_keys(command, argv, argc, &keys) : -1;
-    for (int i = 0; i < count; i++) kw_import_set_add(&import->changed, argv[keys.pos[i]].data, argv[keys.pos[i]].len);
+    for (int i = 0; i < count; i++) record_change(import, database, argv[keys.pos[i]]);
     kw_key_positions_deinit(&keys);
-    if (count < 0) query_keys(import, argv, argc);
+    if (count < 0) query_keys(import, database, argv, argc);
     /* A command such as SFLUSH deletes keys without naming them. */
     if (command != NULL && !kw_command_has_keys(command) && command->flags & KW_CMD_WRITE &&
         command->acl_categories & KW_ACL_KEYSPACE)
-        import->needs_rescan = true;
+        import->job->needs_rescan = true;
 }
 
 /* Errs toward copying: an extra key only costs time, but a missed key is lost. */
 static void record_changes(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
-    long long database;
-    bool ours = import->selected == KW_IMPORT_UNKNOWN || import->selected == (int)import->options->database;
+    const struct kw_import_options *options = import->job->options;
+    long long number;
+    bool ours =
+        options->all_databases || import->selected == KW_IMPORT_UNKNOWN || import->selected == (int)options->database;
+    int database = options->all_databases ? import->selected : (int)options->database;
     if (kw_arg_is(&argv[0], "select")) {
-        import->selected = argc > 1 && kw_arg_int(&argv[1], &database) ? (int)database : KW_IMPORT_UNKNOWN;
+        import->selected = argc > 1 && kw_arg_int(&argv[1], &number) ? (int)number : KW_IMPORT_UNKNOWN;
     } else if (kw_arg_is(&argv[0], "flushall") || kw_arg_is(&argv[0], "swapdb") ||
                (ours && kw_arg_is(&argv[0], "flushdb"))) {
-        import->needs_rescan = true;
-    } else if (ours || kw_arg_is(&argv[0], "move") || kw_arg_is(&argv[0], "copy")) {
-        record_keys(import, argv, argc);
+        import->job->needs_rescan = true;
+    } else if (kw_arg_is(&argv[0], "move") || kw_arg_is(&argv[0], "copy")) { /* may write to any database */
+        if (options->all_databases) kw_import_refresh_databases(import);
+        record_keys(import, options->all_databases ? KW_IMPORT_UNKNOWN : database, argv, argc);
+    } else if (ours) {
+        record_keys(import, database, argv, argc);
+        if (options->target == NULL && (kw_arg_is(&argv[0], "del") || kw_arg_is(&argv[0], "unlink")))
+            record_deleted_copies(import, argv, argc);
     }
 }
 
@@ -174,9 +206,16 @@ static void acknowledge(struct kw_import *import) {
     while (done == 0 && redisBufferWrite(import->feed, &done) == REDIS_OK) continue;
 }
 
+/*
+ * A resumed stream names its database only when that changes. Until then, a change may be in any database that has
+ * keys after it was received, or that the job has claimed before.
+ */
 static bool drain(struct kw_import *import) {
     void *reply = NULL;
+    bool refresh = import->job->options->all_databases && import->selected == KW_IMPORT_UNKNOWN;
     while (redisGetReplyFromReader(import->feed, &reply) == REDIS_OK && reply != NULL) {
+        if (refresh) kw_import_refresh_databases(import);
+        refresh = false;
         consume_command(import, reply);
         freeReplyObject(reply);
         reply = NULL;
@@ -186,13 +225,16 @@ static bool drain(struct kw_import *import) {
 
 void kw_import_feed_read(struct kw_import *import, unsigned wait_ms) {
     if (import->feed == NULL && !kw_import_feed_open(import)) {
-        kw_process_pause_ms(POLL_MS);
+        bool primary;
+        if (kw_import_read_offset(import, &primary))
+            kw_process_pause_ms(POLL_MS); /* fails the job if the source is gone */
         return;
     }
     struct pollfd poller = {.fd = import->feed->fd, .events = POLLIN};
     acknowledge(import);
     bool good = drain(import);
-    while (good && poll(&poller, 1, (int)wait_ms) > 0) {
+    uint64_t deadline_ms = kw_clock_ms() + wait_ms + READ_MS;
+    while (good && kw_clock_ms() < deadline_ms && poll(&poller, 1, (int)wait_ms) > 0) {
         good = redisBufferRead(import->feed) == REDIS_OK && drain(import);
         wait_ms = 0;
     }

@@ -1,6 +1,6 @@
 /*
  * Runs the phases for one source: copy every key, remove deleted keys, then compare both sides. Changed keys are copied
- * again throughout. command.c drives all sources.
+ * again throughout. job.c drives all sources.
  */
 #include "cli/import/import.h"
 
@@ -8,13 +8,9 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/import/switch.h"
 #include "cli/lib/link.h"
-#include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
-#include "cli/lib/report.h"
 #include "cluster/catalog/command.h"
-#include "cluster/topology/lock_module.h"
 
 enum { TIMEOUT_MS = 30000 };
 
@@ -32,63 +28,45 @@ static void learn_commands(struct kw_import *import) {
     freeReplyObject(reply);
 }
 
-static bool source_open(struct kw_import *import) {
-    const struct kw_import_options *options = import->options;
-    struct kw_cli_redis_node node;
-    enum kw_cli_redis_kind kind;
-    char run_id[KW_IMPORT_REPLID + 1] = "";
-    if (kw_cli_redis_node_open_at(&node, options->source, &options->login, TIMEOUT_MS) != 0) return false;
-    import->source = node.link;
-    if (kw_cli_redis_node_kind(&node, &kind) != 0) return false;
-    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(&node), false;
-    if (kind == KW_CLI_REDIS_CLUSTERED && options->source_count == 0) {
-        kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
-                        "`keyway-cli attach %s` to use it without copying.",
-                        options->source, options->source);
-        return false;
-    }
+bool kw_import_open(struct kw_import *import) {
+    const struct kw_import_options *options = import->job->options;
+    const struct kw_cli_login *login = &options->source_login;
+    char run_id[KW_IMPORT_REPLID + 1] = "", error[256];
+    import->source = kw_import_source_link(import, options->database);
+    if (import->source == NULL) return false;
     redisReply *info = kw_cli_link_command(import->source, "INFO server");
     kw_cli_info_text(kw_cli_reply_text(info), "run_id", run_id, sizeof(run_id));
     import->expires_at = kw_cli_info_number(kw_cli_reply_text(info), "redis_version") >= 7;
     freeReplyObject(info);
-    if (strcmp(run_id, import->run_id) != 0) import->needs_rescan = true;
+    if (strcmp(run_id, import->run_id) != 0) import->job->needs_rescan = true;
     memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
-    char error[128];
-    if (kw_cli_link_succeeds(import->source, error, sizeof(error), "SELECT %u", options->database)) return true;
-    kw_report_error("Cannot select database %u on %s: %s", options->database, options->source, error);
-    return false;
+    if (options->target != NULL) return true;
+    import->target = kw_cli_link_open_address(login->peer, import->address, login, TIMEOUT_MS, error, sizeof(error));
+    return import->target != NULL || kw_import_fail(import->job, "Cannot connect to %s: %s", import->address, error);
 }
 
-static bool proxy_open(struct kw_import *import, bool fresh) {
-    const struct kw_import_options *options = import->options;
-    char error[256];
-    struct kw_seed *at = NULL;
-    int count = kw_seeds_parse(&at, options->proxy, error, sizeof(error));
-    if (count == 1)
-        import->proxy = kw_cli_link_open_proxy_at(at->host, at->port, NULL, TIMEOUT_MS, error, sizeof(error));
-    if (count > 0) kw_free(at);
-    bool good =
-        import->proxy != NULL && kw_cli_link_succeeds(import->proxy, error, sizeof(error), "SELECT %u", options->into);
-    if (!good) kw_report_error("Cannot open database %u on proxy %s: %s", options->into, options->proxy, error);
-    if (!good || !fresh) return good;
-    long long keys = kw_cli_link_number(import->proxy, "DBSIZE", -1);
-    if (keys != 0)
-        kw_report_error(
-            "Cannot import into database %u because it is not empty (DBSIZE is %lld). Choose an empty database with "
-            "--into. To resume an earlier import, run the command in the same directory or pass --state.",
-            options->into, keys);
-    return keys == 0;
+void kw_import_close(struct kw_import *import) {
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
+    redisFree(import->target);
+    redisFree(import->feed);
+    kw_import_set_clear(&import->changed);
+    kw_import_set_clear(&import->round);
+    kw_import_set_clear(&import->suspects);
+    kw_import_set_clear(&import->rejected);
 }
 
-bool kw_import_open(struct kw_import *import, bool fresh) {
-    if (!source_open(import) || !proxy_open(import, fresh)) return false;
-    kw_import_keys_count(import);
-    return true;
-}
-
-void kw_import_keys_count(struct kw_import *import) {
-    import->keys = (unsigned long long)kw_cli_link_number(import->source, "DBSIZE", 0);
+bool kw_import_read_offset(struct kw_import *import, bool *primary) {
+    redisReply *reply = kw_cli_link_command(import->source, "INFO replication");
+    const char *info = kw_cli_reply_text(reply);
+    import->has_target_offset = info[0] != '\0';
+    import->target_offset = (unsigned long long)kw_cli_info_number(info, "master_repl_offset");
+    *primary = kw_cli_info_is(info, "role", "master");
+    if (!import->has_target_offset)
+        kw_import_fail(import->job, "Lost the connection to %s (%s). Run the same command again to resume.",
+                       import->address, kw_cli_reply_error(reply, import->source->errstr));
+    freeReplyObject(reply);
+    return import->has_target_offset;
 }
 
 /* ---- Phases */
@@ -98,54 +76,87 @@ static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
     import->seen = 0;
     import->has_target_offset = false;
     import->rechecks = import->failed_rechecks = 0;
+    import->scanned = 0;
     (void)snprintf(import->cursor, sizeof(import->cursor), "0");
-    kw_import_keys_count(import);
+    kw_import_refresh_databases(import);
 }
 
-static void process_page(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
+void kw_import_restart(struct kw_import *import) {
+    phase_begin(import, KW_IMPORT_COPY);
+    kw_import_set_clear(&import->rejected);
+}
+
+/* Returns the bit mask of the databases that the phase scans. The first source sweeps a shared target for all. */
+static unsigned databases_to_scan(const struct kw_import *import) {
+    const struct kw_import_job *job = import->job;
+    if (import->phase != KW_IMPORT_SWEEP) return job->options->all_databases ? job->claimed : 1;
+    if (job->options->target == NULL) return 1;
+    return import == job->sources ? job->claimed : 0;
+}
+
+static unsigned scanned_database(const struct kw_import *import) {
+    const struct kw_import_options *options = import->job->options;
+    return import->phase == KW_IMPORT_SWEEP || options->all_databases ? import->scanned : options->database;
+}
+
+static void compare_page(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
     bool same[KW_IMPORT_PAGE];
-    switch (import->phase) {
-    case KW_IMPORT_COPY: (void)kw_import_copy(import, keys, count); break;
-    case KW_IMPORT_SWEEP: kw_import_sweep(import, keys, count); break;
-    case KW_IMPORT_COMPARE:
-        kw_import_compare(import, keys, count, same);
-        for (unsigned i = 0; i < count; i++) {
-            if (same[i]) continue;
-            kw_import_requeue(import, keys[i]);
-            kw_import_set_add(&import->suspects, keys[i]->name, keys[i]->len);
-        }
-        break;
-    case KW_IMPORT_FOLLOW: break;
+    kw_import_compare(import, keys, count, same);
+    for (unsigned i = 0; i < count; i++) {
+        if (same[i]) continue;
+        kw_import_requeue(import, keys[i]);
+        kw_import_set_add(&import->suspects, keys[i]);
     }
-    import->seen += count;
+}
+
+/* Processes up to KW_IMPORT_PAGE names from a reply to SCAN. */
+static void process_page(struct kw_import *import, redisReply *const *names, size_t name_count) {
+    struct kw_import_key *keys[KW_IMPORT_PAGE];
+    struct kw_import *owners[KW_IMPORT_PAGE];
+    unsigned count = 0, database = scanned_database(import);
+    for (size_t i = 0; i < name_count && i < KW_IMPORT_PAGE; i++) {
+        struct kw_arg name = {names[i]->str, names[i]->len};
+        if (names[i]->type != REDIS_REPLY_STRING) continue;
+        keys[count] = import->phase == KW_IMPORT_SWEEP
+                          ? kw_import_key_of_copy(import->job, database, name, &owners[count])
+                          : kw_import_key_new(import, database, name);
+        count += keys[count] != NULL;
+        import->seen++;
+    }
+    if (count == 0) return;
+    if (import->phase == KW_IMPORT_COPY) kw_import_copy(import, keys, count);
+    if (import->phase == KW_IMPORT_SWEEP) kw_import_sweep(owners, keys, count);
+    if (import->phase == KW_IMPORT_COMPARE) compare_page(import, keys, count);
+    for (unsigned i = 0; i < count; i++) kw_free(keys[i]);
 }
 
 /* Scans one page. The cursor advances only if the entire page succeeds. */
 static void scan_page(struct kw_import *import) {
-    redisContext *link = import->phase == KW_IMPORT_SWEEP ? import->proxy : import->source;
+    struct kw_import_job *job = import->job;
+    bool sweeps = import->phase == KW_IMPORT_SWEEP, remote = sweeps && job->options->target != NULL;
+    redisContext *link =
+        remote ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
     redisReply *reply = kw_cli_link_command(link, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE);
     const redisReply *names = kw_cli_list_at(reply, 1);
     if (names == NULL)
-        (void)snprintf(import->error, sizeof(import->error), "Cannot scan the keys on %.100s: %.200s",
-                       link == import->proxy ? import->options->proxy : import->options->source,
-                       kw_cli_reply_error(reply, "no response"));
-    size_t total = kw_cli_list_len(names);
-    for (size_t at = 0; at < total && import->error[0] == '\0';) {
-        struct kw_import_key *page[KW_IMPORT_PAGE];
-        unsigned count = 0;
-        for (; at < total && count < KW_IMPORT_PAGE; at++) {
-            const redisReply *name = kw_cli_list_at(names, at);
-            if (name != NULL && name->type == REDIS_REPLY_STRING && !kw_module_is_record(name->str, name->len))
-                page[count++] = kw_import_key_new(name->str, name->len);
-        }
-        process_page(import, page, count);
-        for (unsigned i = 0; i < count; i++) kw_free(page[i]);
-    }
-    if (import->error[0] == '\0') {
+        kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
+                       remote ? job->options->target : import->address, kw_cli_reply_error(reply, "no response"));
+    for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
+        process_page(import, names->element + at, names->elements - at);
+    if (!kw_import_failed(job)) {
         (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
-        if (strcmp(import->cursor, "0") == 0) phase_begin(import, import->phase + 1);
+        import->scanned += strcmp(import->cursor, "0") == 0;
     }
     freeReplyObject(reply);
+}
+
+static void advance_phase(struct kw_import *import) {
+    unsigned left = databases_to_scan(import) >> import->scanned;
+    for (; left != 0 && (left & 1) == 0; left >>= 1) import->scanned++;
+    if (left != 0)
+        scan_page(import);
+    else
+        phase_begin(import, import->phase + 1);
 }
 
 /* ---- Changes */
@@ -157,12 +168,13 @@ void kw_import_changes_copy(struct kw_import *import) {
         import->round_has_requeued = import->has_requeued;
         import->has_requeued = false;
         if (!import->round_has_requeued) import->safe_offset = import->round_offset;
+        import->rounds_due -= import->rounds_due > 0;
         import->round_offset = import->offset;
         import->round = import->changed;
         import->changed = empty;
     }
     unsigned count = kw_import_set_take(&import->round, page);
-    if (count > 0) (void)kw_import_copy(import, page, count);
+    if (count > 0) kw_import_copy(import, page, count);
     for (unsigned i = 0; i < count; i++) kw_free(page[i]);
 }
 
@@ -181,7 +193,7 @@ unsigned kw_import_recheck_suspects(struct kw_import *import) {
         if (!same[i] && !kw_import_set_has(&import->rejected, page[i])) {
             different += !kw_import_set_has(&import->changed, page[i]);
             kw_import_requeue(import, page[i]);
-            kw_import_set_add(&import->suspects, page[i]->name, page[i]->len);
+            kw_import_set_add(&import->suspects, page[i]);
         }
         kw_free(page[i]);
     }
@@ -192,60 +204,16 @@ unsigned kw_import_recheck_suspects(struct kw_import *import) {
 
 bool kw_import_is_complete(struct kw_import *import) {
     bool primary;
-    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->needs_rescan) return false;
-    if (!import->has_target_offset)
-        import->has_target_offset = kw_import_read_offset(import, &import->target_offset, &primary);
+    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->rounds_due > 0) return false;
+    if (!import->has_target_offset && !kw_import_read_offset(import, &primary)) return false;
     bool verified = import->suspects.first == NULL || (import->rechecks > 0 && import->failed_rechecks == 0);
-    return import->has_target_offset && import->safe_offset >= import->target_offset && verified;
+    return import->safe_offset >= import->target_offset && verified;
 }
 
-void kw_import_step(struct kw_import *import, unsigned idle_ms) {
-    kw_import_feed_read(import, kw_import_is_in_sync(import) ? idle_ms : 0);
-    if (import->error[0] != '\0') return;
-    if (import->needs_rescan) {
-        phase_begin(import, KW_IMPORT_COPY);
-        kw_import_set_clear(&import->rejected);
-    }
-    import->needs_rescan = false;
+void kw_import_step(struct kw_import *import) {
     kw_import_changes_copy(import);
-    if (import->phase != KW_IMPORT_FOLLOW && import->error[0] == '\0') scan_page(import);
+    if (import->phase != KW_IMPORT_FOLLOW && !kw_import_failed(import->job)) advance_phase(import);
     if (import->phase == KW_IMPORT_FOLLOW && !import->has_requeued && !import->round_has_requeued &&
         import->suspects.first != NULL)
         (void)kw_import_recheck_suspects(import);
-}
-
-/* Saves the state before copying any key, so that a later run accepts the non-empty database. */
-bool kw_import_begin(struct kw_import *import) {
-    bool good = kw_import_feed_open(import);
-    if (!good && import->error[0] == '\0')
-        (void)snprintf(import->error, sizeof(import->error),
-                       "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
-                       import->options->source);
-    if (good && import->needs_rescan) phase_begin(import, KW_IMPORT_COPY);
-    if (good) import->needs_rescan = false;
-    if (good) kw_import_state_save(import);
-    return import->error[0] == '\0';
-}
-
-struct kw_import *kw_import_new(const struct kw_import_options *options) {
-    struct kw_import *import = kw_calloc(1, sizeof(*import));
-    import->options = options;
-    (void)snprintf(import->cursor, sizeof(import->cursor), "0");
-    if (options->state != NULL)
-        (void)snprintf(import->state, sizeof(import->state), options->source_count > 0 ? "%s-%s" : "%s", options->state,
-                       options->source);
-    else
-        (void)snprintf(import->state, sizeof(import->state), "keyway-import-%s-%u", options->source, options->database);
-    return import;
-}
-
-void kw_import_free(struct kw_import *import) {
-    redisFree(import->source);
-    redisFree(import->proxy);
-    redisFree(import->feed);
-    kw_import_set_clear(&import->changed);
-    kw_import_set_clear(&import->round);
-    kw_import_set_clear(&import->suspects);
-    kw_import_set_clear(&import->rejected);
-    kw_free(import);
 }

@@ -41,7 +41,10 @@ void kw_rebuild_begin_command(const struct kw_rebuild *job, struct kw_rebuild_qu
                               size_t arguments) {
     kw_str_resp_array(&queue->bytes, 2 + arguments);
     kw_str_resp_text(&queue->bytes, name);
-    kw_str_resp_bulk(&queue->bytes, job->key->name, job->key->len);
+    if (queue == &job->reads)
+        kw_str_resp_bulk(&queue->bytes, job->key->name, job->key->len);
+    else
+        kw_str_resp_bulk(&queue->bytes, job->key->copy, job->key->copy_len);
     queue->count++;
 }
 
@@ -71,9 +74,9 @@ void kw_rebuild_save_reply(struct kw_rebuild *job) {
 static void on_expiry(struct kw_rebuild *job, const redisReply *reply) {
     long long expires_ms = kw_cli_reply_int(reply, KW_IMPORT_NO_TTL);
     if (expires_ms == KW_IMPORT_MISSING)
-        kw_rebuild_write(job, "UNLINK %b", job->key->name, job->key->len);
+        kw_rebuild_write(job, "UNLINK %b", job->key->copy, job->key->copy_len);
     else if (expires_ms != KW_IMPORT_NO_TTL)
-        kw_rebuild_write(job, "PEXPIREAT %b %lld", job->key->name, job->key->len, expires_ms);
+        kw_rebuild_write(job, "PEXPIREAT %b %lld", job->key->copy, job->key->copy_len, expires_ms);
 }
 
 void kw_rebuild_finish(struct kw_rebuild *job) {
@@ -166,9 +169,9 @@ static void on_field_expiries(struct kw_rebuild *job, const redisReply *reply) {
         const redisReply *field = pairs->element[2 * i];
         long long expires_ms = kw_cli_reply_int(reply->element[i], KW_IMPORT_NO_TTL);
         if (expires_ms == KW_IMPORT_MISSING)
-            kw_rebuild_write(job, "HDEL %b %b", key->name, key->len, field->str, (size_t)field->len);
+            kw_rebuild_write(job, "HDEL %b %b", key->copy, key->copy_len, field->str, (size_t)field->len);
         else if (expires_ms != KW_IMPORT_NO_TTL)
-            kw_rebuild_write(job, "HPEXPIREAT %b %lld FIELDS 1 %b", key->name, key->len, expires_ms, field->str,
+            kw_rebuild_write(job, "HPEXPIREAT %b %lld FIELDS 1 %b", key->copy, key->copy_len, expires_ms, field->str,
                              (size_t)field->len);
     }
     scan(job, on_hash, "HSCAN", job->saved);
@@ -199,7 +202,7 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
         {"set", read_set},       {"hash", read_hash}, {"stream", kw_rebuild_stream_start},
     };
     const char *type = kw_cli_reply_text(reply);
-    kw_rebuild_write(job, "UNLINK %b", job->key->name, job->key->len);
+    kw_rebuild_write(job, "UNLINK %b", job->key->copy, job->key->copy_len);
     if (strcmp(type, "none") == 0) return;
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
         if (strcmp(type, types[i].name) != 0) continue;
@@ -236,7 +239,7 @@ static const redisReply *find_error(const redisReply *reply) {
 
 static void receive_reads(struct kw_import *import, struct kw_rebuild *job, unsigned count) {
     for (unsigned i = 0; i < count; i++) {
-        job->reply = kw_import_next_reply(import, import->source);
+        job->reply = kw_import_source_reply(import, job->key);
         const redisReply *error = job->reply != NULL ? find_error(job->reply) : NULL;
         if (error != NULL && !job->abandoned) kw_import_record_read_error(import, job->key, error);
         job->abandoned = job->abandoned || job->reply == NULL || error != NULL;
@@ -261,7 +264,7 @@ static const char *explain_write_error(const char *error) {
 
 static void receive_writes(struct kw_import *import, struct kw_rebuild *job, unsigned count) {
     for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_next_reply(import, import->proxy);
+        redisReply *reply = kw_import_target_reply(import, job->key);
         if (reply != NULL && reply->type == REDIS_REPLY_ERROR && job->error[0] == '\0')
             (void)snprintf(job->error, sizeof(job->error), "%s", explain_write_error(reply->str));
         freeReplyObject(reply);
@@ -282,13 +285,13 @@ static bool run_round(struct kw_import *import, struct kw_rebuild *jobs, unsigne
     unsigned expected[KW_IMPORT_PAGE];
     bool active = false;
     for (unsigned i = 0; i < count; i++) {
-        expected[i] = is_active(&jobs[i]) ? send_queue(&jobs[i].reads, import->source) : 0;
+        expected[i] = is_active(&jobs[i]) ? send_queue(&jobs[i].reads, jobs[i].key->from) : 0;
         active = active || expected[i] > 0;
     }
     for (unsigned i = 0; i < count; i++) {
         receive_reads(import, &jobs[i], expected[i]);
         adjust_batch(&jobs[i]);
-        expected[i] = send_queue(&jobs[i].writes, import->proxy);
+        expected[i] = send_queue(&jobs[i].writes, jobs[i].key->to);
     }
     for (unsigned i = 0; i < count; i++) receive_writes(import, &jobs[i], expected[i]);
     return active;
@@ -303,12 +306,12 @@ void kw_import_rebuild(struct kw_import *import, struct kw_import_key *const *ke
         kw_rebuild_read(&jobs[i], on_type, "TYPE %b", keys[i]->name, keys[i]->len);
     }
     /* A large key takes many rounds, and the source disconnects a replica that stops reading. */
-    while (import->error[0] == '\0' && run_round(import, jobs, count)) {
+    while (!kw_import_failed(import->job) && run_round(import, jobs, count)) {
         if (import->feed != NULL) kw_import_feed_read(import, 0);
     }
     for (unsigned i = 0; i < count; i++) {
         struct kw_rebuild *job = &jobs[i];
-        if (import->error[0] != '\0')
+        if (kw_import_failed(import->job))
             kw_import_requeue(import, job->key);
         else if (!job->abandoned)
             kw_import_record_result(import, job->key, job->error[0] != '\0' ? job->error : NULL);

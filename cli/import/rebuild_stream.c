@@ -90,14 +90,14 @@ static void on_stream_info(struct kw_rebuild *job, const redisReply *info) {
         return;
     }
     /* Unlike XDEL, trimming does not raise the highest deleted ID, which XSETID cannot reset to 0-0. */
-    kw_rebuild_write(job, "XTRIM %b MAXLEN %llu", key->name, key->len, (unsigned long long)job->position);
-    kw_rebuild_write(job, "XSETID %b %s ENTRIESADDED %lld MAXDELETEDID %s", key->name, key->len,
+    kw_rebuild_write(job, "XTRIM %b MAXLEN %llu", key->copy, key->copy_len, (unsigned long long)job->position);
+    kw_rebuild_write(job, "XSETID %b %s ENTRIESADDED %lld MAXDELETEDID %s", key->copy, key->copy_len,
                      kw_cli_map_text(info, "last-generated-id"), kw_cli_map_int(info, "entries-added", 0),
                      kw_cli_map_text(info, "max-deleted-entry-id"));
     /* This follows XSETID because some servers limit ENTRIESREAD to the number of entries added. */
     for (job->stream->group = 0; group_name(job) != NULL; job->stream->group++) {
         const redisReply *group = job->saved->element[job->stream->group], *name = group_name(job);
-        kw_rebuild_write(job, "XGROUP SETID %b %b %s ENTRIESREAD %lld", key->name, key->len, name->str,
+        kw_rebuild_write(job, "XGROUP SETID %b %b %s ENTRIESREAD %lld", key->copy, key->copy_len, name->str,
                          (size_t)name->len, kw_cli_map_text(group, "last-delivered-id"),
                          kw_cli_map_int(group, "entries-read", -1));
     }
@@ -109,7 +109,7 @@ static void remove_holes(struct kw_rebuild *job, const redisReply *unused) {
     (void)unused;
     for (size_t i = 0; i < KW_REBUILD_BATCH && stream->removed_holes < stream->holes.count; i++) {
         struct entry_id id = stream->holes.ids[stream->removed_holes++];
-        kw_rebuild_write(job, "XDEL %b %llu-%llu", job->key->name, job->key->len, id.ms, id.sequence);
+        kw_rebuild_write(job, "XDEL %b %llu-%llu", job->key->copy, job->key->copy_len, id.ms, id.sequence);
     }
     if (stream->removed_holes < stream->holes.count)
         kw_rebuild_read(job, remove_holes, "PING"); /* continues in the next round */
@@ -128,7 +128,7 @@ static void copy_group(struct kw_rebuild *job) {
         remove_holes(job, NULL);
         return;
     }
-    kw_rebuild_write(job, "XGROUP CREATE %b %b 0", key->name, key->len, group->str, (size_t)group->len);
+    kw_rebuild_write(job, "XGROUP CREATE %b %b 0", key->copy, key->copy_len, group->str, (size_t)group->len);
     kw_rebuild_read(job, on_consumers, "XINFO CONSUMERS %b %b", key->name, key->len, group->str, (size_t)group->len);
 }
 
@@ -145,7 +145,7 @@ static void on_consumers(struct kw_rebuild *job, const redisReply *consumers) {
     for (size_t i = 0; i < kw_cli_list_len(consumers); i++) {
         const redisReply *name = kw_cli_map_get(consumers->element[i], "name");
         if (name == NULL) continue;
-        kw_rebuild_write(job, "XGROUP CREATECONSUMER %b %b %b", job->key->name, job->key->len, group->str,
+        kw_rebuild_write(job, "XGROUP CREATECONSUMER %b %b %b", job->key->copy, job->key->copy_len, group->str,
                          (size_t)group->len, name->str, (size_t)name->len);
     }
     read_deliveries(job);
@@ -157,10 +157,10 @@ static void write_delivery(struct kw_rebuild *job, redisReply *const *row, long 
     const char *id = kw_cli_reply_text(row[PENDING_ID]);
     long long idle_ms = kw_cli_reply_int(row[PENDING_IDLE], 0), count = kw_cli_reply_int(row[PENDING_COUNT], 0);
     if (idle_ms < 0 && consumer->len == 0) /* released with XNACK, so it has no consumer */
-        kw_rebuild_write(job, "XNACK %b %b FAIL IDS 1 %s RETRYCOUNT %lld FORCE", key->name, key->len, group->str,
+        kw_rebuild_write(job, "XNACK %b %b FAIL IDS 1 %s RETRYCOUNT %lld FORCE", key->copy, key->copy_len, group->str,
                          (size_t)group->len, id, count);
     else
-        kw_rebuild_write(job, "XCLAIM %b %b %b 0 %s TIME %lld RETRYCOUNT %lld FORCE JUSTID", key->name, key->len,
+        kw_rebuild_write(job, "XCLAIM %b %b %b 0 %s TIME %lld RETRYCOUNT %lld FORCE JUSTID", key->copy, key->copy_len,
                          group->str, (size_t)group->len, consumer->str, (size_t)consumer->len, id, now_ms - idle_ms,
                          count);
 }
@@ -264,8 +264,8 @@ void kw_rebuild_stream_start(struct kw_rebuild *job) {
     job->stream = kw_calloc(1, sizeof(*job->stream));
     job->stream->start[0] = '-';
     /* This is the only way to create a stream that has never had an entry. */
-    kw_rebuild_write(job, "XGROUP CREATE %b import 0 MKSTREAM", key->name, key->len);
-    kw_rebuild_write(job, "XGROUP DESTROY %b import", key->name, key->len);
+    kw_rebuild_write(job, "XGROUP CREATE %b import 0 MKSTREAM", key->copy, key->copy_len);
+    kw_rebuild_write(job, "XGROUP DESTROY %b import", key->copy, key->copy_len);
     kw_rebuild_read(job, on_groups, "XINFO GROUPS %b", key->name, key->len);
 }
 

@@ -1,8 +1,11 @@
 /*
- * Cuts over in four steps: pause writes with CLIENT PAUSE WRITE, copy and verify everything up to the source's offset,
+ * Cuts over in four steps: pause writes with CLIENT PAUSE WRITE, copy and verify everything up to the sources' offsets,
  * set an unreachable 'min-replicas-to-write' so that all writes fail, and unpause.
  *
- * If copying takes longer than WAIT_MS, the pause ends and the import continues. The next attempt has less to copy.
+ * If copying takes too long, the pause ends and the job continues. The next attempt has less to copy.
+ *
+ * The unreachable value encodes the settings that it replaces. Any later cutover of the same server can therefore
+ * print how to restore them, even from another host.
  */
 #include "cli/import/switch.h"
 
@@ -13,103 +16,211 @@
 #include "base/clock.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/report.h"
 
-enum { WAIT_MS = 3000, PAUSE_MS = 2 * WAIT_MS, STEP_MS = 5, TRIES = 3, IMPOSSIBLE_REPLICAS = 1000000 };
+enum { PAUSE_MS = 2 * KW_IMPORT_SWITCH_MS, STEP_MS = 5, TRIES = 3 };
 
-bool kw_import_read_offset(struct kw_import *import, unsigned long long *offset, bool *primary) {
-    redisReply *reply = kw_cli_link_command(import->source, "INFO replication");
-    const char *info = kw_cli_reply_text(reply);
-    bool good = info[0] != '\0';
-    *offset = (unsigned long long)kw_cli_info_number(info, "master_repl_offset");
-    *primary = kw_cli_info_is(info, "role", "master");
+/* Added to 'min-replicas-to-write'. It is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
+enum { READ_ONLY = 1000000, DEFAULT_LAG_S = 10 };
+
+#define MANUAL_CUTOVER                                                                                                 \
+    "To cut over manually, stop the clients that write to it, then use --no-follow instead of --switch."
+
+/* ---- Checks */
+
+bool kw_import_has_locks(struct kw_import_job *job, uint64_t min_age_ms) {
+    bool found = false;
+    for (unsigned i = 0; i < job->count && job->owners != NULL && !found; i++) {
+        redisReply *slots =
+            kw_cli_link_command(job->sources[i].source, "KW.SLOTS %llu", (unsigned long long)min_age_ms);
+        const char *error = kw_cli_reply_error(slots, slots == NULL ? "no response" : NULL);
+        if (error != NULL && strstr(error, "unknown command") == NULL && !kw_import_failed(job) &&
+            job->options->source_login.role == NULL)
+            kw_import_fail(job, "Cannot check %s for cross-slot transactions: %s", job->sources[i].address, error);
+        found = kw_cli_list_len(slots) > 0;
+        freeReplyObject(slots);
+    }
+    return found;
+}
+
+/* Marks the slots that the source at `index` serves. Returns false if it does not respond, or serves the wrong ones. */
+static bool mark_slots(const struct kw_import_job *job, unsigned index, bool served[KW_SLOT_COUNT]) {
+    struct kw_topo_view *view = NULL;
+    redisReply *reply = kw_cli_link_command(job->sources[index].source, "CLUSTER NODES");
+    const char *text = kw_cli_reply_text(reply);
+    bool good = kw_topo_view_parse(&view, text, strlen(text), "127.0.0.1") == 0;
+    for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++) {
+        if (!kw_topo_view_self_serves(view, slot)) continue;
+        served[slot] = true;
+        good = job->options->target != NULL || job->owners[slot] == index;
+    }
+    /* "[slot->-node]" shows that keys are leaving, possibly for a node that is not a source. */
+    good = good && strstr(text, "->-") == NULL;
+    kw_topo_view_free(view);
     freeReplyObject(reply);
     return good;
 }
 
-/* Fails the cutover because a key still differs after it was copied with writes paused. Returns false. */
-static bool fail_mismatch(struct kw_import *import) {
+bool kw_import_check_slots(struct kw_import_job *job) {
+    bool served[KW_SLOT_COUNT] = {0}, good = true;
+    if (job->owners == NULL) return true;
+    for (unsigned i = 0; good && i < job->count; i++) good = mark_slots(job, i, served);
+    if (good && memchr(served, false, sizeof(served)) == NULL) return true;
+    return kw_import_fail(job,
+                          "The %s stopped because the cluster has failed over or is migrating slots. Run the same "
+                          "command again to resume.",
+                          job->options->noun);
+}
+
+/* ---- Catching up */
+
+/* Does one step of the work that the source has left. Returns true if there is none. */
+static bool catch_up_step(struct kw_import *import, unsigned *mismatches) {
     char shown[KW_IMPORT_SHOWN];
-    (void)snprintf(import->error, sizeof(import->error),
-                   "Cannot cut over: key %s still differs between the source and the cluster after being copied again. "
-                   "The source still accepts writes.",
-                   kw_import_key_format(import->suspects.first, shown));
-    return false;
-}
-
-/* Copies every change before `offset`. */
-static bool copy_until(struct kw_import *import, unsigned long long offset, uint64_t deadline_ms) {
-    unsigned tries = 0;
-    while (import->error[0] == '\0' && kw_clock_ms() < deadline_ms && !import->needs_rescan) {
-        if (import->offset >= offset && kw_import_is_in_sync(import)) {
-            if (import->suspects.first == NULL) return import->rejected.first == NULL;
-            if (kw_import_recheck_suspects(import) > 0 && ++tries > TRIES) return fail_mismatch(import);
-            continue;
-        }
-        kw_import_feed_read(import, import->offset < offset ? STEP_MS : 0);
-        kw_import_changes_copy(import);
-    }
-    return false;
-}
-
-static void min_replicas_set(struct kw_import *import, long long number) {
-    char error[128];
-    if (kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET min-replicas-to-write %lld", number))
-        return;
-    (void)snprintf(import->error, sizeof(import->error),
-                   "Cannot set 'min-replicas-to-write' on %s (%.100s). To cut over manually, stop the clients that "
-                   "write to it, then run the import with --no-follow instead of --switch.",
-                   import->options->source, error);
-}
-
-/* Also sets 'min-replicas-max-lag', because a value of 0 disables the replica check. */
-static bool reject_writes(struct kw_import *import) {
-    char error[128];
-    redisReply *reply = kw_cli_link_command(import->source, "CONFIG GET min-replicas-to-write");
-    import->min_replicas = strtoll(kw_cli_reply_text(kw_cli_list_at(reply, 1)), NULL, 10);
-    freeReplyObject(reply);
-    (void)kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET min-replicas-max-lag 10");
-    min_replicas_set(import, IMPOSSIBLE_REPLICAS);
-    return import->error[0] == '\0';
-}
-
-/* Copies every change up to the source's current offset. */
-static bool catch_up(struct kw_import *import) {
-    bool primary;
-    unsigned long long offset;
-    if (!kw_import_read_offset(import, &offset, &primary)) return false;
-    if (!primary)
-        (void)snprintf(import->error, sizeof(import->error),
-                       "Cannot cut over: %s is a replica. Import from its primary instead.", import->options->source);
-    return primary && copy_until(import, offset, kw_clock_ms() + WAIT_MS);
-}
-
-/* Catches up twice, because a large value can outlast the pause and let writes in before they are rejected. */
-bool kw_import_switch(struct kw_import *import) {
-    char error[128];
-    uint64_t begun_ms = kw_clock_ms();
-    if (!kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT PAUSE %d WRITE", PAUSE_MS)) {
-        (void)snprintf(import->error, sizeof(import->error),
-                       "Cannot pause writes on %s (%.128s). To cut over manually, stop the clients that write to it, "
-                       "then run the import with --no-follow instead of --switch.",
-                       import->options->source, error);
+    bool behind = import->offset < import->target_offset;
+    if (behind || !kw_import_is_in_sync(import)) {
+        if (behind || import->feed == NULL) kw_import_feed_read(import, STEP_MS);
+        if (!import->job->needs_rescan) kw_import_changes_copy(import);
         return false;
     }
-    bool read_only = catch_up(import) && reject_writes(import);
-    bool good = read_only && catch_up(import);
-    if (read_only && !good) min_replicas_set(import, import->min_replicas);
-    (void)kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT UNPAUSE");
-    import->paused_ms = kw_clock_ms() - begun_ms;
+    if (import->suspects.first == NULL) return true;
+    if (kw_import_recheck_suspects(import) > 0 && ++*mismatches > TRIES * import->job->count)
+        kw_import_fail(import->job,
+                       "Cannot cut over: key %s still differs from its copy after being copied again. Clients still "
+                       "use the original.",
+                       kw_import_key_format(import->suspects.first, shown));
+    return false;
+}
+
+bool kw_import_catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
+    unsigned mismatches = 0;
+    bool done = false, primary;
+    if (!kw_import_check_slots(job)) return false;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (kw_import_read_offset(import, &primary) && !primary)
+            kw_import_fail(job, "Cannot cut over: %s is a replica. Run the command for its primary instead.",
+                           import->address);
+    }
+    while (!done && !kw_import_failed(job) && !job->needs_rescan && kw_clock_ms() < deadline_ms) {
+        done = true;
+        for (unsigned i = 0; i < job->count; i++) done = catch_up_step(&job->sources[i], &mismatches) && done;
+    }
+    for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;
+    return done && !kw_import_failed(job) && !job->needs_rescan;
+}
+
+/* ---- Rejecting writes */
+
+static bool config_get(struct kw_import *import, const char *name, long long *value) {
+    redisReply *reply = kw_cli_link_command(import->source, "CONFIG GET %s", name);
+    const char *text = kw_cli_reply_text(kw_cli_list_at(reply, 1));
+    bool good = text[0] != '\0';
+    *value = strtoll(text, NULL, 10);
+    if (!good)
+        kw_import_fail(import->job, "Cannot read '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address,
+                       kw_cli_reply_error(reply, "no value"));
+    freeReplyObject(reply);
     return good;
 }
 
-void kw_import_switch_rollback(struct kw_import *import) {
-    min_replicas_set(import, import->min_replicas);
+static bool config_set(struct kw_import *import, const char *name, long long value) {
+    char error[128];
+    return kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET %s %lld", name, value) ||
+           kw_import_fail(import->job, "Cannot set '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address, error);
 }
 
-void kw_import_switch_report(const struct kw_import *import) {
-    const char *source = import->options->source, *colon = strrchr(source, ':');
-    (void)printf(
-        "%s is now read-only: writes to all of its databases fail with NOREPLICAS. Writes were paused for %llums.\n"
-        "To undo this, run: redis-cli -h %.*s -p %s CONFIG SET min-replicas-to-write %lld\n",
-        source, (unsigned long long)import->paused_ms, (int)(colon - source), source, colon + 1, import->min_replicas);
+static bool read_settings(struct kw_import *import) {
+    long long lag_s = 0;
+    bool good = config_get(import, "min-replicas-to-write", &import->min_replicas) &&
+                config_get(import, "min-replicas-max-lag", &lag_s);
+    import->lag_was_zero = lag_s == 0;
+    return good;
+}
+
+/* Returns the 'min-replicas-to-write' of the read-only source. An earlier cutover may have set it already. */
+static long long read_only_value(const struct kw_import *import) {
+    bool lag_was_zero = import->lag_was_zero || import->min_replicas >= 2LL * READ_ONLY;
+    return import->min_replicas % READ_ONLY + (lag_was_zero ? 2LL * READ_ONLY : READ_ONLY);
+}
+
+static bool reject_writes(struct kw_import *import) {
+    return config_set(import, "min-replicas-to-write", read_only_value(import)) &&
+           (!import->lag_was_zero || config_set(import, "min-replicas-max-lag", DEFAULT_LAG_S));
+}
+
+static void print_undo(FILE *out, const struct kw_import *import) {
+    const struct kw_cli_login *login = &import->job->options->source_login;
+    const char *colon = strrchr(import->address, ':'), *host = import->address + (import->address[0] == '[');
+    struct kw_str cli = {0};
+    kw_str_printf(&cli, "redis-cli -h %.*s -p %s", (int)(colon - host) - (host != import->address), host, colon + 1);
+    if (kw_tls_enabled_for(login->peer)) kw_str_append_text(&cli, " --tls");
+    if (login->user != NULL) kw_str_printf(&cli, " --user %s", login->user);
+    if (login->password != NULL && login->password[0] != '\0') kw_str_append_text(&cli, " --askpass");
+    (void)fputs("To undo this, run: ", out);
+    if (read_only_value(import) >= 2LL * READ_ONLY)
+        (void)fprintf(out, "%s CONFIG SET min-replicas-max-lag 0 && ", cli.data);
+    (void)fprintf(out, "%s CONFIG SET min-replicas-to-write %lld\n", cli.data, import->min_replicas % READ_ONLY);
+    kw_str_deinit(&cli);
+}
+
+static void restore_settings(struct kw_import *import) {
+    long long current = 0;
+    if (config_get(import, "min-replicas-to-write", &current) && current == import->min_replicas) return;
+    if ((!import->lag_was_zero || config_set(import, "min-replicas-max-lag", 0)) &&
+        config_set(import, "min-replicas-to-write", import->min_replicas))
+        return;
+    kw_report_error("The cutover failed, but %s may still be read-only.", import->address);
+    print_undo(stderr, import);
+}
+
+/* ---- The cutover */
+
+static bool pause_writes(struct kw_import *import) {
+    char error[128];
+    return kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT PAUSE %d WRITE", PAUSE_MS) ||
+           kw_import_fail(import->job, "Cannot pause writes on %s (%s). " MANUAL_CUTOVER, import->address, error);
+}
+
+/* A transaction that holds locks may have written only some of its keys. */
+static bool settle(struct kw_import_job *job, uint64_t deadline_ms) {
+    job->found_locks = kw_import_has_locks(job, 0);
+    return !job->found_locks && kw_import_catch_up(job, deadline_ms);
+}
+
+/* Settles twice, because a large value can outlast the pause and let writes in before they are rejected. */
+static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_import_job *job), uint64_t deadline_ms) {
+    unsigned changed = 0;
+    if (!settle(job, deadline_ms)) return false;
+    check(job);
+    while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
+    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + KW_IMPORT_SWITCH_MS)) return true;
+    while (changed > 0) restore_settings(&job->sources[--changed]);
+    return false;
+}
+
+bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job)) {
+    char error[128];
+    unsigned paused = 0;
+    for (unsigned i = 0; i < job->count; i++) {
+        if (!read_settings(&job->sources[i])) return false;
+    }
+    uint64_t begun_ms = kw_clock_ms();
+    while (paused < job->count && pause_writes(&job->sources[paused])) paused++;
+    bool good = paused == job->count && make_read_only(job, check, begun_ms + KW_IMPORT_SWITCH_MS);
+    while (paused > 0)
+        (void)kw_cli_link_succeeds(job->sources[--paused].source, error, sizeof(error), "CLIENT UNPAUSE");
+    job->paused_ms = kw_clock_ms() - begun_ms;
+    if (!good && !kw_import_failed(job))
+        kw_report_progress("The cutover was postponed after pausing writes for %llums, because %s.",
+                           (unsigned long long)job->paused_ms,
+                           job->found_locks ? "a cross-slot transaction is in progress" : "too much was left to copy");
+    return good;
+}
+
+void kw_import_switch_report(const struct kw_import_job *job) {
+    (void)printf("Writes were paused for %llums.\n", (unsigned long long)job->paused_ms);
+    for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        (void)printf("%s is now read-only: writes to all of its databases fail with NOREPLICAS.\n", import->address);
+        print_undo(stdout, import);
+    }
 }

@@ -1,29 +1,33 @@
-/* The cutover, which finishes an import by making the source read-only with no data missing. Main thread. */
+/* The cutover, which finishes a job with no data missing, and its steps. Main thread. */
 #ifndef KW_CLI_IMPORT_SWITCH_H
 #define KW_CLI_IMPORT_SWITCH_H
 
 #include "cli/import/import.h"
 
+enum {
+    KW_IMPORT_SWITCH_MS = 3000,        /* how long a cutover may pause clients before it gives up */
+    KW_IMPORT_SWITCH_RETRY_MS = 10000, /* between attempts */
+};
+
 /*
- * Pauses writes on the source, copies the remaining changes, rechecks the suspect keys, and makes the source read-only.
- * Returns false if the source is still writable. `error` is then set if a retry cannot help.
+ * Pauses writes on all sources, copies the remaining changes, and makes the sources read-only. `check` runs during the
+ * pause, and prevents the cutover by failing the job. Returns false if the sources are as writable as before. The job
+ * has then failed if a retry cannot help.
  */
-bool kw_import_switch(struct kw_import *import);
-/* Makes the source writable again. */
-void kw_import_switch_rollback(struct kw_import *import);
-/* Prints that the source is read-only, and how to undo that. */
-void kw_import_switch_report(const struct kw_import *import);
+bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job));
+/* Prints that the sources are read-only, and how to undo that. */
+void kw_import_switch_report(const struct kw_import_job *job);
 
-/* ---- Defined in import.c */
+/*
+ * Copies every change up to the sources' current offsets, and rechecks the suspect keys. The caller must have stopped
+ * the writes to the job's keys. Returns false if that is not done by `deadline_ms` (kw_clock_ms).
+ */
+bool kw_import_catch_up(struct kw_import_job *job, uint64_t deadline_ms);
 
-/* Copies a page of changed keys. Starts a new round if the previous one has finished. */
-void kw_import_changes_copy(struct kw_import *import);
-/* Returns true if all phases have finished and no known change is pending. */
-bool kw_import_is_in_sync(const struct kw_import *import);
-/* Compares a page of `suspects` again and requeues those that differ. Returns their number, less any just changed. */
-unsigned kw_import_recheck_suspects(struct kw_import *import);
+/* Returns true if a cross-slot transaction has had locks on a source for at least `min_age_ms`. */
+bool kw_import_has_locks(struct kw_import_job *job, uint64_t min_age_ms);
 
-/* Reads the source's replication offset and role. Returns false if it does not respond. */
-bool kw_import_read_offset(struct kw_import *import, unsigned long long *offset, bool *primary);
+/* Fails the job unless its sources still own all slots. In place, each must own the slots that it began with. */
+bool kw_import_check_slots(struct kw_import_job *job);
 
 #endif

@@ -51,8 +51,11 @@ static void print_advice_row(const redisReply *row) {
                (double)kw_cli_map_int(row, "runs", 0) / (double)served);
     }
     if (served < all) printf("  Rejected with CROSSSLOT: %lld\n", all - served);
-    printf("  To avoid the cross-slot overhead: %s\n  (%s)\n", kw_cli_map_text(row, "advice"),
-           kw_cli_map_text(row, "effect"));
+    char proxy[KW_CLI_ADDRESS_SIZE];
+    const char *migrate = kw_cli_map_text(row, "migrate"); /* unlike the advice, it works if the keys exist */
+    printf("  To avoid the cross-slot overhead: %s", migrate[0] != '\0' ? migrate : kw_cli_map_text(row, "advice"));
+    if (migrate[0] != '\0') printf(" --proxy %s", kw_cli_address_format(proxy, kw_cli.host, kw_cli.port));
+    printf("\n  (%s)\n", kw_cli_map_text(row, "effect"));
     kw_str_deinit(&example);
 }
 

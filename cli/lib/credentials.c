@@ -34,6 +34,7 @@ struct settings {
     char *cluster_user, *cluster_password;
     char *proxy_user, *proxy_password;
     char *source_user, *source_password;
+    char *target_user, *target_password;
     char *tls_key_passphrase;
     char *tls[TLS_ROWS];
 };
@@ -56,6 +57,8 @@ static const struct kw_config_row rows[] = {
     ROW("proxy-password", proxy_password, "Password for the proxies"),
     ROW("source-username", source_user, "ACL user for the source of 'import'"),
     ROW("source-password", source_password, "Password for the source of 'import'"),
+    ROW("target-username", target_user, "ACL user for the target of 'export'"),
+    ROW("target-password", target_password, "Password for the target of 'export'"),
     ROW("tls-key-file-pass", tls_key_passphrase, "Passphrase of the TLS private key"),
     TLS_ROW("tls", 0),
     TLS_ROW("tls-for", 1),
@@ -87,11 +90,14 @@ static char *nonempty(char *text) {
 static void environment_read(void) {
     const char *proxy_user = nonempty(getenv("KEYWAY_PROXY_USER"));
     const char *redis_password = getenv("KEYWAY_CLUSTER_PASSWORD");
+    const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
     credentials = (struct kw_cli_credentials){
         .meta_secret = getenv("KEYWAY_SECRET"),
-        .cluster = {NULL, redis_password},
-        .proxy = {proxy_user, getenv(proxy_user != NULL ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS")},
-        .source = {NULL, redis_password},
+        .cluster = {.password = redis_password},
+        .proxy = {.user = proxy_user,
+                  .password = getenv(proxy_user != NULL ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS")},
+        .source = {.password = source_password != NULL ? source_password : redis_password},
+        .target = {.password = getenv("KEYWAY_TARGET_PASSWORD")},
         .tls_key_passphrase = getenv("KEYWAY_TLS_KEY_PASS"),
     };
 }
@@ -149,7 +155,7 @@ static bool file_wins(char *from_file, const char *from_environment) {
 /* Replaces a login as a whole, so that a password from the file is never paired with a user from the environment. */
 static bool login_apply(struct kw_cli_login *login, char *user, char *password, const char *prefix) {
     if (file_wins(password, login->password)) {
-        *login = (struct kw_cli_login){nonempty(user), password};
+        *login = (struct kw_cli_login){.user = nonempty(user), .password = password};
     } else if (nonempty(user) != NULL && nonempty(password) == NULL) {
         kw_report_error("The credentials file sets '%s-username' without a password. Add '%s-password'.", prefix,
                         prefix);
@@ -164,7 +170,8 @@ static bool settings_apply(void) {
         credentials.tls_key_passphrase = settings.tls_key_passphrase;
     return login_apply(&credentials.cluster, settings.cluster_user, settings.cluster_password, "cluster") &&
            login_apply(&credentials.proxy, settings.proxy_user, settings.proxy_password, "proxy") &&
-           login_apply(&credentials.source, settings.source_user, settings.source_password, "source");
+           login_apply(&credentials.source, settings.source_user, settings.source_password, "source") &&
+           login_apply(&credentials.target, settings.target_user, settings.target_password, "target");
 }
 
 int kw_cli_credentials_take_option(int argc, char **argv) {

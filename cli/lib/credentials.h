@@ -8,10 +8,14 @@
 
 #include <stdbool.h>
 
+#include "base/tls/tls.h"
+
 /* NULL means not set. The strings are valid until the process exits. */
 struct kw_cli_login {
     const char *user; /* NULL for the default user */
     const char *password;
+    enum kw_tls_peer peer; /* for a Redis server: selects the TLS settings */
+    const char *role;      /* "source" or "target" for a server outside the cluster */
 };
 
 struct kw_cli_credentials {
@@ -19,6 +23,7 @@ struct kw_cli_credentials {
     struct kw_cli_login cluster; /* the Redis nodes */
     struct kw_cli_login proxy;
     struct kw_cli_login source; /* the server that `import` reads from */
+    struct kw_cli_login target; /* the server that `export` writes to */
     char *tls_key_passphrase;
 };
 

@@ -37,8 +37,9 @@ void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms) {
 }
 
 /* Starts TLS and sends PING. In TLS 1.3, only the first reply shows whether the client certificate was accepted. */
-static bool start_tls(redisContext *link, const char *host, struct timeval timeout, char *error, size_t error_size) {
-    int err = kw_cli_tls_secure(link->fd, host);
+static bool start_tls(redisContext *link, enum kw_tls_peer peer, const char *host, struct timeval timeout, char *error,
+                      size_t error_size) {
+    int err = kw_cli_tls_secure(link->fd, peer, host);
     if (err != 0) {
         (void)snprintf(error, error_size, "TLS: %s", uv_strerror(err));
         return false;
@@ -54,14 +55,15 @@ static bool start_tls(redisContext *link, const char *host, struct timeval timeo
     return false;
 }
 
-static redisContext *connect_to(const char *host, unsigned port, bool tls, unsigned timeout_ms, char *error,
-                                size_t error_size) {
+/* `tls` is NULL for a plaintext connection. */
+static redisContext *connect_to(const char *host, unsigned port, const enum kw_tls_peer *tls, unsigned timeout_ms,
+                                char *error, size_t error_size) {
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = (long)(timeout_ms % 1000) * 1000L};
     redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
     if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
         record_address(link->fd);
         (void)fcntl(link->fd, F_SETFD, FD_CLOEXEC); /* a child must not inherit an authenticated connection */
-        if (!tls || start_tls(link, host, timeout, error, error_size)) return link;
+        if (tls == NULL || start_tls(link, *tls, host, timeout, error, error_size)) return link;
     } else {
         (void)snprintf(error, error_size, "%s",
                        link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
@@ -72,12 +74,12 @@ static redisContext *connect_to(const char *host, unsigned port, bool tls, unsig
 
 redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
     char error[128];
-    return connect_to("127.0.0.1", port, false, timeout_ms, error, sizeof(error));
+    return connect_to("127.0.0.1", port, NULL, timeout_ms, error, sizeof(error));
 }
 
 redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
                                   const char *password, unsigned timeout_ms, char *error, size_t error_size) {
-    redisContext *link = connect_to(host, port, kw_tls_enabled_for(peer), timeout_ms, error, error_size);
+    redisContext *link = connect_to(host, port, kw_tls_enabled_for(peer) ? &peer : NULL, timeout_ms, error, error_size);
     if (link == NULL || password == NULL || password[0] == '\0') return link;
     bool good = user != NULL && user[0] != '\0'
                     ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)

@@ -13,21 +13,29 @@
 #include "cli/lib/report.h"
 #include "cluster/topology/node_config.h"
 
-static bool login_fill(struct kw_cli_login *login, const struct kw_cli_login *stored, const char *directive) {
+enum { HINT_SIZE = 192 };
+
+bool kw_cli_login_complete(struct kw_cli_login *login) {
+    const struct kw_cli_login *stored = &kw_cli_credentials()->cluster;
     if (login->user == NULL) login->user = stored->user;
     login->password = stored->password;
     if (login->user == NULL || login->password != NULL) return true;
-    kw_report_error("--username requires a password. Set '%s' in the credentials file, or " KW_CLI_PASSWORD_ENV ".",
-                    directive);
+    kw_report_error(
+        "--username requires a password. Set 'cluster-password' in the credentials file, or " KW_CLI_PASSWORD_ENV ".");
     return false;
 }
 
-bool kw_cli_login_complete(struct kw_cli_login *login) {
-    return login_fill(login, &kw_cli_credentials()->cluster, "cluster-password");
-}
-
-bool kw_cli_login_complete_source(struct kw_cli_login *login) {
-    return login_fill(login, &kw_cli_credentials()->source, "source-password");
+/* Describes where the node's login comes from. Returns `out`. */
+static const char *login_hint(const struct kw_cli_redis_node *node, char out[HINT_SIZE]) {
+    const char *role = node->login.role;
+    if (role == NULL)
+        (void)snprintf(out, HINT_SIZE, KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
+    else
+        (void)snprintf(
+            out, HINT_SIZE,
+            "'%s-password' in the credentials file or --%s-password-file, and pass --%s-username for an ACL user.",
+            role, role, role);
+    return out;
 }
 
 static bool peer_read(struct kw_cli_redis_node *node) {
@@ -39,16 +47,16 @@ static bool peer_read(struct kw_cli_redis_node *node) {
 
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
                            const struct kw_cli_login *login, unsigned timeout_ms) {
-    char error[256] = "the connection was closed";
+    char error[256] = "the connection was closed", hint[HINT_SIZE];
     (void)snprintf(node->name, sizeof(node->name), strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);
     node->port = port;
     node->login = *login;
     node->link =
-        kw_cli_link_open_at(KW_TLS_NODES, host, port, login->user, login->password, timeout_ms, error, sizeof(error));
+        kw_cli_link_open_at(login->peer, host, port, login->user, login->password, timeout_ms, error, sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
-    kw_report_error("Cannot connect to Redis node %s: %s%s", node->name, error,
-                    denied ? " Check " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user." : "");
+    kw_report_error("Cannot connect to Redis node %s: %s%s%s", node->name, error, denied ? " Check " : "",
+                    denied ? login_hint(node, hint) : "");
     kw_cli_redis_node_close(node);
     return KW_EUNREACHABLE;
 }
@@ -77,11 +85,12 @@ redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const c
     redisReply *reply = kw_cli_link_command(node->link, command);
     if (reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS)) return reply;
     const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response" : "unexpected reply type");
-    bool login = strncmp(error, "NOAUTH", 6) == 0;
-    kw_report_error("%s failed on node %s: %s", command, node->name,
-                    login ? "the node requires a password. Set " KW_CLI_PASSWORD_HINT
-                            ", and pass --username for an ACL user."
-                          : error);
+    char hint[HINT_SIZE];
+    if (strncmp(error, "NOAUTH", 6) == 0)
+        kw_report_error("%s failed on node %s: the node requires a password. Set %s", command, node->name,
+                        login_hint(node, hint));
+    else
+        kw_report_error("%s failed on node %s: %s", command, node->name, error);
     freeReplyObject(reply);
     return NULL;
 }
@@ -162,7 +171,7 @@ static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_
     enum { PEER_TIMEOUT_MS = 2000 };
     char error[128];
     struct kw_topo_view *peer_view;
-    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, peer->host, peer->port, login->user, login->password,
+    redisContext *link = kw_cli_link_open_at(login->peer, peer->host, peer->port, login->user, login->password,
                                              PEER_TIMEOUT_MS, error, sizeof(error));
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");

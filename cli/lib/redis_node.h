@@ -31,8 +31,6 @@ struct kw_cli_redis_node {
  * reporting a user without a password.
  */
 bool kw_cli_login_complete(struct kw_cli_login *login);
-/* Completes the login to an import's source, which never gets the 'cluster-password' of the credentials file. */
-bool kw_cli_login_complete_source(struct kw_cli_login *login);
 
 /* Connects, with `timeout_ms` for each command. Returns 0, or KW_EUNREACHABLE with nothing to close. */
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,

@@ -46,6 +46,15 @@ static const struct {
 
 static char *given[OPTIONS]; /* borrowed from main's arguments */
 
+/* The process has one TLS configuration at a time (base/tls/tls.h), so each connection first loads its own. */
+static struct profile {
+    struct kw_tls_settings settings;
+    bool insecure;
+    const char *sni;
+} cluster_profile, external_profile;
+static const struct profile *loaded; /* NULL if none */
+static struct kw_tls_uses uses = {.system_cas = true};
+
 static struct {
     uv_loop_t loop;
     uv_async_t wakeup;
@@ -131,7 +140,7 @@ static bool options_check(bool wanted) {
     return true;
 }
 
-static bool peers_parse(struct kw_tls_uses *uses, const char *list) {
+static bool peers_parse(const char *list) {
     do {
         struct kw_arg word = {list, strcspn(list, ",")};
         size_t i = 0;
@@ -141,21 +150,34 @@ static bool peers_parse(struct kw_tls_uses *uses, const char *list) {
                             (int)word.len, word.data);
             return false;
         }
-        uses->dials[peers[i].peer] = true;
+        uses.dials[peers[i].peer] = true;
         list += word.len;
     } while (*list++ != '\0');
     return true;
 }
 
-bool kw_cli_tls_start(void) {
-    static struct kw_tls_settings settings;
-    struct kw_tls_uses uses = {.system_cas = true, .insecure = is_on(INSECURE)};
+static bool profile_load(const struct profile *profile) {
+    static bool started;
     char why[512];
+    loaded = NULL;
+    uses.insecure = profile->insecure;
+    if (kw_tls_start(&profile->settings, &uses, why, sizeof(why)) != 0) {
+        kw_report_error("Cannot set up TLS: %s", why);
+        return false;
+    }
+    loaded = profile;
+    started = started || relays_start();
+    return started;
+}
+
+bool kw_cli_tls_start(void) {
     bool wanted = is_on(TLS) || value_of(TLS_FOR) != NULL;
     if (!options_check(wanted)) return false;
     if (!wanted) return true;
-    if (!peers_parse(&uses, value_of(TLS_FOR) != NULL ? value_of(TLS_FOR) : "proxy,meta,redis")) return false;
-    settings = (struct kw_tls_settings){
+    if (!peers_parse(value_of(TLS_FOR) != NULL ? value_of(TLS_FOR) : "proxy,meta,redis")) return false;
+    cluster_profile.insecure = is_on(INSECURE);
+    cluster_profile.sni = value_of(SNI);
+    cluster_profile.settings = (struct kw_tls_settings){
         .client = {value_of(CERT), value_of(KEY), kw_cli_credentials()->tls_key_passphrase},
         .ca_cert_file = value_of(CACERT),
         .ca_cert_dir = value_of(CACERTDIR),
@@ -164,9 +186,21 @@ bool kw_cli_tls_start(void) {
         .ciphersuites = value_of(CIPHERSUITES),
         .handshake_timeout_ms = INT_MAX, /* each connection has its own timeout */
     };
-    if (kw_tls_start(&settings, &uses, why, sizeof(why)) == 0) return relays_start();
-    kw_report_error("Cannot set up TLS: %s", why);
-    return false;
+    return profile_load(&cluster_profile);
+}
+
+bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
+    external_profile = (struct profile){
+        .settings = {.client = {(char *)external->cert, (char *)external->key,
+                                kw_cli_credentials()->tls_key_passphrase},
+                     .ca_cert_file = (char *)external->cacert,
+                     .verify_host = external->verify_host,
+                     .handshake_timeout_ms = INT_MAX},
+        .insecure = external->insecure,
+        .sni = external->sni,
+    };
+    uses.dials[KW_TLS_EXTERNAL] = true;
+    return profile_load(&external_profile);
 }
 
 void kw_cli_tls_help(void) {
@@ -183,10 +217,12 @@ void kw_cli_tls_help(void) {
 
 /* ---- Connections */
 
-int kw_cli_tls_secure(int fd, const char *host) {
+int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host) {
+    const struct profile *profile = peer == KW_TLS_EXTERNAL ? &external_profile : &cluster_profile;
+    if (profile != loaded && !profile_load(profile)) return UV_EINVAL;
     uv_mutex_lock(&relays.lock);
     relays.fd = fd;
-    relays.host = value_of(SNI) != NULL ? value_of(SNI) : host;
+    relays.host = profile->sni != NULL ? profile->sni : host;
     uv_mutex_unlock(&relays.lock);
     (void)uv_async_send(&relays.wakeup);
     uv_sem_wait(&relays.done);

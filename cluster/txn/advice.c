@@ -105,21 +105,20 @@ void kw_advice_record(struct kw_advice *advice, const struct kw_advice_sample *s
 /* ---- output */
 
 static void print_row(const struct row *row, int resp, struct kw_str *out) {
-    struct kw_str keys = {0}, command = {0};
+    struct kw_str keys = {0}, command = {0}, pattern = {0}, migrate = {0};
     const char *effect;
     kw_str_printf(&keys, "%s%s*", row->segment, row->segment[0] ? ":" : "");
     if (!row->segment[0]) {
         kw_str_append_text(&command, "SELECT 1");
         effect = "databases 1 to 15 each keep all their keys on one shard; add /1 to the application's connection URL";
-    } else if (row->wide) {
-        kw_str_printf(&command, "KEYWAY FAMILY SET %s {%s}:*", row->segment, row->segment);
-        effect = "stores all of these keys on one shard; define the family before writing its first key";
     } else {
-        kw_str_printf(&command, "KEYWAY FAMILY SET %s %s:{*}:*", row->segment, row->segment);
-        effect =
-            "stores keys with the same second segment on one shard; define the family before writing its first key";
+        kw_str_printf(&pattern, row->wide ? "{%s}:*" : "%s:{*}:*", row->segment);
+        kw_str_printf(&command, "KEYWAY FAMILY SET %s %s", row->segment, pattern.data);
+        kw_str_printf(&migrate, "keyway-cli families set %s '%s' --migrate", row->segment, pattern.data);
+        effect = row->wide ? "stores all of these keys on one shard"
+                           : "stores keys with the same second segment on one shard";
     }
-    kw_str_resp_map(out, resp, 8);
+    kw_str_resp_map(out, resp, 9);
     kw_str_resp_named_text(out, "keys", keys.data);
     kw_str_resp_text(out, "example");
     kw_str_resp_array(out, 2);
@@ -130,6 +129,9 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_resp_named_int(out, "total_us", (long long)row->us);
     kw_str_resp_named_text(out, "advice", command.data);
     kw_str_resp_named_text(out, "effect", effect);
+    kw_str_resp_named_text(out, "migrate", migrate.data ? migrate.data : "");
+    kw_str_deinit(&pattern);
+    kw_str_deinit(&migrate);
     kw_str_deinit(&keys);
     kw_str_deinit(&command);
 }

@@ -18,11 +18,12 @@ class CliTest(unittest.TestCase):
     """Starts one metadata service of `meta_nodes` nodes per class, and a Cluster(**shards) if `shards` is set."""
 
     meta_nodes = 3
+    meta_directives = None
     shards = None
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = MetaCluster(cls.meta_nodes)
+        cls.meta = MetaCluster(cls.meta_nodes, cls.meta_directives)
         cls.addClassCleanup(cls.meta.close)
         if cls.shards:
             cls.cluster = Cluster(**cls.shards)

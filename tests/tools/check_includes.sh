@@ -28,6 +28,8 @@ cli/lib
 cli/inspect
 cli/manage
 cli/local cli/lock cli/import cli/doctor
+cli/families
+cli/export
 cli
 
 raft/state

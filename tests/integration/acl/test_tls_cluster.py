@@ -102,6 +102,21 @@ class TlsEverywhere(harness.ProxyTest):
                 self.cli("import", source.addr, "--into", database, "--proxy", self.address, "--switch", "--tls-for", peers, *ADMIN.flags())
             self.assertEqual(self.client().pipeline([("SELECT", database), ("DBSIZE",)]), [b"OK", 300])
 
+    def test_import_and_export_with_their_own_certificates(self):
+        host, login = TlsOnly(OTHER.issue("outside", "IP:127.0.0.1")), UNTRUSTED.flags()
+
+        def own(role):
+            return [word.replace("--", "--%s-" % role, 1) if word.startswith("--") else word for word in login]
+
+        with Server(machine=host) as source, Server(machine=host) as target:
+            source("SET", "traveler", 1)
+            command = ["import", source.addr, "--into", 4, "--proxy", self.address, "--no-follow", *ADMIN.flags()]
+            self.assertIn("certificate verify failed", self.cli(*command, succeeds=False))
+            self.cli(*command, *own("source"))
+            self.cli("export", target.addr, "--proxy", self.address, "--no-follow", *ADMIN.flags(), *own("target"))
+            with target.client() as c:
+                self.assertEqual(c.pipeline([("SELECT", 4), ("GET", "traveler")]), [b"OK", b"1"])
+
     def test_proxy_logs_backend_tls_errors(self):
         node = self.cluster.nodes[0]
         for address, directives, message in (

@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cli/families/families.h"
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/reply.h"
@@ -13,7 +14,6 @@
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
-#include "cli/manage/families.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"

@@ -1,11 +1,12 @@
 /* `keyway-cli families`: lists the key families with a proxy's counters, and changes them through KEYWAY FAMILY. */
-#include "cli/manage/families.h"
+#include "cli/families/families.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
 #include "base/str.h"
+#include "cli/import/import.h"
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
 #include "cli/lib/link.h"
@@ -13,11 +14,19 @@
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 
-enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
+enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1, ON_CANCEL = 2 };
+
+static bool migrates;
+static unsigned share = KW_IMPORT_DEFAULT_SHARE;
 
 static const struct kw_cli_option options[] = {
     {"force", NULL, "Apply the change even if it makes existing keys inaccessible", .flag = &kw_cli.force,
      .actions = ON_CHANGE},
+    {"migrate", NULL, "Rename existing keys while clients keep running", .flag = &migrates, .actions = ON_CHANGE},
+    {"share", "PERCENT", "Use at most this percentage of each primary's time to migrate keys (default: 30)",
+     .number = &share, .min = 1, .max = 100, .actions = ON_CHANGE | ON_CANCEL},
+    {"username", "USER", "Log in to the Redis nodes as this ACL user to migrate keys (default: the default user)",
+     .string = &kw_cli.login.user, .actions = ON_CHANGE | ON_CANCEL},
     {0},
 };
 
@@ -80,7 +89,7 @@ static int list(struct kw_cli_context *cli) {
     return code;
 }
 
-static int change(const struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
+static int send_change(const struct kw_cli_context *cli, const char *subcommand) {
     const char *argv[ARGS_MAX + 4] = {"KEYWAY", "FAMILY", subcommand};
     int count = 3;
     for (unsigned i = 0; i < cli->arg_count; i++) argv[count++] = cli->args[i];
@@ -88,8 +97,15 @@ static int change(const struct kw_cli_context *cli, const char *subcommand, cons
     redisReply *reply = redisCommandArgv(cli->proxy, count, argv, NULL);
     bool ok = reply && reply->type == REDIS_REPLY_STATUS;
     int code = ok ? KW_EXIT_OK : fail(cli, reply);
-    if (ok) (void)printf("Family '%s' is now %s all proxies.\n", cli->args[0], outcome);
     freeReplyObject(reply);
+    return code;
+}
+
+static int change(struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
+    bool migrated = false;
+    int code = migrates ? kw_cli_families_migrate(cli, share, &migrated) : KW_EXIT_OK;
+    if (code == KW_EXIT_OK && !migrated) code = send_change(cli, subcommand);
+    if (code == KW_EXIT_OK) (void)printf("Family '%s' is now %s all proxies.\n", cli->args[0], outcome);
     return code;
 }
 
@@ -101,16 +117,27 @@ static int del(struct kw_cli_context *cli) {
     return change(cli, "DEL", "removed from");
 }
 
+static int cancel(struct kw_cli_context *cli) {
+    return kw_cli_families_cancel(cli, share);
+}
+
+static bool check_change(struct kw_cli_context *cli) {
+    if (migrates && cli->force)
+        kw_report_error("Pass either --migrate to keep existing keys, or --force to abandon them.");
+    return !migrates || !cli->force;
+}
+
 static bool check_del(struct kw_cli_context *cli) {
     if (cli->arg_count != 1) kw_report_error("`families del` requires exactly one family name.");
-    return cli->arg_count == 1;
+    return cli->arg_count == 1 && check_change(cli);
 }
 
 static const struct kw_cli_command actions[] = {
     {"list", .run = list},
-    {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
+    {"set", set, ON_CHANGE, .check = check_change, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
      .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`."},
     {"del", del, ON_CHANGE, .check = check_del, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
+    {"cancel", cancel, .bit = ON_CANCEL},
     {"check", kw_cli_families_check, .options = kw_cli_families_check_options, .needs = KW_CLI_NODE_POOL,
      KW_CLI_NODE_POOL_ARGS},
     {0},

@@ -1,0 +1,231 @@
+/*
+ * `keyway-cli export`: copies the cluster to a standalone server, as a job (cli/import/import.h) whose sources are the
+ * primaries. Each stored key becomes the application's key in the application's database. Keyway's own keys, and keys
+ * that no client can reach, are skipped. Function libraries are copied before the keys, and again at the end.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/hash.h"
+#include "cli/families/barrier.h"
+#include "cli/families/naming.h"
+#include "cli/import/external.h"
+#include "cli/import/import.h"
+#include "cli/import/switch.h"
+#include "cli/lib/link.h"
+#include "cli/lib/process.h"
+#include "cli/lib/redis_node.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/family_change.h"
+#include "lua/library/library.h"
+
+enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2 };
+
+static bool switches;
+static struct kw_external_options target;
+static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
+
+struct export {
+    struct kw_cli_context *cli; /* borrowed */
+    struct kw_cli_naming naming;
+    struct kw_cli_redis_node target; /* for commands on the entire server */
+};
+
+/* ---- Names */
+
+static bool to_target(struct kw_import_job *job, unsigned *database, struct kw_arg stored, struct kw_str *out) {
+    const struct export *export = job->options->ctx;
+    int number = kw_cli_naming_database(&export->naming, stored);
+    if (number < 0) return false;
+    *database = (unsigned)number;
+    if (number == 0) return kw_cli_naming_restore(export->naming.families, stored, out);
+    struct kw_arg name = kw_namespace_restore(kw_namespace_get(*database), stored.data, stored.len, NULL);
+    kw_str_append(out, name.data, name.len);
+    return true;
+}
+
+static bool to_source(struct kw_import_job *job, unsigned *database, struct kw_arg name, struct kw_str *out) {
+    const struct export *export = job->options->ctx;
+    const struct kw_namespace *space = kw_namespace_get(*database);
+    *database = 0;
+    if (space == NULL) return kw_cli_naming_store(export->naming.families, name, out);
+    kw_namespace_append_stored(space, &name, out);
+    return true;
+}
+
+/* Keys that were copied under other families have the wrong names. Only the metadata service changes them online. */
+static void check_families(struct kw_import_job *job) {
+    const struct export *export = job->options->ctx;
+    struct kw_cli_meta_link *meta = export->cli->pool.meta;
+    char why[160];
+    if (meta == NULL) return;
+    redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_CLI_FAMILIES_ACTIVE, NULL);
+    struct kw_families *now = kw_families_new(kw_cli_reply_text(lines), why, sizeof(why));
+    if (lines == NULL)
+        kw_import_fail(job, "Cannot check the key families (%s). Run the same command again to resume.", meta->error);
+    else if (now == NULL || !kw_families_equal(now, export->naming.families))
+        kw_import_fail(job, "The key families have changed during the export, so the copy may have wrong key names. "
+                            "Empty the target, and run the command again.");
+    kw_families_free(now);
+    freeReplyObject(lines);
+}
+
+/* ---- Functions */
+
+static void copy_library(struct kw_import_job *job, const redisReply *library) {
+    const struct export *export = job->options->ctx;
+    const char *name = kw_cli_map_text(library, "library_name");
+    const redisReply *code = kw_cli_map_get(library, "library_code");
+    char error[256];
+    if (code == NULL || strcmp(name, KW_USERS_LIBRARY) == 0 || strcmp(name, KW_NAMES_LIBRARY) == 0) return;
+    if (!kw_cli_link_succeeds(export->target.link, error, sizeof(error), "FUNCTION LOAD REPLACE %b", code->str,
+                              (size_t)code->len))
+        kw_import_fail(job,
+                       "Cannot load the function library '%s' on %s (%s). Use a server that supports it, or delete "
+                       "the library with FUNCTION DELETE.",
+                       name, options.target, error);
+}
+
+/* Reads every shard, because one that has just been added may not have all libraries yet. */
+static void copy_functions(struct kw_import_job *job) {
+    for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
+        redisReply *libraries = kw_cli_link_command(job->sources[i].source, "FUNCTION LIST WITHCODE");
+        if (libraries == NULL || libraries->type != REDIS_REPLY_ARRAY)
+            kw_import_fail(job, "Cannot list the functions on %s: %s", job->sources[i].address,
+                           kw_cli_reply_error(libraries, "no response"));
+        KW_CLI_FOREACH (library, libraries) copy_library(job, library);
+        freeReplyObject(libraries);
+    }
+}
+
+/* ---- The cutover */
+
+static void finish_copy(struct kw_import_job *job) {
+    check_families(job);
+    copy_functions(job);
+}
+
+/*
+ * Pausing the nodes can catch a cross-slot transaction halfway. Under load that happens every time, so the second
+ * attempt first has the proxies stop starting new ones.
+ */
+static bool cut_over(struct kw_import_job *job) {
+    const struct export *export = job->options->ctx;
+    struct kw_cli_barrier barrier = {.meta = export->cli->pool.meta,
+                                     .lines = kw_families_text(export->naming.families)};
+    if (kw_import_switch(job, finish_copy)) return true;
+    if (!job->found_locks || barrier.meta == NULL || kw_import_failed(job)) return false;
+    bool watching = kw_cli_barrier_watch(&barrier);
+    uint64_t begun_ms = kw_clock_ms(), deadline_ms = begun_ms + KW_IMPORT_SWITCH_MS;
+    bool held = watching && kw_cli_barrier_hold(&barrier, deadline_ms);
+    while (held && kw_import_has_locks(job, 0) && kw_clock_ms() < deadline_ms) kw_process_pause_ms(LOCKS_POLL_MS);
+    bool switched = held && kw_import_switch(job, finish_copy);
+    kw_cli_barrier_release(&barrier);
+    job->paused_ms = kw_clock_ms() - begun_ms;
+    return switched;
+}
+
+/* ---- Running */
+
+static bool open_target(struct export *export) {
+    enum kw_cli_redis_kind kind;
+    if (kw_cli_redis_node_open_at(&export->target, options.target, &options.target_login, TIMEOUT_MS) != 0 ||
+        kw_cli_redis_node_kind(&export->target, &kind) != 0)
+        return false;
+    if (kind != KW_CLI_REDIS_SINGLE)
+        kw_report_error("The target %s is a %s. Pass the address of a standalone Redis or Valkey server.",
+                        options.target, kind == KW_CLI_REDIS_KEYWAY ? "Keyway process" : "Redis Cluster node");
+    return kind == KW_CLI_REDIS_SINGLE;
+}
+
+/* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */
+static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
+    redisReply *databases = kw_cli_link_command(proxy, "KEYWAY DATABASES");
+    if (databases == NULL || databases->type != REDIS_REPLY_ARRAY)
+        kw_import_fail(job, "Cannot list the databases: %s", kw_cli_reply_error(databases, "no response"));
+    for (unsigned i = 0; i < kw_cli_list_len(databases) && i < KW_DATABASES_MAX; i++) {
+        if (kw_cli_map_int(databases->element[i], "keys", 0) > 0) (void)kw_import_target_link(job, i);
+    }
+    freeReplyObject(databases);
+}
+
+static int run_job(struct kw_import_job *job, const struct export *export) {
+    char done[NAME_SIZE];
+    unsigned long long keys = 0;
+    claim_databases(job, export->cli->proxy);
+    copy_functions(job);
+    kw_import_job_run(job);
+    if (job->in_sync && !job->switched && !kw_import_failed(job) && kw_import_check_slots(job)) finish_copy(job);
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
+        keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
+    (void)snprintf(done, sizeof(done), "Point your clients at %s.", options.target);
+    return kw_import_job_report(job, keys, done);
+}
+
+static int run_export(struct kw_cli_context *cli) {
+    static char state[NAME_SIZE], scope[NAME_SIZE];
+    struct export export = {.cli = cli};
+    struct kw_import_job job = {0};
+    int code = KW_EXIT_FAILED;
+    if (cli->json) kw_report_reserve_output();
+    if (open_target(&export) && kw_cli_naming_read(&export.naming, cli->proxy) &&
+        kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, cli->command)) {
+        (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
+        (void)snprintf(scope, sizeof(scope), "export-%u-%u-%08x", export.naming.databases, export.naming.spread,
+                       (unsigned)kw_fnv1a_text(KW_FNV1A_INIT, kw_families_text(export.naming.families)));
+        if (options.state == NULL) options.state = state;
+        options.scope = scope;
+        options.source_login = cli->login;
+        options.not_empty_hint = "Empty it, or use another server.";
+        options.to_target = to_target;
+        options.to_source = to_source;
+        options.cut_over = switches ? cut_over : NULL;
+        options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
+        options.json = cli->json;
+        options.ctx = &export;
+        if (kw_import_job_open(&job, &options, cli->pool.topology, NULL)) code = run_job(&job, &export);
+        options.ctx = NULL;
+    }
+    kw_import_job_close(&job);
+    kw_cli_naming_deinit(&export.naming);
+    kw_cli_redis_node_close(&export.target);
+    return code;
+}
+
+/* ---- Command line */
+
+static bool check(struct kw_cli_context *cli) {
+    options.target = cli->args[0];
+    options.target_login = kw_cli_credentials()->target;
+    options.target_login.role = "target";
+    options.target_login.peer = KW_TLS_EXTERNAL; /* never the cluster's TLS settings */
+    return kw_external_apply(&target, &options.target_login);
+}
+
+static const struct kw_cli_option options_table[] = {
+    {"switch", NULL, "Once in sync, pause writes, copy the last changes and make the cluster read-only",
+     .flag = &switches},
+    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow},
+    {"share", "PERCENT", "Use at most this percentage of each primary's time (default: 30)", .number = &options.share,
+     .min = 1, .max = 100},
+    {"state", "FILE", "Save progress to FILE (default: keyway-export-TARGET in the current directory)",
+     .string = &options.state},
+    KW_CLI_JSON_OPTION(0),
+    KW_CLI_LOGIN_OPTION,
+    KW_EXTERNAL_OPTIONS("target", "KEYWAY_TARGET_PASSWORD", target),
+    {0},
+};
+
+const struct kw_cli_command kw_cli_command_export = {
+    .name = "export",
+    .run = run_export,
+    .options = options_table,
+    .check = check,
+    .needs = KW_CLI_LOGIN | KW_CLI_PROXY,
+    .min_args = 1,
+    .max_args = 1,
+    .missing_args = "Missing target address. Run `keyway-cli export HOST:PORT`.",
+    .extra_arg_hint = "Run `keyway-cli export --help` for usage.",
+};

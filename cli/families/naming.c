@@ -1,0 +1,71 @@
+/* Queries a proxy, because only proxies know these settings in a deployment without the metadata service. */
+#include "cli/families/naming.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/lib/link.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/family_change.h"
+#include "cluster/keyspace/namespace.h"
+
+enum { WORDS_MAX = 24, WHY_SIZE = 200 };
+
+/* Returns `families` with a row of KEYWAY FAMILY LIST appended, or NULL. Frees `families`. */
+static struct kw_families *append_row(struct kw_families *families, const redisReply *row, char why[WHY_SIZE]) {
+    const char *name = kw_cli_map_text(row, "name"), *pattern = kw_cli_map_text(row, "pattern");
+    const char *rules = kw_cli_map_text(row, "options");
+    struct kw_arg words[WORDS_MAX] = {{name, strlen(name)}, {pattern, strlen(pattern)}}, rest = {rules, strlen(rules)};
+    size_t count = 2;
+    while (rest.len > 0 && count < WORDS_MAX) words[count++] = kw_arg_cut(&rest, ' ');
+    struct kw_families *longer = kw_families_edit(families, words, count, why, WHY_SIZE);
+    kw_families_free(families);
+    return longer;
+}
+
+bool kw_cli_naming_read(struct kw_cli_naming *naming, redisContext *proxy) {
+    char why[WHY_SIZE] = "no response";
+    redisReply *config = kw_cli_link_command(proxy, "CONFIG GET databases databases-spread");
+    redisReply *list = kw_cli_link_command(proxy, "KEYWAY FAMILY LIST");
+    *naming = (struct kw_cli_naming){.databases = (unsigned)strtoul(kw_cli_map_text(config, "databases"), NULL, 10)};
+    if (naming->databases > 0 &&
+        kw_namespace_parse_spread(kw_cli_map_text(config, "databases-spread"), &naming->spread) && list != NULL &&
+        list->type == REDIS_REPLY_ARRAY)
+        naming->families = kw_families_new("", why, sizeof(why));
+    for (size_t i = 0; i < kw_cli_list_len(list) && naming->families != NULL; i++)
+        naming->families = append_row(naming->families, list->element[i], why);
+    if (naming->families != NULL)
+        kw_namespace_set_spread(naming->spread);
+    else
+        kw_report_error("Cannot read the databases and key families from the proxy: %s",
+                        kw_cli_reply_error(config, kw_cli_reply_error(list, why)));
+    freeReplyObject(config);
+    freeReplyObject(list);
+    return naming->families != NULL;
+}
+
+void kw_cli_naming_deinit(struct kw_cli_naming *naming) {
+    kw_families_free(naming->families);
+    naming->families = NULL;
+}
+
+int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg stored) {
+    if (kw_namespace_is_internal(stored.data, stored.len)) return -1;
+    return naming->databases > 1 ? (int)kw_namespace_database_of(stored.data, stored.len) : 0;
+}
+
+bool kw_cli_naming_restore(const struct kw_families *families, struct kw_arg stored, struct kw_str *out) {
+    char *buffer = kw_malloc(stored.len + 1);
+    struct kw_arg name = kw_families_restore(families, stored.data, stored.len, buffer);
+    if (name.data != NULL) kw_str_append(out, name.data, name.len);
+    kw_free(buffer);
+    return name.data != NULL;
+}
+
+bool kw_cli_naming_store(const struct kw_families *families, struct kw_arg name, struct kw_str *out) {
+    if (kw_families_classify(families, name.data, name.len) > KW_FAMILY_TAGGED) return false;
+    kw_namespace_append_stored(&(struct kw_namespace){.families = families}, &name, out);
+    return true;
+}
