@@ -5,7 +5,7 @@
 #include "cli/lib/help.h"
 
 #define WITHOUT_META "To bypass the metadata service and the proxies, pass any Redis node as HOST:PORT."
-#define NODE_NAMES   "NODE is the address or ID of a Redis node, or a shard number from `keyway-cli status`."
+#define NODE_NAMES   "NODE is the address or ID of a Redis node, or a shard ID from `keyway-cli status`."
 #define MIGRATION                                                                                                      \
     "The command prints its plan and, on a terminal, asks for confirmation. Ctrl-C stops the progress display, but "   \
     "the migration continues. Use `keyway-cli ops` to watch, pause or cancel it."
@@ -55,6 +55,20 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                       "1  The cluster is unreachable\n"
                       "3  At least one problem needs to be fixed\n"
                       "4  The cluster is down: some slots are unavailable",
+    },
+    {
+        .name = "events",
+        .summary = "Show recent failovers, migrations and other changes",
+        .usage = "[options]",
+        .description = "Prints the event history of the metadata service, oldest first. It holds the last 5,000 "
+                       "events: failovers, slot migrations, nodes and proxies that joined or left, and changes to "
+                       "settings. Times are in UTC, and '!' marks a warning.",
+        .examples = "# Show what happened recently\n"
+                    "keyway-cli events\n\n"
+                    "# Show the failovers of shard 2\n"
+                    "keyway-cli events --type failover --shard 2\n\n"
+                    "# Stream new events as JSON\n"
+                    "keyway-cli events --follow --count 0 --json",
     },
     {
         .name = "top",
@@ -173,7 +187,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     },
     {
         .name = "failover",
-        .summary = "Promote a replica to primary",
+        .summary = "Promote a replica, or pause automatic failover",
         .usage = "NODE [options]",
         .description = "Performs a planned failover of the shard that NODE belongs to. Writes pause briefly while "
                        "the replica catches up, so no data is lost and clients see no errors. If NODE is a "
@@ -184,6 +198,24 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli failover 2\n\n"
                     "# Promote a specific replica\n"
                     "keyway-cli failover 10.0.0.11:6379 --to 10.0.0.14:6379",
+    },
+    {
+        .name = "failover pause",
+        .summary = "Pause automatic failover for maintenance",
+        .usage = "[--for SECONDS] [options]",
+        .description = "The metadata service stops replacing failed primaries in all shards, so a shard is "
+                       "unavailable while its primary is down. A failover that has already started finishes, and "
+                       "`keyway-cli failover NODE` still works. Run the command again to change the duration.",
+        .examples = "# Pause during 30 minutes of network maintenance\n"
+                    "keyway-cli failover pause --for 30m",
+    },
+    {
+        .name = "failover resume",
+        .summary = "Resume automatic failover",
+        .usage = "[options]",
+        .description = "Ends the pause. A primary that is still down is then replaced.",
+        .examples = "# End the maintenance\n"
+                    "keyway-cli failover resume",
     },
     {
         .name = "node",

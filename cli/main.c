@@ -27,6 +27,7 @@ static const struct {
 } commands[] = {
     {&kw_cli_command_status, "Inspect"},
     {&kw_cli_command_doctor, NULL},
+    {&kw_cli_command_events, NULL},
     {&kw_cli_command_top, NULL},
     {&kw_cli_command_slots, NULL},
     {&kw_cli_command_bigkeys, NULL},
@@ -61,9 +62,9 @@ static void names_print(void) {
 
 static void print_action_cases(void) {
     static const struct kw_cli_command *const parents[] = {
-        &kw_cli_command_local,   &kw_cli_command_node, &kw_cli_command_shard,
-        &kw_cli_command_ops,     &kw_cli_command_lock, &kw_cli_command_families,
-        &kw_cli_command_library, &kw_cli_command_meta, &kw_cli_command_proxy};
+        &kw_cli_command_local, &kw_cli_command_node,     &kw_cli_command_shard,   &kw_cli_command_ops,
+        &kw_cli_command_lock,  &kw_cli_command_families, &kw_cli_command_library, &kw_cli_command_meta,
+        &kw_cli_command_proxy, &kw_cli_command_failover};
     for (size_t i = 0; i < KW_ARRAY_LEN(parents); i++) {
         (void)printf("            %s) words='", parents[i]->name);
         for (const struct kw_cli_command *action = parents[i]->actions; action->name != NULL; action++)

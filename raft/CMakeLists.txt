@@ -1,5 +1,5 @@
 # The proxy links the state machine and the client. Only keyway-meta itself needs libraft.
-kw_library(kw_meta_state SOURCES state/*.c state/emulation/*.c DEPENDS kw_lua PkgConfig::LUA)
+kw_library(kw_meta_state SOURCES state/*.c state/emulation/*.c state/history/*.c DEPENDS kw_lua PkgConfig::LUA)
 kw_library(kw_meta_client SOURCES client/*.c DEPENDS kw_meta_state)
 
 if(TARGET PkgConfig::RAFT)

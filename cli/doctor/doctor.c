@@ -29,6 +29,13 @@ static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxie
     }
 }
 
+static void check_failover_pause(struct kw_cli_doctor *doctor, long long left_ms) {
+    char detail[48] = "indefinitely";
+    if (left_ms == 0) return;
+    if (left_ms > 0) (void)snprintf(detail, sizeof(detail), "for another %lld min", (left_ms + 59999) / 60000);
+    kw_cli_doctor_add(doctor, KW_FAULT_FAILOVER_PAUSED, "Automatic failover", detail, "keyway-cli failover resume");
+}
+
 /* Checks the metadata nodes and the proxies. */
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
@@ -47,6 +54,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     }
     doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
     doctor->cross_slot_writes = kw_cli_map_int(status.status, "cross_slot_writes", 0) != 0;
+    check_failover_pause(doctor, kw_cli_map_int(status.status, "failover_pause_ms", 0));
     check_proxies(doctor, status.proxies);
     kw_str_deinit(&line);
     kw_cli_status_deinit(&status);

@@ -22,6 +22,9 @@ static const struct fault_texts {
     [KW_FAULT_METADATA] =
         {"metadata", "", "",
          "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},
+    [KW_FAULT_FAILOVER_PAUSED] =
+        {"failover-paused", "is paused", "is paused",
+         "A primary that fails is not replaced. Resume failover when the maintenance is done."},
     [KW_FAULT_NO_OWNER] = {"slots-without-owner", "is unassigned", "are unassigned",
                            "Commands on keys in unassigned slots fail with CLUSTERDOWN. With "
                            "'cluster-require-full-coverage yes', all other keys are unavailable too."},

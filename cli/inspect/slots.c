@@ -35,12 +35,13 @@ static const struct kw_cli_option options[] = {
 };
 
 struct slot {
-    unsigned slot, shard;        /* shard numbers start at 1 */
+    unsigned slot, shard;        /* shard: its ID, or 0 if the slot is unassigned */
     unsigned long long keys, us; /* us: CPU time, or 0 if the server does not track it */
     char *name;                  /* owned; an example key, or NULL if not fetched */
 };
 
 struct shard {
+    unsigned id;
     const struct kw_topo_node *primary; /* borrowed */
     unsigned long long keys, bytes, us;
     bool has_cpu_stats; /* the server tracks CPU time per slot */
@@ -55,6 +56,10 @@ struct map {
     bool has_cpu_stats; /* at least one server tracks CPU time per slot */
 };
 
+static struct shard *find_shard(const struct map *map, unsigned id) {
+    return &map->shards[kw_cli_node_pool_shard_index(map->pool, id)];
+}
+
 /* ---- Counting */
 
 /* Requests the key counts of a shard's next slots, starting at `*at`. Returns the number of commands sent. */
@@ -62,7 +67,7 @@ static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) 
     struct kw_cli_pool_node *node = &map->pool->nodes[map->pool->primaries[shard]];
     unsigned sent = 0;
     for (; *at < KW_SLOT_COUNT && sent < BATCH && node->link != NULL; (*at)++) {
-        if (map->slots[*at].shard != shard + 1) continue;
+        if (map->slots[*at].shard != map->shards[shard].id) continue;
         (void)redisAppendCommand(node->link, "CLUSTER COUNTKEYSINSLOT %u", *at);
         sent++;
     }
@@ -72,7 +77,7 @@ static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) 
 
 static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned to) {
     for (unsigned slot = from; slot < to; slot++) {
-        if (map->slots[slot].shard != shard + 1) continue;
+        if (map->slots[slot].shard != map->shards[shard].id) continue;
         redisReply *reply = kw_cli_pool_node_reply(&map->pool->nodes[map->pool->primaries[shard]]);
         map->slots[slot].keys = (unsigned long long)kw_cli_reply_int(reply, 0);
         map->shards[shard].keys += map->slots[slot].keys;
@@ -102,7 +107,7 @@ static void parse_slot_stats(struct map *map, const redisReply *stats) {
         const redisReply *row = kw_cli_list_at(stats, i), *us = kw_cli_map_get(kw_cli_list_at(row, 1), "cpu-usec");
         long long slot = kw_cli_reply_int(kw_cli_list_at(row, 0), -1);
         if (us == NULL || slot < 0 || slot >= KW_SLOT_COUNT || map->slots[slot].shard == 0) continue;
-        struct shard *shard = &map->shards[map->slots[slot].shard - 1];
+        struct shard *shard = find_shard(map, map->slots[slot].shard);
         map->slots[slot].us = (unsigned long long)kw_cli_reply_int(us, 0);
         shard->us += map->slots[slot].us;
         map->has_cpu_stats = shard->has_cpu_stats = true;
@@ -138,7 +143,8 @@ static void fetch_example_keys(struct map *map) {
     for (uint64_t i = 0; i < top; i++) {
         struct slot *slot = &map->slots[i];
         if (slot->keys == 0 || slot->name != NULL) continue;
-        struct kw_cli_pool_node *node = &map->pool->nodes[map->pool->primaries[slot->shard - 1]];
+        struct kw_cli_pool_node *node =
+            &map->pool->nodes[map->pool->primaries[kw_cli_node_pool_shard_index(map->pool, slot->shard)]];
         redisReply *reply = kw_cli_pool_node_command(node, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
         const redisReply *name = kw_cli_list_at(reply, 0);
         struct kw_str shown = {0};
@@ -174,7 +180,7 @@ static void shards_print(const struct map *map, unsigned width, struct kw_str *o
         struct kw_str ranges = {0};
         char size[KW_CLI_AMOUNT_SIZE];
         ranges_print(map, i, &ranges);
-        kw_cli_table_number(&table, i + 1);
+        kw_cli_table_number(&table, shard->id);
         kw_cli_table_text(&table, shard->primary->addr);
         kw_cli_table_number(&table, shard->primary->slot_count);
         percent_cell(&table, shard->primary->slot_count, KW_SLOT_COUNT);
@@ -193,7 +199,7 @@ static void top_print(const struct map *map, bool time, unsigned width, struct k
     for (uint64_t i = 0; i < top; i++) {
         const struct slot *slot = &map->slots[i];
         if ((time ? slot->us : slot->keys) == 0) break;
-        const struct shard *shard = &map->shards[slot->shard - 1];
+        const struct shard *shard = find_shard(map, slot->shard);
         kw_cli_table_number(&table, slot->slot);
         kw_cli_table_number(&table, slot->shard);
         if (time)
@@ -212,7 +218,7 @@ static void skew_print(const struct map *map, bool time, struct kw_str *out) {
     for (uint64_t i = 0; i < top; i++) {
         const struct slot *slot = &map->slots[i];
         if (slot->shard == 0) continue;
-        const struct shard *shard = &map->shards[slot->shard - 1];
+        const struct shard *shard = find_shard(map, slot->shard);
         bool hot = time ? slot->us * 100 >= shard->us * HOT_TIME_PERCENT && slot->us > 0
                         : slot->keys >= HOT_KEYS && slot->keys * 100 >= shard->keys * HOT_PERCENT;
         if (!hot) continue;
@@ -267,7 +273,7 @@ static json_t *to_json(const struct map *map) {
         const struct shard *shard = &map->shards[i];
         struct kw_str ranges = {0};
         ranges_print(map, i, &ranges);
-        json_array_append_new(shards, json_pack("{si so si sI sI ss}", "number", i + 1, "primary",
+        json_array_append_new(shards, json_pack("{si so si sI sI ss}", "number", shard->id, "primary",
                                                 kw_json_text(shard->primary->addr), "slots", shard->primary->slot_count,
                                                 "keys", shard->keys, "bytes", shard->bytes, "ranges", ranges.data));
         kw_str_deinit(&ranges);
@@ -295,8 +301,10 @@ static int inspect(struct map *map, const struct kw_cli_context *cli) {
     }
     map->slots = kw_calloc(KW_SLOT_COUNT, sizeof(*map->slots));
     map->shards = kw_calloc(map->pool->shard_count + 1, sizeof(*map->shards));
-    for (unsigned i = 0; i < map->pool->shard_count; i++)
-        map->shards[i].primary = map->pool->nodes[map->pool->primaries[i]].topo;
+    for (unsigned i = 0; i < map->pool->shard_count; i++) {
+        const struct kw_cli_pool_node *primary = &map->pool->nodes[map->pool->primaries[i]];
+        map->shards[i] = (struct shard){.id = primary->shard, .primary = primary->topo};
+    }
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) map->slots[i] = (struct slot){.slot = i, .shard = shard_of(map, i)};
     kw_cli_hot_fetch(&map->hot, map->pool, cli->only_proxy, "HOTSLOTS", top);
     keys_count(map);

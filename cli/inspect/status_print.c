@@ -1,8 +1,6 @@
 /* Formats a status as tables or JSON. No I/O. */
-#include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/base.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
@@ -73,20 +71,18 @@ static void shard_rows(struct kw_cli_table *table, size_t number, const redisRep
     }
 }
 
-static int by_first_slot(const void *a, const void *b) {
-    long long one = kw_cli_shard_first_slot(*(const redisReply *const *)a);
-    long long other = kw_cli_shard_first_slot(*(const redisReply *const *)b);
-    return one < other ? -1 : one > other;
-}
-
 static void shards_rows(struct kw_cli_table *table, const redisReply *shards, const redisReply *nodes) {
-    size_t count = kw_cli_list_len(shards);
-    if (count == 0) return;
-    const redisReply **sorted = kw_calloc(count, sizeof(redisReply *));
-    for (size_t i = 0; i < count; i++) sorted[i] = kw_cli_list_at(shards, i);
-    qsort((void *)sorted, count, sizeof(redisReply *), by_first_slot);
-    for (size_t i = 0; i < count; i++) shard_rows(table, i + 1, sorted[i], nodes);
-    kw_free((void *)sorted);
+    for (size_t last = 0, number = SIZE_MAX;; last = number, number = SIZE_MAX) {
+        const redisReply *next = NULL;
+        KW_CLI_FOREACH (shard, shards) {
+            size_t candidate = kw_cli_shard_number(shards, shard);
+            if (candidate <= last || candidate >= number) continue;
+            number = candidate;
+            next = shard;
+        }
+        if (next == NULL) return;
+        shard_rows(table, number, next, nodes);
+    }
 }
 
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out) {
@@ -96,7 +92,9 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
     KW_CLI_FOREACH (node, nodes) {
         bool shown = kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "id")) != NULL ||
                      kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "primary")) != NULL;
-        if (!shown) node_row(&table, 0, kw_cli_map_text(node, "role"), kw_cli_map_text(node, "address"), node, NULL);
+        if (!shown)
+            node_row(&table, kw_cli_node_shard_number(shards, node), kw_cli_map_text(node, "role"),
+                     kw_cli_map_text(node, "address"), node, NULL);
     }
     kw_cli_table_print(&table, width, out);
 }

@@ -11,7 +11,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
-enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 4 };
+enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5 };
 
 bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *command) {
     kw_cli_cluster_deinit(cluster);
@@ -34,9 +34,17 @@ long long kw_cli_shard_first_slot(const redisReply *shard) {
 }
 
 size_t kw_cli_shard_number(const redisReply *shards, const redisReply *shard) {
-    size_t number = 1;
+    if (kw_cli_map_get(shard, "shard") != NULL) return (size_t)kw_cli_map_int(shard, "shard", 0);
+    size_t number = 1; /* an older service has no shard IDs */
     KW_CLI_FOREACH (other, shards) number += kw_cli_shard_first_slot(other) < kw_cli_shard_first_slot(shard);
     return number;
+}
+
+size_t kw_cli_node_shard_number(const redisReply *shards, const redisReply *node) {
+    if (kw_cli_map_get(node, "shard") != NULL) return (size_t)kw_cli_map_int(node, "shard", 0);
+    const char *primary = kw_cli_map_text(node, kw_cli_cluster_is_primary(node) ? "id" : "primary");
+    const redisReply *shard = kw_cli_list_find(shards, "primary", primary);
+    return shard != NULL ? kw_cli_shard_number(shards, shard) : 0;
 }
 
 /* Accepts an ID or an unambiguous prefix of one. */
@@ -52,14 +60,13 @@ const redisReply *kw_cli_cluster_by_id(const struct kw_cli_cluster *cluster, con
     return found;
 }
 
-/* Shards are numbered in slot order, as in `keyway-cli status`. */
 static const redisReply *by_number(const struct kw_cli_cluster *cluster, const char *text) {
     size_t len = strlen(text);
     if (len > NUMBER_DIGITS_MAX || strspn(text, "0123456789") != len) return NULL;
     unsigned long number = strtoul(text, NULL, 10);
-    KW_CLI_FOREACH (shard, cluster->shards) {
-        if (kw_cli_shard_number(cluster->shards, shard) == number)
-            return kw_cli_cluster_by_id(cluster, kw_cli_map_text(shard, "primary"));
+    KW_CLI_FOREACH (node, cluster->nodes) {
+        if (number > 0 && kw_cli_cluster_is_primary(node) && kw_cli_node_shard_number(cluster->shards, node) == number)
+            return node;
     }
     return NULL;
 }
@@ -96,7 +103,7 @@ const redisReply *kw_cli_cluster_require(const struct kw_cli_cluster *cluster, c
     const redisReply *node = kw_cli_cluster_find(cluster, name);
     if (node == NULL)
         kw_report_error(
-            "The cluster has no node '%s'. Run `keyway-cli status` to list node addresses, IDs and shard numbers.",
+            "The cluster has no node '%s'. Run `keyway-cli status` to list node addresses, node IDs and shard IDs.",
             name);
     return node;
 }

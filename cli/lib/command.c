@@ -76,10 +76,15 @@ static void report_unknown_action(const struct kw_cli_command *root, const char 
     kw_str_deinit(&list);
 }
 
-static bool select_action(struct parser *parser, const char *word) {
-    const struct kw_cli_command *root = parser->root, *action = root->actions;
+static const struct kw_cli_command *find_action(const struct kw_cli_command *root, const char *word) {
+    const struct kw_cli_command *action = root->actions;
     while (action->name != NULL && strcmp(action->name, word) != 0) action++;
-    if (action->name == NULL) {
+    return action->name != NULL ? action : NULL;
+}
+
+static bool select_action(struct parser *parser, const char *word) {
+    const struct kw_cli_command *root = parser->root, *action = find_action(root, word);
+    if (action == NULL) {
         report_unknown_action(root, word);
         return false;
     }
@@ -102,10 +107,22 @@ static void report_arg_count(const struct kw_cli_command *command) {
         kw_report_error("%s", command->missing_args);
 }
 
-/* Handles a word that is not an option. A command with a default action accepts several actions, and runs the last. */
+/*
+ * A command with a default action accepts several actions, and runs the last. If the default action has arguments, only
+ * the first word can be an action.
+ */
+static bool is_action(const struct parser *parser, const char *word) {
+    const struct kw_cli_command *root = parser->root;
+    if (!root->action_anywhere) return false;
+    if (root->run == NULL) return parser->selected.run == NULL;
+    return root->max_args == 0 ||
+           (parser->selected.run == root->run && kw_cli.arg_count == 0 && find_action(root, word) != NULL);
+}
+
+/* Handles a word that is not an option. */
 static bool add_arg(struct parser *parser, char *word) {
     const struct kw_cli_command *root = parser->root, *command = &parser->selected;
-    if (root->action_anywhere && (command->run == NULL || root->run != NULL)) return select_action(parser, word);
+    if (is_action(parser, word)) return select_action(parser, word);
     if (kw_cli.arg_count < command->max_args || (command->synopsis != NULL && !root->count_args_early)) {
         kw_cli.args[kw_cli.arg_count++] = word;
         return true;

@@ -18,6 +18,7 @@
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/shard_ids.h"
 
 #define FAMILIES_ROW "of-all-proxies" /* must match proxy/meta/families_internal.h */
 
@@ -98,6 +99,13 @@ void kw_cli_node_pool_free_replies(const struct kw_cli_node_pool *pool, redisRep
     kw_free((void *)replies);
 }
 
+unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsigned shard) {
+    unsigned index = 0;
+    while (index < pool->shard_count && pool->nodes[pool->primaries[index]].shard != shard) index++;
+    KW_ASSERT(index < pool->shard_count);
+    return index;
+}
+
 /* Sends READONLY, because a replica otherwise redirects its clients to the primary. */
 void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsigned *nodes) {
     for (unsigned i = 0; i < pool->shard_count; i++) nodes[i] = pool->primaries[i];
@@ -107,7 +115,7 @@ void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsig
     for (unsigned i = 0; i < pool->count; i++) {
         const char *info = kw_cli_reply_text(replies[i]);
         if (pool->nodes[i].shard > 0 && kw_cli_info_is(info, "master_link_status", "up"))
-            nodes[pool->nodes[i].shard - 1] = i;
+            nodes[kw_cli_node_pool_shard_index(pool, pool->nodes[i].shard)] = i;
     }
     kw_cli_node_pool_free_replies(pool, replies);
 }
@@ -117,7 +125,7 @@ bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool) {
     for (unsigned i = 0; i < pool->shard_count; i++) {
         const struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[i]];
         if (node->link != NULL) continue;
-        kw_report_error("The results do not include shard %u, because its primary %s is unreachable: %s", i + 1,
+        kw_report_error("The results do not include shard %u, because its primary %s is unreachable: %s", node->shard,
                         node->topo->addr, node->error);
         incomplete = true;
     }
@@ -129,14 +137,15 @@ static void shards_count(struct kw_cli_node_pool *pool) {
     kw_free(pool->primaries);
     pool->primaries = kw_calloc(pool->count + 1, sizeof(*pool->primaries));
     pool->shard_count = 0;
-    unsigned *shards = kw_topology_number_shards(topology);
+    unsigned *ids =
+        kw_topology_shard_ids(topology, (struct kw_arg){pool->shard_registry.data, pool->shard_registry.len});
     for (unsigned i = 0; i < pool->count; i++) {
-        pool->nodes[i].shard = shards[i];
-        if (topology->nodes[i].slot_count == 0) continue;
-        pool->primaries[shards[i] - 1] = i;
-        pool->shard_count++;
+        int primary = topology->nodes[i].primary_index;
+        pool->nodes[i].shard = primary >= 0 && topology->nodes[primary].slot_count > 0 ? ids[i] : 0;
     }
-    kw_free(shards);
+    for (int i = kw_topology_next_shard(topology, ids, 0); i >= 0; i = kw_topology_next_shard(topology, ids, ids[i]))
+        pool->primaries[pool->shard_count++] = (unsigned)i;
+    kw_free(ids);
 }
 
 /* Takes ownership of `topology`. Keeps the connections to known nodes, and connects to new ones. */
@@ -287,6 +296,13 @@ static void load_families(struct kw_cli_node_pool *pool) {
     freeReplyObject(reply);
 }
 
+/* Without a registry, as from an older service, the shards are numbered in slot order. */
+static void load_shard_registry(struct kw_cli_node_pool *pool) {
+    redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
+    kw_str_append_text(&pool->shard_registry, kw_cli_reply_text(reply));
+    freeReplyObject(reply);
+}
+
 static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
                                const char *command) {
     pool->meta = kw_cli_meta_open(target, TIMEOUT_MS);
@@ -305,6 +321,7 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
                         command);
     } else {
         load_families(pool);
+        load_shard_registry(pool);
         good = discover_from_seeds(pool, nodes);
     }
     freeReplyObject(nodes);
@@ -321,6 +338,7 @@ void kw_cli_node_pool_close(struct kw_cli_node_pool *pool) {
     for (unsigned i = 0; i < pool->count; i++) disconnect(&pool->nodes[i], "");
     kw_free(pool->nodes);
     kw_free(pool->primaries);
+    kw_str_deinit(&pool->shard_registry);
     kw_topology_unref(pool->topology);
     kw_cli_meta_close(pool->meta);
     *pool = (struct kw_cli_node_pool){0};

@@ -7,13 +7,14 @@
 
 #include <hiredis/hiredis.h>
 
+#include "base/str.h"
 #include "cli/lib/credentials.h"
 #include "cli/lib/meta_link.h"
 #include "cluster/topology/topology.h"
 
 struct kw_cli_pool_node {
     const struct kw_topo_node *topo; /* borrowed from the topology */
-    unsigned shard;                  /* number in `keyway-cli status`, from 1; 0 if its shard has no slots */
+    unsigned shard;                  /* its shard ID; 0 if its shard has no slots */
     redisContext *link;              /* owned; NULL if the node is unreachable */
     char error[128];                 /* why `link` is NULL */
 };
@@ -26,7 +27,8 @@ struct kw_cli_node_pool {
     struct kw_cli_pool_node *nodes;   /* owned; in topology order */
     unsigned count;
     unsigned shard_count;
-    unsigned *primaries; /* owned; index of each shard's primary, by shard number - 1 */
+    unsigned *primaries;          /* owned; index of each shard's primary, in order of their IDs */
+    struct kw_str shard_registry; /* owned; empty without the metadata service */
 };
 
 /*
@@ -55,6 +57,9 @@ redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);
  * otherwise the primary. `nodes` needs one element per shard.
  */
 void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsigned *nodes);
+
+/* Returns the index in `primaries` of the shard with this ID, which must exist. */
+unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsigned shard);
 
 /* Reports each unreachable primary, whose shard is missing from the results. Returns true if there are any. */
 bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool);

@@ -1,9 +1,11 @@
 /*
  * `keyway-cli failover`: has the metadata leader promote a replica, and prints the new primary. The leader replies when
- * the failover has finished. If it rejects the request, its reason is printed with a suggested fix.
+ * the failover has finished. If it rejects the request, its reason is printed with a suggested fix. The
+ * actions `pause` and `resume` control automatic failover.
  */
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 
 #include "base/clock.h"
 #include "base/error.h"
@@ -16,13 +18,19 @@
 /* Longer than the leader's own failover timeout, so it expires only if the leader is gone. */
 enum { TIMEOUT_S = 20 };
 
+enum { ON_PROMOTE = 1, ON_PAUSE = 2, PAUSE_MAX_S = 7 * 24 * 3600 };
+
 static const char *replica_name;
+static unsigned pause_s;
 
 static const struct kw_cli_option options[] = {
-    {"to", "NODE", "Promote this replica (default: the most up-to-date one)", .string = &replica_name},
+    {"to", "NODE", "Promote this replica (default: the most up-to-date one)", .string = &replica_name,
+     .actions = ON_PROMOTE},
     {"force", NULL,
      "Promote immediately, even if the primary is unreachable. Writes that the replica has not received are lost.",
-     .flag = &kw_cli.force},
+     .flag = &kw_cli.force, .actions = ON_PROMOTE},
+    {"for", "SECONDS", "Resume automatically after this time, such as 30m (default: pause until you resume)",
+     .number = &pause_s, .min = 1, .max = PAUSE_MAX_S, .actions = ON_PAUSE},
     KW_CLI_JSON_OPTION(0),
     {0},
 };
@@ -132,14 +140,54 @@ static int run(struct kw_cli_context *cli) {
     return KW_EXIT_FAILED;
 }
 
+/* ---- Pausing */
+
+static int pause_failover(struct kw_cli_context *cli) {
+    char ms[24], end[32] = "";
+    struct tm utc;
+    time_t until = (time_t)(kw_clock_wall_us() / 1000000 + pause_s);
+    (void)snprintf(ms, sizeof(ms), "%llu", pause_s * 1000ULL);
+    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", pause_s ? ms : NULL, NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    freeReplyObject(reply);
+    if (gmtime_r(&until, &utc) != NULL) (void)strftime(end, sizeof(end), "%Y-%m-%dT%H:%M:%SZ", &utc);
+    if (cli->json)
+        kw_cli_json_print(json_pack("{sb ss?}", "paused", true, "until", pause_s ? end : NULL));
+    else
+        (void)printf("Paused automatic failover until %s. A primary that fails is not replaced until then.\n",
+                     pause_s ? end : "you run `keyway-cli failover resume`");
+    return KW_EXIT_OK;
+}
+
+static int resume_failover(struct kw_cli_context *cli) {
+    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "RESUME", NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    bool was_paused = kw_cli_reply_int(reply, 0) != 0;
+    freeReplyObject(reply);
+    if (cli->json)
+        kw_cli_json_print(json_pack("{sb sb}", "paused", false, "was_paused", was_paused));
+    else
+        (void)puts(was_paused ? "Resumed automatic failover." : "Automatic failover is not paused.");
+    return KW_EXIT_OK;
+}
+
+static const struct kw_cli_command actions[] = {
+    {"pause", pause_failover, ON_PAUSE, .synopsis = "[--for SECONDS]"},
+    {"resume", resume_failover, .synopsis = ""},
+    {0},
+};
+
 const struct kw_cli_command kw_cli_command_failover = {
     .name = "failover",
     .run = run,
+    .bit = ON_PROMOTE,
+    .actions = actions,
+    .action_anywhere = true,
     .options = options,
     .needs = KW_CLI_CLUSTER,
     .timeout_s = TIMEOUT_S,
     .min_args = 1,
     .max_args = 1,
     .missing_args =
-        "Missing shard. Run `keyway-cli failover SHARD` with a shard number or the address of any node in the shard.",
+        "Missing shard. Run `keyway-cli failover SHARD` with a shard ID or the address of any node in the shard.",
 };

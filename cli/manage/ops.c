@@ -55,7 +55,7 @@ static int watch(struct kw_cli_context *cli) {
 }
 
 /* Retries on a version conflict, because the leader updates the operation's record concurrently. */
-static int change(struct kw_cli_context *cli, const char *command, const char *done) {
+static int change(struct kw_cli_context *cli, const char *command, const char *state, const char *done) {
     enum { TRIES = 50 };
     redisReply *reply = NULL;
     for (int i = 0; i < TRIES && reply == NULL; i++) {
@@ -68,20 +68,24 @@ static int change(struct kw_cli_context *cli, const char *command, const char *d
     }
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, "ops");
     freeReplyObject(reply);
-    if (!cli->json) (void)printf("%s\n", done);
+    if (cli->json)
+        kw_cli_json_print(json_pack("{ss ss}", "kind", "move", "state", state));
+    else
+        (void)puts(done);
     return KW_EXIT_OK;
 }
 
 static int cancel_migration(struct kw_cli_context *cli) {
-    return change(cli, "CANCEL", "Canceled the slot migration. Partially migrated slots will finish first.");
+    return change(cli, "CANCEL", "canceled",
+                  "Canceled the slot migration. Partially migrated slots will finish first.");
 }
 
 static int pause_migration(struct kw_cli_context *cli) {
-    return change(cli, "PAUSE", "Paused the slot migration. Run `keyway-cli ops resume` to continue.");
+    return change(cli, "PAUSE", "paused", "Paused the slot migration. Run `keyway-cli ops resume` to continue.");
 }
 
 static int resume_migration(struct kw_cli_context *cli) {
-    return change(cli, "RESUME", "Resumed the slot migration.");
+    return change(cli, "RESUME", "running", "Resumed the slot migration.");
 }
 
 static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};

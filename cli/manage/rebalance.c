@@ -110,7 +110,7 @@ struct plan {
     struct kw_migration_op op; /* owned */
 };
 
-/* Sorts the shards as `keyway-cli status` does, with those that have no slots last. */
+/* Sorts the shards by their lowest slots, with those that have no slots last. */
 static void shards_sort(struct plan *plan) {
     for (unsigned i = 1; i < plan->count; i++) {
         for (unsigned j = i;
@@ -167,7 +167,7 @@ static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots
 }
 
 /* Prints each shard's share of the total cost before and after the migration. */
-static void shares_print(const struct plan *plan, const char *title) {
+static void shares_print(const struct plan *plan, const struct kw_cli_cluster *cluster, const char *title) {
     struct kw_cli_table table = {.titles = {"#", "PRIMARY", title, ">AFTER"}};
     uint64_t all = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs[slot];
@@ -178,7 +178,8 @@ static void shares_print(const struct plan *plan, const char *title) {
             if (strcmp(leg->to, plan->shards[i].id) == 0) after += cost_of(plan, &leg->slots);
             if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
         }
-        kw_cli_table_number(&table, i + 1);
+        size_t number = kw_cli_node_shard_number(cluster->shards, kw_cli_cluster_by_id(cluster, plan->shards[i].id));
+        kw_cli_table_format(&table, number > 0 ? "%zu" : "new", number);
         kw_cli_table_text(&table, plan->addresses[i]);
         kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
         kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)after / (double)all : 0.0);
@@ -218,7 +219,7 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
     collect_shards(plan, &cli->cluster, pool->topology);
     if (apply_weights(plan, cli) && kw_cli_slot_costs(pool, request.by, plan->costs)) {
         kw_rebalance_costs(&plan->op, plan->shards, plan->count, plan->costs, costs_table[request.by].percent);
-        if (!cli->json) shares_print(plan, costs_table[request.by].title);
+        if (!cli->json) shares_print(plan, &cli->cluster, costs_table[request.by].title);
         code = plan_run(pool->meta, cli, plan);
     }
     kw_migration_op_deinit(&plan->op);

@@ -220,12 +220,17 @@ static bool is_mass_failure(const struct kw_failover_input *input, unsigned prim
  * Starts the first possible failover, skipping shards that cannot be recovered. With durable writes, a mass failure is
  * not waited out: after a power failure, the primaries would return without their last writes and overwrite their
  * replicas. An unnecessary failover, by contrast, loses no durable write.
+ *
+ * A pause does not cover a primary that has restarted while durable writes are in use, because only its replicas may
+ * still have them.
  */
 static void start_first_failover(struct kw_failover_next *next, const struct kw_failover_input *input,
                                  enum kw_health health) {
     for (unsigned i = 0; i < input->count; i++) {
         if (!is_primary(input, i) || input->nodes[i].health != health) continue;
-        if (!input->durable && is_mass_failure(input, i)) {
+        if (input->paused && !input->nodes[i].restarted) {
+            raise_alarm(next, i, "automatic failover is paused");
+        } else if (!input->durable && is_mass_failure(input, i)) {
             raise_alarm(next, i,
                         "more than a third of the primaries appear to be down, so the metadata nodes may be "
                         "partitioned from them");

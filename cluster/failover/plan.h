@@ -66,6 +66,7 @@ struct kw_failover_input {
     unsigned durable;                /* lowest "durable" level that any proxy uses; 0 if none */
     const struct kw_failover_op *op; /* NULL if no failover is running */
     bool awaits_migration;           /* a planned failover is waiting for a slot migration */
+    bool paused;                     /* an operator has paused automatic failover */
     struct kw_failover_progress progress;
 };
 

@@ -47,6 +47,10 @@ static const struct field fields[] = {
     NUMBER("aof_base_size", aof_base_size),
     NUMBER("aof_buffer_length", aof_buffer),
     NUMBER("server_time_usec", time_us),
+    NUMBER("evicted_keys", evicted_keys),
+    NUMBER("expired_keys", expired_keys),
+    NUMBER("keyspace_hits", hits),
+    NUMBER("keyspace_misses", misses),
 };
 
 static void set_field(struct kw_node_info *out, const struct field *field, const char *value, size_t len) {
@@ -61,11 +65,14 @@ static void set_field(struct kw_node_info *out, const struct field *field, const
 }
 
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
+    static const char keys[] = "db0:keys=";
     *out = (struct kw_node_info){.link_down_s = -1};
     for (struct kw_arg rest = {text, len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
         out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
+        if (kw_starts_with(line.data, line.len, keys))
+            out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;

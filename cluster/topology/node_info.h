@@ -1,4 +1,4 @@
-/* The INFO fields that failover needs, and the health states of a Redis node. No I/O. */
+/* The INFO fields that failover and the metrics need, and the health states of a Redis node. No I/O. */
 #ifndef KW_CLUSTER_TOPOLOGY_NODE_INFO_H
 #define KW_CLUSTER_TOPOLOGY_NODE_INFO_H
 
@@ -35,6 +35,9 @@ struct kw_node_info {
     long long aof_enabled;                         /* 1 if the append-only file is enabled */
     long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
     long long time_us;                             /* the node's Unix time */
+    long long keys;                                /* in database 0, the only one in a cluster */
+    long long evicted_keys, expired_keys;          /* since the node started, as are the next two */
+    long long hits, misses;                        /* key lookups */
     bool has_module;                               /* keyway.so is loaded */
 };
 

@@ -210,17 +210,3 @@ unsigned kw_topology_served_slots(const struct kw_topology *topo) {
     }
     return slots;
 }
-
-unsigned *kw_topology_number_shards(const struct kw_topology *topo) {
-    unsigned *shards = kw_calloc(topo->node_count + 1, sizeof(*shards));
-    unsigned count = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = topo->owner[slot];
-        if (owner >= 0 && shards[owner] == 0) shards[owner] = ++count;
-    }
-    for (unsigned i = 0; i < topo->node_count; i++) {
-        int primary = topo->nodes[i].primary_index;
-        if (!topo->nodes[i].primary && primary >= 0) shards[i] = shards[primary];
-    }
-    return shards;
-}

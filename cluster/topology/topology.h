@@ -102,12 +102,6 @@ static inline bool kw_topo_node_is_up(const struct kw_topo_node *node) {
 /* Returns the number of slots whose owner is up. `topo` may be NULL. */
 unsigned kw_topology_served_slots(const struct kw_topology *topo);
 
-/*
- * Returns each node's shard number, by node index; the caller frees the array. Shards are numbered from 1 in order of
- * their lowest slots, so a failover changes no number. A node outside any shard gets 0.
- */
-unsigned *kw_topology_number_shards(const struct kw_topology *topo);
-
 /* Returns true if both have the same content, ignoring the version. */
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b);
 

@@ -33,6 +33,11 @@ static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snap
         {"keyway_sent_bytes_total", KW_COUNTER, stats->bytes_out, "Bytes sent to clients."},
         {"keyway_buffer_bytes", KW_GAUGE, stats->pool_bytes, "Memory held by the buffer pools."},
         {"keyway_upstream_links", KW_GAUGE, stats->links, "Backend connections from the workers to Redis nodes."},
+        {"keyway_cross_slot_transactions_total", KW_COUNTER, stats->txns, "Commands, scripts and MULTI blocks that ran as cross-slot transactions."},
+        {"keyway_cross_slot_multi_shard_total", KW_COUNTER, stats->txns_distributed, "Cross-slot transactions that involved more than one shard."},
+        {"keyway_cross_slot_errors_total", KW_COUNTER, stats->txn_errors, "Cross-slot transactions that returned an error."},
+        {"keyway_cross_slot_retries_total", KW_COUNTER, stats->txn_retries, "Repeated attempts of cross-slot transactions, for example after a lock conflict."},
+        {"keyway_cross_slot_recoveries_total", KW_COUNTER, stats->txn_recoveries, "Cross-slot transactions that this proxy finished for a coordinator that had stopped."},
         {"keyway_shards", KW_GAUGE, topology ? topology->primary_count : 0, "Primaries that own at least one slot."},
         {"keyway_slots_served", KW_GAUGE, kw_topology_served_slots(topology), "Slots whose primary is up, out of 16384."},
         {"keyway_topology_changes_total", KW_COUNTER, topology ? topology->version : 0, "Changes to the cluster's nodes, roles or slot map."},
@@ -185,10 +190,45 @@ static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snaps
     }
 }
 
+/* Counters stay with their node, because a shard's total would jump when another node became its primary. */
+static void write_node_counters(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+    static const struct {
+        const char *name;
+        size_t offset;
+        const char *help;
+    } counters[] = {
+#define AT(member) offsetof(struct kw_node_info, member)
+        {"keyway_node_evicted_keys_total", AT(evicted_keys), "Keys that the Redis node evicted because of maxmemory."},
+        {"keyway_node_expired_keys_total", AT(expired_keys), "Keys that expired on the Redis node."},
+        {"keyway_node_keyspace_hits_total", AT(hits), "Key lookups on the Redis node that found the key."},
+        {"keyway_node_keyspace_misses_total", AT(misses), "Key lookups on the Redis node that did not find the key."},
+#undef AT
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(counters); i++) {
+        kw_expose_family(e, counters[i].name, KW_COUNTER, counters[i].help);
+        for (unsigned node = 0; node < snapshot->node_count; node++) {
+            long long value;
+            memcpy(&value, (const char *)&snapshot->nodes[node].info + counters[i].offset, sizeof(value));
+            if (snapshot->nodes[node].replied && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)value);
+        }
+    }
+}
+
+static void write_shards(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+    kw_expose_family(e, "keyway_shard_keys", KW_GAUGE, "Keys on the shard's primary.");
+    for (unsigned node = 0; node < snapshot->node_count; node++) {
+        if (node_slots(snapshot, node) == 0 || !snapshot->nodes[node].replied) continue;
+        kw_expose_label_number(e, "shard", snapshot->shards[node]);
+        kw_expose_value(e, (uint64_t)snapshot->nodes[node].info.keys);
+    }
+}
+
 void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
     write_totals(e, snapshot);
     write_commands(e, &snapshot->stats);
     write_errors(e, &snapshot->stats);
     write_workers(e, snapshot);
     write_nodes(e, snapshot);
+    write_node_counters(e, snapshot);
+    write_shards(e, snapshot);
 }

@@ -25,7 +25,8 @@ void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapsho
     for (size_t i = 0; i < snapshot->slow.count; i++) kw_slow_entry_print_named(out, RESP, &snapshot->slow.entries[i]);
 }
 
-static void put_shard(struct kw_str *out, const struct kw_topology *topology, int primary) {
+static void put_shard(struct kw_str *out, const struct kw_snapshot *snapshot, int primary) {
+    const struct kw_topology *topology = snapshot->topology;
     struct kw_str ranges = {0};
     size_t count = 0;
     for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
@@ -36,7 +37,8 @@ static void put_shard(struct kw_str *out, const struct kw_topology *topology, in
         kw_str_resp_int(&ranges, slot);
         count++;
     }
-    kw_str_resp_map(out, RESP, 2);
+    kw_str_resp_map(out, RESP, 3);
+    kw_str_resp_named_int(out, "shard", snapshot->shards[primary]);
     kw_str_resp_named_text(out, "primary", topology->nodes[primary].id);
     kw_str_resp_text(out, "slots");
     kw_str_resp_array(out, count);
@@ -67,7 +69,7 @@ void kw_status_put_cluster(struct kw_str *out, const struct kw_snapshot *snapsho
     kw_str_resp_text(out, "shards");
     kw_str_resp_array(out, topology ? topology->primary_count : 0);
     for (unsigned i = 0; topology && i < topology->node_count; i++) {
-        if (topology->nodes[i].slot_count > 0) put_shard(out, topology, (int)i);
+        if (topology->nodes[i].slot_count > 0) put_shard(out, snapshot, (int)i);
     }
     kw_str_resp_text(out, "nodes");
     kw_str_resp_array(out, snapshot->node_count);

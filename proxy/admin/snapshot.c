@@ -129,7 +129,7 @@ void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options
         snapshot->topology = kw_topology_ref(options->topology);
         snapshot->node_count = options->topology->node_count;
         snapshot->nodes = kw_calloc(snapshot->node_count + 1, sizeof(*snapshot->nodes));
-        snapshot->shards = kw_topology_number_shards(options->topology);
+        snapshot->shards = kw_meta_sync_shard_ids(options->server->meta_sync, options->topology);
     }
     uv_timer_init(loop, &collection->timeout);
     collection->timeout.data = collection;

@@ -43,7 +43,7 @@ struct kw_snapshot {
     struct kw_topology *topology; /* owned reference; NULL until discovered */
     unsigned node_count;
     struct kw_snapshot_node *nodes;     /* owned; in topology order */
-    unsigned *shards;                   /* owned; see kw_topology_number_shards */
+    unsigned *shards;                   /* owned; each node's shard ID, or 0 */
     struct kw_snapshot_worker *workers; /* owned */
     struct kw_stats stats;
     struct kw_hot_ranking hot;

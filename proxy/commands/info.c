@@ -19,6 +19,7 @@
 #include "base/resp/command.h"
 #include "base/tls/tls.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/commands/handlers.h"
@@ -219,6 +220,18 @@ static void set_keyspace(struct info *info) {
 
 /* ---- Keyway's own sections. */
 
+static void print_shards(const struct info *info, struct kw_str *out) {
+    const struct kw_topology *topology = info->topology;
+    unsigned *ids = kw_meta_sync_shard_ids(info->server->meta_sync, topology);
+    for (int i = kw_topology_next_shard(topology, ids, 0); i >= 0; i = kw_topology_next_shard(topology, ids, ids[i])) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        const char *state = node->failed ? "failed" : node->reachable ? "ok" : "unreachable";
+        kw_str_printf(out, "shard%u:primary=%s,slots=%u,replicas=%u,state=%s\r\n", ids[i], node->addr, node->slot_count,
+                      node->replica_count, state);
+    }
+    kw_free(ids);
+}
+
 static void print_keyway(struct info *info, struct kw_str *out) {
     const struct kw_topology *topology = info->topology;
     struct rusage self;
@@ -238,21 +251,17 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         (unsigned long long)info->stats.logins_denied, (unsigned long long)info->stats.limits_denied,
         (unsigned long long)(topology ? topology->version : 0), topology ? topology->primary_count : 0, info->replied,
         topology ? topology->owned_slots : 0);
+    kw_str_printf(out,
+                  "cross_slot_transactions:%llu\r\ncross_slot_errors:%llu\r\ncross_slot_retries:%llu\r\n"
+                  "cross_slot_recoveries:%llu\r\n",
+                  (unsigned long long)info->stats.txns, (unsigned long long)info->stats.txn_errors,
+                  (unsigned long long)info->stats.txn_retries, (unsigned long long)info->stats.txn_recoveries);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
     kw_str_append_text(out, "latency_histogram_usec:");
     kw_stats_print_times(&info->stats, out);
     kw_str_append_text(out, "\r\n");
-    unsigned index = 0;
-    for (unsigned i = 0; topology && i < topology->node_count; i++) {
-        const struct kw_topo_node *node = &topology->nodes[i];
-        if (!node->primary || node->slot_count == 0) continue;
-        kw_str_printf(out, "shard%u:primary=%s,slots=%u,replicas=%u,state=%s\r\n", index++, node->addr,
-                      node->slot_count, node->replica_count,
-                      node->failed      ? "failed"
-                      : node->reachable ? "ok"
-                                        : "unreachable");
-    }
+    if (topology) print_shards(info, out);
 }
 
 /* Discovery uses proxy_id to detect a proxy configured as a Redis node. See cluster/topology/discovery_peer.c. */

@@ -60,6 +60,10 @@ struct kw_stats {
     uint64_t commands_denied, keys_denied, channels_denied; /* by ACL rules */
     uint64_t limits_denied;                                 /* commands and logins of users over a limit */
     uint64_t bytes_in, bytes_out;
+    uint64_t txns;                    /* cross-slot transactions that have replied */
+    uint64_t txns_distributed;        /* those that involved several shards */
+    uint64_t txn_errors, txn_retries; /* their error replies, and their attempts after the first */
+    uint64_t txn_recoveries;          /* transactions finished for a coordinator that had stopped */
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
     uint64_t links;
     uint64_t pool_bytes;

@@ -1,6 +1,6 @@
 /*
  * Handles the metadata service's pushes: slot maps, fences, migrations, settings, users and key families. The
- * connection status is copied under a lock, because workers read it for INFO.
+ * connection status and the shard registry are copied under a lock, because workers read them for INFO.
  */
 #include "proxy/meta/sync.h"
 
@@ -21,6 +21,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/lock_module.h"
+#include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "proxy/core/server.h"
 #include "proxy/meta/families.h"
@@ -68,6 +69,8 @@ struct kw_meta_sync {
     void (*on_users)(struct kw_user_store *store);
     uv_mutex_t lock;
     struct kw_meta_client_status status; /* guarded by `lock` */
+    struct kw_str shard_registry;        /* owned; guarded by `lock`; kept while the service is unreachable */
+    bool shard_registry_stale;           /* it must be read again */
     void (*on_report)(void *ctx);
     void *report_ctx;
     void (*closed)(void *ctx);
@@ -144,6 +147,39 @@ static void read_cross_slot(struct kw_meta_sync *sync) {
     sync->cross_slot_stale = false;
 }
 
+/* ---- shard IDs ---- */
+
+/* An older service rejects the table, and has no registry. */
+static void on_shard_registry(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_meta_sync *sync = ctx;
+    if (err || (reply[0] == '-' && !kw_resp_is_error(reply, len, "ERR"))) {
+        sync->shard_registry_stale = true; /* retried with the next heartbeat */
+        return;
+    }
+    uv_mutex_lock(&sync->lock);
+    kw_str_clear(&sync->shard_registry);
+    if (reply[0] == '$' && reply[1] != '-') {
+        struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+        struct kw_arg registry = kw_resp_take_string(&reader);
+        kw_str_append(&sync->shard_registry, registry.data, registry.len);
+    }
+    uv_mutex_unlock(&sync->lock);
+}
+
+static void read_shard_registry(struct kw_meta_sync *sync) {
+    sync->shard_registry_stale = kw_meta_client_command(sync->client, on_shard_registry, sync, "KEYWAY GET cluster %s",
+                                                        KW_SHARD_REGISTRY_KEY) != 0;
+}
+
+unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topology *topology) {
+    if (!sync) return kw_topology_shard_ids(topology, (struct kw_arg){0});
+    uv_mutex_lock(&sync->lock);
+    unsigned *ids =
+        kw_topology_shard_ids(topology, (struct kw_arg){sync->shard_registry.data, sync->shard_registry.len});
+    uv_mutex_unlock(&sync->lock);
+    return ids;
+}
+
 /* ---- slot map ---- */
 
 static void update_hint(struct kw_meta_sync *sync) {
@@ -165,6 +201,7 @@ static void on_map(void *ctx, struct kw_map *map) {
     sync->server->detached = map->node_count == 0 && map->version > 0;
     publish_cross_slot(sync);
     update_hint(sync);
+    if (map->version > 0) read_shard_registry(sync);
 }
 
 /* ---- fences ---- */
@@ -351,6 +388,7 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     if (found_empty) sync->on_users(sync->server->user_store); /* before kw_families_unreachable() admits clients */
     if (status->up) kw_meta_sync_record_durable(sync);
     if (status->up && sync->cross_slot_stale) read_cross_slot(sync);
+    if (status->up && sync->shard_registry_stale) read_shard_registry(sync);
     publish_cross_slot(sync);
 }
 
@@ -485,6 +523,7 @@ static void on_timer_closed(uv_handle_t *timer) {
     void (*closed)(void *ctx) = sync->closed;
     void *closed_ctx = sync->closed_ctx;
     kw_map_unref(sync->map);
+    kw_str_deinit(&sync->shard_registry);
     uv_mutex_destroy(&sync->lock);
     kw_overrides_free(sync->overrides);
     kw_free(sync->id);

@@ -64,6 +64,12 @@ bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync);
 /* Returns true once the service's key families and cluster-wide settings have been applied. Main thread. */
 bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync);
 
+/*
+ * Returns each node's shard ID, as kw_topology_shard_ids() does, from the last registry that the service has sent.
+ * `sync` is NULL when no service is configured. Any thread.
+ */
+unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topology *topology);
+
 /* Appends the fields for INFO. `sync` is NULL when no service is configured. Any thread. */
 void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out);
 

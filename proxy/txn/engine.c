@@ -198,6 +198,7 @@ static void remove_run(struct kw_txn_run *run) {
     if (run->next) run->next->prev = run->prev;
     leave_queue(run);
     log_outcome(run->txn);
+    engine->worker->stats.txn_recoveries += kw_txn_summary_of(run->txn)->recovered;
     kw_watch_set_free(run->client_watches);
     kw_watch_set_free(run->read_watches);
     kw_txn_free(run->txn);
@@ -244,10 +245,18 @@ static void invalidate_reads(struct kw_pipeline *pipeline, const struct kw_txn_p
     kw_str_deinit(&frame);
 }
 
+static void count_reply(struct kw_stats *stats, const struct kw_txn_summary *summary, const struct kw_str *reply) {
+    stats->txns++;
+    stats->txns_distributed += summary->distributed;
+    stats->txn_errors += reply->len > 0 && reply->data[0] == '-';
+    if (summary->attempts > 1) stats->txn_retries += summary->attempts - 1;
+}
+
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_worker *worker = run->engine->worker;
     struct kw_request *client = run->client;
     run->client = NULL;
+    count_reply(&worker->stats, kw_txn_summary_of(run->txn), reply);
     update_script_profiles(run);
     kw_txn_affinity_record(run->engine, run->txn, kw_worker_now_us(worker) - run->start_us);
     if (run->on_reply) {

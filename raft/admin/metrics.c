@@ -1,9 +1,11 @@
 /* The metrics of a metadata node. docs/reference/metrics.md lists them. */
 #include <string.h>
 
+#include "base/alloc.h"
 #include "cluster/migration/operation.h"
 #include "raft/admin/status.h"
 #include "raft/commands/health.h"
+#include "raft/commands/history.h"
 #include "raft/commands/quota.h"
 #include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
@@ -44,6 +46,23 @@ static uint64_t members_connected(const struct kw_raft_node_stats *stats) {
     return count;
 }
 
+/* Exports every series from zero, because Prometheus sees no increase in a series' first sample. */
+static void write_failovers(const struct kw_meta_state *state, struct kw_exposition *e) {
+    const struct kw_map *map = kw_meta_state_map(state);
+    unsigned *shard_ids = kw_meta_state_shard_ids(state);
+    kw_expose_family(e, "keyway_meta_failovers_total", KW_COUNTER,
+                     "Failovers by shard and type. Every metadata node reports the same counts.");
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!map->nodes[i].primary || shard_ids[i] == 0) continue;
+        for (unsigned outcome = 0; outcome < KW_FAILOVER_OUTCOMES; outcome++) {
+            kw_expose_label_number(e, "shard", shard_ids[i]);
+            kw_expose_label(e, "type", kw_failover_outcome_name(outcome));
+            kw_expose_value(e, kw_history_failover_count(state, shard_ids[i], outcome));
+        }
+    }
+    kw_free(shard_ids);
+}
+
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
@@ -76,6 +95,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
         {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that are unreachable from this metadata node."},
         {"keyway_meta_unavailable_slots", KW_GAUGE, kw_api_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
         {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
+        {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
@@ -85,6 +105,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     };
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    write_failovers(state, e);
     kw_quota_metrics(api, e);
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
                      "Time from submitting the first record of a log entry until a majority has it on disk.");

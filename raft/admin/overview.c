@@ -1,9 +1,11 @@
 /* KEYWAY OVERVIEW: returns the service's data for the status page in one reply, from this node's local state. */
+#include "raft/commands/history.h"
 #include "raft/commands/locks.h"
 #include "raft/commands/proxies.h"
 #include "raft/commands/status.h"
 
 enum {
+    EVENTS_SHOWN = 12,
     LOCKS_SHOWN = 10,
     LOCKS_SEARCHED = 4096, /* bounds the scan: there may be millions, and this thread grants them */
 };
@@ -40,12 +42,19 @@ static void put_locks(struct kw_api_call *call) {
     for (size_t i = 0; i < count; i++) kw_api_lock_row(call, call->out, &top[i].name, &top[i].lock);
 }
 
+static void put_events(struct kw_api_call *call) {
+    kw_api_recent_events(call, EVENTS_SHOWN);
+}
+
 void kw_api_overview(struct kw_api_call *call) {
     static const struct {
         const char *name;
         kw_api_handler *put;
-    } parts[] = {
-        {"status", kw_api_status}, {"operations", kw_api_ops}, {"proxies", kw_api_proxies}, {"locks", put_locks}};
+    } parts[] = {{"status", kw_api_status},
+                 {"operations", kw_api_ops},
+                 {"proxies", kw_api_proxies},
+                 {"locks", put_locks},
+                 {"events", put_events}};
     kw_str_resp_map(call->out, call->resp, KW_ARRAY_LEN(parts));
     for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {
         kw_str_resp_text(call->out, parts[i].name);
@@ -55,7 +64,7 @@ void kw_api_overview(struct kw_api_call *call) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|overview", 2, KW_API_LOCAL, 0, kw_api_overview, 0, "", "Return this node's data for the status page: STATUS, OPS, PROXIES and the locks with the most waiters."},
+    {"keyway|overview", 2, KW_API_LOCAL, 0, kw_api_overview, 0, "", "Return this node's data for the status page: STATUS, OPS, PROXIES, the locks with the most waiters and the latest events."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_overview_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

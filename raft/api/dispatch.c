@@ -159,7 +159,9 @@ bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *cal
         reply_unknown_command(call);
         return false;
     }
-    if (call->argc > name_argc(command) && has_subcommands(command)) {
+    /* A parent that requires arguments of its own takes any other word as one. */
+    bool takes_args = command->kind != KW_API_GROUP && !arity_matches(command, name_argc(command));
+    if (call->argc > name_argc(command) && has_subcommands(command) && !takes_args) {
         reply_unknown_subcommand(call, command);
         return false;
     }

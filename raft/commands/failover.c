@@ -1,7 +1,15 @@
-/* KEYWAY FAILOVER starts a manual failover. KEYWAY VOTE carries a follower's failure reports to the leader. */
+/*
+ * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY VOTE carries a follower's
+ * failure reports to the leader.
+ */
+#include <stdio.h>
 
 #include "base/base.h"
+#include "base/clock.h"
 #include "raft/commands/features.h"
+#include "raft/state/history/history.h"
+
+#define PAUSE_MAX_MS (UINT64_C(365) * 24 * 3600 * 1000)
 
 /* VOTE id text */
 static void handle_vote(struct kw_api_call *call) {
@@ -59,10 +67,49 @@ static void handle_failover(struct kw_api_call *call) {
                         pending);
 }
 
+/* ---- pausing */
+
+/* FAILOVER PAUSE [milliseconds]. The end is a wall clock time, so that it survives a leader change. */
+static void handle_pause(struct kw_api_call *call) {
+    uint64_t duration_ms = 0;
+    char until[24];
+    if (call->arg_count > 1) {
+        kw_api_syntax_error(call);
+    } else if (call->arg_count == 1 && (!kw_arg_uint(call->args[0], PAUSE_MAX_MS, &duration_ms) || duration_ms == 0)) {
+        kw_str_resp_error(call->out, "ERR the duration must be a positive number of milliseconds, up to 365 days");
+    } else if (!kw_api_require_leader(call)) {
+        return;
+    } else if (kw_api_slot_map(call->api)->node_count == 0) {
+        kw_str_resp_error(call->out, "ERR no cluster is attached");
+    } else if (!call->api->options.settings->failover) {
+        kw_str_resp_error(call->out, "ERR Redis Cluster handles failover ('failover no'), so Keyway cannot pause it");
+    } else {
+        uint64_t until_ms = duration_ms ? kw_clock_wall_us() / 1000 + duration_ms : 0;
+        size_t len = (size_t)snprintf(until, sizeof(until), "%llu", (unsigned long long)until_ms);
+        struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, until, len, KW_EXPECT_ANY);
+        kw_api_submit(call, &record, kw_api_reply_ok);
+    }
+}
+
+static void handle_resume(struct kw_api_call *call) {
+    struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, NULL, 0, KW_EXPECT_ANY);
+    kw_api_submit(call, &record, kw_api_reply_deleted);
+}
+
+/* An expired pause already has no effect. Deleting it records the event. */
+static void on_tick(struct kw_api *api) {
+    struct kw_ptable_item item;
+    if (!api->leading || !kw_api_lookup(api, KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, &item)) return;
+    if (kw_failover_pause_left_ms(kw_api_state(api)) == 0)
+        kw_api_discard(api, KW_META_CLUSTER, kw_arg_of(KW_FAILOVER_PAUSE_KEY), item.version);
+}
+
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
+    {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID | KW_API_PARENT, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
+    {"keyway|failover|pause", -3, KW_API_WRITE, 0, handle_pause, 0, "[<milliseconds>]", "Stop replacing failed primaries automatically, for this long or until FAILOVER RESUME."},
+    {"keyway|failover|resume", 3, KW_API_WRITE, 0, handle_resume, 0, "", "Resume automatic failover. Returns 1 if it was paused, and otherwise 0."},
     {"keyway|vote", 4, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text>", "Report the Redis nodes that a metadata node cannot reach."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_failover_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};
+const struct kw_api_feature kw_failover_feature = {commands, KW_ARRAY_LEN(commands), 0, {[KW_API_ON_TICK] = on_tick}};

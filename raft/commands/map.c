@@ -4,6 +4,7 @@
 #include "base/base.h"
 #include "raft/commands/health.h"
 #include "raft/commands/status.h"
+#include "raft/state/history/history.h"
 
 size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out) {
     size_t count = 0;
@@ -24,6 +25,7 @@ struct map_summary {
     const struct kw_map *map;
     struct kw_api_range *ranges; /* owned */
     size_t range_count;
+    unsigned *shard_ids; /* owned; one per node */
     struct node_totals {
         unsigned slots, runs, replicas;
     } * totals; /* owned; one per node */
@@ -31,7 +33,7 @@ struct map_summary {
 
 static void summary_init(struct map_summary *summary, const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
-    *summary = (struct map_summary){.map = map};
+    *summary = (struct map_summary){.map = map, .shard_ids = kw_meta_state_shard_ids(kw_api_state(api))};
     summary->ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*summary->ranges));
     summary->totals = kw_calloc(map->node_count + 1, sizeof(*summary->totals));
     summary->range_count = kw_api_ranges(map, summary->ranges);
@@ -49,6 +51,7 @@ static void summary_init(struct map_summary *summary, const struct kw_api *api) 
 static void summary_deinit(struct map_summary *summary) {
     kw_free(summary->ranges);
     kw_free(summary->totals);
+    kw_free(summary->shard_ids);
 }
 
 static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
@@ -57,7 +60,7 @@ static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
 
 static void add_shard(struct kw_api_call *call, const struct map_summary *summary, unsigned index) {
     const struct kw_map_node *node = &summary->map->nodes[index];
-    kw_str_resp_map(call->out, call->resp, 8);
+    kw_str_resp_map(call->out, call->resp, 9);
     kw_api_pair_text(call->out, "primary", node->id);
     kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
@@ -79,6 +82,17 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
     kw_str_resp_text(call->out, "warnings");
     kw_api_shard_warnings(call->api, index, call->out);
     kw_str_resp_named_int(call->out, "down", kw_failover_is_unavailable(call->api->failover, node->id));
+    kw_str_resp_named_int(call->out, "shard", summary->shard_ids[index]);
+}
+
+/* Returns the index of the primary that owns slots and has the lowest shard ID above `after`, or -1. */
+static int next_shard(const struct map_summary *summary, unsigned after) {
+    int next = -1;
+    for (unsigned i = 0; i < summary->map->node_count; i++) {
+        if (summary->totals[i].slots == 0 || summary->shard_ids[i] <= after) continue;
+        if (next < 0 || summary->shard_ids[i] < summary->shard_ids[next]) next = (int)i;
+    }
+    return next;
 }
 
 void kw_api_shards(struct kw_api_call *call) {
@@ -87,9 +101,8 @@ void kw_api_shards(struct kw_api_call *call) {
     summary_init(&summary, call->api);
     for (unsigned i = 0; i < summary.map->node_count; i++) shards += summary.totals[i].slots > 0;
     kw_str_resp_array(call->out, shards);
-    for (unsigned i = 0; i < summary.map->node_count; i++) {
-        if (summary.totals[i].slots) add_shard(call, &summary, i);
-    }
+    for (int i = next_shard(&summary, 0); i >= 0; i = next_shard(&summary, summary.shard_ids[i]))
+        add_shard(call, &summary, (unsigned)i);
     summary_deinit(&summary);
 }
 
@@ -124,7 +137,7 @@ void kw_api_nodes(struct kw_api_call *call) {
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
-        kw_str_resp_map(call->out, call->resp, 10);
+        kw_str_resp_map(call->out, call->resp, 11);
         kw_api_pair_text(call->out, "id", node->id);
         kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
         kw_api_pair_text(call->out, "role", node->primary ? "primary" : "replica");
@@ -133,6 +146,7 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
         kw_str_resp_named_int(call->out, "failed", node->failed);
         add_observed(call, summary.map, node);
+        kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);
     }
     summary_deinit(&summary);
 }

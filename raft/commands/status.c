@@ -51,7 +51,7 @@ static void status_cross_slot(struct kw_api_call *call) {
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 23);
+    kw_str_resp_map(call->out, call->resp, 24);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_api_pair_text(call->out, "role",
                      kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -67,6 +67,7 @@ void kw_api_status(struct kw_api_call *call) {
     status_cluster(call);
     kw_str_resp_named_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
     status_cross_slot(call);
+    kw_str_resp_named_int(call->out, "failover_pause_ms", kw_failover_pause_left_ms(kw_api_state(call->api)));
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};
     problems.count = kw_failover_problems(call->api->failover, &problems.items);

@@ -78,6 +78,8 @@ static bool check_writable(struct kw_api_call *call, enum kw_meta_table table) {
         return KW_API_REJECT(call->out, "ERR table '%s' can only be modified by KEYWAY NODECONFIG",
                              kw_meta_tables[table].name);
     }
+    if (table == KW_META_CLUSTER || table == KW_META_EVENTS)
+        return KW_API_REJECT(call->out, "ERR table '%s' is read-only", kw_meta_tables[table].name);
     if (!kw_lock_owns_table(table)) return true;
     return KW_API_REJECT(call->out, "ERR table '%s' can only be modified by LOCK and SESSION commands. See LOCK HELP",
                          kw_meta_tables[table].name);

@@ -10,6 +10,7 @@
 #include "cluster/failover/operation.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/commands/health.h"
+#include "raft/commands/history.h"
 #include "raft/commands/quota.h"
 #include "raft/failover/cross_slot.h"
 
@@ -171,6 +172,19 @@ static void warn_failover_running(struct kw_api_list *list, const struct kw_api 
     }
 }
 
+static void warn_failover_paused(struct kw_api_list *list, const struct kw_api *api) {
+    long long left_ms = kw_failover_pause_left_ms(kw_api_state(api));
+    struct kw_str left = {0};
+    if (left_ms == 0) return;
+    kw_str_append_text(&left, left_ms > 0 ? "for another " : "indefinitely");
+    if (left_ms > 0) kw_api_append_duration(&left, (uint64_t)left_ms);
+    kw_api_list_printf(list,
+                       "Automatic failover is paused %s. A primary that fails is not replaced. Run `keyway-cli "
+                       "failover resume` when the maintenance is done.",
+                       left.data);
+    kw_str_deinit(&left);
+}
+
 static void warn_operations(struct kw_api_list *list, const struct kw_api *api) {
     const char *text = kw_failover_alarm(api->failover);
     if (text) {
@@ -190,6 +204,7 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     struct kw_api_list list = {0};
     findings_init(&all, api);
     check_all_shards(&all);
+    warn_failover_paused(&list, api);
     warn_operations(&list, api);
     kw_api_disabled_features(api, &list);
     kw_api_node_problems(api, &list);

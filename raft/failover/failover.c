@@ -21,6 +21,7 @@
 #include "cluster/topology/lease.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
+#include "raft/state/history/history.h"
 
 enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, STUCK_STEP_MS = 10000 };
 enum {
@@ -192,6 +193,13 @@ static void check_fence(struct kw_failover *failover, uint64_t now) {
     progress->fenced_ms = now;
 }
 
+long long kw_failover_pause_left_ms(const struct kw_meta_state *state) {
+    uint64_t until_ms, now_ms = kw_clock_wall_us() / 1000;
+    if (!kw_meta_state_failover_pause(state, &until_ms)) return 0;
+    if (until_ms == 0) return -1;
+    return until_ms > now_ms ? (long long)(until_ms - now_ms) : 0;
+}
+
 static void evaluate(struct kw_failover *failover) {
     if (!failover->is_leader || !failover->prober || failover->busy || failover->op_unsupported ||
         !kw_failover_enabled(failover))
@@ -212,6 +220,7 @@ static void evaluate(struct kw_failover *failover) {
         .op = failover->op_version ? &failover->op : NULL,
         .awaits_migration =
             failover->op_version && kw_handover_blocks_failover(kw_failover_state(failover), &failover->op),
+        .paused = kw_failover_pause_left_ms(kw_failover_state(failover)) != 0,
         .progress = failover->progress,
     };
     kw_failover_plan(&next, &world);

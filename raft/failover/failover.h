@@ -107,6 +107,12 @@ const char *kw_failover_step_error(const struct kw_failover *failover);
  */
 unsigned kw_durability_weakest(const struct kw_meta_state *state);
 
+/*
+ * Returns the milliseconds until automatic failover resumes, by this node's wall clock: 0 if it is not paused, or -1 if
+ * the pause has no end.
+ */
+long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
+
 /* Returns the nth message about writes lost in failovers, or NULL. See lost_writes.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 

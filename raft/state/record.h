@@ -38,8 +38,9 @@ enum {
     X(EMULATION_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> script */                                   \
     X(EMULATION_REPLIES, "recipe-answers", 8, 524288, 65537, 4) /* the reply cache */                                  \
     X(USERS, "users", 64, 1024 * 1024, 1, 5)                    /* ACL rules and password hashes */                    \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000,                                                               \
-      6) /* Redis setting -> value, and progress (failover/maintenance.c) */
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000, 6)     /* Redis settings (failover/maintenance.c) */          \
+    X(CLUSTER, "cluster", 64, 256 * 1024, 100, 7)               /* shard IDs, failover pause (history/history.h) */    \
+    X(EVENTS, "events", 48, 2048, 10000, 7)                     /* the event history (history/store.c) */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count, level) KW_META_##name,

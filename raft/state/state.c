@@ -12,6 +12,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/state/emulation/emulation.h"
+#include "raft/state/history/internal.h"
 #include "raft/state/state_internal.h"
 
 void kw_meta_state_init(struct kw_meta_state *state) {
@@ -105,12 +106,13 @@ uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
 }
 
 /*
- * Returns true for a PUT or DELETE that running proxies cause without an operator: registrations, cached scripts, their
- * key families, and the initial settings and users, which they write only if absent.
+ * Returns true for a PUT or DELETE that happens without an operator: the leader's record of itself, and the proxies'
+ * registrations, cached scripts, key families, and initial settings and users, which they write only if absent.
  */
 static bool is_automatic(const struct kw_meta_state *state, const struct kw_record *record) {
     if (state->level < KW_RECOVERY_LEVEL) return record->table == KW_META_PROXIES;
     switch (record->table) {
+    case KW_META_CLUSTER:
     case KW_META_PROXIES:
     case KW_META_SCRIPTS:
     case KW_META_FAMILIES: return true;
@@ -139,7 +141,7 @@ typedef void write_fn(struct kw_meta_state *state, const struct kw_record *recor
 
 /*
  * Compares `expect` with the current version (0 if absent), which it stores in `result`. Rejects direct writes to the
- * lock and emulation tables.
+ * lock, emulation and events tables.
  */
 static bool expectation_holds(const struct kw_meta_state *state, const struct kw_record *record,
                               struct kw_meta_result *result) {
@@ -147,7 +149,7 @@ static bool expectation_holds(const struct kw_meta_state *state, const struct kw
     bool found = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &item);
     result->version = found ? item.version : 0;
     if ((state->level >= KW_LOCK_LEVEL && kw_lock_owns_table(record->table)) ||
-        kw_emulation_owns_table(record->table)) {
+        kw_emulation_owns_table(record->table) || record->table == KW_META_EVENTS) {
         *result = (struct kw_meta_result){.code = KW_EINVALID};
         return false;
     }
@@ -165,6 +167,7 @@ static void check_put(const struct kw_meta_state *state, const struct kw_record 
 
 static void write_put(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     result->version = kw_meta_next_version(state);
+    kw_history_on_write(state, record);
     kw_ptable_put(state->tables[record->table], record->key, record->key_len, record->value, record->value_len,
                   result->version);
     note_write(state, !is_automatic(state, record));
@@ -177,6 +180,7 @@ static void check_delete(const struct kw_meta_state *state, const struct kw_reco
 }
 
 static void write_delete(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
+    kw_history_on_write(state, record);
     kw_ptable_delete(state->tables[record->table], record->key, record->key_len);
     result->version = kw_meta_next_version(state);
     note_write(state, !is_automatic(state, record));
@@ -217,6 +221,7 @@ static void replace_map(struct kw_meta_state *state, struct kw_map *map, struct 
         if (map->highest_epoch < map->nodes[i].config_epoch) map->highest_epoch = map->nodes[i].config_epoch;
     }
     map->version = state->map->version + 1;
+    kw_history_on_map(state, map);
     kw_map_unref(state->map);
     state->map = map;
     result->version = map->version;
@@ -244,6 +249,7 @@ static void write_level(struct kw_meta_state *state, const struct kw_record *rec
         state->level = level;
         uint64_t floor = kw_meta_version_floor(state);
         if (state->clock < floor) state->clock = floor;
+        kw_history_on_level(state);
     }
     result->version = state->level;
 }
@@ -292,11 +298,18 @@ static void check_group(const struct kw_meta_state *state, const struct kw_recor
     }
 }
 
+/* Writes the slot map first, so that the history sees the operation that caused it. A map uses no record version. */
 static void write_group(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     struct kw_record parts[KW_GROUP_MAX];
+    struct kw_meta_result earlier;
     unsigned count;
     kw_group_read(parts, &count, record);
-    for (unsigned i = 0; i < count; i++) actions[parts[i].type].write(state, &parts[i], result);
+    for (int maps = 1; maps >= 0; maps--) {
+        for (unsigned i = 0; i < count; i++) {
+            if ((parts[i].type == KW_RECORD_MAP) != maps) continue;
+            actions[parts[i].type].write(state, &parts[i], i + 1 == count ? result : &earlier);
+        }
+    }
 }
 
 /* ---- entries ---- */

@@ -14,6 +14,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "raft/state/bytes.h"
+#include "raft/state/history/internal.h"
 #include "raft/state/state_internal.h"
 
 enum { PART_BYTES = 512 * 1024, PART_HEADER = 16 };
@@ -143,6 +144,7 @@ static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *b
     kw_meta_drop_parts(backup);
     merge_requests(backup, state);
     kw_meta_state_replace(state, backup);
+    kw_history_on_restore(state);
 }
 
 static bool restore(struct kw_meta_state *state) {

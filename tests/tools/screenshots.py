@@ -29,6 +29,8 @@ def traffic(proxy, seconds):
     clients, end = [proxy.client() for _ in range(24)], time.monotonic() + seconds
     while (now := time.monotonic()) < end:
         random.choice(clients).pipeline([command() for _ in range(int(30 + 10 * math.sin(now / 35) + 4 * math.sin(now / 9)))])
+        if now % 40 < 6:
+            clients[0]("INCR", "cart:4201")  # a burst of WRONGTYPE errors
         time.sleep(0.01)
     return clients
 
@@ -47,6 +49,8 @@ def main(directory, seconds="300"):
     for i, c in enumerate(clients[:7]):
         c.cmd("LOCK", "ACQUIRE", ("invoice:2041", "cron:reports", "deploy")[i * i % 7 % 3], "OWNER", "worker-%d" % i, "PX", 600000, "WAIT", 600000)
     c = clients[-1]
+    meta.leader().keyway("FAILOVER", cluster.primary_of(2).addr)
+    c.ok("CONFIG", "SET", "maxmemory", "2gb")
     c.ok("EVAL", "for i = 1, 5e6 do end", 1, "board:1")
     c.ok("KEYWAY", "RESHARD", 2000, "FROM", cluster.primary_of(0).addr, "TO", cluster.primary_of(1).addr)
     harness.wait_until(lambda: b"moved=0" not in c.ok("KEYWAY", "OPS")[0][-1])

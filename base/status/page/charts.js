@@ -42,13 +42,29 @@ export function ring({ shards, served, hotSlots, operations }) {
 
 // ---- lines
 
-const HEIGHT = 160;
-const MARGIN = { left: 50, right: 6, top: 12, bottom: 20 };
+const MARGIN = { left: 56, right: 6, top: 12, bottom: 20 };
 
 // Returns the axis maximum: a round number whose half is also round.
 function ceiling(value) {
   const power = 10 ** Math.floor(Math.log10(Math.max(value, 1)));
   return power * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * power >= value);
+}
+
+// A scale maps a list of values to the axis ticks, from the bottom up, and a function from a value to a share of the axis.
+export function linear(values) {
+  const top = ceiling(Math.max(...values));
+  return { ticks: [0, top / 2, top], share: (value) => value / top };
+}
+
+// Covers whole powers of ten, so that one slow second does not flatten the usual latency.
+export function logarithmic(values) {
+  const powers = values.filter((value) => value > 0).map(Math.log10);
+  const low = powers.length ? Math.floor(Math.min(...powers)) : 2;
+  const high = Math.max(low + 1, Math.ceil(Math.max(...powers)));
+  return {
+    ticks: Array.from({ length: high - low + 1 }, (_, i) => 10 ** (low + i)),
+    share: (value) => Math.max(Math.log10(value) - low, 0) / (high - low),
+  };
 }
 
 // Splits the points into runs that have a value. Intervals without commands have no latency.
@@ -61,26 +77,26 @@ function runs(points, field) {
   return found.filter((run) => run.length);
 }
 
-function axes({ x, y, top, span, now, width, format }) {
+function axes({ x, y, ticks, span, now, width, height, format }) {
   const every = { 300: 60, 900: 180, 3600: 600 }[span] * (width < 480 ? 2 : 1);
   const ages = Array.from({ length: span / every + 1 }, (_, i) => (now % every) + i * every);
   return [
-    [0, top / 2, top].map((value) => [
+    ticks.map((value) => [
       svg("path", { class: "grid", d: `M${x(span)},${y(value)}H${x(0)}` }),
       svg("text", { x: x(span) - 8, y: y(value) + 4, "text-anchor": "end" }, value ? format(value) : "0"),
     ]),
     ages.filter((age) => age <= span && x(age) < width - 16).map((age) =>
-      svg("text", { x: x(age), y: HEIGHT - 3, "text-anchor": "middle" }, clock(now - age).slice(0, 5))),
+      svg("text", { x: x(age), y: height - 3, "text-anchor": "middle" }, clock(now - age).slice(0, 5))),
   ];
 }
 
 // Each of `series` is [field, label, color]. The first is shaded; the others are drawn only if they are ever nonzero.
 // The caption shows the values at `pointer` (pixels from the left edge), or the latest ones.
-export function lines({ history, now }, { span, width, pointer }, format, ...series) {
+export function lines({ history, now }, { span, width, pointer }, { height, scale, format }, ...series) {
   const points = history.filter(({ age }) => age <= span);
-  const top = ceiling(Math.max(...series.flatMap(([field]) => points.map((point) => point[field] ?? 0))));
+  const { ticks, share } = scale(series.flatMap(([field]) => points.map((point) => point[field] ?? 0)));
   const x = (age) => width - MARGIN.right - (age / span) * (width - MARGIN.left - MARGIN.right);
-  const y = (value) => HEIGHT - MARGIN.bottom - (value / top) * (HEIGHT - MARGIN.top - MARGIN.bottom);
+  const y = (value) => height - MARGIN.bottom - share(value) * (height - MARGIN.top - MARGIN.bottom);
   const distance = (point) => Math.abs(x(point.age) - (pointer ?? width));
   const chosen = points.reduce((best, point) => (distance(point) < distance(best) ? point : best), points[0]);
   const pointed = chosen && pointer !== null;
@@ -95,8 +111,8 @@ export function lines({ history, now }, { span, width, pointer }, format, ...ser
       series.map(([field, label, color]) =>
         html("span", {}, swatch(color), `${label} `, html("b", {}, format(chosen?.[field])))),
       pointed && html("time", {}, clock(now - chosen.age))),
-    svg("svg", { viewBox: `0 0 ${width} ${HEIGHT}`, role: "img", "aria-label": `${series[0][1]} over time` },
-      axes({ x, y, top, span, now, width, format }),
+    svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": `${series[0][1]} over time` },
+      axes({ x, y, ticks, span, now, width, height, format }),
       series.filter(([field], i) => i === 0 || points.some((point) => point[field] > 0)).map(draw).reverse(),
-      pointed && svg("path", { class: "cursor", d: `M${x(chosen.age)},${y(0)}V${y(top)}` })));
+      pointed && svg("path", { class: "cursor", d: `M${x(chosen.age)},${y(0)}V${y(ticks.at(-1))}` })));
 }

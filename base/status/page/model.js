@@ -11,13 +11,13 @@ export const sum = (list, value) => list.reduce((total, item) => total + value(i
 const highest = (list, field) => list.sort((a, b) => b[field] - a[field]).slice(0, ROWS);
 export const byAddress = (a, b) => a.address.localeCompare(b.address, "en", { numeric: true });
 
-// Shards are numbered by their lowest slots, as in keyway-cli and in the metrics.
+// A color follows the shard ID, so it is stable too.
 function readCluster(cluster) {
   const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 }));
   const shards = cluster.shards
-    .sort((a, b) => a.slots[0][0] - b.slots[0][0])
-    .map(({ primary, slots }, i) => (
-      { number: i + 1, color: hue(i), ranges: slots, primary: nodes.find((node) => node.id === primary) }));
+    .sort((a, b) => a.shard - b.shard)
+    .map(({ shard, primary, slots }) => (
+      { number: shard, color: hue(shard - 1), ranges: slots, primary: nodes.find((node) => node.id === primary) }));
   for (const node of nodes) node.shard = shards.find((shard) => shard.primary.id === (node.primary || node.id));
   const rank = (node) => 2 * (node.shard?.number ?? SLOTS) + (node.role === "replica");
   nodes.sort((a, b) => rank(a) - rank(b) || byAddress(a, b));

@@ -1,8 +1,8 @@
 // One render function per section of index.html, named after its id. Each maps the model to the section's content.
-import { lines, ring } from "./charts.js";
+import { linear, lines, logarithmic, ring } from "./charts.js";
 import { SLOTS, byAddress, isAbsent, readHistory, sum } from "./model.js";
 import {
-  amount, bar, bytes, counted, duration, empty, html, hue, integer, literal, micros, note, percent, state, swatch, table,
+  amount, bar, bytes, clock, counted, duration, empty, html, hue, integer, literal, micros, note, percent, state, swatch, table,
 } from "./view.js";
 
 const PROXY_TIMEOUT_MS = 12000; // proxies register every five seconds
@@ -40,9 +40,12 @@ export function slots(model) {
     ["Share", "number", ({ primary }) => percent(primary.slots / SLOTS)])];
 }
 
+// Errors have their own chart, because on the scale of the commands even a serious error rate is a flat line.
 export const traffic = (model, chart) => [
-  lines(model, chart, amount, ["commands", "Commands/s", hue(0)], ["errors", "Errors/s", "var(--bad)"]),
-  lines(model, chart, micros, ["p99", model.reports.length > 1 ? "p99, slowest proxy" : "p99", hue(2)], ["p50", "Median", hue(1)]),
+  lines(model, chart, { height: 130, scale: linear, format: amount }, ["commands", "Commands/s", hue(0)]),
+  lines(model, chart, { height: 84, scale: linear, format: amount }, ["errors", "Errors/s", "var(--bad)"]),
+  lines(model, chart, { height: 140, scale: logarithmic, format: micros },
+    ["p99", model.reports.length > 1 ? "p99 latency, slowest proxy" : "p99 latency", hue(2)], ["p50", "Median", hue(1)]),
 ];
 
 function nodeState(node) {
@@ -88,6 +91,21 @@ export function operations(model) {
       operation.transfers.map(({ from, to }) => html("p", {}, end(from), " → ", end(to))),
       operation.remarks.map((remark) => html("p", { class: "warn" }, remark)));
   });
+}
+
+export function events(model) {
+  if (!model.service) return noService(model);
+  const rows = [...model.service.events ?? []].reverse();
+  if (!rows.length) return empty("No events are recorded.");
+  const time = ({ time_ms: ms }) => html("time", { title: new Date(ms).toISOString() }, clock(ms / 1000));
+  return [
+    table(rows,
+      ["Time", "wide", time],
+      ["Age", "number", (event) => duration(model.now - event.time_ms / 1000)],
+      ["Shard", "wide", ({ shard }) => shard > 0 && shardMark({ number: shard, color: hue(shard - 1) })],
+      ["Event", "fill wrap", ({ severity, message }) => (severity === "warning" ? state("warn", message) : message)]),
+    rows.at(-1).id > 1 && note("Run ", literal("keyway-cli events"), " to see older events."),
+  ];
 }
 
 function hot(rows, name, barClasses) {

@@ -166,6 +166,16 @@ groups:
             A primary that fails now may not be replaced. Run `keyway-cli status` for the cause, then check that node's
             'cluster-username', 'cluster-password', TLS settings and Redis permissions.
 
+      - alert: KeywayFailoverPaused
+        expr: max by (job) (keyway_meta_failover_paused) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Automatic failover is paused"
+          description: >-
+            A primary that fails is not replaced, so its shard stays unavailable. Run `keyway-cli failover resume` when
+            the maintenance is done.
+
       - alert: KeywayMetaMemberDown
         expr: keyway_meta_members_connected < keyway_meta_members and keyway_meta_is_leader == 1
         for: 5m

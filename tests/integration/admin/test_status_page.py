@@ -72,6 +72,7 @@ class Deployment(harness.ProxyTest):
             page.wait_text("#slots", "16,384", self.cluster.primary_of(1).addr)
             page.wait_text("#nodes", "0 B", *self.cluster.addresses())
             page.wait_text("#proxies", ":%d" % self.proxy.port)
+            page.wait_text("#events", "Attached a cluster (shards: 2, nodes: 4).")
             page.wait_text("#service", "leader", *self.meta.addresses())
             wait_until(lambda: page.run("document.querySelectorAll('#traffic .line').length") >= 3, 60)
             self.assertEqual(page.run("document.querySelectorAll('main img, main script').length"), 0)
@@ -89,6 +90,19 @@ class Deployment(harness.ProxyTest):
             self.assertEqual(page.run("document.documentElement.scrollWidth"), 360)
             backgrounds.add(page.run("getComputedStyle(document.body).backgroundColor"))
         self.assertEqual(len(backgrounds), 2)
+
+    def test_errors_have_their_own_axis_and_latency_a_logarithmic_one(self):
+        c, page = self.client(), self.open(self.port)
+        script = "[...document.querySelectorAll('#traffic figure')].map((f) => [...f.querySelectorAll('[text-anchor=end]')].map((t) => t.textContent))"
+
+        def axes():
+            c.pipeline([("GET", "k")] * 2000 + [("NOSUCHCOMMAND",)])
+            return page.run("document.querySelectorAll('#traffic figure:nth-child(3) .line').length") and page.run(script)
+
+        commands, errors, latency = wait_until(axes, 60)
+        self.assertNotEqual(commands[-1], errors[-1])
+        powers = ["1 µs", "10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s", "10 s"]
+        self.assertEqual(latency, powers[powers.index(latency[0]) :][: max(len(latency), 2)])
 
     def test_page_shows_migration_progress(self):
         source, target = (self.cluster.primary_of(shard) for shard in range(2))

@@ -31,11 +31,11 @@ def actions(command):
 
 @functools.cache
 def pages():
-    """Returns the argument tuple of each action and of each command that has no actions."""
+    """Returns the argument tuple of each action and of each command that runs without one."""
     commands = [name for name in row_names(help_text().partition("\nExamples:")[0]) if name != "help"]
     found = [page for command in commands for page in [(command, action) for action in actions(command)] or [(command,)]]
     assert {("status",), ("families", "check"), ("local", "up"), ("completion",)} <= set(found)
-    return found
+    return found + [("failover",)]
 
 
 def options(*page):

@@ -39,7 +39,7 @@ class FailoverTest(AttachedTest):
 
     def primary(self, shard):
         """Returns (primary, replicas) from the metadata service. Shards are numbered as in `status`."""
-        shards = sorted(map(pairs, self.meta.leader().keyway("SHARDS")), key=lambda s: s["slots"][0][0])
+        shards = sorted(map(pairs, self.meta.leader().keyway("SHARDS")), key=lambda s: s["shard"])
         return shards[shard - 1]["address"], [address.decode() for address in shards[shard - 1]["replicas"]]
 
     def shard_of(self, primary):

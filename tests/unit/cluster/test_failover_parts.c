@@ -13,6 +13,7 @@
 
 #include "cluster/failover/loss.h"
 #include "cluster/failover/operation.h"
+#include "cluster/failover/plan.h"
 #include "cluster/topology/node_info.h"
 #include "raft/failover/votes.h"
 #include "raft/state/map_internal.h"
@@ -21,6 +22,26 @@
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
 #define ID_C "cccccccccccccccccccccccccccccccccccccccc"
 #define ID_D "dddddddddddddddddddddddddddddddddddddddd"
+
+/* ---- plan.h */
+
+static void test_pause_covers_all_but_restarted_primaries(void **state) {
+    (void)state;
+    struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
+    struct kw_failover_node nodes[] = {
+        {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_GONE, .health_ms = 1000},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .info_ms = 2000},
+    };
+    struct kw_failover_input input = {.now_ms = 2000, .nodes = nodes, .count = 2, .paused = true};
+    struct kw_failover_next next;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_ALARM);
+    assert_string_equal(next.why, "automatic failover is paused");
+    nodes[0].restarted = true;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_RECORD);
+    assert_string_equal(next.op.to, ID_B);
+}
 
 /* ---- operation.h */
 
@@ -376,6 +397,7 @@ static void test_majority_decides_health(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_pause_covers_all_but_restarted_primaries),
         cmocka_unit_test(test_operation_round_trips),
         cmocka_unit_test(test_operation_ignores_unknown_fields),
         cmocka_unit_test(test_rejects_malformed_operations),

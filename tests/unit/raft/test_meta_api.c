@@ -288,9 +288,10 @@ static void test_table_names_and_limits(void **state KW_UNUSED) {
     assert_false(kw_api_table_fits(&out, table, &none, NULL));
     kw_str_clear(&out);
     assert_false(kw_api_table_find(&out, &wrong, &table));
-    assert_string_equal(out.data,
-                        "-ERR unknown table 'lock'. Valid tables: config scripts families proxies operations "
-                        "sessions locks claims recipe-keys recipe-scripts recipe-answers users node-config\r\n");
+    assert_string_equal(
+        out.data,
+        "-ERR unknown table 'lock'. Valid tables: config scripts families proxies operations "
+        "sessions locks claims recipe-keys recipe-scripts recipe-answers users node-config cluster events\r\n");
     kw_str_deinit(&out);
 }
 

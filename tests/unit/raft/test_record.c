@@ -559,6 +559,10 @@ static void snapshot_6_bytes(struct kw_str *out) {
     snapshot_at(out, 6);
 }
 
+static void snapshot_7_bytes(struct kw_str *out) {
+    snapshot_at(out, 7);
+}
+
 /* Returns the sample record of a type. The record points into `scratch`. */
 static struct kw_record record_of(enum kw_record_type type, struct kw_str *scratch) {
     struct kw_record record = {.type = type, .request_id = "and an id for it"};
@@ -630,10 +634,10 @@ static const struct {
     const char *file;
     void (*write)(struct kw_str *out);
 } other_samples[] = {
-    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},
-    {"snapshot-1", snapshot_bytes},   {"snapshot-2", snapshot_2_bytes}, /* format level 2 */
-    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes},
-    {"snapshot-5", snapshot_5_bytes}, {"snapshot-6", snapshot_6_bytes},
+    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},        {"snapshot-1", snapshot_bytes},
+    {"snapshot-2", snapshot_2_bytes}, /* format level 2 */
+    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes}, {"snapshot-5", snapshot_5_bytes},
+    {"snapshot-6", snapshot_6_bytes}, {"snapshot-7", snapshot_7_bytes},
 };
 
 static void sample_bytes(struct kw_str *out, enum kw_record_type type) {
