@@ -20,8 +20,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/topology/shard_ids.h"
 
-#define FAMILIES_ROW "of-all-proxies" /* must match proxy/meta/families_internal.h */
-
 enum {
     TIMEOUT_MS = 3000,
     FAILED_NODE_TIMEOUT_MS = 300,
@@ -283,7 +281,7 @@ static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
 
 redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
     if (pool->meta == NULL) return NULL;
-    return kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", FAMILIES_ROW, NULL);
+    return kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", KW_FAMILIES_ROW, NULL);
 }
 
 /* Loads the key families for kw_cli_keys_format. They are kept until the process exits. */

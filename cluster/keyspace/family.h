@@ -20,6 +20,10 @@
 #include "base/arg.h"
 #include "base/str.h"
 
+/* Records of the metadata service's `families` table. One record has all families, because their order matters. */
+#define KW_FAMILIES_ROW    "of-all-proxies"
+#define KW_FAMILIES_CHANGE "change" /* exists while the families are being changed */
+
 struct kw_families;
 
 /* How the families treat a key name. */

@@ -2,12 +2,11 @@
 #ifndef KW_PROXY_META_FAMILIES_INTERNAL_H
 #define KW_PROXY_META_FAMILIES_INTERNAL_H
 
+#include "cluster/keyspace/family.h"
 #include "proxy/meta/families.h"
 #include "raft/client/meta_client.h"
 
-/* The `families` table stores all families in one record, because their order matters. */
-#define KW_FAMILIES_ROW      "of-all-proxies"
-#define KW_FAMILIES_CHANGE   "change"
+/* The phases in the KW_FAMILIES_CHANGE record. */
 #define KW_FAMILIES_WATCHING "watch"
 #define KW_FAMILIES_HOLDING  "hold"
 #define KW_FAMILIES_FORCING  "force"

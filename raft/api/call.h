@@ -249,7 +249,6 @@ void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_se
 kw_api_handler kw_api_tagged;
 
 /* ---- watch.c */
-#define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
 /* Returns the version of the last script flush, or 0 if there was none. */
 uint64_t kw_api_scripts_flushed(const struct kw_api *api);
 void kw_api_watch_request_reports(struct kw_api *api); /* see raft/admin/reports.c */

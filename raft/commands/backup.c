@@ -26,6 +26,7 @@ static void handle_backup(struct kw_api_call *call) {
 struct restore {
     struct kw_str scratch;
     struct kw_api_call origin; /* only its request ID is set */
+    bool merge;
     unsigned next;
     size_t len;
     char bytes[];
@@ -45,6 +46,7 @@ static bool submit_part(struct kw_api_pending *pending) {
     struct kw_record record = {0};
     kw_str_clear(&restore->scratch);
     if (!kw_meta_restore_part(&record, &restore->scratch, restore->bytes, restore->len, restore->next)) return false;
+    if (restore->merge) record.type = KW_RECORD_MERGE;
     kw_api_request_id(record.request_id, &restore->origin, restore->next++);
     kw_api_submit_for(pending, &record, on_part);
     return true;
@@ -54,6 +56,8 @@ static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code) {
         kw_api_raft_error(pending->api, &pending->reply, code);
+    } else if (result->code && ((const struct restore *)pending->data)->merge) {
+        kw_str_resp_error(&pending->reply, "ERR another restore interrupted this one. No changes were made");
     } else if (result->code) {
         kw_str_resp_error(
             &pending->reply,
@@ -100,9 +104,10 @@ static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes
 
 static void handle_restore(struct kw_api_call *call) {
     const struct kw_arg *bytes = &call->args[0];
-    if (!kw_api_require_leader(call)) return;
+    bool merge;
+    if (!kw_api_parse_flag(call, 1, "merge", &merge) || !kw_api_require_leader(call)) return;
     /* With a request ID, this may be a retry of a RESTORE that succeeded. */
-    if (!call->has_id && !kw_meta_state_accepts_restore(kw_api_state(call->api))) {
+    if (!merge && !call->has_id && !kw_meta_state_accepts_restore(kw_api_state(call->api))) {
         kw_str_resp_error(call->out,
                           "ERR the metadata service already contains data. Restore into a new, empty service");
         return;
@@ -113,7 +118,7 @@ static void handle_restore(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR out of memory");
         return;
     }
-    *restore = (struct restore){.origin.has_id = call->has_id, .len = bytes->len};
+    *restore = (struct restore){.origin.has_id = call->has_id, .merge = merge, .len = bytes->len};
     memcpy(restore->origin.request_id, call->request_id, sizeof(call->request_id));
     memcpy(restore->bytes, bytes->data, bytes->len);
     struct kw_api_pending *pending = kw_api_defer_with(call, restore, restore_free);
@@ -136,7 +141,7 @@ static void handle_initialized(struct kw_api_call *call) {
 static const struct kw_api_command commands[] = {
     {"keyway|backup", 2, KW_API_READ, KW_API_LEADER_ONLY, handle_backup, 0, "", "Return a backup of all metadata, for use with RESTORE."},
     {"keyway|initialized", 2, KW_API_LOCAL, 0, handle_initialized, 0, "", "Return OK if a cluster was ever attached or a backup was restored. Used by proxies."},
-    {"keyway|restore", 3, KW_API_WRITE, 0, handle_restore, 0, "<bytes>", "Restore a backup into a new, empty metadata service."},
+    {"keyway|restore", -3, KW_API_WRITE, 0, handle_restore, 0, "<bytes> [MERGE]", "Restore a backup into a new, empty metadata service. MERGE restores only its settings, users, key families and scripts, into any service."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_backup_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -14,13 +14,14 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/keyspace/family.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
 #include "raft/state/bytes.h"
 
 enum { ABANDONED_MS = 5000 };
 
-static const char active_key[] = "of-all-proxies", change_key[] = "change", unreachable_prefix[] = "silent ";
+static const char active_key[] = KW_FAMILIES_ROW, change_key[] = KW_FAMILIES_CHANGE, unreachable_prefix[] = "silent ";
 
 /* The change that the leader is supervising. */
 struct supervision {

@@ -12,7 +12,7 @@ static const uint32_t first_version[] = {
     [4] = 0x000100,                 /* lock emulation records and tables */
     [5] = 0x000100,                 /* the users table */
     [6] = 0x000100, /* grant withdrawal, owners, work budgets, the token floor, and the node-config table */
-    [7] = 0x000100, /* the cluster and events tables, which hold the shard IDs and the event history */
+    [7] = 0x000100, /* MERGE records, and the cluster and events tables (shard IDs and the event history) */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 

@@ -46,6 +46,7 @@ static const struct layout layouts[] = {
     {KW_RECORD_LEVEL, 1, 2, PART_VALUE},
     {KW_RECORD_LOCK, 1, 3, PART_VALUE},
     {KW_RECORD_EMULATION, 1, 4, PART_VALUE},
+    {KW_RECORD_MERGE, 1, 7, PART_VALUE},
 };
 
 /* Returns the layout for a type and version (0: the newest) at a format level, or NULL. */

@@ -60,6 +60,7 @@ enum kw_record_type {
     KW_RECORD_LEVEL = 8,      /* raises the format level; submitted only by the Raft node itself */
     KW_RECORD_LOCK = 9,       /* `value` is a lock request (lock.h) */
     KW_RECORD_EMULATION = 10, /* `value` is a lock emulation request (emulation/emulation.h) */
+    KW_RECORD_MERGE = 11,     /* like RESTORE, but merges the backup into a state that is in use */
 };
 
 #define KW_EXPECT_ANY    UINT64_MAX

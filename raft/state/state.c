@@ -284,6 +284,7 @@ static const struct action {
     [KW_RECORD_LEVEL] = {NULL, write_level},
     [KW_RECORD_LOCK] = {NULL, write_lock},
     [KW_RECORD_EMULATION] = {NULL, write_emulation},
+    [KW_RECORD_MERGE] = {NULL, kw_meta_apply_restore},
 };
 
 /* The records of a group have distinct targets, so one write cannot invalidate the check of another. */

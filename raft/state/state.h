@@ -15,6 +15,8 @@
 #include "raft/state/record.h"
 #include "raft/state/table.h"
 
+#define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
+
 struct kw_meta_state;
 
 /* The result of a record. */
@@ -90,6 +92,8 @@ int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t le
  * versions that the old service issued after the backup, so record and map versions continue from the leader's wall
  * clock in microseconds. If that clock is older than the backup, or below format level 6, they rise by
  * KW_META_RESTORE_GAP instead. kw_meta_restore_part encodes part `nth` of an image, and returns false after the last.
+ *
+ * The same parts as MERGE records restore only the application's metadata, into any service. See state_restore.c.
  */
 #define KW_META_RESTORE_GAP (UINT64_C(1) << 40)
 bool kw_meta_restore_part(struct kw_record *out, struct kw_str *scratch, const void *bytes, size_t len, unsigned nth);

@@ -55,7 +55,7 @@ static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
  */
 uint64_t kw_meta_version_floor(const struct kw_meta_state *state);
 
-/* Applies a RESTORE record. */
+/* Applies a RESTORE or MERGE record. */
 void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
 /* Returns true if the backup parts in a loaded snapshot are consistent. */
 bool kw_meta_parts_valid(const struct kw_meta_state *state);

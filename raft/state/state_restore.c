@@ -7,13 +7,19 @@
  * replaces the state. Part 0 restarts the restore, and an invalid or out-of-order part aborts it.
  *
  * The log index and the proxy registrations are not restored. The deduplication caches of both states are merged.
+ *
+ * MERGE records are for a restore that also replaces the Redis data, usually of another cluster. They take the
+ * settings, users, key families and scripts from the backup. Everything that describes the running cluster stays: its
+ * slot map, operations and locks. A lock therefore never gets a second holder.
  */
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "cluster/keyspace/family.h"
 #include "raft/state/bytes.h"
+#include "raft/state/emulation/emulation.h"
 #include "raft/state/history/internal.h"
 #include "raft/state/state_internal.h"
 
@@ -123,11 +129,15 @@ static uint64_t skip_lost_versions(uint64_t saved, uint64_t floor) {
     return saved < floor ? floor : saved + KW_META_RESTORE_GAP;
 }
 
+static void swap_tables(struct kw_ptable **a, struct kw_ptable **b) {
+    struct kw_ptable *first = *a;
+    *a = *b;
+    *b = first;
+}
+
 /* Replaces the state with the loaded backup. */
 static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *backup) {
-    struct kw_ptable *proxies = state->tables[KW_META_PROXIES];
-    state->tables[KW_META_PROXIES] = backup->tables[KW_META_PROXIES];
-    backup->tables[KW_META_PROXIES] = proxies;
+    swap_tables(&state->tables[KW_META_PROXIES], &backup->tables[KW_META_PROXIES]);
     backup->index = state->index;
     if (backup->level < KW_LOCK_LEVEL && state->level >= KW_LOCK_LEVEL) kw_lock_clear_tables(backup);
     backup->level = state->level;
@@ -147,7 +157,63 @@ static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *b
     kw_history_on_restore(state);
 }
 
-static bool restore(struct kw_meta_state *state) {
+/* ---- MERGE */
+
+/* Copies the records that are newer than the version `after`. They get new versions, so that proxies reread them. */
+static void copy_records(struct kw_meta_state *state, const struct kw_meta_state *backup, enum kw_meta_table table,
+                         uint64_t after) {
+    struct kw_ptable_item item;
+    for (uint64_t cursor = 0; kw_ptable_next(backup->tables[table], &cursor, &item);) {
+        if (item.version <= after) continue;
+        kw_ptable_put(state->tables[table], item.key, item.key_len, item.value, item.value_len,
+                      kw_meta_next_version(state));
+    }
+}
+
+/* If the record were missing, the running proxies would write their families back. It becomes empty instead. */
+static void merge_families(struct kw_meta_state *state, const struct kw_meta_state *backup) {
+    struct kw_ptable_item saved, current;
+    bool has_saved = kw_meta_state_get(backup, KW_META_FAMILIES, KW_FAMILIES_ROW, &saved);
+    if (!has_saved && !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_ROW, &current)) return;
+    struct kw_ptable *table = state->tables[KW_META_FAMILIES];
+    kw_ptable_put(table, KW_FAMILIES_ROW, strlen(KW_FAMILIES_ROW), saved.value, saved.value_len,
+                  kw_meta_next_version(state));
+    kw_ptable_delete(table, KW_FAMILIES_CHANGE, strlen(KW_FAMILIES_CHANGE));
+}
+
+/* Keys under the lock prefix can be counters as well as locks, so they are restored unless that could break a lock. */
+static void merge_lock_prefix(struct kw_meta_state *state, struct kw_meta_state *backup) {
+    if (kw_ptable_count(state->tables[KW_META_EMULATION_KEYS]) > 0 ||
+        kw_ptable_count(backup->tables[KW_META_EMULATION_KEYS]) == 0)
+        return;
+    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
+        if (kw_emulation_owns_table(i)) swap_tables(&state->tables[i], &backup->tables[i]);
+    }
+    swap_tables(&state->emulation_usage, &backup->emulation_usage);
+}
+
+static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *backup) {
+    struct kw_ptable_item flush;
+    uint64_t clock = skip_lost_versions(backup->clock, kw_meta_version_floor(state));
+    if (state->clock < clock) state->clock = clock;
+    if (state->recovery_epoch < backup->recovery_epoch) state->recovery_epoch = backup->recovery_epoch;
+    state->recovery_epoch++;
+    state->touched = true;
+
+    kw_ptable_free(state->tables[KW_META_CONFIG]);
+    state->tables[KW_META_CONFIG] = kw_ptable_new();
+    copy_records(state, backup, KW_META_CONFIG, 0);
+    copy_records(state, backup, KW_META_USERS, 0); /* a backup without users must not open the cluster */
+    kw_meta_state_get(backup, KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, &flush);
+    copy_records(state, backup, KW_META_SCRIPTS, flush.version);
+    merge_families(state, backup);
+    merge_lock_prefix(state, backup);
+    kw_meta_drop_parts(state);
+}
+
+/* ---- applying the records */
+
+static bool restore(struct kw_meta_state *state, bool merge) {
     struct kw_meta_state backup;
     char why[128];
     unsigned char *bytes = join_parts(state);
@@ -159,13 +225,19 @@ static bool restore(struct kw_meta_state *state) {
         kw_meta_state_deinit(&backup);
         return false;
     }
-    activate_backup(state, &backup);
+    if (merge) {
+        merge_backup(state, &backup);
+        kw_meta_state_deinit(&backup);
+    } else {
+        activate_backup(state, &backup);
+    }
     return true;
 }
 
 void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     struct part part;
-    if (state->touched) {
+    bool merge = record->type == KW_RECORD_MERGE;
+    if (state->touched && !merge) {
         result->code = KW_ECONFLICT;
         return;
     }
@@ -173,7 +245,7 @@ void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *
     if (ok && part.nth == 0) kw_meta_drop_parts(state);
     ok = ok && part.nth == kw_ptable_count(state->parts) && (part.nth == 0 || part.total == state->parts_total);
     if (ok) store_part(state, &part);
-    if (ok && part.nth + 1 == part.parts) ok = restore(state);
+    if (ok && part.nth + 1 == part.parts) ok = restore(state, merge);
     if (!ok) {
         kw_meta_drop_parts(state);
         result->code = KW_EINVALID;

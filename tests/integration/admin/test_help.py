@@ -31,6 +31,7 @@ def expand_usage(line):
     for name, value in VALUES.items():
         line = line.replace(name, value)
     line = re.sub(r"<text of CLUSTER NODES>", "TOPOLOGY", line)
+    line = re.sub(r"^RESTORE <bytes>", "RESTORE METADATA", line)
     line = re.sub(r"<[^>]*>", "x", line)
 
     def expand(text):
@@ -59,6 +60,7 @@ class Help(harness.unittest.TestCase):
         cls.addClassCleanup(cls.meta.close)
         cls.topology = cls.cluster.nodes[0]("CLUSTER", "NODES")
         cls.meta.leader().keyway("ATTACH", cls.topology)
+        cls.placeholders = {"TOPOLOGY": cls.topology, "METADATA": cls.meta.leader().keyway("BACKUP")}
         settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET}
         cls.proxy = harness.Proxy(None, settings)
         cls.addClassCleanup(cls.proxy.stop)
@@ -72,7 +74,7 @@ class Help(harness.unittest.TestCase):
         for usage in sorted(usages, key=lambda u: u.split()[0] in run_last):
             for args in expand_usage(usage):
                 with self.subTest(usage=usage, args=args), connect() as c:
-                    reply = c("KEYWAY", *(self.topology if w == "TOPOLOGY" else w for w in args))
+                    reply = c("KEYWAY", *(self.placeholders.get(w, w) for w in args))
                     if isinstance(reply, ReplyError):
                         self.assertNotRegex(reply.text, SYNTAX_ERRORS)
 

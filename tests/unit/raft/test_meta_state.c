@@ -897,6 +897,51 @@ static void test_versions_start_at_wall_clock(void **state) {
     kw_str_deinit(&backup);
 }
 
+static void merge(struct kw_meta_state *meta, const struct kw_str *image) {
+    struct kw_record record;
+    struct kw_str scratch = {0};
+    assert_true(kw_meta_restore_part(&record, &scratch, image->data, image->len, 0));
+    record.type = KW_RECORD_MERGE;
+    assert_int_equal(next(meta, &record).code, 0);
+    kw_str_deinit(&scratch);
+}
+
+/* The target is older than the source, so its own versions are lower than those that the source has issued. */
+static void test_merge_keeps_cluster_and_raises_versions(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = kw_meta_state_new();
+    struct kw_str backup = {0};
+    struct kw_ptable_item item;
+    wall_clock_ms = 1000;
+    raise_level(meta, 7);
+    put_map(meta, 2, 5, 0);
+    put(meta, KW_META_CONFIG, "b", "2", KW_EXPECT_ANY);
+    put(meta, KW_META_USERS, "of-all-proxies", "user ann", KW_EXPECT_ANY);
+    put(meta, KW_META_FAMILIES, "of-all-proxies", "cart cart:{*}", KW_EXPECT_ANY);
+    put(meta, KW_META_FAMILIES, "other", "kept", KW_EXPECT_ANY);
+    uint64_t last = first_version(7, 7000, NULL, &backup);
+
+    /* The wall clock is ahead of the backup, then behind it twice. */
+    static const uint64_t times_ms[] = {9000, 2000, 2000};
+    for (size_t i = 0; i < KW_ARRAY_LEN(times_ms); i++) {
+        wall_clock_ms = times_ms[i];
+        merge(meta, &backup);
+        uint64_t version = put(meta, KW_META_CONFIG, "c", "3", KW_EXPECT_ANY).version;
+        assert_true(version > last && version > 9000 * 1000);
+        last = version;
+    }
+    wall_clock_ms = 0;
+    assert_value(meta, KW_META_CONFIG, "a", "1");
+    assert_false(kw_meta_state_get(meta, KW_META_CONFIG, "b", &item));
+    assert_value(meta, KW_META_USERS, "of-all-proxies", "user ann");
+    assert_value(meta, KW_META_FAMILIES, "of-all-proxies", "");
+    assert_value(meta, KW_META_FAMILIES, "other", "kept");
+    assert_int_equal(kw_meta_state_map(meta)->node_count, 2);
+    assert_int_equal(kw_meta_state_recovery_epoch(meta), 3);
+    kw_str_deinit(&backup);
+    kw_meta_state_free(meta);
+}
+
 static void test_restore_requires_empty_state(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state();
@@ -1035,6 +1080,7 @@ int main(void) {
         cmocka_unit_test(test_restore_requires_format_level),
         cmocka_unit_test(test_restore_increments_recovery_epoch),
         cmocka_unit_test(test_versions_start_at_wall_clock),
+        cmocka_unit_test(test_merge_keeps_cluster_and_raises_versions),
         cmocka_unit_test(test_restore_requires_empty_state),
         cmocka_unit_test(test_restore_requires_parts_in_order),
         cmocka_unit_test(test_corrupt_backup_leaves_state_empty),

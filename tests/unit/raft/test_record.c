@@ -589,6 +589,7 @@ static struct kw_record record_of(enum kw_record_type type, struct kw_str *scrat
         kw_str_deinit(&image);
         break;
     }
+    case KW_RECORD_MERGE:
     case KW_RECORD_NOP:
         record.value = "nothing";
         record.value_len = 7;
@@ -627,7 +628,7 @@ static const struct {
     {KW_RECORD_PUT, "put-1"},          {KW_RECORD_DELETE, "delete-1"},   {KW_RECORD_MAP, "map-1"},
     {KW_RECORD_DETACH, "detach-1"},    {KW_RECORD_RESTORE, "restore-1"}, {KW_RECORD_NOP, "nop-1"},
     {KW_RECORD_GROUP, "group-1"},      {KW_RECORD_LEVEL, "level-1"},     {KW_RECORD_LOCK, "lock-1"},
-    {KW_RECORD_EMULATION, "recipe-1"},
+    {KW_RECORD_EMULATION, "recipe-1"}, {KW_RECORD_MERGE, "merge-1"},
 };
 
 static const struct {
@@ -676,7 +677,7 @@ static void test_reads_record_samples(void **state) {
 static void test_current_formats_have_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0}, committed = {0};
-    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_EMULATION; type++) {
+    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_MERGE; type++) {
         bool found = false;
         kw_str_clear(&bytes);
         sample_bytes(&bytes, (enum kw_record_type)type);
