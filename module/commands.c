@@ -77,12 +77,13 @@ static int enter_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithSimpleString(context, may_evict_locks() ? "EVICTING" : "OK");
 }
 
-/* KW.RESERVE slot since_ms ttl_ms */
+/* KW.RESERVE slot|NODE since_ms ttl_ms */
 static int reserve_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 4) return rm.WrongArity(context);
     uint64_t since_ms, ttl_ms;
-    int slot;
-    if (!parse_slot(argv[1], &slot) || !parse_reservation(argv + 2, &since_ms, &ttl_ms))
+    int slot = KW_NO_SLOT;
+    bool is_node = kw_text_is(kw_text_of(argv[1]), "node");
+    if ((!is_node && !parse_slot(argv[1], &slot)) || !parse_reservation(argv + 2, &since_ms, &ttl_ms))
         return rm.ReplyWithError(context, BAD_NUMBER);
     if (ttl_ms > 0)
         kw_reservation_add(slot, since_ms, ttl_ms);

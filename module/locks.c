@@ -165,7 +165,8 @@ void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms) {
 }
 
 void kw_reservation_drop(int slot, uint64_t since_ms) {
-    if (slot_reservations[slot].since_ms == since_ms) slot_reservations[slot].expires_us = 0;
+    reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
+    if (held->since_ms == since_ms) held->expires_us = 0;
 }
 
 bool kw_reservation_blocks(int slot, uint64_t since_ms) {

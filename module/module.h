@@ -70,7 +70,7 @@ void kw_locks_set_importing(int first_slot, int last_slot, bool importing);
 
 /* Reserves a slot, or the node if `slot` is KW_NO_SLOT, unless an older reservation holds it. */
 void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms);
-/* Drops the slot's reservation if it has exactly this priority. */
+/* Drops the reservation of the slot or the node if it has exactly this priority. */
 void kw_reservation_drop(int slot, uint64_t since_ms);
 /* Returns true if the slot or the node has a reservation that is older than `since_ms`. */
 bool kw_reservation_blocks(int slot, uint64_t since_ms);
