@@ -25,16 +25,20 @@ static void fetch_once(void) {
     pthread_once(&once, fetch);
 }
 
-static void digest_hex(const EVP_MD *algorithm, const void *data, size_t len, char *out) {
+static void write_hex(const unsigned char *digest, unsigned size, char *out) {
     static const char digits[] = "0123456789abcdef";
-    unsigned char digest[EVP_MAX_MD_SIZE];
-    unsigned size = 0;
-    KW_ASSERT(EVP_Digest(data, len, digest, &size, algorithm, NULL) == 1);
     for (unsigned i = 0; i < size; i++) {
         *out++ = digits[digest[i] >> 4];
         *out++ = digits[digest[i] & 15];
     }
     *out = 0;
+}
+
+static void digest_hex(const EVP_MD *algorithm, const void *data, size_t len, char *out) {
+    unsigned char digest[EVP_MAX_MD_SIZE];
+    unsigned size = 0;
+    KW_ASSERT(EVP_Digest(data, len, digest, &size, algorithm, NULL) == 1);
+    write_hex(digest, size, out);
 }
 
 void kw_sha1_hex(const void *data, size_t len, char out[KW_SHA1_HEX + 1]) {
@@ -45,6 +49,25 @@ void kw_sha1_hex(const void *data, size_t len, char out[KW_SHA1_HEX + 1]) {
 void kw_sha256_hex(const void *data, size_t len, char out[KW_SHA256_HEX + 1]) {
     fetch_once();
     digest_hex(sha256, data, len, out);
+}
+
+struct kw_sha256 *kw_sha256_new(void) {
+    fetch_once();
+    EVP_MD_CTX *context = EVP_MD_CTX_new();
+    KW_ASSERT(context && EVP_DigestInit_ex(context, sha256, NULL) == 1);
+    return (struct kw_sha256 *)context;
+}
+
+void kw_sha256_update(struct kw_sha256 *state, const void *data, size_t len) {
+    KW_ASSERT(EVP_DigestUpdate((EVP_MD_CTX *)state, data, len) == 1);
+}
+
+void kw_sha256_finish(struct kw_sha256 *state, char out[KW_SHA256_HEX + 1]) {
+    unsigned char digest[EVP_MAX_MD_SIZE];
+    unsigned size = 0;
+    KW_ASSERT(EVP_DigestFinal_ex((EVP_MD_CTX *)state, digest, &size) == 1);
+    EVP_MD_CTX_free((EVP_MD_CTX *)state);
+    write_hex(digest, size, out);
 }
 
 void kw_hmac(const void *key, size_t key_len, const void *data, size_t len, unsigned char mac[KW_HMAC_SIZE]) {

@@ -448,7 +448,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Save the metadata service's state to a file",
         .usage = "FILE [--force] [options]",
         .description = "Saves the slot map, cluster-wide settings, users, key families, scripts and locks. The "
-                       "file does not contain Redis data. To save that, run `keyway-cli snapshot`.",
+                       "file does not contain Redis data. To save both, run `keyway-cli backup`.",
         .examples = "# Back up the metadata\n"
                     "keyway-cli meta backup meta.backup --meta 10.0.0.1:7380",
     },
@@ -665,13 +665,45 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                       "1  The export failed or is incomplete",
     },
     {
+        .name = "backup",
+        .summary = "Save the data and metadata of the cluster to a directory",
+        .usage = "DIRECTORY [--timeout SECONDS] [options]",
+        .description = "Downloads a point-in-time snapshot of all shards over the network, and saves it with the "
+                       "users, key families and settings. Writes pause while the primaries fork. The backup contains "
+                       "every cross-slot transaction completely or not at all.\n\n"
+                       "DIRECTORY must be new or empty. If the command is interrupted, run it again.",
+        .examples = "# Back up the cluster\n"
+                    "keyway-cli backup /var/backups/keyway/monday --meta 10.0.0.1:7380",
+    },
+    {
+        .name = "backup verify",
+        .summary = "Check that a backup is complete and intact",
+        .usage = "DIRECTORY [options]",
+        .description = "Compares every file with its checksum, and reads every key. It does not connect to a cluster.",
+        .examples = "# Check a backup after copying it\n"
+                    "keyway-cli backup verify /var/backups/keyway/monday",
+    },
+    {
+        .name = "restore",
+        .summary = "Load a backup into a running cluster",
+        .usage = "DIRECTORY [--replace] [--dry-run] [options]",
+        .description = "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
+                       "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"
+                       "Stop your applications first, because they would see partial data. If the command is "
+                       "interrupted, run it again.",
+        .examples = "# Restore into a new, empty cluster\n"
+                    "keyway-cli restore /var/backups/keyway/monday --meta 10.0.0.1:7380\n\n"
+                    "# Replace all data in a cluster\n"
+                    "keyway-cli restore /var/backups/keyway/monday --replace --meta 10.0.0.1:7380",
+    },
+    {
         .name = "snapshot",
-        .summary = "Save a consistent snapshot of all shards",
+        .summary = "Save a consistent snapshot on the disks of the primaries",
         .usage = "[options]",
         .description = "Pauses writes on all primaries, starts a background save on each, and resumes writes as "
                        "soon as they have forked. Each primary writes an RDB file to its own disk. The command "
                        "lists these files, and you must copy them to your backup storage.\n\n"
-                       "To back up the metadata service as well, run `keyway-cli meta backup`.",
+                       "For a backup that `keyway-cli restore` can load, run `keyway-cli backup` instead.",
         .examples = "# Take a snapshot and list the files to copy\n"
                     "keyway-cli snapshot --meta 10.0.0.1:7380",
     },

@@ -50,6 +50,8 @@ static const struct {
     {&kw_cli_command_library, NULL},
     {&kw_cli_command_import, "Migrate and back up"},
     {&kw_cli_command_export, NULL},
+    {&kw_cli_command_backup, NULL},
+    {&kw_cli_command_restore, NULL},
     {&kw_cli_command_snapshot, NULL},
     {&kw_cli_command_local, "Development and tools"},
     {&completion, NULL},
@@ -64,7 +66,7 @@ static void print_action_cases(void) {
     static const struct kw_cli_command *const parents[] = {
         &kw_cli_command_local, &kw_cli_command_node,     &kw_cli_command_shard,   &kw_cli_command_ops,
         &kw_cli_command_lock,  &kw_cli_command_families, &kw_cli_command_library, &kw_cli_command_meta,
-        &kw_cli_command_proxy, &kw_cli_command_failover};
+        &kw_cli_command_proxy, &kw_cli_command_failover, &kw_cli_command_backup};
     for (size_t i = 0; i < KW_ARRAY_LEN(parents); i++) {
         (void)printf("            %s) words='", parents[i]->name);
         for (const struct kw_cli_command *action = parents[i]->actions; action->name != NULL; action++)

@@ -77,9 +77,10 @@ static void report_unknown_action(const struct kw_cli_command *root, const char 
 }
 
 static const struct kw_cli_command *find_action(const struct kw_cli_command *root, const char *word) {
-    const struct kw_cli_command *action = root->actions;
-    while (action->name != NULL && strcmp(action->name, word) != 0) action++;
-    return action->name != NULL ? action : NULL;
+    for (const struct kw_cli_command *action = root->actions; action != NULL && action->name != NULL; action++) {
+        if (strcmp(action->name, word) == 0) return action;
+    }
+    return NULL;
 }
 
 static bool select_action(struct parser *parser, const char *word) {
@@ -218,7 +219,8 @@ static int parse(struct parser *parser, int argc, char **argv) {
     if (root->actions != NULL && !root->offline && !kw_cli_command_take_cluster_options(argc, argv, &at))
         return KW_EXIT_USAGE;
     const char *first = at < argc ? argv[at] : "";
-    bool uses_default = root->run != NULL && (at == argc || first[0] == '-');
+    bool is_argument = root->min_args > 0 && find_action(root, first) == NULL;
+    bool uses_default = root->run != NULL && (at == argc || first[0] == '-' || is_argument);
     if (root->actions == NULL || root->action_anywhere || uses_default) return parse_args(parser, argc, argv, at);
     if (at == argc && root->action_error != KW_CLI_LIST_AND_REFER_TO_HELP) return print_help(parser, KW_EXIT_USAGE);
     if (root->run == NULL && (is_help(first) || strcmp(first, "help") == 0)) return print_help(parser, KW_EXIT_OK);

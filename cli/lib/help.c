@@ -112,8 +112,8 @@ const struct kw_cli_help_page *kw_cli_help_find(const char *name) {
 /* Returns the number of pages after `page` that describe its actions. */
 static size_t actions_count(const struct kw_cli_help_page *page) {
     size_t count = 0;
-    while (strchr(page->name, ' ') == NULL && page[count + 1].name != NULL && strchr(page[count + 1].name, ' ') != NULL)
-        count++;
+    bool is_action = strchr(page->name, ' ') != NULL;
+    while (!is_action && page[count + 1].name != NULL && strchr(page[count + 1].name, ' ') != NULL) count++;
     return count;
 }
 

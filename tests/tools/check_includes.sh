@@ -27,7 +27,7 @@ lua/registry lua/library
 cli/lib
 cli/inspect
 cli/manage
-cli/local cli/lock cli/import cli/doctor
+cli/local cli/lock cli/import cli/doctor cli/backup
 cli/families
 cli/export
 cli

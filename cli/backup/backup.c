@@ -1,0 +1,165 @@
+/*
+ * `keyway-cli backup` and `keyway-cli backup verify`. A backup has the primaries fork between two cross-slot
+ * transactions, saves the metadata, and downloads the RDB files. An interrupted backup has no manifest, and the next
+ * run replaces it.
+ */
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/file.h"
+#include "cli/backup/archive.h"
+#include "cli/backup/download.h"
+#include "cli/backup/pause.h"
+#include "cli/lib/json.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/restore.h"
+
+static unsigned timeout_s = KW_BACKUP_TIMEOUT_S;
+
+struct backup {
+    struct kw_archive archive;
+    struct kw_backup_pause pause;
+    struct kw_download *download; /* owned */
+};
+
+static bool check_not_restoring(struct kw_cli_context *cli) {
+    struct kw_str id = {0};
+    bool good = kw_backup_read_record(cli, "families", KW_RESTORE_KEY, &id) && id.len == 0;
+    if (id.len > 0)
+        kw_report_error("Cannot back up the cluster, because a restore has not finished and the data is incomplete. "
+                        "If `keyway-cli restore` is no longer running, run it again.");
+    kw_str_deinit(&id);
+    return good;
+}
+
+static bool save_metadata(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    unsigned limit_ms = cli->meta->limit_ms;
+    cli->meta->limit_ms = KW_BACKUP_REPLY_MS;
+    redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
+    cli->meta->limit_ms = limit_ms;
+    if (image == NULL) {
+        (void)kw_cli_meta_failed(cli->meta, cli->command);
+        return false;
+    }
+    int err = kw_file_replace(archive->dir_fd, KW_ARCHIVE_METADATA, image->str, image->len,
+                              &(struct kw_file_options){.suffix = ".new", .mode = 0600});
+    if (err != 0) kw_report_error("Cannot write to '%s': %s.", archive->path, strerror(errno));
+    freeReplyObject(image);
+    return err == 0;
+}
+
+static bool start_download(struct kw_backup_shards *shards KW_UNUSED, void *ctx) {
+    return kw_download_start(((struct backup *)ctx)->download);
+}
+
+/* The key families determine the stored key names, so the metadata must have those that the forks have seen. */
+static bool attempt(struct kw_backup_shards *shards, void *ctx) {
+    struct backup *backup = ctx;
+    struct kw_cli_context *cli = shards->cli;
+    struct kw_str before = {0}, after = {0};
+    kw_download_free(backup->download);
+    backup->download = NULL;
+    bool good = check_not_restoring(cli) && kw_backup_read_record(cli, "families", KW_FAMILIES_ROW, &before) &&
+                kw_backup_shards_open(shards);
+    if (good) backup->download = kw_download_new(shards);
+    good = backup->download != NULL && kw_backup_pause_and_fork(shards, &backup->pause) &&
+           save_metadata(cli, &backup->archive) && kw_backup_read_record(cli, "families", KW_FAMILIES_ROW, &after) &&
+           (strcmp(before.data, after.data) == 0 || kw_backup_postpone(shards, "the key families have just changed"));
+    kw_str_deinit(&before);
+    kw_str_deinit(&after);
+    return good;
+}
+
+/* Records the settings that the CLI checks or applies itself in a restore. It cannot read the metadata image. */
+static bool describe_settings(struct kw_cli_context *cli, json_t *manifest) {
+    struct kw_str value = {0};
+    json_t *fixed = json_object();
+    kw_cli_json_add(manifest, "{so}", "fixed_settings", fixed);
+    bool good = true;
+    for (size_t i = 0; good && i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
+        const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
+        good = kw_backup_read_record(cli, "config", setting->name, &value);
+        json_object_set_new(fixed, setting->name, kw_json_text(value.len > 0 ? value.data : setting->fallback));
+    }
+    kw_str_deinit(&value);
+    if (!good) return false;
+    redisReply *stored = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "NODECONFIG", "LIST", NULL);
+    if (stored == NULL) {
+        (void)kw_cli_meta_failed(cli->meta, cli->command);
+        return false;
+    }
+    kw_cli_json_add(manifest, "{so}", "redis_settings", kw_cli_json_map(stored));
+    freeReplyObject(stored);
+    return true;
+}
+
+static bool describe_shards(struct kw_backup_shards *shards, struct kw_archive *archive) {
+    if (!kw_backup_broadcast(shards, "INFO memory")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        long long memory_bytes = kw_cli_info_number(kw_cli_reply_text(shard->reply), "used_memory_dataset");
+        kw_archive_add_shard(archive, shard->node.name, &shard->slots, memory_bytes > 0 ? (uint64_t)memory_bytes : 0);
+    }
+    return true;
+}
+
+static void print_result(const struct kw_cli_context *cli, const struct kw_archive *archive, const char *result) {
+    struct kw_str text = {0};
+    if (cli->json) {
+        kw_cli_json_print(kw_archive_summary(archive));
+        return;
+    }
+    kw_str_printf(&text, "The backup in '%s' is %s: ", archive->path, result);
+    kw_archive_describe(archive, &text);
+    kw_str_append_text(&text, ".\n");
+    kw_cli_output(&text);
+}
+
+static int run_backup(struct kw_cli_context *cli) {
+    struct kw_backup_shards shards = {.cli = cli, .timeout_s = timeout_s};
+    struct backup backup = {.archive = KW_ARCHIVE_INIT(cli->args[0])};
+    struct kw_archive *archive = &backup.archive;
+    backup.pause = (struct kw_backup_pause){.between_transactions = true, .fork = start_download, .ctx = &backup};
+    if (cli->json) kw_report_reserve_output();
+    bool good = kw_archive_create(archive) && kw_backup_retry(&shards, attempt, &backup) &&
+                describe_settings(cli, archive->manifest) && describe_shards(&shards, archive);
+    if (good)
+        kw_report_progress("Saving a snapshot of %zu shard%s. Writes were paused for %llums.", shards.count,
+                           KW_CLI_PLURAL(shards.count), (unsigned long long)backup.pause.held_ms);
+    kw_backup_shards_close(&shards);
+    good = good && kw_download_finish(backup.download, archive->dir_fd);
+    kw_download_free(backup.download);
+    good = good && kw_archive_commit(archive);
+    if (good) print_result(cli, archive, "complete");
+    kw_archive_close(archive);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+static int run_verify(struct kw_cli_context *cli) {
+    struct kw_archive archive = KW_ARCHIVE_INIT(cli->args[0]);
+    if (cli->json) kw_report_reserve_output();
+    bool good = kw_archive_open(&archive) && kw_archive_verify(&archive);
+    if (good) print_result(cli, &archive, "intact");
+    kw_archive_close(&archive);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+static const struct kw_cli_option options[] = {
+    KW_BACKUP_TIMEOUT_OPTION(timeout_s), KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS, {0}};
+static const struct kw_cli_option verify_options[] = {KW_CLI_JSON_OPTION(0), {0}};
+
+static const struct kw_cli_command actions[] = {
+    {"verify", run_verify, .options = verify_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"}, {0}};
+
+const struct kw_cli_command kw_cli_command_backup = {
+    .name = "backup",
+    .run = run_backup,
+    .options = options,
+    .needs = KW_CLI_LOGIN | KW_CLI_CLUSTER,
+    .min_args = 1,
+    .max_args = 1,
+    .synopsis = "DIRECTORY",
+    .actions = actions,
+};

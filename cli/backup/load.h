@@ -1,0 +1,14 @@
+/* Turns a key of an RDB file into commands that create it on a node. Main thread. */
+#ifndef KW_CLI_BACKUP_LOAD_H
+#define KW_CLI_BACKUP_LOAD_H
+
+#include "cli/backup/rdb.h"
+#include "cli/backup/sender.h"
+
+/* Sends the current key of `rdb`, and replaces any key of that name. Errors are recorded in `rdb` or `sender`. */
+void kw_load_key(struct kw_rdb *rdb, struct kw_sender *sender);
+
+/* Returns the 'proto-max-bulk-len' that the node needs for this key. */
+uint64_t kw_load_largest_bytes(const struct kw_rdb_entry *entry);
+
+#endif

@@ -1,0 +1,313 @@
+/*
+ * `keyway-cli restore`: loads a backup into a running cluster of any size.
+ *
+ *   1. Verify the files and check the cluster (target.h).
+ *   2. Merge the metadata, which also raises the fencing tokens, and record that a restore is in progress.
+ *   3. Empty the shards, and send each key to the primary of its slot.
+ *   4. Check that nothing was lost on the way, and remove the record.
+ *
+ * After an interruption, the same command starts over. The record lets it replace the partial data.
+ */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/file.h"
+#include "base/resp/command.h"
+#include "cli/backup/load.h"
+#include "cli/backup/target.h"
+#include "cli/lib/json.h"
+#include "cli/lib/link.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cluster/restore.h"
+#include "cluster/topology/lock_module.h"
+
+enum { REPLICA_WAIT_MS = 20000, MERGE_TIMEOUT_MS = 120000 };
+
+static struct {
+    unsigned timeout_s;
+    bool replace, dry_run;
+} request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
+
+struct destination {
+    struct kw_sender sender;
+    long long evicted_keys;            /* the node's counter before the keys were sent */
+    unsigned long long permanent_keys; /* sent, and cannot have expired */
+};
+
+struct restore {
+    struct kw_archive archive;
+    struct kw_backup_shards shards;
+    struct destination *destinations; /* owned; one per shard */
+    uint16_t owners[KW_SLOT_COUNT];   /* shard index by slot */
+    unsigned long long keys, expired_keys;
+};
+
+/* ---- Checks */
+
+static bool open_target(struct kw_backup_shards *shards, void *archive) {
+    return kw_backup_shards_open(shards) && (request.replace || kw_target_check_empty(shards, archive));
+}
+
+/* The cluster is checked twice, because verifying a large backup takes minutes. */
+static bool check(struct restore *restore) {
+    struct kw_backup_shards *shards = &restore->shards;
+    struct kw_archive *archive = &restore->archive;
+    return kw_archive_open(archive) && kw_backup_retry(shards, open_target, archive) && kw_archive_verify(archive) &&
+           kw_backup_retry(shards, open_target, archive) && kw_target_check_compatible(shards, archive) &&
+           (shards->cli->force || kw_target_check_capacity(shards, archive));
+}
+
+/* ---- Metadata */
+
+/* Frees the reply to a write. Returns false after reporting its failure. */
+static bool check_written(struct kw_cli_context *cli, redisReply *reply) {
+    if (reply == NULL) {
+        (void)kw_cli_meta_failed(cli->meta, cli->command);
+        return false;
+    }
+    freeReplyObject(reply);
+    return true;
+}
+
+static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    size_t size = (size_t)json_integer_value(json_object_get(json_object_get(archive->manifest, "metadata"), "bytes"));
+    int fd = openat(archive->dir_fd, KW_ARCHIVE_METADATA, O_RDONLY | O_CLOEXEC);
+    char *image = kw_malloc(size + 1);
+    bool good = fd >= 0 && kw_file_read_fd(fd, image, size) == (ssize_t)size;
+    if (good) {
+        const char *argv[] = {"RESTORE", image, "MERGE"};
+        const size_t lens[] = {strlen(argv[0]), size, strlen(argv[2])};
+        unsigned limit_ms = cli->meta->limit_ms;
+        cli->meta->limit_ms = MERGE_TIMEOUT_MS;
+        good = check_written(cli, kw_cli_meta_call_argv(cli->meta, KW_CLI_META_WRITE, argv, lens, KW_ARRAY_LEN(argv)));
+        cli->meta->limit_ms = limit_ms;
+    } else {
+        kw_report_error("Cannot read '%s/" KW_ARCHIVE_METADATA "': %s.", archive->path, strerror(errno));
+    }
+    if (fd >= 0) (void)close(fd);
+    kw_free(image);
+    return good;
+}
+
+static bool mark_unfinished(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    const char *id = kw_archive_text(archive->manifest, "id");
+    return check_written(cli,
+                         kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_RESTORE_KEY, id, NULL));
+}
+
+static bool mark_finished(struct kw_cli_context *cli) {
+    return check_written(cli,
+                         kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
+}
+
+/* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */
+static bool set_on_nodes(struct kw_cli_context *cli, const char *name, const char *value) {
+    char error[200];
+    KW_CLI_FOREACH (node, cli->cluster.nodes) {
+        const char *address = kw_cli_map_text(node, "address");
+        if (kw_cli_map_int(node, "reachable", 1) == 0) continue;
+        redisContext *link =
+            kw_cli_link_open_address(KW_TLS_NODES, address, &cli->login, KW_BACKUP_REPLY_MS, error, sizeof(error));
+        bool good = link == NULL || kw_cli_link_succeeds(link, error, sizeof(error), "CONFIG SET %s %s", name, value);
+        redisFree(link);
+        if (good) continue;
+        kw_report_progress("Skipped the Redis setting '%s', because node %s rejected it: %s", name, address, error);
+        return false;
+    }
+    return true;
+}
+
+/* Repeats the CONFIG SET commands that clients had sent. 'maxmemory' depends on the hosts and the number of shards. */
+static bool apply_redis_settings(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    json_t *settings = json_object_get(archive->manifest, "redis_settings");
+    for (void *at = json_object_iter(settings); at != NULL; at = json_object_iter_next(settings, at)) {
+        const char *name = json_object_iter_key(at), *value = kw_archive_text(settings, name);
+        if (strcmp(name, "maxmemory") == 0 || !set_on_nodes(cli, name, value)) continue;
+        if (!check_written(cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "NODECONFIG", "SET", name, value, NULL)))
+            return false;
+    }
+    return true;
+}
+
+/* ---- Data */
+
+static bool flush_shards(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
+    if (!kw_backup_ask(shards, "FLUSHALL ASYNC")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        if (shard->reply->type != REDIS_REPLY_ERROR) continue;
+        if (kw_module_is_rejection(shard->reply->str))
+            return kw_backup_postpone(shards, "a cross-slot transaction has not finished (that takes a running proxy)");
+        kw_report_error("Cannot empty node %s: %s", shard->node.name, shard->reply->str);
+        return false;
+    }
+    return kw_backup_broadcast(shards, "FUNCTION FLUSH");
+}
+
+/* The old data counts toward 'maxmemory' until it has been freed. */
+static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
+    if (!kw_backup_broadcast(shards, "INFO memory stats")) return false;
+    for (size_t i = 0; i < shards->count; i++) {
+        if (kw_cli_info_number(kw_cli_reply_text(shards->at[i].reply), "lazyfree_pending_objects") > 0)
+            return kw_backup_postpone(shards, "the primaries are freeing the previous data");
+    }
+    return true;
+}
+
+static bool prepare_shards(struct restore *restore) {
+    struct kw_backup_shards *shards = &restore->shards;
+    if (!kw_backup_retry(shards, flush_shards, NULL) || !kw_backup_retry(shards, wait_freed, NULL)) return false;
+    restore->destinations = kw_calloc(shards->count, sizeof(*restore->destinations));
+    for (size_t i = 0; i < shards->count; i++) {
+        const struct kw_backup_shard *shard = &shards->at[i];
+        restore->destinations[i].sender.node = &shard->node;
+        restore->destinations[i].evicted_keys = kw_cli_info_number(kw_cli_reply_text(shard->reply), "evicted_keys");
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+            if (kw_slot_set_has(&shard->slots, slot)) restore->owners[slot] = (uint16_t)i;
+        }
+    }
+    return true;
+}
+
+/* Every primary needs every library, including one that only some shards of the backup had. */
+static bool load_library(struct restore *restore, const struct kw_str *code) {
+    struct kw_arg first_line = {code->data, strcspn(code->data, "\r\n")};
+    for (size_t i = 0; i < restore->shards.count; i++) {
+        struct kw_sender *sender = &restore->destinations[i].sender;
+        kw_resp_command(&sender->out, "FUNCTION LOAD REPLACE %.*s", KW_ARG(*code));
+        kw_sender_end_command(sender, first_line);
+        if (sender->failed) return false;
+    }
+    return true;
+}
+
+static bool load_entry(void *ctx, struct kw_rdb *rdb) {
+    struct restore *restore = ctx;
+    const struct kw_rdb_entry *entry = &rdb->entry;
+    if (entry->type == NULL) return load_library(restore, &entry->name);
+    struct destination *to = &restore->destinations[restore->owners[kw_slot_of_key(entry->name.data, entry->name.len)]];
+    /* The node's clock decides whether a key has expired. This one is only for the summary. */
+    bool expired = entry->expires_ms > 0 && (uint64_t)entry->expires_ms <= kw_clock_wall_us() / 1000;
+    restore->expired_keys += expired;
+    restore->keys += !expired;
+    to->permanent_keys += entry->expires_ms == 0 && !entry->type->has_field_ttls;
+    kw_load_key(rdb, &to->sender);
+    return !to->sender.failed;
+}
+
+static bool finish_loading(struct restore *restore) {
+    for (size_t i = 0; i < restore->shards.count; i++) {
+        struct kw_sender *sender = &restore->destinations[i].sender;
+        if (kw_sender_finish(sender, REPLICA_WAIT_MS)) continue;
+        if (sender->failed) return false;
+        kw_report_progress("The replicas of node %s are still catching up. Check them with `keyway-cli status`.",
+                           sender->node->name);
+    }
+    return true;
+}
+
+/* A node can accept a key and lose it again, through eviction, a failover or a client. */
+static bool check_loaded(struct restore *restore) {
+    struct kw_backup_shards *shards = &restore->shards;
+    shards->obstacle = NULL;
+    if (!kw_backup_shards_are_unchanged(shards)) {
+        if (shards->obstacle != NULL) kw_report_error("A slot migration or failover started during the restore.");
+        return false;
+    }
+    if (!kw_backup_broadcast(shards, "INFO stats keyspace")) return false;
+    for (size_t i = 0; i < shards->count; i++) {
+        const struct destination *to = &restore->destinations[i];
+        const char *info = kw_cli_reply_text(shards->at[i].reply), *name = shards->at[i].node.name;
+        long long evicted = kw_cli_info_number(info, "evicted_keys") - to->evicted_keys;
+        if (evicted > 0) {
+            kw_report_error("Node %s evicted %lld key%s during the restore. Raise 'maxmemory' or add shards.", name,
+                            evicted, KW_CLI_PLURAL(evicted));
+            return false;
+        }
+        if (kw_cli_info_keys(info) < to->permanent_keys) {
+            kw_report_error("Node %s has fewer keys than it received. Stop the applications that use the cluster.",
+                            name);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* ---- The command */
+
+static bool replace_everything(struct restore *restore) {
+    struct kw_cli_context *cli = restore->shards.cli;
+    const struct kw_archive *archive = &restore->archive;
+    if (!merge_metadata(cli, archive)) return false;
+    bool good = mark_unfinished(cli, archive) && prepare_shards(restore) &&
+                kw_archive_read(archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
+                check_loaded(restore) && apply_redis_settings(cli, archive) && mark_finished(cli);
+    if (!good)
+        kw_report_error("The restore did not finish, and the cluster's data is incomplete. Fix the cause, then run the "
+                        "same command again.");
+    return good;
+}
+
+static void print_result(const struct restore *restore) {
+    size_t shards = restore->shards.count;
+    if (restore->shards.cli->json) {
+        kw_cli_json_print(json_pack("{so sb sI so so}", "backup", kw_archive_summary(&restore->archive), "dry_run",
+                                    request.dry_run, "shards", (json_int_t)shards, "keys", kw_json_uint(restore->keys),
+                                    "expired_keys", kw_json_uint(restore->expired_keys)));
+    } else if (request.dry_run) {
+        (void)printf("The backup can be restored into this cluster. No changes were made.\n");
+    } else {
+        (void)printf("Restored the metadata and %llu key%s into %zu shard%s.", restore->keys,
+                     KW_CLI_PLURAL(restore->keys), shards, KW_CLI_PLURAL(shards));
+        if (restore->expired_keys > 0) (void)printf(" Another %llu had expired.", restore->expired_keys);
+        (void)printf("\n");
+    }
+}
+
+static int run(struct kw_cli_context *cli) {
+    struct kw_str description = {0};
+    struct restore restore = {.archive = KW_ARCHIVE_INIT(cli->args[0]),
+                              .shards = {.cli = cli, .timeout_s = request.timeout_s}};
+    if (cli->json) kw_report_reserve_output();
+    bool good = check(&restore);
+    if (good) {
+        kw_archive_describe(&restore.archive, &description);
+        kw_report_progress("Verified the backup: %s.", description.data);
+        good = request.dry_run || replace_everything(&restore);
+    }
+    if (good) print_result(&restore);
+    for (size_t i = 0; restore.destinations != NULL && i < restore.shards.count; i++)
+        kw_sender_deinit(&restore.destinations[i].sender);
+    kw_free(restore.destinations);
+    kw_backup_shards_close(&restore.shards);
+    kw_archive_close(&restore.archive);
+    kw_str_deinit(&description);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+static const struct kw_cli_option options[] = {
+    {"replace", NULL, "Delete all keys and functions in the cluster first (default: require an empty cluster)",
+     .flag = &request.replace},
+    {"dry-run", NULL, "Verify the backup and check the cluster, but change nothing", .flag = &request.dry_run},
+    {"force", NULL, "Continue even if the data seems too large for 'maxmemory'", .flag = &kw_cli.force},
+    KW_BACKUP_TIMEOUT_OPTION(request.timeout_s),
+    KW_CLI_JSON_OPTION(0),
+    KW_CLI_LOGIN_OPTION,
+    KW_CLI_META_OPTIONS,
+    {0},
+};
+
+const struct kw_cli_command kw_cli_command_restore = {
+    .name = "restore",
+    .run = run,
+    .options = options,
+    .needs = KW_CLI_LOGIN | KW_CLI_META,
+    .min_args = 1,
+    .max_args = 1,
+    .synopsis = "DIRECTORY",
+};

@@ -1,0 +1,96 @@
+/* Writes to the socket directly, because hiredis would buffer an entire command. Replies are read with hiredis. */
+#include "cli/backup/sender.h"
+
+#include <errno.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "cli/lib/keys.h"
+#include "cli/lib/link.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+
+enum {
+    BATCH_BYTES = 256 * 1024,
+    KEY_SHOWN_BYTES = 60,
+    /* Backpressure from the replicas, well below the default output buffer limit that would disconnect them. */
+    REPLICA_LAG_BYTES = 32 * 1024 * 1024,
+    REPLICA_WAIT_MS = 2000,
+};
+
+void kw_sender_deinit(struct kw_sender *sender) {
+    kw_str_deinit(&sender->out);
+    kw_str_deinit(&sender->unsent_keys);
+    kw_str_deinit(&sender->sent_keys);
+}
+
+static void fail_connection(struct kw_sender *sender, const char *reason) {
+    kw_report_error("Lost the connection to node %s: %s.", sender->node->name, reason);
+    sender->failed = true;
+}
+
+static void fail_command(struct kw_sender *sender, struct kw_arg key, const char *error) {
+    struct kw_str name = {0};
+    kw_cli_keys_format(&name, key.data, key.len, KEY_SHOWN_BYTES - 1);
+    kw_report_error("Cannot restore '%s' on node %s: %s", name.len > 0 ? name.data : "", sender->node->name, error);
+    kw_str_deinit(&name);
+    sender->failed = true;
+}
+
+/* Each key is stored as a length byte and that many bytes. */
+static void read_replies(struct kw_sender *sender) {
+    const struct kw_str *keys = &sender->sent_keys;
+    for (size_t at = 0; at < keys->len && !sender->failed; at += 1 + (size_t)keys->data[at]) {
+        redisReply *reply = NULL;
+        if (redisGetReply(sender->node->link, (void **)&reply) != REDIS_OK)
+            fail_connection(sender, sender->node->link->errstr);
+        else if (reply->type == REDIS_REPLY_ERROR)
+            fail_command(sender, (struct kw_arg){keys->data + at + 1, (size_t)keys->data[at]}, reply->str);
+        freeReplyObject(reply);
+    }
+    kw_str_clear(&sender->sent_keys);
+}
+
+static void send_batch(struct kw_sender *sender) {
+    read_replies(sender);
+    for (size_t at = 0; at < sender->out.len && !sender->failed;) {
+        ssize_t len = send(sender->node->link->fd, sender->out.data + at, sender->out.len - at, MSG_NOSIGNAL);
+        if (len < 0 && errno != EINTR) fail_connection(sender, errno == EAGAIN ? "timed out" : strerror(errno));
+        if (len > 0) at += (size_t)len;
+    }
+    struct kw_str empty = sender->sent_keys;
+    sender->sent_keys = sender->unsent_keys;
+    sender->unsent_keys = empty;
+    sender->unconfirmed_bytes += sender->out.len;
+    kw_str_clear(&sender->out);
+}
+
+void kw_sender_write(void *ctx, const void *bytes, size_t len) {
+    struct kw_sender *sender = ctx;
+    kw_str_append(&sender->out, bytes, len);
+    if (sender->out.len >= BATCH_BYTES) send_batch(sender);
+}
+
+void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key) {
+    char len = (char)(key.len < KEY_SHOWN_BYTES ? key.len : KEY_SHOWN_BYTES);
+    kw_str_append(&sender->unsent_keys, &len, 1);
+    kw_str_append(&sender->unsent_keys, key.data, (size_t)len);
+    if (sender->out.len >= BATCH_BYTES) send_batch(sender);
+    if (sender->unconfirmed_bytes >= REPLICA_LAG_BYTES) (void)kw_sender_finish(sender, REPLICA_WAIT_MS);
+}
+
+bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms) {
+    send_batch(sender);
+    read_replies(sender);
+    sender->unconfirmed_bytes = 0;
+    if (sender->failed) return false;
+    redisContext *link = sender->node->link;
+    redisReply *info = kw_cli_link_command(link, "INFO replication");
+    long long replicas = kw_cli_info_number(kw_cli_reply_text(info), "connected_slaves");
+    redisReply *confirmed = kw_cli_link_command(link, "WAIT %lld %u", replicas, replica_ms);
+    bool complete = kw_cli_reply_int(confirmed, -1) >= replicas;
+    if (confirmed == NULL) fail_connection(sender, link->errstr);
+    freeReplyObject(info);
+    freeReplyObject(confirmed);
+    return complete;
+}

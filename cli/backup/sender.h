@@ -1,0 +1,37 @@
+/*
+ * Streams commands to one node with bounded memory. While the node works on one batch, the caller fills the next one.
+ * A command may be larger than a batch. Errors are sticky: the first one is reported, and later calls do nothing. Main
+ * thread.
+ */
+#ifndef KW_CLI_BACKUP_SENDER_H
+#define KW_CLI_BACKUP_SENDER_H
+
+#include "base/arg.h"
+#include "cli/lib/redis_node.h"
+
+/* Set `node` and leave the rest zero. */
+struct kw_sender {
+    const struct kw_cli_redis_node *node; /* borrowed */
+    struct kw_str out;                    /* owned; unsent RESP, to which the caller may append short pieces */
+    bool failed;
+
+    /* Private. For messages, these have the start of the key of each complete command. */
+    struct kw_str unsent_keys, sent_keys;
+    uint64_t unconfirmed_bytes; /* sent since the replicas last caught up */
+};
+
+void kw_sender_deinit(struct kw_sender *sender);
+
+/* Appends part of a command to the kw_sender in `ctx`, and sends the batch if it is full. A kw_rdb_sink. */
+void kw_sender_write(void *ctx, const void *bytes, size_t len);
+
+/* Marks the end of a command. `key` is for messages. */
+void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key);
+
+/*
+ * Waits for all replies, and then for up to `replica_ms` until the connected replicas have the writes. Returns false if
+ * they do not, or after an error.
+ */
+bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms);
+
+#endif

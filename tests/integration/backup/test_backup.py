@@ -1,0 +1,420 @@
+"""`keyway-cli backup` and `restore` between two real clusters with different numbers of shards."""
+
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+import docs
+import harness
+from cli_harness import FAILED, USAGE, CliTest
+from harness import Cluster, Proxy, ReplyError, bin_path, lock_hash, slot_of, temp_dir, wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+LIBRARY = "#!lua name=greetings\nredis.register_function('greet', function(keys, args) return 'hello ' .. args[1] end)"
+TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+MB = 1024 * 1024
+
+
+class Deployment:
+    """A cluster with a metadata service and a proxy."""
+
+    def __init__(self, add_cleanup, primaries, replicas=0, **options):
+        self.cluster = Cluster(primaries, replicas, node_timeout=60000, **options)
+        add_cleanup(self.cluster.stop)
+        self.primaries = self.cluster.nodes[:primaries]
+        self.meta = MetaCluster(1, {"down-after": 60000})
+        add_cleanup(self.meta.close)
+        self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.proxy = Proxy(self.cluster.addresses(), {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        add_cleanup(self.proxy.stop)
+        wait_until(lambda: self.proxy.info("metadata")["meta_cross_slot_writes"] == "enabled", 60, "cross-slot writes")
+
+    def __call__(self, *args, db=0):
+        with self.proxy.client() as client:
+            client.ok("SELECT", db)
+            return client.ok(*args)
+
+    def keyway(self, *args):
+        return self.meta.leader().keyway(*args)
+
+    def clear(self):
+        self("FLUSHALL")
+        self("FUNCTION", "FLUSH")
+        for node in self.primaries:
+            node("FLUSHALL")
+
+    def token(self, name="job"):
+        token = self("LOCK", "ACQUIRE", name, "OWNER", "me", "PX", 600000)
+        self("LOCK", "RELEASE", name, "OWNER", "me")
+        return token
+
+    def contents(self):
+        """Returns the value and the expiry time of every stored key."""
+        found = {}
+        for node in self.primaries:
+            with node.client() as client:
+                for key in client.ok("KEYS", "*"):
+                    if not key.startswith(b"keyway:"):
+                        found[key] = (read_value(client, key), client.ok("PEXPIRETIME", key))
+        return found
+
+
+def read_value(client, key):
+    kind = bytes(client.ok("TYPE", key))
+    if kind == b"hash":
+        values = client.ok("HGETALL", key)
+        return dict(zip(values[::2], values[1::2])), str(client("HPEXPIRETIME", key, "FIELDS", 2, "expiring", "kept"))
+    if kind == b"set":
+        return sorted(client.ok("SMEMBERS", key))
+    if kind == b"stream":
+        return client.ok("XRANGE", key, "-", "+"), client.ok("XINFO", "GROUPS", key), client.ok("XPENDING", key, "group")
+    reads = {b"string": ("GET",), b"list": ("LRANGE", 0, -1), b"zset": ("ZRANGE", 0, -1, "WITHSCORES"), b"vectorset": ("VCARD",)}
+    name, *args = reads.get(kind, ("DUMP",))
+    return client.ok(name, key, *args)
+
+
+def write_if_supported(deployment, *args):
+    """Runs a command that only some servers have, directly on its key's node."""
+    with deployment.cluster.owner(slot_of(args[1])).client() as client:
+        reply = client(*args)
+    assert not isinstance(reply, ReplyError) or "unknown command" in str(reply) or args[2] == "IDMP", reply
+
+
+def write_every_encoding(source):
+    rng = random.Random(1)
+    numbers = [0, 127, 128, -1, 4095, -4096, 4096, 32767, -32769, 2**23, -(2**23), 2**31, -(2**31) - 1, 2**63 - 1, -(2**63)]
+    elements = numbers + [rng.randbytes(size) for size in (0, 63, 64, 125, 126, 4095, 4096, 16377, 16378, 16379)]
+    for n, value in enumerate(elements):
+        source("SET", "string:%d" % n, value)
+    source("MSET", "", "empty name", b"\0\r\n\xff", "binary name", "12345", "numeric name", "long" * 100, "compressed name")
+    source("SET", "compressed", "abc" * 1000, "EX", 3600)
+    source("PFADD", "visitors", *range(100))
+    for size in (3, 600):
+        source("RPUSH", "list:%d" % size, *range(size))
+        source("SADD", "numbers:%d" % size, *range(size))
+        source("SADD", "set:%d" % size, *("m%d" % n for n in range(size)))
+        source("ZADD", "zset:%d" % size, *(arg for n in range(size) for arg in (n / 3, "m%d" % n)))
+        for name in ("hash:%d" % size, "fields:%d" % size):
+            source("HSET", name, "expiring", 1, "kept", 2, *range(2 * size))
+        write_if_supported(source, "HPEXPIRE", "fields:%d" % size, 3600000, "FIELDS", 1, "expiring")
+    for n in range(1, 250):
+        source("XADD", "stream", "%d-0" % n, "n", n)
+    source("XGROUP", "CREATE", "stream", "group", 0)
+    source("XREADGROUP", "GROUP", "group", "reader", "COUNT", 5, "STREAMS", "stream", ">")
+    write_if_supported(source, "XNACK", "stream", "group", "FAIL", "IDS", 1, "2-0")
+    write_if_supported(source, "XADD", "stream", "IDMP", "producer", "first", "*", "n", 0)
+    write_if_supported(source, "ARSET", "array", 5, "short", 12, 1.5, "a string that is stored separately")
+    write_if_supported(source, "ARINSERT", "ring", "a", "b")
+    write_if_supported(source, "VADD", "vectors", "VALUES", 2, 0.5, 1.5, "point")
+
+    # These are large enough to be sent in pieces.
+    padding = rng.randbytes(5 * MB)
+    source("SET", "large:random", padding, "EX", 3600)
+    source("SET", "large:compressed", b"".join(rng.randbytes(rng.randrange(1, 6000)) * 3 for _ in range(600)))
+    source("RPUSH", "large:list", *elements, padding, *range(3000))
+    source("SADD", "large:set", *range(-300, 51000))
+    source("ZADD", "large:zset", "inf", padding, "-inf", "low", *(arg for n in range(300) for arg in (n / 7, n)))
+    for name in ("large:hash", "large:fields"):
+        source("HSET", name, "expiring", 1, "kept", padding, *range(600))
+    write_if_supported(source, "HPEXPIRE", "large:fields", 3600000, "FIELDS", 1, "expiring")
+    source("EXPIRE", "large:hash", 3600)
+
+
+class BackupTest(CliTest):
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    def setUp(self):
+        self.directory = Path(temp_dir("backup")) / "backup"
+
+    def backup(self, *args):
+        return self.cli("backup", self.directory, *args, meta=self.source.meta.addresses())
+
+    def restore(self, *args, into=None):
+        return self.cli("restore", self.directory, *args, meta=(into or self.target).meta.addresses())
+
+    def verify(self, *args):
+        return self.cli("backup", "verify", self.directory, *args, meta=False)
+
+    def start(self, command, deployment):
+        argv = [bin_path("keyway-cli"), command, str(self.directory), "--meta", ",".join(deployment.meta.addresses())]
+        process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "KEYWAY_SECRET": SECRET})
+        self.addCleanup(process.communicate)
+        self.addCleanup(process.kill)
+        return process
+
+    def configure(self, nodes, name, value):
+        for node in nodes:
+            self.addCleanup(node, "CONFIG", "SET", name, node("CONFIG", "GET", name)[1])
+            node("CONFIG", "SET", name, value)
+
+    def assertSameContents(self, actual, expected):
+        self.assertEqual([key for key in {*actual, *expected} if actual.get(key) != expected.get(key)], [])
+
+
+class BackupAndRestore(BackupTest):
+    @classmethod
+    def setUpClass(cls):
+        # The target is older, so its own fencing tokens are lower than those of the source.
+        cls.target = Deployment(cls.addClassCleanup, 2, 1)
+        cls.source = Deployment(cls.addClassCleanup, 3)
+
+    def setUp(self):
+        super().setUp()
+        self.source.clear()
+        self.target.clear()
+
+    def write_keys(self, count=200):
+        self.source("MSET", *(arg for n in range(count) for arg in ("{%d}key" % (n % 20) + str(n), n)))
+
+    @pytest.mark.core
+    def test_restores_every_type_into_fewer_shards(self):
+        write_every_encoding(self.source)
+        self.source("SET", "numbered", "three", "EX", 3600, db=3)
+        self.source("FUNCTION", "LOAD", LIBRARY)
+        expected = self.source.contents()
+        self.assertEqual(json.loads(self.backup("--json").stdout.splitlines()[-1])["keys"], len(expected))
+        self.assertSuccess(self.verify(), "is intact: %d keys from 3 shards" % len(expected))
+        self.assertEqual({path.stat().st_mode & 0o077 for path in (self.directory, *self.directory.iterdir())}, {0})
+
+        self.assertSuccess(self.restore(), "Restored the metadata and %d keys into 2 shards" % len(expected))
+        self.assertSameContents(self.target.contents(), expected)
+        self.assertEqual(self.target("GET", "numbered", db=3), b"three")
+        self.assertEqual([node("FCALL", "greet", 0, "you") for node in self.target.primaries], [b"hello you"] * 2)
+        for command in ("setrange", "rpush", "sadd", "hset", "zadd"):
+            self.assertTrue(any(node.calls(command) for node in self.target.primaries), command)
+
+    def test_restores_users_families_settings_and_scripts(self):
+        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
+        self.source("MSET", "cart:7:a", 1, "cart:7:b", 2)
+        self.source("ACL", "SETUSER", "shop", "on", ">secret", "~cart:*", "+@read")
+        self.source("KEYWAY", "CONFIG", "SET", "client-max-inflight", 777)
+        self.source("CONFIG", "SET", "hash-max-listpack-entries", 99, "maxmemory", "10gb")
+        sha = self.source("SCRIPT", "LOAD", "return 'cached'")
+        wait_until(lambda: self.source.keyway("GET", "scripts", sha), what="the script to be shared")
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.restore())
+
+        wait_until(lambda: self.target("MGET", "cart:7:a", "cart:7:b") == [b"1", b"2"], what="the key family")
+        wait_until(lambda: self.target("AUTH", "shop", "secret"), what="the user")
+        wait_until(lambda: self.target("CONFIG", "GET", "client-max-inflight")[1] == b"777", what="the setting")
+        self.assertEqual(self.target("EVALSHA", sha, 0), b"cached")
+        for node in self.target.cluster.nodes:
+            settings = pairs(node("CONFIG", "GET", "hash-max-listpack-entries", "maxmemory"))
+            self.assertEqual((str(settings["hash-max-listpack-entries"]), str(settings["maxmemory"])), ("99", "0"))
+
+    def test_tokens_never_repeat_and_locks_stay_exclusive(self):
+        self.assertSuccess(self.backup())
+        last = self.source.token()
+        held = self.target("LOCK", "ACQUIRE", "held", "OWNER", "ann", "PX", 600000)
+        for _ in range(2):
+            self.assertSuccess(self.restore("--replace"))
+            token = self.target("LOCK", "ACQUIRE", "account", "OWNER", "ann", "PX", 600000)
+            self.assertGreater(token, last)
+            self.target("FENCED", "account", token, "SET", "balance", 1)
+            self.assertRaisesRegex(ReplyError, "STALETOKEN", self.target, "FENCED", "account", last, "SET", "balance", 2)
+            self.target("LOCK", "RELEASE", "account", "OWNER", "ann")
+            last = token
+        self.assertFalse(self.target("LOCK", "ACQUIRE", "held", "OWNER", "bob", "PX", 1000))
+        self.target("FENCED", "held", held, "SET", "still", "mine")
+
+    def test_cross_slot_transactions_are_complete_or_absent(self):
+        accounts = [self.source.cluster.key(n % 3, "account", n) for n in range(12)]
+        stop = threading.Event()
+
+        def transfer(first):
+            with self.source.proxy.client() as client:
+                while not stop.is_set():
+                    client.ok("EVAL", TRANSFER, 2, accounts[first], accounts[first + 1])
+
+        writers = [harness.Worker(transfer, first) for first in range(0, 12, 2)]
+        try:
+            wait_until(lambda: self.source("EXISTS", *accounts) == 12, what="every writer")
+            for _ in range(4):
+                shutil.rmtree(self.directory, ignore_errors=True)
+                self.assertSuccess(self.backup())
+                self.assertSuccess(self.restore("--replace"))
+                balances = [int(value) for value in self.target("MGET", *accounts)]
+                self.assertEqual(balances[::2], [-value for value in balances[1::2]])
+        finally:
+            stop.set()
+            for writer in writers:
+                writer.finish()
+
+    def test_waits_for_a_transaction_that_has_locks(self):
+        node, key = self.source.primaries[0], self.source.cluster.key(0)
+        change_lock = ("EVAL", "redis.call('KW.ENTER') return redis.call(unpack(ARGV))", 0)
+        node(*change_lock, "HSET", lock_hash(key), key, "test")
+        try:
+            self.assertExit(self.backup("--timeout", 0), FAILED, "a cross-slot transaction has not finished")
+        finally:
+            node(*change_lock, "DEL", lock_hash(key))
+
+    def test_waits_for_a_migration(self):
+        cluster = self.source.cluster
+        slot, (owner, other, _) = cluster.shard_slot(0), self.source.primaries
+        self.assertSuccess(self.backup())
+        owner("CLUSTER", "SETSLOT", slot, "MIGRATING", other("CLUSTER", "MYID"))
+        try:
+            self.assertExit(self.restore("--timeout", 0, into=self.source), FAILED, "slot migration")
+            shutil.rmtree(self.directory)
+            self.assertExit(self.backup("--timeout", 0), FAILED, "slot migration")
+            process = self.start("backup", self.source)
+            self.assertIn("Waiting, because a slot migration", process.stdout.readline())
+            self.assertExit(self.backup(), FAILED, "another backup is being written")
+        finally:
+            owner("CLUSTER", "SETSLOT", slot, "STABLE")
+        self.assertEqual(process.wait(), 0)
+
+    def test_damaged_backup_changes_nothing(self):
+        self.write_keys()
+        self.assertSuccess(self.backup())
+        self.target("SET", "precious", 1)
+        epoch = self.target.meta.leader().status()["recovery_epoch"]
+        for name in ("shard-3.rdb", "metadata", "manifest.json"):
+            path = self.directory / name
+            original = path.read_bytes()
+            at = original.index(b"0-") if name == "manifest.json" else len(original) // 2
+            for damaged in (original[:at] + bytes([original[at] ^ 1]) + original[at + 1 :], original[:at], None):
+                path.unlink() if damaged is None else path.write_bytes(damaged)
+                self.assertExit(self.verify(), FAILED, name)
+                self.assertExit(self.restore("--replace"), FAILED, name)
+            path.write_bytes(original)
+        self.assertExit(self.restore(), FAILED, "The cluster is not empty: it has 1 key", "--replace")
+        self.assertSuccess(self.restore("--replace", "--dry-run"), "No changes were made")
+        self.assertEqual((self.target("KEYS", "*"), self.target.meta.leader().status()["recovery_epoch"]), ([b"precious"], epoch))
+
+    def test_rejects_a_cluster_that_cannot_hold_the_backup(self):
+        self.source("SET", "value", random.randbytes(3 * MB))
+        self.assertSuccess(self.backup())
+        self.target("FUNCTION", "LOAD", LIBRARY)
+        self.assertExit(self.restore(), FAILED, "1 function library")
+        self.target.keyway("PUT", "config", "databases", 8)
+        self.assertExit(self.restore("--replace"), FAILED, "'databases' is '16' in the backup but '8' in the cluster")
+        self.target.keyway("DELETE", "config", "databases")
+        self.configure(self.target.primaries, "maxmemory", MB)
+        self.assertExit(self.restore("--replace"), FAILED, "'maxmemory' allows only 2.0 MB", "--force")
+        self.configure(self.target.primaries[1:], "proto-max-bulk-len", 2 * MB)
+        self.assertExit(self.restore("--replace", "--force"), FAILED, "'proto-max-bulk-len' is 2097152")
+        self.assertEqual(len(self.target.primaries[0]("FUNCTION", "LIST", "LIBRARYNAME", "greetings")), 1)
+
+    def test_failed_restore_is_reported_and_can_be_repeated(self):
+        self.write_keys()
+        self.assertSuccess(self.backup())
+        node = self.target.primaries[1]
+        node("ACL", "SETUSER", "default", "-restore")
+        try:
+            self.assertExit(self.restore(), FAILED, "Cannot restore '{", "NOPERM", "run the same command again")
+        finally:
+            node("ACL", "SETUSER", "default", "+@all")
+        self.assertIn("A restore has not finished", self.cli("status", meta=self.target.meta.addresses()).stdout)
+        self.assertExit(self.cli("backup", temp_dir("partial"), meta=self.target.meta.addresses()), FAILED, "a restore has not finished")
+        self.target("SET", "leftover", 1)
+
+        self.assertSuccess(self.restore())
+        self.assertSameContents(self.target.contents(), self.source.contents())
+        self.assertNotIn("A restore has not finished", self.cli("status", meta=self.target.meta.addresses()).stdout)
+        self.assertExit(self.restore(), FAILED, "not empty")
+
+    def test_killed_backup_can_be_repeated(self):
+        self.write_keys()
+        node = self.source.primaries[0]
+        self.configure([node], "rdb-key-save-delay", 60 * 10**6)
+        process = self.start("backup", self.source)
+        wait_until((self.directory / "shard-3.rdb").exists, 60, "the download to start")
+        self.source("SET", "online", 1)
+        process.kill()
+        process.wait()
+        node("CONFIG", "SET", "rdb-key-save-delay", 0)
+        node("FLUSHALL")  # This also stops the slow child process.
+        self.assertExit(self.verify(), FAILED, "not a complete backup")
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.verify())
+        self.assertExit(self.backup(), FAILED, "already contains a complete backup")
+
+    def test_rejects_bad_arguments(self):
+        self.assertExit(self.cli("backup", meta=False), USAGE, "DIRECTORY")
+        self.assertExit(self.cli("backup", "verify", meta=False), USAGE, "DIRECTORY")
+        self.assertExit(self.restore(), FAILED, "No such file or directory")
+        self.directory.mkdir()
+        (self.directory / "metadata").write_text("someone else's")
+        self.assertExit(self.backup(), FAILED, "it is not empty")
+        self.assertEqual((self.directory / "metadata").read_text(), "someone else's")
+
+    def test_documented_commands(self):
+        self.write_keys()
+        expected = self.source.contents()
+        environment = {**os.environ, "KEYWAY_SECRET": SECRET, "META": ",".join(self.source.meta.addresses())}
+        for heading in ("Back up", "Restore"):
+            script = "\n".join(block.text for block in docs.blocks("operate/backup.md", "sh", heading))
+            script = script.replace("keyway-cli", bin_path("keyway-cli"))
+            done = subprocess.run(["sh", "-ec", script], cwd=self.directory.parent, env=environment, capture_output=True, text=True)
+            self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+            self.assertSameContents(self.source.contents(), expected)
+            self.source("SET", "later", 1)
+            self.source("DEL", "{0}key0")
+
+
+@pytest.mark.slow
+class OtherServers(BackupTest):
+    def test_moves_between_redis_and_valkey(self):
+        self.source = Deployment(self.addCleanup, 1, program=harness.newer_server("redis-8.8"))
+        self.target = Deployment(self.addCleanup, 2, program=harness.newer_server("valkey-9.1"))
+        write_every_encoding(self.source)
+        self.assertSuccess(self.backup())
+        self.assertExit(self.restore(), FAILED, "cannot load the", "No changes were made")
+        self.source("DEL", "stream", "array", "ring", "vectors", "fields:3", "fields:600", "large:fields")
+        shutil.rmtree(self.directory)
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.restore())
+        self.assertEqual(self.target.contents().keys(), self.source.contents().keys())
+
+
+@pytest.mark.slow
+@pytest.mark.release_only
+@pytest.mark.timeout(1800)
+class RealSize(BackupTest):
+    """Run with -s to see the durations and the peak memory."""
+
+    def measure(self, command, deployment):
+        began, peak_kb, process = time.monotonic(), 0, self.start(command, deployment)
+        while process.poll() is None:
+            status = Path("/proc/%d/status" % process.pid).read_text()
+            peak_kb = next((int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM")), peak_kb)
+            time.sleep(0.05)
+        output = process.stdout.read()
+        print("%s%s: %.1f s, peak memory %.1f MB" % (output, command, time.monotonic() - began, peak_kb / 1024))
+        self.assertEqual(process.returncode, 0, output)
+        self.assertLess(peak_kb, 32 * 1024)
+        return output
+
+    def digest(self, deployment):
+        with deployment.primaries[0].client(timeout=600) as client:
+            return client.ok("DEBUG", "DIGEST")
+
+    def test_millions_of_keys_and_huge_values(self):
+        config = {"enable-debug-command": "yes", "busy-reply-threshold": 600000}
+        self.source, self.target = (Deployment(self.addCleanup, 1, config=config) for _ in range(2))
+        with self.source.primaries[0].client(timeout=600) as client:
+            client.ok("DEBUG", "POPULATE", 2000000, "key", 100)
+            for n in range(300):
+                client.ok("APPEND", "random", random.randbytes(MB))
+            client.ok("SETRANGE", "zeros", 200 * MB, "end")
+            for first in range(0, 2000000, 20000):
+                client.ok("HSET", "hash", *range(first, first + 20000))
+        self.measure("backup", self.source)
+
+        process = self.start("restore", self.target)
+        wait_until(lambda: self.target.primaries[0]("DBSIZE") > 1000, 600, "the restore to start")
+        process.send_signal(signal.SIGKILL)
+        self.assertIn("Restoring: ", self.measure("restore", self.target))
+        self.assertEqual(self.digest(self.target), self.digest(self.source))
