@@ -7,7 +7,8 @@
   become: true
   any_errors_fatal: true
   roles:
-    - keyway_meta
+    - role: keyway_meta
+      tags: [keyway_meta]
 
 - name: Attach the Redis Cluster
   hosts: keyway_meta[0]
@@ -42,6 +43,8 @@
   hosts: keyway_proxies
   become: true
   roles:
-    - keyway_proxy
+    - role: keyway_proxy
+      tags: [keyway_proxy]
     - role: keyway_address
       when: keyway_address | length > 0
+      tags: [keyway_address]

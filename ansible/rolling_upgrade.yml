@@ -38,40 +38,12 @@
         name: keyway_cluster
         tasks_from: check
 
-    - name: Upgrade keyway-cli
-      ansible.builtin.include_role:
-        name: keyway_common
-        tasks_from: install
-      vars:
-        keyway_install: [keyway-cli]
-        keyway_upgrades: true
-
-    - name: Upgrade the Keyway module
+    - name: Upgrade the Keyway module and the server
       ansible.builtin.include_role:
         name: redis_shard
-        tasks_from: upgrade_module
+        tasks_from: upgrade
       vars:
         keyway_upgrades: true
-
-    - name: Check for a newer Redis package
-      ansible.builtin.apt:
-        name: redis-server
-        state: latest # noqa: package-latest
-        update_cache: true
-      check_mode: true
-      register: keyway_newer
-
-    - name: Fail over to a replica # noqa: no-handler
-      ansible.builtin.include_role:
-        name: redis_shard
-        tasks_from: failover
-      when: keyway_newer is changed
-
-    - name: Upgrade Redis # noqa: no-handler
-      ansible.builtin.apt:
-        name: [redis-server, redis-tools]
-        state: latest # noqa: package-latest
-      when: keyway_newer is changed
 
 - name: Upgrade the proxies
   hosts: keyway_proxies
@@ -106,3 +78,8 @@
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
+
+    - name: Place the primaries
+      ansible.builtin.include_role:
+        name: keyway_cluster
+        tasks_from: place_primaries

@@ -70,7 +70,7 @@
 
     - name: Stop Redis
       ansible.builtin.systemd:
-        name: redis-server
+        name: "{{ item }}"
         state: stopped
         enabled: false
-      when: inventory_hostname in groups['keyway_shards']
+      loop: "{{ keyway_redis_own_nodes | map(attribute='service') | list }}"

@@ -3,25 +3,30 @@
   hosts: keyway_shards
   become: true
   roles:
-    - redis_shard
+    - role: redis_shard
+      tags: [keyway_redis]
 
 - name: Set up the metadata service
   hosts: keyway_meta
   become: true
   any_errors_fatal: true
   roles:
-    - keyway_meta
+    - role: keyway_meta
+      tags: [keyway_meta]
 
 - name: Create or extend the cluster
   hosts: keyway_meta[0]
   become: true
   roles:
-    - keyway_cluster
+    - role: keyway_cluster
+      tags: [keyway_cluster]
 
 - name: Set up the proxies
   hosts: keyway_proxies
   become: true
   roles:
-    - keyway_proxy
+    - role: keyway_proxy
+      tags: [keyway_proxy]
     - role: keyway_address
       when: keyway_address | length > 0
+      tags: [keyway_address]

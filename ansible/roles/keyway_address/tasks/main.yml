@@ -4,12 +4,14 @@
     install_recommends: false
     update_cache: true
     cache_valid_time: 3600
+  tags: [keyway_install]
 
 - name: Find the network interface for the virtual IP
   ansible.builtin.command: ip -json route show match {{ keyway_address }} scope link
   register: keyway_route
   changed_when: false
   check_mode: false
+  tags: [keyway_configure]
 
 - name: Check that the virtual IP is on a local subnet
   ansible.builtin.assert:
@@ -18,6 +20,7 @@
       The virtual IP {{ keyway_address }} is not on any subnet of this host.
       Set 'keyway_address' to an unused address on the subnet of the proxies.
     quiet: true
+  tags: [keyway_configure]
 
 - name: Configure keepalived
   ansible.builtin.template:
@@ -25,11 +28,13 @@
     dest: /etc/keepalived/keepalived.conf
     mode: "0644"
     backup: true
-  register: keyway_keepalived
+  notify: Reload keepalived
+  tags: [keyway_configure]
 
 - name: Start keepalived
   ansible.builtin.systemd:
     name: keepalived
     enabled: true
-    state: "{{ 'reloaded' if keyway_keepalived.changed else 'started' }}"
+    state: started
   ignore_errors: "{{ ansible_check_mode }}"
+  tags: [keyway_configure]

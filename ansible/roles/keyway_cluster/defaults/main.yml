@@ -2,3 +2,6 @@
 
 # Migrate slots to new shards immediately. If false, new shards stay empty until you run `keyway-cli rebalance`.
 keyway_rebalance: true
+
+# After site.yml and rolling_upgrade.yml, fail over so that each host runs the primary of its first keyway_redis_shards.
+keyway_place_primaries: true

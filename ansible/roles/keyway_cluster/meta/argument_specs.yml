@@ -5,3 +5,6 @@ argument_specs:
       keyway_rebalance:
         type: bool
         description: Migrate slots to new shards immediately.
+      keyway_place_primaries:
+        type: bool
+        description: Fail over so that each host runs the primary of its first keyway_redis_shards.

@@ -1,13 +1,7 @@
 # Removes the Redis nodes of the hosts in keyway_leave, either as entire shards or as individual replicas.
 - name: Collect the addresses of the nodes to remove
   ansible.builtin.set_fact:
-    keyway_leaving: >-
-      {%- set list = [] -%}
-      {%- for host in keyway_leave if host in groups['keyway_shards'] -%}
-      {%- set of = hostvars[host] -%}
-      {%- set _ = list.append((of.keyway_ip | default(of.ansible_host | default(host))) ~ ':' ~ keyway_redis_port) -%}
-      {%- endfor -%}
-      {{ list }}
+    keyway_leaving: "{{ keyway_redis_nodes | selectattr('host', 'in', keyway_leave) | map(attribute='address') | list }}"
     keyway_shards_now: "{{ (keyway_status.stdout | from_json).shards }}"
 
 - name: Remove shards that have no remaining nodes

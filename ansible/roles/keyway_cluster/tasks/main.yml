@@ -12,14 +12,7 @@
 - name: Compare the cluster with the inventory
   ansible.builtin.set_fact:
     keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_status.rc in [0, 3, 4] else [] }}"
-    keyway_wanted: >-
-      {%- set shards = {} -%}
-      {%- for host in groups['keyway_shards'] -%}
-      {%- set of = hostvars[host] -%}
-      {%- set address = (of.keyway_ip | default(of.ansible_host | default(host))) ~ ':' ~ keyway_redis_port -%}
-      {%- set _ = shards.setdefault(of.keyway_shard | string, []).append(address) -%}
-      {%- endfor -%}
-      {{ shards }}
+    keyway_wanted: "{{ keyway_redis_layout }}"
 
 - name: Create the cluster
   ansible.builtin.command: >-
@@ -64,3 +57,6 @@
   when:
     - keyway_rebalance and keyway_known | length > 0
     - (keyway_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0) | list | length > 0
+
+- name: Place the primaries
+  ansible.builtin.import_tasks: place_primaries.yml

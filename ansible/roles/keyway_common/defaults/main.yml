@@ -3,9 +3,12 @@
 # Address that the other hosts use to connect to this host.
 keyway_ip: "{{ ansible_host | default(inventory_hostname) }}"
 
-# Directory on the control node that contains the .deb files from `./dev package`.
-# Set it to "" to install from an apt repository that you have configured on the hosts.
+# Directory on the control node that contains the .deb files from `./dev package`. The default works only in a clone of
+# the repository. Set it to "" to install from an apt repository that you have configured on the hosts.
 keyway_packages: "{{ playbook_dir }}/../build-package/packages"
+
+# The server that the shards run: redis or valkey. It cannot change on a host that already has nodes.
+keyway_redis_server: redis
 
 # The metadata secret (at least 8 characters), the Redis password, and the password for clients.
 # All three are required, but see keyway_proxy_open.
@@ -51,14 +54,16 @@ keyway_cli_environment:
   KEYWAY_TLS_CERT: "{{ keyway_tls and keyway_tls_folder ~ '/host.crt' }}"
   KEYWAY_TLS_KEY: "{{ keyway_tls and keyway_tls_folder ~ '/host.key' }}"
 
-# Shell command that logs in to this host's Redis node.
+# Shell command that logs in to keyway_node, which is an item of keyway_redis_own_nodes, or else to this host's first node.
 keyway_redis_cli: >-
   REDISCLI_AUTH="$(cat {{ keyway_credentials_dir }}/redis-password)"
-  redis-cli -e -h {{ keyway_ip }} -p {{ keyway_redis_port }} --user {{ keyway_redis_user }}
+  {{ keyway_redis_server }}-cli -e -h {{ keyway_ip }} -p {{ (keyway_node | default(keyway_redis_own_nodes[0])).port }} --user {{ keyway_redis_user }}
   {{ keyway_tls and '--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key'.format(keyway_tls_folder) }}
 
 # For the `rescue` section of a task with no_log: its error message, without its arguments.
-keyway_hidden_error: "{{ ansible_failed_result.stderr | default('') or ansible_failed_result.msg | default('unknown error') }}"
+keyway_hidden_error: >-
+  {% set result = ansible_failed_result.results | default([]) | select('failed') | first | default(ansible_failed_result) -%}
+  {{ result.stderr | default('') or result.msg | default('unknown error') }}
 
 # Port and TLS directives, which are the same for Redis, keyway-meta and keyway-proxy. Templates append the port number.
 keyway_port_directives: |-

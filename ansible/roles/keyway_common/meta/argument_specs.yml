@@ -22,6 +22,10 @@ argument_specs:
         type: str
         no_log: true
         description: Password that clients use to authenticate to a proxy.
+      keyway_redis_server:
+        type: str
+        choices: [redis, valkey]
+        description: The server that the shards run.
       keyway_redis_user:
         type: str
         description: ACL user that Keyway uses on the Redis nodes.

@@ -34,8 +34,8 @@
           - keyway_upgrades | default(false) or keyway_there | difference(keyway_files) | length == 0
         fail_msg: >-
           The package files are missing or differ from the installed version. Found in {{ keyway_packages }}:
-          {{ keyway_files }}. Installed: {{ keyway_there }}. Run `./dev package` to build exactly one file per package.
-          To change the installed version, run rolling_upgrade.yml.
+          {{ keyway_files }}. Installed: {{ keyway_there }}. Run `./dev package` to build exactly one file per package,
+          and set 'keyway_packages' to their directory. To change the installed version, run rolling_upgrade.yml.
         quiet: true
 
     - name: Upload the packages

@@ -1,20 +1,36 @@
-# Installs and configures a Redis node. The defaults suit persistent data. For a cache, change eviction and persistence.
+# Installs and configures the Redis or Valkey nodes of a host. The defaults suit persistent data. For a cache, change
+# eviction and persistence. Some defaults fall back to a variable's earlier name, which has no keyway_ prefix.
 
-# Shard number. A primary and its replicas have the same number.
+# For one node on this host: its shard number. A primary and its replicas have the same number.
 keyway_shard: ""
 
-# Memory limit. The default is 60% of RAM, which leaves room for forks and buffers.
-# "0" removes the limit, so the kernel may OOM-kill Redis.
-redis_maxmemory: "{{ (redis_room.stdout_lines[0] | int * 0.6) | int }}mb"
-# Any other policy can evict the keys of queues, locks and rate limiters when memory is full.
-redis_maxmemory_policy: noeviction
+# For several nodes on this host: their shard numbers, starting with the shard whose primary it should run.
+# The node of shard N listens on keyway_redis_port + N.
+keyway_redis_shards: []
 
-redis_appendonly: true
-redis_appendfsync: everysec
+# Version of the server's package, such as "7.0.15", "8.1" or "5:7.0.15-1~deb12u7". apt is pinned to it, and
+# rolling_upgrade.yml applies a change. If empty, new hosts get apt's default, and no playbook ever upgrades the server.
+keyway_redis_version: ""
+
+# Memory limit of each node. By default, the nodes share 60% of RAM, which leaves room for forks and buffers.
+# "0" removes the limit, so the kernel may OOM-kill Redis.
+keyway_redis_maxmemory: >-
+  {{ redis_maxmemory | default((keyway_redis_room.stdout_lines[0] | int * 0.6 / keyway_redis_own_nodes | length) | int ~ 'mb') }}
+# Any other policy can evict the keys of queues, locks and rate limiters when memory is full.
+keyway_redis_maxmemory_policy: "{{ redis_maxmemory_policy | default('noeviction') }}"
+
+keyway_redis_appendonly: "{{ redis_appendonly | default(true) }}"
+keyway_redis_appendfsync: "{{ redis_appendfsync | default('everysec') }}"
 
 # Install and load the Keyway module, which cross-slot writes require. Changing this restarts the nodes one at a time.
 # Before you turn it off in a running cluster, see docs/deploy/module.md.
-redis_keyway_module: true
+keyway_redis_module: "{{ redis_keyway_module | default(true) }}"
 
 # Additional redis.conf directives, as a mapping of names to values.
-redis_settings: {}
+keyway_redis_settings: "{{ redis_settings | default({}) }}"
+
+# Set vm.overcommit_memory to 1, so that the kernel does not reject the forks for snapshots and replication.
+keyway_redis_overcommit: true
+
+# Let an upgrade restart a primary that has no replica.
+keyway_redis_downtime: "{{ downtime | default(false) }}"

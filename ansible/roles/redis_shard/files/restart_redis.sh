@@ -1,13 +1,15 @@
 #!/bin/sh
 #
-# Usage: restart_redis.sh HOST:PORT MARKER
+# Usage: restart_redis.sh HOST:PORT SERVICE MARKER LOG
 #
-# Restarts the local Redis node. If the node is a primary with a replica, fails over first so that clients see no errors.
+# Restarts a local Redis node. If the node is a primary with a replica, fails over first so that clients see no errors.
 # Waits until the node is a primary or a connected replica, then deletes the file MARKER. The environment must contain
 # REDIS_CLI (a shell command that logs in to the node), KEYWAY_META and KEYWAY_CREDENTIALS.
 set -eu
 node=$1
-note=$2
+service=$2
+marker=$3
+log=$4
 
 redis_query() { eval "$REDIS_CLI" '"$@"' 2>/dev/null; }
 is() { redis_query INFO replication | tr -d '\r' | grep -qx "$1"; }
@@ -16,16 +18,16 @@ is_in_cluster() { redis_query CLUSTER INFO | tr -d '\r' | grep -qx 'cluster_stat
 if is role:master && ! is connected_slaves:0 && is_in_cluster; then
     keyway-cli failover "$node" --meta "$KEYWAY_META"
 fi
-systemctl restart redis-server
+systemctl restart "$service"
 tries=0
 until is role:master || is master_link_status:up; do
     tries=$((tries + 1))
     # On the first run, this also confirms that the restarted process accepts the new ACL user.
     if [ $tries -gt 600 ]; then
         echo "Redis node $node is not ready 60s after its restart. It may still be loading or synchronizing data." \
-            "Check /var/log/redis/redis-server.log, then run the playbook again." >&2
+            "Check $log, then run the playbook again." >&2
         exit 1
     fi
     sleep 0.1
 done
-rm -f "$note"
+rm -f "$marker"

@@ -1,26 +1,38 @@
 argument_specs:
   main:
-    short_description: Install and configure a Redis node
+    short_description: Install and configure the Redis or Valkey nodes of a host
     options:
       keyway_shard:
-        type: int
-        description: Shard number. A primary and its replicas have the same number.
-        required: true
-      redis_maxmemory:
+        type: raw
+        description: Shard number of the host's only node. A primary and its replicas have the same number.
+      keyway_redis_shards:
+        type: list
+        elements: int
+        description: Shard numbers of several nodes, starting with the shard whose primary the host should run.
+      keyway_redis_version:
         type: str
-        description: Value of maxmemory. The default is 60% of RAM.
-      redis_maxmemory_policy:
+        description: Package version to pin. If empty, the playbooks never upgrade the server.
+      keyway_redis_maxmemory:
+        type: str
+        description: Value of maxmemory. By default, the nodes share 60% of RAM.
+      keyway_redis_maxmemory_policy:
         type: str
         description: Eviction policy that applies when maxmemory is reached.
-      redis_appendonly:
+      keyway_redis_appendonly:
         type: bool
         description: Enable the append-only file (AOF).
-      redis_appendfsync:
+      keyway_redis_appendfsync:
         type: str
         description: How often to fsync the AOF (always, everysec or no).
-      redis_keyway_module:
+      keyway_redis_module:
         type: bool
         description: Install and load the Keyway module, which cross-slot writes require.
-      redis_settings:
+      keyway_redis_settings:
         type: dict
         description: Additional redis.conf directives.
+      keyway_redis_overcommit:
+        type: bool
+        description: Set vm.overcommit_memory to 1.
+      keyway_redis_downtime:
+        type: bool
+        description: Let an upgrade restart a primary that has no replica.

@@ -1,8 +1,8 @@
 # ACL password rules for keyway_redis_user. There are two passwords while rotate_secrets.yml runs.
-redis_password_rules: >-
+keyway_redis_password_rules: >-
   #{{ [keyway_redis_password, keyway_redis_password_also | default(keyway_redis_password)] | unique | map('hash', 'sha256') | join(' #') }}
 
-# This marker file exists while Redis needs a restart to apply its configuration.
-redis_restart_note: /run/keyway-restart-redis
+keyway_redis_module_path: /usr/lib/keyway/keyway.so
 
-redis_module_path: /usr/lib/keyway/keyway.so
+# Matches the package versions that start with keyway_redis_version, with or without an epoch.
+keyway_redis_version_pattern: "^([0-9]+:)?{{ keyway_redis_version | string | regex_replace('([.+])', '[\\1]') }}([^0-9]|$)"

@@ -1,0 +1,2 @@
+- name: Run import.yml as keyway.keyway.import
+  ansible.builtin.import_playbook: ../import.yml

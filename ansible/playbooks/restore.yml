@@ -1,0 +1,2 @@
+- name: Run restore.yml as keyway.keyway.restore
+  ansible.builtin.import_playbook: ../restore.yml

@@ -1,0 +1,2 @@
+- name: Restart Redis
+  ansible.builtin.import_tasks: ../tasks/restart.yml
