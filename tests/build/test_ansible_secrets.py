@@ -14,7 +14,7 @@ yaml = pytest.importorskip("yaml")  # Installed with ansible-core.
 
 ANSIBLE = pathlib.Path(__file__).resolve().parents[2] / "ansible"
 INPUTS = {"keyway_secret", "keyway_redis_password", "keyway_requirepass", "keyway_requirepass_also", "keyway_proxy_password"}
-INPUTS |= {"source_password", "old_secret", "old_redis_password", "keyway_proxy_settings", "keyway_meta_settings", "redis_settings"}
+INPUTS |= {"source_password", "old_secret", "old_redis_password", "keyway_proxy_settings", "keyway_meta_settings", "keyway_redis_settings"}
 COMMANDS = ("command", "shell", "script", "raw")
 
 
@@ -72,7 +72,7 @@ def all_tasks():
 def test_no_task_exposes_a_secret():
     tasks = all_tasks()
     secrets = secret_variables([task for _, task in tasks])
-    assert {"redis_password_rules", "keyway_rotation"} <= secrets
+    assert {"keyway_redis_password_rules", "keyway_rotation"} <= secrets
     assert [f"{path.relative_to(ANSIBLE)}: {task.get('name')}: {leak}" for path, task in tasks for leak in leaks(task, secrets)] == []
 
 

@@ -218,7 +218,7 @@ def scan_ports():
 
 def interrupted():
     """Interrupts a run after it has changed the Redis configuration, but before Redis has loaded it."""
-    play("site.yml", "-e", "redis_maxmemory=9000gb", error="too small for 'redis_maxmemory'")
+    play("site.yml", "-e", "redis_maxmemory=9000gb", error="too small for 'keyway_redis_maxmemory'")
     # The task that fails here has no_log, but the cause must still be visible.
     play("status.yml", "-e", "keyway_credentials_dir=/etc/hostname/x", error="Not a directory")
     host, args = hosts.Host("h6"), ["site.yml", "--limit", "h6", "-e", "redis_maxmemory=100mb"]

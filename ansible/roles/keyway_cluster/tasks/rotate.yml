@@ -17,8 +17,12 @@
 - name: Update the credentials on the metadata nodes and proxies
   ansible.builtin.include_role:
     name: "{{ item.0 }}"
-    tasks_from: configure
-  loop: [[keyway_meta, keyway_meta], [keyway_proxy, keyway_proxies]]
+    tasks_from: "{{ item.2 }}"
+  loop:
+    - [keyway_meta, keyway_meta, configure]
+    - [keyway_meta, keyway_meta, restart]
+    - [keyway_proxy, keyway_proxies, configure]
+    - [keyway_proxy, keyway_proxies, restart]
   when: inventory_hostname in groups[item.1]
 
 - name: Record that this phase is complete

@@ -33,3 +33,10 @@ keyway_redis_layout: >-
   {%- set _ = shards.setdefault(node.shard, []).append(node.address) -%}
   {%- endfor -%}
   {{ shards }}
+
+# Shell condition: keyway-SERVICE is running, and SERVICE.conf has changed since it started. Unlike a notification, this
+# also catches a change that an interrupted run left unapplied. Use it as keyway_is_outdated | replace('SERVICE', 'meta').
+keyway_is_outdated: >-
+  systemctl --quiet is-active keyway-SERVICE &&
+  began=$(systemctl show --value --timestamp=us+utc --property=InactiveExitTimestamp keyway-SERVICE) &&
+  [ -n "$(find /etc/keyway/SERVICE.conf -newermt "$began")" ]

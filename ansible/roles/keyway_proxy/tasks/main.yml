@@ -5,24 +5,41 @@
       No client password is set, so any client that can reach a proxy would have full access.
       Set 'keyway_requirepass', or set 'keyway_proxy_open' to true to allow unauthenticated clients.
     quiet: true
+  tags: [keyway_configure]
 
 - name: Install the proxy
   ansible.builtin.include_role:
     name: keyway_common
     tasks_from: install
+    apply: { tags: [always] }
   vars:
     keyway_install: [keyway-cli, keyway-proxy]
+  tags: [keyway_install]
 
 - name: Install the TLS certificates
   ansible.builtin.include_role:
     name: keyway_common
     tasks_from: tls
+    apply: { tags: [always] }
   vars:
     keyway_tls_user: keyway
   when: keyway_tls | length > 0
+  tags: [keyway_configure, keyway_tls]
 
 - name: Write the configuration
   ansible.builtin.import_tasks: configure.yml
+  tags: [keyway_configure]
+
+- name: Check whether the proxy needs a restart
+  ansible.builtin.shell: if {{ keyway_is_outdated | replace('SERVICE', 'proxy') }}; then echo outdated; fi
+  register: keyway_state
+  changed_when: keyway_state.stdout == 'outdated'
+  notify: Restart the proxy
+  tags: [keyway_configure]
+
+- name: Apply the configuration before the next tasks log in
+  ansible.builtin.meta: flush_handlers
+  tags: [keyway_configure]
 
 - name: Start the proxy
   ansible.builtin.systemd:
@@ -30,6 +47,7 @@
     enabled: true
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
+  tags: [keyway_configure]
 
 - name: Wait for the proxy to accept connections
   ansible.builtin.wait_for:
@@ -37,6 +55,7 @@
     port: "{{ keyway_proxy_port }}"
     timeout: 30
   when: not ansible_check_mode
+  tags: [keyway_configure]
 
 - name: Check whether the built-in functions are loaded
   ansible.builtin.command: keyway-cli library list --host {{ keyway_ip }} --port {{ keyway_proxy_port }}
@@ -46,6 +65,7 @@
   failed_when: false
   run_once: true
   when: keyway_library and not ansible_check_mode
+  tags: [keyway_configure]
 
 - name: Load the built-in functions
   ansible.builtin.command: keyway-cli library load --host {{ keyway_ip }} --port {{ keyway_proxy_port }}
@@ -55,6 +75,7 @@
   when:
     - keyway_library and not ansible_check_mode
     - keyway_functions.rc != 0 or 'different version' in keyway_functions.stdout
+  tags: [keyway_configure]
 
 # Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
 - name: Reload the TLS certificates
@@ -63,3 +84,4 @@
     state: reloaded
   changed_when: false
   when: keyway_tls | length > 0 and not ansible_check_mode
+  tags: [keyway_configure, keyway_tls]

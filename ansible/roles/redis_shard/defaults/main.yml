@@ -12,10 +12,9 @@ keyway_redis_shards: []
 # rolling_upgrade.yml applies a change. If empty, new hosts get apt's default, and no playbook ever upgrades the server.
 keyway_redis_version: ""
 
-# Memory limit of each node. By default, the nodes share 60% of RAM, which leaves room for forks and buffers.
+# Memory limit of each node. With "auto", the nodes share 60% of RAM, which leaves room for forks and buffers.
 # "0" removes the limit, so the kernel may OOM-kill Redis.
-keyway_redis_maxmemory: >-
-  {{ redis_maxmemory | default((keyway_redis_room.stdout_lines[0] | int * 0.6 / keyway_redis_own_nodes | length) | int ~ 'mb') }}
+keyway_redis_maxmemory: "{{ redis_maxmemory | default('auto') }}"
 # Any other policy can evict the keys of queues, locks and rate limiters when memory is full.
 keyway_redis_maxmemory_policy: "{{ redis_maxmemory_policy | default('noeviction') }}"
 

@@ -14,7 +14,7 @@ argument_specs:
         description: Package version to pin. If empty, the playbooks never upgrade the server.
       keyway_redis_maxmemory:
         type: str
-        description: Value of maxmemory. By default, the nodes share 60% of RAM.
+        description: Value of maxmemory for each node. With auto, the nodes share 60% of RAM.
       keyway_redis_maxmemory_policy:
         type: str
         description: Eviction policy that applies when maxmemory is reached.

@@ -30,9 +30,9 @@
       - keyway_redis_wanted_mb | int <= keyway_redis_room.stdout_lines[0] | int
       - keyway_redis_wanted_mb | int * 2 <= keyway_redis_room.stdout_lines[-1] | int or not keyway_redis_appendonly | bool
     fail_msg: >-
-      This host is too small for 'keyway_redis_maxmemory' {{ keyway_redis_maxmemory }} per node. It has
+      This host is too small for 'keyway_redis_maxmemory' {{ keyway_redis_memory_limit }} per node. It has
       {{ keyway_redis_room.stdout_lines[0] }} MB of memory and {{ keyway_redis_room.stdout_lines[-1] | trim }} MB of disk,
       and the append-only file needs twice the limit on disk. Lower 'keyway_redis_maxmemory' or use a larger host.
     quiet: true
   vars:
-    keyway_redis_wanted_mb: "{{ keyway_redis_maxmemory | string | upper | human_to_bytes // 1048576 * keyway_redis_own_nodes | length }}"
+    keyway_redis_wanted_mb: "{{ keyway_redis_memory_limit | string | upper | human_to_bytes // 1048576 * keyway_redis_own_nodes | length }}"

@@ -45,9 +45,12 @@
     - name: Install or upgrade the server
       when: not keyway_redis_installed or keyway_redis_differs | bool
       block:
-        - name: Check that apt offers the server
+        - name: Update the package lists
+          ansible.builtin.apt:
+            update_cache: true
+
+        - name: Check that apt offers the server # noqa: risky-shell-pipe
           ansible.builtin.shell: |
-            apt-get -qq update
             case $(LC_ALL=C apt-cache policy {{ keyway_redis_server }}-server | awk '$1 == "Candidate:" { print $2 }') in
             '' | '(none)' | '{{ keyway_redis_installed }}')
               echo "apt offers no {{ keyway_redis_server }}-server that matches 'keyway_redis_version' without a downgrade." \

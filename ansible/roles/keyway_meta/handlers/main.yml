@@ -1,0 +1,2 @@
+- name: Restart the metadata node
+  ansible.builtin.import_tasks: ../tasks/restart.yml

@@ -1,0 +1,2 @@
+- name: Restart the proxy
+  ansible.builtin.import_tasks: ../tasks/restart.yml

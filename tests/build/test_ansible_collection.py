@@ -1,0 +1,76 @@
+"""The Ansible collection builds and installs, and computes the right nodes from an inventory. No host is changed."""
+
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+
+import pytest
+
+yaml = pytest.importorskip("yaml")  # Installed with ansible-core.
+
+pytestmark = [pytest.mark.release_only, pytest.mark.timeout(600), pytest.mark.skipif(not shutil.which("ansible-galaxy"), reason="needs Ansible")]
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+ANSIBLE = ROOT / "ansible"
+PLAYBOOKS = sorted(path.stem for path in ANSIBLE.glob("*.yml") if isinstance(yaml.safe_load(path.read_text()), list))
+# Loads the variables of an installed role without running its tasks, and saves some of them. Ansible evaluates the
+# defaults before the first task, so they must not depend on one.
+PROBE = """
+- hosts: one
+  gather_facts: false
+  connection: local
+  tasks:
+    - import_role: { name: keyway.keyway.redis_shard }
+      tags: [never]
+    - debug: { msg: "{{ keyway_redis_maxmemory }}" }
+    - copy:
+        dest: result.json
+        content: >-
+          {{ {'layout': keyway_redis_layout, 'own': keyway_redis_own_nodes, 'maxmemory': keyway_redis_memory_limit,
+              'policy': keyway_redis_maxmemory_policy, 'pattern': keyway_redis_version_pattern} | to_json }}
+      vars:
+        ansible_python_interpreter: /usr/bin/python3
+        keyway_redis_room: { stdout_lines: ["1000"] }
+"""
+
+
+def test_every_playbook_and_variable_is_published():
+    assert sorted(path.stem for path in ANSIBLE.glob("playbooks/*.yml")) == PLAYBOOKS
+    version = re.search(r"project\(keyway VERSION (\S+)", (ROOT / "CMakeLists.txt").read_text())[1]
+    assert yaml.safe_load((ANSIBLE / "galaxy.yml").read_text())["version"] == version
+    for role in ANSIBLE.glob("roles/*"):
+        options = yaml.safe_load((role / "meta/argument_specs.yml").read_text())["argument_specs"]["main"]["options"]
+        assert re.findall(r"(?m)^\| `(\w+)`", (role / "README.md").read_text()) == list(options), role.name
+        for path in (*role.glob("defaults/*.yml"), *role.glob("vars/*.yml")):
+            assert [name for name in yaml.safe_load(path.read_text()) if not name.startswith("keyway_")] == [], path
+
+
+def test_installed_collection(tmp_path):
+    def run(*argv):
+        environment = {**os.environ, "ANSIBLE_HOME": str(tmp_path), "ANSIBLE_COLLECTIONS_PATH": str(tmp_path), "LC_ALL": "C.UTF-8"}
+        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=tmp_path, env=environment)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    shutil.copytree(ANSIBLE, tmp_path / "source")
+    (tmp_path / "source/inventory.yml").write_text("keyway_secret: private")
+    run("ansible-galaxy", "collection", "build", "source")
+    run("ansible-galaxy", "collection", "install", *tmp_path.glob("*.tar.gz"))
+    assert not (tmp_path / "ansible_collections/keyway/keyway/inventory.yml").exists()
+    inventory = ANSIBLE / "inventory.three-hosts.yml"
+    run("ansible-playbook", "-i", inventory, "--syntax-check", *("keyway.keyway." + name for name in PLAYBOOKS))
+
+    (tmp_path / "probe.yml").write_text(PROBE)
+    variables = {"keyway_redis_server": "valkey", "keyway_redis_version": "8.1", "redis_maxmemory_policy": "allkeys-lfu"}
+    run("ansible-playbook", "-i", inventory, "probe.yml", "--skip-tags", "always", "-e", json.dumps(variables))
+    result = json.loads((tmp_path / "result.json").read_text())
+    assert result["layout"] == {
+        "1": ["10.0.0.11:6380", "10.0.0.12:6380"],
+        "2": ["10.0.0.12:6381", "10.0.0.13:6381"],
+        "3": ["10.0.0.13:6382", "10.0.0.11:6382"],
+    }
+    assert [node["service"] for node in result["own"]] == ["valkey-server@shard1", "valkey-server@shard3"]
+    assert (result["maxmemory"], result["policy"]) == ("300mb", "allkeys-lfu")
+    assert [v for v in ("8.1.1+dfsg1-3", "6:8.1.2-1", "8.10.0-1", "8.0.1-1", "18.1") if re.match(result["pattern"], v)] == ["8.1.1+dfsg1-3", "6:8.1.2-1"]
