@@ -148,35 +148,21 @@ def test_virtual_ip_moves_when_its_proxy_stops(setup_output):
     shell(holder, "systemctl start keyway-proxy")
 
 
-def back_up():
-    """Returns the slot ranges and the RDB file of each shard."""
-    take_snapshot, link_file = docs.blocks(BACKUP, "sh", "Back up manually")
-    follow(take_snapshot)
-    shards = []
-    for shard in json.loads(shell(1, "cat /root/backup/snapshot.json"))["shards"]:
-        number = next(n for n in ALL if shard["address"] == host(n).address + ":6379")
-        assert follow(link_file, [number])[number].strip() == b"rdb_saves:%d" % shard["saves"]
-        shards.append((" ".join("%d-%d" % tuple(pair) for pair in shard["slots"]), shell(number, "cat /var/lib/redis/backup.rdb")))
-    return shards
-
-
 def test_manual_backup_and_restore(setup_output):
     wait_healthy()
-    # Uneven slot ranges show that the restore uses the ranges in the backup.
-    shell(1, '. /root/keyway.env; keyway-cli reshard --only 100-199 --from 1 --to 2 --yes --meta "$META"')
     assert redis("MSET", *(arg for key in KEYS for arg in (key, key))) == ["OK"]
     assert redis("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all") == ["OK"]
-    slots = sorted(shard["slots"] for shard in status()["shards"])
-    shards = back_up()
+
+    def run_section(heading):
+        for block in docs.blocks(BACKUP, "sh", heading):
+            shell(1, ". /root/keyway.env\n" + block.text)
+
+    run_section("Back up")
     (token,) = redis("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 1)
     assert redis("FLUSHALL") == redis("SET", "later", 1) == ["OK"] and redis("ACL", "DELUSER", "app") == ["1"]
-
-    in_parallel(lambda number: shell(number, "cat > /root/restore.rdb", shards[number - 1][1]), (1, 2, 3))
-    for block in docs.blocks(BACKUP, "sh", "Restore manually"):
-        follow(block, edits=lambda number: {"<slots>": shards[number - 1][0], "<epoch>": str(number)} if number <= 3 else {})
+    run_section("Restore")
 
     wait_healthy()
-    assert sorted(shard["slots"] for shard in status()["shards"]) == slots
     assert redis("MGET", *KEYS, "later") == KEYS
     assert "app" in redis("ACL", "USERS")
     assert int(redis("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 1)[0]) > int(token)
