@@ -27,6 +27,8 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "  keyway-proxy /etc/keyway/proxy.conf --loglevel verbose\n"
                             "\n"
                             "Environment:\n"
+                            "  KEYWAY_DIRECTIVE         Any directive that is not set otherwise, in upper\n"
+                            "                           case and with _ for -, such as KEYWAY_META_NODES\n"
                             "  KEYWAY_REQUIREPASS       Password that clients must send\n"
                             "  KEYWAY_CLUSTER_PASSWORD  Password for the Redis nodes\n"
                             "  KEYWAY_META_SECRET       Secret of the metadata service\n"

@@ -18,6 +18,7 @@ static const char usage[] =
     "  keyway-meta --check-dir DIR\n"
     "\n"
     "Set directives in the configuration file FILE or on the command line, which overrides the file.\n"
+    "Any other directive is read from the environment, such as KEYWAY_RAFT_PORT for raft-port.\n"
     "\n"
     "Examples:\n"
     "  # Start a node from a configuration file\n"

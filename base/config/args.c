@@ -78,9 +78,9 @@ static int load_option(struct kw_config *cfg, char *const *argv, int count, stru
 }
 
 static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
-    int i = 1, end = argc, rc = kw_config_load_environment(cfg, err);
+    int i = 1, end = argc, rc = 0;
     bool from_stdin = false;
-    if (rc == 0 && i < end && argv[i][0] != '-') {
+    if (i < end && argv[i][0] != '-') {
         rc = kw_config_load_file(cfg, argv[i++], err);
         if (rc == 0) rc = kw_config_snapshot_file(cfg, err);
     }
@@ -111,5 +111,5 @@ static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct 
 int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
     int rc = load_args(cfg, argc, argv, err);
     cfg->overriding = false;
-    return rc;
+    return rc ? rc : kw_config_load_environment(cfg, err);
 }

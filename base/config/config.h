@@ -117,14 +117,14 @@ int kw_config_load_text(struct kw_config *cfg, const char *source, const char *t
  * Parses main's arguments as redis-server does: an optional file; then `-` for standard input, which may also come
  * last; then `--directive value ...`, `--directive=value` or `"--directive value"`. The command line overrides standard
  * input, which overrides the file. The argument after `--directive` is its value even if it starts with dashes, unless
- * it is another directive. Returns the same errors as kw_config_load_file.
+ * it is another directive. A directive that none of them sets is read from the environment: KEYWAY_META_NODES for
+ * meta-nodes, and so on. Returns the same errors as kw_config_load_file.
  */
 int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err);
 
 /*
  * Masks secrets in main's arguments to hide them from `ps` and /proc. Call it after loading; they are visible until
- * then. Files, standard input and the environment avoid this exposure. kw_config_load_args reads KEYWAY_META_SECRET for
- * meta-secret and so on, at the lowest precedence.
+ * then. Files, standard input and the environment avoid this exposure.
  */
 void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv);
 
@@ -156,7 +156,8 @@ int kw_config_get(const struct kw_config *cfg, const struct kw_arg *patterns, si
 /* Looks up a directive, ignoring case. Returns NULL if it is unknown. */
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len);
 
-/* Returns true if a file, the command line or kw_config_set has set the directive, which must exist. */
+/* Returns true if a file, the command line, the environment or kw_config_set has set the directive, which must exist.
+ */
 bool kw_config_is_given(const struct kw_config *cfg, const char *name);
 
 /*

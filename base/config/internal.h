@@ -122,9 +122,10 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
 /* Returns the entry of `table` (which may be NULL) with the same key as `entry`. Its data is NULL if there is none. */
 struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry);
 
-/* ---- config/secret.c ---- */
+/* ---- config/environment.c ---- */
 
-/* Loads secrets from environment variables named after their directives. Fails like kw_config_load_args. */
+/* Loads the directives that no other source has set from their environment variables. Fails like kw_config_load_args.
+ */
 int kw_config_load_environment(struct kw_config *cfg, struct kw_config_error *err);
 
 /* ---- config/file.c ---- */

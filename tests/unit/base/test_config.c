@@ -630,7 +630,8 @@ static void test_secret_from_the_environment(void **state) {
     setenv("KEYWAY_TIMEOUT", "77", 1);
     assert_int_equal(load_args(f, "--port", "1"), 0);
     assert_string_equal(f->set.password, "from outside");
-    assert_string_equal(get(f, "timeout"), "0");
+    assert_string_equal(get(f, "timeout"), "77");
+    assert_string_equal(getenv("KEYWAY_TIMEOUT"), "77");
     assert_string_equal(getenv("KEYWAY_REQUIREPASS"), "************");
     setenv("KEYWAY_REQUIREPASS", "from outside", 1);
     assert_int_equal(load_args(f, "--requirepass", "typed"), 0);
