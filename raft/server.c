@@ -281,8 +281,8 @@ static void start_leader_work(struct kw_meta_server *server) {
         .fenced = proxies_are_fenced,
         .ctx = server,
     };
-    server->observer =
-        kw_observer_new(&server->loop, server->raft_node, settings->cluster_username, settings->cluster_password);
+    server->observer = kw_observer_new(&server->loop, server->raft_node, settings->cluster_nodes,
+                                       settings->cluster_username, settings->cluster_password);
     server->failover = kw_failover_new(&server->loop, &options);
     struct kw_migration_options migration_options = {.raft_node = server->raft_node,
                                                      .failover = server->failover,

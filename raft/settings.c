@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "base/net/bind.h"
 #include "base/tls/tls.h"
+#include "cluster/topology/discovery.h"
 
 enum { SECRET_MIN = 8, PORT_MAX = 65535, QUOTA_MIN = 64 * 1024 };
 
@@ -61,6 +62,7 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     QUOTA("lock-prefix-quota", prefix_quota, "96mb", KW_PREFIX_QUOTA_MAX, "Maximum storage for all keys on the lock prefix. At the limit, commands that store more are rejected. The leader's value applies"),
     QUOTA("lock-prefix-user-quota", prefix_user_quota, "32mb", KW_PREFIX_QUOTA_MAX, "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies"),
     {"maxclients", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, maxclients), "10000", 1, 1000000, NULL, NULL, "connections", "Maximum number of client connections. Additional connections are rejected with an error. Lowered at startup if the file descriptor limit is too low", NULL, kw_meta_apply_maxclients},
+    TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "", "DNS names of the Redis nodes, as host:port, for nodes that can return at a new IP address. A name can have many addresses, like a headless service in Kubernetes. While a node is missing, the leader looks for it at these addresses, and then tells the other nodes where it is", kw_discovery_seeds_check, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_apply_auth),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_apply_auth),
     {"failover", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, failover), "yes", 0, 0, NULL, NULL, NULL, "Let the metadata service replace failed primaries. If set to no, Redis Cluster's built-in failover is used instead. Use the same value on all metadata nodes", NULL, NULL},

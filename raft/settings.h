@@ -41,6 +41,7 @@ struct kw_meta_settings {
     long long down_after_ms;
     struct kw_pace_limits migration;
     long long affinity_ttl_s;
+    char *cluster_nodes;
     char *cluster_username;
     char *cluster_password;
     struct kw_site_settings metrics;

@@ -7,7 +7,7 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Authentication", "secret secret-also"},
     {"Raft and storage", "dir heartbeat election-timeout disk-timeout snapshot-entries"},
     {"Quotas", "lock-quota lock-prefix-quota lock-prefix-user-quota"},
-    {"Redis nodes", "cluster-username cluster-password"},
+    {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
     {"Failover", "failover down-after keep-lost"},
     {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-together-for"},
     {"TLS",

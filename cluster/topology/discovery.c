@@ -50,16 +50,15 @@ static void start_timer(uv_timer_t *timer, uv_timer_cb callback, uint64_t delay_
 
 /* ---- peers ---- */
 
-static struct kw_disc_peer *find_peer(const struct kw_discovery *d, const char *host, unsigned port) {
+struct kw_disc_peer *kw_disc_find_peer(const struct kw_discovery *d, const char *host, unsigned port) {
     for (unsigned i = 0; i < d->peer_count; i++) {
         if (d->peers[i]->port == port && strcmp(d->peers[i]->host, host) == 0) return d->peers[i];
     }
     return NULL;
 }
 
-/* Adds a peer, unless one with this address exists. */
-static void add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
-    if (d->peer_count >= PEERS_MAX || find_peer(d, host, port)) return;
+void kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
+    if (d->peer_count >= PEERS_MAX || kw_disc_find_peer(d, host, port)) return;
     if (d->peer_count == d->peer_cap) {
         d->peer_cap = d->peer_cap ? d->peer_cap * 2 : 16;
         d->peers = kw_realloc((void *)d->peers, d->peer_cap * sizeof(struct kw_disc_peer *));
@@ -83,7 +82,7 @@ static unsigned count_views(const struct kw_discovery *d) {
 
 /* Adds the seeds as peers. While no node responds, they are tried in addition to the known nodes. */
 static void ensure_seeds(struct kw_discovery *d) {
-    for (int i = 0; i < d->seed_count; i++) add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
+    for (int i = 0; i < d->seed_count; i++) kw_disc_add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
 }
 
 /* Adds the hint's nodes as peers. They may not be in the topology. */
@@ -91,7 +90,7 @@ static void ensure_hinted(struct kw_discovery *d) {
     const char *host;
     unsigned port;
     for (unsigned i = 0; kw_disc_hint_node(d->hint, i, &host, &port); i++) {
-        if (host) add_peer(d, host, port, false);
+        if (host) kw_disc_add_peer(d, host, port, false);
     }
 }
 
@@ -100,8 +99,9 @@ static bool is_duplicate(const struct kw_discovery *d, const struct kw_disc_peer
     if (!peer->view) return false;
     int index = kw_topology_find_id(d->current, kw_topo_view_self_id(peer->view));
     if (index < 0) return false;
-    const struct kw_disc_peer *canonical = find_peer(d, d->current->nodes[index].host, d->current->nodes[index].port);
-    return canonical && canonical != peer && canonical->view;
+    const struct kw_disc_peer *canonical =
+        kw_disc_find_peer(d, d->current->nodes[index].host, d->current->nodes[index].port);
+    return canonical != peer && kw_disc_peer_is(canonical, d->current->nodes[index].id);
 }
 
 /* Adds a peer for every node of the topology, and removes peers that have not been in it for a while. */
@@ -111,7 +111,7 @@ static void sync_peers(struct kw_discovery *d, bool connect) {
     unsigned views = count_views(d);
 
     for (unsigned i = 0; connect && i < topo->node_count; i++)
-        add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
+        kw_disc_add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
     for (unsigned i = 0; i < d->peer_count;) {
         struct kw_disc_peer *peer = d->peers[i];
         bool named = kw_topology_find_addr(topo, peer->host, peer->port) >= 0;
@@ -166,6 +166,7 @@ static void on_round(uv_timer_t *timer) {
     if (count_views(d) == 0) ensure_seeds(d);
     if (d->hint && (!d->current || kw_disc_hint_is_foreign(d->hint, d->current))) ensure_hinted(d);
     if (d->current) sync_peers(d, false);
+    if (d->locator) kw_disc_locator_run(d->locator);
     for (unsigned i = 0; i < d->peer_count; i++) {
         if (should_poll(d, i)) kw_disc_peer_poll(d->peers[i]);
     }
@@ -216,7 +217,7 @@ static struct kw_topology *copy_current(const struct kw_discovery *d) {
 /* Returns the topology of a single seed that is not in cluster mode, or NULL. */
 static struct kw_topology *build_standalone(const struct kw_discovery *d) {
     if (d->seed_count != 1) return NULL;
-    const struct kw_disc_peer *peer = find_peer(d, d->seeds[0].host, d->seeds[0].port);
+    const struct kw_disc_peer *peer = kw_disc_find_peer(d, d->seeds[0].host, d->seeds[0].port);
     if (!peer || !peer->standalone) return NULL;
     struct kw_topology *topo = kw_topology_standalone(peer->host, peer->port);
     topo->nodes[0].reachable = kw_control_link_is_up(peer->link);
@@ -312,7 +313,8 @@ static void publish(struct kw_discovery *d, struct kw_topology *topo) {
 static bool first_topology_ready(struct kw_discovery *d, const struct kw_topology *topo) {
     uint64_t now = kw_clock_ms();
     if (d->first_view_ms == 0) d->first_view_ms = now;
-    for (unsigned i = 0; i < topo->node_count; i++) add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
+    for (unsigned i = 0; i < topo->node_count; i++)
+        kw_disc_add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
     bool decided = true;
     for (unsigned i = 0; i < d->peer_count; i++) decided = decided && d->peers[i]->decided;
     if (decided || now - d->first_view_ms >= FIRST_TOPOLOGY_MS) return true;
@@ -360,7 +362,7 @@ void kw_disc_peer_ignored(struct kw_disc_peer *peer) {
     struct kw_discovery *d = peer->d;
     if (!d->opts.on_no_valid_seed || d->current || d->hint) return;
     for (int i = 0; i < d->seed_count; i++) {
-        const struct kw_disc_peer *seed = find_peer(d, d->seeds[i].host, d->seeds[i].port);
+        const struct kw_disc_peer *seed = kw_disc_find_peer(d, d->seeds[i].host, d->seeds[i].port);
         if (!seed || !seed->ignored) return;
     }
     d->opts.on_no_valid_seed(d->opts.ctx);
@@ -399,9 +401,11 @@ int kw_discovery_new(struct kw_discovery **out, uv_loop_t *loop, const struct kw
     struct kw_discovery *d = kw_calloc(1, sizeof(*d));
     d->loop = loop;
     d->opts = *opts;
+    d->locator = opts->names ? kw_disc_locator_new(d, opts->names) : NULL;
+    KW_ASSERT(d->locator || !opts->names);
     snprintf(d->own_id, sizeof(d->own_id), "%s", opts->own_id ? opts->own_id : "");
     /* Borrowed only until this function returns. */
-    d->opts.seeds = d->opts.user = d->opts.password = d->opts.own_id = NULL;
+    d->opts.seeds = d->opts.names = d->opts.user = d->opts.password = d->opts.own_id = NULL;
     d->seeds = seeds;
     d->seed_count = count;
     if (opts->refresh_ms == 0) d->opts.refresh_ms = REFRESH_MS;
@@ -489,6 +493,8 @@ void kw_discovery_close(struct kw_discovery *d, void (*closed)(void *ctx), void 
     d->closed_ctx = ctx;
     for (unsigned i = 0; i < d->peer_count; i++) kw_disc_peer_close(d->peers[i]);
     d->peer_count = 0;
+    kw_disc_locator_free(d->locator);
+    d->locator = NULL;
     uv_close((uv_handle_t *)&d->round_timer, on_timer_closed);
     uv_close((uv_handle_t *)&d->merge_timer, on_timer_closed);
 }

@@ -7,8 +7,8 @@
  * not delay the others. Nodes of another cluster, or nodes that lost their configuration, cannot replace a good
  * topology. If no node responds, the last topology is kept, with its nodes marked unreachable.
  *
- * Connections use the addresses from CLUSTER NODES, so seed names matter only at startup. A seed that turns out to be a
- * keyway-proxy (possibly this one) or a Sentinel is logged and ignored.
+ * Connections use the addresses from CLUSTER NODES, so seed names matter only while no node responds. A seed that
+ * turns out to be a keyway-proxy (possibly this one) or a Sentinel is logged and ignored.
  *
  * Runs on the event loop's thread. KW_TOPO_NODES_MAX limits the number of nodes; the control link limits reply size.
  */
@@ -26,7 +26,12 @@ struct kw_discovery;
 struct redisReply;
 
 struct kw_discovery_options {
-    const char *seeds;           /* see cluster/topology/seeds.h; if NULL, kw_discovery_hint() supplies the nodes */
+    const char *seeds; /* see cluster/topology/seeds.h; if NULL, kw_discovery_hint() supplies the nodes */
+    /*
+     * Names that lead to nodes whose address has changed, as a valid seed list, or NULL. While a node is missing,
+     * every address of each name is tried, and nodes that have lost each other are sent CLUSTER MEET.
+     */
+    const char *names;
     const char *user;            /* NULL or "" for the default user */
     const char *password;        /* NULL or "" skips AUTH */
     unsigned refresh_ms;         /* between rounds while all nodes are healthy; default 1000 */

@@ -1,4 +1,7 @@
-/* Internals shared by discovery.c (rounds, topology), discovery_peer.c (one node) and discovery_hint.c. */
+/*
+ * Internals shared by discovery.c (rounds, topology), discovery_peer.c (one node), discovery_hint.c and
+ * discovery_locate.c.
+ */
 #ifndef KW_CLUSTER_TOPOLOGY_DISCOVERY_INTERNAL_H
 #define KW_CLUSTER_TOPOLOGY_DISCOVERY_INTERNAL_H
 
@@ -30,6 +33,7 @@ struct kw_disc_peer {
 };
 
 struct kw_disc_hint;
+struct kw_disc_locator;
 
 struct kw_discovery {
     uv_loop_t *loop;
@@ -44,6 +48,7 @@ struct kw_discovery {
     uv_timer_t merge_timer;          /* starts the next merge when something has changed */
     struct kw_topology *current;     /* owned reference */
     struct kw_disc_hint *hint;       /* owned; may be NULL */
+    struct kw_disc_locator *locator; /* owned; NULL without `names` */
     char fenced[KW_TOPO_ID_LEN + 1]; /* ID of the fenced node, or "" */
     bool leaving;                    /* that node is only leaving, not fenced */
     bool majority;                   /* see kw_discovery_require_majority */
@@ -64,6 +69,11 @@ struct kw_discovery {
     void *closed_ctx;
 };
 
+/* Returns the peer with this address, or NULL. */
+struct kw_disc_peer *kw_disc_find_peer(const struct kw_discovery *d, const char *host, unsigned port);
+/* Adds a peer, unless one with this address exists. */
+void kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed);
+
 /* Creates a peer and starts connecting. */
 struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed);
 /* Closes the peer. kw_disc_release() runs later, from the loop. */
@@ -77,6 +87,16 @@ void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed);
 void kw_disc_peer_ignored(struct kw_disc_peer *peer);
 /* Reports that a peer or a timer has closed. The last one frees a discovery that is closing. */
 void kw_disc_release(struct kw_discovery *d);
+
+/* Returns true if the peer, which may be NULL, has sent a view as the node with this ID. */
+bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id);
+
+/* Returns a locator for a list in the syntax of seeds.h, or NULL if the list is invalid. */
+struct kw_disc_locator *kw_disc_locator_new(struct kw_discovery *d, const char *names);
+/* Looks for missing nodes and introduces those that have moved, at most once per second. Call this in each round. */
+void kw_disc_locator_run(struct kw_disc_locator *locator);
+/* Frees the locator, which may be NULL. A lookup in progress finishes in the background. */
+void kw_disc_locator_free(struct kw_disc_locator *locator);
 
 /* Takes ownership of `view`. */
 struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view);

@@ -281,6 +281,10 @@ struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, 
     return peer;
 }
 
+bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id) {
+    return peer && peer->view && strcmp(kw_topo_view_self_id(peer->view), id) == 0;
+}
+
 static void on_link_closed(void *ctx) {
     struct kw_disc_peer *peer = ctx;
     struct kw_discovery *d = peer->d;

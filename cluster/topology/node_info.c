@@ -29,6 +29,7 @@ static const struct field fields[] = {
     TEXT("valkey_version", valkey),
     TEXT("redis_version", redis),
     TEXT("role", role),
+    TEXT("master_host", primary_host),
     TEXT("master_link_status", link),
     NUMBER("slave_repl_offset", offset),
     NUMBER("master_repl_offset", offset),

@@ -23,6 +23,7 @@ struct kw_node_info {
     char redis[16];                  /* redis_version, which Valkey fixes at 7.2.4 */
     char role[8];                    /* "master" or "slave" */
     char link[8];                    /* a replica's link to its primary: "up" or "down" */
+    char primary_host[46];           /* the IP address that a replica connects to */
     long long offset;                /* bytes sent by a primary, or applied by a replica */
     long long second_offset;         /* first offset after the promotion */
     long long stream_offset;         /* master_repl_offset, which a demoted primary keeps until it resyncs */

@@ -15,6 +15,7 @@
 #include "base/error.h"
 #include "base/net/dial.h"
 #include "base/table.h"
+#include "cluster/redis_reply.h"
 
 enum {
     TICK_MS = 50,
@@ -49,6 +50,8 @@ struct monitor {
     bool checking_access;
     bool rejected; /* the node rejected the last connection attempt, so it is alive */
     bool refused;
+    bool identified; /* the current connection's reply to CLUSTER MYID was conclusive */
+    bool displaced;  /* a node with another ID has responded at the address */
     bool wanted;
 };
 
@@ -89,7 +92,7 @@ static void release_handle(struct kw_prober *prober) {
 
 static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
     uint64_t down_after = (uint64_t)*monitor->owner->options.down_after_ms;
-    if (monitor->refused) return KW_HEALTH_GONE;
+    if (monitor->refused || monitor->displaced) return KW_HEALTH_GONE;
     if (monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
     if (monitor->rejected && now - monitor->last_reply_ms < REJECTED_MS) return KW_HEALTH_UP;
     if (!monitor->last_reply_ms)
@@ -169,15 +172,26 @@ static void on_info(void *ctx, const redisReply *reply) {
     struct kw_node_info info;
     if (info_request->wanted) monitor->probe.queried_ms = 0;
     if (reply) record_reply(monitor);
-    bool valid = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len);
+    bool valid = reply && !monitor->displaced && reply->type == REDIS_REPLY_STRING &&
+                 kw_node_info_parse(&info, reply->str, reply->len);
     if (valid) store_info(monitor, &info, info_request->sent_ms);
     if (reply) update_health(monitor);
     if (valid && info_request->wanted) monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
     kw_free(info_request);
 }
 
+/* A node that denies the command gets the benefit of the doubt. */
+static void on_id(void *ctx, const redisReply *reply) {
+    struct monitor *monitor = ctx;
+    if (!reply || kw_redis_is_error(reply, "LOADING ") || kw_redis_is_error(reply, "BUSY ")) return;
+    monitor->identified = true;
+    monitor->displaced = reply->type == REDIS_REPLY_STRING && strcmp(reply->str, monitor->probe.id) != 0;
+    if (monitor->displaced) monitor->probe.info_ms = 0;
+}
+
 static void send_info(struct monitor *monitor, bool wanted) {
-    const char *argv[] = {"INFO"};
+    const char *argv[] = {"INFO"}, *id_argv[] = {"CLUSTER", "MYID"};
+    if (!monitor->identified) (void)kw_control_link_command(monitor->link, on_id, monitor, 2, id_argv, NULL);
     struct info_request *info_request = kw_calloc(1, sizeof(*info_request));
     *info_request = (struct info_request){monitor, kw_clock_ms(), wanted};
     if (kw_control_link_command(monitor->link, on_info, info_request, 1, argv, NULL)) {
@@ -231,7 +245,7 @@ static void check_access(struct monitor *monitor, uint64_t now) {
 
 static void on_up(void *ctx) {
     struct monitor *monitor = ctx;
-    monitor->rejected = false;
+    monitor->rejected = monitor->identified = false;
     monitor->probe.access.login_error[0] = '\0';
     monitor->probe.access_pending = true;
     record_reply(monitor);
@@ -401,8 +415,8 @@ void kw_prober_query(struct kw_prober *prober, const char *id) {
 int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_reply_fn *fn, void *ctx, int argc,
                       const char **argv, const size_t *argv_len) {
     struct monitor *monitor = find_monitor(prober, id);
-    return monitor && monitor->link ? kw_control_link_command(monitor->link, fn, ctx, argc, argv, argv_len)
-                                    : KW_EUNREACHABLE;
+    if (!monitor || !monitor->link || monitor->displaced) return KW_EUNREACHABLE;
+    return kw_control_link_command(monitor->link, fn, ctx, argc, argv, argv_len);
 }
 
 struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {

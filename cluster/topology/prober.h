@@ -6,6 +6,9 @@
  *
  * A node that rejects the login or the TLS handshake is alive, so its health is UP. `access` describes the problem.
  *
+ * Each connection also checks the node's ID. If another node has taken over the address, the monitored one is GONE, and
+ * no command is sent there.
+ *
  * Runs on the event loop's thread. Callbacks never run inline.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_PROBER_H

@@ -10,7 +10,7 @@ struct kw_topo_view_node {
     char host[KW_TOPO_HOST_MAX + 1];     /* "" if the view has no address for it */
     /* cluster-announce-hostname of the node, or "". */
     char name[KW_TOPO_HOST_MAX + 1];
-    unsigned port; /* 0 if unknown */
+    unsigned port, bus_port; /* 0 if unknown */
     bool primary;
     bool fail;
     bool nofailover;
@@ -26,6 +26,7 @@ struct kw_topo_view {
     struct kw_topo_view_node *nodes;         /* owned; excludes nodes in handshake */
     int16_t owner[KW_SLOT_COUNT];            /* index into nodes, or -1 */
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* from the "myself" line */
+    char reached_at[KW_TOPO_HOST_MAX + 1];   /* the address at which the "myself" node responded */
 };
 
 /* Creates a topology with `nodes` zeroed nodes, no slot owners and one reference. */

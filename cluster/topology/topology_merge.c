@@ -48,6 +48,7 @@ struct merge_node {
     const struct entry *self_view;             /* the node's own view, or NULL */
     const struct kw_topo_view_node *role_from; /* the view line that determines its role */
     const struct kw_topo_view_node *addr_from; /* the view line with its address, or NULL */
+    const struct kw_topo_view_node *moved_to;  /* a view line that corrects the node's own address, or NULL */
     unsigned addr_votes;
     unsigned listed_by; /* number of other views in use that list it */
     uint16_t group;     /* the parent in a union-find forest */
@@ -311,9 +312,23 @@ static void vote_address(struct merge_node *node, const struct kw_topo_view_node
         node->addr_votes = 1;
     } else if (node->addr_from->port == line->port && strcmp(node->addr_from->host, line->host) == 0) {
         node->addr_votes++;
-    } else {
-        node->addr_votes--;
+    } else if (--node->addr_votes == 0) {
+        node->addr_from = line; /* in a tie, a node's view beats the hint, which comes first */
     }
+}
+
+/*
+ * A node that restarts at a new address keeps reporting its old one, unless it has cluster-announce-ip. Returns true if
+ * another node's line shows that: it has the address at which the node responded, and the node's own line does not.
+ */
+static bool corrects_own_address(const struct merge_node *node, const struct entry *from,
+                                 const struct kw_topo_view_node *line) {
+    const struct entry *own = node->self_view;
+    bool is_hint = from->view->nodes[from->view->self].host[0] == '\0';
+    if (!own || !own->used || is_hint || line->host[0] == '\0') return false;
+    const struct kw_topo_view_node *claim = &own->view->nodes[own->view->self];
+    return line->port == claim->port && strcmp(line->host, own->view->reached_at) == 0 &&
+           strcmp(line->host, claim->host) != 0;
 }
 
 static void describe_nodes(struct merge *m) {
@@ -328,8 +343,12 @@ static void describe_nodes(struct merge *m) {
                 (own && line->epoch == node->role_from->epoch)) {
                 node->role_from = line;
             }
+            if (corrects_own_address(node, e, line)) node->moved_to = line;
             vote_address(node, line, own);
         }
+    }
+    for (unsigned i = 0; i < m->node_count; i++) {
+        if (m->nodes[i].moved_to) m->nodes[i].addr_from = m->nodes[i].moved_to;
     }
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];

@@ -55,13 +55,17 @@ static bool parse_address(struct kw_arg field, struct kw_topo_view_node *node) {
     struct kw_arg address = kw_arg_cut(&field, ',');
     struct kw_arg hostname = kw_arg_cut(&field, ',');
     const char *bus = find_last(address, '@');
-    if (bus) address.len = (size_t)(bus - address.data);
+    uint64_t number;
+    if (bus) {
+        struct kw_arg bus_port = {bus + 1, address.len - (size_t)(bus + 1 - address.data)};
+        if (kw_arg_uint(bus_port, UINT16_MAX, &number)) node->bus_port = (unsigned)number;
+        address.len = (size_t)(bus - address.data);
+    }
 
     const char *colon = find_last(address, ':');
     if (!colon) return false;
     struct kw_arg host = {address.data, (size_t)(colon - address.data)};
     struct kw_arg port = {colon + 1, address.len - host.len - 1};
-    uint64_t number;
     node->unusable_address = is_unusable_host(host);
     if (node->unusable_address) host.len = 0;
     if (!kw_arg_uint(port, UINT16_MAX, &number) || !parse_host(host, node->host)) return false;
@@ -198,6 +202,7 @@ int kw_topo_view_parse(struct kw_topo_view **out, const char *text, size_t len, 
     rc = parse_text(view, (struct kw_arg){text, len});
     if (rc != 0) goto err_after_view;
     repair_self_host(view, from_host);
+    snprintf(view->reached_at, sizeof(view->reached_at), "%s", from_host);
     *out = view;
     return 0;
 

@@ -32,6 +32,7 @@ lua_script(LINE shard/randomkey_single)
 lua_script(LINE shard/sizes)
 
 lua_script(LINE failover/bump_epoch)
+lua_script(LINE failover/reconnect)
 lua_script(LINE failover/rejoin)
 lua_script(LINE failover/replicate)
 lua_script(LINE failover/takeover)

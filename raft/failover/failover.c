@@ -91,11 +91,30 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
     kw_free(counts);
 }
 
+/*
+ * Returns true if a replica of a failed primary has the data of another shard. That happens if the other shard's
+ * primary took over an address that the replica was still connecting to.
+ */
+static bool has_copied_other_shard(const struct kw_failover *failover, unsigned index, const struct kw_probe *probe) {
+    int primary = failover->map->nodes[index].primary_index;
+    if (primary < 0 || primary == (int)index || failover->node_states[primary].health == KW_HEALTH_UP) return false;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        if ((int)i == primary || !failover->node_states[i].slots) continue;
+        const struct kw_probe *other = kw_failover_probe_at(failover, i);
+        if (other && other->info_ms && !kw_node_info_is_replica(&other->info) &&
+            strcmp(other->info.replid, probe->info.replid) == 0)
+            return true;
+    }
+    return false;
+}
+
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         const struct kw_failover_node_state *node_state = &failover->node_states[i];
+        bool usable =
+            probe && probe->info_ms && !node_state->wrong_shard && !has_copied_other_shard(failover, i, probe);
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
@@ -104,7 +123,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .health_ms = node_state->health_ms,
             .took_over_ms = node_state->relieved_ms,
             .queried_ms = probe ? probe->queried_ms : 0,
-            .info = probe && probe->info_ms && !node_state->wrong_shard ? &probe->info : NULL,
+            .info = usable ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
             .history = node_state->process.run_id[0] ? node_state->process.history : NULL,
             .restarted = node_state->process.restarted,

@@ -32,6 +32,7 @@ struct kw_failover_node_state {
     struct kw_failover_process process;
     unsigned slots;                     /* number of slots that it owns in the map */
     uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */
+    uint64_t reconnect_ms;              /* when a replica was last told to check its primary's address */
     char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has synced from that shard, or "" */
     bool wrong_shard;                   /* it has followed another shard since, and may hold that shard's keys */
     bool delegated;                     /* failover of its shard is left to Redis Cluster (failover/access.c) */

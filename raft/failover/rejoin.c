@@ -1,7 +1,8 @@
 /*
  * Returns a replaced primary to its shard. Redis normally makes it a replica of its successor. If its slots have since
  * moved to several shards, it stays a primary without slots, so the leader makes it a replica. If it follows a new
- * shard that received some of its slots, the leader redirects it.
+ * shard that received some of its slots, the leader redirects it. So it does with a replica that keeps connecting to
+ * its primary's former address.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -101,11 +102,26 @@ static int find_redirect_target(struct kw_failover *failover, unsigned index) {
     return follows >= 0 && follows != target && follows != (int)index ? target : -1;
 }
 
+/* The script decides from the replica's own state, so it is harmless if the map is out of date. */
+static void follow_moved_primary(struct kw_failover *failover, unsigned index, uint64_t now) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (node->primary || node->primary_index < 0 || !probe || !probe->info_ms || !probe->info.primary_host[0]) return;
+    if (strcmp(probe->info.primary_host, failover->map->nodes[node->primary_index].host) == 0) return;
+    if (!probe->unlinked_ms && has_synced(failover, index, (unsigned)node->primary_index)) return;
+    if (now - node_state->reconnect_ms < REJOIN_DELAY_MS) return;
+    const char *argv[] = {"EVAL", kw_lua_failover_reconnect, "0"};
+    node_state->reconnect_ms = now;
+    (void)kw_prober_command(failover->prober, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+}
+
 /* With 'keep-lost', a stray primary is not flushed. The operator decides what to do with its data. */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now) {
     bool can_act = failover->is_leader && failover->prober && kw_failover_enabled(failover) && !failover->op_version;
     for (unsigned i = 0; can_act && i < failover->map->node_count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
+        follow_moved_primary(failover, i, now);
         int target = node_state->successor[0] ? find_redirect_target(failover, i) : -1;
         if (target < 0 && !is_stray_primary(failover, i)) {
             kw_maintenance_report(failover->maintenance, failover->map->nodes[i].id, KW_PROBLEM_REJOIN, NULL);

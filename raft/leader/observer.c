@@ -23,6 +23,7 @@ struct kw_observer {
     uv_loop_t *loop;
     struct kw_raft_node *raft_node; /* borrowed */
     struct kw_discovery *discovery; /* owned; NULL if not observing */
+    const char *names;              /* borrowed; NULL if the nodes keep their addresses */
     char *user, *password;          /* owned */
     bool submitting;
     bool closing;
@@ -31,6 +32,7 @@ struct kw_observer {
     /* Owned references to the last pair that was compared, which is not compared again. */
     struct kw_map *compared_map;
     struct kw_topology *compared_seen;
+    uint64_t hinted_version;     /* version of the map that discovery last got as a hint, or 0 */
     uint64_t stale_version;      /* version of `seen` when another writer changed the map, or 0 */
     struct kw_topology *written; /* owned reference: the last topology committed */
     uint64_t written_version;    /* version of the resulting map */
@@ -177,8 +179,9 @@ static void reconcile(struct kw_observer *observer) {
         kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */
     } else if (reason) {
         static struct kw_log_limit limit;
-        kw_log_limited(&limit, KW_LOG_NOTICE, "observer: Ignoring the topology that the Redis nodes report: %s.",
-                       reason);
+        bool hint_only = observer->names && seen->version == 1; /* no node has had time to reply */
+        kw_log_limited(&limit, hint_only ? KW_LOG_VERBOSE : KW_LOG_NOTICE,
+                       "observer: Ignoring the topology that the Redis nodes report: %s.", reason);
     } else if ((seen != observer->written || map->version != observer->written_version) && !kw_map_equal(map, fresh)) {
         submit(observer, map, fresh);
     }
@@ -216,6 +219,7 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
     seeds_of(map, &seeds);
     struct kw_discovery_options options = {
         .seeds = seeds.data ? seeds.data : "",
+        .names = observer->names,
         .user = observer->user,
         .password = observer->password,
         .auth_impact = "Automatic failover is unavailable for its shard.",
@@ -252,7 +256,7 @@ static void stop(struct kw_observer *observer) {
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
     observer->seen = observer->written = NULL;
-    observer->stale_version = 0;
+    observer->stale_version = observer->hinted_version = 0;
     kw_map_unref(observer->seed_map);
     observer->seed_map = NULL;
     set_compared(observer, NULL, NULL);
@@ -266,11 +270,19 @@ static bool observes_other_cluster(const struct kw_observer *observer, const str
     return !kw_map_shares_a_node(map, observer->seed_map);
 }
 
-/* After a failover, the map is newer than the observed topology, so pass it to discovery as a hint. */
+/*
+ * After a failover, the map is newer than the observed topology, so pass it to discovery as a hint. If addresses
+ * change, every map is a hint: Redis erases a node's address when another node responds there, and only the map then
+ * keeps that node and its slots in the topology. The map also identifies the cluster if a foreign node has taken an
+ * address.
+ */
 static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
-    if (!observer->discovery || map == observer->compared_map || map->version == observer->written_version) return;
-    struct kw_topo_view *view = observer->compared_map ? kw_map_view(map) : NULL;
+    if (!observer->discovery || map->version == observer->hinted_version) return;
+    bool by_other_writer =
+        observer->compared_map && map != observer->compared_map && map->version != observer->written_version;
+    struct kw_topo_view *view = by_other_writer || observer->names ? kw_map_view(map) : NULL;
     if (!view) return;
+    observer->hinted_version = map->version;
     observer->stale_version = observer->seen ? observer->seen->version : 0;
     kw_discovery_hint(observer->discovery, view);
 }
@@ -286,11 +298,12 @@ void kw_observer_update(struct kw_observer *observer, bool leader) {
 
 /* ---- lifecycle */
 
-struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
-                                    const char *password) {
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *names,
+                                    const char *user, const char *password) {
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
     observer->loop = loop;
     observer->raft_node = raft_node;
+    observer->names = names[0] ? names : NULL;
     kw_observer_set_auth(observer, user, password);
     return observer;
 }

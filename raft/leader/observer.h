@@ -19,9 +19,12 @@
 struct kw_observer;
 struct kw_raft_node;
 
-/* `raft_node` is borrowed. `user` and `password` are copied, and may be "". */
-struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *user,
-                                    const char *password);
+/*
+ * `raft_node` and `names` are borrowed. `names` is a valid seed list that leads to nodes whose address has changed, or
+ * "". `user` and `password` are copied, and may be "".
+ */
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *names,
+                                    const char *user, const char *password);
 
 /* Starts, stops or re-evaluates. Call this after entries were applied or the role changed. */
 void kw_observer_update(struct kw_observer *observer, bool leader);

@@ -290,6 +290,35 @@ static void test_view_equality(void **state) {
     kw_topo_view_free(fail);
 }
 
+/* Returns `self`'s view of primaries a and b, which lists a at `a_host`. */
+static struct kw_topo_view *view_with_a_at(char self, const char *a_host, const char *from) {
+    struct kw_str text = {0};
+    kw_str_printf(&text, "%s %s:7000@17000 %smaster - 0 0 1 connected 0-99\n", id_of('a'), a_host,
+                  self == 'a' ? "myself," : "");
+    kw_str_printf(&text, "%s 10.0.0.2:7000@17000 %smaster - 0 0 2 connected 100-16383\n", id_of('b'),
+                  self == 'b' ? "myself," : "");
+    struct kw_topo_view *view = parse_from(text.data, from);
+    kw_str_deinit(&text);
+    return view;
+}
+
+/* A node's own address is overruled only by one that another node lists and at which the node has responded. */
+static void test_moved_node_reports_its_old_address(void **state) {
+    (void)state;
+    static const struct {
+        const char *listed, *reached_at, *expected;
+    } cases[] = {{"10.0.0.9", "10.0.0.9", "10.0.0.9"},
+                 {"10.0.0.9", "10.0.0.1", "10.0.0.1"},
+                 {"10.0.0.1", "10.0.0.9", "10.0.0.1"}};
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct kw_topo_view *views[] = {view_with_a_at('a', "10.0.0.1", cases[i].reached_at),
+                                        view_with_a_at('b', cases[i].listed, "10.0.0.2")};
+        struct kw_topology *topo = merge_free(views, 2, NULL);
+        assert_string_equal(node(topo, 'a')->host, cases[i].expected);
+        kw_topology_unref(topo);
+    }
+}
+
 static struct kw_topo_view *view_with_peer_at(const char *host) {
     struct kw_str text = {0};
     add_node(&text, 'a', "myself,master", 0, 1, "0-16383");
@@ -612,6 +641,7 @@ int main(void) {
         cmocka_unit_test(test_replicas_own_no_slots),
         cmocka_unit_test(test_parses_server_formats),
         cmocka_unit_test(test_corrects_self_address),
+        cmocka_unit_test(test_moved_node_reports_its_old_address),
         cmocka_unit_test(test_rejects_malformed_views),
         cmocka_unit_test(test_host_length_is_bounded),
         cmocka_unit_test(test_node_count_is_bounded),

@@ -1,0 +1,8 @@
+-- Points a replica at the address that its own node table has for its primary. If the replica learns of a new address
+-- through gossip, Redis updates the table but keeps replicating from the old address.
+local nodes = redis.call('CLUSTER', 'NODES')
+local primary_id = nodes:match('myself,slave%S* (%x+)')
+local address = primary_id and nodes:match(primary_id .. ' (%S+):%d+@')
+if address and address ~= redis.call('INFO', 'replication'):match('master_host:(%S+)') then
+  return redis.call('CLUSTER', 'REPLICATE', primary_id)
+end

@@ -1,0 +1,117 @@
+"""Redis nodes that return with their data at a new IP address, as pods do. Each address is on the loopback interface, and
+tests/tools/names_shim.c stands in for DNS. tests/containers/ repeats this in network namespaces, with the Helm chart.
+"""
+
+import itertools
+import os
+import signal
+import unittest
+
+import harness
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+SHIM = harness.bin_path("libnames_shim.so")
+_hosts = ("127.0.0.%d" % number for number in itertools.count(2))
+
+
+def move(node, host=None):
+    """Changes the address at which a stopped node starts. It has no cluster-announce-ip, so it reports its old one."""
+    node.machine = harness.Machine()
+    node.machine.host = host or next(_hosts)
+    node.config.update({"bind": node.machine.host, "bind-source-addr": node.machine.host})
+
+
+@unittest.skipUnless(os.path.exists(SHIM), "this build cannot preload the resolver shim")
+class TestWithMetadataService(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(2, 1, 60000, config={"appendonly": "yes"})
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.names = os.path.join(harness.temp_dir("names"), "hosts")
+        cls.publish_names()
+        env = dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=cls.names)
+        names = " ".join("port-%d:%d" % (node.port, node.port) for node in cls.cluster.nodes)
+        cls.meta = MetaCluster(1, {"cluster-nodes": names}, env=env)
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.proxy = harness.Proxy(directives={"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET})
+
+    @classmethod
+    def tearDownClass(cls):
+        cls.proxy.stop()
+
+    @classmethod
+    def publish_names(cls):
+        with open(cls.names + ".new", "w") as f:
+            f.writelines("port-%d %s\n" % (node.port, node.machine.host) for node in cls.cluster.nodes)
+        os.replace(cls.names + ".new", cls.names)
+
+    def recorded(self):
+        return {node["id"]: node for node in map(pairs, self.meta.leader().keyway("NODES"))}
+
+    def wait_recovered(self):
+        expected = {node.id: node.addr for node in self.cluster.nodes}
+        wait_until(lambda: {i: node["address"] for i, node in self.recorded().items()} == expected, 60, "the new addresses")
+        for node in self.cluster.nodes:
+
+            def listed(node=node):
+                return {line.split()[0]: line.split()[1].split("@")[0] for line in node("CLUSTER", "NODES").decode().splitlines()}
+
+            wait_until(lambda: listed() == expected, 60, "node %s to know the new addresses" % node.addr)
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 60, "the replicas to reconnect")
+
+    def test_every_node_moves_while_the_service_is_down(self):
+        keys = [self.cluster.key(shard) for shard in range(2)]
+        with self.proxy.client() as c:
+            wait_until(lambda: c.ok("MSET", keys[0], "a", keys[1], "b"), 30, "the proxy to serve")
+            self.meta.nodes[0].terminate()
+            for node in self.cluster.nodes:
+                node.kill(signal.SIGTERM)
+            for node in self.cluster.nodes:
+                move(node)
+                node.start()
+            self.publish_names()
+            self.meta.heal()
+            self.wait_recovered()
+            wait_until(lambda: c.ok("MGET", *keys) == [b"a", b"b"], 30, "the proxy to follow")
+
+    def test_node_is_not_mistaken_for_the_one_whose_address_it_took(self):
+        gone, other = [node for node in self.cluster.nodes if node.info("replication")["role"] == "slave"]
+        other.kill(signal.SIGTERM)
+        gone.kill(signal.SIGTERM)
+        hosts = gone.machine.host, other.machine.host
+        gone.port, other.port, gone.bus_port, other.bus_port = other.port, gone.port, other.bus_port, gone.bus_port
+        move(other, hosts[0])
+        move(gone, hosts[1])
+        self.publish_names()
+        other.start()
+
+        # The monitors of both nodes now poll the same process.
+        wait_until(lambda: self.recorded().get(other.id, {}).get("address") == other.addr, 60, "the new address")
+        polls = other.calls("info")
+        wait_until(lambda: other.calls("ping") > 60 and other.calls("info") > polls, 60, "the leader to poll the node")
+        self.assertNotEqual(self.recorded().get(gone.id, {}).get("reachable"), 1)
+        gone.start()
+        self.wait_recovered()
+
+
+class TestWithoutMetadataService(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(3, 0, 60000, config={"appendonly": "yes"})
+        cls.addClassCleanup(cls.cluster.stop)
+
+    def test_proxy_follows_a_node_that_reports_its_old_address(self):
+        node, key = self.cluster.nodes[0], self.cluster.key(0)
+        with self.start_proxy(nodes=self.cluster.addresses()).client() as c:
+            c.ok("SET", key, "v")
+            old = node.addr
+            node.kill(signal.SIGTERM)
+            move(node)
+            node.start()
+            wait_until(lambda: c.ok("GET", key) == b"v", 30, "the proxy to follow")
+            self.assertRegex(node("CLUSTER", "NODES").decode(), r"%s@\S+ myself" % old)
+            polls = node.calls("cluster|nodes")
+            wait_until(lambda: node.calls("cluster|nodes") >= polls + 2, 30, "the proxy to read the node's own view")
+            self.assertIn("primary=" + node.addr, c.ok("INFO", "keyway").decode())
