@@ -3,7 +3,9 @@
 
 #include <string.h>
 
+#include "base/arg.h"
 #include "base/base.h"
+#include "base/net/bind.h"
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
 #include "cli/lib/report.h"
@@ -28,6 +30,17 @@ static bool check_dir(const char *dir) {
     return false;
 }
 
+/* This command reaches the proxy at 127.0.0.1. */
+static bool check_bind(const char *addresses) {
+    struct kw_bind_host at;
+    for (const char *cursor = addresses; !strpbrk(addresses, "\r\n") && kw_bind_next(&cursor, &at);) {
+        struct kw_arg host = {at.host, at.len};
+        if (kw_arg_equals(host, "*") || kw_arg_equals(host, "0.0.0.0") || kw_arg_equals(host, "127.0.0.1")) return true;
+    }
+    kw_report_error("--bind must include 127.0.0.1 or *.");
+    return false;
+}
+
 static bool check_meta_count(const char *value KW_UNUSED) {
     if (request.meta == 0 || request.meta % 2 == 1) return true;
     kw_report_error("--meta must be 0, 1, 3 or 5. An even number of metadata nodes does not improve fault tolerance.");
@@ -45,6 +58,8 @@ static const struct kw_cli_option options[] = {
      .number = &request.meta, .max = KW_CLI_LOCAL_META_MAX, .parse = check_meta_count, .actions = ON_UP},
     {"port", "PORT", "Run the proxy on this port, or on any free port if 0 (default: 7379)",
      .flag = &request.port_given, .number = &request.port, .max = UINT16_MAX, .actions = ON_UP},
+    {"bind", "ADDRESSES", "Run the proxy on these addresses, which must include 127.0.0.1 or * (default: 127.0.0.1)",
+     .string = &request.bind, .parse = check_bind, .actions = ON_UP},
     {"server", "PROGRAM", "Run this Redis or Valkey server, given by name or path (default: redis-server)",
      .string = &request.server, .actions = ON_UP},
     {"no-module", NULL, "Start the Redis nodes without the Keyway module, which disables cross-slot writes",

@@ -5,6 +5,7 @@
 #ifndef KW_CLI_LOCAL_LOCAL_H
 #define KW_CLI_LOCAL_LOCAL_H
 
+#include <hiredis/hiredis.h>
 #include <limits.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -18,6 +19,7 @@ enum { KW_CLI_LOCAL_PROXY_PORT = 7379, KW_CLI_LOCAL_META_PORT = 7380 };
 struct kw_cli_local_options {
     const char *dir;    /* borrowed from argv; shorter than PATH_MAX */
     const char *server; /* borrowed from argv; NULL for the default or the saved server */
+    const char *bind;   /* borrowed from argv; the proxy's addresses, or NULL for loopback only */
     unsigned shards;
     unsigned replicas;
     unsigned meta; /* number of metadata nodes */
@@ -85,8 +87,11 @@ int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_
 
 /* ---- proxy.c */
 
-/* Records the proxy in the state file and starts it. */
-int kw_cli_local_proxy_start(struct kw_cli_local_state *state);
+/* Records the proxy in the state file and starts it. `bind` is as in struct kw_cli_local_options. */
+int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const char *bind);
+
+/* Like kw_cli_link_open, but logs in with KEYWAY_REQUIREPASS, which the proxy inherits. Reports no errors. */
+redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms);
 
 /* Waits until a read and a write through the proxy reach every primary. Creates no keys. */
 int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);

@@ -8,6 +8,7 @@
  * its log is then shown.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -50,14 +51,16 @@ static unsigned metrics_port_find(const struct kw_cli_local_state *state) {
 }
 
 /* Always lists the Redis nodes, as a fallback for when the metadata service is unreachable. */
-static int conf_write(const struct kw_cli_local_state *state) {
+static int conf_write(const struct kw_cli_local_state *state, const char *bind) {
     struct kw_str text = {0};
-    kw_str_printf(&text, "# Written by keyway-cli at each start.\nport %u\ncluster-port %u\nbind 127.0.0.1\n",
-                  (unsigned)state->proxy_port, (unsigned)state->cluster_port);
+    kw_str_printf(&text, "# Written by keyway-cli at each start.\nport %u\ncluster-port %u\nbind %s\n",
+                  (unsigned)state->proxy_port, (unsigned)state->cluster_port, bind != NULL ? bind : "127.0.0.1");
     addresses_print(&text, "cluster-nodes", state, false);
     kw_str_append_text(&text, "logfile " LOG_NAME "\npidfile proxy.pid\n");
     if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_port_is_free(METRICS_PORT))
         kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
+    else if (bind != NULL) /* by default, the port serves only local clients */
+        kw_str_printf(&text, "metrics-port %u\n", (unsigned)METRICS_PORT);
     int rc = 0;
     if (state->meta_count > 0) {
         char secret[KW_CLI_SECRET_MAX];
@@ -80,7 +83,7 @@ static void cluster_port_choose(struct kw_cli_local_state *state) {
     state->cluster_port = free ? (uint16_t)wanted : kw_port_find_any();
 }
 
-int kw_cli_local_proxy_start(struct kw_cli_local_state *state) {
+int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const char *bind) {
     char path[PATH_MAX];
     char log[PATH_MAX + 256];
     char conf[] = CONF_NAME;
@@ -93,9 +96,18 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state) {
         return KW_ELIMIT;
     }
     cluster_port_choose(state);
-    rc = conf_write(state);
+    rc = conf_write(state, bind);
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_path(state, LOG_NAME));
     return rc == 0 ? kw_cli_local_run(state, &state->proxy, argv, state->dir, log) : rc;
+}
+
+redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms) {
+    const char *password = getenv("KEYWAY_REQUIREPASS");
+    redisContext *link = kw_cli_link_open(port, timeout_ms);
+    /* If this fails, either the proxy needs no password or the next command reports it. */
+    if (link != NULL && password != NULL && password[0] != '\0')
+        freeReplyObject(kw_cli_link_command(link, "AUTH %s", password));
+    return link;
 }
 
 /* Tracks which primaries have been reached through the proxy. */
@@ -159,7 +171,7 @@ static bool proxy_serves(const struct kw_cli_local_state *state, char *error, si
     struct probe probe;
     bool good = false;
     (void)snprintf(error, error_size, "it is not accepting connections");
-    redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
+    redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
     if (proxy == NULL) return false;
     redisContext *node = kw_cli_link_open(state->nodes[0].port, NODE_TIMEOUT_MS);
     if (node != NULL) {
@@ -188,9 +200,11 @@ int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t dea
     }
 }
 
-/* Returns true if the reply to `command` contains `text`. For an array, checks the last element. */
-static bool reply_contains(uint16_t port, const char *command, const char *text) {
-    redisContext *link = kw_cli_link_open(port, PROXY_TIMEOUT_MS);
+/*
+ * Returns true if the reply to `command` contains `text`. For an array, checks the last element. Closes `link`,
+ * which may be NULL.
+ */
+static bool reply_contains(redisContext *link, const char *command, const char *text) {
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, command);
     size_t count = kw_cli_list_len(reply);
@@ -200,13 +214,19 @@ static bool reply_contains(uint16_t port, const char *command, const char *text)
     return found;
 }
 
+static bool proxy_reports(const struct kw_cli_local_state *state, const char *command, const char *text) {
+    return reply_contains(kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS), command, text);
+}
+
 int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     if (state->meta_count == 0) return 0;
     for (unsigned i = 0; i < state->node_count; i++) {
-        if (!reply_contains(state->nodes[i].port, "INFO modules", KW_MODULE_INFO_LINE)) return 0;
+        if (!reply_contains(kw_cli_link_open(state->nodes[i].port, PROXY_TIMEOUT_MS), "INFO modules",
+                            KW_MODULE_INFO_LINE))
+            return 0;
     }
-    while (!reply_contains(state->proxy_port, "INFO metadata", "meta_cross_slot_writes:" KW_CROSS_SLOT_ENABLED)) {
-        if (!reply_contains(state->proxy_port, "CONFIG GET cross-slot", "yes")) return 0;
+    while (!proxy_reports(state, "INFO metadata", "meta_cross_slot_writes:" KW_CROSS_SLOT_ENABLED)) {
+        if (!proxy_reports(state, "CONFIG GET cross-slot", "yes")) return 0;
         if (kw_clock_ms() >= deadline_ms) {
             kw_report_error("Timed out waiting for the metadata service to enable cross-slot writes. Run `keyway-cli "
                             "status --dir %s` for the reason.",

@@ -33,7 +33,7 @@ struct status {
 };
 
 static bool proxy_answers(uint16_t port, char *error, size_t error_size) {
-    redisContext *link = kw_cli_link_open(port, PING_TIMEOUT_MS);
+    redisContext *link = kw_cli_local_proxy_open(port, PING_TIMEOUT_MS);
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, "PING");
     bool responded = reply != NULL;

@@ -54,7 +54,7 @@ static void ports_print(const char *title, const struct kw_cli_local_node *nodes
 }
 
 static void status_url_print(const struct kw_cli_local_state *state) {
-    redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
+    redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
     long long port = kw_cli_info_number(kw_cli_reply_text(info), "metrics_port");
     if (port > 0) (void)printf("  status    http://127.0.0.1:%lld/\n", port);
@@ -97,15 +97,15 @@ static int start_backends(struct kw_cli_local_state *state, struct started *star
 /* A failure is only a warning, because the cluster works without the library. */
 static void library_load(const struct kw_cli_local_state *state) {
     char why[512] = "cannot connect to the proxy";
-    redisContext *proxy = kw_cli_link_open(state->proxy_port, PROXY_TIMEOUT_MS);
+    redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
     if (proxy == NULL || !kw_cli_library_load(proxy, why, sizeof(why)))
         kw_report_error("Warning: Cannot load the function library, so the built-in functions are unavailable: %s",
                         why);
     redisFree(proxy);
 }
 
-static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
-    uint64_t deadline_ms = kw_clock_ms() + timeout_s * 1000ULL;
+static int cluster_up(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+    uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     uint64_t since_ms = 0; /* for a proxy that was already running, any registration counts */
     struct started started = {.proxy = !kw_process_alive(&state->proxy)};
     if (started.proxy && !kw_port_is_free(state->proxy_port)) {
@@ -117,7 +117,7 @@ static int cluster_up(struct kw_cli_local_state *state, unsigned timeout_s) {
     if (rc == 0) rc = start_backends(state, &started, deadline_ms);
     if (rc == 0 && started.proxy) {
         since_ms = kw_clock_ms();
-        rc = kw_cli_local_proxy_start(state);
+        rc = kw_cli_local_proxy_start(state, options->bind);
     }
     if (rc == 0) rc = kw_cli_local_proxy_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_wait_registered(state, since_ms, deadline_ms);
@@ -137,7 +137,7 @@ int kw_cli_local_up(const struct kw_cli_local_options *options) {
     if (lock < 0) return KW_EXIT_FAILED;
     int rc = kw_cli_local_plan(&state, options);
     if (rc == 0 && !options->no_module) kw_cli_local_find_module(state.module);
-    if (rc == 0) rc = cluster_up(&state, options->timeout_s);
+    if (rc == 0) rc = cluster_up(&state, options);
     close(lock);
     return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
