@@ -67,6 +67,7 @@ def _ip(*lines):
 class Host(harness.Machine):
     def __init__(self, net, number):
         self.net = net
+        self.reachable = True
         self.host = "10.77.%d.2" % number
         router = "10.77.%d.1" % number
         _call(_libc.unshare, NEW_NET)
@@ -88,6 +89,12 @@ class Host(harness.Machine):
         finally:
             _call(_libc.setns, self.net.namespace, NEW_NET)
 
+    def set_reachable(self, reachable):
+        """Drops all packets to this host, even those of this process, or stops doing so."""
+        if reachable != self.reachable:
+            _ip("rule %s %s to %s type blackhole" % ("delete" if reachable else "add", RULE, self.host))
+        self.reachable = reachable
+
     def spawn(self, *args, **kw):
         return self._inside(super().spawn, *args, **kw)
 
@@ -95,6 +102,7 @@ class Host(harness.Machine):
 class Net:
     def __init__(self):
         _become_root()
+        self.outside = _open_current_namespace()
         _call(_libc.unshare, NEW_NET)
         self.namespace = _open_current_namespace()
         self.hosts = []
@@ -104,6 +112,10 @@ class Net:
             # Disable reverse path filtering, so that one-way partitions stay one-way.
             _write("/proc/sys/net/ipv4/conf/%s/rp_filter" % name, "0")
         _ip("link set lo up")
+
+    def leave(self):
+        """Returns the calling thread to the network that it started in. This needs real root."""
+        _call(_libc.setns, self.outside, NEW_NET)
 
     def host(self):
         self.hosts.append(Host(self, len(self.hosts) + 1))

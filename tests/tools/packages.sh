@@ -27,6 +27,7 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     chromium prometheus prometheus-redis-exporter python3-prometheus-client
     # Playbooks and their test hosts
     ansible-core ansible-lint ansible-mitogen iproute2 mmdebstrap openssh-client)
+packages_containers=("${packages_ci[@]}" podman runc)
 packages_bench=("${packages_ci[@]}" etcd-server nutcracker)
 
 # On Debian 12, these packages come from bookworm-backports.
@@ -301,6 +302,7 @@ packages_list() {
             lint) packages+=("${packages_lint[@]}") ;;
             package) packages+=("${packages_package[@]}") ;;
             ci) packages+=("${packages_ci[@]}") ;;
+            containers) packages+=("${packages_containers[@]}") ;;
             charts) packages+=("${packages_charts[@]}") ;;
             bench) packages+=("${packages_bench[@]}") ;;
             *) packages_die "unknown package group '$group'" ;;
