@@ -27,7 +27,7 @@ PODMAN += ["--storage-driver", "vfs", "--runtime", "runc", "--cgroup-manager", "
 
 def _ulimit(name, which):
     hard = resource.getrlimit(which)[1]
-    limit = 65536 if hard == resource.RLIM_INFINITY else min(hard, 65536)
+    limit = 16384 if hard == resource.RLIM_INFINITY else min(hard, 16384)
     return ["--ulimit", "%s=%d:%d" % (name, limit, limit)]
 
 

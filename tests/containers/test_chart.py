@@ -173,6 +173,7 @@ class TestPods(unittest.TestCase):
 
         def serves():
             with self.client() as c:
+                c.ok("LOCK", "ACQUIRE", "lock", "OWNER", "test", "PX", 1000)
                 c.ok("SET", "user:1", "ann")
                 c.ok("RENAME", "user:1", "user:4")  # in another shard
                 return c.ok("MGET", *self.KEYS) == [key.encode() for key in self.KEYS]
