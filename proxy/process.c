@@ -173,7 +173,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
         process->fingerprint =
             kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
     }
-    if (process->settings->meta_nodes[0]) kw_meta_sync_on_topology(topology);
+    if (process->server.meta_sync) kw_meta_sync_on_topology(process->server.meta_sync, topology);
     kw_user_store_set_topology(process->server.user_store, topology);
     share_topology(process);
 }
@@ -410,7 +410,7 @@ static int start_meta_sync(struct kw_process *process) {
         .discovery = process->discovery,
         .server = &process->server,
         .cfg = process->server.cfg,
-        .families = {kw_family_switch_enter, on_families_known, process->families, process},
+        .families = {kw_family_switch_enter, kw_family_switch_set_lease, on_families_known, process->families, process},
         .on_report = kw_status_report,
         .report_ctx = process->status,
         .on_users = kw_user_store_refresh,

@@ -19,6 +19,16 @@ enum {
     KW_LEASE_SLACK_MS = 300, /* for the proxy's next discovery round, and to notify its workers */
 };
 
+/*
+ * The family lease is separate and longer: how long a proxy may use its key families without confirming them (see
+ * proxy/meta/family_lease.c). The leader expires a proxy only after it has been silent for longer than that.
+ */
+enum {
+    KW_FAMILY_LEASE_MS = 5000,
+    KW_FAMILY_LEASE_SLACK_MS = 500, /* for clocks that run at different rates */
+    KW_PROXY_EXPIRY_S = 30,
+};
+
 /* The proxy's metadata node may be partitioned too, and takes up to two election timeouts to detect that. */
 static inline unsigned kw_lease_ms(unsigned election_ms) {
     unsigned noticed_ms = 2 * election_ms > KW_LEASE_OVERDUE_MS ? 2 * election_ms : KW_LEASE_OVERDUE_MS;

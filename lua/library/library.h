@@ -11,9 +11,13 @@
 
 #define KW_LIBRARY_NAME "keyway"
 
-/* Libraries in which proxies keep state on the shards. See proxy/acl/mark.h and proxy/keyspace/fingerprint.h. */
+/*
+ * Libraries in which proxies keep state on the shards. See proxy/acl/mark.h, proxy/keyspace/fingerprint.h and
+ * proxy/meta/family_epoch.h.
+ */
 #define KW_USERS_LIBRARY "keyway_users"
 #define KW_NAMES_LIBRARY "keyway_names"
+#define KW_EPOCH_LIBRARY "keyway_epoch"
 
 /* Returns true if the library defines this function, ignoring case as Redis does. Thread-safe. */
 bool kw_library_has(const struct kw_arg *name);

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/resp/json.h"
 #include "base/status/site.h"
 #include "cluster/acl/users.h"
@@ -110,7 +111,9 @@ static const char *unready_reason(void *ctx) {
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
     if (atomic_load(&status->next.server->drain_phase) != KW_DRAIN_OFF) return "draining";
     if (is_loading_users(status->next.server)) return "ACL users are not loaded yet";
-    return kw_topology_served_slots(status->next.topology) > 0 ? NULL : "no shard is reachable";
+    if (kw_topology_served_slots(status->next.topology) == 0) return "no shard is reachable";
+    return kw_alert_lease_has_ended(&status->next.server->alert, kw_clock_us()) ? "key families are not confirmed"
+                                                                                : NULL;
 }
 
 static void gather(void *ctx, enum kw_site_content content, kw_site_gathered_fn *done, void *arg) {

@@ -1,11 +1,20 @@
-/* Manages a worker's reusable read and argument buffers, and its list of pipelines to flush. */
+/* Manages a worker's clock, its reusable read and argument buffers, and its list of pipelines to flush. */
 #include "proxy/core/worker.h"
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "proxy/core/alert.h"
 #include "proxy/core/pipeline.h"
 
 enum { READ_CHUNK = 64 * 1024 };
+
+/* Each worker checks the lease itself, because after a freeze it may run before the main thread does. */
+void kw_worker_read_clock(struct kw_worker *worker) {
+    worker->clock.now_us = worker->clock.received_us = kw_clock_us();
+    worker->clock.now_valid = true;
+    if (worker->alert && kw_alert_lease_has_ended(worker->alert, worker->clock.now_us))
+        atomic_fetch_or(&worker->alert->flags, KW_ALERT_LEASE);
+}
 
 struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker) {
     if (worker->rbuf && worker->rbuf->refs == 1) return worker->rbuf;

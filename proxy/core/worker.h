@@ -145,12 +145,12 @@ static inline void kw_worker_wake(struct kw_worker *worker) {
     uv_async_send(&worker->mailbox.wakeup);
 }
 
+/* Refreshes the cached time, and raises KW_ALERT_LEASE if that is due. Use kw_worker_now_us() instead. */
+void kw_worker_read_clock(struct kw_worker *worker);
+
 /* Returns the monotonic time of this loop iteration. Worker thread only. */
 static inline uint64_t kw_worker_now_us(struct kw_worker *worker) {
-    if (KW_UNLIKELY(!worker->clock.now_valid)) {
-        worker->clock.now_us = worker->clock.received_us = kw_clock_us();
-        worker->clock.now_valid = true;
-    }
+    if (KW_UNLIKELY(!worker->clock.now_valid)) kw_worker_read_clock(worker);
     return worker->clock.now_us;
 }
 

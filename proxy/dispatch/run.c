@@ -587,7 +587,7 @@ __attribute__((noinline)) static bool run_restricted(struct kw_session *session,
     return taken;
 }
 
-/* The slow path while MONITOR, CLIENT PAUSE or a key family change is active. */
+/* The slow path while MONITOR, CLIENT PAUSE or a key family change is active, or the family lease has ended. */
 static bool run_alert(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                       size_t argc) {
     struct kw_worker *worker = session->worker;
@@ -598,8 +598,19 @@ static bool run_alert(struct kw_session *session, const struct kw_command *cmd, 
         return true;
     }
     if (kw_pause_defer(session, cmd, worker->argv, argc)) return false;
-    if (kw_family_barrier_blocks(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session)))
-        return false;
+    enum kw_barrier_verdict verdict =
+        kw_family_barrier_check(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session));
+    if (verdict == KW_BARRIER_WAIT) return false;
+    if (verdict == KW_BARRIER_REJECT) {
+        kw_str_clear(&worker->scratch);
+        kw_str_resp_error(&worker->scratch, "CLUSTERDOWN This proxy cannot reach the metadata service to confirm its "
+                                            "key families. The command did not run. Use another proxy.");
+        if (cmd->traits & KW_TRAIT_EXEC)
+            reject_exec(session, &worker->scratch);
+        else
+            kw_command_reject(session, cmd, &worker->scratch);
+        return true;
+    }
     if (kw_monitor_scripts_defer(session, cmd)) return false;
     struct kw_str line = {0};
     bool queued = false;
@@ -713,7 +724,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     /* Unusual commands are handled by kw_command_request, which reports errors. */
     if (!cmd || session->transaction || cmd->container || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) ||
         !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
-        kw_alert_flags(worker->alert) & KW_ALERT_FAMILIES)
+        kw_alert_flags(worker->alert) & (KW_ALERT_FAMILIES | KW_ALERT_LEASE))
         return false;
     if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
     if (session->pipeline.ns) {

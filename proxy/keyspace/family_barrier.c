@@ -47,16 +47,23 @@ static void watch(struct kw_family_barrier *barrier, const struct kw_command *cm
     kw_key_positions_deinit(&keys);
 }
 
-bool kw_family_barrier_blocks(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                              size_t argc, bool spans_databases) {
-    struct kw_family_barrier *barrier = session->worker->server->family_barrier;
+enum kw_barrier_verdict kw_family_barrier_check(struct kw_session *session, const struct kw_command *cmd,
+                                                const struct kw_arg *argv, size_t argc, bool spans_databases) {
+    struct kw_worker *worker = session->worker;
+    struct kw_family_barrier *barrier = worker->server->family_barrier;
+    /* In this order: a proxy that missed a change pauses for it before its lease is renewed. */
+    bool lapsed = kw_alert_flags(worker->alert) & KW_ALERT_LEASE &&
+                  kw_alert_lease_has_ended(worker->alert, kw_worker_now_us(worker));
     int phase = atomic_load(&barrier->phase);
-    if (phase == KW_BARRIER_OPEN || !is_affected(cmd, !session->pipeline.database || spans_databases)) return false;
-    if (phase == KW_BARRIER_PAUSED)
+    if ((phase == KW_BARRIER_OPEN && !lapsed) || !is_affected(cmd, !session->pipeline.database || spans_databases))
+        return KW_BARRIER_PASS;
+    if (lapsed && atomic_load(&barrier->lease_rejects)) return KW_BARRIER_REJECT;
+    if (lapsed || phase == KW_BARRIER_PAUSED) {
         session->wait_unpause = true;
-    else
-        watch(barrier, cmd, argv, argc);
-    return phase == KW_BARRIER_PAUSED;
+        return KW_BARRIER_WAIT;
+    }
+    watch(barrier, cmd, argv, argc);
+    return KW_BARRIER_PASS;
 }
 
 static bool uses_renamed_key(const struct kw_family_barrier *barrier, const struct kw_arg *argv, size_t argc) {

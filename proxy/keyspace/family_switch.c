@@ -315,6 +315,16 @@ void kw_family_switch_enter(void *ctx, enum kw_family_phase phase, const char *l
     }
 }
 
+void kw_family_switch_set_lease(void *ctx, uint64_t end_ms, bool rejects) {
+    struct kw_family_switch *sw = ctx;
+    struct kw_alert *alert = &sw->server->alert;
+    atomic_store(&alert->lease_end_us, end_ms * 1000);
+    atomic_store(&sw->barrier.lease_rejects, rejects);
+    bool renewed = end_ms > kw_clock_ms();
+    uint32_t flags = renewed ? atomic_fetch_and(&alert->flags, ~(uint32_t)KW_ALERT_LEASE) : atomic_load(&alert->flags);
+    if (flags & KW_ALERT_LEASE && (renewed || rejects)) kw_pause_recheck(sw->server);
+}
+
 /* ---- Lifecycle */
 
 struct kw_family_switch *kw_family_switch_new(uv_loop_t *loop, struct kw_server *server, const char *lines) {

@@ -18,6 +18,8 @@ struct kw_family_switch *kw_family_switch_new(uv_loop_t *loop, struct kw_server 
 /* Implements the callback in struct kw_family_hooks. `sw` is a struct kw_family_switch. */
 void kw_family_switch_enter(void *sw, enum kw_family_phase phase, const char *lines, kw_family_done_fn *done,
                             void *ctx);
+/* Implements the callback in struct kw_family_hooks, and resumes commands that wait for the lease. */
+void kw_family_switch_set_lease(void *sw, uint64_t end_ms, bool rejects);
 /* Stops processing phases. The loop must run once more to close the timer. */
 void kw_family_switch_close(struct kw_family_switch *sw);
 /* Call after the workers and the loop have stopped. */

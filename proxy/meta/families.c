@@ -16,6 +16,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/topology.h"
 #include "proxy/meta/families_internal.h"
 
 enum {
@@ -222,17 +223,24 @@ bool kw_families_are_loaded(const struct kw_family_sync *sync) {
 
 /* ---- Lifecycle */
 
-struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
-                                          const struct kw_family_hooks *hooks) {
+struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, struct kw_server *server,
+                                          const char *id, const struct kw_family_hooks *hooks) {
     struct kw_family_sync *sync = kw_calloc(1, sizeof(*sync));
     sync->client = client;
+    sync->server = server;
     sync->id = id;
     sync->hooks = *hooks;
     sync->active = kw_strdup(kw_families_text(kw_namespace_families()));
     uv_timer_init(loop, &sync->repeat);
     uv_timer_init(loop, &sync->change.timer);
     sync->repeat.data = sync->change.timer.data = sync;
+    kw_family_lease_start(sync, loop);
     return sync;
+}
+
+void kw_families_set_topology(struct kw_family_sync *sync, struct kw_topology *topology) {
+    kw_topology_unref(sync->topology);
+    sync->topology = kw_topology_ref(topology);
 }
 
 static void on_closed(uv_handle_t *handle) {
@@ -241,6 +249,7 @@ static void on_closed(uv_handle_t *handle) {
     kw_families_state_deinit(&sync->state);
     kw_free(sync->active);
     kw_free(sync->change.next);
+    kw_topology_unref(sync->topology);
     kw_free(sync);
 }
 
@@ -248,10 +257,14 @@ void kw_family_sync_stop(struct kw_family_sync *sync) {
     sync->closing = true;
     uv_timer_stop(&sync->repeat);
     uv_timer_stop(&sync->change.timer);
+    kw_epoch_cancel(sync->change.round);
+    sync->change.round = NULL;
+    kw_family_lease_stop(sync);
 }
 
 void kw_family_sync_close(struct kw_family_sync *sync) {
-    sync->handles = 2;
+    sync->handles = 3;
+    uv_close((uv_handle_t *)&sync->lease.timer, on_closed);
     uv_close((uv_handle_t *)&sync->repeat, on_closed);
     uv_close((uv_handle_t *)&sync->change.timer, on_closed);
 }

@@ -2,6 +2,7 @@
  * Keeps the key families (cluster/keyspace/family.h) identical on all proxies, which would otherwise store keys under
  * different names. An online change goes through phases that every proxy must acknowledge (raft/commands/families.c).
  * All proxies pause commands before any of them switches, so the old and new families are never in use together.
+ * A proxy that has expired is stopped by its lease instead (family_lease.c).
  *
  * A starting proxy exits if its configured families differ from the cluster's. If it has none, it adopts the cluster's.
  * Call on the main thread.
@@ -14,6 +15,8 @@
 #include <uv.h>
 
 struct kw_meta_client;
+struct kw_server;
+struct kw_topology;
 
 enum kw_family_phase {
     KW_FAMILIES_SETTLED, /* no change is in progress */
@@ -30,6 +33,8 @@ typedef void kw_family_done_fn(void *ctx, const char *error);
 struct kw_family_hooks {
     /* Enters a phase of the change to the families in `lines`. Never calls `done` inline. */
     void (*enter)(void *ctx, enum kw_family_phase phase, const char *lines, kw_family_done_fn *done, void *done_ctx);
+    /* Sets the monotonic time from which commands must wait for a new lease or, with `rejects`, fail. */
+    void (*set_lease)(void *ctx, uint64_t end_ms, bool rejects);
     /* Called once, when the families are loaded or the service is unreachable, so that clients can be admitted. */
     void (*on_ready)(void *known_ctx);
     void *ctx, *ready_ctx;
@@ -37,9 +42,11 @@ struct kw_family_hooks {
 
 struct kw_family_sync;
 
-/* `client` and `id` (this process's ID) are borrowed and must outlive the result. */
-struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, const char *id,
-                                          const struct kw_family_hooks *hooks);
+/* `client`, `server` and `id` (this process's ID) are borrowed and must outlive the result. */
+struct kw_family_sync *kw_family_sync_new(uv_loop_t *loop, struct kw_meta_client *client, struct kw_server *server,
+                                          const char *id, const struct kw_family_hooks *hooks);
+/* Takes a reference to the topology, whose primaries renew the lease while the service is unreachable. */
+void kw_families_set_topology(struct kw_family_sync *sync, struct kw_topology *topology);
 /* Rereads the state. Call when the service pushes an update or becomes reachable. */
 void kw_families_refresh(struct kw_family_sync *sync);
 /* Returns true once all workers have received the families from the service. */

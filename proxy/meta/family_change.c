@@ -1,7 +1,7 @@
 /*
  * Coordinates a key family change. It writes each phase to a record, then polls the service until all proxies have
  * acknowledged it. The polls also serve as a heartbeat. The last write activates the new families and deletes the
- * record. A veto or a timeout rolls the change back.
+ * record. A veto or a timeout rolls the change back. If proxies have expired, the first phase revokes their leases.
  */
 #include <inttypes.h>
 #include <stdio.h>
@@ -12,11 +12,14 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/resp/reader.h"
+#include "cluster/topology/lease.h"
+#include "proxy/core/server.h"
 #include "proxy/meta/families_internal.h"
 
 enum {
     POLL_MS = 5,
     IDLE_MS = 500,
+    REVOKE_POLL_MS = 100,
     WATCH_MS = 5 * 1000, /* time for earlier writes to drain */
     HOLD_MS = 3 * 1000,  /* limits how long all clients are paused */
     VERSION_SIZE = 24,
@@ -37,6 +40,8 @@ static void poll_in(struct kw_family_sync *sync, uint64_t ms) {
 void kw_family_change_abort(struct kw_family_sync *sync) {
     struct kw_family_change *change = &sync->change;
     uv_timer_stop(&change->timer);
+    kw_epoch_cancel(change->round);
+    change->round = NULL;
     /* If this fails, the leader removes the record. A veto has changed the record's version. */
     if (change->version) {
         kw_meta_client_command(sync->client, NULL, NULL,
@@ -119,11 +124,59 @@ static void commit(struct kw_family_sync *sync) {
         fail_text(sync, "The metadata service is unreachable.");
 }
 
+/* ---- Expired proxies */
+
+static void on_epoch_advanced(void *ctx, const struct kw_epoch_result *result) {
+    struct kw_family_sync *sync = ctx;
+    char error[sizeof(sync->change.error)];
+    sync->change.round = NULL;
+    if (result->succeeded == result->shards) {
+        sync->change.revoked_ms = kw_clock_ms() + KW_FAMILY_LEASE_MS + KW_FAMILY_LEASE_SLACK_MS;
+        return;
+    }
+    snprintf(error, sizeof(error),
+             "Cannot revoke the lease of an expired proxy (%s). No changes were made. Try again when all shards accept "
+             "writes.",
+             result->error);
+    fail_text(sync, error);
+}
+
+/*
+ * Advances the epoch, waits until every lease from before has ended, and deletes the expiry record with this version.
+ * Runs for each poll. The key scan starts afterward, so it finds whatever the expired proxies have written.
+ */
+static void revoke_expired(struct kw_family_sync *sync, uint64_t version) {
+    struct kw_family_change *change = &sync->change;
+    if (change->step == KW_CHANGE_IDLE || change->phase != KW_FAMILIES_WATCHED) {
+        fail_text(sync, "A proxy expired during the change. No changes were made. Try again.");
+        return;
+    }
+    if (change->expired != version) {
+        kw_epoch_cancel(change->round);
+        change->expired = version;
+        change->revoked_ms = 0;
+        change->round = kw_epoch_start(change->timer.loop, sync->topology, kw_server_limits(sync->server), true,
+                                       on_epoch_advanced, sync);
+        if (!change->round) {
+            fail_text(sync, "No shard is reachable. No changes were made.");
+            return;
+        }
+    }
+    if (change->revoked_ms && kw_clock_ms() >= change->revoked_ms) {
+        kw_meta_client_command(sync->client, NULL, NULL, "KEYWAY DELETE families %s EXPECT %" PRIu64,
+                               KW_FAMILIES_EXPIRED, version);
+    }
+    change->start_ms = kw_clock_ms();
+    poll_in(sync, REVOKE_POLL_MS);
+}
+
 /* ---- Phases */
 
 /* Continues once all proxies have acknowledged the phase. */
 static void on_all_acked(struct kw_family_sync *sync) {
     struct kw_family_change *change = &sync->change;
+    kw_epoch_cancel(change->round); /* an earlier coordinator may have completed the revocation */
+    change->round = NULL;
     if (change->phase != KW_FAMILIES_WATCHED) {
         commit(sync);
     } else if (change->step == KW_CHANGE_POLLING) {
@@ -146,8 +199,9 @@ static void wait_for_proxies(struct kw_family_sync *sync, const char *reply, siz
     const char *stop = at ? memchr(at + 1, '\r', (size_t)(end - at - 1)) : NULL;
     char error[sizeof(change->error)];
     snprintf(error, sizeof(error),
-             "No changes were made, because a proxy is unresponsive or has long-running requests: %.*s",
-             stop ? (int)(stop - at - 1) : 0, stop ? at + 1 : "");
+             "No changes were made, because a proxy is unresponsive or has long-running requests: %.*s. A proxy "
+             "that is gone expires after %d seconds. Try again then.",
+             stop ? (int)(stop - at - 1) : 0, stop ? at + 1 : "", KW_PROXY_EXPIRY_S);
     fail_text(sync, error);
 }
 
@@ -171,6 +225,8 @@ static void on_poll_reply(void *ctx, int err, const char *reply, size_t len) {
     if (sync->closing || (change->step != KW_CHANGE_POLLING && change->step != KW_CHANGE_IDLE)) return;
     if (!err && len > prefix && memcmp(reply, changed, prefix) == 0) {
         on_record_changed(sync, reply + prefix, len - prefix);
+    } else if (!err && kw_resp_is_error(reply, len, "EXPIRED")) {
+        revoke_expired(sync, kw_digits(reply + strlen("-EXPIRED "), reply + len));
     } else if (!err && len >= 4 && memcmp(reply, "*0\r\n", 4) == 0) {
         on_all_acked(sync);
     } else {
@@ -238,6 +294,7 @@ void kw_family_change_watch(struct kw_family_sync *sync, const char *from, const
     kw_free(change->next);
     change->next = kw_strdup(lines);
     change->version = 0;
+    change->expired = 0;
     change->vetoed = false;
     change->error[0] = '\0';
     change->done = done;

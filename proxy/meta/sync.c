@@ -84,8 +84,9 @@ struct kw_meta_sync {
  * received a slot map. A new proxy relies on the Redis nodes, whose own failover is disabled while they are attached.
  * Once the guard is on, it stays on.
  */
-void kw_meta_sync_on_topology(const struct kw_topology *topology) {
+void kw_meta_sync_on_topology(struct kw_meta_sync *sync, struct kw_topology *topology) {
     bool reachable = false;
+    kw_families_set_topology(sync->families, topology);
     for (unsigned i = 0; i < topology->node_count; i++) reachable |= topology->nodes[i].reachable;
     if (!reachable || kw_meta_guard_get() == KW_META_GUARD_ON) return;
     kw_meta_guard_set(topology->failover_disabled ? KW_META_GUARD_ON : KW_META_GUARD_OFF);
@@ -507,7 +508,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         return err;
     }
     sync->flush = kw_flush_new(loop, opts->server, sync->client, sync->id);
-    sync->families = kw_family_sync_new(loop, sync->client, sync->id, &opts->families);
+    sync->families = kw_family_sync_new(loop, sync->client, opts->server, sync->id, &opts->families);
     uv_timer_init(loop, &sync->fence_timer);
     sync->fence_timer.data = sync;
     uv_timer_init(loop, &sync->migration_timer);

@@ -55,8 +55,8 @@ struct kw_family_sync *kw_meta_sync_families(struct kw_meta_sync *sync);
 /* Returns true if connected to a metadata node that knows a leader. Main thread. */
 bool kw_meta_sync_has_leader(const struct kw_meta_sync *sync);
 
-/* Decides from a new topology whether an empty service is acceptable (raft/client/meta_link.h). Main thread. */
-void kw_meta_sync_on_topology(const struct kw_topology *topology);
+/* Takes a reference to a new topology, which also shows whether an empty service is acceptable. Main thread. */
+void kw_meta_sync_on_topology(struct kw_meta_sync *sync, struct kw_topology *topology);
 
 /* Returns true while the service is rejected because it is empty. Main thread. */
 bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync);

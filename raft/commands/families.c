@@ -8,20 +8,19 @@
  * It commits with one group of writes that activates the new families and deletes the change. If the coordinator stops
  * polling, the leader rolls the change back.
  *
- * A partitioned proxy cannot acknowledge, but may still serve clients. A proxy whose registration expires therefore
- * leaves a `silent ID` record here, until it returns, another proxy takes its address, or PROXY REMOVE deletes it.
+ * A partitioned proxy cannot acknowledge, but may still serve clients. Whenever a registration expires, the leader
+ * therefore writes the record `expired`, which blocks changes. The coordinator deletes it after it has revoked the
+ * leases of all unregistered proxies (proxy/meta/family_lease.c).
  */
-#include <string.h>
-
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
-#include "raft/state/bytes.h"
 
 enum { ABANDONED_MS = 5000 };
 
-static const char active_key[] = KW_FAMILIES_ROW, change_key[] = KW_FAMILIES_CHANGE, unreachable_prefix[] = "silent ";
+static const char active_key[] = KW_FAMILIES_ROW, change_key[] = KW_FAMILIES_CHANGE,
+                  expired_key[] = KW_FAMILIES_EXPIRED;
 
 /* The change that the leader is supervising. */
 struct supervision {
@@ -34,40 +33,10 @@ uint64_t kw_api_families_version(const struct kw_api *api) {
     return kw_api_lookup(api, KW_META_FAMILIES, active_key, &item) ? item.version : 0;
 }
 
-/* ---- unreachable proxies */
-
-void kw_api_families_mark_unreachable(struct kw_api *api, const struct kw_ptable_item *proxy) {
-    struct kw_str key = {0};
+bool kw_api_families_record_expiry(struct kw_api *api, const struct kw_ptable_item *proxy) {
     struct kw_arg address = kw_api_proxy_address(proxy);
-    kw_str_append_text(&key, unreachable_prefix);
-    kw_str_append(&key, proxy->key, proxy->key_len);
-    struct kw_record record =
-        kw_api_record(KW_META_FAMILIES, (struct kw_arg){key.data, key.len}, &address, KW_EXPECT_ANY);
-    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
-    kw_str_deinit(&key);
-}
-
-/* Iterates over the records of unreachable proxies. */
-static bool next_unreachable(const struct kw_api *api, uint64_t *cursor, struct kw_ptable_item *item,
-                             struct kw_arg *id) {
-    size_t prefix = sizeof(unreachable_prefix) - 1;
-    while (kw_ptable_next(kw_api_table(api, KW_META_FAMILIES), cursor, item)) {
-        if (item->key_len <= prefix || memcmp(item->key, unreachable_prefix, prefix) != 0) continue;
-        *id = (struct kw_arg){(const char *)item->key + prefix, item->key_len - prefix};
-        return true;
-    }
-    return false;
-}
-
-void kw_api_families_clear_unreachable(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address) {
-    struct kw_ptable_item item;
-    struct kw_arg other;
-    uint64_t cursor = 0;
-    while (next_unreachable(api, &cursor, &item, &other)) {
-        bool same_address = address && kw_bytes_equal(address, item.value, item.value_len);
-        if (!kw_bytes_equal(id, other.data, other.len) && !same_address) continue;
-        kw_api_discard(api, KW_META_FAMILIES, (struct kw_arg){item.key, item.key_len}, item.version);
-    }
+    struct kw_record record = kw_api_record(KW_META_FAMILIES, kw_arg_of(expired_key), &address, KW_EXPECT_ANY);
+    return kw_raft_node_submit(api->raft_node, &record, NULL, NULL) == 0;
 }
 
 /* ---- changes */
@@ -85,14 +54,13 @@ static void handle_family_state(struct kw_api_call *call) {
     kw_str_resp_int(call->out, (long long)kw_api_proxy_starting(call->api, &call->args[0]));
 }
 
-/* AGREED version: returns the proxies that have not acknowledged that phase yet. */
+/* AGREED version: returns the proxies that have not acknowledged that phase yet, or else any expiry as an error. */
 static void handle_family_agreed(struct kw_api_call *call) {
     struct kw_api *api = call->api;
     struct kw_ptable_item item;
-    struct kw_arg id;
     struct kw_api_list list = {0};
     struct supervision *supervision = kw_api_feature_state(api, &kw_families_feature);
-    uint64_t version, cursor = 0;
+    uint64_t version;
     if (!kw_api_parse_u64(call, &call->args[0], &version)) return;
     if (!kw_api_lookup(api, KW_META_FAMILIES, change_key, &item) || item.version != version) {
         kw_str_resp_error(call->out, "CHANGED %.*s", item.value_len > 512 ? 512 : (int)item.value_len,
@@ -101,14 +69,10 @@ static void handle_family_agreed(struct kw_api_call *call) {
     }
     supervision->polled_ms = uv_now(api->loop);
     kw_api_proxies_list_unacked(api, version, &list);
-    while (next_unreachable(api, &cursor, &item, &id)) {
-        kw_api_list_printf(
-            &list,
-            "%.*s, which is unreachable but may still be serving clients (if it is permanently gone, run "
-            "KEYWAY PROXY REMOVE %.*s on a metadata node)",
-            (int)item.value_len, (const char *)item.value, (int)id.len, id.data);
-    }
-    kw_api_list_write(&list, call->out);
+    if (list.count == 0 && kw_api_lookup(api, KW_META_FAMILIES, expired_key, &item))
+        kw_str_resp_error(call->out, "EXPIRED %llu", (unsigned long long)item.version);
+    else
+        kw_api_list_write(&list, call->out);
 }
 
 /* Rolls back a change whose coordinator has stopped polling. */

@@ -2,23 +2,26 @@
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see cluster_config.c for settings, whose first item may be
  * "draining"). The leader tracks when it last saw each proxy, in memory, and deletes the record after 30 seconds. A new
- * leader counts from its election.
+ * leader counts from its election. Proxies also renew their family lease every second (proxy/meta/family_lease.c).
  */
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/table.h"
+#include "cluster/topology/lease.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
 #include "raft/state/bytes.h"
 
-enum { REGISTRATION_TTL_MS = 30 * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
+enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
+_Static_assert(RECENT_MS > KW_FAMILY_LEASE_MS + KW_FAMILY_LEASE_SLACK_MS, "a proxy expires only after its lease");
 
 struct proxy_state {
     struct kw_table_node node;
     uint64_t at_ms;
     uint64_t acks[KW_PROXY_ACK_COUNT]; /* versions */
+    uint64_t expired_version;          /* of the record whose deletion was submitted, or 0 */
     bool starting;                     /* has read the families, but may not be registered yet */
     bool registered;                   /* registered with this leader; otherwise at_ms is its election */
     size_t id_len;
@@ -79,8 +82,10 @@ static const struct proxy_state *successor(const struct kw_api *api, const struc
     return NULL;
 }
 
-static void expire_proxy(struct kw_api *api, const struct kw_ptable_item *item) {
-    if (!successor(api, item)) kw_api_families_mark_unreachable(api, item);
+/* A successor does not prove that the proxy is dead, because two hosts can both use 127.0.0.1. */
+static void expire_proxy(struct kw_api *api, struct proxy_state *state, const struct kw_ptable_item *item) {
+    if (!kw_api_families_record_expiry(api, item)) return;
+    state->expired_version = item->version;
     /* If the proxy updates its record concurrently, the version check keeps it. */
     kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item->key, item->key_len}, item->version);
 }
@@ -96,7 +101,7 @@ static void on_tick(struct kw_api *api) {
         uint64_t idle_ms = now - state->at_ms;
         /* Expire a replaced proxy early, so that a crash and restart does not delay failovers for 30 seconds. */
         if (idle_ms < RECENT_MS || (idle_ms < REGISTRATION_TTL_MS && !successor(api, &item))) continue;
-        expire_proxy(api, &item);
+        expire_proxy(api, state, &item);
         deletes++;
     }
     if (state_table(api)->count > kw_ptable_count(table)) prune_states(api, table);
@@ -153,9 +158,8 @@ void kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw
     struct kw_ptable_item item;
     uint64_t cursor = 0;
     while (kw_ptable_next(table, &cursor, &item)) {
-        const struct proxy_state *state = state_find(api, item.key, item.key_len), *next = successor(api, &item);
-        if ((state && state->acks[KW_PROXY_AGREED] == version) || (next && next->acks[KW_PROXY_AGREED] == version))
-            continue;
+        const struct proxy_state *state = state_find(api, item.key, item.key_len);
+        if (state && state->acks[KW_PROXY_AGREED] == version) continue;
         struct kw_arg address = kw_api_proxy_address(&item);
         kw_api_list_printf(list, "%.*s", (int)address.len, address.data);
     }
@@ -216,7 +220,7 @@ void kw_api_proxies(struct kw_api_call *call) {
     }
 }
 
-/* ---- PROXY REGISTER, REMOVE */
+/* ---- PROXY REGISTER, LEASE, REMOVE */
 
 static bool is_token(const struct kw_arg *arg) {
     for (size_t i = 0; i < arg->len; i++) {
@@ -264,8 +268,7 @@ static void handle_proxy_register(struct kw_api_call *call) {
     state->at_ms = uv_now(api->loop);
     state->registered = true;
     bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
-    if (!known) kw_api_families_clear_unreachable(api, id, &call->args[1]);
-    if (known && kw_bytes_equal(&encoded, item.value, item.value_len)) {
+    if (known && item.version != state->expired_version && kw_bytes_equal(&encoded, item.value, item.value_len)) {
         kw_str_resp_simple(call->out, "OK");
     } else {
         struct kw_record record = kw_api_record(KW_META_PROXIES, *id, &encoded, KW_EXPECT_ANY);
@@ -274,10 +277,24 @@ static void handle_proxy_register(struct kw_api_call *call) {
     kw_str_deinit(&value);
 }
 
+/* LEASE id: postpones the expiry of a registered proxy, and returns the version of the active families. */
+static void handle_proxy_lease(struct kw_api_call *call) {
+    struct kw_api *api = call->api;
+    const struct kw_arg *id = &call->args[0];
+    struct kw_ptable_item item;
+    bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
+    struct proxy_state *state = known ? state_get(api, id->data, id->len) : NULL;
+    if (!state || state->expired_version == item.version) {
+        kw_str_resp_error(call->out, "ERR the proxy is not registered");
+        return;
+    }
+    state->at_ms = uv_now(api->loop);
+    kw_str_resp_int(call->out, (long long)kw_api_families_version(api));
+}
+
 static void handle_proxy_remove(struct kw_api_call *call) {
     const struct kw_arg *id = &call->args[0];
     if (!check_id(call, id)) return;
-    kw_api_families_clear_unreachable(call->api, id, NULL);
     struct kw_record record = kw_api_record(KW_META_PROXIES, *id, NULL, KW_EXPECT_ANY);
     kw_api_submit(call, &record, kw_api_reply_deleted);
 }
@@ -288,6 +305,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|proxy|agrees", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_agrees, 0, "<id> <version>", "Report that a proxy has acknowledged a key family change."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
+    {"keyway|proxy|lease", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_proxy_lease, 0, "<id>", "Renew a registered proxy's lease on the key families, and return their version."},
     {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},
     {"keyway|proxy|remove", 4, KW_API_WRITE, 0, handle_proxy_remove, 0, "<id>", "Remove a proxy's registration."},
 };

@@ -27,9 +27,7 @@ void kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw
 
 /* ---- families.c */
 uint64_t kw_api_families_version(const struct kw_api *api); /* of the active families; 0 if never set */
-/* Records that a proxy's registration expired. It may still be serving clients. */
-void kw_api_families_mark_unreachable(struct kw_api *api, const struct kw_ptable_item *proxy);
-/* Clears that record for proxy `id`, and for any proxy at `address` (may be NULL), which has been replaced. */
-void kw_api_families_clear_unreachable(struct kw_api *api, const struct kw_arg *id, const struct kw_arg *address);
+/* Records that a proxy is about to expire, although it may still be serving clients. Returns false on failure. */
+bool kw_api_families_record_expiry(struct kw_api *api, const struct kw_ptable_item *proxy);
 
 #endif
