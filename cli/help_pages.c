@@ -398,7 +398,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .usage = "PROXY [--force] [options]",
         .description = "Tells the metadata service that a proxy has stopped permanently, so that failovers and key "
                        "family changes no longer wait for it. PROXY is its address or ID. A proxy that shuts down "
-                       "cleanly removes itself.\n\n"
+                       "cleanly removes itself, and any other expires after 30 seconds.\n\n"
                        "The command fails if the proxy still responds.",
         .examples = "# Remove a proxy whose host was destroyed\n"
                     "keyway-cli proxy remove 10.0.0.14:7379 --meta 10.0.0.1:7380",

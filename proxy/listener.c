@@ -16,7 +16,12 @@
 
 enum { ACCEPT_BATCH = 256, PAUSE_MS = 100 };
 
-static const char *const directives[KW_PORT_KINDS] = {"port", "cluster-port", "tls-port", "tls-cluster-port"};
+static const char *const directives[KW_PORT_KINDS] = {"port",
+                                                      "cluster-port",
+                                                      "tls-port",
+                                                      "tls-cluster-port",
+                                                      [KW_PORT_SENTINEL] = "sentinel-port",
+                                                      [KW_PORT_SENTINEL | KW_PORT_TLS] = "tls-sentinel-port"};
 
 enum { SOCKETS_MAX = KW_PORT_KINDS * KW_BIND_MAX + 1 };
 
@@ -33,8 +38,12 @@ struct kw_listener {
 };
 
 static long long port_of(const struct kw_settings *settings, unsigned kind) {
-    const long long ports[KW_PORT_KINDS] = {settings->port, settings->cluster_port, settings->tls.port,
-                                            settings->tls_cluster_port};
+    const long long ports[KW_PORT_KINDS] = {settings->port,
+                                            settings->cluster_port,
+                                            settings->tls.port,
+                                            settings->tls_cluster_port,
+                                            [KW_PORT_SENTINEL] = settings->sentinel.port,
+                                            [KW_PORT_SENTINEL | KW_PORT_TLS] = settings->sentinel.tls_port};
     return ports[kind];
 }
 

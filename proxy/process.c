@@ -42,6 +42,7 @@
 #include "proxy/loop.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/sentinel/sentinel.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 
@@ -54,6 +55,7 @@ struct kw_process {
     struct kw_discovery *discovery;
     struct kw_status *status;       /* owned */
     struct kw_proxy_watch *proxies; /* owned */
+    struct kw_sentinel *sentinel;   /* owned; NULL without a Sentinel port, and once the listener is closed */
     struct kw_settings *settings;   /* borrowed */
     uv_thread_t joiner;
     struct kw_topology *topology;        /* owned reference */
@@ -138,6 +140,7 @@ static void accept_if_ready(struct kw_process *process) {
     uv_timer_stop(&process->startup_timer);
     kw_listener_start(process->listener);
     kw_status_set_phase(process->status, KW_STATUS_SERVING);
+    kw_sentinel_start(process->sentinel);
     kw_systemd_notify("STATUS=Serving clients");
 }
 
@@ -193,6 +196,10 @@ static void on_stranded(void *ctx) {
 static void on_client(void *ctx, int fd, unsigned port_kind, const struct kw_origin *origin) {
     struct kw_process *process = ctx;
     static unsigned next_worker;
+    if (port_kind & KW_PORT_SENTINEL) {
+        kw_sentinel_accept(process->sentinel, fd, port_kind & KW_PORT_TLS);
+        return;
+    }
     unsigned best = next_worker++ % process->server.worker_count;
     size_t min_load = atomic_load_explicit(&process->server.workers[best].clients.load, memory_order_relaxed);
     for (unsigned i = 0; i < process->server.worker_count; i++) {
@@ -207,7 +214,7 @@ static void on_client(void *ctx, int fd, unsigned port_kind, const struct kw_ori
 
 static bool may_accept(void *ctx, int fd) {
     struct kw_process *process = ctx;
-    size_t clients = 0;
+    size_t clients = kw_sentinel_client_count(process->sentinel);
     for (unsigned i = 0; i < process->server.worker_count; i++) {
         clients += atomic_load_explicit(&process->server.workers[i].clients.load, memory_order_relaxed);
     }
@@ -273,11 +280,14 @@ static void on_wakeup(uv_async_t *handle) {
 }
 
 /* The final drain has begun to close the clients. */
-static void stop_serving(void *ctx) {
+static void stop_serving(void *ctx, enum kw_drain_exit how) {
     struct kw_process *process = ctx;
     process->stopping = true;
     kw_status_set_phase(process->status, KW_STATUS_STOPPING);
     kw_listener_close(process->listener);
+    if (how != KW_DRAIN_REPLACED) kw_sentinel_refresh(process->sentinel); /* sends its clients elsewhere */
+    kw_sentinel_close(process->sentinel);
+    process->sentinel = NULL;
     kw_server_broadcast(&process->server, kw_worker_exit_if_drained, NULL);
     uv_thread_create(&process->joiner, join_workers, process);
 }
@@ -406,6 +416,7 @@ static int start_meta_sync(struct kw_process *process) {
         .id = process->server.info.run_id,
         .address = process->server.address,
         .workers = worker_count(settings),
+        .sentinel_port = (unsigned)(settings->sentinel.port ? settings->sentinel.port : settings->sentinel.tls_port),
         .has_seeds = seeds(process) != NULL,
         .discovery = process->discovery,
         .server = &process->server,
@@ -425,12 +436,14 @@ static int start_meta_sync(struct kw_process *process) {
 /* Loads the certificates. Prints the error on failure. */
 static int start_tls(const struct kw_settings *settings) {
     char why[512];
-    struct kw_tls_uses uses = {.accepts = settings->tls.port || settings->tls_cluster_port || settings->metrics.tls};
+    struct kw_tls_uses uses = {.accepts = settings->tls.port || settings->tls_cluster_port ||
+                                          settings->sentinel.tls_port || settings->metrics.tls};
     uses.dials[KW_TLS_NODES] = settings->tls.cluster;
     uses.dials[KW_TLS_META] = settings->tls.replication;
     /* cluster-announce-proxies lists plaintext ports whenever cluster clients have one. */
     uses.dials[KW_TLS_PROXIES] =
         !settings->cluster_port && (settings->tls_cluster_port || (!settings->port && settings->tls.port));
+    uses.dials[KW_TLS_SENTINELS] = !settings->sentinel.port && settings->sentinel.tls_port;
     int err = kw_tls_start(&settings->tls, &uses, why, sizeof(why));
     if (err) fprintf(stderr, "keyway-proxy: Cannot configure TLS: %s\n", why);
     return err;
@@ -488,6 +501,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     if (start_discovery(process) || start_meta_sync(process) || start_workers(process)) return 1;
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);
+    process->sentinel = kw_sentinel_new(&process->loop, &process->server, settings, process->status);
     /*
      * Leave connections in the backlog until the topology is known, so that early clients do not get CLUSTERDOWN. If no
      * node responds in time, accept them anyway.
@@ -505,6 +519,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
         kw_log(KW_LOG_NOTICE, "Listening for cluster clients on port %lld.", settings->cluster_port);
     if (settings->tls.port) kw_log(KW_LOG_NOTICE, "Listening for TLS clients on port %lld.", settings->tls.port);
     if (settings->unix_socket[0]) kw_log(KW_LOG_NOTICE, "Listening on the Unix socket %s.", settings->unix_socket);
+    if (settings->sentinel.port)
+        kw_log(KW_LOG_NOTICE, "Listening for Sentinel clients on port %lld.", settings->sentinel.port);
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");

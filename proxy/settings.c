@@ -38,6 +38,28 @@ static int valid_username(const char *value, char *why, size_t why_size) {
     return kw_error_explain(KW_EINVALID, why, why_size, "a username must not contain whitespace");
 }
 
+/* The names appear in events and in INFO, where spaces, commas and equal signs are separators. */
+static int valid_master_names(const char *value, char *why, size_t why_size) {
+    size_t len, count = 0;
+    bool valid = strlen(value) <= 1024;
+    for (const char *name; (name = kw_config_list_next(&value, &len)) != NULL; count++)
+        valid = valid && kw_arg_is_visible(&(struct kw_arg){name, len}) && !memchr(name, '=', len);
+    if (valid && count > 0) return 0;
+    return kw_error_explain(
+        KW_EINVALID, why, why_size,
+        "argument must be one or more names of printable characters other than '=', at most 1024 bytes in total");
+}
+
+static int valid_host(const char *value, char *why, size_t why_size) {
+    static const char allowed[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_";
+    struct in6_addr ipv6;
+    if (strlen(value) <= KW_SEED_HOST_MAX &&
+        (!value[strspn(value, allowed)] || uv_inet_pton(AF_INET6, value, &ipv6) == 0))
+        return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "argument must be a host name or an IP address, without a port");
+}
+
 static int valid_family(const char *value, char *why, size_t why_size) {
     struct kw_families *families = kw_families_new(value, why, why_size);
     int err = families ? 0 : KW_EINVALID;
@@ -130,6 +152,14 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, 0, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates or resets this user, without administrative permissions, so it cannot be 'default' or 'cluster-username'. Set it to \"\" to run client commands as 'cluster-username'", valid_username, NULL),
     ENUM("cluster-emulation", cluster_emulation, "no", cluster_emulation_names, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'. 'auto' is a deprecated alias for 'no'", kw_apply_limits),
     TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, kw_apply_limits),
+    INT("sentinel-port", sentinel.port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients, on the 'bind' addresses. On this port, the proxy acts as a Redis Sentinel that reports a live proxy as the master. 0 disables it. See docs/migrate/from-sentinel.md", NULL),
+    INT("tls-sentinel-port", sentinel.tls_port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients that use TLS. They are directed to 'tls-port'. 0 disables it", NULL),
+    TEXT("sentinel-master-names", KW_CONFIG_LIST, sentinel.master_names, KW_CONFIG_MUTABLE, "mymaster", "Master names that Sentinel clients can query. All names refer to the same data", valid_master_names, NULL),
+    TEXT("sentinel-peers", KW_CONFIG_LIST, sentinel.peers, KW_CONFIG_MUTABLE, "", "Sentinel ports of all proxies, including this one, as host:port. List 'sentinel-port', or 'tls-sentinel-port' if that is the only one. If unset, the proxies find each other through the metadata service. Without that service, the proxy then reports only itself", kw_discovery_seeds_check, NULL),
+    TEXT("sentinel-announce-host", KW_CONFIG_STRING, sentinel.announce_host, 0, "", "Host name or IP address at which Sentinel clients reach this proxy. If unset, they get its host in 'sentinel-peers', or the address that it registered with the metadata service", valid_host, NULL),
+    TEXT("sentinel-username", KW_CONFIG_STRING, sentinel.username, 0, "default", "Username that the Sentinel ports accept with 'sentinel-password', in addition to 'default'", valid_username, NULL),
+    TEXT("sentinel-password", KW_CONFIG_SECRET, sentinel.password, KW_CONFIG_MUTABLE, "", "Password for the Sentinel ports. Must be the same on every proxy. If unset, those ports require no authentication, even with 'requirepass'", NULL, NULL),
+    INT("sentinel-down-after", sentinel.down_after_ms, 0, "2000", 100, 600000, "milliseconds", "Time without a reply after which Sentinel clients are directed away from another proxy. A proxy whose process has exited is detected immediately", NULL),
     INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a failover. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
     INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", kw_apply_limits),
     INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for polling the Redis nodes for topology changes while the cluster is stable, in milliseconds", NULL),

@@ -21,14 +21,24 @@
 enum { KW_EMULATION_NO, KW_EMULATION_YES, KW_EMULATION_AUTO };
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 
-/* Bits that identify a client port. 0 is `port`. */
-enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_KINDS = 4 };
+/* Bits that identify a client port. 0 is `port`. KW_PORT_CLUSTER and KW_PORT_SENTINEL are never combined. */
+enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_SENTINEL = 4, KW_PORT_KINDS = 8 };
 enum { KW_PORT_UNIX = 64 }; /* `unixsocket`; not combined with the other bits */
 
 enum { KW_DRAIN_MAX_S = 3600 };
 
 /* Client libraries split the endpoint of MOVING at the first colon, so it cannot be an IPv6 address. */
 #define KW_REDIRECT_SYNTAX "a host name or an IPv4 address, optionally followed by :port"
+
+/* See proxy/sentinel/sentinel.h. */
+struct kw_sentinel_settings {
+    long long port, tls_port; /* 0: none */
+    char *master_names;
+    char *peers;         /* "": use the registry of the metadata service */
+    char *announce_host; /* "": none */
+    char *username, *password;
+    long long down_after_ms;
+};
 
 struct kw_settings {
     char *bind;
@@ -39,6 +49,7 @@ struct kw_settings {
     long long unix_socket_mode;
     char *proxy_protocol_from;
     int proxy_protocol, metrics_proxy_protocol; /* enum kw_proxy_protocol_mode */
+    struct kw_sentinel_settings sentinel;
     struct kw_tls_settings tls;
     int tls_auth_clients_user;
     long long workers;

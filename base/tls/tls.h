@@ -15,7 +15,15 @@
 
 /* The kinds of peer that a process connects to. An external one is the source of an import or the target of an export.
  */
-enum kw_tls_peer { KW_TLS_NODES, KW_TLS_META, KW_TLS_RAFT, KW_TLS_PROXIES, KW_TLS_EXTERNAL, KW_TLS_PEERS };
+enum kw_tls_peer {
+    KW_TLS_NODES,
+    KW_TLS_META,
+    KW_TLS_RAFT,
+    KW_TLS_PROXIES,
+    KW_TLS_SENTINELS,
+    KW_TLS_EXTERNAL,
+    KW_TLS_PEERS
+};
 
 /* Where a process uses TLS. Fixed at startup. */
 struct kw_tls_uses {

@@ -84,7 +84,6 @@ static int remove_matching(struct kw_cli_context *cli, const redisReply *proxies
                         kw_cli_map_text(proxy, "address"));
         return KW_EXIT_FAILED;
     }
-    /* The service also remembers the IDs of expired proxies, which it does not list. */
     if (is_id(name)) return remove_id(cli, name);
     if (!found) (void)printf("No proxy is registered at %s.\n", name);
     KW_CLI_FOREACH (proxy, proxies) {

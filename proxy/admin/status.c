@@ -106,14 +106,21 @@ static bool is_loading_users(struct kw_server *server) {
 }
 
 /* A shard outage affects all proxies alike. Marking them all unready would take down the healthy shards too. */
-static const char *unready_reason(void *ctx) {
-    const struct kw_status *status = ctx;
+static const char *why_unready(const struct kw_status *status) {
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
     if (atomic_load(&status->next.server->drain_phase) != KW_DRAIN_OFF) return "draining";
     if (is_loading_users(status->next.server)) return "ACL users are not loaded yet";
     if (kw_topology_served_slots(status->next.topology) == 0) return "no shard is reachable";
     return kw_alert_lease_has_ended(&status->next.server->alert, kw_clock_us()) ? "key families are not confirmed"
                                                                                 : NULL;
+}
+
+static const char *unready_reason(void *ctx) {
+    return why_unready(ctx);
+}
+
+bool kw_status_is_ready(const struct kw_status *status) {
+    return !why_unready(status);
 }
 
 static void gather(void *ctx, enum kw_site_content content, kw_site_gathered_fn *done, void *arg) {

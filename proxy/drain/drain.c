@@ -22,7 +22,8 @@ struct kw_drain {
     uv_timer_t delay;                   /* ends the waiting phase */
     uint64_t began_ms;                  /* when /readyz started to fail */
     struct kw_drain_plan plan;          /* for the closing phase */
-    void (*on_exit)(void *ctx);
+    enum kw_drain_exit how;             /* of the final drain */
+    void (*on_exit)(void *ctx, enum kw_drain_exit how);
     void *ctx;
 };
 
@@ -40,7 +41,7 @@ static void begin_closing(uv_timer_t *timer) {
     /* Set afterward, so that DRAIN STATUS cannot visit a worker that lacks the plan and report it as drained. */
     atomic_store(&server->drain_phase, KW_DRAIN_CLOSING);
     if (drain->plan.exits) {
-        drain->on_exit(drain->ctx);
+        drain->on_exit(drain->ctx, drain->how);
     } else {
         kw_log(KW_LOG_NOTICE, "Draining: closing the client connections.");
     }
@@ -78,6 +79,7 @@ void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const cha
     } else if (atomic_load(&drain->server->drain_phase) == KW_DRAIN_OFF) {
         set_redirect(drain, kw_arg_of(settings->drain_redirect));
     }
+    drain->how = how;
     drain->plan.exits = true;
     drain->plan.grace_s = how == KW_DRAIN_IMMEDIATE ? 0 : (unsigned)settings->drain_timeout_s;
     if (how != KW_DRAIN_REPLACED) announce(drain, true);
@@ -95,7 +97,7 @@ bool kw_drain_is_final(const struct kw_drain *drain) {
 }
 
 struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                              void (*on_exit)(void *ctx), void *ctx) {
+                              void (*on_exit)(void *ctx, enum kw_drain_exit how), void *ctx) {
     struct kw_drain *drain = kw_malloc(sizeof(*drain));
     *drain = (struct kw_drain){.server = server, .settings = settings, .on_exit = on_exit, .ctx = ctx};
     uv_timer_init(loop, &drain->delay);

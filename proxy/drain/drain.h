@@ -28,7 +28,7 @@ enum kw_drain_exit {
  * It must stop accepting clients and call kw_worker_exit_if_drained() on the workers.
  */
 struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                              void (*on_exit)(void *ctx), void *ctx);
+                              void (*on_exit)(void *ctx, enum kw_drain_exit how), void *ctx);
 
 /* Starts the final drain, which cannot be canceled. Call it at most once. `reason` starts a sentence in the log. */
 void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const char *reason);

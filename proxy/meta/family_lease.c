@@ -62,7 +62,7 @@ static void renew_by_service(struct kw_family_sync *sync, uint64_t now) {
     struct kw_family_lease *lease = &sync->lease;
     if (lease->renewing || (lease->vouched_ms && now - lease->vouched_ms < RENEW_MS)) return;
     lease->requested_ms = now;
-    lease->renewing = kw_meta_client_command(sync->client, on_renewed, sync, "KEYWAY PROXY LEASE %s", sync->id) == 0;
+    lease->renewing = kw_meta_client_poll(sync->client, on_renewed, sync, "KEYWAY PROXY LEASE %s", sync->id) == 0;
 }
 
 /* ---- Renewal by the shards */

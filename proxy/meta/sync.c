@@ -480,6 +480,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         .address = is_wildcard ? colon : opts->address,
         .version = KW_VERSION,
         .workers = opts->workers,
+        .sentinel_port = opts->sentinel_port,
     };
     struct kw_meta_sync *sync = kw_calloc(1, sizeof(*sync));
     sync->discovery = opts->discovery;

@@ -88,5 +88,9 @@ uint64_t kw_meta_calls_due_ms(const struct kw_meta_calls *calls) {
 }
 
 bool kw_meta_calls_awaited(const struct kw_meta_calls *calls) {
-    return earliest_deadline(&calls->sent, UINT64_MAX) != UINT64_MAX;
+    const struct kw_meta_call *call;
+    TAILQ_FOREACH(call, &calls->sent, entry) {
+        if (call->fn && !call->periodic) return true;
+    }
+    return false;
 }

@@ -29,6 +29,7 @@ struct kw_meta_call {
     uint64_t deadline_ms;
     int resp;
     bool idempotent;
+    bool periodic;      /* see kw_meta_client_poll() */
     bool may_have_run;  /* was sent on a connection that was lost */
     unsigned redirects; /* NOTLEADER replies so far */
 };
@@ -56,7 +57,7 @@ void kw_meta_calls_abandon(struct kw_meta_calls *calls);
 void kw_meta_calls_expire(struct kw_meta_calls *calls, uint64_t now_ms);
 /* Returns the earliest deadline, or UINT64_MAX. */
 uint64_t kw_meta_calls_due_ms(const struct kw_meta_calls *calls);
-/* Returns true if a caller is waiting for the reply to a sent command. */
+/* Returns true if a caller is waiting for the reply to a sent command, other than a periodic one. */
 bool kw_meta_calls_awaited(const struct kw_meta_calls *calls);
 
 #endif

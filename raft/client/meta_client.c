@@ -56,7 +56,7 @@ struct kw_meta_client {
     struct kw_meta_client_options opts; /* its strings are not used */
     char *secret;                       /* owned; may be NULL */
     char *id, *address, *proxy_version; /* owned; id is NULL if it does not register */
-    unsigned workers;
+    unsigned workers, sentinel_port;
     char *settings; /* owned; report on cluster-wide settings, or NULL */
     struct kw_meta_nodes nodes;
     struct kw_meta_calls calls;
@@ -173,9 +173,11 @@ static void send_register(struct kw_meta_client *c) {
     if (c->address[0] == ':') kw_meta_link_local_host(c->link, host, sizeof(host));
     snprintf(address, sizeof(address), strchr(host, ':') ? "[%s]%s" : "%s%s", host, c->address);
     c->register_sent = true;
-    /* The flag is an item of the report, because older metadata nodes store and skip items that they do not know. */
+    /* These are items of the report, because older metadata nodes store and skip items that they do not know. */
     struct kw_str report = {0};
-    kw_str_printf(&report, "%s%s", c->draining ? "draining;" : "", c->settings ? c->settings : "");
+    if (c->draining) kw_str_append_text(&report, "draining;");
+    if (c->sentinel_port) kw_str_printf(&report, "sentinel %u;", c->sentinel_port);
+    if (c->settings) kw_str_append_text(&report, c->settings);
     send_internal(c, KW_META_CALL_REGISTER,
                   report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
                   c->id, address, c->proxy_version, c->workers, (unsigned long long)c->status.map_version, report.data);
@@ -630,6 +632,7 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
         c->address = kw_strdup(opts->identity->address);
         c->proxy_version = kw_strdup(opts->identity->version);
         c->workers = opts->identity->workers;
+        c->sentinel_port = opts->identity->sentinel_port;
     }
     if (opts->secret && opts->secret[0]) c->secret = kw_strdup(opts->secret);
     or_default(&c->opts.connect_timeout_ms, CONNECT_TIMEOUT_MS);
@@ -661,7 +664,7 @@ static bool is_too_large(const struct kw_str *command) {
     return bytes > KW_META_CLIENT_REQUEST_BYTES_MAX;
 }
 
-int kw_meta_client_send(struct kw_meta_client *c, const struct kw_meta_client_request *request) {
+static int send_request(struct kw_meta_client *c, const struct kw_meta_client_request *request, bool periodic) {
     KW_ASSERT(request->fn && request->command.len > 0 && (request->resp == 2 || request->resp == 3));
     struct kw_meta_call *call = new_call(c, KW_META_CALL_REQUEST);
     call->frame = request->command;
@@ -677,10 +680,15 @@ int kw_meta_client_send(struct kw_meta_client *c, const struct kw_meta_client_re
     call->ctx = request->ctx;
     call->resp = request->resp;
     call->idempotent = request->idempotent;
+    call->periodic = periodic;
     if (!now) TAILQ_INSERT_TAIL(&c->calls.waiting, call, entry);
     c->calls.outstanding++;
     arm_timer(c);
     return 0;
+}
+
+int kw_meta_client_send(struct kw_meta_client *c, const struct kw_meta_client_request *request) {
+    return send_request(c, request, false);
 }
 
 static void ignore_reply(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
@@ -693,6 +701,15 @@ int kw_meta_client_command(struct kw_meta_client *c, kw_meta_client_reply_fn *fn
     kw_resp_command_vstart(&request.command, 0, format, values);
     va_end(values);
     return kw_meta_client_send(c, &request);
+}
+
+int kw_meta_client_poll(struct kw_meta_client *c, kw_meta_client_reply_fn *fn, void *ctx, const char *format, ...) {
+    struct kw_meta_client_request request = {.resp = 2, .idempotent = true, .fn = fn, .ctx = ctx};
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&request.command, 0, format, values);
+    va_end(values);
+    return send_request(c, &request, true);
 }
 
 void kw_meta_client_report(struct kw_meta_client *c, const char *settings) {

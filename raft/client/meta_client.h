@@ -34,6 +34,7 @@ struct kw_meta_client_identity {
     const char *address; /* "host:port", or ":port" to use the connection's local address */
     const char *version;
     unsigned workers;
+    unsigned sentinel_port; /* at which other proxies check this one; 0: none */
 };
 
 /* The state of the connection. Unknown strings are "". */
@@ -101,6 +102,13 @@ int kw_meta_client_send(struct kw_meta_client *client, const struct kw_meta_clie
 /* Sends an idempotent command with a RESP2 reply. `format` is as for kw_resp_command(). `fn` may be NULL. */
 int kw_meta_client_command(struct kw_meta_client *client, kw_meta_client_reply_fn *fn, void *ctx, const char *format,
                            ...) KW_PRINTF(4, 5);
+
+/*
+ * Like kw_meta_client_command(), for a read that is sent periodically. One is often in flight when a node freezes, so
+ * the client does not wait for its reply before it switches to another node.
+ */
+int kw_meta_client_poll(struct kw_meta_client *client, kw_meta_client_reply_fn *fn, void *ctx, const char *format, ...)
+    KW_PRINTF(4, 5);
 
 /*
  * Sets the report on cluster-wide settings (raft/commands/cluster_config.c), or NULL, and registers again if it

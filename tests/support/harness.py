@@ -208,12 +208,14 @@ class Client:
     read() returns the next reply, and `raw` holds the exact bytes of that reply.
     """
 
-    def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None):
+    def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None, source=None):
         self.timeout = timeout * TIME_SCALE
         self.sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         if rcvbuf:
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, rcvbuf)
         self.sock.settimeout(self.timeout)
+        if source:
+            self.sock.bind((source, 0))
         self.sock.connect((host, port))
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         tls = tls or TLS_PORTS.get(port)
@@ -1052,6 +1054,11 @@ class Proxy:
 
     def wait(self, timeout=20):
         return self.proc.wait(timeout * TIME_SCALE)
+
+    def kill(self):
+        """Kills the proxy with SIGKILL. start() starts it again."""
+        proc, self.proc = self.proc, None
+        stop_process(proc)
 
     def stop(self):
         """Shuts the proxy down with SIGTERM. Fails if it was no longer running or does not exit with status 0."""

@@ -58,6 +58,7 @@ proxy/clients proxy/drain
 proxy/acl
 proxy/commands
 proxy/dispatch proxy/admin
+proxy/sentinel
 proxy
 '
 

@@ -73,6 +73,8 @@ class InternalLibraries(harness.ProxyTest):
         for command in (
             ("DELETE", "keyway_users"),
             ("DELETE", "keyway_names"),
+            ("DELETE", "keyway_epoch"),
+            ("LOAD", self.library("keyway_epoch", "other")),
             ("FLUSH",),
             ("RESTORE", empty, "FLUSH"),
             ("LOAD", "REPLACE", self.library("keyway_names", "other")),

@@ -472,7 +472,7 @@ class Failovers(FaultTest):
 
 
 class DurableFamily(FaultTest):
-    """Has its own metadata service, because families cannot change after a proxy has been killed."""
+    """Has its own metadata service, because families cannot change until a killed proxy has expired."""
 
     def test_recovery_of_a_durable_transaction_waits_for_a_replica_that_is_down(self):
         """Only a key family makes this transaction durable, which the recovering proxy cannot see."""

@@ -1,0 +1,114 @@
+/* State that the files of the Sentinel port share. Main thread only. */
+#ifndef KW_PROXY_SENTINEL_INTERNAL_H
+#define KW_PROXY_SENTINEL_INTERNAL_H
+
+#include <netinet/in.h>
+#include <sys/queue.h>
+
+#include "base/arg.h"
+#include "base/config/config.h"
+#include "base/net/stream.h"
+#include "base/resp/request.h"
+#include "base/str.h"
+#include "base/table.h"
+#include "proxy/sentinel/peers.h"
+#include "proxy/sentinel/sentinel.h"
+
+enum { KW_SENTINEL_READ_SIZE = 4096 };
+enum kw_sentinel_topic { KW_SENTINEL_CHANNEL, KW_SENTINEL_PATTERN, KW_SENTINEL_TOPIC_KINDS };
+
+struct kw_sentinel_client {
+    struct kw_stream stream;
+    struct kw_sentinel *sentinel;
+    struct kw_sentinel_placement *placement; /* shared with the other connections from its IP address */
+    LIST_ENTRY(kw_sentinel_client) entry, placement_entry;
+    uint64_t id;
+    char local_host[INET6_ADDRSTRLEN]; /* the address that it connected to */
+    char *name;                        /* owned; may be NULL */
+    int resp;
+    bool tls, authenticated, quitting;
+    struct kw_str in, out;
+    struct kw_request_parse parse;
+    struct kw_args topics[KW_SENTINEL_TOPIC_KINDS]; /* its subscriptions */
+};
+
+/* The proxy that is reported to one client IP address. It exists while that address has a connection. */
+struct kw_sentinel_placement {
+    struct kw_table_node node;
+    char ip[INET6_ADDRSTRLEN];
+    LIST_HEAD(, kw_sentinel_client) clients;
+    struct kw_sentinel_proxy proxy; /* `id` is "" until the first assignment; not `ready` if no proxy is */
+    bool reported;                  /* a client has requested the address from this process */
+};
+
+struct kw_sentinel {
+    struct kw_server *server;           /* borrowed */
+    const struct kw_settings *settings; /* borrowed */
+    const struct kw_status *status;     /* borrowed */
+    struct kw_sentinel_peers *peers;    /* owned; NULL after closing */
+    struct kw_sentinel_proxy *proxies;  /* owned; this proxy comes first */
+    size_t proxy_count;
+    struct kw_table placements; /* owned; by IP address */
+    LIST_HEAD(, kw_sentinel_client) clients;
+    size_t client_count;
+    uint64_t last_client_id;
+    uint64_t started_ms; /* monotonic; 0 until kw_sentinel_start() */
+    bool settled;        /* the peers are known, or the wait for them has timed out */
+    bool has_waiters;    /* a query waits for news about the peers */
+    bool timer_closed;
+    uv_timer_t timer;
+    char read_buffer[KW_SENTINEL_READ_SIZE];
+};
+
+/* An address as one client must be told it. `host` is borrowed from the client or the proxy. */
+struct kw_sentinel_address {
+    const char *host;
+    unsigned port;
+};
+
+/* Reads the next master name from `cursor`, which starts as the setting. Returns false at the end. */
+static inline bool kw_sentinel_next_name(const char **cursor, struct kw_arg *name) {
+    name->data = kw_config_list_next(cursor, &name->len);
+    return name->data != NULL;
+}
+
+/* ---- placement.c */
+
+/* Attaches a new connection to the placement of its IP address, or detaches a closed one. */
+void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip);
+void kw_sentinel_placement_leave(struct kw_sentinel_client *client);
+
+/*
+ * Replaces the list of proxies, taking ownership, and moves the clients of those that are no longer ready. Returns true
+ * if that may have added events to the clients' output.
+ */
+bool kw_sentinel_set_proxies(struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxies, size_t count);
+
+/* Returns the proxy to report to the client, borrowed. It is not `ready` if no proxy is. */
+const struct kw_sentinel_proxy *kw_sentinel_master(struct kw_sentinel_client *client);
+
+/* These return a proxy's port for commands or its Sentinel port. A TLS client gets the TLS port if there is one. */
+struct kw_sentinel_address kw_sentinel_data_address(const struct kw_sentinel_client *client,
+                                                    const struct kw_sentinel_proxy *proxy);
+struct kw_sentinel_address kw_sentinel_peer_address(const struct kw_sentinel_client *client,
+                                                    const struct kw_sentinel_proxy *proxy);
+
+/* ---- pubsub.c */
+
+/* These implement (P)SUBSCRIBE and (P)UNSUBSCRIBE. `topics` are the arguments. */
+void kw_sentinel_subscribe(struct kw_sentinel_client *client, enum kw_sentinel_topic kind, const struct kw_arg *topics,
+                           size_t count);
+void kw_sentinel_unsubscribe(struct kw_sentinel_client *client, enum kw_sentinel_topic kind,
+                             const struct kw_arg *topics, size_t count);
+size_t kw_sentinel_subscription_count(const struct kw_sentinel_client *client);
+
+/* Appends an event to the client's output, once for each subscription that matches `channel`. */
+void kw_sentinel_publish(struct kw_sentinel_client *client, const char *channel, const char *format, ...)
+    KW_PRINTF(3, 4);
+
+/* ---- commands.c */
+
+/* Runs a command and appends its reply to the client's output. Returns false if it must wait for the peers. */
+bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc);
+
+#endif

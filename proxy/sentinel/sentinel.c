@@ -1,0 +1,218 @@
+/*
+ * The connections of the Sentinel port, and the timer that drives the health checks. Requests are small and are served
+ * as they arrive. A client that sends a large request or does not read its replies is closed.
+ */
+#include "proxy/sentinel/sentinel.h"
+
+#include <limits.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "proxy/admin/status.h"
+#include "proxy/sentinel/internal.h"
+#include "proxy/settings.h"
+
+enum {
+    POLL_MS = 250,
+    SETTLE_MS = 1000, /* how long queries wait at startup for the other proxies to reply */
+    INPUT_MAX = 64 * 1024,
+    OUTPUT_MAX = 1024 * 1024,
+};
+
+/* ---- Connections */
+
+static struct kw_sentinel_client *client_of(struct kw_stream *stream) {
+    return KW_CONTAINER_OF(stream, struct kw_sentinel_client, stream);
+}
+
+static void close_client(struct kw_sentinel_client *client) {
+    if (!kw_stream_is_closing(&client->stream)) kw_stream_close(&client->stream);
+}
+
+static void flush(struct kw_sentinel_client *client) {
+    if (client->out.len == 0) return;
+    bool failed = kw_stream_is_closing(&client->stream) || kw_stream_unsent(&client->stream) > OUTPUT_MAX ||
+                  kw_stream_write(&client->stream, client->out.data, client->out.len) != 0;
+    kw_str_deinit(&client->out);
+    if (failed || client->quitting) close_client(client);
+}
+
+/* Runs the request that was just parsed at `base`. Returns false if it must wait. */
+static bool run_request(struct kw_sentinel_client *client, const char *base) {
+    const struct kw_request_parse *parse = &client->parse;
+    struct kw_arg *argv = kw_calloc(parse->argc_seen, sizeof(*argv));
+    if (parse->is_inline) base = parse->unquoted;
+    for (uint32_t i = 0; i < parse->argc_seen; i++)
+        argv[i] = (struct kw_arg){base + parse->args[i].off, parse->args[i].len};
+    bool ran = kw_sentinel_run(client, argv, parse->argc_seen);
+    kw_free(argv);
+    return ran;
+}
+
+static void run_input(struct kw_sentinel_client *client) {
+    static const struct kw_request_limits limits = {
+        .max_bulk_len = INPUT_MAX, .max_multibulk = INT_MAX, .max_bulk_unauth = INPUT_MAX, .big_min = SIZE_MAX};
+    struct kw_str *in = &client->in;
+    size_t done = 0;
+    while (done < in->len && !client->quitting) {
+        enum kw_request_result result = kw_request_parse(&client->parse, &limits, in->data + done, in->len - done);
+        if (result == KW_REQUEST_MORE) break;
+        if (result != KW_REQUEST_COMPLETE && result != KW_REQUEST_EMPTY) {
+            kw_str_resp_error(&client->out, "ERR Protocol error: %s", client->parse.error);
+            client->quitting = true;
+            break;
+        }
+        bool ran = result == KW_REQUEST_EMPTY || run_request(client, in->data + done);
+        if (ran) done += client->parse.frame_len;
+        kw_request_parse_reset(&client->parse);
+        client->sentinel->has_waiters |= !ran;
+        if (!ran) break;
+    }
+    struct kw_str rest = {0};
+    if (done < in->len) kw_str_append(&rest, in->data + done, in->len - done);
+    kw_str_deinit(in);
+    *in = rest;
+    flush(client);
+    if (in->len > INPUT_MAX) close_client(client);
+}
+
+static char *get_read_buffer(struct kw_stream *stream, size_t *size) {
+    *size = KW_SENTINEL_READ_SIZE;
+    return client_of(stream)->sentinel->read_buffer;
+}
+
+static void on_read(struct kw_stream *stream, size_t len) {
+    struct kw_sentinel_client *client = client_of(stream);
+    struct kw_sentinel *sentinel = client->sentinel;
+    kw_str_append(&client->in, sentinel->read_buffer, len);
+    if (kw_status_is_ready(sentinel->status) != sentinel->proxies[0].ready) kw_sentinel_refresh(sentinel);
+    run_input(client);
+}
+
+static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
+    close_client(client_of(stream));
+}
+
+static void free_if_closed(struct kw_sentinel *sentinel) {
+    if (!sentinel->timer_closed || sentinel->client_count > 0) return;
+    kw_table_deinit(&sentinel->placements);
+    kw_free(sentinel->proxies);
+    kw_free(sentinel);
+}
+
+static void on_closed(struct kw_stream *stream) {
+    struct kw_sentinel_client *client = client_of(stream);
+    struct kw_sentinel *sentinel = client->sentinel;
+    kw_sentinel_placement_leave(client);
+    LIST_REMOVE(client, entry);
+    for (int kind = 0; kind < KW_SENTINEL_TOPIC_KINDS; kind++) kw_args_deinit(&client->topics[kind]);
+    kw_request_parse_deinit(&client->parse);
+    kw_str_deinit(&client->in);
+    kw_str_deinit(&client->out);
+    kw_free(client->name);
+    kw_free(client);
+    sentinel->client_count--;
+    free_if_closed(sentinel);
+}
+
+/* Writes the IP address, or "" if it is unknown. */
+static void print_ip(struct sockaddr_storage address, char out[INET6_ADDRSTRLEN]) {
+    if (uv_ip_name((const struct sockaddr *)&address, out, INET6_ADDRSTRLEN) != 0) out[0] = '\0';
+}
+
+void kw_sentinel_accept(struct kw_sentinel *sentinel, int fd, bool tls) {
+    static const struct kw_stream_ops ops = {
+        .alloc = get_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = on_closed};
+    struct kw_sentinel_client *client = kw_calloc(1, sizeof(*client));
+    char ip[INET6_ADDRSTRLEN];
+    client->sentinel = sentinel;
+    client->id = ++sentinel->last_client_id;
+    client->resp = 2;
+    client->tls = tls;
+    kw_request_parse_init(&client->parse);
+    LIST_INSERT_HEAD(&sentinel->clients, client, entry);
+    sentinel->client_count++;
+    kw_stream_init(&client->stream, sentinel->timer.loop, &ops);
+    bool failed =
+        kw_stream_open(&client->stream, fd) || (tls && kw_stream_secure(&client->stream, KW_TLS_SERVER, NULL));
+    print_ip(kw_stream_local(&client->stream), client->local_host);
+    print_ip(kw_stream_peer(&client->stream), ip);
+    kw_sentinel_placement_join(client, ip);
+    if (failed) {
+        close_client(client);
+        return;
+    }
+    unsigned keepalive_s = (unsigned)sentinel->settings->tcp_keepalive_s;
+    uv_tcp_nodelay(&client->stream.tcp, 1);
+    if (keepalive_s) uv_tcp_keepalive(&client->stream.tcp, 1, keepalive_s);
+    kw_stream_read(&client->stream, true);
+}
+
+size_t kw_sentinel_client_count(const struct kw_sentinel *sentinel) {
+    return sentinel ? sentinel->client_count : 0;
+}
+
+/* ---- Health checks */
+
+void kw_sentinel_refresh(struct kw_sentinel *sentinel) {
+    if (!sentinel || !sentinel->started_ms) return;
+    size_t count;
+    struct kw_sentinel_proxy *proxies =
+        kw_sentinel_peers_list(sentinel->peers, kw_status_is_ready(sentinel->status), &count);
+    bool changed = kw_sentinel_set_proxies(sentinel, proxies, count);
+    sentinel->settled |=
+        kw_sentinel_peers_are_known(sentinel->peers) || kw_clock_ms() - sentinel->started_ms >= SETTLE_MS;
+    if (!changed && !sentinel->has_waiters) return;
+    sentinel->has_waiters = false;
+    struct kw_sentinel_client *client;
+    LIST_FOREACH(client, &sentinel->clients, entry) run_input(client); /* also sends the events */
+}
+
+static void on_peers_changed(void *ctx) {
+    kw_sentinel_refresh(ctx);
+}
+
+static void on_timer(uv_timer_t *timer) {
+    struct kw_sentinel *sentinel = timer->data;
+    kw_sentinel_peers_poll(sentinel->peers);
+    kw_sentinel_refresh(sentinel);
+}
+
+/* ---- Lifecycle */
+
+struct kw_sentinel *kw_sentinel_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
+                                    const struct kw_status *status) {
+    if (!settings->sentinel.port && !settings->sentinel.tls_port) return NULL;
+    struct kw_sentinel *sentinel = kw_calloc(1, sizeof(*sentinel));
+    sentinel->server = server;
+    sentinel->settings = settings;
+    sentinel->status = status;
+    sentinel->peers = kw_sentinel_peers_new(loop, server, settings, on_peers_changed, sentinel);
+    sentinel->proxies = kw_sentinel_peers_list(sentinel->peers, false, &sentinel->proxy_count);
+    uv_timer_init(loop, &sentinel->timer);
+    sentinel->timer.data = sentinel;
+    return sentinel;
+}
+
+void kw_sentinel_start(struct kw_sentinel *sentinel) {
+    if (!sentinel || sentinel->started_ms) return;
+    sentinel->started_ms = kw_clock_ms();
+    uv_timer_start(&sentinel->timer, on_timer, 0, POLL_MS);
+}
+
+static void on_timer_closed(uv_handle_t *timer) {
+    struct kw_sentinel *sentinel = timer->data;
+    sentinel->timer_closed = true;
+    free_if_closed(sentinel);
+}
+
+void kw_sentinel_close(struct kw_sentinel *sentinel) {
+    if (!sentinel) return;
+    struct kw_sentinel_client *client;
+    LIST_FOREACH(client, &sentinel->clients, entry) close_client(client);
+    kw_sentinel_peers_close(sentinel->peers);
+    sentinel->peers = NULL;
+    uv_close((uv_handle_t *)&sentinel->timer, on_timer_closed);
+}
