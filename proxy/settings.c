@@ -39,15 +39,11 @@ static int valid_username(const char *value, char *why, size_t why_size) {
 }
 
 /* The names appear in events and in INFO, where spaces, commas and equal signs are separators. */
-static int valid_master_names(const char *value, char *why, size_t why_size) {
-    size_t len, count = 0;
-    bool valid = strlen(value) <= 1024;
-    for (const char *name; (name = kw_config_list_next(&value, &len)) != NULL; count++)
-        valid = valid && kw_arg_is_visible(&(struct kw_arg){name, len}) && !memchr(name, '=', len);
-    if (valid && count > 0) return 0;
-    return kw_error_explain(
-        KW_EINVALID, why, why_size,
-        "argument must be one or more names of printable characters other than '=', at most 1024 bytes in total");
+static int valid_master_name(const char *value, char *why, size_t why_size) {
+    struct kw_arg name = kw_arg_of(value);
+    if (name.len <= 128 && kw_arg_is_visible(&name) && !strchr(value, '=')) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "a master name must have at most 128 printable characters, and no '='");
 }
 
 static int valid_host(const char *value, char *why, size_t why_size) {
@@ -154,7 +150,7 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, kw_apply_limits),
     INT("sentinel-port", sentinel.port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients, on the 'bind' addresses. On this port, the proxy acts as a Redis Sentinel that reports a live proxy as the master. 0 disables it. See docs/migrate/from-sentinel.md", NULL),
     INT("tls-sentinel-port", sentinel.tls_port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients that use TLS. They are directed to 'tls-port'. 0 disables it", NULL),
-    TEXT("sentinel-master-names", KW_CONFIG_LIST, sentinel.master_names, KW_CONFIG_MUTABLE, "mymaster", "Master names that Sentinel clients can query. All names refer to the same data", valid_master_names, NULL),
+    TEXT("sentinel-master-names", KW_CONFIG_LIST, sentinel.master_names, KW_CONFIG_MUTABLE, "mymaster", "Master names that Sentinel clients can query. All names refer to the same data", valid_master_name, NULL),
     TEXT("sentinel-peers", KW_CONFIG_LIST, sentinel.peers, KW_CONFIG_MUTABLE, "", "Sentinel ports of all proxies, including this one, as host:port. List 'sentinel-port', or 'tls-sentinel-port' if that is the only one. If unset, the proxies find each other through the metadata service. Without that service, the proxy then reports only itself", kw_discovery_seeds_check, NULL),
     TEXT("sentinel-announce-host", KW_CONFIG_STRING, sentinel.announce_host, 0, "", "Host name or IP address at which Sentinel clients reach this proxy. If unset, they get its host in 'sentinel-peers', or the address that it registered with the metadata service", valid_host, NULL),
     TEXT("sentinel-username", KW_CONFIG_STRING, sentinel.username, 0, "default", "Username that the Sentinel ports accept with 'sentinel-password', in addition to 'default'", valid_username, NULL),

@@ -150,7 +150,7 @@ class Commands(SentinelTest):
         self.assertEqual(self.c("PING"), b"PONG")
 
     def test_invalid_settings(self):
-        self.assertError(self.client()("CONFIG", "SET", "sentinel-master-names", ""), "ERR")
+        self.assertError(self.client()("CONFIG", "SET", "sentinel-master-names", "a=b"), "ERR")
         port = str(harness.free_port())
         for args, error in (
             (["--port", port, "--sentinel-port", port], "Port conflict: 'sentinel-port'"),
