@@ -9,6 +9,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/str.h"
 
 enum {
     FREE_SEGS_MAX = 4096,
@@ -292,4 +293,12 @@ size_t kw_outq_peek(const struct kw_outq *q, char *out, size_t max) {
         got += take;
     }
     return got;
+}
+
+void kw_outq_append_to(const struct kw_outq *q, size_t skip, struct kw_str *out) {
+    for (const struct kw_seg *seg = q->head; seg; seg = seg->next) {
+        size_t skipped = skip < seg->len ? skip : seg->len;
+        kw_str_append(out, seg->chunk->data + seg->off + skipped, seg->len - skipped);
+        skip -= skipped;
+    }
 }

@@ -17,6 +17,7 @@ enum { KW_REF_MIN = 16 * 1024 };
 enum kw_chunk_class { KW_CHUNK_4K, KW_CHUNK_16K, KW_CHUNK_64K, KW_CHUNK_CLASSES, KW_CHUNK_OVERSIZE = KW_CHUNK_CLASSES };
 
 struct kw_pool;
+struct kw_str;
 
 struct kw_chunk {
     struct kw_pool *pool;  /* borrowed; the last unref returns the chunk to it */
@@ -88,5 +89,8 @@ void kw_outq_clear(struct kw_outq *q, struct kw_pool *pool);
 
 /* Copies up to `max` leading bytes to `out`. Returns their number. */
 size_t kw_outq_peek(const struct kw_outq *q, char *out, size_t max);
+
+/* Appends a copy of the bytes after the first `skip` to `out`. */
+void kw_outq_append_to(const struct kw_outq *q, size_t skip, struct kw_str *out);
 
 #endif

@@ -8,8 +8,14 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+static _Atomic bool is_muted;
+
+void kw_systemd_mute(bool muted) {
+    is_muted = muted;
+}
+
 void kw_systemd_notify(const char *state) {
-    const char *path = getenv("NOTIFY_SOCKET");
+    const char *path = is_muted ? NULL : getenv("NOTIFY_SOCKET");
     struct sockaddr_un to = {.sun_family = AF_UNIX};
     size_t len = path ? strlen(path) : 0;
     if (len < 2 || len >= sizeof(to.sun_path) || (path[0] != '/' && path[0] != '@')) return;

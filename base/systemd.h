@@ -5,7 +5,12 @@
 #ifndef KW_BASE_SYSTEMD_H
 #define KW_BASE_SYSTEMD_H
 
+#include <stdbool.h>
+
 /* Sends one or more lines such as "READY=1" or "STOPPING=1". Thread-safe; never blocks. */
 void kw_systemd_notify(const char *state);
+
+/* Suppresses or resumes the notifications, while another process is the main process of the service. Main thread. */
+void kw_systemd_mute(bool muted);
 
 #endif

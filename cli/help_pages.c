@@ -360,7 +360,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     },
     {
         .name = "proxy",
-        .summary = "List, drain and remove proxies",
+        .summary = "List, drain, upgrade and remove proxies",
         .description = "Manages the proxies (keyway-proxy). See docs/operate/drain.md.",
     },
     {
@@ -391,6 +391,18 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .exit_codes = "0    The connections were closed, or --cancel succeeded\n"
                       "1    The proxy is unreachable, or another command canceled the drain\n"
                       "130  You pressed Ctrl-C, and the drain is still running",
+    },
+    {
+        .name = "proxy upgrade",
+        .summary = "Restart a proxy without disconnecting its clients",
+        .usage = "HOST:PORT [options]",
+        .description = "Runs a hot restart. The proxy starts the binary that is installed on its host, and hands it "
+                       "the ports and the client connections. TLS connections are drained instead. If the new process "
+                       "fails, the old one keeps serving. See docs/operate/hot-restart.md.",
+        .examples = "# Switch to a newly installed version, or apply a changed configuration\n"
+                    "keyway-cli proxy upgrade 10.0.0.14:7379",
+        .exit_codes = "0    The new process has taken over\n"
+                      "1    The proxy is unreachable, or the hot restart failed",
     },
     {
         .name = "proxy remove",

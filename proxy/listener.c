@@ -159,7 +159,7 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
                            "Cannot accept connections (%s). New clients must wait. Free up memory or raise the file "
                            "descriptor limit (`ulimit -n`, LimitNOFILE=, fs.file-max).",
                            strerror(errno));
-                for (unsigned k = 0; k < listener->count; k++) uv_poll_stop(&listener->polls[k]);
+                kw_listener_pause(listener);
                 uv_timer_start(&listener->pause, on_pause_expired, PAUSE_MS, 0);
             }
             return;
@@ -171,6 +171,11 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
 void kw_listener_start(struct kw_listener *listener) {
     if (listener->closed) return;
     for (unsigned i = 0; i < listener->count; i++) uv_poll_start(&listener->polls[i], UV_READABLE, on_ready);
+}
+
+void kw_listener_pause(struct kw_listener *listener) {
+    for (unsigned i = 0; i < listener->count; i++) uv_poll_stop(&listener->polls[i]);
+    uv_timer_stop(&listener->pause);
 }
 
 static void on_poll_closed(uv_handle_t *handle) {

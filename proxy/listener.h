@@ -28,6 +28,8 @@ int kw_listener_open(struct kw_listener **out, uv_loop_t *loop, const struct kw_
 /* Returns the directive of the listening port at host:port, or NULL. May block on name resolution. */
 const char *kw_listener_port_at(const struct kw_listener *listener, const char *host, unsigned port);
 void kw_listener_start(struct kw_listener *listener);
+/* Leaves new connections in the backlog, or to another process, until kw_listener_start(). */
+void kw_listener_pause(struct kw_listener *listener);
 /* Stops accepting connections. Free the listener with kw_free() after the loop has ended. */
 void kw_listener_close(struct kw_listener *listener);
 

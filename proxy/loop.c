@@ -31,6 +31,7 @@
 #include "proxy/request/requeue.h"
 #include "proxy/request/send.h"
 #include "proxy/request/slots.h"
+#include "proxy/restart/lanes.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/session/evict.h"
 #include "proxy/session/linger.h"
@@ -106,6 +107,8 @@ static void begin_stop(struct kw_worker *worker) {
     /* If messages remain, the next tick tries again. */
     if (worker->stopping || !kw_mailbox_close_if_empty(&worker->mailbox)) return;
     worker->stopping = true;
+    kw_lanes_stop_sending(worker);
+    kw_lanes_stop_receiving(worker);
     while (worker->sessions) kw_session_close(worker->sessions);
     kw_monitor_scripts_stop(worker);
     kw_upstream_close_all(worker);

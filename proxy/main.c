@@ -7,6 +7,9 @@
 #include "base/config/config.h"
 #include "cluster/catalog/command_reference.h"
 #include "proxy/process.h"
+#include "proxy/restart/launch.h"
+#include "proxy/restart/request.h"
+#include "proxy/restart/takeover.h"
 #include "proxy/settings.h"
 
 enum { EXIT_BAD_SETTING = 2 };
@@ -15,6 +18,7 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "\n"
                             "Usage:\n"
                             "  keyway-proxy [FILE] [--directive value ...] [--check-config]\n"
+                            "  keyway-proxy --upgrade PID\n"
                             "\n"
                             "FILE is a configuration file in redis.conf syntax, or - for standard input.\n"
                             "Every directive is also a command-line option, which overrides the file.\n"
@@ -40,12 +44,16 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "      Print the version.\n"
                             "  --check-config\n"
                             "      Validate the configuration, the users and the certificates, and exit.\n"
+                            "  --upgrade PID\n"
+                            "      Make a running proxy hand its ports and clients over to a new process,\n"
+                            "      and wait for the result (hot restart).\n"
                             "  --reference\n"
                             "      Print the directives as Markdown, grouped by topic.\n"
                             "  --commands\n"
                             "      Print the Redis command reference as Markdown.\n";
 
-static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, char **argv) {
+static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover, int argc,
+               char **argv) {
     struct kw_config_error err;
     bool only_check = kw_daemon_take_check_option(&argc, argv);
     if (kw_config_load_args(cfg, argc, argv, &err) ||
@@ -58,12 +66,13 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, int argc, ch
         return kw_process_check(settings) && kw_daemon_finish_check("keyway-proxy", &settings->daemon)
                    ? 0
                    : EXIT_BAD_SETTING;
+    if (takeover && kw_takeover_inherit(takeover, cfg)) return EXIT_BAD_SETTING;
     if (kw_daemon_open_log(&settings->daemon)) {
         fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->daemon.logfile, strerror(errno));
         return EXIT_BAD_SETTING;
     }
     kw_alloc_purge();
-    return kw_process_run(cfg, settings);
+    return kw_process_run(cfg, settings, takeover);
 }
 
 int main(int argc, char **argv) {
@@ -72,8 +81,14 @@ int main(int argc, char **argv) {
     int code = 0;
     if (argc == 2 && strcmp(argv[1], "--commands") == 0) {
         kw_command_reference_write(stdout);
+    } else if (argc > 1 && strcmp(argv[1], "--upgrade") == 0) {
+        code = kw_restart_request(argc == 3 ? argv[2] : "");
     } else if (argc != 2 || !kw_daemon_print_page(argv[1], "keyway-proxy", usage, cfg, kw_settings_topics)) {
-        code = run(cfg, &settings, argc, argv);
+        struct kw_takeover *takeover = kw_takeover_new();
+        kw_launch_remember(argc, argv);
+        code = run(cfg, &settings, takeover, argc, argv);
+        kw_launch_forget();
+        kw_takeover_free(takeover);
     }
     kw_config_free(cfg);
     return code;

@@ -19,6 +19,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
+#include "base/net/listening.h"
 #include "base/random.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
@@ -42,6 +43,8 @@
 #include "proxy/loop.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/restart/restart.h"
+#include "proxy/restart/takeover.h"
 #include "proxy/sentinel/sentinel.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
@@ -64,7 +67,9 @@ struct kw_process {
     bool topology_timed_out;             /* the topology did not arrive in time */
     struct kw_family_switch *families;   /* owned */
     struct kw_fingerprint *fingerprint;  /* owned; NULL with a metadata service or until a shard is known */
-    bool stopping;
+    struct kw_takeover *takeover;        /* borrowed; NULL unless this process has replaced another */
+    bool paused;                         /* the other process of a hot restart accepts the clients */
+    bool signaled, stopping;
     _Atomic bool workers_done;
 };
 
@@ -138,7 +143,7 @@ int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) 
 static void accept_if_ready(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping) return;
     uv_timer_stop(&process->startup_timer);
-    kw_listener_start(process->listener);
+    if (!process->paused) kw_listener_start(process->listener);
     kw_status_set_phase(process->status, KW_STATUS_SERVING);
     kw_sentinel_start(process->sentinel);
     kw_systemd_notify("STATUS=Serving clients");
@@ -273,6 +278,7 @@ static void on_wakeup(uv_async_t *handle) {
     kw_fingerprint_free(process->fingerprint);
     kw_family_switch_close(process->families);
     kw_drain_close(process->server.drain);
+    kw_restart_close(process->server.restart);
     uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
     kw_daemon_signals_close(&process->signals);
     uv_close((uv_handle_t *)&process->tick, NULL);
@@ -294,18 +300,84 @@ static void stop_serving(void *ctx, enum kw_drain_exit how) {
 
 static void on_signal(void *ctx, const char *name) {
     struct kw_process *process = ctx;
-    if (kw_drain_is_final(process->server.drain)) {
+    if (process->signaled) {
         kw_log(KW_LOG_WARNING,
                "Received a second signal (%s). Exiting immediately without completing in-flight requests.", name);
         _exit(1);
     }
+    process->signaled = true;
+    if (kw_drain_is_final(process->server.drain)) return; /* it has been replaced, and is already exiting */
+    bool replaced = kw_listening_is_handed_over();
+    kw_takeover_stop(process->takeover);
+    kw_restart_cancel(process->server.restart);
     char reason[32];
     snprintf(reason, sizeof(reason), "Received %s", name);
     /* Ctrl-C does not wait. Neither does a proxy that has never been ready. */
     bool graceful = strcmp(name, "SIGTERM") == 0 && process->topology_known && process->families_known;
     kw_systemd_notify("STOPPING=1\nSTATUS=Draining the client connections");
-    kw_drain_and_exit(process->server.drain, graceful ? KW_DRAIN_GRACEFUL : KW_DRAIN_IMMEDIATE, reason);
+    enum kw_drain_exit how = replaced ? KW_DRAIN_REPLACED : KW_DRAIN_GRACEFUL;
+    kw_drain_and_exit(process->server.drain, graceful ? how : KW_DRAIN_IMMEDIATE, reason);
 }
+
+/* ---- hot restart, in the old process (restart/restart.h) */
+
+static const char *restart_obstacle(void *ctx) {
+    const struct kw_process *process = ctx;
+    if (kw_drain_is_final(process->server.drain)) return "The proxy is shutting down.";
+    if (kw_takeover_is_pending(process->takeover)) return "Another hot restart is in progress.";
+    if (process->server.drain_phase != KW_DRAIN_OFF) return "The proxy is draining. Cancel the drain first.";
+    if (kw_alert_flags(&process->server.alert) & KW_ALERT_PAUSE)
+        return "CLIENT PAUSE is in effect, and the new process would not honor it. Try again when it has ended.";
+    return NULL;
+}
+
+static void set_accepting(void *ctx, bool on) {
+    struct kw_process *process = ctx;
+    process->paused = !on;
+    if (on) {
+        accept_if_ready(process);
+    } else {
+        kw_listener_pause(process->listener);
+    }
+}
+
+static void on_replaced(void *ctx) {
+    struct kw_process *process = ctx;
+    kw_listener_close(process->listener);
+    kw_status_set_listening(process->status, false);
+}
+
+static bool retire(void *ctx) {
+    struct kw_process *process = ctx;
+    if (kw_status_is_busy(process->status)) return false; /* a health check must not see this process stopping */
+    kw_drain_and_exit(process->server.drain, KW_DRAIN_REPLACED, "Replaced by a new process");
+    return true;
+}
+
+/* ---- hot restart, in the new process (restart/takeover.h) */
+
+/* This is stricter than a normal start, which serves what it can. Here, the old process can do better. */
+static const char *takeover_unready(void *ctx) {
+    struct kw_process *process = ctx;
+    struct kw_server *server = &process->server;
+    if (server->meta_sync && !(kw_meta_sync_is_loaded(server->meta_sync) && server->may_lock_known))
+        return "it is waiting for the metadata service";
+    if (kw_topology_served_slots(process->topology) == 0) return "no shard is reachable";
+    if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
+    return process->topology_known && process->families_known ? NULL : "the key families are not loaded";
+}
+
+static void on_takeover_accept(void *ctx) {
+    struct kw_process *process = ctx;
+    set_accepting(process, true);
+    kw_status_set_listening(process->status, true);
+}
+
+static void on_takeover_commit(void *ctx) {
+    kw_pidfile_write(((struct kw_process *)ctx)->settings->daemon.pidfile);
+}
+
+/* ---- startup */
 
 static void on_tick(uv_timer_t *timer KW_UNUSED) {
     kw_warning_tick();
@@ -481,9 +553,18 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     kw_config_bind(cfg, process);
 }
 
-int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
+static void start_restarts(struct kw_process *process) {
+    struct kw_restart_hooks old = {restart_obstacle, set_accepting, on_replaced, retire, process};
+    struct kw_takeover_hooks new = {takeover_unready, on_takeover_accept, on_takeover_commit, process};
+    process->server.restart = kw_restart_new(&process->loop, &process->server, process->settings, &old);
+    if (process->takeover) kw_takeover_start(process->takeover, &process->loop, &process->server, &new);
+}
+
+int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover) {
     static struct kw_process instance; /* a failed start leaves the cleanup to process exit */
     struct kw_process *process = &instance;
+    process->takeover = takeover;
+    process->paused = takeover != NULL;
     process_init(process, cfg, settings);
     process->server.user_store = kw_user_store_new(&process->loop, &process->server, settings, share_topology, process);
     if (!process->server.user_store) return 1;
@@ -491,7 +572,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     if (kw_listener_open(&process->listener, &process->loop, settings, &hooks)) return 1;
     if (start_tls(settings) || check_seeds(process)) return 1;
     if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
-    kw_pidfile_write(settings->daemon.pidfile);
+    if (!takeover) kw_pidfile_write(settings->daemon.pidfile);
     kw_client_limit_init(&process->server.client_limit, settings, worker_count(settings));
     process->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = process};
     kw_daemon_signals_start(&process->signals, &process->loop);
@@ -502,6 +583,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);
     process->sentinel = kw_sentinel_new(&process->loop, &process->server, settings, process->status);
+    start_restarts(process);
     /*
      * Leave connections in the backlog until the topology is known, so that early clients do not get CLUSTERDOWN. If no
      * node responds in time, accept them anyway.
@@ -527,6 +609,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings) {
     kw_pidfile_remove(settings->daemon.pidfile);
     kw_topology_unref(process->topology);
     kw_free(process->listener);
+    kw_restart_free(process->server.restart);
     kw_tls_stop();
     kw_scripts_free(process->server.scripts);
     kw_status_free(process->status);

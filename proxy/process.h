@@ -5,8 +5,13 @@
 #include "base/config/config.h"
 #include "proxy/settings.h"
 
-/* Runs until SIGTERM or SIGINT and waits for the workers. Returns the exit code. Borrows `cfg` and `settings`. */
-int kw_process_run(struct kw_config *cfg, struct kw_settings *settings);
+struct kw_takeover;
+
+/*
+ * Runs until SIGTERM, SIGINT or a hot restart, and waits for the workers. Returns the exit code. Borrows its arguments.
+ * `takeover` is NULL unless this process replaces another.
+ */
+int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover);
 
 /* Runs the startup checks that need neither the ports nor other servers. Returns false after printing an error. */
 bool kw_process_check(const struct kw_settings *settings);

@@ -93,6 +93,7 @@ struct kw_settings {
     long long script_slow_ms;
     long long script_kill_ms;
     long long shutdown_timeout_s;
+    long long hot_restart_timeout_s;
     long long drain_delay_s;
     long long drain_timeout_s;
     char *drain_redirect;

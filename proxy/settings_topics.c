@@ -25,7 +25,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Slow commands and scripts", "slowlog-log-slower-than slowlog-max-len script-slow-ms script-kill-after"},
     {"Metrics and status page", "metrics-port metrics-bind metrics-tls"},
     {"Logging", "loglevel log-format log-rate-limit logfile"},
-    {"Drain and shutdown", "drain-delay drain-timeout drain-redirect shutdown-timeout"},
+    {"Drain and shutdown", "drain-delay drain-timeout drain-redirect shutdown-timeout hot-restart-timeout"},
     {"Process", "workers pidfile"},
     {NULL, NULL},
 };

@@ -167,6 +167,21 @@ bool kw_config_is_given(const struct kw_config *cfg, const char *name);
  */
 void kw_config_reload(struct kw_config *cfg);
 
+/* ---- passing the settings to another process: reload.c ---- */
+
+/* Returns false if any directives came from standard input or a pipe, which another process cannot read again. */
+bool kw_config_is_repeatable(const struct kw_config *cfg);
+
+/* Calls `visit` for each mutable directive whose value is neither from the file nor a default. Includes secrets. */
+void kw_config_each_changed(const struct kw_config *cfg, kw_config_visit *visit, void *ctx);
+
+/*
+ * Stores such a value after loading, without calling `apply`. Ignores a directive that is unknown or immutable in this
+ * version. Returns 0, KW_EINVALID, KW_ERANGE or KW_ENOMEM.
+ */
+int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
+                      struct kw_config_error *err);
+
 /* ---- reading lists, tables and sizes ---- */
 
 /* Parses a size such as "64mb", with the units of redis.conf, into bytes. Returns false if it is invalid. */

@@ -25,6 +25,7 @@ struct kw_config {
     char *path;                    /* owned; absolute; NULL if there is no file */
     bool *given;                   /* owned; per row: set by a file, an argument or CONFIG SET */
     bool *overridden;              /* owned; per row: the command line or standard input overrides the file */
+    bool from_stdin;               /* standard input was loaded */
     bool overriding;               /* the source being loaded overrides the file */
     struct kw_config_scratch file; /* the main file's values at the last read; unused if not reloadable */
     bool checking;                 /* skip `validate` hooks (scratch engines) */

@@ -103,3 +103,40 @@ void kw_config_reload(struct kw_config *cfg) {
     }
     reload_deinit(&reload);
 }
+
+bool kw_config_is_repeatable(const struct kw_config *cfg) {
+    return !cfg->from_stdin && (!cfg->path || cfg->file.cfg);
+}
+
+void kw_config_each_changed(const struct kw_config *cfg, kw_config_visit *visit, void *ctx) {
+    for (size_t i = 0; i < cfg->row_count; i++) {
+        const struct kw_config_row *row = &cfg->rows[i];
+        struct kw_config_value now = kw_config_value_peek(cfg, row);
+        if (!(row->flags & KW_CONFIG_MUTABLE) || !cfg->given[i]) continue;
+        if (cfg->file.cfg && cfg->file.cfg->given[i] && !cfg->overridden[i]) {
+            struct kw_config_value in_file = kw_config_value_peek(cfg->file.cfg, row);
+            if (kw_config_value_equal(row, &in_file, &now)) continue;
+        }
+        char *value = kw_config_value_format(row, &now);
+        KW_ASSERT(value); /* a secret must not be skipped silently */
+        visit(ctx, row->name, value);
+        explicit_bzero(value, strlen(value));
+        kw_free(value);
+    }
+}
+
+int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
+                      struct kw_config_error *err) {
+    const struct kw_config_row *row = kw_config_find(cfg, name->data, name->len);
+    struct kw_config_value parsed = {0};
+    char why[KW_CONFIG_WHY_MAX];
+    if (!row || !(row->flags & KW_CONFIG_MUTABLE)) return 0;
+    bool merges = row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row);
+    const char *base = merges ? kw_config_value_peek(cfg, row).text : "";
+    int rc = kw_config_value_parse_text(row, value->data, value->len, base, true, &parsed, why, sizeof(why));
+    if (rc) return kw_config_fail(err, rc, "'%s': %s", row->name, why);
+    kw_config_value_swap(cfg, row, &parsed);
+    kw_config_value_deinit(row, &parsed);
+    cfg->given[row - cfg->rows] = true;
+    return 0;
+}

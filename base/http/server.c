@@ -256,6 +256,13 @@ static void on_connection(uv_stream_t *listener, int err) {
     }
 }
 
+void kw_http_accept(struct kw_http_server *server) {
+    for (unsigned i = 0; i < server->listener_count; i++) {
+        int err = uv_listen((uv_stream_t *)&server->listeners[i], BACKLOG, on_connection);
+        KW_ASSERT(err == 0); /* the socket is already listening */
+    }
+}
+
 int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_http_options *options, char *why,
                  size_t why_size) {
     int fds[KW_BIND_MAX];
@@ -276,9 +283,9 @@ int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_h
         uv_tcp_init(loop, tcp);
         tcp->data = server;
         int err = uv_tcp_open(tcp, fds[i]);
-        if (!err) err = uv_listen((uv_stream_t *)tcp, BACKLOG, on_connection);
-        KW_ASSERT(err == 0); /* the socket is already listening */
+        KW_ASSERT(err == 0);
     }
+    if (!options->deferred) kw_http_accept(server);
     *out = server;
     return 0;
 }
@@ -287,12 +294,21 @@ static void on_handle_closed(uv_handle_t *handle) {
     server_unref(handle->data);
 }
 
+bool kw_http_is_busy(const struct kw_http_server *server) {
+    const struct kw_http_exchange *exchange = server->exchanges;
+    while (exchange && exchange->state == LINGERING) exchange = exchange->next;
+    return exchange != NULL;
+}
+
+void kw_http_close_listeners(struct kw_http_server *server) {
+    while (server->listener_count > 0)
+        uv_close((uv_handle_t *)&server->listeners[--server->listener_count], on_handle_closed);
+}
+
 void kw_http_close(struct kw_http_server *server) {
     if (server->proxy_protocol) kw_proxy_protocol_close(server->proxy_protocol);
     for (struct kw_http_exchange *exchange = server->exchanges; exchange; exchange = exchange->next)
         exchange_close(exchange);
-    for (unsigned i = 0; i < server->listener_count; i++) {
-        uv_close((uv_handle_t *)&server->listeners[i], on_handle_closed);
-    }
+    kw_http_close_listeners(server);
     uv_close((uv_handle_t *)&server->sweep, on_handle_closed);
 }

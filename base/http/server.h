@@ -22,6 +22,7 @@ struct kw_http_options {
     const int *proxy_protocol;
     char *const *proxy_protocol_from;
     const char *headers; /* borrowed; CRLF-terminated lines added to every response */
+    bool deferred;       /* leave connections in the backlog until kw_http_accept() */
     /* Must call kw_http_respond exactly once, now or later. The exchange and the request are valid until then. */
     void (*on_request)(void *ctx, struct kw_http_exchange *exchange, const struct kw_http_request *request);
     void *ctx;
@@ -30,6 +31,12 @@ struct kw_http_options {
 /* Starts listening. Returns 0, or KW_EIO or KW_EINVALID with the reason in `why`. */
 int kw_http_open(struct kw_http_server **out, uv_loop_t *loop, const struct kw_http_options *options, char *why,
                  size_t why_size);
+/* Starts accepting connections, if that was deferred. */
+void kw_http_accept(struct kw_http_server *server);
+/* Closes the listening sockets, and lets the current exchanges finish. */
+void kw_http_close_listeners(struct kw_http_server *server);
+/* Returns true if a connection still waits for its response. */
+bool kw_http_is_busy(const struct kw_http_server *server);
 /* Closes all sockets. The server frees itself once every request has been responded to. */
 void kw_http_close(struct kw_http_server *server);
 

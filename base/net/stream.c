@@ -153,6 +153,11 @@ size_t kw_stream_unsent(const struct kw_stream *stream) {
     return uv_stream_get_write_queue_size((const uv_stream_t *)&stream->tcp);
 }
 
+void kw_stream_copy_unsent(const struct kw_stream *stream, struct kw_str *out) {
+    const struct kw_outq *pending = stream->writing ? &stream->writing->pending : NULL;
+    if (pending) kw_outq_append_to(pending, pending->bytes - kw_stream_unsent(stream), out);
+}
+
 /* ---- the socket ---- */
 
 void kw_stream_init(struct kw_stream *stream, uv_loop_t *loop, const struct kw_stream_ops *ops) {

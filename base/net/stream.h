@@ -85,6 +85,9 @@ int kw_stream_flush(struct kw_stream *stream, struct kw_outq *out, struct kw_poo
 /* Returns the bytes that the kernel has not accepted yet, excluding the owner's queue. */
 size_t kw_stream_unsent(const struct kw_stream *stream);
 
+/* Appends those bytes to `out`. The stream must be plaintext, and written only with kw_stream_flush(). */
+void kw_stream_copy_unsent(const struct kw_stream *stream, struct kw_str *out);
+
 /* Returns the socket descriptor, or -1 if there is none. */
 int kw_stream_fd(const struct kw_stream *stream);
 

@@ -14,6 +14,7 @@
 #include "base/log.h"
 #include "base/metrics/process.h"
 #include "base/net/address.h"
+#include "base/net/listening.h"
 #include "base/status/page.h"
 #include "base/status/throttle.h"
 #include "base/warning.h"
@@ -252,6 +253,7 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
         .proxy_protocol = options->proxy_protocol,
         .proxy_protocol_from = options->proxy_protocol_from,
         .headers = headers,
+        .deferred = kw_listening_is_handed_over(),
         .on_request = on_request,
         .ctx = site,
     };
@@ -271,6 +273,14 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
            "a free port.",
            http.port);
     return 0;
+}
+
+void kw_site_set_listening(struct kw_site *site, bool on) {
+    if (site) (on ? kw_http_accept : kw_http_close_listeners)(site->http);
+}
+
+bool kw_site_is_busy(const struct kw_site *site) {
+    return site && kw_http_is_busy(site->http);
 }
 
 void kw_site_close(struct kw_site *site) {

@@ -55,6 +55,14 @@ struct kw_site_options {
  */
 int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_options *options, char *why,
                  size_t why_size);
+/*
+ * Starts accepting connections, or stops for good. A site that shares its port with a predecessor
+ * (base/net/listening.h) waits for this call, so that health checks never reach a process that is still starting.
+ * Accepts NULL.
+ */
+void kw_site_set_listening(struct kw_site *site, bool on);
+/* Returns true if a connection still waits for its response. Accepts NULL. */
+bool kw_site_is_busy(const struct kw_site *site);
 /* Closes and frees the site, which may be NULL. */
 void kw_site_close(struct kw_site *site);
 

@@ -1,6 +1,6 @@
 /*
- * `keyway-cli proxy`. The actions list and remove use the registry of the metadata service. The action drain connects
- * only to the proxy, so it also works without that service.
+ * `keyway-cli proxy`. The actions list and remove use the registry of the metadata service. The actions drain and
+ * upgrade connect only to the proxy, so they also work without that service.
  */
 #include <stdio.h>
 #include <string.h>
@@ -14,7 +14,7 @@
 #include "cli/lib/screen.h"
 
 enum { ON_LIST = 1, ON_REMOVE = 2 };
-enum { POLL_MS = 100, DELAY_MAX_S = 3600, ID_LEN = 40, ERROR_SIZE = 256 };
+enum { POLL_MS = 100, DELAY_MAX_S = 3600, UPGRADE_TIMEOUT_S = 2 * 3600, ID_LEN = 40, ERROR_SIZE = 256 };
 
 static int list(struct kw_cli_context *cli) {
     struct kw_str out = {0};
@@ -99,20 +99,52 @@ static int remove_proxy(struct kw_cli_context *cli) {
     return code;
 }
 
+/* Points the command at the proxy in its first argument. */
+static bool address_check(struct kw_cli_context *cli) {
+    static struct kw_seed proxy;
+    if (!kw_seed_parse(cli->args[0], strlen(cli->args[0]), &proxy)) {
+        kw_report_error("Invalid address '%s'. Use HOST:PORT, and put an IPv6 host in brackets.", cli->args[0]);
+        return false;
+    }
+    cli->host = proxy.host;
+    cli->port = proxy.port;
+    return true;
+}
+
+/* ---- upgrade */
+
+static int upgrade(struct kw_cli_context *cli) {
+    /* The proxy limits the wait itself, with 'hot-restart-timeout'. */
+    (void)redisSetTimeout(cli->proxy, (struct timeval){.tv_sec = UPGRADE_TIMEOUT_S});
+    redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY UPGRADE");
+    long long pid = kw_cli_map_int(reply, "pid", 0);
+    if (pid > 0) {
+        (void)printf("Process %lld (version %s) has taken over. Clients handed over: %lld. Remaining: %lld.\n", pid,
+                     kw_cli_map_text(reply, "version"), kw_cli_map_int(reply, "moved", 0),
+                     kw_cli_map_int(reply, "remaining", 0));
+    } else {
+        kw_report_error("Cannot upgrade %s: %s", cli->args[0],
+                        kw_cli_reply_error(reply, "The proxy stopped responding. Check its log."));
+    }
+    freeReplyObject(reply);
+    return pid > 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+static const struct kw_cli_option upgrade_option_table[] = {
+    KW_CLI_PASSWORD_OPTION,
+    {0},
+};
+
 /* ---- drain */
 
 static struct {
-    struct kw_seed proxy;
     unsigned delay_s;
     bool has_delay, cancel;
     const char *redirect;
 } drain_options;
 
 static bool drain_check(struct kw_cli_context *cli) {
-    if (!kw_seed_parse(cli->args[0], strlen(cli->args[0]), &drain_options.proxy)) {
-        kw_report_error("Invalid address '%s'. Use HOST:PORT, and put an IPv6 host in brackets.", cli->args[0]);
-        return false;
-    }
+    if (!address_check(cli)) return false;
     if (drain_options.cancel && (drain_options.has_delay || drain_options.redirect != NULL)) {
         kw_report_error("--cancel cannot be combined with --delay or --redirect.");
         return false;
@@ -121,8 +153,6 @@ static bool drain_check(struct kw_cli_context *cli) {
         kw_report_error("--redirect names the proxy that is being drained. Pass another address.");
         return false;
     }
-    cli->host = drain_options.proxy.host;
-    cli->port = drain_options.proxy.port;
     return true;
 }
 
@@ -215,6 +245,8 @@ static const struct kw_cli_option options[] = {
 static const struct kw_cli_command actions[] = {
     {"list", list, ON_LIST, .synopsis = ""},
     {"drain", drain, .options = drain_option_table, .check = drain_check, .needs = KW_CLI_PROXY, .min_args = 1,
+     .max_args = 1, .synopsis = "HOST:PORT"},
+    {"upgrade", upgrade, .options = upgrade_option_table, .check = address_check, .needs = KW_CLI_PROXY, .min_args = 1,
      .max_args = 1, .synopsis = "HOST:PORT"},
     {"remove", remove_proxy, ON_REMOVE, .check = remove_check, .min_args = 1, .max_args = 1, .synopsis = "PROXY"},
     {0},

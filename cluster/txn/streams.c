@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/resp/reader.h"
 #include "cluster/catalog/command.h"
 #include "cluster/txn/coordinator.h"
 
@@ -73,6 +74,11 @@ void kw_streams_free(struct kw_streams *streams) {
     }
     kw_str_deinit(&streams->head);
     kw_free(streams);
+}
+
+struct kw_arg kw_streams_id(const struct kw_streams *streams, size_t nth) {
+    struct kw_resp_reader reader = kw_resp_reader_over(streams->each[nth].id.data, streams->each[nth].id.len);
+    return kw_resp_take_string(&reader);
 }
 
 static bool wants_last(const struct kw_streams *streams, const struct stream *stream) {

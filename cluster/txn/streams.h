@@ -26,6 +26,9 @@ void kw_streams_free(struct kw_streams *streams);
 /* Returns true for a command that waits for keys: BLPOP and similar commands, or a stream read with BLOCK. */
 bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
+/* Returns the ID after which the nth stream is read (borrowed). It is `$` only until the first round has ended. */
+struct kw_arg kw_streams_id(const struct kw_streams *streams, size_t nth);
+
 /* Appends this round's command for the nth stream. */
 void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out);
 

@@ -190,3 +190,10 @@ bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, u
     uv_mutex_unlock(&scripts->lock);
     return script != NULL;
 }
+
+void kw_scripts_each(struct kw_scripts *scripts, void (*visit)(void *ctx, const char *text, size_t len), void *ctx) {
+    uv_mutex_lock(&scripts->lock);
+    for (const struct script *script = TAILQ_FIRST(&scripts->lru); script; script = TAILQ_NEXT(script, link))
+        visit(ctx, script->text, script->len);
+    uv_mutex_unlock(&scripts->lock);
+}

@@ -60,6 +60,9 @@ uint32_t kw_scripts_sequence(const struct kw_scripts *scripts);
  */
 bool kw_scripts_find(struct kw_scripts *scripts, const char *sha1, size_t len, uint32_t sequence, struct kw_str *out);
 
+/* Calls `visit` with each script, least recently used first. It runs under the lock. */
+void kw_scripts_each(struct kw_scripts *scripts, void (*visit)(void *ctx, const char *text, size_t len), void *ctx);
+
 /* Returns a counter that increases with each kw_scripts_clear(). */
 uint64_t kw_scripts_generation(const struct kw_scripts *scripts);
 

@@ -11,6 +11,8 @@
  *   hold           A MIGRATE is about to restore keys on this node. Other clients' commands can run in between.
  *   release KEYS   The MIGRATE has finished. KEYS are the keys that it restored, each as LENGTH:NAME.
  *
+ * A hot restart uses the same channel for markers of its own; see proxy/pubsub/cut.h.
+ *
  * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.
  */
 #ifndef KW_LUA_REWRITE_EVENTS_H

@@ -12,6 +12,7 @@
 #include "lua/library/library.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/emulation.h"
+#include "proxy/request/names.h"
 #include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
@@ -52,31 +53,9 @@ static void reject(struct kw_session *session, const struct kw_verdict *verdict,
     }
 }
 
-/*
- * Restores the client's key names in `argv`. A transaction can span databases, so each stored name determines its own
- * namespace. Returns the buffer that holds the names, which the caller frees.
- */
-static char *restore_names(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
-    struct kw_key_positions keys;
-    size_t bytes = 0;
-    kw_key_positions_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys); /* keys that cannot be located were not renamed */
-    for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
-    char *buf = kw_malloc(bytes + 1), *next = buf;
-    for (unsigned i = 0; i < keys.count; i++) {
-        struct kw_arg *key = &argv[keys.pos[i]];
-        const struct kw_namespace *ns = kw_namespace_of_stored(key->data, key->len);
-        size_t len = key->len;
-        *key = kw_namespace_client_name(ns, *key, next);
-        next += len;
-    }
-    kw_key_positions_deinit(&keys);
-    return buf;
-}
-
 bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    char *names = session->pipeline.ns ? restore_names(cmd, argv, argc) : NULL;
+    char *names = session->pipeline.ns ? kw_names_restore_args(cmd, argv, argc) : NULL;
     struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
     /* A queued script has the old permissions in its ACL preamble, so it stays denied. */
     if (!session->user->restricts_scripts || !kw_name_rule_runs_script(kw_name_rule(cmd))) {

@@ -26,6 +26,7 @@ struct kw_user_store {
     struct kw_users *configured;        /* owned reference; NULL once the service has replied */
     struct kw_users *written;           /* owned reference; the write in flight */
     struct kw_users_change *changes;    /* queue; the head is in progress */
+    struct kw_str at_startup;           /* owned; the configured users, as text */
     struct kw_users_record record;
     struct kw_users_mark *mark; /* owned */
     uv_timer_t retry_timer;
@@ -342,6 +343,28 @@ void kw_user_store_apply_requirepass(struct kw_user_store *store) {
     kw_user_store_change(store, change);
 }
 
+bool kw_user_store_describe(const struct kw_user_store *store, struct kw_str *configured, struct kw_str *current) {
+    if (is_shared(store)) return false;
+    if (store->at_startup.len) kw_str_append(configured, store->at_startup.data, store->at_startup.len);
+    kw_users_describe(store->server->users, KW_FORM_SHARED, current);
+    return true;
+}
+
+bool kw_user_store_inherit(struct kw_user_store *store, const struct kw_arg *configured, const struct kw_arg *current) {
+    struct kw_acl_context context = {.requirepass = store->settings->requirepass, .any_name = true, .shared = true};
+    struct kw_str errors = {0};
+    if (is_shared(store)) return true;
+    if (!kw_arg_same(*configured, (struct kw_arg){store->at_startup.data, store->at_startup.len})) {
+        kw_log(KW_LOG_NOTICE, "The configured ACL users have changed, and replace those of the previous process.");
+        return true;
+    }
+    struct kw_users *users = kw_users_parse(current, "users", &context, &errors);
+    if (users) kw_users_publish(store->server, users);
+    if (!users) fprintf(stderr, "keyway-proxy: Cannot parse the ACL users of the running proxy: %s\n", errors.data);
+    kw_str_deinit(&errors);
+    return users != NULL;
+}
+
 void kw_user_store_update_config(struct kw_user_store *store) {
     struct kw_str lines = {0};
     if (store->settings->aclfile[0] || store->server->users->state != KW_USERS_FINAL) return;
@@ -400,6 +423,7 @@ struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *serve
         kw_free(store);
         return NULL;
     }
+    kw_users_describe(users, KW_FORM_CONFIG, &store->at_startup);
     store->mark = kw_users_mark_new(loop, settings);
     uv_timer_init(loop, &store->retry_timer);
     store->retry_timer.data = store;
@@ -421,6 +445,7 @@ void kw_user_store_close(struct kw_user_store *store) {
 }
 
 void kw_user_store_free(struct kw_user_store *store) {
+    kw_str_deinit(&store->at_startup);
     kw_users_unref(store->configured);
     kw_users_unref(store->server->users);
     uv_mutex_destroy(&store->server->users_lock);

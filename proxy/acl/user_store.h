@@ -60,6 +60,17 @@ struct kw_users_change {
 /* Queues a change. `change` is borrowed until its `done` callback runs. */
 void kw_user_store_change(struct kw_user_store *store, struct kw_users_change *change);
 
+/*
+ * Describes the users for the next process of a hot restart: as configured at startup, and as they are now. Returns
+ * false if the metadata service stores them.
+ */
+bool kw_user_store_describe(const struct kw_user_store *store, struct kw_str *configured, struct kw_str *current);
+/*
+ * Adopts the previous process's `current` users, unless the configured users have changed since it started. Returns
+ * false after printing an error.
+ */
+bool kw_user_store_inherit(struct kw_user_store *store, const struct kw_arg *configured, const struct kw_arg *current);
+
 /* Updates the `user` directive to match the current users, before CONFIG REWRITE. */
 void kw_user_store_update_config(struct kw_user_store *store);
 

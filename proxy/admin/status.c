@@ -213,6 +213,14 @@ void kw_status_set_phase(struct kw_status *status, enum kw_status_phase phase) {
     start_next_snapshot(&status->cooldown);
 }
 
+void kw_status_set_listening(struct kw_status *status, bool on) {
+    kw_site_set_listening(status->site, on);
+}
+
+bool kw_status_is_busy(const struct kw_status *status) {
+    return kw_site_is_busy(status->site);
+}
+
 void kw_status_set_topology(struct kw_status *status, struct kw_discovery *discovery, struct kw_topology *topology) {
     kw_topology_unref(status->next.topology);
     status->next.topology = kw_topology_ref(topology);

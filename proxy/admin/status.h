@@ -24,6 +24,10 @@ int kw_status_open(struct kw_status **out, uv_loop_t *loop, struct kw_server *se
 void kw_status_set_phase(struct kw_status *status, enum kw_status_phase phase);
 /* Returns true if /readyz would succeed. */
 bool kw_status_is_ready(const struct kw_status *status);
+
+/* See kw_site_set_listening() and kw_site_is_busy(). */
+void kw_status_set_listening(struct kw_status *status, bool on);
+bool kw_status_is_busy(const struct kw_status *status);
 /* Takes a reference to the topology. `discovery` is borrowed until kw_status_close(). */
 void kw_status_set_topology(struct kw_status *status, struct kw_discovery *discovery, struct kw_topology *topology);
 

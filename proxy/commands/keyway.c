@@ -3,6 +3,7 @@
  * or change cluster-wide state, to the metadata service.
  */
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "base/secret.h"
 #include "cluster/txn/advice.h"
@@ -13,11 +14,12 @@
 #include "proxy/drain/handlers.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/meta/call.h"
+#include "proxy/request/visit.h"
 #include "proxy/scripting/handlers.h"
 
 enum { NAME_SHOWN_BYTES = 64 };
 
-static kw_command_handler print_help, print_advice;
+static kw_command_handler print_help, print_advice, upgrade;
 
 /* The subcommands, in HELP order. */
 static const struct subcommand {
@@ -56,6 +58,8 @@ static const struct subcommand {
      "Return the newest slow log entries, with node time and proxy time (default: 10, -1 means all)."},
     {"slowlog", "len", kw_cmd_slowlog_len, false, 0, "", "Return the length of the slow log."},
     {"slowlog", "reset", kw_cmd_slowlog_reset, false, 0, "", "Clear the slow log."},
+    {"upgrade", NULL, upgrade, false, 0, "",
+     "Hand this proxy's ports and clients over to a new process of the installed binary."},
     {"status", NULL, NULL, false, 0, "", "Return the status of the metadata node that this proxy is connected to."},
     {"shards", NULL, NULL, false, 0, "", "Return the shards and their slots."},
     {"slots", NULL, NULL, false, 0, "", "Return the slot map in the format of CLUSTER SLOTS."},
@@ -97,6 +101,12 @@ static void print_advice(struct kw_command_call *call) {
     } else {
         kw_str_resp_error(call->out, "ERR syntax error");
     }
+}
+
+static void upgrade(struct kw_command_call *call) {
+    struct kw_worker *worker = call->session->worker;
+    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    kw_job_submit(kw_calloc(1, sizeof(struct kw_job)), worker, req, NULL, 0, worker->server->upgrade);
 }
 
 static void append_upper(struct kw_str *out, const char *name) {

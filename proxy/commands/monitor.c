@@ -30,7 +30,7 @@ struct batch {
     struct kw_str lines;
 };
 
-static void start_monitor(struct kw_session *session) {
+void kw_monitor_start(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     kw_monitor_flush(worker); /* commands before this one are not shown to the new monitor */
     session->monitor = true;
@@ -227,5 +227,5 @@ void kw_monitor_flush(struct kw_worker *worker) {
 void kw_cmd_monitor(struct kw_command_call *call) {
     if (call->session->monitor) return;
     kw_str_resp_simple(call->out, "OK");
-    start_monitor(call->session);
+    kw_monitor_start(call->session);
 }

@@ -25,6 +25,8 @@ struct kw_monitor_state {
     struct kw_script_feeds *script_feeds; /* owned; NULL if none are open; see monitor_scripts.h */
 };
 
+/* Puts a session that is not a monitor into MONITOR mode. */
+void kw_monitor_start(struct kw_session *session);
 /* Takes the session out of MONITOR mode. Does nothing if it is not a monitor. */
 void kw_monitor_stop(struct kw_session *session);
 

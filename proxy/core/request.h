@@ -146,6 +146,7 @@ struct kw_request {
     bool rejected : 1;          /* the module has rejected it, possibly only to keep it in order */
     bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
     bool unblock_requested : 1; /* this proxy has sent CLIENT UNBLOCK for it */
+    bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see abandoned.h */
     bool wrapped_script : 1;    /* it calls a script inside the cross-slot runtime: see txn/cross_slot.h */
     bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_seed.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */

@@ -53,6 +53,8 @@ struct kw_server {
     struct kw_user_store *user_store;         /* owned; main thread; see acl/user_store.h */
     struct kw_users *users;                   /* owned reference; workers must use kw_server_users() */
     uv_mutex_t users_lock;
+    struct kw_restart *restart; /* owned; main thread; see restart/restart.h */
+    kw_thread_fn *upgrade;      /* runs the job of KEYWAY UPGRADE on the main thread */
     struct kw_client_limit client_limit;
     struct kw_server_info info;
     char address[80];       /* host:port that clients connect to */

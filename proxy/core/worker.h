@@ -10,6 +10,7 @@
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "base/base.h"
@@ -82,6 +83,12 @@ struct kw_worker_keyspace {
     uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
 };
 
+/* The worker's part in a hot restart. See restart/lanes.h. */
+struct kw_worker_restart {
+    struct kw_sender *sender;           /* owned; NULL unless its clients are moving to a new process */
+    LIST_HEAD(, kw_receiver) receivers; /* owned; one for each lane from the old process */
+};
+
 /* Monotonic time, cached for one loop iteration. Read it with kw_worker_now_us(). */
 struct kw_worker_clock {
     uint64_t received_us; /* when the current input arrived */
@@ -135,6 +142,7 @@ struct kw_worker {
     struct kw_users *users; /* see acl/user_store.h */
     uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/emulation.h */
     uv_timer_t unpause;     /* see clients/pause.h */
+    struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;
     struct kw_slowlog *slowlog;
     struct kw_stats stats;

@@ -190,6 +190,29 @@ void kw_lock_tick(struct kw_session *session) {
     }
 }
 
+static struct kw_lock_lease *add_lease(struct kw_session *session, const struct kw_lock_session *lock_session) {
+    struct kw_session_cold *cold = kw_session_cold(session);
+    struct kw_lock_lease *lease = kw_calloc(1, sizeof(*lease));
+    lease->session = session;
+    if (lock_session->user) lease->user = kw_strdup(lock_session->user);
+    lease->id = lock_session->id;
+    lease->ttl_ms = lock_session->ttl_ms;
+    lease->next = cold->leases;
+    cold->leases = lease;
+    return lease;
+}
+
+void kw_lock_each_session(const struct kw_session *session, void (*visit)(void *ctx, const struct kw_lock_session *),
+                          void *ctx) {
+    for (const struct kw_lock_lease *lease = session->cold ? session->cold->leases : NULL; lease; lease = lease->next)
+        visit(ctx, &(struct kw_lock_session){lease->id, lease->ttl_ms, lease->user});
+}
+
+void kw_lock_restore_session(struct kw_session *session, const struct kw_lock_session *lock_session) {
+    if (!kw_worker_leader(session->worker)) return; /* 'meta-nodes' was removed, so the lease expires */
+    renew(add_lease(session, lock_session), kw_worker_now_us(session->worker) / 1000);
+}
+
 static reply_fn on_opened, on_keepalive_reply;
 
 /* Sends the command in the connection's lock session, and opens one first if necessary. */
@@ -212,14 +235,9 @@ static void send_keepalive(struct kw_lock_call *lock) {
 static bool on_opened(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     if (reply[0] != ':') return on_reply(lock, reply, len);
-    struct kw_lock_lease *lease = kw_calloc(1, sizeof(*lease));
-    lease->session = lock->session;
-    if (lock->user) lease->user = kw_strdup(lock->user);
-    lease->id = kw_digits(reply + 1, reply + len);
-    lease->ttl_ms = lock->keepalive->ttl_ms;
+    struct kw_lock_session opened = {kw_digits(reply + 1, reply + len), lock->keepalive->ttl_ms, lock->user};
+    struct kw_lock_lease *lease = add_lease(lock->session, &opened);
     lease->due_ms = kw_worker_now_us(lock->session->worker) / 1000 + lease->ttl_ms / RENEWALS;
-    lease->next = lock->session->cold->leases;
-    lock->session->cold->leases = lease;
     send_keepalive(lock);
     return true;
 }

@@ -29,4 +29,16 @@ bool kw_lock_unblock(struct kw_session *session, bool error);
 /* Renews the session's KEEPALIVE CONNECTION leases. Call about 10 times per second for sessions that have any. */
 void kw_lock_tick(struct kw_session *session);
 
+/* A lock session of the metadata service that the proxy renews for a connection. */
+struct kw_lock_session {
+    unsigned long long id, ttl_ms;
+    const char *user; /* borrowed; NULL if the service does not check it */
+};
+
+/* Calls `visit` for each lock session of the connection. */
+void kw_lock_each_session(const struct kw_session *session, void (*visit)(void *ctx, const struct kw_lock_session *),
+                          void *ctx);
+/* Takes over the renewal of a lock session from another process, and renews it now. */
+void kw_lock_restore_session(struct kw_session *session, const struct kw_lock_session *lock_session);
+
 #endif

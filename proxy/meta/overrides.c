@@ -131,6 +131,10 @@ static struct setting *find(const struct kw_overrides *overrides, const char *na
     return item;
 }
 
+bool kw_overrides_include(const struct kw_overrides *overrides, const char *name) {
+    return find(overrides, name) != NULL;
+}
+
 char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name) {
     bool shared = find(overrides, name) || (overrides->prefix_seen && strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0);
     char *local = shared ? NULL : current_value(overrides, name);

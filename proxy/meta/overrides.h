@@ -5,6 +5,7 @@
 #ifndef KW_PROXY_META_OVERRIDES_H
 #define KW_PROXY_META_OVERRIDES_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/str.h"
@@ -21,6 +22,9 @@ void kw_overrides_free(struct kw_overrides *overrides);
  * the format of raft/commands/cluster_config.c. Returns 0, or KW_EPROTOCOL if the reply is malformed.
  */
 int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report);
+
+/* Returns true if a cluster-wide setting overrides this directive. */
+bool kw_overrides_include(const struct kw_overrides *overrides, const char *name);
 
 /* Returns a copy of the local value, which the caller frees. Returns NULL if it is empty or the service has a value. */
 char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name);

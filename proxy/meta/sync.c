@@ -100,6 +100,10 @@ bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync) {
     return sync->settings_loaded && kw_families_are_loaded(sync->families);
 }
 
+bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name) {
+    return kw_overrides_include(sync->overrides, name);
+}
+
 static void log_empty_service(const char *node) {
     kw_log(KW_LOG_WARNING,
            "Ignoring the metadata service, because node %s is empty. Locks and failover are unavailable. If the "

@@ -71,6 +71,9 @@ bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync);
  */
 unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topology *topology);
 
+/* Returns true if a cluster-wide setting overrides this directive. Main thread. */
+bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name);
+
 /* Appends the fields for INFO. `sync` is NULL when no service is configured. Any thread. */
 void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out);
 

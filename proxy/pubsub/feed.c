@@ -51,9 +51,9 @@ struct kw_feed {
     unsigned users; /* number of sources that use this feed */
     bool broken;    /* a command could not be sent; the feed is closed at the next tick */
     struct kw_event_filter filter;
-    bool filtering;         /* the feed has carried a subscription to notifications */
-    bool wants_markers;     /* it still has to subscribe to the markers */
-    bool querying_slots;    /* CLUSTER NODES is in flight */
+    bool filtering; /* the feed has carried a subscription to notifications */
+    enum { MARKERS_OFF, MARKERS_REQUESTED, MARKERS_ON, MARKERS_DENIED } markers; /* its subscription to them */
+    bool querying_slots;                                                         /* CLUSTER NODES is in flight */
     uint64_t slots_version; /* topology version at the last query */
 };
 
@@ -99,16 +99,25 @@ static struct op *op_new(enum kw_topic_kind kind, const char *name, size_t len) 
     return op;
 }
 
+bool kw_feed_watch_markers(struct kw_feed *feed) {
+    if (feed->markers == MARKERS_OFF) {
+        struct op *op = op_new(KW_TOPIC_CHANNEL, KW_EVENTS_CHANNEL, strlen(KW_EVENTS_CHANNEL));
+        op->subscribe = true;
+        feed->markers = MARKERS_REQUESTED;
+        send_op(feed, op, "subscribe", op->name, op->len);
+    }
+    return feed->markers == MARKERS_ON;
+}
+
+bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers) {
+    return feed->filter.head && feed->filter.head->markers < markers;
+}
+
 /* Sends the commands whose replies the event filter needs. */
 static void update_filter(struct kw_feed *feed) {
     const struct kw_topology *topology = feed->pubsub->worker->topology;
     if (!feed->filtering || !topology) return;
-    if (feed->wants_markers) {
-        struct op *op = op_new(KW_TOPIC_CHANNEL, KW_EVENTS_CHANNEL, strlen(KW_EVENTS_CHANNEL));
-        op->subscribe = true;
-        feed->wants_markers = false;
-        send_op(feed, op, "subscribe", op->name, op->len);
-    }
+    kw_feed_watch_markers(feed);
     bool outdated = feed->filter.needs_slots || feed->slots_version != topology->version;
     if (outdated && !feed->querying_slots && !topology->standalone) {
         struct op *op = op_new(KW_TOPIC_CHANNEL, "", 0);
@@ -120,7 +129,6 @@ static void update_filter(struct kw_feed *feed) {
 
 uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool subscribe) {
     if (subscribe && topic->everywhere) {
-        feed->wants_markers |= !feed->filtering;
         feed->filtering = true;
         update_filter(feed);
     }
@@ -185,6 +193,7 @@ static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, b
         return;
     }
     pop(feed);
+    if (op->serial == 0) feed->markers = MARKERS_ON;
     if (!subscribe && op->uncount) uncount_op(feed, op);
     if (subscribe && topic) kw_topic_confirmed(topic, feed, op->serial);
     op_free(op);
@@ -193,6 +202,7 @@ static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, b
 static void deliver_notifications(struct kw_feed *feed) {
     for (struct kw_notification *next; (next = kw_event_filter_next(&feed->filter)); kw_free(next)) {
         struct kw_topic *topic = kw_topic_find(feed->pubsub, next->kind, next->topic.data, next->topic.len);
+        feed->pubsub->delivering = (struct kw_stream_position){feed->node, next->markers};
         if (topic) kw_pubsub_notify(topic, next);
     }
 }
@@ -220,8 +230,10 @@ static void handle_marker(struct kw_feed *feed, const struct kw_outq *frame) {
     char *copy = copy_element(frame, 3, &payload);
     const char *space = memchr(payload.data, ' ', payload.len);
     struct kw_arg id = {payload.data, space ? (size_t)(space - payload.data) : 0};
-    if (space && is_own_node(feed, &id)) {
-        struct kw_arg marker = {space + 1, payload.len - id.len - 1};
+    struct kw_arg marker = space ? (struct kw_arg){space + 1, payload.len - id.len - 1} : id;
+    if (kw_starts_with(payload.data, payload.len, KW_CUT_MARKER)) {
+        kw_cut_on_marker(feed->pubsub, feed->node, marker);
+    } else if (space && is_own_node(feed, &id)) {
         kw_event_filter_mark(&feed->filter, &marker, kw_worker_now_us(feed->pubsub->worker));
         deliver_notifications(feed);
     }
@@ -262,10 +274,12 @@ static void handle_message(struct kw_feed *feed, enum kw_topic_kind kind, const 
     struct kw_notification *notification = may_notify ? kw_notification_new(kind, frame) : NULL;
     if (!notification) {
         /* Every node receives what is published anywhere in the cluster, so only one feed delivers it. */
+        feed->pubsub->delivering = (struct kw_stream_position){feed->node, feed->pubsub->markers};
         if (feed == topic->main) kw_pubsub_deliver(topic, frame);
     } else if (kw_namespace_is_internal(notification->key.data, notification->key.len)) {
         kw_free(notification);
     } else {
+        notification->markers = feed->pubsub->markers;
         kw_event_filter_add(&feed->filter, notification);
         if (feed->filter.needs_slots) update_filter(feed);
         deliver_notifications(feed);
@@ -346,7 +360,7 @@ static void on_error(struct kw_link *link, const char *text, size_t len) {
     }
     if (op->serial == 0) {
         /* The subscription to the markers. Repeat it only if the error is temporary. */
-        feed->wants_markers = !kw_resp_is_error(text, len, "NOPERM");
+        feed->markers = kw_resp_is_error(text, len, "NOPERM") ? MARKERS_DENIED : MARKERS_OFF;
     } else if (op->subscribe) {
         uncount_op(feed, op);
         learn_owner(feed, op, text, len);

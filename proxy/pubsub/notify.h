@@ -41,6 +41,8 @@ struct kw_notification {
     struct kw_arg event, subkeys;
     char alias[16]; /* if not empty, replaces `event` for clients */
 
+    uint64_t markers; /* the number of cut markers before it; see cut.c */
+
     /* For event_filter.c. */
     struct kw_notification *next;
     bool awaits_release, awaits_slots, dropped;

@@ -156,6 +156,22 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
     return true;
 }
 
+void kw_pubsub_each(const struct kw_session *session,
+                    void (*visit)(void *ctx, enum kw_topic_kind kind, struct kw_arg name), void *ctx) {
+    const struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
+    for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
+        for (const struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));)
+            visit(ctx, (enum kw_topic_kind)kind, (struct kw_arg){node->key, node->len});
+    }
+}
+
+void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name) {
+    subscriber_of(session);
+    if (kind != KW_TOPIC_SHARD) kw_lock_subscribed(session->worker, name, 1);
+    member_activate(member_get(session, kind, name));
+    update_subscribed(session);
+}
+
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {
     const struct kw_topic *topic = member->companion ? member->companion->topic : member->topic;
     struct kw_arg name = {member->node.key, member->node.len}, now = name;
@@ -356,6 +372,7 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
 void kw_pubsub_leave(struct kw_session *session) {
     struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
     if (!sub) return;
+    kw_cut_leave(sub);
     if (sub->wait) wait_free(sub->wait);
     if (sub->unsubscribing) {
         sub->unsubscribing->session = NULL;
@@ -400,6 +417,12 @@ static struct kw_membership *close_subscriber(struct kw_membership *member) {
     return next;
 }
 
+/* Returns the queue for the member's copy of the current message, or NULL if it gets none from this process. */
+static struct kw_outq *queue_of(const struct kw_membership *member) {
+    if (KW_UNLIKELY(member->cut != NULL)) return kw_cut_route(member->cut, member->session);
+    return kw_session_push_queue(member->session);
+}
+
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
     struct kw_pool *pool = topic->pubsub->worker->pool;
     struct kw_membership *next;
@@ -408,7 +431,8 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
         struct kw_session *session = member->session;
         if (member->pending || session->pipeline.closing) continue;
         if (member->client_name) continue; /* receives only notifications; see kw_pubsub_notify() */
-        struct kw_outq *to = kw_session_push_queue(session);
+        struct kw_outq *to = queue_of(member);
+        if (!to) continue;
         /* Disconnect the client if memory is exhausted or its output is over the limit. */
         if (append_frame(to, pool, frame, session->pipeline.resp3 ? '>' : '*') || kw_flow_over_limit(session)) {
             next = close_subscriber(member);
@@ -445,7 +469,8 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
         kw_str_clear(&text);
         put_message(&text, kw_session_resp(session), kind, &name, &(struct kw_arg){channel.data, channel.len},
                     &(struct kw_arg){payload.data, payload.len});
-        struct kw_outq *to = kw_session_push_queue(session);
+        struct kw_outq *to = queue_of(member);
+        if (!to) continue;
         if (!kw_outq_copy_try(to, worker->pool, text.data, text.len, 4096) || kw_flow_over_limit(session)) {
             next = close_subscriber(member);
         }
@@ -498,6 +523,7 @@ void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *chan
     struct kw_pubsub *pubsub = worker->pubsub;
     const struct kw_table *patterns = &pubsub->topics[KW_TOPIC_PATTERN];
     struct kw_args matching = {0};
+    pubsub->delivering.node = NULL;
     for (struct kw_table_node *node = NULL; (node = kw_table_next(patterns, node));) {
         if (kw_glob_match(node->key, node->len, channel->data, channel->len, false))
             kw_args_add(&matching, &(struct kw_arg){node->key, node->len}, 1);

@@ -45,6 +45,12 @@ void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, 
 /* Cancels all subscriptions for RESET, like kw_pubsub_unsubscribe(). `out` already contains the reply. */
 void kw_pubsub_reset(struct kw_session *session, struct kw_str *out);
 
+/* Calls `visit` with the client's name for each of its subscriptions. */
+void kw_pubsub_each(const struct kw_session *session,
+                    void (*visit)(void *ctx, enum kw_topic_kind kind, struct kw_arg name), void *ctx);
+/* Adds a subscription that another process has already confirmed to the client. */
+void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name);
+
 /* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
 void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
 

@@ -19,6 +19,7 @@ struct kw_membership {
     struct kw_topic *topic;          /* borrowed; exists while it has members */
     struct kw_session *session;      /* borrowed */
     LIST_ENTRY(kw_membership) entry; /* in the topic's list */
+    struct kw_cut *cut;              /* borrowed; set while the client moves between processes; see cut.h */
     bool pending;                    /* the client has no confirmation yet, and gets no messages */
     char *client_name;               /* owned; the client's name for the topic if different (notify.h) */
     /* Owned. For KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
@@ -75,6 +76,14 @@ struct kw_subscriber {
     size_t active[KW_TOPIC_KINDS];          /* subscriptions confirmed to the client */
     struct kw_subscribe_wait *wait;         /* owned */
     struct kw_unsubscribing *unsubscribing; /* borrowed; freed after its last reply */
+    struct kw_session *cut_session;         /* borrowed; the client, while it is in a cut's list */
+    LIST_ENTRY(kw_subscriber) cut_entry;
+};
+
+/* A point in the stream of messages from one node. */
+struct kw_stream_position {
+    const struct kw_node *node; /* only compared; NULL for a message that the proxy generated */
+    uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
 struct kw_pubsub {
@@ -82,6 +91,9 @@ struct kw_pubsub {
     struct kw_table topics[KW_TOPIC_KINDS]; /* owned */
     LIST_HEAD(, kw_feed) feeds;             /* owned */
     LIST_HEAD(, kw_subscribe_wait) waits;
+    LIST_HEAD(, kw_cut) cuts;             /* borrowed */
+    uint64_t markers;                     /* number of cut markers received */
+    struct kw_stream_position delivering; /* of the message being delivered */
     uint64_t next_serial;
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
     bool needs_placement;                   /* some topic is not subscribed where it should be */
@@ -108,8 +120,21 @@ struct kw_node *kw_feed_node(const struct kw_feed *feed);
 uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool subscribe);
 /* Adds `change` to the number of sources that use the feed. A feed without sources is closed. */
 void kw_feed_use(struct kw_feed *feed, int change);
+/* Subscribes to the markers if necessary. Returns true once the node has confirmed that. */
+bool kw_feed_watch_markers(struct kw_feed *feed);
+/* Returns true if the event filter still holds a notification that arrived before that many cut markers. */
+bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers);
 /* Closes feeds that have failed, or that no source uses. */
 void kw_feed_tick(struct kw_pubsub *pubsub);
+
+/* ---- cut.c */
+/* A cut's marker is this prefix and the cut's ID, on KW_EVENTS_CHANNEL. */
+#define KW_CUT_MARKER "cut "
+void kw_cut_on_marker(struct kw_pubsub *pubsub, const struct kw_node *node, struct kw_arg id);
+/* Returns the session's queue for the message being delivered, or NULL if the other process delivers it. */
+struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *session);
+/* Removes the subscriber from its cut, if it is in one. */
+void kw_cut_leave(struct kw_subscriber *sub);
 
 /* ---- pubsub.c */
 /* Delivers a message to all subscribers. `frame` is the node's push, in RESP3. */

@@ -42,6 +42,10 @@ static bool unblock(const struct kw_request *req) {
     return true;
 }
 
+void kw_interrupt(struct kw_request *req) {
+    req->interrupted |= unblock(req);
+}
+
 bool kw_unblock_all(const struct kw_request *req) {
     if (!req->group) return unblock(req);
     bool any = false;

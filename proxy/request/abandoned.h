@@ -26,6 +26,12 @@ bool kw_abandoned_replace(struct kw_link *link, struct kw_request *placeholder, 
  */
 void kw_unblock(struct kw_link *link, bool error);
 
+/*
+ * Unblocks a request that is in flight, without its client noticing. If it has no result, it is parked briefly and then
+ * resent. Repeat it until the request leaves the node.
+ */
+void kw_interrupt(struct kw_request *req);
+
 /* Unblocks a request and its parts. Returns false if none is in flight, in which case nothing can be popped. */
 bool kw_unblock_all(const struct kw_request *req);
 

@@ -9,8 +9,10 @@
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
+#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/names.h"
 #include "proxy/upstream/upstream.h"
 
 /* Timeouts above about 1,000 years count as infinite. */
@@ -57,12 +59,11 @@ static uint64_t parse_deadline(const char *text, bool in_ms, uint64_t now_us) {
     return us > 0 && us < MAX_TIMEOUT_US ? now_us + (uint64_t)us : UINT64_MAX;
 }
 
-/* Replaces argument `at` in the request's frame with `value`. */
-static void rewrite(struct kw_worker *worker, struct kw_request *req, size_t at, const char *value) {
+void kw_blocking_replace_arg(struct kw_worker *worker, struct kw_request *req, size_t at, struct kw_arg value) {
     struct kw_str frame = {0};
     struct kw_arg *argv;
     size_t argc = kw_request_args(req, &argv);
-    if (at < argc) argv[at] = (struct kw_arg){value, strlen(value)};
+    if (at < argc) argv[at] = value;
     kw_resp_command_argv(&frame, argv, argc);
     struct kw_chunk *old = req->frame.chunk;
     if (argc && kw_request_copy_frame(worker, req, frame.data, frame.len) == 0) kw_chunk_unref(old);
@@ -83,8 +84,23 @@ void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req) {
         req->until_us = parse_deadline(text, in_ms, now_us);
     } else if (found && req->until_us != UINT64_MAX) {
         format_remaining(text, sizeof(text), in_ms, req->until_us > now_us ? req->until_us - now_us : 0);
-        rewrite(worker, req, at, text);
+        kw_blocking_replace_arg(worker, req, at, kw_arg_of(text));
     }
+    kw_free(argv);
+}
+
+bool kw_blocking_can_rewind(const struct kw_request *req) {
+    bool blocks = req->cmd && req->cmd->flags & KW_CMD_BLOCKING && req->flags & (KW_REQF_UNBOUNDED | KW_REQF_ASYNC);
+    return blocks && !req->group && !req->skip_total && req->frame.chunk && !req->frame.rest.bytes;
+}
+
+void kw_blocking_rewind(struct kw_worker *worker, struct kw_request *req, struct kw_str *command) {
+    struct kw_arg *argv;
+    kw_blocking_begin(worker, req);
+    size_t argc = kw_request_args(req, &argv);
+    char *names = req->pipeline->ns ? kw_names_restore_args(req->cmd, argv, argc) : NULL;
+    kw_resp_command_argv(command, argv, argc);
+    kw_free(names);
     kw_free(argv);
 }
 
@@ -120,7 +136,7 @@ static void on_last_id(struct kw_link *link, struct kw_request *lookup, const ch
     if (!req || !req->pipeline || text[0] != '*') return;
     snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head)), text);
     if (head[1] != '0' && sscanf(head, "*1 *2 $%*u %47[0-9-]", id) != 1) return;
-    rewrite(link->worker, req, lookup->part_index, id);
+    kw_blocking_replace_arg(link->worker, req, lookup->part_index, kw_arg_of(id));
 }
 
 static int look_up_id(struct kw_link *link, const struct kw_arg *key, uint32_t position) {

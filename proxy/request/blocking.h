@@ -8,6 +8,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/arg.h"
+#include "base/str.h"
+
 struct kw_link;
 struct kw_request;
 struct kw_worker;
@@ -17,6 +20,14 @@ bool kw_request_is_blocking(const struct kw_request *req);
 
 /* Starts the command's timeout before it is sent, or rewrites it to the remaining time for a retry. */
 void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req);
+
+/* Replaces argument `at` in the request's frame with a copy of `value`. */
+void kw_blocking_replace_arg(struct kw_worker *worker, struct kw_request *req, size_t at, struct kw_arg value);
+
+/* Returns true for a blocking command that kw_blocking_rewind() supports. */
+bool kw_blocking_can_rewind(const struct kw_request *req);
+/* Appends the command that its client could send instead of waiting: with its own key names and the remaining time. */
+void kw_blocking_rewind(struct kw_worker *worker, struct kw_request *req, struct kw_str *command);
 
 /* Excludes the time spent blocked on a node from request-timeout, before the command is resent. */
 void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us);

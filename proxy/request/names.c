@@ -406,3 +406,21 @@ size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, siz
     kw_outq_splice(names, &pass.to);
     return left;
 }
+
+char *kw_names_restore_args(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
+    struct kw_key_positions keys;
+    size_t bytes = 0;
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* keys that cannot be located were not renamed */
+    for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
+    char *buf = kw_malloc(bytes + 1), *next = buf;
+    for (unsigned i = 0; i < keys.count; i++) {
+        struct kw_arg *key = &argv[keys.pos[i]];
+        const struct kw_namespace *ns = kw_namespace_of_stored(key->data, key->len);
+        size_t len = key->len;
+        *key = kw_namespace_client_name(ns, *key, next);
+        next += len;
+    }
+    kw_key_positions_deinit(&keys);
+    return buf;
+}

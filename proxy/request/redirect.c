@@ -39,7 +39,7 @@ enum action {
     ACT_DENIED
 };
 
-enum { LOADS_MAX = 8 };
+enum { INTERRUPTED_US = 50 * 1000, LOADS_MAX = 8 };
 
 struct error_rule {
     const char *prefix;
@@ -176,7 +176,19 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
     return true;
 }
 
+/* Parks a request that kw_interrupt() has unblocked, unless the client or a shutdown wanted that too. */
+static bool park_interrupted(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    struct kw_worker *worker = link->worker;
+    if (req->unblock_requested || req->flags & KW_REQF_CLOSE || !kw_resp_is_error(text, len, "UNBLOCKED")) return false;
+    kw_blocking_prepare_retry(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
+    kw_exclusive_finished(link, req);
+    req->interrupted = false;
+    kw_dispatch_park(req, INTERRUPTED_US);
+    return true;
+}
+
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    if (req->interrupted && park_interrupted(link, req, text, len)) return true;
     if (req->wrapped_script && kw_pipeline_client.resume_script(req, text, len)) return true;
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
     const struct error_rule *row = find_rule(text, len);

@@ -25,6 +25,10 @@ bool kw_watch_spans_slots(const struct kw_pipeline *pipeline) {
     return pipeline->cold && pipeline->cold->watch_set;
 }
 
+bool kw_watch_is_open(const struct kw_pipeline *pipeline) {
+    return kw_watch_is_active(pipeline) || kw_watch_spans_slots(pipeline);
+}
+
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
     return pipeline->cold && pipeline->cold->watch_lost;
 }

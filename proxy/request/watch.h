@@ -25,6 +25,8 @@ struct kw_link *kw_watch_link(const struct kw_pipeline *pipeline);
 bool kw_watch_is_active(const struct kw_pipeline *pipeline);
 /* Returns true if the client's watches are in a set, which only a cross-slot EXEC can check. */
 bool kw_watch_spans_slots(const struct kw_pipeline *pipeline);
+/* Returns true if the client watches keys in either way. */
+bool kw_watch_is_open(const struct kw_pipeline *pipeline);
 /* Returns true if EXEC must return nil. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline);
 

@@ -70,12 +70,27 @@ bool kw_flow_is_leaving(const struct kw_session *session) {
     return session->grace_expired || !(session->transaction || kw_watch_is_active(&session->pipeline));
 }
 
+bool kw_flow_is_mid_operation(const struct kw_session *session) {
+    const struct kw_intake *intake = session->intake;
+    return session->transaction || session->pipeline.input_closed ||
+           (intake && (intake->big_count > 0 || intake->backlog.bytes > KW_DEPARTING_BYTES_MAX));
+}
+
+/* Decides for a session that is waiting or departing. A departing one first finishes its operation and its WATCH. */
+static bool must_pause(const struct kw_session *session) {
+    const struct kw_pipeline *pipeline = &session->pipeline;
+    if (session->wait_unpause || session->wait_script || session->throttled) return true;
+    return !kw_flow_is_mid_operation(session) && (!kw_watch_is_open(pipeline) || kw_watch_is_lost(pipeline));
+}
+
 bool kw_flow_full(const struct kw_session *session) {
     if (session->pipeline.closing || session->pipeline.close_after_reply) return true;
     if (session->pipeline.hold)
         return !(session->intake && session->intake->streaming && kw_upload_ready(&session->pipeline));
     if (KW_UNLIKELY(session->pipeline.leaving) && kw_flow_is_leaving(session)) return true;
-    if (session->pipeline.wait_idle || session->wait_unpause || session->wait_script || session->throttled) return true;
+    if (session->pipeline.wait_idle) return true;
+    bool flagged = session->wait_unpause || session->wait_script || session->throttled || session->departing;
+    if (KW_UNLIKELY(flagged) && must_pause(session)) return true;
     size_t max = kw_server_limits(session->worker->server)->max_inflight;
     if (session->pipeline.inflight >= max) return true;
     if (window_is_full(session)) return true;

@@ -26,6 +26,11 @@ bool kw_flow_keeps_reading(const struct kw_session *session);
  */
 bool kw_flow_is_blocked(const struct kw_session *session);
 
+/* A departing client keeps running until its buffered input is smaller. Copying more would delay other clients. */
+enum { KW_DEPARTING_BYTES_MAX = 64 * 1024 * 1024 };
+/* Returns true if the client must continue in this process: it is in MULTI, sending a large value, or half-closed. */
+bool kw_flow_is_mid_operation(const struct kw_session *session);
+
 /* Tracks whether the client is reading. Call it about ten times per second. */
 void kw_flow_tick(struct kw_session *session);
 /* Returns the bytes of unread output, including replies that wait for earlier ones. */

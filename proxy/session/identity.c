@@ -40,6 +40,16 @@ enum kw_login_result kw_session_login(struct kw_session *session, const struct k
     return accepted ? switch_user(session, user) : KW_LOGIN_WRONG;
 }
 
+/* As in Redis, disabling a user or lowering its connection limit does not affect existing connections. */
+bool kw_session_restore_user(struct kw_session *session, const struct kw_arg *name) {
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    kw_session_logout(session);
+    if (!user || !kw_quota_add_connection(user->quota, 0)) return false;
+    session->authenticated = true;
+    kw_session_set_user(session, user);
+    return true;
+}
+
 const struct kw_user *kw_session_certified_user(const struct kw_session *session) {
     struct kw_str name = {0};
     if (!kw_server_limits(session->worker->server)->certificate_names_user) return NULL;

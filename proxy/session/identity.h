@@ -28,6 +28,9 @@ const struct kw_user *kw_session_certified_user(const struct kw_session *session
 /* Logs in as a new connection would: as the certificate's user, or as the default user if it has no password. */
 enum kw_login_result kw_session_login_default(struct kw_session *session);
 
+/* Logs in a session that another process has authenticated. Returns false if the user does not exist. */
+bool kw_session_restore_user(struct kw_session *session, const struct kw_arg *name);
+
 /* Reverts to the default user, unauthenticated. */
 void kw_session_logout(struct kw_session *session);
 

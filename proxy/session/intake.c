@@ -334,6 +334,27 @@ static void append_backlog(struct kw_session *session, struct input *in) {
     }
 }
 
+void kw_intake_copy(const struct kw_session *session, struct kw_str *out) {
+    const struct kw_intake *intake = session->intake;
+    if (!intake) return;
+    KW_ASSERT(intake->big_count == 0);
+    if (intake->partial) kw_str_append(out, intake->partial->data, intake->partial->len);
+    kw_outq_append_to(&intake->backlog, 0, out);
+}
+
+void kw_intake_prepend(struct kw_session *session, const char *bytes, size_t len) {
+    struct kw_intake *intake = intake_get(session);
+    struct kw_outq input = {0};
+    KW_ASSERT(!intake->partial);
+    if (!kw_outq_copy_try(&input, session->worker->pool, bytes, len, len)) {
+        out_of_memory(session);
+        return;
+    }
+    kw_outq_splice(&input, &intake->backlog);
+    intake->backlog = input;
+    intake->received_us = kw_worker_now_us(session->worker);
+}
+
 void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len) {
     struct input in = {chunk, off, len};
     if (!kw_intake_waiting(session)) process(session, &in);

@@ -230,36 +230,49 @@ static void on_secured(struct kw_stream *stream) {
 static const struct kw_stream_ops stream_user = {kw_session_read_buffer, on_read,   on_end, on_flushed,
                                                  kw_session_closed,      on_secured};
 
-void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
-                       const struct kw_origin *origin) {
+struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));
     session->worker = session->pipeline.worker = worker;
     kw_stream_init(&session->stream, &worker->loop, &stream_user);
     session->pipeline.id = id;
     kw_session_select(session, 0);
-    session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
-    session->by_unix_socket = port_kind & KW_PORT_UNIX;
     session->pipeline.reply_avg = INITIAL_REPLY_AVG;
     session->created_s = session->last_s = kw_worker_now_s(worker);
     kw_session_login_default(session);
     kw_session_list_add(&worker->sessions, session);
     worker->clients.count++;
-    worker->stats.connections++;
-    if (kw_stream_open(&session->stream, fd) ||
-        (port_kind & KW_PORT_TLS && kw_stream_secure(&session->stream, KW_TLS_SERVER, NULL))) {
+    return session;
+}
+
+bool kw_session_open(struct kw_session *session, int fd, bool tls) {
+    if (kw_stream_open(&session->stream, fd) || (tls && kw_stream_secure(&session->stream, KW_TLS_SERVER, NULL))) {
         kw_session_close(session);
-        return;
+        return false;
     }
-    if (origin) {
-        kw_session_cold(session)->origin = memcpy(kw_malloc(sizeof(*origin)), origin, sizeof(*origin));
-        kw_stream_set_tls_peer(&session->stream, &origin->peer);
-    }
+    struct kw_origin *origin = session->cold ? session->cold->origin : NULL;
+    if (origin) kw_stream_set_tls_peer(&session->stream, &origin->peer);
     if (!session->by_unix_socket) {
         uv_tcp_nodelay(&session->stream.tcp, 1);
-        unsigned keepalive_s = kw_server_limits(worker->server)->tcp_keepalive_s;
+        unsigned keepalive_s = kw_server_limits(session->worker->server)->tcp_keepalive_s;
         if (keepalive_s) uv_tcp_keepalive(&session->stream.tcp, 1, keepalive_s);
     }
     kw_stream_read(&session->stream, true);
+    return true;
+}
+
+void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
+                       const struct kw_origin *origin) {
+    struct kw_session *session = kw_session_new(worker, id);
+    session->by_cluster_port = port_kind & KW_PORT_CLUSTER;
+    session->by_unix_socket = port_kind & KW_PORT_UNIX;
+    if (origin) kw_session_cold(session)->origin = memcpy(kw_malloc(sizeof(*origin)), origin, sizeof(*origin));
+    worker->stats.connections++;
+    kw_session_open(session, fd, port_kind & KW_PORT_TLS);
+}
+
+void kw_session_set_departing(struct kw_session *session, bool departing) {
+    session->departing = departing;
+    if (!departing) kw_session_resume(session);
 }
 
 void kw_session_select(struct kw_session *session, unsigned database) {

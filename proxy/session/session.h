@@ -73,6 +73,7 @@ struct kw_session {
     bool wait_unpause : 1;        /* the next command waits for CLIENT PAUSE to end */
     bool wait_script : 1;         /* the next command waits for a script body */
     bool throttled : 1;           /* the next command is delayed after a failed login */
+    bool departing : 1;           /* it is about to move to another process; see kw_session_set_departing() */
     bool queued_write : 1;        /* the transaction has a command that may write */
     bool subscribed : 1;          /* to a channel or a pattern */
     bool monitor : 1;
@@ -120,6 +121,14 @@ extern const struct kw_session_reader kw_session_reader;
  */
 void kw_session_accept(struct kw_worker *worker, int fd, uint64_t id, unsigned port_kind,
                        const struct kw_origin *origin);
+
+/* The two steps of accepting a client. The first creates a session without a socket, as the default user. */
+struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id);
+/* Takes ownership of the socket, and starts reading. Returns false after closing the session. */
+bool kw_session_open(struct kw_session *session, int fd, bool tls);
+
+/* A departing session finishes its transaction, and then buffers its input instead of running it. */
+void kw_session_set_departing(struct kw_session *session, bool departing);
 
 /* Closes the session immediately and drops unsent replies. Idempotent. */
 void kw_session_close(struct kw_session *session);
@@ -186,6 +195,10 @@ void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t 
 void kw_intake_resume(struct kw_session *session);
 void kw_intake_free(struct kw_session *session);
 bool kw_intake_waiting(const struct kw_session *session);
+/* Appends the input that has not run yet. The current frame must have no large argument. */
+void kw_intake_copy(const struct kw_session *session, struct kw_str *out);
+/* Inserts a copy of the bytes before the buffered input. No frame may be in progress. */
+void kw_intake_prepend(struct kw_session *session, const char *bytes, size_t len);
 /* Return the unparsed input bytes, and the total buffered input bytes. */
 size_t kw_intake_backlog(const struct kw_session *session);
 size_t kw_intake_bytes_held(const struct kw_session *session);

@@ -29,6 +29,10 @@ static struct kw_session *target_by_id(struct kw_worker *worker, uint64_t id) {
     return NULL;
 }
 
+bool kw_tracking_is_target(const struct kw_session *session) {
+    return target_by_id(session->worker, session->pipeline.id) != NULL;
+}
+
 void kw_tracking_add_target(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (target_by_id(worker, session->pipeline.id)) return;

@@ -425,6 +425,16 @@ void kw_tracking_confirm(struct kw_session *session, struct kw_request *req) {
     }
 }
 
+void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching) {
+    kw_tracking_start(session, options);
+    struct kw_tracker *tracker = tracker_of(session);
+    tracker->caching_next = caching;
+    tracker->acknowledged = true;
+    tracker->reopened = tracker->options.bcast;
+    if (tracker->options.bcast) open_all(tracker);
+    flush(tracker);
+}
+
 void kw_tracking_stop(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     struct kw_tracker *tracker = tracker_of(session);
@@ -466,6 +476,10 @@ void kw_tracking_switch_protocol(struct kw_session *session) {
 
 void kw_tracking_set_caching(struct kw_session *session, enum kw_caching caching) {
     tracker_of(session)->caching_next = caching;
+}
+
+enum kw_caching kw_tracking_pending_caching(const struct kw_session *session) {
+    return tracker_of(session)->caching_next;
 }
 
 void kw_tracking_next_command(struct kw_session *session, const struct kw_command *cmd) {

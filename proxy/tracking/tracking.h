@@ -45,6 +45,8 @@ struct kw_tracking_options {
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options);
 /* Completes the asynchronous `req` with OK once the required nodes confirm, or with an error after request-timeout. */
 void kw_tracking_confirm(struct kw_session *session, struct kw_request *req);
+/* Continues the tracking that another process began, without REDIRECT. Invalidates the entire cache of the client. */
+void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching);
 /* Stops tracking. Also call it when the session closes. */
 void kw_tracking_stop(struct kw_session *session);
 /* Adapts the links after the client has switched protocols. The session must have no requests in flight. */
@@ -57,6 +59,7 @@ bool kw_tracking_is_broken(const struct kw_session *session);
 
 /* Records CLIENT CACHING, which applies to the next command or transaction. */
 void kw_tracking_set_caching(struct kw_session *session, enum kw_caching caching);
+enum kw_caching kw_tracking_pending_caching(const struct kw_session *session);
 /*
  * Applies a pending CLIENT CACHING to `cmd`, and clears it unless `cmd` is a CLIENT command. Call before each command.
  */
@@ -81,6 +84,7 @@ void kw_tracking_tick(struct kw_worker *worker);
 /* Adds or removes the session as a REDIRECT target for other clients' invalidations. */
 void kw_tracking_add_target(struct kw_session *session);
 void kw_tracking_remove_target(struct kw_session *session);
+bool kw_tracking_is_target(const struct kw_session *session);
 
 /*
  * forward.c: sends a copy of `frame`, a RESP3 invalidation, to client `id`. If there is no such client, calls

@@ -22,6 +22,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
+#include "proxy/request/blocking.h"
 #include "proxy/request/visit.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/key_locks.h"
@@ -487,6 +488,24 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     wait->spec.deadline_us = 0;
     wait->unblocked = error;
     wait->engine->waits_due = true;
+    return true;
+}
+
+bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command) {
+    struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
+    while (wait && wait->client != client) wait = TAILQ_NEXT(wait, entry);
+    if (!wait || wait->state != ASLEEP || !wait->tried || kw_worker_now_us(worker) >= wait->spec.deadline_us)
+        return false;
+    /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
+    struct kw_arg *argv;
+    size_t first_id = kw_request_args(client, &argv) - wait->spec.key_count;
+    kw_free(argv);
+    for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
+        kw_blocking_replace_arg(worker, client, first_id + i, kw_streams_id(wait->spec.streams, i));
+    client->until_us = wait->spec.deadline_us;
+    client->flags |= KW_REQF_SILENT;
+    kw_blocking_rewind(worker, client, command);
+    finish_empty(wait);
     return true;
 }
 

@@ -13,6 +13,7 @@
 #include <stdint.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 
 struct kw_txn_engine;
 struct kw_request;
@@ -41,6 +42,12 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
 
 /* Implements CLIENT UNBLOCK. Returns false if the client is not waiting here, or if its pop is in progress. */
 bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error);
+
+/*
+ * Completes `client` without a reply, and appends the command that continues its wait (see kw_blocking_rewind()).
+ * Returns false if it is not waiting here, or is checking or popping now.
+ */
+bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command);
 
 /* Advances all waiters. Returns the monotonic time of the next deadline in microseconds, or UINT64_MAX. */
 uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine);

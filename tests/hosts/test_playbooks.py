@@ -415,7 +415,10 @@ def newer_packages():
 def upgrade():
     newer = "keyway_packages=%s" % newer_packages()
     play("site.yml", "-e", newer, error="To change the installed version, run rolling_upgrade.yml")
+    proxy = hosts.Host("h5").inside("systemctl", "show", "--value", "keyway-proxy", "--property")
+    started, pid = hosts.text_of(*proxy, "InvocationID"), hosts.text_of(*proxy, "MainPID")
     play("rolling_upgrade.yml", "-e", newer)
+    assert hosts.text_of(*proxy, "InvocationID") == started and hosts.text_of(*proxy, "MainPID") != pid, "no hot restart"
     for name, package in (("h1", "keyway-meta"), ("h6", "keyway-module"), ("h5", "keyway-proxy")):
         version = hosts.text_of(*hosts.Host(name).inside("dpkg-query", "-W", "-f", "${Version}", package))
         assert version.endswith("+newer"), version

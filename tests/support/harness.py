@@ -960,10 +960,10 @@ CLUSTER_POOL = None  # set by tests/conftest.py
 class Proxy:
     """
     A keyway-proxy process. `directives` maps each name to a value, or to a list if the directive takes several
-    arguments. `argv` replaces the whole command line.
+    arguments. `argv` replaces all arguments, and `program` the path of the binary.
     """
 
-    def __init__(self, nodes=None, directives=None, argv=None, wait=True, port=None, env=None, machine=LOCAL):
+    def __init__(self, nodes=None, directives=None, argv=None, wait=True, port=None, env=None, machine=LOCAL, program=None):
         self.machine = machine
         self.dir = temp_dir("proxy")
         self.port = port or free_port()
@@ -975,7 +975,7 @@ class Proxy:
         settings.update(directives or {})
         self.password = settings.get("requirepass")
         self.cluster_port = int(settings.get("cluster-port", 0))
-        self.argv = [bin_path("keyway-proxy")] + (argv if argv is not None else directive_args(settings))
+        self.argv = [program or bin_path("keyway-proxy")] + (argv if argv is not None else directive_args(settings))
         self.port = int(settings["port"])
         self.start(wait)
 

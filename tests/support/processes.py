@@ -17,6 +17,7 @@ tests/conftest.py fails the current test with them. A standalone program prints 
 
 import atexit
 import contextlib
+import copy
 import ctypes
 import glob
 import os
@@ -180,6 +181,25 @@ def adopt_daemons():
     """Makes this process the parent of orphaned descendants, so that check_daemons() sees how they exit."""
     if _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
+
+
+def adopt_successor(process, pid):
+    """Supervises the daemon that has replaced `process` in a hot restart, and returns it. Requires adopt_daemons()."""
+    with _lock:
+        successor = copy.copy(process)
+        successor.pid, successor.returncode, successor._final_log = pid, None, None
+        successor.exit_expected = successor.terminated = False
+        successor._waitpid_lock = threading.Lock()
+        _child_pids.add(pid)
+        _supervised.append(successor)
+        _scopes[-1].processes.append(successor)
+    return successor
+
+
+def reap_daemons():
+    """Reaps the adopted daemons that have exited, and returns their exit codes. The caller checks them."""
+    with _lock:
+        return [os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid, name in list(_exited_orphans()) if name in PROGRAMS]
 
 
 def _exited_orphans():

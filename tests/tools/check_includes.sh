@@ -57,7 +57,7 @@ proxy/locks
 proxy/clients proxy/drain
 proxy/acl
 proxy/commands
-proxy/dispatch proxy/admin
+proxy/dispatch proxy/admin proxy/restart
 proxy/sentinel
 proxy
 '

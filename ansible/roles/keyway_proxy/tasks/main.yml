@@ -77,11 +77,10 @@
     - keyway_functions.rc != 0 or 'different version' in keyway_functions.stdout
   tags: [keyway_configure]
 
-# Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.
+# Always reload, in case an earlier run was interrupted before this task. SIGHUP keeps TLS connections open,
+# which `systemctl reload` would drain.
 - name: Reload the TLS certificates
-  ansible.builtin.systemd:
-    name: keyway-proxy
-    state: reloaded
+  ansible.builtin.command: systemctl kill --kill-who=main --signal=HUP keyway-proxy # noqa: command-instead-of-module
   changed_when: false
   when: keyway_tls | length > 0 and not ansible_check_mode
   tags: [keyway_configure, keyway_tls]

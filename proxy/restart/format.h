@@ -1,0 +1,36 @@
+/*
+ * The handover format: the messages between the old and the new process of a hot restart (base/net/channel.h). See
+ * docs/decisions/0020-hot-restart.md. A message marked * carries a descriptor.
+ *
+ * The main threads share the control channel:
+ *
+ *   new: HELLO pid version        old: FORMAT number
+ *                                 old: LISTENER*, SETTING name value (any number of each), then START
+ *   new: WAITING reason (any number), then READY workers
+ *                                 old: USERS configured current, SCRIPT text, ACCEPT next-client-id, LANE*
+ *                                 old: COMMIT
+ *   new: COMMITTED
+ *
+ * A lane connects a worker of the old process with one of the new process:
+ *
+ *   old: CLIENT* field value ...  new: ACK, before it uses the socket
+ *   old: CUT id, SUBSCRIBER field value ... (for each), PUBLISH, ATTACH* (like CLIENT, for each), UNCUT
+ *   old: END
+ *
+ * A receiver ignores messages and fields that it does not know. Raise KW_RESTART_FORMAT for any change that an older
+ * version must not ignore, including a new field that affects replies. Keep accepting the previous number, so that
+ * upgrades work. HELLO and FORMAT must never change.
+ */
+#ifndef KW_PROXY_RESTART_FORMAT_H
+#define KW_PROXY_RESTART_FORMAT_H
+
+enum { KW_RESTART_FORMAT = 1, KW_RESTART_FORMAT_OLDEST = 1 };
+
+/* The new process finds this variable in its environment, and these descriptors open. */
+#define KW_RESTART_VARIABLE "KW_HOT_RESTART"
+enum {
+    KW_RESTART_CONTROL_FD = 3,
+    KW_RESTART_STDERR_FD = 4, /* until READY, descriptor 2 is a file from which the old process reads errors */
+};
+
+#endif

@@ -1,0 +1,439 @@
+/*
+ * Drives the control channel of restart/format.h. A timer polls the workers' progress and the deadlines. A new process
+ * that is given up is killed before its clients are taken back, so that no socket ever has two readers.
+ */
+#include "proxy/restart/restart.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "base/net/channel.h"
+#include "base/net/listening.h"
+#include "base/systemd.h"
+#include "lua/registry/scripts.h"
+#include "proxy/acl/user_store.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/meta/sync.h"
+#include "proxy/request/visit.h"
+#include "proxy/restart/format.h"
+#include "proxy/restart/lanes.h"
+#include "proxy/restart/launch.h"
+#include "proxy/restart/request.h"
+
+enum { POLL_MS = 5, STALL_US = 5 * 1000 * 1000, WORKERS_MAX = 1024, ERRORS_BYTES = 4096 };
+
+/* Client IDs for connections that were accepted earlier, but whose PROXY header is still to come. */
+enum { SPARE_IDS = 10000 };
+
+enum state { IDLE, STARTING, MOVING, COMMITTING, COMMITTED, RETIRED, ABORTING };
+
+/* Who waits for the result. After a plain SIGUSR2, nobody does. */
+struct requester {
+    struct kw_job *job; /* owned until it is returned; NULL: none */
+    int fd;             /* owned; see request.h; -1: none */
+};
+
+/* The new process. */
+struct successor {
+    uv_process_t *launched;     /* owned; its parent, until that exits */
+    struct kw_channel *control; /* owned */
+    int errors_fd;              /* owned; its standard error while it starts; -1: closed */
+    pid_t pid;                  /* 0 until HELLO */
+    char version[64];
+    char unready[160]; /* why it is not ready yet */
+};
+
+struct kw_restart {
+    struct kw_server *server;           /* borrowed */
+    const struct kw_settings *settings; /* borrowed */
+    struct kw_restart_hooks hooks;
+    uv_signal_t signal;
+    uv_timer_t poll;
+    enum state state;
+    uint64_t deadline_us; /* of STARTING or COMMITTING */
+    struct requester requester;
+    struct successor successor;
+    struct kw_args sent_settings; /* names and values */
+    struct kw_handover handover;
+    struct kw_str failure; /* the result to report at the end of ABORTING */
+};
+
+/* ---- results */
+
+static void reply_failure(struct requester *requester, const char *text) {
+    kw_log(KW_LOG_WARNING, "Hot restart failed: %s", text);
+    if (requester->fd >= 0) kw_restart_request_reply(requester->fd, false, text);
+    if (requester->job) {
+        kw_str_resp_error(&requester->job->out, "ERR Hot restart failed: %s", text);
+        kw_job_return(requester->job);
+    }
+    *requester = (struct requester){.fd = -1};
+}
+
+static void reply_success(struct kw_restart *restart) {
+    const struct successor *successor = &restart->successor;
+    struct kw_job *job = restart->requester.job;
+    size_t moved = restart->handover.moved, remaining = 0;
+    char text[256];
+    for (unsigned i = 0; i < restart->server->worker_count; i++) remaining += restart->server->workers[i].clients.load;
+    if (job && remaining) remaining--; /* the client that waits for this reply */
+    snprintf(text, sizeof(text), "Process %d (version %s) has taken over. Clients handed over: %zu. Remaining: %zu.",
+             (int)successor->pid, successor->version, moved, remaining);
+    kw_log(KW_LOG_NOTICE, "Hot restart: %s", text);
+    if (restart->requester.fd >= 0) kw_restart_request_reply(restart->requester.fd, true, text);
+    if (job) {
+        kw_str_resp_map(&job->out, job->resp, 4);
+        kw_str_resp_named_int(&job->out, "pid", successor->pid);
+        kw_str_resp_named_text(&job->out, "version", successor->version);
+        kw_str_resp_named_int(&job->out, "moved", (long long)moved);
+        kw_str_resp_named_int(&job->out, "remaining", (long long)remaining);
+        kw_job_return(job);
+    }
+    restart->requester = (struct requester){.fd = -1};
+}
+
+/* ---- the new process */
+
+static void on_launched_closed(uv_handle_t *handle) {
+    kw_free(handle);
+}
+
+static void close_launched(struct successor *successor) {
+    if (successor->launched) uv_close((uv_handle_t *)successor->launched, on_launched_closed);
+    successor->launched = NULL;
+}
+
+/* The exit status says nothing about the forked child. The end of the control channel reports a failure. */
+static void on_launched_exit(uv_process_t *launched, int64_t status KW_UNUSED, int signal KW_UNUSED) {
+    close_launched(launched->data);
+}
+
+/* Copies the new process's startup errors to standard error, and appends the last line to `out` unless it is NULL. */
+static void relay_errors(struct successor *successor, struct kw_str *out) {
+    static const char prefix[] = "keyway-proxy: ";
+    char text[ERRORS_BYTES];
+    if (successor->errors_fd < 0) return;
+    ssize_t len = pread(successor->errors_fd, text, sizeof(text) - 1, 0);
+    close(successor->errors_fd);
+    successor->errors_fd = -1;
+    while (len > 0 && text[len - 1] == '\n') len--;
+    if (len <= 0) return;
+    text[len] = '\0';
+    fprintf(stderr, "%s\n", text);
+    const char *newline = strrchr(text, '\n'), *line = newline ? newline + 1 : text;
+    if (kw_starts_with(line, strlen(line), prefix)) line += strlen(prefix);
+    if (out) kw_str_printf(out, " It reported: %s", line);
+}
+
+static void close_control(struct successor *successor) {
+    kw_channel_close(successor->control);
+    successor->control = NULL;
+}
+
+/* Gives up the new process, and sends it `signum` unless that is 0. The workers then take their clients back. */
+KW_PRINTF(3, 4) static void abort_restart(struct kw_restart *restart, int signum, const char *format, ...) {
+    struct successor *successor = &restart->successor;
+    va_list values;
+    if (signum && successor->pid) kill(successor->pid, signum);
+    if (successor->launched) uv_process_kill(successor->launched, SIGKILL);
+    close_control(successor);
+    va_start(values, format);
+    kw_str_vprintf(&restart->failure, format, values);
+    va_end(values);
+    relay_errors(successor, &restart->failure);
+    if (restart->state == STARTING) restart->handover.finished = restart->server->worker_count;
+    restart->handover.canceled = true;
+    restart->state = ABORTING;
+    restart->hooks.set_accepting(restart->hooks.ctx, true);
+}
+
+static void finish_abort(struct kw_restart *restart) {
+    size_t lost = restart->handover.moved;
+    if (lost) kw_str_printf(&restart->failure, " Clients that it had already taken over: %zu.", lost);
+    reply_failure(&restart->requester, restart->failure.data);
+    kw_str_deinit(&restart->failure);
+    restart->state = IDLE;
+}
+
+/* ---- state that the new process inherits */
+
+struct collector {
+    const struct kw_server *server;
+    struct kw_args *pairs;
+};
+
+/* The new process reads cluster-wide settings itself. As its own, they would outlast their removal. */
+static void collect_setting(void *ctx, const char *name, const char *value) {
+    const struct collector *collector = ctx;
+    if (collector->server->meta_sync && kw_meta_sync_overrides(collector->server->meta_sync, name)) return;
+    kw_args_add_text(collector->pairs, name);
+    kw_args_add_text(collector->pairs, value);
+}
+
+static void collect_settings(const struct kw_server *server, struct kw_args *pairs) {
+    kw_args_deinit(pairs);
+    kw_config_each_changed(server->cfg, collect_setting, &(struct collector){server, pairs});
+}
+
+static bool settings_have_changed(const struct kw_restart *restart) {
+    struct kw_args now = {0};
+    collect_settings(restart->server, &now);
+    bool same = now.argc == restart->sent_settings.argc;
+    for (size_t i = 0; same && i < now.argc; i++) same = kw_arg_same(now.argv[i], restart->sent_settings.argv[i]);
+    kw_args_deinit(&now);
+    return !same;
+}
+
+static void send_listener(void *control, int fd) {
+    kw_channel_command(control, fd, "LISTENER");
+}
+
+static void send_startup_state(struct kw_restart *restart) {
+    struct kw_channel *control = restart->successor.control;
+    const struct kw_args *pairs = &restart->sent_settings;
+    kw_channel_command(control, -1, "FORMAT %d", KW_RESTART_FORMAT);
+    kw_listening_each(send_listener, control);
+    collect_settings(restart->server, &restart->sent_settings);
+    for (size_t i = 0; i < pairs->argc; i += 2)
+        kw_channel_command(control, -1, "SETTING %s %s", pairs->argv[i].data, pairs->argv[i + 1].data);
+    kw_channel_command(control, -1, "START");
+}
+
+static void send_script(void *control, const char *text, size_t len) {
+    kw_channel_command(control, -1, "SCRIPT %.*s", (int)len, text);
+}
+
+static void send_users_and_scripts(struct kw_restart *restart) {
+    struct kw_channel *control = restart->successor.control;
+    struct kw_str configured = {0}, current = {0};
+    if (kw_user_store_describe(restart->server->user_store, &configured, &current))
+        kw_channel_command(control, -1, "USERS %s %s", configured.len ? configured.data : "", current.data);
+    kw_str_deinit(&configured);
+    kw_str_deinit(&current);
+    kw_scripts_each(restart->server->scripts, send_script, control);
+}
+
+/* ---- moving the clients */
+
+static uint64_t timeout_us(const struct kw_restart *restart) {
+    return (uint64_t)restart->settings->hot_restart_timeout_s * 1000000;
+}
+
+/* Opens `count` lanes and stores this process's ends in `fds`. Returns false, with errno set, if that fails. */
+static bool open_lanes(struct kw_restart *restart, int *fds, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        int pair[2];
+        if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0) {
+            while (i > 0) close(fds[--i]);
+            return false;
+        }
+        kw_channel_command(restart->successor.control, pair[1], "LANE");
+        close(pair[1]);
+        fds[i] = pair[0];
+    }
+    return true;
+}
+
+/* Every worker of both processes gets a lane, so that the clients spread evenly if the number of workers changes. */
+static void begin_moving(struct kw_restart *restart, size_t new_workers) {
+    struct kw_server *server = restart->server;
+    struct kw_handover *handover = &restart->handover;
+    size_t workers = server->worker_count, count = workers > new_workers ? workers : new_workers;
+    relay_errors(&restart->successor, NULL);
+    send_users_and_scripts(restart);
+    restart->hooks.set_accepting(restart->hooks.ctx, false);
+    kw_channel_command(restart->successor.control, -1, "ACCEPT %llu",
+                       (unsigned long long)server->next_client_id + SPARE_IDS);
+    int *fds = kw_calloc(count, sizeof(*fds));
+    if (open_lanes(restart, fds, count)) {
+        restart->state = MOVING;
+        handover->break_watch_us = kw_clock_us() + timeout_us(restart) / 2;
+        handover->deadline_us = kw_clock_us() + timeout_us(restart);
+        handover->stall_us = timeout_us(restart) < STALL_US ? timeout_us(restart) : STALL_US;
+        for (size_t i = 0; i < workers; i++) {
+            size_t first = i * count / workers, end = (i + 1) * count / workers;
+            kw_lanes_send(&server->workers[i], handover, fds + first, end - first);
+        }
+    } else {
+        abort_restart(restart, SIGKILL, "Cannot create a socket: %s. The old process keeps serving.", strerror(errno));
+    }
+    kw_free(fds);
+}
+
+static void on_ready(struct kw_restart *restart, size_t new_workers) {
+    const char *obstacle = restart->hooks.obstacle(restart->hooks.ctx);
+    if (!obstacle && settings_have_changed(restart)) obstacle = "A setting changed during the restart. Try again.";
+    if (obstacle) {
+        abort_restart(restart, SIGKILL, "%s", obstacle);
+    } else {
+        begin_moving(restart, new_workers);
+    }
+}
+
+/* systemd must know the new main process before the reload command exits. */
+static void on_committed(struct kw_restart *restart) {
+    char text[48];
+    restart->state = COMMITTED;
+    close_control(&restart->successor);
+    snprintf(text, sizeof(text), "MAINPID=%d", (int)restart->successor.pid);
+    kw_systemd_notify(text);
+    kw_systemd_mute(true);
+    kw_listening_set_handed_over(true);
+    restart->hooks.commit(restart->hooks.ctx);
+    reply_success(restart);
+}
+
+static void on_message(void *ctx, struct kw_channel_message *message) {
+    struct kw_restart *restart = ctx;
+    struct successor *successor = &restart->successor;
+    const struct kw_arg *argv = message->argv;
+    uint64_t number;
+    if (kw_arg_equals(argv[0], "COMMITTED") && restart->state == COMMITTING) on_committed(restart);
+    if (restart->state != STARTING || message->argc < 2) return;
+    if (kw_arg_equals(argv[0], "HELLO") && message->argc > 2 && kw_arg_uint(argv[1], INT_MAX, &number)) {
+        successor->pid = (pid_t)number;
+        snprintf(successor->version, sizeof(successor->version), "%.*s", (int)argv[2].len, argv[2].data);
+    } else if (kw_arg_equals(argv[0], "WAITING")) {
+        snprintf(successor->unready, sizeof(successor->unready), "%.*s", (int)argv[1].len, argv[1].data);
+    } else if (kw_arg_equals(argv[0], "READY") && successor->pid && kw_arg_uint(argv[1], WORKERS_MAX, &number)) {
+        on_ready(restart, (size_t)number);
+    }
+}
+
+static void on_end(void *ctx) {
+    struct kw_restart *restart = ctx;
+    abort_restart(restart, 0, "The new process exited %s. The old process keeps serving.",
+                  restart->state == STARTING ? "before it was ready" : "during the handover");
+}
+
+static void on_poll(uv_timer_t *timer) {
+    struct kw_restart *restart = timer->data;
+    const struct kw_handover *handover = &restart->handover;
+    unsigned workers = restart->server->worker_count;
+    bool overdue = kw_clock_us() >= restart->deadline_us, settled = handover->settled == workers;
+    if (restart->state == STARTING && overdue) {
+        abort_restart(restart, SIGKILL,
+                      "The new process was not ready within 'hot-restart-timeout' (%s). The old process keeps serving.",
+                      restart->successor.unready);
+    } else if ((restart->state == MOVING && handover->broken) || (restart->state == COMMITTING && overdue)) {
+        abort_restart(restart, SIGKILL,
+                      "The new process stopped responding during the handover. The old process keeps serving.");
+    } else if (restart->state == MOVING && settled) {
+        restart->state = COMMITTING;
+        restart->deadline_us = kw_clock_us() + handover->stall_us;
+        kw_channel_command(restart->successor.control, -1, "COMMIT");
+    } else if (restart->state == ABORTING && handover->finished == workers) {
+        uv_timer_stop(timer);
+        finish_abort(restart);
+    } else if (restart->state == COMMITTED && handover->finished == workers &&
+               restart->hooks.retire(restart->hooks.ctx)) {
+        uv_timer_stop(timer);
+        restart->state = RETIRED;
+    }
+}
+
+/* ---- starting */
+
+/* Returns 0 or a libuv error. */
+static int launch(struct kw_restart *restart) {
+    static const struct kw_channel_ops ops = {on_message, on_end};
+    struct successor *successor = &restart->successor;
+    int pair[2];
+    close_launched(successor);
+    *successor = (struct successor){.errors_fd = memfd_create("errors", MFD_CLOEXEC), .unready = "it is not running"};
+    if (successor->errors_fd < 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0) return -errno;
+    successor->control = kw_channel_new(pair[0]);
+    kw_channel_start(successor->control, restart->poll.loop, &ops, restart);
+    successor->launched = kw_calloc(1, sizeof(*successor->launched));
+    int err = kw_launch(restart->poll.loop, successor->launched, on_launched_exit, pair[1], successor->errors_fd);
+    successor->launched->data = successor;
+    if (err) close_launched(successor);
+    close(pair[1]);
+    return err;
+}
+
+static const char *find_obstacle(const struct kw_restart *restart) {
+    if (restart->state == COMMITTED || restart->state == RETIRED) return "This process has already been replaced.";
+    if (restart->state != IDLE) return "Another hot restart is in progress.";
+    if (getpid() == 1) return "The proxy is process 1, so its container would stop. Replace the container instead.";
+    if (!kw_config_is_repeatable(restart->server->cfg))
+        return "The configuration came from standard input or a pipe, and cannot be read again. Restart the proxy.";
+    return restart->hooks.obstacle(restart->hooks.ctx);
+}
+
+static void begin(struct kw_restart *restart, struct requester requester) {
+    const char *obstacle = find_obstacle(restart);
+    if (obstacle) {
+        reply_failure(&requester, obstacle);
+        return;
+    }
+    /* The file's changes replace run-time values by the usual rules, and apply even if the new process fails. */
+    kw_daemon_reload(restart->server->cfg);
+    kw_log(KW_LOG_NOTICE, "Hot restart: Starting %s.", kw_launch_path());
+    restart->state = STARTING;
+    restart->requester = requester;
+    restart->handover = (struct kw_handover){0};
+    restart->deadline_us = kw_clock_us() + timeout_us(restart);
+    uv_timer_start(&restart->poll, on_poll, POLL_MS, POLL_MS);
+    int err = launch(restart);
+    if (err) {
+        abort_restart(restart, 0, "Cannot run %s: %s. The old process keeps serving.", kw_launch_path(),
+                      uv_strerror(err));
+    } else {
+        send_startup_state(restart);
+    }
+}
+
+static void on_signal(uv_signal_t *handle, int signum KW_UNUSED) {
+    begin(handle->data, (struct requester){.fd = kw_restart_request_connect()});
+}
+
+static void on_command(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct kw_job *job = ctx;
+    begin(job->home->server->restart, (struct requester){.job = job, .fd = -1});
+}
+
+/* ---- lifecycle */
+
+struct kw_restart *kw_restart_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
+                                  const struct kw_restart_hooks *hooks) {
+    struct kw_restart *restart = kw_calloc(1, sizeof(*restart));
+    restart->server = server;
+    restart->settings = settings;
+    restart->hooks = *hooks;
+    server->upgrade = on_command;
+    uv_timer_init(loop, &restart->poll);
+    uv_signal_init(loop, &restart->signal);
+    restart->poll.data = restart->signal.data = restart;
+    uv_signal_start(&restart->signal, on_signal, SIGUSR2);
+    return restart;
+}
+
+void kw_restart_cancel(struct kw_restart *restart) {
+    if (restart->state == STARTING || restart->state == MOVING || restart->state == COMMITTING)
+        abort_restart(restart, restart->state == STARTING ? SIGKILL : SIGTERM, "The proxy is shutting down.");
+    if (restart->state == COMMITTED) {
+        restart->handover.canceled = true;
+        restart->state = RETIRED;
+        uv_timer_stop(&restart->poll);
+    }
+}
+
+void kw_restart_close(struct kw_restart *restart) {
+    if (restart->state == ABORTING) finish_abort(restart);
+    close_launched(&restart->successor);
+    uv_close((uv_handle_t *)&restart->signal, NULL);
+    uv_close((uv_handle_t *)&restart->poll, NULL);
+}
+
+void kw_restart_free(struct kw_restart *restart) {
+    kw_args_deinit(&restart->sent_settings);
+    kw_free(restart);
+}

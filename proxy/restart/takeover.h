@@ -1,0 +1,45 @@
+/*
+ * The new process's side of a hot restart; see restart.h. It inherits the listening sockets and the run-time settings,
+ * starts as usual, and accepts no clients until the old process tells it to. Main thread only.
+ */
+#ifndef KW_PROXY_RESTART_TAKEOVER_H
+#define KW_PROXY_RESTART_TAKEOVER_H
+
+#include <stdbool.h>
+#include <uv.h>
+
+struct kw_config;
+struct kw_server;
+struct kw_takeover;
+
+struct kw_takeover_hooks {
+    /* Returns a static reason why the process cannot serve clients yet, or NULL. */
+    const char *(*unready)(void *ctx);
+    /* The process must start accepting clients. */
+    void (*accept)(void *ctx);
+    /* The process has replaced the old one, and now owns the PID file and the systemd service. */
+    void (*commit)(void *ctx);
+    void *ctx;
+};
+
+/*
+ * Returns NULL unless a hot restart has started this process. Otherwise it forks, and returns only in the child. Call
+ * it before any thread exists.
+ */
+struct kw_takeover *kw_takeover_new(void);
+
+/* Receives the sockets, and the settings for the loaded `cfg`. Blocks. Returns 0, or prints and returns an error. */
+int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg);
+
+/* Continues on the event loop. Call it once all ports are open and the workers have started. `server` is borrowed. */
+void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_server *server,
+                       const struct kw_takeover_hooks *hooks);
+
+/* Returns true until the takeover is committed or stopped. The remaining functions also accept NULL. */
+bool kw_takeover_is_pending(const struct kw_takeover *takeover);
+/* Gives up a pending takeover, because the process is shutting down. The old process then keeps serving. */
+void kw_takeover_stop(struct kw_takeover *takeover);
+/* Call after the event loop has exited, or if it never ran. */
+void kw_takeover_free(struct kw_takeover *takeover);
+
+#endif

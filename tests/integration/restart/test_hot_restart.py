@@ -1,0 +1,475 @@
+"""Hot restart: what clients keep, what waits in the old process, and what happens if the new process fails."""
+
+import os
+import re
+import signal
+import socket
+import struct
+import subprocess
+import threading
+import urllib.request
+
+import pytest
+
+import harness
+import meta_harness
+import processes
+from harness import ProxyTest, Push, Worker, bin_path, encode, free_port, wait_until
+from restart_harness import Load, follow, request_upgrade, upgrade
+from tls_harness import Authority
+
+FAKE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "fake_successor.py")
+FOREVER_S = 600
+
+
+def client_info(client):
+    return dict(field.split("=", 1) for field in client.ok("CLIENT", "INFO").decode().split())
+
+
+def serving_pid(client):
+    return int(harness.parse_info(client.ok("INFO", "server"))["process_id"])
+
+
+class RestartTest(ProxyTest):
+    """Each test has its own proxy, which is started from a configuration file and through a symbolic link."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = cls.pooled_cluster()
+
+    def start(self, directives=None, env=None):
+        directory, port = harness.temp_dir("restart"), free_port()
+        self.config, self.link = os.path.join(directory, "proxy.conf"), os.path.join(directory, "keyway-proxy")
+        self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0}
+        self.configure({"cluster-nodes": self.cluster.addresses(), "hot-restart-timeout": FOREVER_S, **(directives or {})})
+        self.install(os.path.abspath(bin_path("keyway-proxy")))
+        self.proxy = harness.Proxy(directives=self.settings, argv=[self.config], env=env, program=self.link)
+        self.addCleanup(self.cluster.flush)
+        self.addCleanup(self.proxy.stop)
+
+    def configure(self, directives):
+        self.settings.update(directives)
+        with open(self.config, "w") as f:
+            f.write(harness.directive_lines(self.settings))
+
+    def install(self, program):
+        os.symlink(program, self.link + ".new")
+        os.rename(self.link + ".new", self.link)
+
+    def restart(self):
+        """Restarts the proxy and waits for the old process to exit, so that no client can still be using it."""
+        self.assertEqual(upgrade(self.proxy).wait(60 * harness.TIME_SCALE), 0, self.proxy.log())
+
+    def wait_blocked(self, count):
+        wait_until(lambda: int(self.proxy.info("clients")["blocked_clients"]) == count, what="%d blocked clients" % count)
+
+    def assertFails(self, *texts):
+        result = request_upgrade(self.proxy)
+        self.assertEqual(result.returncode, 1, result.stdout)
+        for text in texts:
+            self.assertIn(text, result.stdout)
+        self.assertEqual(serving_pid(self.client()), self.proxy.pid)
+
+
+class Handover(RestartTest):
+    @pytest.mark.core
+    @pytest.mark.tsan
+    def test_busy_connections_notice_nothing(self):
+        self.start()
+        load = Load(self.proxy.port, 300)
+        self.addCleanup(load.stop)
+        for workers in (3, 1):
+            self.configure({"workers": workers})
+            self.restart()
+            load.wait_for_all()
+        self.assertEqual((load.errors, load.reconnects), (0, 0))
+
+    @pytest.mark.core
+    def test_connection_state(self):
+        self.start({"requirepass": "secret", "cluster-port": free_port()})
+        admin, ann, silent, anonymous = self.client(), self.client(), self.client(), self.client(password=None)
+        cluster_client = self.proxy.cluster_client()
+        self.addCleanup(cluster_client.close)
+        admin.ok("ACL", "SETUSER", "ann", "on", ">pw", "~app:*", "+@all")
+        ann.ok("HELLO", 3, "AUTH", "ann", "pw", "SETNAME", "jobs")
+        for command in ("SELECT 3", "CLIENT SETINFO lib-name x", "CLIENT SETINFO lib-ver 1", "CLIENT NO-EVICT on", "SET app:1 one"):
+            ann.ok(*command.split())
+        admin.ok("ACL", "SETUSER", "ann", "off")
+        silent.cmd("CLIENT", "REPLY", "OFF")
+        anonymous.send(b"*2\r\n$3\r\nGE")
+        sha = admin.ok("SCRIPT", "LOAD", "return 7")
+        before = client_info(ann)
+        self.restart()
+        after = client_info(ann)
+        for field in ("id", "addr", "name", "db", "user", "resp", "flags", "lib-name", "lib-ver"):
+            self.assertEqual(after.get(field), before.get(field), field)
+        self.assertEqual(ann("GET", "app:1"), b"one")
+        self.assertError(ann("GET", "other"), "NOPERM")
+        anonymous.send(b"T\r\n$1\r\nk\r\n")
+        self.assertError(anonymous.read(), "NOAUTH")
+        silent.cmd("SET", "quiet", 1)
+        self.assertEqual(silent("CLIENT", "REPLY", "ON"), b"OK")
+        self.assertEqual(silent("GET", "quiet"), b"1")
+        self.assertIn(b"cluster_state:ok", cluster_client("CLUSTER", "INFO"))
+        self.cluster.nodes[0]("SCRIPT", "FLUSH")
+        self.assertEqual(admin("EVALSHA", sha, 1, self.cluster.key(0)), 7)
+        self.assertGreater(self.client()("CLIENT", "ID"), int(before["id"]))
+
+    @pytest.mark.asan
+    def test_unsent_output_and_unparsed_input(self):
+        self.start()
+        slow, values = self.client(rcvbuf=4096), [os.urandom(1 << 20) for _ in range(8)]
+        for i, value in enumerate(values):
+            slow.ok("SET", i, value)
+        slow.send(b"".join(encode("GET", i) for i in range(8)) + encode("INCR", "n") * 3 + encode("ECHO", "split")[:-4])
+        wait_until(lambda: re.search(rb"omem=\d{6}", self.client().ok("CLIENT", "LIST")), what="unsent output")
+        self.restart()
+        slow.send(b"it\r\n")
+        self.assertTrue(slow.read_n(12) == values + [1, 2, 3, b"split"])
+
+    @pytest.mark.core
+    @pytest.mark.tsan
+    def test_subscribers_get_every_message_once(self):
+        self.cluster.nodes[0]("CONFIG", "SET", "notify-keyspace-events", "E$")
+        self.addCleanup(self.cluster.nodes[0], "CONFIG", "SET", "notify-keyspace-events", "")
+        self.start()
+        commands = [("SUBSCRIBE", "news"), ("PSUBSCRIBE", "ne*"), ("SSUBSCRIBE", "shard"), ("SUBSCRIBE", "__keyevent@0__:set")]
+        subscribers = [(self.client(), command) for command in commands * 2]
+        for i, (client, command) in enumerate(subscribers):
+            client.ok("HELLO", 2 if i < len(commands) else 3)
+            client.ok(*command)
+        tag, stop = self.cluster.key(0).encode(), threading.Event()
+
+        def publish():
+            """Writes to the nodes directly, so that the messages keep flowing during the handover."""
+            with self.cluster.nodes[0].client() as home, self.cluster.owner(harness.slot_of("shard")).client() as owner:
+                names = []
+                while not stop.is_set():
+                    batch = [b"%s%d" % (tag, len(names) + i) for i in range(5)]
+                    home.pipeline([command for name in batch for command in (("PUBLISH", "news", name), ("SET", name, ""))])
+                    owner.pipeline([("SPUBLISH", "shard", name) for name in batch])
+                    names += batch
+                return names
+
+        publisher = Worker(publish)
+        try:
+            self.restart()
+            self.restart()
+        finally:
+            stop.set()
+        names = publisher.finish()
+        for client, command in subscribers:
+            self.assertTrue([message[-1] for message in client.read_n(len(names))] == names, command)
+            self.assertIn(client("PING"), (b"PONG", [b"pong", b""]))
+
+    @pytest.mark.asan
+    def test_blocked_commands_continue(self):
+        self.start()
+        writer, waiting = self.client(), [self.client() for _ in range(5)]
+        writer.ok("XADD", "s1", "1-0", "old", 1)
+        waiting[1].ok("SELECT", 2)
+        waiting[0].send(encode("BLPOP", "list", 0) + encode("PING"))
+        waiting[1].cmd("BLPOP", "list", FOREVER_S)
+        waiting[2].cmd("BRPOP", self.cluster.key(0), self.cluster.key(1), FOREVER_S)
+        waiting[3].cmd("XREAD", "BLOCK", 0, "STREAMS", "s1", "$")
+        waiting[4].cmd("XREAD", "BLOCK", 0, "STREAMS", "s1", "s2", "$", "$")
+        self.wait_blocked(5)
+        self.restart()
+        key = harness.to_bytes(self.cluster.key(1))
+        self.assertNoErrors(writer.pipeline([("RPUSH", "list", "a"), ("RPUSH", key, "c"), ("XADD", "s1", "2-0", "new", 2)]))
+        self.assertNoErrors(writer.pipeline([("SELECT", 2), ("RPUSH", "list", "b")]))
+        entries = [[b"s1", [[b"2-0", [b"new", b"2"]]]]]
+        self.assertEqual([c.read() for c in waiting], [[b"list", b"a"], [b"list", b"b"], [key, b"c"], entries, entries])
+        self.assertEqual(waiting[0].read(), b"PONG")
+
+    def test_blocked_command_keeps_its_deadline(self):
+        self.start()
+        waiting, owner = self.client(), self.cluster.owner(harness.slot_of("list"))
+        waiting.cmd("BLPOP", "list", FOREVER_S)
+        wait_until(lambda: owner.info("clients")["blocked_clients"] == "1")
+        with owner.client() as monitor:
+            monitor.ok("MONITOR")
+            self.restart()
+            while not (resent := re.search(rb'"BLPOP" "list" "(.*)"', monitor.read())):
+                pass
+        self.assertTrue(0 < float(resent[1]) < FOREVER_S, resent[1])
+
+    def test_consumers_get_every_element_once(self):
+        self.start()
+        queues, stop = [self.cluster.key(0), self.cluster.key(1)], threading.Event()
+
+        def consume(client, keys):
+            return list(map(int, iter(lambda: client.ok("BLPOP", *keys, 0)[1], b"end")))
+
+        def produce(client):
+            count = 0
+            while not stop.is_set():
+                client.ok("RPUSH", queues[0], count)
+                count += 1
+            client.ok("RPUSH", queues[0], *["end"] * len(consumers))
+            return count
+
+        consumers = [Worker(consume, self.client(), queues[: 1 + i % 2]) for i in range(6)]
+        producer = Worker(produce, self.client())
+        try:
+            self.restart()
+            self.restart()
+        finally:
+            stop.set()
+        count = producer.finish()
+        self.assertEqual(sorted(n for consumer in consumers for n in consumer.finish()), list(range(count)))
+
+    @pytest.mark.asan
+    def test_transactions_finish_in_the_old_process(self):
+        self.start()
+        multi, watch, other = self.client(), self.client(), self.client()
+        multi.pipeline([("MULTI",), ("INCR", "a")])
+        watch.ok("WATCH", "w")
+        old = upgrade(self.proxy)
+        self.assertEqual(serving_pid(watch), old.pid)
+        other.ok("SET", "w", 1)
+        self.assertEqual(multi.pipeline([("INCR", "b"), ("EXEC",), ("GET", "a")]), [b"QUEUED", [1, 1], b"1"])
+        self.assertEqual(watch.pipeline([("MULTI",), ("SET", "w", 2), ("EXEC",)])[-1], None)
+        self.assertEqual(old.wait(60), 0)
+        self.assertEqual([serving_pid(multi), serving_pid(watch)], [self.proxy.pid] * 2)
+
+    def test_forgotten_watch_moves_and_fails_its_transaction(self):
+        self.start()
+        client = self.client()
+        client.ok("WATCH", "w")
+        self.configure({"hot-restart-timeout": int(6 * harness.TIME_SCALE)})
+        self.restart()
+        self.assertEqual(client.pipeline([("MULTI",), ("SET", "w", 1), ("EXEC",)])[-1], None)
+        self.assertEqual(client.pipeline([("MULTI",), ("SET", "w", 1), ("EXEC",)])[-1], [b"OK"])
+
+    @pytest.mark.asan
+    def test_tracking_and_monitor(self):
+        self.start()
+        cache, monitor, writer = self.client(), self.client(), self.client()
+        cache.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "on"), ("GET", "k")])
+        monitor.ok("MONITOR")
+        self.restart()
+        self.assertEqual(cache.read(), Push([b"invalidate", None]))
+        cache.ok("GET", "k")
+        writer.ok("SET", "k", 1)
+        self.assertEqual(cache.read(), Push([b"invalidate", [b"k"]]))
+        self.assertIn(b'"GET" "k"', monitor.read())
+
+    def test_tls_and_redirected_tracking_are_drained(self):
+        ca, port = Authority(), free_port()
+        self.start({"tls-port": port, "tls-auth-clients": "no", **ca.issue("proxy").directives()})
+        target, tracker = self.client(), self.client()
+        tracker.ok("CLIENT", "TRACKING", "on", "REDIRECT", target.ok("CLIENT", "ID"))
+        with harness.Client(port, tls=ca.client_context()) as secure:
+            secure.pipeline([("MULTI",), ("INCR", "n")])
+            old = upgrade(self.proxy)
+            self.assertEqual(secure("EXEC"), [1])
+            self.assertEqual([client.read_until_close() for client in (secure, target, tracker)], [b""] * 3)
+        self.assertEqual(old.wait(60), 0)
+        with harness.Client(port, tls=ca.client_context()) as secure:
+            self.assertEqual(serving_pid(secure), self.proxy.pid)
+
+
+class Process(RestartTest):
+    def test_settings(self):
+        self.start({"slowlog-max-len": 1, "acllog-max-len": 1}, env={**os.environ, "KEYWAY_REQUIREPASS_ALSO": "spare"})
+        client, port = self.client(), free_port()
+        client.ok("CONFIG", "SET", "slowlog-max-len", 2, "acllog-max-len", 2, "requirepass", "new")
+        old_port, self.proxy.port, self.proxy.password = self.proxy.port, port, "new"
+        self.configure({"acllog-max-len": 3, "port": port})
+        self.restart()
+        self.assertEqual([client("CONFIG", "GET", name)[1] for name in ("slowlog-max-len", "acllog-max-len")], [b"2", b"3"])
+        self.assertError(self.client(password=None)("PING"), "NOAUTH")
+        self.assertEqual(self.client(password="spare")("PING"), b"PONG")
+        self.assertRaises(ConnectionRefusedError, harness.Client, old_port)
+
+    def test_changed_users_replace_the_old_ones(self):
+        self.start({"user": ["ann", "on", "nopass", "+@all"]})
+        ann, default = self.client(), self.client()
+        ann.ok("AUTH", "ann", "")
+        self.configure({"user": ["bob", "on", "nopass", "+@all"]})
+        self.restart()
+        self.assertEqual(ann.read_until_close(), b"")
+        self.assertEqual(default("ACL", "USERS"), [b"bob", b"default"])
+
+    def test_service_manager_and_health_checks(self):
+        directory, metrics_port, stop = harness.temp_dir("notify"), free_port(), threading.Event()
+        pidfile, path = os.path.join(directory, "pid"), os.path.join(directory, "notify")
+        notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self.addCleanup(notify.close)
+        notify.bind(path)
+        notify.setblocking(False)
+        self.start({"pidfile": pidfile, "metrics-port": metrics_port}, env={**os.environ, "NOTIFY_SOCKET": path})
+
+        def check_health():
+            while not stop.is_set():
+                urllib.request.build_opener(urllib.request.ProxyHandler({})).open("http://%s:%d/readyz" % (harness.HOST, metrics_port)).close()
+
+        checker = Worker(check_health)
+        try:
+            self.restart()
+        finally:
+            stop.set()
+        checker.finish()
+        messages = []
+        with self.assertRaises(BlockingIOError):
+            while True:
+                messages.append(notify.recv(4096).decode())
+        self.assertEqual([m.split("\n")[0] for m in messages if not m.startswith("STATUS=")], ["READY=1", "MAINPID=%d" % self.proxy.pid])
+        self.assertEqual(processes.read_logs([pidfile]), "%d\n" % self.proxy.pid)
+
+    def test_cli(self):
+        self.start()
+        argv = [bin_path("keyway-cli"), "proxy", "upgrade", "%s:%d" % (harness.HOST, self.proxy.port)]
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=90)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        self.assertEqual(follow(self.proxy, result.stdout).wait(60), 0)
+        self.assertEqual(serving_pid(self.client()), self.proxy.pid)
+        self.client().ok("CLIENT", "PAUSE", FOREVER_S * 1000, "WRITE")
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=90)
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("CLIENT PAUSE", result.stderr)
+
+    def test_sighup_only_reloads(self):
+        self.start()
+        self.configure({"slowlog-max-len": 9})
+        self.proxy.proc.send_signal(signal.SIGHUP)
+        wait_until(lambda: self.client()("CONFIG", "GET", "slowlog-max-len")[1] == b"9")
+        self.assertNotIn("Hot restart", self.proxy.log())
+
+    def test_upgrade_option_signals_only_proxies(self):
+        for pid, status in ((self.cluster.nodes[0].proc.pid, 3), ("x", 2), (0, 2)):
+            result = subprocess.run([bin_path("keyway-proxy"), "--upgrade", str(pid)], capture_output=True, text=True)
+            self.assertEqual(result.returncode, status, result.stderr)
+        self.assertEqual(self.cluster.nodes[0]("PING"), b"PONG")
+
+
+class Failures(RestartTest):
+    @pytest.mark.core
+    def test_new_process_does_not_start(self):
+        self.start()
+        client = self.client()
+        self.configure({"no-such-directive": 1})
+        self.assertFails("exited before it was ready", "no-such-directive")
+        self.assertEqual(wait_until(processes.reap_daemons), [2])
+        del self.settings["no-such-directive"]
+        self.configure({})
+        self.install("missing")
+        self.assertFails("Cannot run", "no such file")
+        self.install(os.path.abspath(bin_path("keyway-proxy")))
+        self.restart()
+        self.assertEqual(client("PING"), b"PONG")
+
+    def test_new_process_cannot_reach_the_cluster(self):
+        self.start()
+        self.configure({"cluster-nodes": "%s:%d" % (harness.HOST, free_port()), "hot-restart-timeout": 1})
+        self.assertFails("not ready within 'hot-restart-timeout'")
+
+    def check_clients_are_taken_back(self, text):
+        load, blocked, subscriber = Load(self.proxy.port, 50), self.client(), self.client()
+        self.addCleanup(load.stop)
+        blocked.ok("SELECT", 1)
+        blocked.cmd("BLPOP", "list", 0)
+        subscriber.ok("SUBSCRIBE", "news")
+        self.install(FAKE)
+        self.assertFails(text)
+        load.wait_for_all()
+        self.assertEqual((load.errors, load.reconnects), (0, 0))
+        self.client().pipeline([("SELECT", 1), ("RPUSH", "list", "a"), ("PUBLISH", "news", "b")])
+        self.assertEqual([blocked.read(), subscriber.read()], [[b"list", b"a"], [b"message", b"news", b"b"]])
+
+    @pytest.mark.core
+    def test_new_process_dies_during_the_handover(self):
+        self.start()
+        self.check_clients_are_taken_back("during the handover. The old process keeps serving.")
+
+    @pytest.mark.slow
+    def test_new_process_hangs_during_the_handover(self):
+        self.start()
+        open(os.path.join(os.path.dirname(self.link), "hang"), "w").close()
+        self.check_clients_are_taken_back("stopped responding")
+
+    def test_configuration_from_standard_input(self):
+        port = free_port()
+        with open(os.devnull, "r+") as null:
+            argv = [bin_path("keyway-proxy"), "-", "--port", str(port), "--metrics-port", "0", "--cluster-nodes", self.cluster.nodes[0].addr]
+            harness.spawn(argv, null, null, stdin=null)
+        with wait_until(lambda: harness.Client(port)) as client:
+            self.assertIn("standard input", client("KEYWAY", "UPGRADE").text)
+
+    def test_unknown_format_is_rejected(self):
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            ours.sendall(struct.pack("I", len(encode("FORMAT", 999))) + encode("FORMAT", 999))
+            argv = ["sh", "-c", 'exec "$0" 3<&0', bin_path("keyway-proxy")]
+            result = subprocess.run(argv, stdin=theirs, env={**os.environ, "KW_HOT_RESTART": "1"}, capture_output=True, text=True)
+        self.assertIn("does not support the running proxy's handover format (999)", result.stderr)
+        self.assertEqual(wait_until(processes.reap_daemons), [2])
+
+
+class MetadataService(RestartTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(2)
+        cls.meta = meta_harness.MetaCluster(1)
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+
+    def setUp(self):
+        self.start({"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})
+        wait_until(lambda: self.proxy.info()["meta_cross_slot_writes"] == "enabled")
+
+    def test_registry_users_and_cluster_wide_settings(self):
+        admin, ann = self.client(), self.client()
+        admin.ok("ACL", "SETUSER", "ann", "on", ">pw", "+@all")
+        ann.ok("AUTH", "ann", "pw")
+        local = admin("CONFIG", "GET", "slowlog-max-len")
+        admin.ok("KEYWAY", "CONFIG", "SET", "slowlog-max-len", 5)
+        wait_until(lambda: admin("CONFIG", "GET", "slowlog-max-len")[1] == b"5")
+        before = admin.ok("KEYWAY", "PROXIES")
+        self.restart()
+        self.assertEqual(ann("ACL", "WHOAMI"), b"ann")
+        self.assertEqual(admin("CONFIG", "GET", "slowlog-max-len")[1], b"5")
+        wait_until(lambda: [proxy[1] != before[0][1] for proxy in admin.ok("KEYWAY", "PROXIES")] == [True], what="one new proxy")
+        admin.ok("KEYWAY", "CONFIG", "DEL", "slowlog-max-len")
+        wait_until(lambda: admin("CONFIG", "GET", "slowlog-max-len") == local)
+
+    @pytest.mark.asan
+    def test_locks(self):
+        holder, waiter = self.client(), self.client()
+        token = holder.ok("LOCK", "ACQUIRE", "job", "OWNER", "a", "PX", 60000, "KEEPALIVE", "CONNECTION")
+        waiter.cmd("LOCK", "ACQUIRE", "job", "OWNER", "b", "PX", 60000, "WAIT", FOREVER_S * 1000)
+        self.wait_blocked(1)
+        old = upgrade(self.proxy)
+        wait_until(lambda: serving_pid(holder) == self.proxy.pid)
+        self.assertEqual(holder("LOCK", "CHECK", "job", "OWNER", "a"), token)
+        holder.ok("LOCK", "RELEASE", "job", "OWNER", "a")
+        self.assertGreater(waiter.read(), token)
+        self.assertEqual(old.wait(60), 0)
+        waiter.ok("LOCK", "RELEASE", "job", "OWNER", "b")
+
+    @pytest.mark.timing
+    def test_lease_is_renewed_by_the_new_process(self):
+        holder = self.client()
+        token = holder.ok("LOCK", "ACQUIRE", "lease", "OWNER", "a", "PX", 1500, "KEEPALIVE", "CONNECTION")
+        self.restart()
+        self.assertIsNone(self.client()("LOCK", "ACQUIRE", "lease", "OWNER", "b", "PX", 1000, "WAIT", 2500))
+        self.assertEqual(holder("LOCK", "CHECK", "lease", "OWNER", "a"), token)
+
+    def test_cross_slot_transactions_stay_atomic(self):
+        stop = threading.Event()
+
+        def transfer(client, keys):
+            count = 0
+            while not stop.is_set():
+                count += 1
+                self.assertEqual(client.pipeline([("MULTI",), ("INCR", keys[0]), ("DECR", keys[1]), ("EXEC",)])[-1], [count, -count])
+
+        workers = [Worker(transfer, self.client(), [self.cluster.key(s, i) for s in (0, 1)]) for i in range(4)]
+        try:
+            self.restart()
+            self.restart()
+        finally:
+            stop.set()
+        for worker in workers:
+            worker.finish()
