@@ -147,7 +147,7 @@ static int run_verify(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_option options[] = {
-    KW_BACKUP_TIMEOUT_OPTION(timeout_s), KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS, {0}};
+    KW_BACKUP_TIMEOUT_OPTION(timeout_s), KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, {0}};
 static const struct kw_cli_option verify_options[] = {KW_CLI_JSON_OPTION(0), {0}};
 
 static const struct kw_cli_command actions[] = {

@@ -298,7 +298,6 @@ static const struct kw_cli_option options[] = {
     KW_BACKUP_TIMEOUT_OPTION(request.timeout_s),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -85,7 +85,7 @@ static int run(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_option options[] = {
-    KW_BACKUP_TIMEOUT_OPTION(timeout_s), KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, KW_CLI_META_OPTIONS, {0}};
+    KW_BACKUP_TIMEOUT_OPTION(timeout_s), KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION, {0}};
 
 const struct kw_cli_command kw_cli_command_snapshot = {
     .name = "snapshot",

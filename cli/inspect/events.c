@@ -41,7 +41,6 @@ static const struct kw_cli_option options[] = {
      "proxy or meta",
      .parse = parse_type},
     {"json", NULL, "Print output as JSON, one line per event", .flag = &kw_cli.json},
-    KW_CLI_META_OPTIONS,
     {0},
 };
 

@@ -52,13 +52,6 @@ extern struct kw_cli_context kw_cli;
     KW_CLI_OPTION("username", "USER", "Log in to the Redis nodes as this ACL user (default: the default user)",        \
                   .string = &kw_cli.login.user)
 
-/* Redundant, because every command accepts the cluster options. */
-#define KW_CLI_META_OPTIONS                                                                                            \
-    KW_CLI_OPTION("meta", "HOST:PORT,...", "Connect to these metadata nodes", .string = &kw_cli.meta_options.meta)
-#define KW_CLI_HOST_OPTIONS KW_CLI_OPTION("host", "HOST", "Connect to the proxy on this host", .string = &kw_cli.host)
-#define KW_CLI_PASSWORD_OPTION                                                                                         \
-    KW_CLI_OPTION("password", "PASSWORD", "Log in to the proxy with this password", .string = &kw_cli.password)
-
 /* For commands that connect to every Redis node. Their optional argument is the address of one node. */
 #define KW_CLI_NODE_POOL_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION
 #define KW_CLI_NODE_POOL_ARGS    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node."

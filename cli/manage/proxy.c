@@ -130,10 +130,7 @@ static int upgrade(struct kw_cli_context *cli) {
     return pid > 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-static const struct kw_cli_option upgrade_option_table[] = {
-    KW_CLI_PASSWORD_OPTION,
-    {0},
-};
+static const struct kw_cli_option upgrade_option_table[] = {{0}};
 
 /* ---- drain */
 
