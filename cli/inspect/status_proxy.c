@@ -58,7 +58,7 @@ void kw_cli_status_proxy_print(const struct kw_cli_status *status, unsigned widt
     const char *info = status->proxy_info->str;
     char version[32], link[16];
     struct kw_cli_info_shard shard;
-    struct kw_cli_table table = {.titles = {"PRIMARY", "STATE", ">REPLICAS", ">SLOTS"}};
+    struct kw_cli_table table = {.titles = {"#", "PRIMARY", "STATE", ">REPLICAS", ">SLOTS"}};
     kw_str_printf(out, "\nproxy     %s, version %s\n", status->proxy_address,
                   kw_cli_info_text(info, "keyway_version", version, sizeof(version)));
     if (kw_cli_info_is(info, "meta_configured", "1"))
@@ -70,6 +70,7 @@ void kw_cli_status_proxy_print(const struct kw_cli_status *status, unsigned widt
     kw_str_printf(out, "cluster   %lld shard%s, %lld of %d slots available\n\nSHARDS\n", shards, KW_CLI_PLURAL(shards),
                   KW_SLOT_COUNT - status->proxy_unavailable_slots, KW_SLOT_COUNT);
     while (kw_cli_info_next_shard(&info, &shard)) {
+        kw_cli_table_number(&table, shard.id);
         kw_cli_table_text(&table, shard.primary);
         kw_cli_table_text(&table, shard.state);
         kw_cli_table_number(&table, shard.replicas);
@@ -82,9 +83,9 @@ json_t *kw_cli_status_proxy_json(const struct kw_cli_status *status, json_t *obj
     struct kw_cli_info_shard shard;
     json_t *shards = json_array();
     for (const char *at = status->proxy_info->str; kw_cli_info_next_shard(&at, &shard);) {
-        json_array_append_new(shards, json_pack("{so si si si}", "address", kw_json_text(shard.primary), "slot_count",
-                                                shard.slots, "replica_count", shard.replicas, "down",
-                                                strcmp(shard.state, "ok") != 0));
+        json_array_append_new(shards, json_pack("{si so si si si}", "shard", shard.id, "address",
+                                                kw_json_text(shard.primary), "slot_count", shard.slots, "replica_count",
+                                                shard.replicas, "down", strcmp(shard.state, "ok") != 0));
     }
     return kw_cli_json_add(object, "{sI s[] sn so so}", "unavailable_slots", status->proxy_unavailable_slots,
                            "warnings", "metadata", "proxy", kw_json_text(status->proxy_address), "shards", shards);

@@ -91,8 +91,8 @@ double kw_cli_info_cpu_s(const char *info) {
 bool kw_cli_info_next_shard(const char **info, struct kw_cli_info_shard *shard) {
     for (const char *line; (line = strstr(*info, "\nshard")) != NULL;) {
         *info = line + 1;
-        if (sscanf(*info, "shard%*u:primary=%287[^,],slots=%u,replicas=%u,state=%15[a-z]", shard->primary,
-                   &shard->slots, &shard->replicas, shard->state) == 4)
+        if (sscanf(*info, "shard%u:primary=%287[^,],slots=%u,replicas=%u,state=%15[a-z]", &shard->id, shard->primary,
+                   &shard->slots, &shard->replicas, shard->state) == 5)
             return true;
     }
     return false;

@@ -46,7 +46,7 @@ double kw_cli_info_cpu_s(const char *info);            /* user and system time o
 /* A shard as a proxy lists it in INFO keyway. */
 struct kw_cli_info_shard {
     char primary[288], state[16];
-    unsigned slots, replicas;
+    unsigned id, slots, replicas;
 };
 
 /* Reads the next shard, and advances *info past it. Returns false if there is none. */

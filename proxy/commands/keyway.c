@@ -70,6 +70,7 @@ static const struct subcommand {
     {"problems", NULL, NULL, false, 0, "", "Return the maintenance steps that Redis nodes keep rejecting."},
     {"get", "operations", NULL, false, 0, "<key>", "Return the stored record of an operation, for keyway-cli."},
     {"get", "families", NULL, false, 0, "<key>", "Return a stored record of the key families, for keyway-cli."},
+    {"get", "cluster", NULL, false, 0, "<key>", "Return the stored shard IDs, for keyway-cli."},
     {"history", NULL, NULL, false, 0, "[AFTER <id>] [COUNT <n>]",
      "Return the latest events, such as failovers, slot migrations and setting changes."},
     {"rebalance", NULL, NULL, true, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]",

@@ -4,6 +4,7 @@
  */
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/keyspace/family.h"
 #include "cluster/migration/operation.h"
 #include "cluster/topology/node_config.h"
 #include "raft/state/history/internal.h"
@@ -156,7 +157,7 @@ void kw_history_on_write(struct kw_meta_state *state, const struct kw_record *re
         break;
     case KW_META_USERS: append_type(state, KW_EVENT_USERS_CHANGED, 0); break;
     case KW_META_FAMILIES:
-        if (kw_arg_equals(change.key, "of-all-proxies") && !kw_arg_same(change.before, change.after))
+        if (kw_arg_equals(change.key, KW_FAMILIES_ROW) && !kw_arg_same(change.before, change.after))
             append_type(state, KW_EVENT_FAMILIES_CHANGED, 0);
         break;
     case KW_META_OPERATIONS:

@@ -86,6 +86,9 @@ class Deployment(EventsTest):
             addresses = {node["id"]: node["address"] for node in cluster["nodes"]}
             return {shard["shard"]: addresses[shard["primary"]] for shard in cluster["shards"]}
 
+        def from_slots(*args, **kw):
+            return {shard["number"]: shard["primary"] for shard in json.loads(self.cli("slots", "--json", *args, **kw).stdout)["shards"]}
+
         views = {
             "KEYWAY SHARDS": self.primaries,
             "INFO": from_info,
@@ -93,7 +96,8 @@ class Deployment(EventsTest):
             "the proxy's page": lambda: from_page(self.port),
             "the service's page": lambda: from_page(self.meta_port),
             "status": lambda: {int(n): address for n, address in re.findall(r"^(\d+) +primary +(\S+)", self.cli("status").stdout, re.M)},
-            "slots": lambda: {shard["number"]: shard["primary"] for shard in json.loads(self.cli("slots", "--json").stdout)["shards"]},
+            "slots": from_slots,
+            "slots through a proxy": lambda: from_slots("--port", self.proxy.port, meta=False, secret=None),
         }
         for name, view in views.items():
             wait_until(lambda: view() == expected, 30, "%s to show %s" % (name, expected))
@@ -182,7 +186,7 @@ class Deployment(EventsTest):
         start = self.last_id()
         for args in (("--for", "0"), ("--for", "soon"), ("1",), ("--force",)):
             self.assertExit(self.cli("failover", "pause", *args), USAGE)
-        self.assertSuccess(self.cli("failover", "pause", "--for", "7200"), "Paused automatic failover until 2")
+        self.assertSuccess(self.cli("failover", "pause", "--for", "2h"), "Paused automatic failover until 2")
         self.assertGreater(self.status()["metadata"]["failover_pause_ms"], 7000 * 1000)
         self.assertSuccess(self.cli("failover", "pause", "--for", "1"))
         self.wait_message(start, "because the pause expired")
@@ -210,6 +214,7 @@ class Deployment(EventsTest):
         stored = b"".join(item for item in self.meta.leader().keyway("SCAN", "events", 0, "COUNT", 1000)[1] if isinstance(item, bytes))
         self.assertIn(b"maxmemory-samples", stored)
         self.assertNotRegex(stored, rb"hunter2|[0-9a-f]{64}")
+        self.assertEqual(self.events("--type", "setting", "--port", self.proxy.port, meta=False, secret=None), self.events("--type", "setting"))
         self.assertEqual(pairs(self.c.ok("KEYWAY", "HISTORY", "AFTER", start, "COUNT", 1)[0])["id"], start + 1)
 
     def test_ops_actions_print_json(self):
