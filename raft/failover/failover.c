@@ -92,12 +92,14 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
 }
 
 /*
- * Returns true if a replica of a failed primary has the data of another shard. That happens if the other shard's
- * primary took over an address that the replica was still connecting to.
+ * Returns true if a replica has the data of another shard. That happens if the other shard's primary took over an
+ * address that the replica was still connecting to.
  */
 static bool has_copied_other_shard(const struct kw_failover *failover, unsigned index, const struct kw_probe *probe) {
     int primary = failover->map->nodes[index].primary_index;
-    if (primary < 0 || primary == (int)index || failover->node_states[primary].health == KW_HEALTH_UP) return false;
+    if (primary < 0 || primary == (int)index || !probe->info.replid[0]) return false;
+    const struct kw_probe *own = kw_failover_probe_at(failover, (unsigned)primary);
+    if (own && !kw_node_info_is_replica(&own->info) && strcmp(own->info.replid, probe->info.replid) == 0) return false;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         if ((int)i == primary || !failover->node_states[i].slots) continue;
         const struct kw_probe *other = kw_failover_probe_at(failover, i);

@@ -658,6 +658,26 @@ static void test_partitioned_leader_steps_down(void **state) {
     }
 }
 
+/* Replicas that reached another shard's primary at their own primary's former address have the wrong keys. */
+static void test_replica_of_other_shard_is_not_promoted(void **state) {
+    (void)state;
+    scenario_init(1, NULL, false);
+    sim.shards = SHARDS_MAX;
+    sim.reliable = true;
+    scenario_start();
+    int primary = sim.primary[0];
+    for (int i = 0; i < (int)sim.nodes_count; i++) sim.nodes[i].misdirected = i != primary && sim.nodes[i].shard == 0;
+    leader_request_failover(primary, NONE, false);
+    sim_run(SCENARIO_MS);
+    int after_request = sim.primary[0];
+    node_kill(primary);
+    sim_run(SCENARIO_MS);
+    int after_crash = sim.primary[0];
+    assert_null(scenario_finish());
+    assert_int_equal(after_request, primary);
+    assert_int_equal(after_crash, primary);
+}
+
 static void request_other_shard(int self KW_UNUSED, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     leader_request_failover(sim.primary[1], NONE, false);
 }
@@ -710,6 +730,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_regression_seeds),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_partitioned_leader_steps_down),
+        cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),
         cmocka_unit_test(test_one_entry_ends_a_failover_and_begins_the_next),
         cmocka_unit_test(test_each_safety_rule_is_needed),
         cmocka_unit_test(test_durable_writes_need_quorum),

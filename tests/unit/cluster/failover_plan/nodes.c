@@ -259,6 +259,7 @@ void node_info(int nth, struct kw_node_info *info) {
     *info = (struct kw_node_info){.link_down_s = -1, .priority = 100, .offset = sim.items[node->head].offset};
     info->time_us = (long long)node_clock_ms(nth) * 1000;
     snprintf(info->run_id, sizeof(info->run_id), "%u", sim.processes[NODE(nth)].run);
+    snprintf(info->replid, sizeof(info->replid), "%d", node->misdirected ? node->shard + 1 : node->shard);
     memcpy(info->role, node->primary ? "master" : "slave", node->primary ? 7 : 6);
     if (node->primary) return;
     memcpy(info->link, node->linked ? "up" : "down", node->linked ? 3 : 5);

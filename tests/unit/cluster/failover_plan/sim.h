@@ -73,6 +73,7 @@ struct node {
     uint64_t up_ms;                /* when it last started or thawed */
     uint64_t stopped_ms;           /* when it last died or froze */
     bool promoted;                 /* ran TAKEOVER, and the map has listed no other primary since */
+    bool misdirected;              /* a replica that reports the replication ID of the next shard */
 };
 
 enum command { CMD_INFO, CMD_PAUSE, CMD_RESUME, CMD_TAKEOVER, CMD_VIEW, CMD_BUMP, CMD_REJOIN };
