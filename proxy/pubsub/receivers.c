@@ -30,10 +30,10 @@ struct entry {
 /* Size of the change journal. Counts are approximate if more changes occur during one PUBLISH. */
 enum { JOURNAL_SIZE = 1024 };
 
-/* A change that a PUBLISH in flight may have missed: new client subscriptions, or canceled ones on a node. */
+/* A change that can race with a PUBLISH: clients that subscribed or left, or canceled subscriptions on a node. */
 struct change {
     enum kw_topic_kind kind;
-    int count;
+    int count;  /* negative for clients that left */
     char *node; /* owned; NULL for a change in clients */
     char *name; /* owned */
     size_t len;
@@ -121,7 +121,7 @@ void kw_receivers_add_clients(struct kw_receivers *receivers, enum kw_topic_kind
     entry->clients += change;
     if (!was_used && entry->clients > 0) receivers->used[kind]++;
     if (was_used && entry->clients == 0) receivers->used[kind]--;
-    if (change > 0) record_change(receivers, kind, name, len, NULL, change);
+    record_change(receivers, kind, name, len, NULL, change);
     drop_if_unused(receivers, kind, entry);
     uv_mutex_unlock(&receivers->lock);
 }
@@ -169,7 +169,7 @@ static bool change_matches(const struct change *change, enum kw_topic_kind kind,
     return change->kind == kind && change->len == len && memcmp(change->name, name, len) == 0;
 }
 
-/* Undoes the changes after `since`: subtracts new clients, and adds back subscriptions canceled on the node. */
+/* Undoes the changes after `since`: restores the client count, and adds back subscriptions canceled on the node. */
 static void undo_changes(const struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
                          const char *addr, uint32_t since, long long *clients, long long *upstream) {
     uint32_t count = receivers->version - since;

@@ -35,8 +35,9 @@ uint32_t kw_receivers_version(struct kw_receivers *receivers);
  * node's other subscribers. `kind` is CHANNEL, which includes patterns, or SHARD. `since` is the value of
  * kw_receivers_version() before the message was sent.
  *
- * A later change may have reached the node before or after the message. New clients are therefore not counted, and
- * canceled subscriptions still count as this proxy's, so the result never overcounts. Any thread.
+ * Clients are counted as of `since`, because they can receive the message and leave before the node's reply is read. A
+ * subscription that was canceled since then may have been in the node's count, so it still counts as this proxy's. Any
+ * thread.
  */
 long long kw_receivers_of(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
                           const char *node, long long at_node, uint32_t since);

@@ -158,7 +158,7 @@ static void test_counts_only_names_with_clients(void **state KW_UNUSED) {
     assert_int_equal(kw_receivers_count(receivers, KW_TOPIC_CHANNEL), 0);
 }
 
-/* A client that subscribes or leaves while a message is in flight may have missed it, so it is not counted. */
+/* Clients are counted as of the time when the message was sent. */
 static void test_changes_during_publish(void **state KW_UNUSED) {
     add_clients(KW_TOPIC_CHANNEL, "news", 1);
     add_upstream(KW_TOPIC_CHANNEL, "news", NODE_A, 1);
@@ -172,10 +172,42 @@ static void test_changes_during_publish(void **state KW_UNUSED) {
     add_clients(KW_TOPIC_CHANNEL, "news", -1);
     add_upstream(KW_TOPIC_CHANNEL, "news", NODE_B, 1);
     add_upstream(KW_TOPIC_CHANNEL, "news", NODE_B, -1);
-    assert_int_equal(kw_receivers_of(receivers, KW_TOPIC_CHANNEL, "news", 4, NODE_A, 3, sent), 2);
+    assert_int_equal(kw_receivers_of(receivers, KW_TOPIC_CHANNEL, "news", 4, NODE_A, 3, sent), 3);
     add_upstream(KW_TOPIC_CHANNEL, "news", NODE_A, -1);
     assert_int_equal(receiver_count(KW_TOPIC_CHANNEL, "news", 2), 2);
-    assert_int_equal(kw_receivers_of(receivers, KW_TOPIC_CHANNEL, "news", 4, NODE_A, 2, sent), 1);
+    assert_int_equal(kw_receivers_of(receivers, KW_TOPIC_CHANNEL, "news", 4, NODE_A, 2, sent), 2);
+}
+
+/* A message can reach its subscribers, and they can leave, before the publisher's worker reads the node's reply. */
+static void test_counts_clients_that_leave_before_the_reply(void **state KW_UNUSED) {
+    static const struct {
+        enum kw_topic_kind subscribed, published;
+        const char *name;
+    } cases[] = {
+        {KW_TOPIC_CHANNEL, KW_TOPIC_CHANNEL, "news"},
+        {KW_TOPIC_PATTERN, KW_TOPIC_CHANNEL, "n*"},
+        {KW_TOPIC_SHARD, KW_TOPIC_SHARD, "news"},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        add_clients(cases[i].subscribed, cases[i].name, 12);
+        add_upstream(cases[i].subscribed, cases[i].name, NODE_A, 2);
+        uint32_t sent = kw_receivers_version(receivers);
+        for (int worker = 0; worker < 2; worker++) {
+            add_clients(cases[i].subscribed, cases[i].name, -6);
+            add_upstream(cases[i].subscribed, cases[i].name, NODE_A, -1);
+            assert_int_equal(kw_receivers_of(receivers, cases[i].published, "news", 4, NODE_A, 2, sent), 12);
+        }
+        assert_int_equal(receiver_count(cases[i].published, "news", 0), 0);
+    }
+}
+
+static void test_short_subscription_does_not_change_count(void **state KW_UNUSED) {
+    add_clients(KW_TOPIC_CHANNEL, "news", 3);
+    add_upstream(KW_TOPIC_CHANNEL, "news", NODE_A, 1);
+    uint32_t sent = kw_receivers_version(receivers);
+    add_clients(KW_TOPIC_CHANNEL, "news", 1);
+    add_clients(KW_TOPIC_CHANNEL, "news", -1);
+    assert_int_equal(kw_receivers_of(receivers, KW_TOPIC_CHANNEL, "news", 4, NODE_A, 1, sent), 3);
 }
 
 /* Overflowing the change log must not apply any change twice. */
@@ -227,6 +259,8 @@ int main(void) {
         TEST(test_hides_channel_until_node_unsubscribes),
         TEST(test_counts_only_names_with_clients),
         TEST(test_changes_during_publish),
+        TEST(test_counts_clients_that_leave_before_the_reply),
+        TEST(test_short_subscription_does_not_change_count),
         TEST(test_change_log_overflow_during_publish),
         TEST(test_subscriptions_on_many_nodes),
     };
