@@ -39,21 +39,11 @@ bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failove
     return kw_failover_transition(failover, before, op, NULL, on_recorded, failover) == 0;
 }
 
-/* Makes the old primary a replica. If the observer saw the new primary first, its map does not record that relation. */
-static void demote(struct kw_map *map, const char *id, unsigned to, bool dead) {
-    int old = kw_map_find(map, id);
-    if (old < 0 || old == (int)to || kw_map_owns_slots(map, old) || !map->nodes[old].primary) return;
-    map->nodes[old].primary = false;
-    map->nodes[old].failed = dead;
-    map->nodes[old].primary_index = (int)to;
-    map->nodes[old].config_epoch = map->nodes[to].config_epoch;
-}
-
 /* If the map has changed in the meantime, nothing is committed and the step is repeated. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
     bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
-    struct kw_map *fresh = kw_map_promote(failover->map, to, failover->progress.epoch, dead);
-    demote(fresh, failover->op.from, to, dead);
+    int from = kw_map_find(failover->map, failover->op.from);
+    struct kw_map *fresh = kw_map_promote(failover->map, from, to, failover->progress.epoch, dead);
     bool sent = kw_failover_transition(failover, &failover->op, NULL, fresh, on_recorded, failover) == 0;
     kw_map_unref(fresh);
     return sent;

@@ -158,24 +158,28 @@ static struct kw_map *copy_map(const struct kw_map *map, uint64_t epoch) {
     return fresh;
 }
 
-struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t epoch, bool dead) {
+/* Passes the slots and the replicas of `from` to `to`, and makes `from` a replica too. */
+static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary_index != from) continue;
+        map->nodes[i].primary_index = (int)to;
+        map->nodes[i].config_epoch = epoch; /* as in CLUSTER NODES; supersedes older views */
+    }
+    if (from < 0 || from == (int)to) return;
+    map->nodes[from].primary = false;
+    map->nodes[from].failed = dead;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] == from) map->owner[slot] = (int16_t)to;
+    }
+}
+
+struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
     struct kw_map *fresh = copy_map(map, epoch);
-    int from = map->nodes[to].primary_index;
-    for (unsigned i = 0; i < fresh->node_count; i++) {
-        if (fresh->nodes[i].primary_index != from) continue;
-        fresh->nodes[i].primary_index = (int)to;
-        fresh->nodes[i].config_epoch = epoch; /* as in CLUSTER NODES; supersedes older views */
-    }
-    if (from >= 0 && from != (int)to) {
-        fresh->nodes[from].primary = false;
-        fresh->nodes[from].failed = dead;
-    }
+    replace_primary(fresh, map->nodes[to].primary_index, to, epoch, dead);
+    /* If the observer saw the promotion first, both nodes are primaries, and the old one may still have some slots. */
+    if (from >= 0 && fresh->nodes[from].primary) replace_primary(fresh, from, to, epoch, dead);
     fresh->nodes[to].primary = true;
     fresh->nodes[to].failed = false;
-    fresh->nodes[to].primary_index = (int)to;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        if (from >= 0 && fresh->owner[slot] == from) fresh->owner[slot] = (int16_t)to;
-    }
     return fresh;
 }
 

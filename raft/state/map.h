@@ -61,9 +61,10 @@ int kw_map_find(const struct kw_map *map, const char *id);
 bool kw_map_owns_slots(const struct kw_map *map, int node);
 /*
  * Returns a new map after a failover. Replica `to` gets its primary's slots and a new epoch, and the rest of the shard
- * replicates from it. If `dead`, the old primary is marked as failed until it is seen again.
+ * replicates from it. `from` is the replaced primary, or -1 if it is unknown. If `dead`, it is marked as failed until
+ * it is seen again. The result is the same if `map` already shows a part of the promotion.
  */
-struct kw_map *kw_map_promote(const struct kw_map *map, unsigned to, uint64_t epoch, bool dead);
+struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead);
 
 /* Returns a new map in which the primary `to` owns `slots` and has a new epoch. */
 struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch);

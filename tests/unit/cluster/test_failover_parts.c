@@ -264,7 +264,7 @@ static struct kw_map *map_new(void) {
 
 static void test_promotion_changes_one_shard(void **state) {
     (void)state;
-    struct kw_map *map = map_new(), *promoted = kw_map_promote(map, 1, 5, true);
+    struct kw_map *map = map_new(), *promoted = kw_map_promote(map, 0, 1, 5, true);
     assert_true(kw_map_valid(promoted));
     assert_true(promoted->highest_epoch == 5 && promoted->nodes[1].config_epoch == 5 &&
                 promoted->nodes[3].config_epoch == 2);
@@ -275,16 +275,43 @@ static void test_promotion_changes_one_shard(void **state) {
     assert_true(map->nodes[0].primary && map->owner[0] == 0); /* maps are immutable */
 
     /* Promotion is idempotent, since the next leader may repeat it. */
-    struct kw_map *again = kw_map_promote(promoted, 1, 5, true);
+    struct kw_map *again = kw_map_promote(promoted, 0, 1, 5, true);
     assert_true(kw_map_equal(promoted, again) && kw_map_valid(again));
     kw_map_unref(again);
     kw_map_unref(promoted);
     kw_map_unref(map);
 }
 
+/*
+ * A replica that missed a migration announces its slots in two steps (raft/failover/takeover.c). The observer can
+ * record the state in between, in which the old primary keeps some slots and its other replica.
+ */
+static void test_promotion_completes_a_partly_observed_one(void **state) {
+    (void)state;
+    static const unsigned slots_left[] = {100, 0};
+    struct kw_map *before = map_new(), *expected = kw_map_promote(before, 0, 1, 5, false);
+    for (size_t i = 0; i < sizeof(slots_left) / sizeof(*slots_left); i++) {
+        struct kw_map *observed = map_new();
+        observed->nodes[1].primary = true;
+        observed->nodes[1].primary_index = 1;
+        observed->highest_epoch = observed->nodes[1].config_epoch = 5;
+        for (unsigned slot = slots_left[i]; slot < KW_SLOT_COUNT; slot++) {
+            if (observed->owner[slot] == 0) observed->owner[slot] = 1;
+        }
+        assert_true(kw_map_valid(observed));
+        struct kw_map *promoted = kw_map_promote(observed, 0, 1, 5, false);
+        assert_false(kw_map_owns_slots(promoted, 0));
+        assert_true(kw_map_equal(promoted, expected) && kw_map_valid(promoted));
+        kw_map_unref(promoted);
+        kw_map_unref(observed);
+    }
+    kw_map_unref(expected);
+    kw_map_unref(before);
+}
+
 static void test_promotion_keeps_live_primary_healthy(void **state) {
     (void)state;
-    struct kw_map *map = map_new(), *promoted = kw_map_promote(map, 2, 1, false);
+    struct kw_map *map = map_new(), *promoted = kw_map_promote(map, 0, 2, 1, false);
     assert_true(!promoted->nodes[0].failed && promoted->nodes[2].primary && promoted->highest_epoch == 2);
     kw_map_unref(promoted);
     kw_map_unref(map);
@@ -409,6 +436,7 @@ int main(void) {
         cmocka_unit_test(test_loss_of_frozen_primary),
         cmocka_unit_test(test_loss_of_killed_primary),
         cmocka_unit_test(test_promotion_changes_one_shard),
+        cmocka_unit_test(test_promotion_completes_a_partly_observed_one),
         cmocka_unit_test(test_promotion_keeps_live_primary_healthy),
         cmocka_unit_test(test_counts_votes),
         cmocka_unit_test(test_finds_best_connected_voter),

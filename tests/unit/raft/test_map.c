@@ -563,7 +563,7 @@ static void test_out_of_memory_leaks_nothing(void **state) {
  * would find no replica.
  */
 static void test_promote_demotes_old_primary_at_new_epoch(void **state KW_UNUSED) {
-    struct kw_map *map = even_map(3, 5), *fresh = kw_map_promote(map, 4, 9, false);
+    struct kw_map *map = even_map(3, 5), *fresh = kw_map_promote(map, 1, 4, 9, false);
     assert_int_equal(fresh->highest_epoch, 9);
     assert_true(fresh->nodes[4].primary && !fresh->nodes[1].primary);
     assert_int_equal(fresh->nodes[1].primary_index, 4);
