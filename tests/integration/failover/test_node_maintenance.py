@@ -248,5 +248,14 @@ class Attached(MaintenanceTest):
         self.assertNotIn("scripts-rejected", self.findings())
 
     def test_a_rejected_failover_step_reaches_the_operator(self):
+        """Without EVAL_RO, the access check cannot see that CLIENT PAUSE is denied, so the failover is not rejected early."""
+
+        def is_reported():
+            return any(b"denies EVAL_RO" in problem for problem in pairs(self.meta.leader().keyway("STATUS"))["problems"])
+
+        self.addCleanup(wait_until, lambda: not is_reported(), 30, "the problem to clear")
+        self.deny(self.primary, "eval_ro")
+        wait_until(is_reported, 30, "the access check")
         self.deny(self.primary, "client|pause")
-        wait_until(lambda: "%s rejected a step (NOPERM" % self.primary.addr in self.cli("failover", self.primary.addr).stdout, 30, "the error")
+        wait_until(lambda: self.replica.info("replication")["master_link_status"] == "up", 30, "the replica to sync")
+        self.assertExit(self.cli("failover", self.primary.addr), FAILED, "%s rejected a step (NOPERM" % self.primary.addr)
