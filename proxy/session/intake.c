@@ -172,13 +172,17 @@ static bool big_begin(struct kw_session *session) {
     return true;
 }
 
-/* Streams the part of the partial-frame buffer that has not been sent yet. */
+/*
+ * Streams the part of the partial-frame buffer that has not been sent yet, in pieces that are short enough to be
+ * copied. A queue that held a reference would append its next bytes to the buffer, and the parser would read them.
+ */
 static void stream_partial(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
-    if (intake->partial && intake->upload.sent < intake->partial->len) {
-        kw_upload_bytes(&session->pipeline, intake->partial, intake->upload.sent,
-                        intake->partial->len - intake->upload.sent);
-        intake->upload.sent = intake->partial->len;
+    while (intake->partial && intake->upload.sent < intake->partial->len) {
+        size_t from = intake->upload.sent, len = intake->partial->len - from;
+        if (len >= KW_REF_MIN) len = KW_REF_MIN - 1;
+        intake->upload.sent += len;
+        kw_upload_bytes(&session->pipeline, intake->partial, from, len);
     }
 }
 

@@ -106,6 +106,19 @@ class BigValues(harness.ProxyTest):
         self.assertTrue(c.ok("MGET", *keys) == [values[k] for k in keys])
         self.assertEqual(c.ok("DEL", *keys), 4)
 
+    def test_streamed_value_between_many_arguments(self):
+        """The proxy reads the start of the value together with the arguments before it, which fill a large buffer."""
+        c, elements = self.client(), [*(b"%d" % n * 1000 for n in range(10, 20)), pattern(2 * MB), b"last"]
+        request = harness.encode("RPUSH", self.key, *elements)
+        first_part = request.index(elements[-2][:100]) + 100
+        c.ok("DEL", self.key)
+        c.send(harness.encode("PING") + request[:first_part])
+        self.assertEqual(c.read(), b"PONG")
+        c.send(request[first_part:])
+        self.assertEqual(c.read(), len(elements))
+        self.assertTrue(c.ok("LRANGE", self.key, 0, -1) == elements)
+        c.ok("DEL", self.key)
+
     def test_interleaved_with_small_requests(self):
         value = pattern(32 * MB)
         big, other = self.client(), self.client()
