@@ -12,7 +12,7 @@
 #include "cli/lib/reply.h"
 #include "cluster/keyspace/family_change.h"
 
-#define RECORD "migration"
+#define RECORD KW_FAMILIES_MIGRATION
 
 static bool fail_meta(struct kw_family_migration *migration, const char *action) {
     return kw_import_fail(&migration->job,

@@ -21,9 +21,10 @@
 #include "base/str.h"
 
 /* Records of the metadata service's `families` table. One record has all families, because their order matters. */
-#define KW_FAMILIES_ROW     "of-all-proxies"
-#define KW_FAMILIES_CHANGE  "change"  /* exists while the families are being changed */
-#define KW_FAMILIES_EXPIRED "expired" /* exists after a proxy expired, until the next change revokes its lease */
+#define KW_FAMILIES_ROW       "of-all-proxies"
+#define KW_FAMILIES_CHANGE    "change"    /* exists while the families are being changed */
+#define KW_FAMILIES_EXPIRED   "expired"   /* exists after a proxy expired, until the next change revokes its lease */
+#define KW_FAMILIES_MIGRATION "migration" /* exists while keys are being renamed (cli/families/migration.h) */
 
 struct kw_families;
 

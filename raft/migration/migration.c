@@ -16,6 +16,7 @@
 #include "base/log.h"
 #include "base/warning.h"
 #include "cluster/failover/operation.h"
+#include "cluster/restore.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
 
@@ -226,12 +227,18 @@ static bool formats_differ(const struct kw_migration *mig) {
     return false;
 }
 
+/* A restore sends each key to the primary that owned its slot at the start. */
+static bool is_restoring(const struct kw_migration *mig) {
+    struct kw_ptable_item item;
+    return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
+}
+
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
     uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
-    if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS) return;
+    if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig)) return;
     if (kw_affinity_plan(&mig->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");

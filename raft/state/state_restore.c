@@ -10,7 +10,7 @@
  *
  * MERGE records are for a restore that also replaces the Redis data, usually of another cluster. They take the
  * settings, users, key families and scripts from the backup. Everything that describes the running cluster stays: its
- * slot map, operations and locks. A lock therefore never gets a second holder.
+ * slot map, shard IDs, event history, operations and locks. A lock therefore never gets a second holder.
  */
 #include <string.h>
 
@@ -170,15 +170,26 @@ static void copy_records(struct kw_meta_state *state, const struct kw_meta_state
     }
 }
 
-/* If the record were missing, the running proxies would write their families back. It becomes empty instead. */
-static void merge_families(struct kw_meta_state *state, const struct kw_meta_state *backup) {
-    struct kw_ptable_item saved, current;
-    bool has_saved = kw_meta_state_get(backup, KW_META_FAMILIES, KW_FAMILIES_ROW, &saved);
-    if (!has_saved && !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_ROW, &current)) return;
+/* With `missing_is_empty`, a record that the backup lacks becomes empty instead of being deleted. */
+static void replace_family_record(struct kw_meta_state *state, const struct kw_meta_state *backup, const char *key,
+                                  bool missing_is_empty) {
     struct kw_ptable *table = state->tables[KW_META_FAMILIES];
-    kw_ptable_put(table, KW_FAMILIES_ROW, strlen(KW_FAMILIES_ROW), saved.value, saved.value_len,
-                  kw_meta_next_version(state));
-    kw_ptable_delete(table, KW_FAMILIES_CHANGE, strlen(KW_FAMILIES_CHANGE));
+    struct kw_ptable_item saved, current;
+    if (kw_meta_state_get(backup, KW_META_FAMILIES, key, &saved) ||
+        (missing_is_empty && kw_meta_state_get(state, KW_META_FAMILIES, key, &current)))
+        kw_ptable_put(table, key, strlen(key), saved.value, saved.value_len, kw_meta_next_version(state));
+    else
+        kw_ptable_delete(table, key, strlen(key));
+}
+
+/*
+ * If the list were missing, the running proxies would write their families back. A backup from the middle of a family
+ * migration needs that migration's record, so that it can be resumed. The other records describe the running cluster.
+ */
+static void merge_families(struct kw_meta_state *state, const struct kw_meta_state *backup) {
+    replace_family_record(state, backup, KW_FAMILIES_ROW, true);
+    replace_family_record(state, backup, KW_FAMILIES_MIGRATION, false);
+    kw_ptable_delete(state->tables[KW_META_FAMILIES], KW_FAMILIES_CHANGE, strlen(KW_FAMILIES_CHANGE));
 }
 
 /* Keys under the lock prefix can be counters as well as locks, so they are restored unless that could break a lock. */
@@ -209,6 +220,7 @@ static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *back
     merge_families(state, backup);
     merge_lock_prefix(state, backup);
     kw_meta_drop_parts(state);
+    kw_history_append(state, &(struct kw_event){.type = KW_EVENT_META_RESTORED, .numbers = {state->recovery_epoch}});
 }
 
 /* ---- applying the records */
