@@ -3,8 +3,9 @@
  *
  *   1. Verify the files and check the cluster (target.h).
  *   2. Merge the metadata, which also raises the fencing tokens, and record that a restore is in progress.
- *   3. Empty the shards, and send each key to the primary of its slot.
- *   4. Check that nothing was lost on the way, and remove the record.
+ *   3. If the key families have changed, wait until no proxy can use the previous ones.
+ *   4. Empty the shards, and send each key to the primary of its slot.
+ *   5. Check that nothing was lost on the way, and remove the record.
  *
  * After an interruption, the same command starts over. The record lets it replace the partial data.
  */
@@ -20,12 +21,15 @@
 #include "base/resp/command.h"
 #include "cli/backup/load.h"
 #include "cli/backup/target.h"
+#include "cli/families/barrier.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/keyspace/family.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
+#include "lua/library/library.h"
 
 enum { REPLICA_WAIT_MS = 20000, MERGE_TIMEOUT_MS = 120000 };
 
@@ -46,20 +50,41 @@ struct restore {
     struct destination *destinations; /* owned; one per shard */
     uint16_t owners[KW_SLOT_COUNT];   /* shard index by slot */
     unsigned long long keys, expired_keys;
+    struct kw_str unfinished; /* owned; the backup ID of an interrupted restore, or "" */
+    struct kw_str families;   /* owned; the cluster's list when it was last read */
+    char obstacle[768];       /* for kw_backup_postpone */
 };
 
 /* ---- Checks */
 
-static bool open_target(struct kw_backup_shards *shards, void *archive) {
-    return kw_backup_shards_open(shards) && (request.replace || kw_target_check_empty(shards, archive));
+/* A running family migration would write its copies into the restored data. */
+static bool has_no_family_migration(struct kw_backup_shards *shards) {
+    struct kw_str record = {0};
+    bool good =
+        kw_backup_read_record(shards->cli, "families", KW_FAMILIES_MIGRATION, &record) &&
+        (record.len == 0 || kw_backup_postpone(shards, "`keyway-cli families --migrate` has not finished (if it "
+                                                       "was interrupted, repeat or cancel it)"));
+    kw_str_deinit(&record);
+    return good;
+}
+
+/* After an interrupted restore, the record of a family migration comes from that backup. */
+static bool open_target(struct kw_backup_shards *shards, void *ctx) {
+    struct restore *restore = ctx;
+    if (!kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &restore->unfinished) ||
+        !kw_backup_read_record(shards->cli, "families", KW_FAMILIES_ROW, &restore->families))
+        return false;
+    bool repeats = strcmp(restore->unfinished.data, kw_archive_text(restore->archive.manifest, "id")) == 0;
+    return kw_backup_shards_open(shards) && (request.replace || repeats || kw_target_check_empty(shards)) &&
+           (restore->unfinished.len > 0 || has_no_family_migration(shards));
 }
 
 /* The cluster is checked twice, because verifying a large backup takes minutes. */
 static bool check(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
     struct kw_archive *archive = &restore->archive;
-    return kw_archive_open(archive) && kw_backup_retry(shards, open_target, archive) && kw_archive_verify(archive) &&
-           kw_backup_retry(shards, open_target, archive) && kw_target_check_compatible(shards, archive) &&
+    return kw_archive_open(archive) && kw_backup_retry(shards, open_target, restore) && kw_archive_verify(archive) &&
+           kw_backup_retry(shards, open_target, restore) && kw_target_check_compatible(shards, archive) &&
            (shards->cli->force || kw_target_check_capacity(shards, archive));
 }
 
@@ -106,6 +131,27 @@ static bool mark_finished(struct kw_cli_context *cli) {
                          kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
 }
 
+/* The first phase of a family change ends once each proxy has applied the active list, or has lost its lease. */
+static bool confirm_families(struct kw_backup_shards *shards, void *ctx) {
+    struct restore *restore = ctx;
+    struct kw_cli_barrier barrier = {.meta = shards->cli->meta, .lines = restore->families.data};
+    bool confirmed = kw_cli_barrier_watch(&barrier);
+    (void)snprintf(restore->obstacle, sizeof(restore->obstacle), "the key families are not applied everywhere: %s",
+                   barrier.error);
+    kw_cli_barrier_release(&barrier);
+    return confirmed || kw_backup_postpone(shards, restore->obstacle);
+}
+
+/* An interrupted restore may have changed the families without waiting. */
+static bool await_proxies(struct restore *restore) {
+    struct kw_str before = restore->families;
+    restore->families = (struct kw_str){0};
+    bool good = kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW, &restore->families);
+    bool changed = restore->unfinished.len > 0 || strcmp(before.data, restore->families.data) != 0;
+    kw_str_deinit(&before);
+    return good && (!changed || kw_backup_retry(&restore->shards, confirm_families, restore));
+}
+
 /* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */
 static bool set_on_nodes(struct kw_cli_context *cli, const char *name, const char *value) {
     char error[200];
@@ -146,7 +192,27 @@ static bool flush_shards(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
         kw_report_error("Cannot empty node %s: %s", shard->node.name, shard->reply->str);
         return false;
     }
-    return kw_backup_broadcast(shards, "FUNCTION FLUSH");
+    return true;
+}
+
+/*
+ * The lease epoch must never fall, and the users marker must not disappear while the default user has rules
+ * (lua/library/library.h). The other libraries belong to the data.
+ */
+static bool delete_libraries(struct kw_backup_shards *shards) {
+    char error[200];
+    if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        KW_CLI_FOREACH (library, shard->reply) {
+            const char *name = kw_cli_map_text(library, "library_name");
+            if (strcmp(name, KW_EPOCH_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
+                kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "FUNCTION DELETE %s", name))
+                continue;
+            kw_report_error("Cannot delete the function library '%s' on node %s: %s", name, shard->node.name, error);
+            return false;
+        }
+    }
+    return true;
 }
 
 /* The old data counts toward 'maxmemory' until it has been freed. */
@@ -161,7 +227,9 @@ static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
 
 static bool prepare_shards(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
-    if (!kw_backup_retry(shards, flush_shards, NULL) || !kw_backup_retry(shards, wait_freed, NULL)) return false;
+    if (!kw_backup_retry(shards, flush_shards, NULL) || !delete_libraries(shards) ||
+        !kw_backup_retry(shards, wait_freed, NULL))
+        return false;
     restore->destinations = kw_calloc(shards->count, sizeof(*restore->destinations));
     for (size_t i = 0; i < shards->count; i++) {
         const struct kw_backup_shard *shard = &shards->at[i];
@@ -177,6 +245,7 @@ static bool prepare_shards(struct restore *restore) {
 /* Every primary needs every library, including one that only some shards of the backup had. */
 static bool load_library(struct restore *restore, const struct kw_str *code) {
     struct kw_arg first_line = {code->data, strcspn(code->data, "\r\n")};
+    if (kw_arg_equals(first_line, "#!lua name=" KW_EPOCH_LIBRARY)) return true; /* concerns the source's proxies */
     for (size_t i = 0; i < restore->shards.count; i++) {
         struct kw_sender *sender = &restore->destinations[i].sender;
         kw_resp_command(&sender->out, "FUNCTION LOAD REPLACE %.*s", KW_ARG(*code));
@@ -244,7 +313,7 @@ static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
     if (!merge_metadata(cli, archive)) return false;
-    bool good = mark_unfinished(cli, archive) && prepare_shards(restore) &&
+    bool good = mark_unfinished(cli, archive) && await_proxies(restore) && prepare_shards(restore) &&
                 kw_archive_read(archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
                 check_loaded(restore) && apply_redis_settings(cli, archive) && mark_finished(cli);
     if (!good)
@@ -286,6 +355,8 @@ static int run(struct kw_cli_context *cli) {
     kw_free(restore.destinations);
     kw_backup_shards_close(&restore.shards);
     kw_archive_close(&restore.archive);
+    kw_str_deinit(&restore.unfinished);
+    kw_str_deinit(&restore.families);
     kw_str_deinit(&description);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }

@@ -27,7 +27,7 @@ struct kw_backup_shards {
     unsigned timeout_s;         /* for kw_backup_retry */
     struct kw_backup_shard *at; /* owned */
     size_t count;
-    const char *obstacle; /* static; why the last attempt must be repeated. NULL if it failed and reported that. */
+    const char *obstacle; /* borrowed; why the last attempt must be repeated. NULL if it failed and reported that. */
 };
 
 /* Records why the current attempt must be repeated, as a clause: "a slot migration is in progress". Returns false. */

@@ -1,14 +1,15 @@
 /* Each check ends its message with what to change. None of them writes to the cluster. */
 #include "cli/backup/target.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/text.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/restore.h"
 #include "lua/library/library.h"
 
 #define UNCHANGED "No changes were made."
@@ -19,25 +20,38 @@ static bool count_libraries(struct kw_backup_shards *shards, size_t *most) {
     if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         size_t count = 0;
-        KW_CLI_FOREACH (library, shards->at[i].reply) {
-            const char *name = kw_cli_map_text(library, "library_name");
-            count += strcmp(name, KW_USERS_LIBRARY) != 0 && strcmp(name, KW_NAMES_LIBRARY) != 0;
-        }
+        KW_CLI_FOREACH (library, shards->at[i].reply)
+            count += !kw_library_is_internal(kw_cli_map_text(library, "library_name"));
         if (count > *most) *most = count;
     }
     return true;
 }
 
-bool kw_target_check_empty(struct kw_backup_shards *shards, const struct kw_archive *archive) {
-    struct kw_str unfinished = {0};
-    bool good = kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &unfinished);
-    bool repeats = good && strcmp(unfinished.data, kw_archive_text(archive->manifest, "id")) == 0;
-    kw_str_deinit(&unfinished);
-    if (repeats) return true;
+/* Scans until it finds a key that clients can see. Returns the number of internal keys that it saw until then. */
+static long long count_internal_keys(redisContext *link) {
+    char cursor[24] = "0";
+    long long internal = 0;
+    for (long long seen = 0; seen == internal;) {
+        redisReply *page = kw_cli_link_command(link, "SCAN %s COUNT 1000", cursor);
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_cli_reply_text(kw_cli_list_at(page, 0)));
+        KW_CLI_FOREACH (key, kw_cli_list_at(page, 1)) {
+            internal += kw_namespace_is_internal(key->str, (size_t)key->len);
+            seen++;
+        }
+        freeReplyObject(page);
+        if (cursor[0] == '\0' || strcmp(cursor, "0") == 0) break;
+    }
+    return internal;
+}
+
+bool kw_target_check_empty(struct kw_backup_shards *shards) {
     size_t libraries = 0;
     long long keys = 0;
-    if (!good || !count_libraries(shards, &libraries) || !kw_backup_broadcast(shards, "DBSIZE")) return false;
-    for (size_t i = 0; i < shards->count; i++) keys += kw_cli_reply_int(shards->at[i].reply, 0);
+    if (!count_libraries(shards, &libraries) || !kw_backup_broadcast(shards, "DBSIZE")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        long long visible = kw_cli_reply_int(shard->reply, 0) - count_internal_keys(shard->node.link);
+        if (visible > 0) keys += visible;
+    }
     if (keys == 0 && libraries == 0) return true;
     kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED
                     " To delete them and restore the backup, pass --replace.",

@@ -22,6 +22,11 @@ __attribute__((constructor)) static void index_names(void) {
     }
 }
 
+bool kw_library_is_internal(const char *name) {
+    return strcmp(name, KW_USERS_LIBRARY) == 0 || strcmp(name, KW_NAMES_LIBRARY) == 0 ||
+           strcmp(name, KW_EPOCH_LIBRARY) == 0;
+}
+
 bool kw_library_has(const struct kw_arg *name) {
     for (size_t i = 0; name->data && i < name_count; i++) {
         if (names[i].len == name->len && strncasecmp(names[i].data, name->data, name->len) == 0) return true;

@@ -19,6 +19,9 @@
 #define KW_NAMES_LIBRARY "keyway_names"
 #define KW_EPOCH_LIBRARY "keyway_epoch"
 
+/* Returns true for the names of those libraries. Thread-safe. */
+bool kw_library_is_internal(const char *name);
+
 /* Returns true if the library defines this function, ignoring case as Redis does. Thread-safe. */
 bool kw_library_has(const struct kw_arg *name);
 

@@ -16,24 +16,27 @@ import docs
 import harness
 from cli_harness import FAILED, USAGE, CliTest
 from harness import Cluster, Proxy, ReplyError, bin_path, lock_hash, slot_of, temp_dir, wait_until
-from meta_harness import SECRET, MetaCluster, pairs
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, pairs
+from tls_harness import Authority, TlsOnly
 
 LIBRARY = "#!lua name=greetings\nredis.register_function('greet', function(keys, args) return 'hello ' .. args[1] end)"
 TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+EPOCH = "#!lua name=keyway_epoch\nredis.register_function('keyway_epoch', function() end)\n-- %d"
 MB = 1024 * 1024
 
 
 class Deployment:
     """A cluster with a metadata service and a proxy."""
 
-    def __init__(self, add_cleanup, primaries, replicas=0, **options):
-        self.cluster = Cluster(primaries, replicas, node_timeout=60000, **options)
+    def __init__(self, add_cleanup, primaries, replicas=0, machine=harness.LOCAL, **options):
+        self.cluster = Cluster(primaries, replicas, node_timeout=60000, machines=[machine] * primaries * (1 + replicas), **options)
         add_cleanup(self.cluster.stop)
         self.primaries = self.cluster.nodes[:primaries]
-        self.meta = MetaCluster(1, {"down-after": 60000})
+        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0}, machines=[machine])
         add_cleanup(self.meta.close)
         self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        self.proxy = Proxy(self.cluster.addresses(), {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "lock-prefix": "lock:", "request-timeout": 60000}
+        self.proxy = Proxy(self.cluster.addresses(), directives, machine=machine)
         add_cleanup(self.proxy.stop)
         wait_until(lambda: self.proxy.info("metadata")["meta_cross_slot_writes"] == "enabled", 60, "cross-slot writes")
 
@@ -48,8 +51,19 @@ class Deployment:
     def clear(self):
         self("FLUSHALL")
         self("FUNCTION", "FLUSH")
-        for node in self.primaries:
-            node("FLUSHALL")
+        for name in self.families():
+            self("KEYWAY", "FAMILY", "DEL", name, "FORCE")
+
+    def signal_proxy(self, number):
+        os.kill(self.proxy.pid, number)
+
+    def families(self):
+        return [pairs(family)["name"] for family in self("KEYWAY", "FAMILY", "LIST")]
+
+    def epochs(self):
+        """Returns the code of the family lease's library on each primary."""
+        listed = (node("FUNCTION", "LIST", "LIBRARYNAME", "keyway_epoch", "WITHCODE") for node in self.primaries)
+        return [libraries[0][-1].decode() if libraries else None for libraries in listed]
 
     def token(self, name="job"):
         token = self("LOCK", "ACQUIRE", name, "OWNER", "me", "PX", 600000)
@@ -146,7 +160,8 @@ class BackupTest(CliTest):
         return self.cli("backup", "verify", self.directory, *args, meta=False)
 
     def start(self, command, deployment):
-        argv = [bin_path("keyway-cli"), command, str(self.directory), "--meta", ",".join(deployment.meta.addresses())]
+        words = (command, str(self.directory)) if isinstance(command, str) else command
+        argv = [bin_path("keyway-cli"), *words, "--meta", ",".join(deployment.meta.addresses())]
         process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "KEYWAY_SECRET": SECRET})
         self.addCleanup(process.communicate)
         self.addCleanup(process.kill)
@@ -204,7 +219,7 @@ class BackupAndRestore(BackupTest):
         self.assertSuccess(self.backup())
         self.assertSuccess(self.restore())
 
-        wait_until(lambda: self.target("MGET", "cart:7:a", "cart:7:b") == [b"1", b"2"], what="the key family")
+        self.assertEqual(self.target("MGET", "cart:7:a", "cart:7:b"), [b"1", b"2"])
         wait_until(lambda: self.target("AUTH", "shop", "secret"), what="the user")
         wait_until(lambda: self.target("CONFIG", "GET", "client-max-inflight")[1] == b"777", what="the setting")
         self.assertEqual(self.target("EVALSHA", sha, 0), b"cached")
@@ -212,6 +227,83 @@ class BackupAndRestore(BackupTest):
             settings = pairs(node("CONFIG", "GET", "hash-max-listpack-entries", "maxmemory"))
             self.assertEqual((str(settings["hash-max-listpack-entries"]), str(settings["maxmemory"])), ("99", "0"))
 
+    def test_keeps_the_state_that_describes_the_cluster(self):
+        def history():
+            return [json.loads(line) for line in self.cli("events", "--json", "--count", 5000, meta=self.target.meta.addresses()).stdout.splitlines()]
+
+        def shard_ids():
+            return {pairs(shard)["address"]: pairs(shard)["shard"] for shard in self.target.keyway("SHARDS")}
+
+        for deployment, epoch in ((self.source, 2), (self.target, 1)):
+            deployment("FUNCTION", "LOAD", EPOCH % epoch)
+        self.target.cluster.owner(slot_of("a"))("SET", "keyway:fence:{a}job", "hidden from clients")
+        self.target.keyway("FAILOVER", "PAUSE")
+        self.addCleanup(self.target.keyway, "FAILOVER", "RESUME")
+        events, ids = history(), shard_ids()
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.restore())
+
+        self.assertEqual((self.target.epochs(), shard_ids()), ([EPOCH % 1] * 2, ids))
+        self.assertIsNotNone(self.target.keyway("GET", "cluster", "failover-pause"))
+        self.assertEqual(history()[: len(events)], events)
+        self.assertEqual([event["type"] for event in history()[len(events) :]].count("meta-restored"), 1)
+
+    def test_waits_until_no_proxy_can_use_the_previous_families(self):
+        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
+        self.source("SET", "cart:7:a", 1)
+        self.assertSuccess(self.backup())
+        self.target.signal_proxy(signal.SIGSTOP)
+        try:
+            process = self.start("restore", self.target)
+            self.assertIn("Verified", process.stdout.readline())
+            self.assertIn("the key families are not applied everywhere", process.stdout.readline())
+            self.assertEqual(self.target.contents(), {})
+        finally:
+            self.target.signal_proxy(signal.SIGCONT)
+        self.assertEqual(process.wait(), 0)
+        self.assertEqual(self.target("GET", "cart:7:a"), b"1")
+
+    def test_family_migration_continues_after_a_restore(self):
+        """The clusters swap roles, because only a frozen replica keeps the migration from finishing."""
+        self.source, self.target = self.target, self.source
+        migrate, keys = ("families", "set", "app", "app:{*}:*", "--migrate"), ["app:%d:key" % n for n in range(50)]
+        for key in keys:
+            self.source("SET", key, key)
+        replica = self.source.cluster.replicas_of(self.source.cluster.owner(slot_of("0")))[0]
+        replica.freeze()
+        try:
+            process = self.start(migrate, self.source)
+            wait_until(lambda: b"app:{0}:key" in self.source.contents(), 60, "the first copies")
+            process.kill()
+            process.wait()
+        finally:
+            replica.thaw()
+        self.assertSuccess(self.backup())
+        self.assertExit(self.restore("--replace", "--timeout", 0, into=self.source), FAILED, "has not finished")
+        self.assertSuccess(self.cli("families", "cancel", meta=self.source.meta.addresses()))
+
+        self.assertSuccess(self.restore())
+        self.assertEqual(sorted(self.target("KEYS", "*")), sorted(key.encode() for key in keys))
+        self.assertSuccess(self.cli(*migrate, meta=self.target.meta.addresses()))
+        self.assertEqual(self.target("MGET", *keys), [key.encode() for key in keys])
+        self.assertEqual(self.target.contents().keys(), {b"app:{%d}:key" % n for n in range(50)})
+
+    def test_restores_the_lock_prefix_unless_it_is_in_use(self):
+        for deployment in (self.source, self.target):
+            self.addCleanup(deployment, "DEL", "lock:job")
+        self.source("SET", "lock:job", "ann", "NX", "PX", 600000)
+        self.assertSuccess(self.backup())
+        self.target("SET", "lock:job", "bob", "NX", "PX", 600000)
+        self.assertSuccess(self.restore("--replace"))
+        self.assertEqual(self.target("GET", "lock:job"), b"bob")
+        self.target("DEL", "lock:job")
+        self.assertSuccess(self.restore("--replace"))
+        self.assertEqual(self.target("GET", "lock:job"), b"ann")
+        self.assertTrue(0 < self.target("PTTL", "lock:job") <= 600000)
+        self.target("PEXPIRE", "lock:job", 1)
+        wait_until(lambda: self.target("SET", "lock:job", "bob", "NX", "PX", 600000), what="the lock to expire")
+
+    @pytest.mark.asan
     def test_tokens_never_repeat_and_locks_stay_exclusive(self):
         self.assertSuccess(self.backup())
         last = self.source.token()
@@ -253,6 +345,8 @@ class BackupAndRestore(BackupTest):
     def test_waits_for_a_transaction_that_has_locks(self):
         node, key = self.source.primaries[0], self.source.cluster.key(0)
         change_lock = ("EVAL", "redis.call('KW.ENTER') return redis.call(unpack(ARGV))", 0)
+        self.source.signal_proxy(signal.SIGSTOP)  # It would release the lock.
+        self.addCleanup(self.source.signal_proxy, signal.SIGCONT)
         node(*change_lock, "HSET", lock_hash(key), key, "test")
         try:
             self.assertExit(self.backup("--timeout", 0), FAILED, "a cross-slot transaction has not finished")
@@ -275,6 +369,7 @@ class BackupAndRestore(BackupTest):
             owner("CLUSTER", "SETSLOT", slot, "STABLE")
         self.assertEqual(process.wait(), 0)
 
+    @pytest.mark.asan
     def test_damaged_backup_changes_nothing(self):
         self.write_keys()
         self.assertSuccess(self.backup())
@@ -362,6 +457,18 @@ class BackupAndRestore(BackupTest):
             self.assertSameContents(self.source.contents(), expected)
             self.source("SET", "later", 1)
             self.source("DEL", "{0}key0")
+
+
+class OverTls(BackupTest):
+    def test_backup_and_restore(self):
+        authority = Authority()
+        self.source = self.target = Deployment(self.addCleanup, 2, machine=TlsOnly(authority.issue("server")))
+        self.source("MSET", "a", random.randbytes(12 * MB), "b", random.randbytes(MB), "c", "small")
+        expected, flags = self.source.contents(), authority.issue("admin").flags()
+        self.assertSuccess(self.backup(*flags))
+        self.source("FLUSHALL")
+        self.assertSuccess(self.restore(*flags))
+        self.assertSameContents(self.target.contents(), expected)
 
 
 @pytest.mark.slow
