@@ -244,7 +244,8 @@ static bool open_cluster(struct kw_family_migration *migration, struct kw_cli_co
     migration->meta = cli->pool.meta;
     migration->options.source_login = cli->login;
     if (migration->meta != NULL)
-        return kw_import_job_open(&migration->job, &migration->options, cli->pool.topology, NULL);
+        return kw_cli_meta_require_direct(migration->meta, cli->command) &&
+               kw_import_job_open(&migration->job, &migration->options, cli->pool.topology, NULL);
     kw_report_error("Migrating a key family requires the metadata service. See docs/deploy/metadata-service.md.");
     return false;
 }

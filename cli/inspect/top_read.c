@@ -68,9 +68,9 @@ static void row_subtract(struct kw_top_row *row, const struct kw_top_row *old) {
 
 /* Returns true for commands that proxies and tools use to monitor or manage the cluster. */
 static bool is_internal(const char *name) {
-    static const char *const list[] = {"info",     "ping",   "cluster", "latency", "replconf", "psync",
-                                       "config",   "client", "hello",   "auth",    "command",  "keyway",
-                                       "readonly", "role",   "dbsize",  "acl",     "asking",   "wait"};
+    static const char *const list[] = {"info",   "ping",  "cluster", "latency", "replconf", "psync",    "config",
+                                       "client", "hello", "auth",    "command", "keyway",   "readonly", "role",
+                                       "dbsize", "acl",   "asking",  "wait",    "kw.slots"};
     size_t len = strcspn(name, "|");
     for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
         if (strlen(list[i]) == len && strncmp(name, list[i], len) == 0) return true;

@@ -270,8 +270,9 @@ static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
     if ((needs & KW_CLI_PROXY) != 0 && !kw_cli_open_proxy(cli)) return false;
     if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
     cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
-    return cli->meta != NULL &&
-           ((needs & KW_CLI_CLUSTER) == 0 || kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command));
+    if (cli->meta == NULL) return false;
+    if ((needs & KW_CLI_DIRECT) != 0 && !kw_cli_meta_require_direct(cli->meta, cli->command)) return false;
+    return (needs & KW_CLI_CLUSTER) == 0 || kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command);
 }
 
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv) {

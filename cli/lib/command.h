@@ -61,7 +61,14 @@ extern struct kw_cli_context kw_cli;
                   .string = &kw_cli.only_proxy, .actions = (mask))
 
 /* The members of the context that are set up before a command runs. */
-enum kw_cli_need { KW_CLI_LOGIN = 1, KW_CLI_META = 2, KW_CLI_CLUSTER = 4, KW_CLI_NODE_POOL = 8, KW_CLI_PROXY = 16 };
+enum kw_cli_need {
+    KW_CLI_LOGIN = 1,
+    KW_CLI_META = 2,
+    KW_CLI_CLUSTER = 4,
+    KW_CLI_NODE_POOL = 8,
+    KW_CLI_PROXY = 16,
+    KW_CLI_DIRECT = 32, /* with META or CLUSTER: a proxy cannot relay all of the command's requests */
+};
 
 /* The wording of the error for an unknown action. */
 enum kw_cli_action_error { KW_CLI_SUGGEST, KW_CLI_LIST, KW_CLI_LIST_AND_SUGGEST, KW_CLI_LIST_AND_REFER_TO_HELP };

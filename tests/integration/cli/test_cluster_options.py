@@ -47,7 +47,8 @@ class ThroughProxy(AttachedTest):
         return self.cli(*args, meta=False, secret=secret, env=env)
 
     def test_every_kind_of_command_takes_either_address(self):
-        for command in (["shard", "list"], ["ops"], ["lock", "list"], ["slots"], ["databases"], ["families"], ["rebalance", "--dry-run"]):
+        for command in (["shard", "list"], ["ops"], ["lock", "list"], ["slots"], ["databases"], ["families"], ["rebalance", "--dry-run"],
+                        ["events"], ["proxy", "list"], ["failover", "pause"], ["failover", "resume"]):  # fmt: skip
             with self.subTest(command):
                 self.assertSuccess(self.bare(*command, "--proxy", self.address))
                 self.assertSuccess(self.cli(*command, env=LOGIN))
@@ -76,6 +77,21 @@ class ThroughProxy(AttachedTest):
         self.assertExit(self.bare(*args, secret="incorrect"), FAILED, "rejected the secret")
         self.assertFalse(os.path.exists(path))
         self.assertSuccess(self.bare(*args, secret=meta_harness.SECRET))
+
+    def test_commands_that_need_the_secret_fail_before_they_start(self):
+        directory = os.path.join(harness.temp_dir("backup"), "new")
+        for command in (["backup", directory], ["restore", directory], ["families", "set", "f", "f:{*}:*", "--migrate"], ["failover", "1"]):
+            with self.subTest(command):
+                self.assertExit(self.bare(*command, "--proxy", self.address), FAILED, "direct connection", "requires a secret")
+        self.assertFalse(os.path.exists(directory))
+        self.assertSuccess(self.bare("backup", directory, "--proxy", self.address, secret=meta_harness.SECRET))
+
+    def test_an_argument_overrides_the_configured_proxy(self):
+        elsewhere = {"KEYWAY_PROXY": unused_address(), **LOGIN}
+        self.assertSuccess(self.bare("proxy", "drain", self.address, "--cancel", env=elsewhere), "is in service")
+        for action in ("drain", "upgrade"):
+            address = unused_address()
+            self.assertExit(self.bare("proxy", action, address, "--proxy", self.address), FAILED, "Cannot connect to the proxy at " + address)
 
     def test_the_proxy_user_needs_permission(self):
         with self.proxy.client() as c:
