@@ -20,7 +20,7 @@
 
 enum { EXIT_NOT_ACQUIRED = 75, EXIT_LOST = 124, EXIT_FAILED = 125 };
 enum { DAY_MS = 86400000, DEFAULT_LEASE_MS = 30000, RENEWALS = 6 /* per lease */, RETRY_MS = 100, NUMBER_SIZE = 24 };
-enum { WAIT_ROUND_MS = 60000 }; /* one request waits at most this long, so that a dead connection is noticed */
+enum { PATIENCE_LEASES = 2 }; /* a waiting request is resent after this many, in case its connection is dead */
 
 static struct {
     unsigned lease_ms, grace_ms, wait_ms, hold_ms, skip_status;
@@ -83,12 +83,16 @@ static long long renew(struct claim *claim, uint64_t lease_ms) {
 
 /* ---- Acquiring */
 
-/* Returns the token, 0 if the lock is held, or -1 if the request failed. A retry must pass the same `id`. */
+/*
+ * Returns the token, 0 if the lock is held, or -1 if the request failed or is still waiting. A retry must pass the same
+ * `id`, which also keeps its place in the queue.
+ */
 static long long try_acquire(struct claim *claim, unsigned wait_ms, const char *id) {
     char lease[NUMBER_SIZE], wait[NUMBER_SIZE];
     (void)snprintf(lease, sizeof(lease), "%u", request.lease_ms);
     (void)snprintf(wait, sizeof(wait), "%u", wait_ms);
-    claim->link->block_ms = wait_ms;
+    unsigned patience_ms = PATIENCE_LEASES * request.lease_ms;
+    claim->link->block_ms = wait_ms < patience_ms ? wait_ms : patience_ms;
     redisReply *reply = kw_cli_meta_call(claim->link, KW_CLI_META_PLAIN, "LOCK", "ACQUIRE", claim->name, "OWNER",
                                          claim->owner, "PX", lease, "REQ", id, "WAIT", wait, NULL);
     claim->link->block_ms = 0;
@@ -113,8 +117,7 @@ static long long acquire(struct claim *claim) {
     for (uint64_t now_ms; token <= 0 && (now_ms = kw_cli_job_now_ms()) < until_ms;) {
         if (token < 0 && !is_outage(claim->link)) break;
         if (token == 0) kw_random_hex(id, sizeof(id));
-        token =
-            try_acquire(claim, until_ms - now_ms < WAIT_ROUND_MS ? (unsigned)(until_ms - now_ms) : WAIT_ROUND_MS, id);
+        token = try_acquire(claim, until_ms - now_ms < DAY_MS ? (unsigned)(until_ms - now_ms) : DAY_MS, id);
     }
     return token;
 }

@@ -84,6 +84,26 @@ class LockRun(AttachedTest):
         self.client.ok("LOCK", "RELEASE", self.name, "OWNER", "test")
         self.assertEqual(self.finish(job, 0)[0], "ran\n")
 
+    @pytest.mark.timing
+    def test_a_long_wait_keeps_its_place(self):
+        """The job resends its request on a new connection, which must not put it behind a later waiter."""
+        self.try_lock()
+        job = self.start("echo ran; read -r line", "--lease", "1s")
+        wait_until(lambda: self.waiters() == 1, what="the job to wait")
+        with self.proxy.client() as later:
+            later.cmd("LOCK", "ACQUIRE", self.name, "OWNER", "later", "PX", 600000, "WAIT", 600000)
+            wait_until(lambda: self.waiters() == 2, what="the second waiter")
+            connections = lambda: harness.parse_info(self.client.ok("INFO", "stats"))["total_connections_received"]
+            for _ in range(2):
+                before = connections()
+                wait_until(lambda: connections() != before, 30, "the job to reconnect")
+            self.client.ok("LOCK", "RELEASE", self.name, "OWNER", "test")
+            self.assertEqual(job.stdout.readline(), "ran\n")
+            self.assertIsNone(self.client.ok("LOCK", "CHECK", self.name, "OWNER", "later"))
+            job.stdin.write("\n")
+            self.finish(job, 0)
+            self.assertGreater(later.read(), 0)
+
     def test_hold(self):
         self.finish(self.start("exec /no/such/program", "--hold", "1h"), 127)
         self.finish(self.start("true", "--hold", "1h", "--no-wait"), 0)
