@@ -1,9 +1,10 @@
 /*
- * Keeps a control link to each announced proxy. A timer sends PING while the link is up, and measures the downtime
- * otherwise. Any reply counts, even an authentication error. A closed peer is freed with its link.
+ * Keeps a control link to each announced proxy. A timer sends CLUSTER INFO while the link is up, and measures the
+ * downtime otherwise. Any reply counts, even an authentication error. A closed peer is freed with its link.
  */
 #include "cluster/topology/proxy_watch.h"
 
+#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -21,8 +22,10 @@ struct peer {
     char *password; /* owned */
     char host[KW_SEED_HOST_MAX + 1];
     unsigned port;
-    uint64_t seen_ms; /* time of the last reply, or when the watch started */
-    bool absent;
+    uint64_t seen_ms;             /* time of the last reply, or when the watch started */
+    bool absent;                  /* it is unreachable */
+    bool draining;                /* according to its last reply */
+    struct kw_proxy_watch *watch; /* borrowed */
     char why[160];
 };
 
@@ -39,7 +42,7 @@ struct kw_proxy_watch {
 /* ---- one proxy ---- */
 
 static void on_up(void *ctx) {
-    static const char *name[] = {"CLIENT", "SETNAME", "keyway-proxy-watch"}; /* shown in that proxy's CLIENT LIST */
+    static const char *name[] = {"CLIENT", "SETNAME", KW_PROXY_WATCH_CLIENT};
     struct peer *peer = ctx;
     (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(name), name, NULL);
 }
@@ -50,8 +53,19 @@ static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) 
     snprintf(peer->why, sizeof(peer->why), "%s", why);
 }
 
+/* There is no reply once the link is closed, so the watch is never used after it is freed. */
+static void on_info(void *ctx, const struct redisReply *reply) {
+    struct peer *peer = ctx;
+    if (!reply) return;
+    bool draining = reply->str && strstr(reply->str, KW_PROXY_WATCH_DRAINING);
+    if (draining == peer->draining) return;
+    peer->draining = draining;
+    peer->watch->on_change(peer->watch->ctx);
+}
+
 static struct peer *peer_new(struct kw_proxy_watch *watch, const struct kw_proxy *proxy, const char *password) {
     struct peer *peer = kw_calloc(1, sizeof(*peer));
+    peer->watch = watch;
     peer->password = kw_strdup(password);
     peer->auth.password = peer->password;
     peer->port = proxy->port;
@@ -101,7 +115,7 @@ static void log_state(const struct kw_proxy_watch *watch, const struct peer *pee
 }
 
 static void on_timer(uv_timer_t *timer) {
-    static const char *ping[] = {"PING"};
+    static const char *info[] = {"CLUSTER", "INFO"};
     struct kw_proxy_watch *watch = timer->data;
     uint64_t now = kw_clock_ms();
     bool all_down = true;
@@ -114,7 +128,7 @@ static void on_timer(uv_timer_t *timer) {
         bool absent = !up && now - peer->seen_ms > ABSENT_MS;
         if (up) {
             peer->seen_ms = now;
-            (void)kw_control_link_command(peer->link, NULL, NULL, 1, ping, NULL);
+            (void)kw_control_link_command(peer->link, on_info, peer, KW_ARRAY_LEN(info), info, NULL);
         }
         if (absent == peer->absent && !(absent && recovered)) continue;
         peer->absent = absent;
@@ -165,7 +179,7 @@ void kw_proxy_watch_set(struct kw_proxy_watch *watch, const struct kw_proxies *p
 bool kw_proxy_watch_absent(const struct kw_proxy_watch *watch, const struct kw_proxy *proxy) {
     for (unsigned i = 0; i < watch->count && !watch->all_down; i++) {
         const struct peer *peer = watch->peers[i];
-        if (peer->port == proxy->port && strcmp(peer->host, proxy->host) == 0) return peer->absent;
+        if (peer->port == proxy->port && strcmp(peer->host, proxy->host) == 0) return peer->absent || peer->draining;
     }
     return false;
 }

@@ -1,8 +1,8 @@
 /*
- * Health checks for the announced proxies. Each gets one PING per second on a persistent connection, and is absent
- * after three seconds without a reply. If none replies, not even this process, the addresses are probably reachable
- * only from elsewhere, such as through a load balancer. No proxy is considered absent in that case. Runs on the event
- * loop's thread.
+ * Health checks for the announced proxies. Each gets one query per second on a persistent connection, and is absent
+ * while it drains, or after three seconds without a reply. If none replies, not even this process, the addresses are
+ * probably reachable only from elsewhere, such as through a load balancer. No proxy is considered absent in that case.
+ * Runs on the event loop's thread.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_PROXY_WATCH_H
 #define KW_CLUSTER_TOPOLOGY_PROXY_WATCH_H
@@ -11,6 +11,10 @@
 #include <uv.h>
 
 #include "cluster/topology/proxies.h"
+
+/* The name of the connections, and the line that a draining proxy adds to CLUSTER INFO. */
+#define KW_PROXY_WATCH_CLIENT   "keyway-proxy-watch"
+#define KW_PROXY_WATCH_DRAINING "keyway_draining:1\r\n"
 
 struct kw_proxy_watch;
 

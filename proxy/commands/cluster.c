@@ -14,6 +14,7 @@
 #include "base/base.h"
 #include "cluster/slot.h"
 #include "cluster/topology/proxies.h"
+#include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/topology.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
@@ -57,18 +58,25 @@ static int find_self(struct kw_session *session, const struct kw_proxies *proxie
     return index < 0 ? kw_proxies_find_port(proxies, port) : index;
 }
 
-/* Copies the list without unreachable proxies, always keeping this one. Does nothing if all are reachable. */
-static void exclude_unreachable(struct kw_proxies *out, const struct kw_limits *limits, int self) {
+static bool is_draining(const struct kw_session *session) {
+    return atomic_load(&session->worker->server->drain_phase) != KW_DRAIN_OFF;
+}
+
+/* Copies the list without the absent proxies. `keep_self` decides about this one. Does nothing if all remain. */
+static void exclude_absent(struct kw_proxies *out, const struct kw_limits *limits, int self, bool keep_self) {
     uint64_t absent[KW_PROXIES_WORDS], any = 0;
     for (int i = 0; i < KW_PROXIES_WORDS; i++) {
         absent[i] = atomic_load_explicit(&limits->absent_proxies[i], memory_order_relaxed);
-        if (self >= 0 && self / 64 == i) absent[i] &= ~(1ULL << (self % 64));
+        uint64_t self_bit = self >= 0 && self / 64 == i ? 1ULL << (self % 64) : 0;
+        absent[i] = keep_self ? absent[i] & ~self_bit : absent[i] | self_bit;
         any |= absent[i];
     }
     if (any) kw_proxies_without(out, &limits->proxies, absent);
 }
 
-static void view_init(struct view *view, struct kw_session *session) {
+/* A draining proxy leaves its own slot map, but not the replies that describe "myself". It stays if no other is left.
+ */
+static void view_init(struct view *view, struct kw_session *session, bool is_slot_map) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     struct kw_local_address local;
     kw_local_address_get(session, &local);
@@ -77,7 +85,8 @@ static void view_init(struct view *view, struct kw_session *session) {
     if (limits->proxies.count == 0 || (session->stream.tls != NULL) != kw_tls_enabled_for(KW_TLS_PROXIES)) {
         kw_proxies_one(&view->local_list, local.host, local.port);
     } else {
-        exclude_unreachable(&view->local_list, limits, find_self(session, &limits->proxies, local.host, local.port));
+        int self = find_self(session, &limits->proxies, local.host, local.port);
+        exclude_absent(&view->local_list, limits, self, !is_slot_map || !is_draining(session));
     }
     if (view->local_list.count > 0) view->proxies = &view->local_list;
     int self = find_self(session, view->proxies, local.host, local.port);
@@ -189,6 +198,7 @@ static void print_info(struct kw_command_call *call, const struct view *view) {
                   "total_cluster_links_buffer_limit_exceeded:0\r\n",
                   slots.owned == KW_SLOT_COUNT ? "ok" : "fail", slots.owned, slots.ok, slots.suspect, slots.failed,
                   count, count, count, view->self + 1);
+    if (is_draining(call->session)) kw_str_append_text(&text, KW_PROXY_WATCH_DRAINING);
     kw_str_resp_verbatim(call->out, call->resp, text.data, text.len);
     kw_str_deinit(&text);
 }
@@ -205,8 +215,9 @@ static bool check_node_id(struct kw_command_call *call, const struct view *view)
 void kw_cmd_cluster_view(struct kw_command_call *call) {
     struct view view;
     if (!check_cluster_client(call)) return;
-    view_init(&view, call->session);
-    switch (call->cmd->serving->handler) {
+    unsigned handler = call->cmd->serving->handler;
+    view_init(&view, call->session, handler == KW_HANDLER_cluster_slots || handler == KW_HANDLER_cluster_shards);
+    switch (handler) {
     case KW_HANDLER_cluster_slots: print_slots(call, &view); break;
     case KW_HANDLER_cluster_shards: print_shards(call, &view); break;
     case KW_HANDLER_cluster_nodes: print_nodes(call, &view); break;

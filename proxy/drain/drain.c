@@ -1,10 +1,13 @@
 /* The phases of a drain, on the main thread, and KEYWAY DRAIN, which starts, reports and cancels one. */
 #include "proxy/drain/drain.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/topology/proxy_watch.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
 #include "proxy/drain/handlers.h"
@@ -192,9 +195,14 @@ struct census {
     long long selected, others;
 };
 
+static bool is_other_proxy(const struct kw_session *session) {
+    return session->cold && session->cold->name && strcmp(session->cold->name, KW_PROXY_WATCH_CLIENT) == 0;
+}
+
 static void count_clients(struct kw_worker *worker, void *context) {
     struct census *census = context;
     for (const struct kw_session *session = worker->sessions; session; session = session->next) {
+        if (is_other_proxy(session)) continue;
         census->selected += session->drain_selected;
         census->others += !session->drain_selected && session->pipeline.id != census->caller_id;
     }

@@ -452,6 +452,19 @@ class UnreachableProxies(Emulation):
         self.wait_announced(self.proxies, self.proxies)
         self.assertEqual([client.get("k%d" % i) for i in range(100)], [b"%d" % i for i in range(100)])
 
+    def test_drained_proxy_leaves_and_rejoins(self):
+        one, two, three = self.proxies
+        self.wait_announced(self.proxies, self.proxies)
+        with two.client() as admin:
+            admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 600)
+            try:
+                self.assertNotIn(two.cluster_port, self.announced_ports(two))
+                self.assertIn(b":%d@0 myself" % two.cluster_port, two.cluster_client().ok("CLUSTER", "NODES"))
+                self.wait_announced([one, three], self.proxies)
+            finally:
+                admin.ok("KEYWAY", "DRAIN", "CANCEL")
+        self.wait_announced(self.proxies, self.proxies)
+
     def test_announces_all_if_none_is_reachable(self):
         """If no announced address is reachable, not even the proxy's own, all of them stay in the map."""
         ports = [free_port(), free_port()]
