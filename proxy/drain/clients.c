@@ -79,7 +79,7 @@ static void log_lost_work(struct kw_worker *worker) {
     kw_requeue_abort_all(worker);
 }
 
-/* Returns true if the client is following MOVING or is in a transaction. */
+/* Returns true if the client is following MOVING, is in a transaction or holds a lock. */
 static bool needs_grace(const struct kw_session *session) {
     return session->drain_selected && !session->pipeline.input_closed && !kw_flow_is_leaving(session);
 }
@@ -88,12 +88,12 @@ static bool needs_grace(const struct kw_session *session) {
 static void check_grace(struct kw_worker *worker) {
     struct kw_worker_drain *drain = worker->drain;
     uint64_t now_us = kw_worker_now_us(worker);
-    unsigned transactions = 0;
+    unsigned transactions = 0, holders = 0;
     for (struct kw_session *session = worker->sessions; session; session = session->next) {
         if (!needs_grace(session)) continue;
         drain->deadline_us = now_us + (uint64_t)drain->plan.timeout_s * 1000000;
         if (now_us < drain->grace_until_us) continue;
-        transactions += session->pipeline.leaving;
+        if (session->pipeline.leaving) ++*(kw_flow_is_in_transaction(session) ? &transactions : &holders);
         session->pipeline.leaving = session->grace_expired = true;
     }
     if (transactions && drain->plan.grace_s) {
@@ -101,6 +101,12 @@ static void check_grace(struct kw_worker *worker) {
                "Closing %u client%s with an unfinished WATCH or MULTI after %us. Some client libraries then retry the "
                "transaction without its WATCH. Raise 'drain-timeout' if transactions take longer.",
                transactions, transactions == 1 ? "" : "s", drain->plan.grace_s);
+    }
+    if (holders && drain->plan.grace_s) {
+        kw_log(KW_LOG_WARNING,
+               "Closing %u client%s that may still hold a lock with KEEPALIVE CONNECTION after %us. Such locks expire "
+               "with their lease. Raise 'drain-timeout' if clients hold locks for longer.",
+               holders, holders == 1 ? "" : "s", drain->plan.grace_s);
     }
 }
 

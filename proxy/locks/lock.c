@@ -33,7 +33,7 @@ struct kw_lock_call {
     struct kw_request *req;      /* borrowed; asynchronous until the reply arrives */
     struct kw_leader_call *call; /* borrowed; valid until the reply arrives */
     char *user;                  /* owned; the ACL user for the session check, or NULL to skip it */
-    bool grants;
+    bool grants, releases;
     bool emulated;                  /* a lock library's command; see locks/emulation.h */
     struct kw_lock_args *keepalive; /* owned; the command to send in a lock session, or NULL */
     bool retried;                   /* the lock session was lost, and this is the only retry */
@@ -117,6 +117,9 @@ static bool on_reply(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     struct kw_str text = {.data = (char *)reply, .len = len};
     bool disconnected = is_disconnected(lock);
+    unsigned *held = &lock->session->cold->keepalive_locks;
+    if (lock->keepalive && reply[0] == ':') ++*held;
+    if (lock->releases && reply[0] != '-' && *held > 0) --*held;
     if (lock->emulated) kw_emulation_log_rejection(lock->session, reply, len);
     finish(lock, &text, disconnected);
     return !disconnected;
@@ -211,6 +214,7 @@ void kw_lock_each_session(const struct kw_session *session, void (*visit)(void *
 void kw_lock_restore_session(struct kw_session *session, const struct kw_lock_session *lock_session) {
     if (!kw_worker_leader(session->worker)) return; /* 'meta-nodes' was removed, so the lease expires */
     renew(add_lease(session, lock_session), kw_worker_now_us(session->worker) / 1000);
+    session->cold->keepalive_locks++; /* the session may hold one */
 }
 
 static reply_fn on_opened, on_keepalive_reply;
@@ -331,6 +335,7 @@ void kw_cmd_lock(struct kw_command_call *call) {
     const struct kw_user *user = call->session->user;
     if ((keepalive || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
     lock->keepalive = keepalive;
+    lock->releases = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "release");
     if (keepalive)
         send_keepalive(lock);
     else

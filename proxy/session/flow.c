@@ -65,9 +65,14 @@ static bool window_is_full(const struct kw_session *session) {
     return expected > WINDOW_BYTES || session->worker->links.awaited * reply_bytes > WORKER_BYTES;
 }
 
+bool kw_flow_is_in_transaction(const struct kw_session *session) {
+    return session->transaction || kw_watch_is_open(&session->pipeline);
+}
+
 bool kw_flow_is_leaving(const struct kw_session *session) {
     if (!session->pipeline.leaving || session->pipeline.input_closed) return false;
-    return session->grace_expired || !(session->transaction || kw_watch_is_active(&session->pipeline));
+    if (session->grace_expired) return true;
+    return !kw_flow_is_in_transaction(session) && !(session->cold && session->cold->keepalive_locks);
 }
 
 bool kw_flow_is_mid_operation(const struct kw_session *session) {

@@ -38,9 +38,13 @@ size_t kw_flow_unread(const struct kw_session *session);
 /* Returns true, after logging it, if client-output-buffer-limit is exceeded. The caller closes the client. */
 bool kw_flow_over_limit(struct kw_session *session);
 
+/* Returns true between WATCH or MULTI and the end of the transaction. */
+bool kw_flow_is_in_transaction(const struct kw_session *session);
+
 /*
  * Returns true if a drain lets the client start no further command. A client may first finish its WATCH or MULTI,
- * because some libraries would reconnect and commit the transaction without the WATCH.
+ * because some libraries would reconnect and commit the transaction without the WATCH. It may also release the locks
+ * that depend on its connection.
  */
 bool kw_flow_is_leaving(const struct kw_session *session);
 

@@ -31,6 +31,7 @@ struct kw_session_cold {
     struct kw_tracker *tracker;           /* owned; see tracking.h */
     struct kw_session *monitor_next;      /* in the worker's list; see monitor.h */
     unsigned failed_logins;               /* failed logins on this connection */
+    unsigned keepalive_locks;             /* an estimate: grants with KEEPALIVE CONNECTION, minus releases */
     size_t free_bytes;                    /* error output that is exempt from max-bytes */
     uint64_t throttled_until_us;          /* end of the delay after a failed login */
     struct kw_request *unconfirmed;       /* owned; see delivery.h */

@@ -1,6 +1,7 @@
 """Draining a proxy with SIGTERM, KEYWAY DRAIN and keyway-cli. See test_shutdown.py for requests in flight."""
 
 import json
+import os
 import signal
 
 import pytest
@@ -62,12 +63,12 @@ class Drain(harness.ProxyTest):
         proxy = self.new_proxy(drain_delay=LONG)
         old = self.connect(proxy)
         wait_until(lambda: readiness(proxy)[0] == 200, 10, "the proxy to be ready")
-        proxy.terminate()
+        os.kill(proxy.pid, signal.SIGTERM)  # after terminate(), the supervisor would require exit status 0
         wait_until(lambda: readiness(proxy) == (503, "draining"), 10, "the proxy to report not ready")
         self.assertEqual(old("SET", "k", 1), b"OK")
         self.assertEqual(self.connect(proxy)("GET", "k"), b"1")
         self.assertError(old("KEYWAY", "DRAIN", "CANCEL"), "ERR The proxy is already shutting down")
-        proxy.terminate()
+        os.kill(proxy.pid, signal.SIGTERM)
         self.assertEqual(proxy.wait(), 1)
 
     def test_sigterm_exits_after_the_delay(self):
@@ -86,7 +87,7 @@ class Drain(harness.ProxyTest):
         self.assertEqual(proxy.wait(), 0)
 
     def test_transactions_finish_before_exit(self):
-        proxy = self.new_proxy(shutdown_timeout=5)
+        proxy = self.new_proxy(workers=1)  # once the idle client is closed, the drain applies to all
         key, other = self.cluster.key(0, "finish"), self.cluster.key(1, "finish")
         watcher, queuer = self.connect(proxy, ("WATCH", key)), self.connect(proxy, ("MULTI",))
         spanning, idle = self.connect(proxy, ("WATCH", other, self.cluster.key(0, "unused"))), self.connect(proxy)
@@ -217,7 +218,7 @@ class Commands(AttachedTest):
     shards = {"primaries": 1, "replicas": 0}
 
     def new_proxy(self):
-        proxy = harness.Proxy(None, {"workers": 1, "meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret})
+        proxy = harness.Proxy(None, {"workers": 1, "meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret, "drain-timeout": LONG})
         self.addCleanup(harness.stop_process, proxy.proc)
         proxy.addr = "%s:%d" % (harness.HOST, proxy.port)
         wait_until(lambda: self.entry(proxy), 20, "the proxy to register")
@@ -248,6 +249,29 @@ class Commands(AttachedTest):
         self.assertExit(self.drain(proxy.addr, "--redirect", "[::1]:1"), 1, "a host name or an IPv4 address")
         with proxy.client() as c:
             self.assertEqual(drain_status(c)["state"], "serving")
+        proxy.stop()
+
+    @pytest.mark.core
+    def test_lock_holders_may_release_their_locks(self):
+        proxy = self.new_proxy()
+        acquire = lambda c, name: c.ok("LOCK", "ACQUIRE", name, "OWNER", "me", "PX", LONG * 1000, "KEEPALIVE", "CONNECTION")
+        release = lambda c, name: c.ok("LOCK", "RELEASE", name, "OWNER", "me")
+        with proxy.client() as holder, proxy.client() as done, proxy.client() as admin:
+            for c, name in ((holder, "a"), (holder, "b"), (done, "c")):
+                acquire(c, name)
+            release(done, "c")
+            admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 0)
+            self.assertEqual(done.read_until_close(), b"")
+            release(holder, "a")
+            holder.ok("SET", "guarded", 1)
+            release(holder, "b")
+            self.assertEqual(holder.read_until_close(), b"")
+            admin.ok("CONFIG", "SET", "drain-timeout", 1)
+            with proxy.client() as stubborn:
+                acquire(stubborn, "d")
+                admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 0)
+                self.assertEqual(stubborn.read_until_close(), b"")
+        wait_until(lambda: "Closing 1 client that may still hold a lock" in proxy.log(), what="the warning")
         proxy.stop()
 
     def test_remove(self):
