@@ -52,6 +52,11 @@ int kw_listener_check(const struct kw_settings *settings) {
         fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port', 'tls-port' or 'unixsocket'.\n");
         return KW_EINVALID;
     }
+    if ((settings->sentinel.port || settings->sentinel.tls_port) && !settings->port && !settings->tls.port) {
+        fprintf(stderr, "keyway-proxy: The Sentinel port has no TCP port to direct clients to. Set 'port' or "
+                        "'tls-port'.\n");
+        return KW_EINVALID;
+    }
     for (unsigned kind = 1; kind < KW_PORT_KINDS; kind++) {
         for (unsigned other = 0; other < kind; other++) {
             if (!port_of(settings, kind) || port_of(settings, kind) != port_of(settings, other)) continue;
@@ -164,7 +169,10 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
             }
             return;
         }
-        kw_proxy_protocol_accept(listener->proxy_protocol, fd, kind);
+        if (kind & KW_PORT_SENTINEL)
+            admit(listener, fd, kind, NULL); /* clients and other proxies connect to it directly */
+        else
+            kw_proxy_protocol_accept(listener->proxy_protocol, fd, kind);
     }
 }
 

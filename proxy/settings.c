@@ -22,6 +22,7 @@ static const char *const no_yes_off_on[] = {"no", "yes", "off", "on", NULL};
 static const char *const certificate_fields[] = {"off", "CN", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
+static const char *const sentinel_spread_names[] = {"connection", "address", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", "nothing", NULL};
 static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
 static const char *const client_classes[] = {"normal", "replica", "pubsub", NULL};
@@ -155,6 +156,7 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("sentinel-announce-host", KW_CONFIG_STRING, sentinel.announce_host, 0, "", "Host name or IP address at which Sentinel clients reach this proxy. If unset, they get its host in 'sentinel-peers', or the address that it registered with the metadata service", valid_host, NULL),
     TEXT("sentinel-username", KW_CONFIG_STRING, sentinel.username, 0, "default", "Username that the Sentinel ports accept with 'sentinel-password', in addition to 'default'", valid_username, NULL),
     TEXT("sentinel-password", KW_CONFIG_SECRET, sentinel.password, KW_CONFIG_MUTABLE, "", "Password for the Sentinel ports. Must be the same on every proxy. If unset, those ports require no authentication, even with 'requirepass'", NULL, NULL),
+    ENUM("sentinel-spread", sentinel.spread, "connection", sentinel_spread_names, "How Sentinel clients are spread over the proxies. With 'connection', clients that share an IP address take turns, unless their library is known to need one answer. With 'address', they all get the same proxy", NULL),
     INT("sentinel-down-after", sentinel.down_after_ms, 0, "2000", 100, 600000, "milliseconds", "Time without a reply after which Sentinel clients are directed away from another proxy. A proxy whose process has exited is detected immediately", NULL),
     INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a failover. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
     INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", kw_apply_limits),

@@ -31,6 +31,8 @@ enum { KW_DRAIN_MAX_S = 3600 };
 #define KW_REDIRECT_SYNTAX "a host name or an IPv4 address, optionally followed by :port"
 
 /* See proxy/sentinel/sentinel.h. */
+enum kw_sentinel_spread { KW_SPREAD_CONNECTION, KW_SPREAD_ADDRESS };
+
 struct kw_sentinel_settings {
     long long port, tls_port; /* 0: none */
     char *master_names;
@@ -38,6 +40,7 @@ struct kw_sentinel_settings {
     char *announce_host; /* "": none */
     char *username, *password;
     long long down_after_ms;
+    int spread; /* enum kw_sentinel_spread */
 };
 
 struct kw_settings {

@@ -12,7 +12,8 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Cross-slot operations", "cross-slot cross-slot-max-bytes cross-slot-max-hops mset-atomic"},
     {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies cluster-emulation"},
     {"Sentinel-aware clients", "sentinel-port tls-sentinel-port sentinel-master-names sentinel-peers "
-                               "sentinel-announce-host sentinel-username sentinel-password sentinel-down-after"},
+                               "sentinel-announce-host sentinel-username sentinel-password sentinel-spread "
+                               "sentinel-down-after"},
     {"Authentication and ACLs", "requirepass requirepass-also user aclfile acl-pubsub-default acllog-max-len"},
     {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
             "tls-client-key-file tls-client-key-file-pass tls-ca-cert-file tls-ca-cert-dir tls-auth-clients "

@@ -159,6 +159,11 @@ static void run_client_setname(struct call *call) {
     if (set_name(call, &call->argv[2])) run_ok(call);
 }
 
+static void run_client_setinfo(struct call *call) {
+    if (kw_arg_is(&call->argv[2], "lib-name")) kw_sentinel_note_library(call->client, call->argv[3]);
+    run_ok(call);
+}
+
 static void run_client_getname(struct call *call) {
     if (call->client->name)
         kw_str_resp_text(call->out, call->client->name);
@@ -234,7 +239,7 @@ static void run_master(struct call *call) {
 }
 
 static void run_masters(struct call *call) {
-    const struct kw_sentinel_proxy *master = kw_sentinel_master(call->client);
+    const struct kw_sentinel_proxy *master = kw_sentinel_pooled_master(call->client);
     struct kw_arg name;
     kw_str_resp_array(call->out, name_count(call));
     for (const char *cursor = call->settings->master_names; kw_sentinel_next_name(&cursor, &name);)
@@ -256,6 +261,7 @@ static void run_master_address(struct call *call) {
 }
 
 static void run_sentinels(struct call *call) {
+    kw_sentinel_note_peer_list(call->client);
     kw_str_resp_array(call->out, call->sentinel->proxy_count - 1);
     for (size_t i = 1; i < call->sentinel->proxy_count; i++) {
         const struct kw_sentinel_proxy *peer = &call->sentinel->proxies[i];
@@ -301,7 +307,7 @@ static void run_role(struct call *call) {
 /* The reply is short, so it has all sections whichever were requested. */
 static void run_info(struct call *call) {
     const struct kw_sentinel *sentinel = call->sentinel;
-    const struct kw_sentinel_proxy *master = kw_sentinel_master(call->client);
+    const struct kw_sentinel_proxy *master = kw_sentinel_peek_master(call->client);
     struct kw_sentinel_address address = kw_sentinel_data_address(call->client, master);
     struct kw_str text = {0};
     struct kw_arg name;
@@ -337,7 +343,7 @@ static const struct command {
     {"auth", NULL, -2, NO_AUTH, run_auth, NULL},
     {"client", "getname", 2, 0, run_client_getname, NULL},
     {"client", "id", 2, 0, run_client_id, NULL},
-    {"client", "setinfo", 4, 0, run_ok, NULL},
+    {"client", "setinfo", 4, 0, run_client_setinfo, NULL},
     {"client", "setname", 3, 0, run_client_setname, NULL},
     {"command", NULL, -1, 0, run_empty_list, NULL},
     {"hello", NULL, -1, NO_AUTH, run_hello, NULL},

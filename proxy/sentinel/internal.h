@@ -14,7 +14,7 @@
 #include "proxy/sentinel/peers.h"
 #include "proxy/sentinel/sentinel.h"
 
-enum { KW_SENTINEL_READ_SIZE = 4096 };
+enum { KW_SENTINEL_READ_SIZE = 4096, KW_SENTINEL_TURN_COUNTERS = 4096 };
 enum kw_sentinel_topic { KW_SENTINEL_CHANNEL, KW_SENTINEL_PATTERN, KW_SENTINEL_TOPIC_KINDS };
 
 struct kw_sentinel_client {
@@ -30,15 +30,26 @@ struct kw_sentinel_client {
     struct kw_str in, out;
     struct kw_request_parse parse;
     struct kw_args topics[KW_SENTINEL_TOPIC_KINDS]; /* its subscriptions */
+
+    /* Its assignment; see placement.c. */
+    struct kw_sentinel_proxy *own; /* owned; NULL if it uses the placement's proxy, or has not queried */
+    unsigned turn;                 /* which of the ready proxies `own` is chosen from */
+    bool queried;                  /* it has been told a proxy */
+    bool shares;                   /* it compares answers, so it must use the placement's proxy */
+    bool listed_peers;             /* it has sent SENTINEL SENTINELS */
+    unsigned conflicts;            /* times that it has contradicted another connection since `conflicts_ms` */
+    uint64_t conflicts_ms;         /* monotonic */
 };
 
-/* The proxy that is reported to one client IP address. It exists while that address has a connection. */
+/* The proxy that the clients at one IP address share. It exists while that address has a connection. */
 struct kw_sentinel_placement {
     struct kw_table_node node;
     char ip[INET6_ADDRSTRLEN];
     LIST_HEAD(, kw_sentinel_client) clients;
     struct kw_sentinel_proxy proxy; /* `id` is "" until the first assignment; not `ready` if no proxy is */
-    bool reported;                  /* a client has requested the address from this process */
+    unsigned pool_port;             /* with `pool_host`, the last answer to SENTINEL MASTERS; 0: none */
+    uint32_t pool_host;             /* a hash */
+    bool pooled;                    /* a connection pool at this address has been alternating between answers */
 };
 
 struct kw_sentinel {
@@ -52,9 +63,10 @@ struct kw_sentinel {
     LIST_HEAD(, kw_sentinel_client) clients;
     size_t client_count;
     uint64_t last_client_id;
-    uint64_t started_ms; /* monotonic; 0 until kw_sentinel_start() */
-    bool settled;        /* the peers are known, or the wait for them has timed out */
-    bool has_waiters;    /* a query waits for news about the peers */
+    uint16_t turns[KW_SENTINEL_TURN_COUNTERS]; /* by hash of the IP address, so that they outlive the connections */
+    uint64_t started_ms;                       /* monotonic; 0 until kw_sentinel_start() */
+    bool settled;                              /* the peers are known, or the wait for them has timed out */
+    bool has_waiters;                          /* a query waits for news about the peers */
     bool timer_closed;
     uv_timer_t timer;
     char read_buffer[KW_SENTINEL_READ_SIZE];
@@ -86,6 +98,16 @@ bool kw_sentinel_set_proxies(struct kw_sentinel *sentinel, struct kw_sentinel_pr
 
 /* Returns the proxy to report to the client, borrowed. It is not `ready` if no proxy is. */
 const struct kw_sentinel_proxy *kw_sentinel_master(struct kw_sentinel_client *client);
+
+/* Like kw_sentinel_master(), but takes no turn, so that monitoring does not affect how clients are spread. */
+const struct kw_sentinel_proxy *kw_sentinel_peek_master(struct kw_sentinel_client *client);
+
+/* Like kw_sentinel_master(), for SENTINEL MASTERS, which redis-py sends through a pool of connections. */
+const struct kw_sentinel_proxy *kw_sentinel_pooled_master(struct kw_sentinel_client *client);
+
+/* These record that the client has listed the other Sentinels or named its library, which show how it behaves. */
+void kw_sentinel_note_peer_list(struct kw_sentinel_client *client);
+void kw_sentinel_note_library(struct kw_sentinel_client *client, struct kw_arg name);
 
 /* These return a proxy's port for commands or its Sentinel port. A TLS client gets the TLS port if there is one. */
 struct kw_sentinel_address kw_sentinel_data_address(const struct kw_sentinel_client *client,

@@ -1,19 +1,26 @@
 /*
  * Decides which proxy each client is told about, and publishes the events when that changes.
  *
- * A client IP address gets the ready proxy with the highest score for it (rendezvous hashing; Thaler and Ravishankar,
- * 1998). All proxies therefore give the same reply, and the loss of one moves only its own clients. The address then
- * keeps its proxy for as long as it has a connection to this port and the proxy stays ready. A proxy that joins or
- * returns thus never disturbs a client that polls.
+ * The ready proxies are ranked for each client IP address (rendezvous hashing; Thaler and Ravishankar, 1998), in the
+ * same order on every proxy. Connections from one address take turns down that ranking, and each keeps its answer.
+ *
+ * Some clients compare the answers from several connections, and take a difference for a failover. They instead share
+ * the address's placement: the first proxy in the ranking, kept for as long as one of them is connected and the
+ * proxy stays ready. A proxy that joins or returns thus never disturbs a client that polls.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/clock.h"
 #include "base/digest.h"
+#include "base/hash.h"
 #include "proxy/sentinel/internal.h"
 #include "proxy/settings.h"
+
+enum { CONFLICTS_MAX = 16, CONFLICTS_WINDOW_MS = 10 * 1000 };
 
 /* ---- Addresses */
 
@@ -49,72 +56,76 @@ static const struct kw_sentinel_proxy *find(const struct kw_sentinel_proxy *list
 
 /* ---- Events */
 
-/* node-redis reacts only to +sdown, and other clients only to +switch-master. `to` is NULL if no proxy is ready. */
-static void publish_move(struct kw_sentinel_placement *placement, const struct kw_sentinel_proxy *from,
+/* node-redis reacts only to +sdown, and other clients only to +switch-master. `to` is not ready if no proxy is. */
+static void publish_move(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *from,
                          const struct kw_sentinel_proxy *to) {
-    struct kw_sentinel_client *client;
+    struct kw_sentinel_address old = kw_sentinel_data_address(client, from);
+    struct kw_sentinel_address next = kw_sentinel_data_address(client, to);
     struct kw_arg name;
-    LIST_FOREACH(client, &placement->clients, placement_entry) {
-        struct kw_sentinel_address old = kw_sentinel_data_address(client, from);
-        for (const char *cursor = client->sentinel->settings->sentinel.master_names;
-             kw_sentinel_next_name(&cursor, &name);) {
-            if (from->ready)
-                kw_sentinel_publish(client, "+sdown", "master %.*s %s %u", (int)name.len, name.data, old.host,
-                                    old.port);
-            if (!to) continue;
-            struct kw_sentinel_address next = kw_sentinel_data_address(client, to);
+    for (const char *cursor = client->sentinel->settings->sentinel.master_names;
+         kw_sentinel_next_name(&cursor, &name);) {
+        if (from->ready)
+            kw_sentinel_publish(client, "+sdown", "master %.*s %s %u", (int)name.len, name.data, old.host, old.port);
+        if (to->ready) {
             kw_sentinel_publish(client, "+switch-master", "%.*s %s %u %s %u", (int)name.len, name.data, old.host,
                                 old.port, next.host, next.port);
         }
     }
 }
 
-static void publish_new_peer(struct kw_sentinel_placement *placement, const struct kw_sentinel_proxy *peer) {
-    struct kw_sentinel_client *client;
+static void publish_new_peer(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *peer) {
+    struct kw_sentinel_address at = kw_sentinel_peer_address(client, peer);
+    struct kw_sentinel_address master = kw_sentinel_data_address(client, kw_sentinel_peek_master(client));
     struct kw_arg name;
-    LIST_FOREACH(client, &placement->clients, placement_entry) {
-        struct kw_sentinel_address at = kw_sentinel_peer_address(client, peer);
-        struct kw_sentinel_address master = kw_sentinel_data_address(client, &placement->proxy);
-        for (const char *cursor = client->sentinel->settings->sentinel.master_names;
-             kw_sentinel_next_name(&cursor, &name);) {
-            kw_sentinel_publish(client, "+sentinel", "sentinel %s %s %u @ %.*s %s %u", peer->id, at.host, at.port,
-                                (int)name.len, name.data, master.host, master.port);
-        }
+    for (const char *cursor = client->sentinel->settings->sentinel.master_names;
+         kw_sentinel_next_name(&cursor, &name);) {
+        kw_sentinel_publish(client, "+sentinel", "sentinel %s %s %u @ %.*s %s %u", peer->id, at.host, at.port,
+                            (int)name.len, name.data, master.host, master.port);
     }
 }
 
 /* ---- Assignment */
 
-/* Returns the ready proxy with the highest score for this IP address, or NULL. */
-static const struct kw_sentinel_proxy *choose(const struct kw_sentinel *sentinel, const char *ip) {
-    const struct kw_sentinel_proxy *best = NULL;
-    char best_score[KW_SHA1_HEX + 1] = "";
-    for (size_t i = 0; i < sentinel->proxy_count; i++) {
-        const struct kw_sentinel_proxy *proxy = &sentinel->proxies[i];
-        char text[INET6_ADDRSTRLEN + KW_SEED_HOST_MAX + 32], score[KW_SHA1_HEX + 1];
-        if (!proxy->ready) continue;
-        snprintf(text, sizeof(text), "%s %s %u %u", ip, proxy->host, proxy->ports[0], proxy->ports[1]);
-        kw_sha1_hex(text, strlen(text), score);
-        if (strcmp(score, best_score) <= 0) continue;
-        memcpy(best_score, score, sizeof(score));
-        best = proxy;
-    }
-    return best;
+struct rank {
+    char score[KW_SHA1_HEX + 1];
+    const struct kw_sentinel_proxy *proxy;
+};
+
+static int compare_ranks(const void *a, const void *b) {
+    return strcmp(((const struct rank *)b)->score, ((const struct rank *)a)->score);
 }
 
-/* Keeps the placement's proxy if it is ready, and otherwise moves its clients. */
-static void update(const struct kw_sentinel *sentinel, struct kw_sentinel_placement *placement) {
-    bool assigned = placement->proxy.id[0] != '\0';
-    const struct kw_sentinel_proxy *next = find(sentinel->proxies, sentinel->proxy_count, &placement->proxy);
+/* Returns the ready proxy that has this turn in the ranking for the IP address, or NULL if none is ready. */
+static const struct kw_sentinel_proxy *choose(const struct kw_sentinel *sentinel, const char *ip, unsigned turn) {
+    struct rank *ranks = kw_calloc(sentinel->proxy_count, sizeof(*ranks));
+    size_t count = 0;
+    for (size_t i = 0; i < sentinel->proxy_count; i++) {
+        const struct kw_sentinel_proxy *proxy = &sentinel->proxies[i];
+        char text[INET6_ADDRSTRLEN + KW_SEED_HOST_MAX + 32];
+        if (!proxy->ready) continue;
+        snprintf(text, sizeof(text), "%s %s %u %u", ip, proxy->host, proxy->ports[0], proxy->ports[1]);
+        kw_sha1_hex(text, strlen(text), ranks[count].score);
+        ranks[count++].proxy = proxy;
+    }
+    qsort(ranks, count, sizeof(*ranks), compare_ranks);
+    const struct kw_sentinel_proxy *chosen = count ? ranks[turn % count].proxy : NULL;
+    kw_free(ranks);
+    return chosen;
+}
+
+/* Keeps `proxy` if it is ready, and otherwise replaces it. Returns true if its clients need an event. */
+static bool update(const struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxy, const char *ip, unsigned turn) {
+    bool assigned = proxy->id[0] != '\0', was_ready = proxy->ready;
+    const struct kw_sentinel_proxy *next = find(sentinel->proxies, sentinel->proxy_count, proxy);
     bool stays = next && next->ready;
-    if (!stays) next = choose(sentinel, placement->ip);
-    if (assigned && !(stays && placement->proxy.ready)) publish_move(placement, &placement->proxy, next);
+    if (!stays) next = choose(sentinel, ip, turn);
     if (next)
-        placement->proxy = *next;
+        *proxy = *next;
     else if (assigned)
-        placement->proxy.ready = false;
+        proxy->ready = false;
     else
-        placement->proxy = sentinel->proxies[0];
+        *proxy = sentinel->proxies[0];
+    return assigned && !(stays && was_ready);
 }
 
 /* Returns true if a proxy from an earlier list was ready and no longer is. */
@@ -123,20 +134,32 @@ static bool is_lost(const struct kw_sentinel *sentinel, const struct kw_sentinel
     return earlier->ready && !(now && now->ready);
 }
 
+static void update_own(struct kw_sentinel_client *client) {
+    struct kw_sentinel_proxy before = *client->own;
+    if (update(client->sentinel, client->own, client->placement->ip, client->turn))
+        publish_move(client, &before, client->own);
+}
+
 /*
- * Clients such as Jedis query one Sentinel and listen to all of them. If this process has not been queried, it cannot
- * know which proxy they use, so it reports the loss of any proxy. That is harmless for a client that is elsewhere.
+ * Most clients query on one connection and listen on another. Which proxy such a listener uses is unknown, so it is
+ * told of the loss of any proxy.
  */
 static void apply_changes(const struct kw_sentinel *sentinel, struct kw_sentinel_placement *placement,
                           const struct kw_sentinel_proxy *old, size_t old_count) {
     struct kw_sentinel_proxy before = placement->proxy;
-    update(sentinel, placement);
-    for (size_t i = 0; i < old_count && !placement->reported && placement->proxy.ready; i++) {
-        if (!is_same(&old[i], &before) && is_lost(sentinel, &old[i]))
-            publish_move(placement, &old[i], &placement->proxy);
-    }
-    for (size_t i = 1; i < sentinel->proxy_count; i++) {
-        if (!find(old, old_count, &sentinel->proxies[i])) publish_new_peer(placement, &sentinel->proxies[i]);
+    bool moved = update(sentinel, &placement->proxy, placement->ip, 0);
+    struct kw_sentinel_client *client;
+    LIST_FOREACH(client, &placement->clients, placement_entry) {
+        if (client->own) update_own(client);
+        if (kw_sentinel_subscription_count(client) == 0) continue;
+        if (moved && !client->own) publish_move(client, &before, &placement->proxy);
+        for (size_t i = 0; i < old_count && !client->queried; i++) {
+            if (!(moved && is_same(&old[i], &before)) && is_lost(sentinel, &old[i]))
+                publish_move(client, &old[i], &placement->proxy);
+        }
+        for (size_t i = 1; i < sentinel->proxy_count; i++) {
+            if (!find(old, old_count, &sentinel->proxies[i])) publish_new_peer(client, &sentinel->proxies[i]);
+        }
     }
 }
 
@@ -162,12 +185,78 @@ bool kw_sentinel_set_proxies(struct kw_sentinel *sentinel, struct kw_sentinel_pr
     return changed;
 }
 
-const struct kw_sentinel_proxy *kw_sentinel_master(struct kw_sentinel_client *client) {
-    KW_ASSERT(client->sentinel->settled);
-    update(client->sentinel, client->placement);
-    client->placement->reported = true;
-    return &client->placement->proxy;
+/* Returns true if a client that is still connected may be using the placement's proxy. */
+static bool is_held(const struct kw_sentinel_placement *placement) {
+    const struct kw_sentinel_client *client;
+    LIST_FOREACH(client, &placement->clients, placement_entry) {
+        if (!client->own && (client->queried || kw_sentinel_subscription_count(client) > 0)) return true;
+    }
+    return false;
 }
+
+const struct kw_sentinel_proxy *kw_sentinel_peek_master(struct kw_sentinel_client *client) {
+    KW_ASSERT(client->sentinel->settled);
+    struct kw_sentinel_proxy *proxy = client->own ? client->own : &client->placement->proxy;
+    if (!client->own && !is_held(client->placement)) *proxy = (struct kw_sentinel_proxy){0};
+    if (!proxy->id[0]) update(client->sentinel, proxy, client->placement->ip, client->own ? client->turn : 0);
+    return proxy;
+}
+
+const struct kw_sentinel_proxy *kw_sentinel_master(struct kw_sentinel_client *client) {
+    struct kw_sentinel *sentinel = client->sentinel;
+    struct kw_sentinel_placement *placement = client->placement;
+    if (client->shares || sentinel->settings->sentinel.spread == KW_SPREAD_ADDRESS) {
+        client->queried &= !client->own; /* it does not hold the placement yet */
+        kw_free(client->own);
+        client->own = NULL;
+    } else if (!client->queried) {
+        client->own = kw_calloc(1, sizeof(*client->own));
+        client->turn = sentinel->turns[kw_fnv1a_text(KW_FNV1A_INIT, placement->ip) % KW_SENTINEL_TURN_COUNTERS]++;
+    }
+    const struct kw_sentinel_proxy *proxy = kw_sentinel_peek_master(client);
+    client->queried = true;
+    return proxy;
+}
+
+/* ---- Clients that compare answers */
+
+/*
+ * redis-py queries whenever it connects, and closes its connections if the answer has changed. Threads that query at
+ * the same time use several connections, whose different answers would keep that going. Separate processes look the
+ * same, but query rarely.
+ */
+const struct kw_sentinel_proxy *kw_sentinel_pooled_master(struct kw_sentinel_client *client) {
+    struct kw_sentinel_placement *placement = client->placement;
+    client->shares |= placement->pooled;
+    const struct kw_sentinel_proxy *proxy = kw_sentinel_master(client);
+    struct kw_sentinel_address address = kw_sentinel_data_address(client, proxy);
+    uint32_t host = kw_fnv1a_text(KW_FNV1A_INIT, address.host);
+    if (kw_clock_ms() - client->conflicts_ms > CONFLICTS_WINDOW_MS) {
+        client->conflicts_ms = kw_clock_ms();
+        client->conflicts = 0;
+    }
+    client->conflicts += address.port != placement->pool_port || host != placement->pool_host;
+    placement->pooled |= client->conflicts >= CONFLICTS_MAX;
+    placement->pool_port = address.port;
+    placement->pool_host = host;
+    return proxy;
+}
+
+/*
+ * A client that lists the Sentinels first (node-redis) or repeatedly (Redisson) is polling the topology. Others do that
+ * once, after they have their address.
+ */
+void kw_sentinel_note_peer_list(struct kw_sentinel_client *client) {
+    client->shares |= !client->queried || client->listed_peers;
+    client->listed_peers = true;
+}
+
+/* go-redis has a pool like redis-py, but a changed answer also closes the connections that are in use. */
+void kw_sentinel_note_library(struct kw_sentinel_client *client, struct kw_arg name) {
+    client->shares |= kw_starts_with(name.data, name.len, "go-redis");
+}
+
+/* ---- Connections */
 
 void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip) {
     struct kw_table *table = &client->sentinel->placements;
@@ -187,6 +276,7 @@ void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *i
 void kw_sentinel_placement_leave(struct kw_sentinel_client *client) {
     struct kw_sentinel_placement *placement = client->placement;
     LIST_REMOVE(client, placement_entry);
+    kw_free(client->own);
     if (!LIST_EMPTY(&placement->clients)) return;
     kw_table_remove(&client->sentinel->placements, &placement->node);
     kw_free(placement);

@@ -1,16 +1,21 @@
 """
-Real Sentinel-aware clients leave a killed proxy within two seconds. Run pytest with -s to see the times.
+Real Sentinel-aware clients are spread over the proxies, and leave one that is killed, drained or frozen. Run pytest with
+-s to see the times.
 
 Each program in sentinel/ repeats a command or a job, and prints the time at which each successful one was started. They
 use their library's default settings, apart from the addresses and passwords.
 """
 
+import collections
+import concurrent.futures
 import os
+import signal
 import subprocess
 import sys
 import time
 
 import pytest
+from redis.sentinel import Sentinel
 
 import harness
 
@@ -34,50 +39,116 @@ def first_success(path, since):
     return None
 
 
-@pytest.mark.timing
-def test_clients_leave_a_killed_proxy(cluster_pool, tmp_path):
-    if int(subprocess.check_output(["node", "--version"], text=True).lstrip("v").split(".")[0]) < 20:
-        pytest.skip("needs Node.js 20 or newer")
-    harness.ensure_node_packages()
-    cluster = cluster_pool.acquire(primaries=3, node_timeout=15000)
-    harness.add_cleanup(lambda: cluster_pool.release(cluster))
-    ports = [harness.free_port() for _ in range(3)]
-    directives = {"workers": 1, "requirepass": "data", "sentinel-password": "watch", "sentinel-down-after": 600000}
-    directives["sentinel-peers"] = ["127.0.0.1:%d" % port for port in ports]
-    proxies = {port: harness.Proxy(cluster, {**directives, "sentinel-port": port}) for port in ports}
+class Deployment:
+    """Three proxies. `victim` is the one that all programs use at first, and also the first of their Sentinels."""
 
-    def query(port, *command):
+    def __init__(self, cluster_pool, directives):
+        cluster = cluster_pool.acquire(primaries=3, node_timeout=15000)
+        harness.add_cleanup(lambda: cluster_pool.release(cluster))
+        self.ports = [harness.free_port() for _ in range(3)]
+        common = {"workers": 1, "requirepass": "data", "sentinel-password": "watch", "sentinel-down-after": 600000}
+        common["sentinel-peers"] = ["127.0.0.1:%d" % port for port in self.ports]
+        self.proxies = {port: harness.Proxy(cluster, {**common, **directives, "sentinel-port": port}) for port in self.ports}
+        self.wait_for_proxies()
+        master = int(self.query(self.ports[0], "GET-MASTER-ADDR-BY-NAME")[1])
+        self.ports.sort(key=lambda port: self.proxies[port].port != master)
+        self.victim = self.proxies[self.ports[0]]
+        self.logs = {}
+
+    def query(self, port, *command):
         with harness.Client(port, password="watch") as c:
             return c.ok("SENTINEL", *command, "mymaster")
 
-    harness.wait_until(lambda: all(query(port, "CKQUORUM").startswith(b"OK 3") for port in ports), 20, "three ready proxies")
-    master = int(query(ports[0], "GET-MASTER-ADDR-BY-NAME")[1])
-    ports.sort(key=lambda port: proxies[port].port != master)  # the worst case: the first Sentinel fails too
-    victim = proxies[ports[0]]
-    env = dict(os.environ, SENTINEL_PORTS=" ".join(map(str, ports)))
-    logs = {name: tmp_path / name for name in PROGRAMS}
-    for name, argv in PROGRAMS.items():
-        with open(logs[name], "wb") as log:
-            harness.spawn(argv, log, log, cwd=HERE, env=env)
+    def wait_for_proxies(self):
+        harness.wait_until(lambda: all(self.query(port, "CKQUORUM").startswith(b"OK 3") for port in self.ports), 20, "three ready proxies")
 
-    def wait_for_success(since):
+    def start_programs(self, directory, **env):
+        if int(subprocess.check_output(["node", "--version"], text=True).lstrip("v").split(".")[0]) < 20:
+            pytest.skip("needs Node.js 20 or newer")
+        harness.ensure_node_packages()
+        env = dict(os.environ, SENTINEL_PORTS=" ".join(map(str, self.ports)), **env)
+        for name, argv in PROGRAMS.items():
+            self.logs[name] = directory / name
+            with open(self.logs[name], "wb") as log:
+                process = harness.spawn(argv, log, log, cwd=HERE, env=env)
+            harness.add_cleanup(lambda process=process: harness.stop_process(process))  # before the cluster is reused
+        self.wait_for_success(time.time())
+        assert [self.was_used(self.proxies[port]) for port in self.ports] == [True, False, False]
+        for port in self.ports:
+            with self.proxies[port].client() as c:
+                c.ok("CONFIG", "SET", "sentinel-spread", "connection")
+
+    def wait_for_success(self, since):
+        logs = self.logs
         try:
             harness.wait_until(lambda: all(first_success(log, since) for log in logs.values()), 60, "every client to work")
         except harness.WaitTimeout:
             pytest.fail("\n".join("%s: %s" % (name, log.read_text()[-2000:]) for name, log in logs.items() if not first_success(log, since)))
         return {name: round(first_success(log, since), 2) for name, log in logs.items()}
 
-    def commands(proxy):
-        return set(proxy.info("commandstats")) & {"cmdstat_incr", "cmdstat_incrby", "cmdstat_lpush", "cmdstat_brpop"}
+    def errors(self):
+        found = {name: [line for line in log.read_text().splitlines() if line.startswith("error ")] for name, log in self.logs.items()}
+        return {name: lines for name, lines in found.items() if lines}
 
-    wait_for_success(time.time())
-    assert [bool(commands(proxies[port])) for port in ports] == [True, False, False]
-    victim.kill()
-    seconds = wait_for_success(time.time())
+    @staticmethod
+    def was_used(proxy):
+        return bool(set(proxy.info("commandstats")) & {"cmdstat_incr", "cmdstat_incrby", "cmdstat_lpush", "cmdstat_brpop"})
+
+
+ON_ONE_PROXY = {"sentinel-spread": "address"}  # until the programs have started
+
+
+@pytest.mark.timing
+def test_clients_leave_a_killed_proxy(cluster_pool, tmp_path):
+    deployment = Deployment(cluster_pool, ON_ONE_PROXY)
+    deployment.start_programs(tmp_path)
+    deployment.victim.kill()
+    seconds = deployment.wait_for_success(time.time())
     print(seconds)
     assert max(seconds.values()) < 2 * harness.TIME_SCALE, seconds
 
-    victim.start()
-    harness.wait_until(lambda: all(query(port, "CKQUORUM").startswith(b"OK 3") for port in ports), 20, "the proxy to return")
-    wait_for_success(time.time() + 1)
-    assert not commands(victim), "a client moved although its proxy was healthy"
+
+@pytest.mark.slow
+def test_clients_leave_a_draining_proxy(cluster_pool, tmp_path):
+    deployment = Deployment(cluster_pool, ON_ONE_PROXY)
+    deployment.start_programs(tmp_path)
+    with deployment.victim.client() as c:
+        c.ok("KEYWAY", "DRAIN", "START", "DELAY", 1)
+        harness.wait_until(lambda: c.ok("KEYWAY", "DRAIN", "STATUS")[1] == b"drained", 60, "the drain")
+        print(deployment.wait_for_success(time.time()))
+        c.ok("CONFIG", "RESETSTAT")
+    deployment.wait_for_success(time.time() + 1)
+    assert not deployment.was_used(deployment.victim)
+    print(deployment.errors())
+
+
+@pytest.mark.slow
+def test_clients_with_timeouts_leave_a_frozen_proxy(cluster_pool, tmp_path):
+    deployment = Deployment(cluster_pool, {**ON_ONE_PROXY, "sentinel-down-after": 2000})
+    deployment.start_programs(tmp_path, SENTINEL_TIMEOUTS="1")
+    deployment.victim.proc.send_signal(signal.SIGSTOP)
+    try:
+        print(deployment.wait_for_success(time.time() + 0.1))
+    finally:
+        deployment.victim.proc.send_signal(signal.SIGCONT)
+
+
+def test_redis_py_clients_on_one_host(cluster_pool):
+    """Separate clients are spread. The threads of one client settle on one proxy, although they share a pool."""
+    deployment = Deployment(cluster_pool, {})
+
+    def connect():
+        sentinel = Sentinel([("127.0.0.1", port) for port in deployment.ports], sentinel_kwargs={"password": "watch"})
+        return sentinel.master_for("mymaster", password="data")
+
+    masters = [connect() for _ in range(9)]
+    assert collections.Counter(master.info("server")["tcp_port"] for master in masters) == {p.port: 3 for p in deployment.proxies.values()}
+    master = connect()
+    with concurrent.futures.ThreadPoolExecutor(16) as threads:
+
+        def connections_in_a_burst():
+            before = sum(int(p.info("stats")["total_connections_received"]) for p in deployment.proxies.values())
+            list(threads.map(master.get, ["k"] * 1000))
+            return sum(int(p.info("stats")["total_connections_received"]) for p in deployment.proxies.values()) - before
+
+        harness.wait_until(lambda: connections_in_a_burst() <= 20, 60, "the threads to keep their connections")

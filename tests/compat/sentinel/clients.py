@@ -7,6 +7,7 @@ import time
 from redis.sentinel import Sentinel
 
 PORTS = [int(port) for port in os.environ["SENTINEL_PORTS"].split()]
+TIMEOUT = {"socket_timeout": 2} if os.environ.get("SENTINEL_TIMEOUTS") else {}  # as in the docs on frozen proxies
 
 
 def report(started):
@@ -23,7 +24,7 @@ def repeat(work):
 
 
 def run_redis_py():
-    sentinel = Sentinel([("127.0.0.1", port) for port in PORTS], sentinel_kwargs={"password": "watch"})
+    sentinel = Sentinel([("127.0.0.1", port) for port in PORTS], sentinel_kwargs={"password": "watch", **TIMEOUT}, **TIMEOUT)
     master = sentinel.master_for("mymaster", password="data")
     repeat(lambda started: master.incr("redis-py") and report(started))
 
@@ -33,7 +34,7 @@ def run_celery():
     from celery.contrib.testing.worker import start_worker
 
     app = Celery("jobs", broker=";".join("sentinel://:data@127.0.0.1:%d/1" % port for port in PORTS))
-    app.conf.broker_transport_options = {"master_name": "mymaster", "sentinel_kwargs": {"password": "watch"}}
+    app.conf.broker_transport_options = {"master_name": "mymaster", "sentinel_kwargs": {"password": "watch", **TIMEOUT}, **TIMEOUT}
     task = app.task(name="report")(report)
     with start_worker(app, pool="solo", perform_ping_check=False, loglevel="ERROR"):
         repeat(task.delay)

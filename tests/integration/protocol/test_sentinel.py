@@ -1,6 +1,6 @@
 """The Sentinel port: its commands, how it spreads clients over the proxies, and what it reports when one fails.
 
-Clients are placed by IP address, so the tests connect from several loopback addresses. Real client libraries are in
+The ranking of the proxies depends on the client's IP address, so the tests connect from several loopback addresses. Real client libraries are in
 tests/compat/test_sentinel_clients.py.
 """
 
@@ -22,6 +22,17 @@ PATIENT = {"workers": 1, "sentinel-down-after": 600000}  # a busy host must not 
 def master_port(c, name="mymaster"):
     reply = c.ok("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
     return reply and int(reply[1])
+
+
+def polled_port(c):
+    """Queries as node-redis does."""
+    c.ok("SENTINEL", "SENTINELS", "mymaster")
+    return int(pairs(c.ok("SENTINEL", "MASTER", "mymaster"))["port"])
+
+
+def pooled_port(c):
+    """Queries as redis-py does."""
+    return int(pairs(c.ok("SENTINEL", "MASTERS")[0])["port"])
 
 
 class SentinelTest(harness.ProxyTest):
@@ -47,11 +58,11 @@ class SentinelTest(harness.ProxyTest):
                 wait_until(lambda: harness.parse_info(c.ok("INFO"))["sentinel_ready_proxies"] == str(count), 20, "%d ready proxies" % count)
 
     def placement(self, proxy):
-        """Returns the port that each source address is told on a new connection."""
+        """Returns the port that is shared by the polling clients at each source address."""
         ports = {}
         for source in SOURCES:
             with harness.Client(proxy.sentinel_port, source=source) as c:
-                ports[source] = master_port(c)
+                ports[source] = polled_port(c)
         return ports
 
     def source_on(self, target, asked):
@@ -60,7 +71,7 @@ class SentinelTest(harness.ProxyTest):
     def subscriber(self, proxy, source, queries=True):
         c = self.connect(proxy, source=source)
         if queries:
-            master_port(c)
+            polled_port(c)
         c.ok("SUBSCRIBE", "+sdown")
         c.ok("PSUBSCRIBE", "+switch-*")
         return c
@@ -154,6 +165,7 @@ class Commands(SentinelTest):
         port = str(harness.free_port())
         for args, error in (
             (["--port", port, "--sentinel-port", port], "Port conflict: 'sentinel-port'"),
+            (["--port", "0", "--unixsocket", "unused", "--sentinel-port", port], "no TCP port to direct clients to"),
             (["--sentinel-peers", "host"], "sentinel-peers"),
             (["--sentinel-announce-host", "host:1"], "without a port"),
         ):
@@ -185,7 +197,7 @@ class Failover(SentinelTest):
         self.assertEqual(self.placement(b), after)
         self.assertEqual({s for s in SOURCES if after[s] != before[s]}, {s for s in SOURCES if before[s] == victim.port})
         self.assertMoved(affected, victim, after[moved])
-        self.assertMoved(listener, victim, master_port(self.connect(b, source="127.0.2.1")))
+        self.assertMoved(listener, victim, polled_port(self.connect(b, source="127.0.2.1")))
         flags = {int(p["port"]): p["flags"] for p in map(pairs, self.connect(a)("SENTINEL", "SENTINELS", "mymaster"))}
         self.assertEqual(flags, {b.sentinel_port: "sentinel", victim.sentinel_port: "s_down,sentinel,disconnected"})
 
@@ -194,6 +206,57 @@ class Failover(SentinelTest):
         self.assertEqual(self.placement(a), {**before, moved: after[moved]})
         for subscriber in (affected, unaffected):
             self.assertEqual(subscriber("PING"), [b"pong", b""])  # no event came first
+
+    @pytest.mark.core
+    def test_clients_at_one_address_take_turns(self):
+        """Each connection keeps its answer, and hears only of the loss of its own proxy."""
+        a, b, victim = proxies = self.start_group(3)
+        clients = [self.connect(a) for _ in range(12)]
+        before = [master_port(c) for c in clients]
+        self.assertEqual(collections.Counter(before), {proxy.port: 4 for proxy in proxies})
+        for c in clients:
+            c.ok("SENTINEL", "SENTINELS", "mymaster")
+        self.assertEqual([master_port(c) for c in clients], before)
+        self.assertEqual([pooled_port(c) for c in clients], before)
+        affected, unaffected = (clients[before.index(proxy.port)] for proxy in (victim, b))
+        for c in (affected, unaffected):
+            c.ok("SUBSCRIBE", "+sdown")
+
+        victim.kill()
+        self.assertEqual(affected.read(), [b"message", b"+sdown", b"master mymaster 127.0.0.1 %d" % victim.port])
+        self.assertEqual(unaffected("PING"), [b"pong", b""])
+        for c in (affected, unaffected):
+            c.ok("UNSUBSCRIBE")
+        moves = collections.Counter(zip(before, map(master_port, clients)))
+        self.assertEqual(moves, {(a.port, a.port): 4, (b.port, b.port): 4, (victim.port, a.port): 2, (victim.port, b.port): 2})
+
+    def test_clients_that_compare_answers_get_the_same_one(self):
+        proxies = self.start_group(3)
+        shared = {polled_port(self.connect(proxy)) for proxy in proxies for _ in range(3)}
+        self.assertEqual(len(shared), 1)
+
+        def answers(*commands):
+            clients = [self.connect(proxy) for proxy in proxies for _ in range(3)]
+            for c in clients:
+                c.pipeline(commands)
+            return set(map(master_port, clients))
+
+        poll = (("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"), ("SENTINEL", "SENTINELS", "mymaster"))
+        self.assertEqual(len(answers(*poll)), 3)
+        self.assertEqual(answers(*poll, *poll), shared)
+        self.assertEqual(answers(("CLIENT", "SETINFO", "LIB-NAME", "go-redis(,go1.24)")), shared)
+        pool = [self.connect(proxies[0]) for _ in range(3)]
+        self.assertEqual(len(set(map(pooled_port, pool))), 3)
+        wait_until(lambda: set(map(pooled_port, pool * 16)) == shared, 20, "the connections of a pool to agree")
+        for proxy in proxies:
+            self.enterContext(proxy.client()).ok("CONFIG", "SET", "sentinel-spread", "address")
+        self.assertEqual(answers(("PING",)), shared)
+
+    def test_proxy_protocol_does_not_apply(self):
+        a, _ = self.start_group(2, {"proxy-protocol-from": "127.0.9.1"})
+        self.assertEqual(self.connect(a, source="127.0.9.1")("PING"), b"PONG")
+        with a.client(source="127.0.9.1") as c:
+            self.assertRaises((harness.ConnectionClosed, ConnectionError), c, "PING")
 
     def test_frozen_proxy(self):
         a, frozen = self.start_group(2, {"sentinel-down-after": 500})
