@@ -11,6 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/clock.h"
 #include "base/log.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
@@ -79,6 +80,7 @@ static void on_state(void *ctx, int err, const char *reply, size_t len) {
         repeat_in(sync, REPEAT_MS);
         return;
     }
+    if (sync->entered || sync->state.change) sync->lease.changed_ms = kw_clock_ms();
     reconcile(sync);
     if (sync->state.change && !uv_is_active((uv_handle_t *)&sync->repeat)) repeat_in(sync, REPEAT_MS);
     if (sync->reread) kw_families_refresh(sync);

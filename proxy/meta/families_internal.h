@@ -1,5 +1,4 @@
-/* Private state of families.c (participant in a key family change), family_change.c (coordinator) and family_lease.c.
- */
+/* Private state of families.c (participant in a change), family_change.c (coordinator) and family_lease.c. */
 #ifndef KW_PROXY_META_FAMILIES_INTERNAL_H
 #define KW_PROXY_META_FAMILIES_INTERNAL_H
 
@@ -52,15 +51,15 @@ struct kw_family_change {
 /* This proxy's permission to use its families. All times are monotonic. */
 struct kw_family_lease {
     uint64_t started_ms, end_ms;
-    uint64_t lapsed_ms;           /* when its end was noticed; 0 while it is valid */
+    uint64_t lapsed_ms;           /* time spent trying to renew it since it ended */
     bool rejects;                 /* commands fail instead of waiting */
     bool renewing;                /* a request to the service is in flight */
     uint64_t requested_ms;        /* when the last one was sent */
     uint64_t vouched_ms;          /* when the last successful one was sent; 0: never */
     struct kw_epoch_round *round; /* owned; reads the epoch, or NULL */
     uint64_t polled_ms;           /* when the last round started */
-    bool has_epoch;               /* a majority of the primaries has replied at least once */
-    uint64_t epoch_version;       /* version of the families when one last did */
+    uint64_t changed_ms;          /* when a change was last seen in progress, which may advance the epoch */
+    uint64_t epoch_read_ms;       /* when the last round with a majority started; 0: never */
     uint64_t seen_epoch;          /* the highest on any shard */
     uint64_t accepted_epoch;      /* the highest that is known not to revoke this lease */
     uv_timer_t timer;

@@ -1,5 +1,4 @@
-/* Reads and advances the lease epoch. Rounds are rare, so each opens its own control links and closes them at the end.
- */
+/* Reads and advances the lease epoch. Rounds are rare, so each opens its own control links. */
 #include "proxy/meta/family_epoch.h"
 
 #include <inttypes.h>
@@ -62,7 +61,7 @@ static void store_next_epoch(struct kw_epoch_round *round) {
     struct kw_str code = {0};
     uint64_t now_us = kw_clock_wall_us();
     round->advance = false;
-    round->result.succeeded = 0;
+    round->result.replied = round->result.succeeded = 0;
     round->result.epoch = now_us > round->result.epoch ? now_us : round->result.epoch + 1;
     kw_lua_append_state_library(&code, KW_EPOCH_LIBRARY, KW_EPOCH_LIBRARY);
     kw_str_printf(&code, "\n-- %" PRIu64, round->result.epoch);
@@ -95,8 +94,10 @@ static void on_reply(void *ctx, const redisReply *reply) {
     struct shard *shard = ctx;
     struct kw_epoch_round *round = shard->round;
     if (!round->done) return;
+    round->result.replied += reply != NULL;
     if (!reply || reply->type == REDIS_REPLY_ERROR) {
         record_failure(shard, reply ? reply->str : "no reply");
+        round->result.denied += kw_redis_is_error(reply, "NOPERM") || kw_redis_is_error(reply, "ERR");
     } else {
         uint64_t epoch = epoch_in(reply);
         if (epoch > round->result.epoch) round->result.epoch = epoch;
@@ -138,6 +139,7 @@ struct kw_epoch_round *kw_epoch_start(uv_loop_t *loop, const struct kw_topology 
                                                   .port = node->port,
                                                   .auth = &round->auth,
                                                   .connect_timeout_ms = CONNECT_TIMEOUT_MS,
+                                                  .any_reply = true,
                                                   .on_up = on_up,
                                                   .on_down = on_down,
                                                   .ctx = shard};

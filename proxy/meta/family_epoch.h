@@ -17,9 +17,10 @@ struct kw_limits;
 struct kw_topology;
 
 struct kw_epoch_result {
-    unsigned shards, succeeded;
-    uint64_t epoch;  /* the highest that any shard reported */
-    char error[400]; /* one of the failures, or "" */
+    unsigned shards, replied, succeeded; /* `replied` includes errors */
+    unsigned denied;                     /* shards on which the command is forbidden or disabled */
+    uint64_t epoch;                      /* the highest that any shard reported */
+    char error[400];                     /* one of the failures, or "" */
 };
 
 /* `result` is borrowed for the call. The round has already been freed. */

@@ -19,6 +19,8 @@
 enum {
     TICK_MS = 100,
     RENEW_MS = 1000,
+    RETRY_MS = 200,     /* between rounds on the shards after the lease has ended */
+    WAIT_MIN_MS = 3000, /* how long commands wait for a renewal, however short request-timeout is */
     FALLBACK_MS = 2500, /* age of the service's last renewal at which the shards are queried instead */
 };
 
@@ -70,16 +72,18 @@ static void renew_by_service(struct kw_family_sync *sync, uint64_t now) {
 /*
  * A proxy cannot expire while the service vouches for it, so an epoch that it sees during that time concerns other
  * proxies. A proxy that has never reached the service starts from the first epoch that it sees.
+ *
+ * Every primary stores the epoch, so those that are busy or loading need not report it. If all of them deny access, no
+ * coordinator can have advanced it.
  */
 static void on_epoch(void *ctx, const struct kw_epoch_result *result) {
     struct kw_family_sync *sync = ctx;
     struct kw_family_lease *lease = &sync->lease;
     uint64_t now = kw_clock_ms();
-    bool majority = result->succeeded > result->shards / 2;
-    bool vouched = lease->vouched_ms ? now < lease->vouched_ms + KW_FAMILY_LEASE_MS : !lease->has_epoch;
+    bool majority = result->replied > result->shards / 2 && (result->succeeded || result->denied == result->replied);
+    bool vouched = lease->vouched_ms ? now < lease->vouched_ms + KW_FAMILY_LEASE_MS : !lease->epoch_read_ms;
     lease->round = NULL;
-    lease->has_epoch |= majority;
-    if (majority) lease->epoch_version = sync->state.version;
+    if (majority) lease->epoch_read_ms = lease->polled_ms;
     if (result->epoch > lease->seen_epoch) lease->seen_epoch = result->epoch;
     if (vouched) lease->accepted_epoch = lease->seen_epoch;
     if (lease->seen_epoch > lease->accepted_epoch) {
@@ -90,12 +94,16 @@ static void on_epoch(void *ctx, const struct kw_epoch_result *result) {
     }
 }
 
-/* Also reads the epoch after each change, so that it is known if the service and the shards fail at the same time. */
+/*
+ * Also reads the epoch at startup and after each attempted change. Otherwise a proxy that pauses just as the service
+ * fails would take an old epoch for a revocation.
+ */
 static void renew_by_shards(struct kw_family_sync *sync, uint64_t now) {
     struct kw_family_lease *lease = &sync->lease;
     bool overdue = now - (lease->vouched_ms ? lease->vouched_ms : lease->started_ms) >= FALLBACK_MS;
-    if (!overdue && lease->epoch_version == sync->state.version) return;
-    if (lease->round || now - lease->polled_ms < RENEW_MS) return;
+    bool urgent = now >= lease->end_ms && lease->seen_epoch <= lease->accepted_epoch;
+    if (!overdue && lease->epoch_read_ms > lease->changed_ms) return;
+    if (lease->round || now - lease->polled_ms < (urgent ? RETRY_MS : RENEW_MS)) return;
     lease->round =
         kw_epoch_start(lease->timer.loop, sync->topology, kw_server_limits(sync->server), false, on_epoch, sync);
     if (lease->round) lease->polled_ms = now;
@@ -103,14 +111,19 @@ static void renew_by_shards(struct kw_family_sync *sync, uint64_t now) {
 
 /* ---- Expiry */
 
-/* Commands wait for a renewal at first. After request-timeout they fail, like requests to an unreachable shard. */
-static void handle_lapse(struct kw_family_sync *sync, uint64_t now) {
+/*
+ * Commands wait for a renewal at first. After request-timeout they fail, like requests to an unreachable shard. The
+ * wait is counted in ticks, so that a stall of this process does not use it up.
+ */
+static void handle_lapse(struct kw_family_sync *sync) {
     struct kw_family_lease *lease = &sync->lease;
-    if (!lease->lapsed_ms) lease->lapsed_ms = now;
-    kw_warning_ongoing(subject, RENEW_MS,
+    lease->lapsed_ms += TICK_MS;
+    if (lease->lapsed_ms < RENEW_MS) return;
+    kw_warning_ongoing(subject, 0,
                        "Cannot confirm that this proxy's key families are current. Commands on keys in database 0 "
                        "fail. Restore this proxy's connection to the metadata service.");
-    if (lease->rejects || (now - lease->lapsed_ms) * 1000 < kw_server_limits(sync->server)->request_timeout_us) return;
+    if (lease->rejects || lease->lapsed_ms < WAIT_MIN_MS) return;
+    if (lease->lapsed_ms * 1000 < kw_server_limits(sync->server)->request_timeout_us) return;
     lease->rejects = true;
     publish(sync);
 }
@@ -120,7 +133,7 @@ static void on_tick(uv_timer_t *timer) {
     uint64_t now = kw_clock_ms();
     renew_by_service(sync, now);
     renew_by_shards(sync, now);
-    if (now >= sync->lease.end_ms) handle_lapse(sync, now);
+    if (now >= sync->lease.end_ms) handle_lapse(sync);
 }
 
 void kw_family_lease_start(struct kw_family_sync *sync, uv_loop_t *loop) {

@@ -7,7 +7,9 @@ import select
 import signal
 import socket
 import socketserver
+import subprocess
 import threading
+import time
 
 import pytest
 
@@ -117,9 +119,30 @@ class Expiry(harness.ProxyTest):
         for client in (c, sleeper, stranded):
             wait_until(lambda: client.ok("GET", "limiter:1:a") == b"11", 20, "the proxy to serve")
 
+    def test_outage_of_the_service_does_not_stop_a_proxy(self):
+        """Neither does a long pause during the outage, an old epoch, or a user that may not read the epoch."""
+        library = "#!lua name=keyway_epoch\nredis.register_function('keyway_epoch', function() end)\n-- 5"
+        for node in self.cluster.nodes:
+            node("FUNCTION", "LOAD", library)
+            node("ACL", "SETUSER", "limited", "on", ">secret", "~*", "&*", "+@all", "-function|list")
+        patient = {"request-timeout": 60000}
+        proxies = self.start(**patient), self.start(**patient, **{"cluster-username": "limited", "cluster-password": "secret"})
+        clients = [self.enterContext(proxy.client()) for proxy in proxies]
+        wait_until(lambda: all(int(proxy.info("server")["uptime_in_seconds"]) >= 5 for proxy in proxies), 30, "the initial leases to be renewed")
+        for proxy in proxies:
+            proxy.proc.send_signal(signal.SIGSTOP)
+            self.addCleanup(proxy.proc.send_signal, signal.SIGCONT)
+        self.node.kill()
+        time.sleep(5.5)  # longer than a lease
+        for proxy, c in zip(proxies, clients):
+            c.cmd("SET", "k", 1)
+            proxy.proc.send_signal(signal.SIGCONT)
+            self.assertEqual(c.read(), b"OK")
+
     @pytest.mark.slow
     def test_killed_proxy_expires_without_a_successor(self):
-        c, killed = self.enterContext(self.start().client()), self.start()
+        survivor, killed = self.start(), self.start()
+        c = self.enterContext(survivor.client())
         killed.kill()
         self.assertIn("expires after 30 seconds", c(*CHANGE).text)
         wait_until(lambda: killed.addr not in self.registered(), 45, "the proxy to expire")
@@ -127,4 +150,6 @@ class Expiry(harness.ProxyTest):
             node.ok("CONFIG", "SET", "maxmemory", 1)
             self.assertError(c(*CHANGE), "ERR Cannot revoke the lease of an expired proxy")
             node.ok("CONFIG", "SET", "maxmemory", 0)
-        c.ok(*CHANGE)
+        argv = [harness.bin_path("keyway-cli"), "families", "set", *CHANGE[3:], "--proxy", survivor.addr]
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=120)
+        self.assertEqual(done.returncode, 0, done.stderr)
