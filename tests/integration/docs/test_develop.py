@@ -1,8 +1,10 @@
 """Runs the code samples in docs/develop/. Go samples are not run, and their sections must say so."""
 
+import os
 import select
 import socket
 import socketserver
+import subprocess
 import sys
 import threading
 import unittest
@@ -25,7 +27,7 @@ TESTED = {
     CONNECTING: {*CLIENTS, "Make writes idempotent"},
     FRAMEWORKS: {*CACHES, "BullMQ", "Sidekiq", "Celery"},
     FUNCTIONS: {"Python", "Node.js", "PHP"},
-    LOCKS: {"Python", "Node.js", "Run a job on one host"},
+    LOCKS: {"Python", "Node.js", "From an application"},
 }
 
 
@@ -198,8 +200,17 @@ class WithMetadataService(AttachedTest):
     def test_lock_in_node(self):
         self.check_withdrawal("Node.js")
 
+    def test_cron_line(self):
+        (line,) = [block.text for block in docs.blocks(LOCKS) if block.heading == "From cron or a script"]
+        program, *args = line.split()
+        environment = {**os.environ, "KEYWAY_PROXY": "127.0.0.1:%d" % self.proxy.port}
+        self.addCleanup(self.c, "LOCK", "FORCE", "report")
+        first, second = (subprocess.check_output([harness.bin_path(program), *args], env=environment, text=True) for _ in range(2))
+        self.assertRegex(first, r"^\d+\n$")
+        self.assertEqual(second, "")
+
     def test_job_runs_on_one_host(self):
-        job = Section(LOCKS, "Run a job on one host", self.proxy.port)
+        job = Section(LOCKS, "From an application", self.proxy.port)
         self.c.ok("LOCK", "ACQUIRE", "report", "OWNER", "other", "PX", 600000)
         self.assertEqual(job.run(), "Another host is running the report.\n")
         self.c.ok("LOCK", "RELEASE", "report", "OWNER", "other")

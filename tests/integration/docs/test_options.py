@@ -36,10 +36,11 @@ def invocation_errors(program, arguments):
         if text is None:
             return [f"unknown command: keyway-cli {command[1]}"]
         actions = set(re.findall(rf"^ +keyway-cli {command[1]} ([a-z]+)\b", text, re.M))
-        if actions and command[2]:
-            if command[2] not in actions:
-                return [f"unknown command: keyway-cli {command[1]} {command[2]}"]
+        takes_directory = f"keyway-cli {command[1]} DIRECTORY" in text
+        if command[2] in actions:
             text = help_text(program, command[1], command[2]) or text
+        elif actions and command[2] and not takes_directory:
+            return [f"unknown command: keyway-cli {command[1]} {command[2]}"]
         known |= options(text)
     return [f"unknown option {option}: {program}{arguments}" for option in options(arguments) - known]
 
@@ -60,9 +61,9 @@ def known_variables():
     sources = ["dev", "CMakeLists.txt", "cmake/*.cmake", "tests/run", "tests/*/run", "tests/*/*.py", "tests/*/*.sh", "ansible/**/*.yml"]
     sources += [f"{part}/**/*.[ch]" for part in ("base", "cli", "proxy", "raft")] + ["base/**/*.inc"]
     text = "".join(path.read_text(errors="replace") for pattern in sources for path in docs.REPO.glob(pattern))
-    # The servers derive a variable from the name of each secret directive.
-    secrets = re.findall(r"--([a-z-]+) <text, secret>", help_text("keyway-proxy") + help_text("keyway-meta"))
-    return set(re.findall(r"KEYWAY_[A-Z0-9_]+", text)) | {"KEYWAY_" + name.upper().replace("-", "_") for name in secrets}
+    # The servers derive a variable from the name of each directive.
+    directives = re.findall(r"--([a-z0-9-]+) <", help_text("keyway-proxy") + help_text("keyway-meta"))
+    return set(re.findall(r"KEYWAY_[A-Z0-9_]+", text)) | {"KEYWAY_" + name.upper().replace("-", "_") for name in directives}
 
 
 @pytest.mark.parametrize("page", docs.pages(), ids=lambda page: str(page.relative_to(docs.REPO)))
