@@ -79,7 +79,7 @@ static void copy_library(struct kw_import_job *job, const redisReply *library) {
     const char *name = kw_cli_map_text(library, "library_name");
     const redisReply *code = kw_cli_map_get(library, "library_code");
     char error[256];
-    if (code == NULL || strcmp(name, KW_USERS_LIBRARY) == 0 || strcmp(name, KW_NAMES_LIBRARY) == 0) return;
+    if (code == NULL || kw_library_is_internal(name)) return;
     if (!kw_cli_link_succeeds(export->target.link, error, sizeof(error), "FUNCTION LOAD REPLACE %b", code->str,
                               (size_t)code->len))
         kw_import_fail(job,

@@ -2,6 +2,7 @@
 #include "cli/families/barrier.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "base/error.h"
@@ -32,6 +33,8 @@ static bool await_proxies(struct kw_cli_barrier *barrier, uint64_t deadline_ms) 
     for (;; kw_process_pause_ms(POLL_MS)) {
         redisReply *waiting =
             kw_cli_meta_call(barrier->meta, KW_CLI_META_ANY, "FAMILY", "AGREED", barrier->version, NULL);
+        barrier->has_expired = waiting == NULL && strncmp(barrier->meta->error, "EXPIRED ", 8) == 0;
+        if (barrier->has_expired) return true;
         if (waiting == NULL) {
             (void)snprintf(barrier->error, sizeof(barrier->error), "the change was canceled (%s)",
                            barrier->meta->error);

@@ -21,10 +21,14 @@ struct kw_cli_barrier {
     struct kw_cli_meta_link *meta;     /* borrowed */
     const char *lines;                 /* borrowed; the families that the proxies prepare for */
     char version[KW_CLI_VERSION_SIZE]; /* of the change record; "" if there is none */
+    bool has_expired;                  /* a proxy has expired, and may still use the active families */
     char error[640];                   /* why the last phase failed, as a clause */
 };
 
-/* Returns true once every proxy has responded. Clients are not paused. */
+/*
+ * Returns true once every registered proxy has responded. Clients are not paused. Both phases set `has_expired`, which
+ * a caller must check before it commits.
+ */
 bool kw_cli_barrier_watch(struct kw_cli_barrier *barrier);
 
 /*

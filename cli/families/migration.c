@@ -48,12 +48,15 @@ static const char *finish_copies(struct kw_family_migration *migration, uint64_t
 /* Pauses the clients and activates `next`. Returns why that failed, or NULL. */
 static const char *pause_and_commit(struct kw_family_migration *migration, struct kw_cli_barrier *barrier,
                                     const struct kw_families *next) {
+    static const char expired[] = "a proxy has expired";
     bool uses_copies = next == migration->cleaning;
     if (uses_copies && !kw_family_migration_await_replicas(migration, kw_clock_ms() + REPLICAS_MS))
         return "a replica is lagging";
     if (!kw_cli_barrier_watch(barrier)) return barrier->error;
+    if (barrier->has_expired) return expired;
     uint64_t begun_ms = kw_clock_ms(), deadline_ms = begun_ms + KW_IMPORT_SWITCH_MS;
     if (!kw_cli_barrier_hold(barrier, deadline_ms)) return barrier->error;
+    if (barrier->has_expired) return expired;
     const char *why = uses_copies ? finish_copies(migration, deadline_ms) : NULL;
     if (why != NULL) return why;
     if (!kw_family_migration_commit(migration, barrier, next)) return migration->job.error;
@@ -61,11 +64,20 @@ static const char *pause_and_commit(struct kw_family_migration *migration, struc
     return NULL;
 }
 
+/* A proxy revokes the leases of expired proxies as part of any change, including this one, which changes nothing. */
+static void revoke_expired(struct kw_family_migration *migration) {
+    if (kw_families_reserved(migration->active) == NULL) return;
+    freeReplyObject(kw_cli_link_command(migration->proxy, "KEYWAY FAMILY SET %s %s tag reserved",
+                                        kw_families_reserved(migration->active),
+                                        kw_families_reserved_pattern(migration->active)));
+}
+
 static bool try_switch(struct kw_family_migration *migration, const struct kw_families *next) {
     struct kw_cli_barrier barrier = {.meta = migration->meta, .lines = kw_families_text(next)};
     if (!kw_family_migration_check_owner(migration)) return false;
     const char *why = pause_and_commit(migration, &barrier, next);
     kw_cli_barrier_release(&barrier);
+    if (barrier.has_expired) revoke_expired(migration);
     migration->attempts = why != NULL ? migration->attempts + 1 : 0;
     if (migration->attempts == ATTEMPTS_MAX)
         kw_import_fail(&migration->job, "Cannot switch the proxies, because %s. Run the same command again to resume.",
@@ -242,6 +254,7 @@ static bool open_cluster(struct kw_family_migration *migration, struct kw_cli_co
         !kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, cli->command))
         return false;
     migration->meta = cli->pool.meta;
+    migration->proxy = cli->proxy;
     migration->options.source_login = cli->login;
     if (migration->meta != NULL)
         return kw_cli_meta_require_direct(migration->meta, cli->command) &&

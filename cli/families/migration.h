@@ -19,6 +19,7 @@
 
 struct kw_family_migration {
     struct kw_cli_meta_link *meta; /* borrowed */
+    redisContext *proxy;           /* borrowed */
     struct kw_cli_naming naming;
     char id[17]; /* of this process */
 

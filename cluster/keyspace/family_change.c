@@ -58,6 +58,13 @@ const char *kw_families_reserved(const struct kw_families *families) {
     return NULL;
 }
 
+const char *kw_families_reserved_pattern(const struct kw_families *families) {
+    for (size_t i = 0; i < families->count; i++) {
+        if (families->list[i].reserves) return families->list[i].pattern;
+    }
+    return NULL;
+}
+
 struct kw_families *kw_families_without_reserved(const struct kw_families *families) {
     struct kw_str lines = {0};
     char why[160];

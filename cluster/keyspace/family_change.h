@@ -27,6 +27,8 @@ const char *kw_families_tag_pattern(const struct kw_families *families, const ch
 
 /* Returns the name (borrowed) of a family with `tag reserved`, which shows that a migration is in progress, or NULL. */
 const char *kw_families_reserved(const struct kw_families *families);
+/* Returns the pattern (borrowed) of that family, or NULL. */
+const char *kw_families_reserved_pattern(const struct kw_families *families);
 /* Returns a new list (owned) without such families. */
 struct kw_families *kw_families_without_reserved(const struct kw_families *families);
 

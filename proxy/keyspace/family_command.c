@@ -242,14 +242,15 @@ static bool edit(struct change *change) {
     kw_families_free(change->to);
     change->to = NULL;
     change->from = kw_namespace_families();
-    if (kw_families_reserved(change->from)) {
+    change->to = kw_families_edit(change->from, change->definition.argv, change->definition.argc, change->error,
+                                  sizeof(change->error));
+    /* A migration repeats its own definition to have this proxy revoke the leases of expired ones. */
+    if (kw_families_reserved(change->from) && !(change->to && kw_families_equal(change->from, change->to))) {
         snprintf(change->error, sizeof(change->error),
                  "Cannot update the families during a migration. Repeat its keyway-cli command to finish it, or run "
                  "keyway-cli families cancel.");
         return false;
     }
-    change->to = kw_families_edit(change->from, change->definition.argv, change->definition.argc, change->error,
-                                  sizeof(change->error));
     if (change->to) change->error[0] = '\0';
     return change->to != NULL;
 }

@@ -143,7 +143,8 @@ static void on_epoch_advanced(void *ctx, const struct kw_epoch_result *result) {
 
 /*
  * Advances the epoch, waits until every lease from before has ended, and deletes the expiry record with this version.
- * Runs for each poll. The key scan starts afterward, so it finds whatever the expired proxies have written.
+ * Runs for each poll. The key scan starts afterward, so it finds whatever the expired proxies have written. Version 0
+ * means that the record is yet to be written.
  */
 static void revoke_expired(struct kw_family_sync *sync, uint64_t version) {
     struct kw_family_change *change = &sync->change;
@@ -151,7 +152,7 @@ static void revoke_expired(struct kw_family_sync *sync, uint64_t version) {
         fail_text(sync, "A proxy expired during the change. No changes were made. Try again.");
         return;
     }
-    if (change->expired != version) {
+    if (version && change->expired != version) {
         kw_epoch_cancel(change->round);
         change->expired = version;
         change->revoked_ms = 0;
@@ -162,7 +163,7 @@ static void revoke_expired(struct kw_family_sync *sync, uint64_t version) {
             return;
         }
     }
-    if (change->revoked_ms && kw_clock_ms() >= change->revoked_ms) {
+    if (version && change->revoked_ms && kw_clock_ms() >= change->revoked_ms) {
         kw_meta_client_command(sync->client, NULL, NULL, "KEYWAY DELETE families %s EXPECT %" PRIu64,
                                KW_FAMILIES_EXPIRED, version);
     }

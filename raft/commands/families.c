@@ -54,7 +54,10 @@ static void handle_family_state(struct kw_api_call *call) {
     kw_str_resp_int(call->out, (long long)kw_api_proxy_starting(call->api, &call->args[0]));
 }
 
-/* AGREED version: returns the proxies that have not acknowledged that phase yet, or else any expiry as an error. */
+/*
+ * AGREED version: returns the proxies that have not acknowledged that phase yet, or else any expiry as an error. That has
+ * the version of the record, or 0 if a proxy has crashed and restarted, and its old registration is about to expire.
+ */
 static void handle_family_agreed(struct kw_api_call *call) {
     struct kw_api *api = call->api;
     struct kw_ptable_item item;
@@ -68,8 +71,10 @@ static void handle_family_agreed(struct kw_api_call *call) {
         return;
     }
     supervision->polled_ms = uv_now(api->loop);
-    kw_api_proxies_list_unacked(api, version, &list);
-    if (list.count == 0 && kw_api_lookup(api, KW_META_FAMILIES, expired_key, &item))
+    bool expiring = kw_api_proxies_list_unacked(api, version, &list);
+    if (list.count == 0 && expiring)
+        kw_str_resp_error(call->out, "EXPIRED 0");
+    else if (list.count == 0 && kw_api_lookup(api, KW_META_FAMILIES, expired_key, &item))
         kw_str_resp_error(call->out, "EXPIRED %llu", (unsigned long long)item.version);
     else
         kw_api_list_write(&list, call->out);

@@ -17,6 +17,7 @@
 #include "raft/state/bytes.h"
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
+enum { OVERDUE_MS = 3000 }; /* a proxy that has not renewed its lease for this long is probably gone */
 _Static_assert(RECENT_MS > KW_FAMILY_LEASE_MS + KW_FAMILY_LEASE_SLACK_MS, "a proxy expires only after its lease");
 
 struct proxy_state {
@@ -155,13 +156,18 @@ size_t kw_api_proxy_starting(struct kw_api *api, const struct kw_arg *id) {
     return kw_ptable_count(table) - kw_ptable_get(table, id->data, id->len, &item);
 }
 
-void kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw_api_list *list) {
+bool kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw_api_list *list) {
+    bool expiring = false;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
     struct kw_ptable_item item;
     uint64_t cursor = 0;
     while (kw_ptable_next(table, &cursor, &item)) {
         const struct proxy_state *state = state_find(api, item.key, item.key_len);
         if (state && state->acks[KW_PROXY_AGREED] == version) continue;
+        if (state && uv_now(api->loop) - state->at_ms >= OVERDUE_MS && successor(api, &item)) {
+            expiring = true;
+            continue;
+        }
         struct kw_arg address = kw_api_proxy_address(&item);
         kw_api_list_printf(list, "%.*s", (int)address.len, address.data);
     }
@@ -173,6 +179,7 @@ void kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw
             continue;
         kw_api_list_printf(list, "%.*s, which is starting", (int)state->id_len, state->id);
     }
+    return expiring;
 }
 
 /* ---- acknowledgments: id version */

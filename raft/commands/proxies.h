@@ -22,8 +22,11 @@ bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version);
 bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version);
 /* Records that a proxy has read the families and must acknowledge changes. Returns the number of other proxies. */
 size_t kw_api_proxy_starting(struct kw_api *api, const struct kw_arg *id);
-/* Appends the proxies that have not acknowledged that phase of a change. */
-void kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw_api_list *list);
+/*
+ * Appends the proxies that have not acknowledged that phase of a change. Returns true if it left out one that has been
+ * replaced and is about to expire.
+ */
+bool kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw_api_list *list);
 
 /* ---- families.c */
 uint64_t kw_api_families_version(const struct kw_api *api); /* of the active families; 0 if never set */

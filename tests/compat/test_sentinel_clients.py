@@ -123,6 +123,14 @@ def test_clients_leave_a_draining_proxy(cluster_pool, tmp_path):
 
 
 @pytest.mark.slow
+def test_clients_leave_a_proxy_that_shuts_down(cluster_pool, tmp_path):
+    deployment = Deployment(cluster_pool, ON_ONE_PROXY)
+    deployment.start_programs(tmp_path)
+    deployment.victim.stop()
+    print(deployment.wait_for_success(time.time()), deployment.errors())
+
+
+@pytest.mark.slow
 def test_clients_with_timeouts_leave_a_frozen_proxy(cluster_pool, tmp_path):
     deployment = Deployment(cluster_pool, {**ON_ONE_PROXY, "sentinel-down-after": 2000})
     deployment.start_programs(tmp_path, SENTINEL_TIMEOUTS="1")

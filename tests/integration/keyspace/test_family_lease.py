@@ -64,6 +64,11 @@ class Expiry(harness.ProxyTest):
         wait_until(lambda: proxy.addr in self.registered(), 20, "the proxy to register")
         return proxy
 
+    def set_family(self, proxy):
+        argv = [harness.bin_path("keyway-cli"), "families", "set", *CHANGE[3:], "--proxy", proxy.addr]
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=120)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
     def expire_early(self, proxies):
         """A registration expires after 7 seconds instead of 30 once another one has the same address."""
         with self.node.raw() as m:
@@ -119,6 +124,12 @@ class Expiry(harness.ProxyTest):
         for client in (c, sleeper, stranded):
             wait_until(lambda: client.ok("GET", "limiter:1:a") == b"11", 20, "the proxy to serve")
 
+    def test_change_right_after_a_crash_and_restart(self):
+        proxy = self.start()
+        proxy.kill()
+        proxy.start()
+        self.set_family(proxy)
+
     def test_outage_of_the_service_does_not_stop_a_proxy(self):
         """Neither does a long pause during the outage, an old epoch, or a user that may not read the epoch."""
         library = "#!lua name=keyway_epoch\nredis.register_function('keyway_epoch', function() end)\n-- 5"
@@ -150,6 +161,4 @@ class Expiry(harness.ProxyTest):
             node.ok("CONFIG", "SET", "maxmemory", 1)
             self.assertError(c(*CHANGE), "ERR Cannot revoke the lease of an expired proxy")
             node.ok("CONFIG", "SET", "maxmemory", 0)
-        argv = [harness.bin_path("keyway-cli"), "families", "set", *CHANGE[3:], "--proxy", survivor.addr]
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=120)
-        self.assertEqual(done.returncode, 0, done.stderr)
+        self.set_family(survivor)

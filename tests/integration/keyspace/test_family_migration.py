@@ -168,6 +168,14 @@ class Transfers(AttachedTest):
         self.c.ok("SET", "app:1:missing", 1)
         self.assertIsNone(watcher.pipeline([("MULTI",), ("SET", "app:1:missing", 2), ("EXEC",)])[2])
 
+    def test_resumes_after_a_proxy_has_expired(self):
+        self.fill(50)
+        self.stall_copying().kill()
+        with self.meta.raw() as m:
+            m.ok("KEYWAY", "PUT", "families", "expired", "127.0.0.1:1")  # as the leader does
+        self.assertSuccess(self.keyway(*SET), "a proxy has expired", "Family 'app' is now active")
+        self.assert_filled(self.c, 50)
+
     def test_stalled_migration_is_hidden_and_fenced(self):
         self.fill(50)
         listener = self.connect(1)
