@@ -68,16 +68,12 @@ int kw_daemon_open_log(const struct kw_daemon_settings *settings) {
     return err;
 }
 
-void kw_daemon_reload(struct kw_config *cfg) {
-    kw_log_reopen();
-    kw_config_reload(cfg);
-    kw_tls_reload();
-}
-
 static void on_signal(uv_signal_t *handle, int signum) {
     struct kw_daemon_signals *signals = handle->data;
     if (signum == SIGHUP) {
-        kw_daemon_reload(signals->cfg);
+        kw_log_reopen();
+        kw_config_reload(signals->cfg);
+        kw_tls_reload();
     } else {
         signals->stop(signals->ctx, signum == SIGINT ? "SIGINT" : "SIGTERM");
     }

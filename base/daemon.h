@@ -32,10 +32,7 @@ int kw_daemon_open_log(const struct kw_daemon_settings *settings);
 /* Applies the log settings that can change at run time. */
 void kw_daemon_configure_log(const struct kw_daemon_settings *settings);
 
-/* Reopens the log, and reloads `cfg` and the certificates. Errors are logged. */
-void kw_daemon_reload(struct kw_config *cfg);
-
-/* SIGHUP calls kw_daemon_reload(). SIGTERM and SIGINT call `stop`. */
+/* SIGHUP reopens the log, and reloads `cfg` and the certificates. SIGTERM and SIGINT call `stop`. */
 struct kw_daemon_signals {
     struct kw_config *cfg; /* borrowed */
     void (*stop)(void *ctx, const char *signal_name);

@@ -2,6 +2,7 @@
 #include "proxy/listener.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -147,6 +148,11 @@ static void admit(void *ctx, int fd, unsigned kind, const struct kw_origin *orig
     }
 }
 
+static void stop_polling(struct kw_listener *listener) {
+    for (unsigned i = 0; i < listener->count; i++) uv_poll_stop(&listener->polls[i]);
+    uv_timer_stop(&listener->pause);
+}
+
 static void on_pause_expired(uv_timer_t *timer) {
     kw_listener_start(timer->data);
 }
@@ -164,7 +170,7 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
                            "Cannot accept connections (%s). New clients must wait. Free up memory or raise the file "
                            "descriptor limit (`ulimit -n`, LimitNOFILE=, fs.file-max).",
                            strerror(errno));
-                kw_listener_pause(listener);
+                stop_polling(listener);
                 uv_timer_start(&listener->pause, on_pause_expired, PAUSE_MS, 0);
             }
             return;
@@ -179,11 +185,31 @@ static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED
 void kw_listener_start(struct kw_listener *listener) {
     if (listener->closed) return;
     for (unsigned i = 0; i < listener->count; i++) uv_poll_start(&listener->polls[i], UV_READABLE, on_ready);
+    kw_proxy_protocol_suspend(listener->proxy_protocol, false);
 }
 
 void kw_listener_pause(struct kw_listener *listener) {
-    for (unsigned i = 0; i < listener->count; i++) uv_poll_stop(&listener->polls[i]);
-    uv_timer_stop(&listener->pause);
+    stop_polling(listener);
+    kw_proxy_protocol_suspend(listener->proxy_protocol, true);
+}
+
+static void send_pending(void *channel, int fd, unsigned kind) {
+    kw_channel_command(channel, fd, "PENDING %u", kind);
+}
+
+void kw_listener_send_pending(struct kw_listener *listener, struct kw_channel *channel) {
+    kw_proxy_protocol_release(listener->proxy_protocol, send_pending, channel);
+}
+
+void kw_listener_receive_pending(struct kw_listener *listener, struct kw_channel_message *message) {
+    uint64_t kind;
+    if (!kw_arg_equals(message->argv[0], "PENDING") || message->argc < 2 || message->fd < 0) return;
+    if (!kw_arg_uint(message->argv[1], UINT_MAX, &kind)) return;
+    for (unsigned i = 0; i < listener->count && message->fd >= 0; i++) {
+        if (listener->kinds[i] != kind) continue; /* the new configuration may lack this kind of port */
+        kw_proxy_protocol_accept(listener->proxy_protocol, message->fd, listener->kinds[i]);
+        message->fd = -1;
+    }
 }
 
 static void on_poll_closed(uv_handle_t *handle) {

@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
+#include "base/net/channel.h"
 #include "base/net/proxy_protocol.h"
 #include "proxy/settings.h"
 
@@ -30,6 +31,10 @@ const char *kw_listener_port_at(const struct kw_listener *listener, const char *
 void kw_listener_start(struct kw_listener *listener);
 /* Leaves new connections in the backlog, or to another process, until kw_listener_start(). */
 void kw_listener_pause(struct kw_listener *listener);
+/* For a hot restart, after kw_listener_pause(): sends the connections that still wait for their PROXY header. */
+void kw_listener_send_pending(struct kw_listener *listener, struct kw_channel *channel);
+/* Takes over such a connection. Ignores other messages. */
+void kw_listener_receive_pending(struct kw_listener *listener, struct kw_channel_message *message);
 /* Stops accepting connections. Free the listener with kw_free() after the loop has ended. */
 void kw_listener_close(struct kw_listener *listener);
 

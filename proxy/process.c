@@ -341,6 +341,12 @@ static void set_accepting(void *ctx, bool on) {
     }
 }
 
+static void send_connections(void *ctx, struct kw_channel *control) {
+    struct kw_process *process = ctx;
+    kw_listener_send_pending(process->listener, control);
+    kw_sentinel_send_clients(process->sentinel, control);
+}
+
 static void on_replaced(void *ctx) {
     struct kw_process *process = ctx;
     kw_listener_close(process->listener);
@@ -364,7 +370,14 @@ static const char *takeover_unready(void *ctx) {
         return "it is waiting for the metadata service";
     if (kw_topology_served_slots(process->topology) == 0) return "no shard is reachable";
     if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
-    return process->topology_known && process->families_known ? NULL : "the key families are not loaded";
+    if (!kw_status_is_ready(process->status)) return "the key families are not confirmed";
+    return kw_sentinel_is_settled(process->sentinel) ? NULL : "it is waiting for the other proxies";
+}
+
+static void receive_connection(void *ctx, struct kw_channel_message *message) {
+    struct kw_process *process = ctx;
+    kw_listener_receive_pending(process->listener, message);
+    kw_sentinel_receive_client(process->sentinel, message);
 }
 
 static void on_takeover_accept(void *ctx) {
@@ -389,7 +402,7 @@ static long long announced_port(const struct kw_settings *settings) {
     return settings->tls.port && (settings->tls.replication || !settings->port) ? settings->tls.port : settings->port;
 }
 
-static void fill_identity(struct kw_server *server, const struct kw_settings *settings) {
+static void fill_identity(struct kw_server *server, const struct kw_settings *settings, const char *stable_id) {
     server->info = (struct kw_server_info){
         .config_file = kw_config_path(server->cfg) ? kw_config_path(server->cfg) : "",
         .unix_socket = settings->unix_socket,
@@ -399,6 +412,7 @@ static void fill_identity(struct kw_server *server, const struct kw_settings *se
         .started_ms = kw_clock_ms(),
     };
     kw_random_hex(server->info.run_id, sizeof(server->info.run_id));
+    memcpy(server->info.stable_id, stable_id ? stable_id : server->info.run_id, sizeof(server->info.stable_id));
     ssize_t len = readlink("/proc/self/exe", server->info.executable, sizeof(server->info.executable) - 1);
     server->info.executable[len > 0 ? len : 0] = '\0';
     const char *cursor = settings->bind;
@@ -545,7 +559,7 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_wakeup);
     process->server.mailbox.wakeup.data = process;
     process->server.drain = kw_drain_new(&process->loop, &process->server, settings, stop_serving, process);
-    fill_identity(&process->server, settings);
+    fill_identity(&process->server, settings, kw_takeover_stable_id(process->takeover));
     unsigned databases;
     if (kw_namespace_parse_spread(settings->databases_spread, &databases)) kw_namespace_set_spread(databases);
     process->families = kw_family_switch_new(&process->loop, &process->server, settings->families);
@@ -554,8 +568,9 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
 }
 
 static void start_restarts(struct kw_process *process) {
-    struct kw_restart_hooks old = {restart_obstacle, set_accepting, on_replaced, retire, process};
-    struct kw_takeover_hooks new = {takeover_unready, on_takeover_accept, on_takeover_commit, process};
+    struct kw_restart_hooks old = {restart_obstacle, set_accepting, send_connections, on_replaced, retire, process};
+    struct kw_takeover_hooks new = {takeover_unready, on_takeover_accept, receive_connection, on_takeover_commit,
+                                    process};
     process->server.restart = kw_restart_new(&process->loop, &process->server, process->settings, &old);
     if (process->takeover) kw_takeover_start(process->takeover, &process->loop, &process->server, &new);
 }

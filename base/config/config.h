@@ -172,15 +172,19 @@ void kw_config_reload(struct kw_config *cfg);
 /* Returns false if any directives came from standard input or a pipe, which another process cannot read again. */
 bool kw_config_is_repeatable(const struct kw_config *cfg);
 
+/* `in_file` is the directive's value when the file was last read, or NULL if it had no line. All are borrowed. */
+typedef void kw_config_change_fn(void *ctx, const char *name, const char *value, const char *in_file);
+
 /* Calls `visit` for each mutable directive whose value is neither from the file nor a default. Includes secrets. */
-void kw_config_each_changed(const struct kw_config *cfg, kw_config_visit *visit, void *ctx);
+void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx);
 
 /*
- * Stores such a value after loading, without calling `apply`. Ignores a directive that is unknown or immutable in this
- * version. Returns 0, KW_EINVALID, KW_ERANGE or KW_ENOMEM.
+ * Stores such a value after loading, without calling `apply`. As in kw_config_reload(), a line that has changed since
+ * `in_file` wins. Ignores a directive that is unknown or immutable in this version. Returns 0, KW_EINVALID, KW_ERANGE
+ * or KW_ENOMEM.
  */
 int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
-                      struct kw_config_error *err);
+                      const struct kw_arg *in_file, struct kw_config_error *err);
 
 /* ---- reading lists, tables and sizes ---- */
 

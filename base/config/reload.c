@@ -31,7 +31,12 @@ int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err) 
     struct stat info;
     /* A pipe, such as a shell's <(...), cannot be read twice. */
     if (stat(cfg->path, &info) != 0 || !S_ISREG(info.st_mode)) return 0;
-    return read_file(cfg, cfg->path, &cfg->file, err);
+    struct kw_config_scratch fresh = {0};
+    int rc = read_file(cfg, cfg->path, &fresh, err);
+    if (rc) return rc;
+    kw_config_scratch_deinit(&cfg->file);
+    cfg->file = fresh;
+    return 0;
 }
 
 static void append_name(struct kw_str *names, const char *name) {
@@ -108,29 +113,48 @@ bool kw_config_is_repeatable(const struct kw_config *cfg) {
     return !cfg->from_stdin && (!cfg->path || cfg->file.cfg);
 }
 
-void kw_config_each_changed(const struct kw_config *cfg, kw_config_visit *visit, void *ctx) {
+/* Returns the directive's value in the file, or NULL if it has no line. The caller calls free_value(). */
+static char *value_in_file(const struct kw_config *cfg, const struct kw_config_row *row) {
+    if (!cfg->file.cfg || !cfg->file.cfg->given[row - cfg->rows]) return NULL;
+    struct kw_config_value in_file = kw_config_value_peek(cfg->file.cfg, row);
+    char *value = kw_config_value_format(row, &in_file);
+    KW_ASSERT(value);
+    return value;
+}
+
+static void free_value(char *value) {
+    if (value) explicit_bzero(value, strlen(value));
+    kw_free(value);
+}
+
+void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx) {
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
         struct kw_config_value now = kw_config_value_peek(cfg, row);
         if (!(row->flags & KW_CONFIG_MUTABLE) || !cfg->given[i]) continue;
-        if (cfg->file.cfg && cfg->file.cfg->given[i] && !cfg->overridden[i]) {
-            struct kw_config_value in_file = kw_config_value_peek(cfg->file.cfg, row);
-            if (kw_config_value_equal(row, &in_file, &now)) continue;
-        }
-        char *value = kw_config_value_format(row, &now);
+        char *value = kw_config_value_format(row, &now), *in_file = value_in_file(cfg, row);
         KW_ASSERT(value); /* a secret must not be skipped silently */
-        visit(ctx, row->name, value);
-        explicit_bzero(value, strlen(value));
-        kw_free(value);
+        if (cfg->overridden[i] || !in_file || strcmp(value, in_file) != 0) visit(ctx, row->name, value, in_file);
+        free_value(value);
+        free_value(in_file);
     }
 }
 
+static bool has_line_changed(const struct kw_config *cfg, const struct kw_config_row *row,
+                             const struct kw_arg *before) {
+    char *now = value_in_file(cfg, row);
+    bool changed = now && before ? !kw_arg_equals(*before, now) : now || before;
+    free_value(now);
+    return changed;
+}
+
 int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
-                      struct kw_config_error *err) {
+                      const struct kw_arg *in_file, struct kw_config_error *err) {
     const struct kw_config_row *row = kw_config_find(cfg, name->data, name->len);
     struct kw_config_value parsed = {0};
     char why[KW_CONFIG_WHY_MAX];
     if (!row || !(row->flags & KW_CONFIG_MUTABLE)) return 0;
+    if (!cfg->overridden[row - cfg->rows] && has_line_changed(cfg, row, in_file)) return 0;
     bool merges = row->type == KW_CONFIG_TABLE && kw_config_table_keyed(row);
     const char *base = merges ? kw_config_value_peek(cfg, row).text : "";
     int rc = kw_config_value_parse_text(row, value->data, value->len, base, true, &parsed, why, sizeof(why));

@@ -73,6 +73,8 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
     if (!path) return kw_config_fail(err, KW_EINVALID, "The server is running without a config file");
     char *real = realpath(path, NULL); /* replace a symbolic link's target, not the link */
     int rc = rewrite_file(cfg, real ? real : path, err);
+    /* Otherwise the next reload would take the rewritten lines for edits, and undo a later CONFIG SET. */
+    if (rc == 0 && path == cfg->path && cfg->file.cfg) rc = kw_config_snapshot_file(cfg, err);
     free(real); /* realpath() allocates with malloc() */
     return rc;
 }

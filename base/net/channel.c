@@ -120,6 +120,14 @@ void kw_channel_command(struct kw_channel *channel, int fd, const char *format, 
     kw_str_deinit(&command);
 }
 
+void kw_channel_record(struct kw_channel *channel, int fd, const char *type, const struct kw_args *record) {
+    struct kw_str command = {0};
+    kw_resp_command_start(&command, record->argc, "%s", type);
+    kw_resp_args(&command, record->argv, record->argc);
+    kw_channel_send(channel, &command, fd);
+    kw_str_deinit(&command);
+}
+
 bool kw_channel_flush(struct kw_channel *channel) {
     while (!STAILQ_EMPTY(&channel->queue)) {
         poll(&(struct pollfd){.fd = channel->fd, .events = POLLOUT}, 1, -1);

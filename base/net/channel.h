@@ -41,6 +41,9 @@ void kw_channel_send(struct kw_channel *channel, const struct kw_str *command, i
 /* Likewise, for the command that kw_resp_command() builds from `format`. */
 void kw_channel_command(struct kw_channel *channel, int fd, const char *format, ...) KW_PRINTF(3, 4);
 
+/* Likewise, for a type followed by the fields of a record (base/record.h). */
+void kw_channel_record(struct kw_channel *channel, int fd, const char *type, const struct kw_args *record);
+
 /* Blocks until the kernel has all queued messages. Returns false if sending has failed. */
 bool kw_channel_flush(struct kw_channel *channel);
 /* Blocks until a message arrives, and returns it (borrowed), or NULL at the end. Call before kw_channel_start(). */

@@ -73,27 +73,59 @@ static int close_with_errno(int fd) {
     return err;
 }
 
-/* Returns a socket that is bound to the address, or a negative errno. */
-static int bound_socket(const struct sockaddr *address, socklen_t len) {
-    size_t at = find_inherited(address, len);
-    if (at < inherited.count) {
-        int fd = inherited.each[at].fd;
-        inherited.each[at] = inherited.each[--inherited.count];
-        return fd;
+static void share_port(int fd, int on) {
+    setsockopt(fd, SOL_SOCKET, SO_REUSEPORT, &on, sizeof(on));
+}
+
+static in_port_t port_of(const struct sockaddr *address) {
+    bool is_ip = address->sa_family == AF_INET || address->sa_family == AF_INET6;
+    return is_ip ? ((const struct sockaddr_in *)(const void *)address)->sin_port : 0; /* the same offset in both */
+}
+
+/* Sets SO_REUSEPORT on the inherited sockets with this port. Returns true if there are any. */
+static bool share_inherited_port(const struct sockaddr *address, int on) {
+    bool found = false;
+    for (size_t i = 0; i < inherited.count; i++) {
+        struct sockaddr_storage bound = {0};
+        struct sockaddr *any = (struct sockaddr *)&bound;
+        socklen_t len = sizeof(bound);
+        if (getsockname(inherited.each[i].fd, any, &len) != 0 || !port_of(any) || port_of(any) != port_of(address))
+            continue;
+        share_port(inherited.each[i].fd, on);
+        found = true;
     }
+    return found;
+}
+
+/*
+ * Returns a new listening socket, or a negative errno. If `bind` has changed to or from a wildcard, the predecessor's
+ * socket would conflict with it, so the two share the port for the duration of this call.
+ */
+static int listen_new(const struct sockaddr *address, socklen_t len, int backlog) {
     int on = 1, fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) return -errno;
     setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
     /* This lets `bind` name both families. */
     if (address->sa_family == AF_INET6) setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &on, sizeof(on));
-    return bind(fd, address, len) == 0 ? fd : close_with_errno(fd);
+    bool shared = share_inherited_port(address, 1);
+    if (shared) share_port(fd, 1);
+    /* Two processes can bind the same port while neither listens, so only listen() detects the conflict. */
+    if (bind(fd, address, len) != 0 || listen(fd, backlog) != 0) fd = close_with_errno(fd);
+    if (shared && fd >= 0) share_port(fd, 0);
+    share_inherited_port(address, 0);
+    return fd;
+}
+
+static int listen_inherited(size_t at, int backlog) {
+    int fd = inherited.each[at].fd;
+    inherited.each[at] = inherited.each[--inherited.count];
+    return listen(fd, backlog) == 0 ? fd : close_with_errno(fd);
 }
 
 int kw_listening_open(const struct sockaddr *address, socklen_t len, int backlog) {
-    int fd = bound_socket(address, len);
+    size_t at = find_inherited(address, len);
+    int fd = at < inherited.count ? listen_inherited(at, backlog) : listen_new(address, len, backlog);
     if (fd < 0) return fd;
-    /* Two processes can bind the same port while neither listens, so only listen() detects the conflict. */
-    if (listen(fd, backlog) != 0) return close_with_errno(fd);
     forget_closed();
     if (add(&opened, fd)) return fd;
     close(fd);

@@ -155,6 +155,25 @@ void kw_proxy_protocol_accept(struct kw_proxy_protocol *reader, int fd, unsigned
     }
 }
 
+void kw_proxy_protocol_suspend(struct kw_proxy_protocol *reader, bool suspended) {
+    struct waiter *waiter;
+    uv_timer_stop(&reader->timer);
+    TAILQ_FOREACH(waiter, &reader->waiters, entry) {
+        uv_poll_stop(&waiter->poll);
+        if (!suspended) uv_poll_start(&waiter->poll, UV_READABLE, on_readable);
+    }
+    if (!suspended && reader->waiter_count > 0) uv_timer_start(&reader->timer, on_timer, RETRY_MS, RETRY_MS);
+}
+
+void kw_proxy_protocol_release(struct kw_proxy_protocol *reader, kw_proxy_protocol_release_fn *visit, void *ctx) {
+    struct waiter *waiter;
+    while ((waiter = TAILQ_FIRST(&reader->waiters))) {
+        remove_waiter(waiter);
+        if (visit) visit(ctx, waiter->connection.fd, waiter->connection.tag);
+        close(waiter->connection.fd);
+    }
+}
+
 struct kw_proxy_protocol *kw_proxy_protocol_new(uv_loop_t *loop, const struct kw_proxy_protocol_options *options) {
     struct kw_proxy_protocol *reader = kw_calloc(1, sizeof(*reader));
     reader->options = *options;
@@ -165,10 +184,6 @@ struct kw_proxy_protocol *kw_proxy_protocol_new(uv_loop_t *loop, const struct kw
 }
 
 void kw_proxy_protocol_close(struct kw_proxy_protocol *reader) {
-    struct waiter *waiter;
-    while ((waiter = TAILQ_FIRST(&reader->waiters))) {
-        remove_waiter(waiter);
-        close(waiter->connection.fd);
-    }
+    kw_proxy_protocol_release(reader, NULL, NULL);
     uv_close((uv_handle_t *)&reader->timer, free_data);
 }

@@ -5,6 +5,7 @@
 #ifndef KW_BASE_NET_PROXY_PROTOCOL_H
 #define KW_BASE_NET_PROXY_PROTOCOL_H
 
+#include <stdbool.h>
 #include <uv.h>
 
 #include "base/net/proxy_header.h"
@@ -33,6 +34,13 @@ struct kw_proxy_protocol *kw_proxy_protocol_new(uv_loop_t *loop, const struct kw
  * invalid, or required but missing after 5 seconds, it logs a warning and closes the socket instead.
  */
 void kw_proxy_protocol_accept(struct kw_proxy_protocol *reader, int fd, unsigned tag);
+
+/* Stops or resumes reading the sockets that are waiting. Accept no others while the reader is suspended. */
+void kw_proxy_protocol_suspend(struct kw_proxy_protocol *reader, bool suspended);
+
+/* Closes each waiting socket, after lending it to `visit` unless that is NULL. None of its input has been consumed. */
+typedef void kw_proxy_protocol_release_fn(void *ctx, int fd, unsigned tag);
+void kw_proxy_protocol_release(struct kw_proxy_protocol *reader, kw_proxy_protocol_release_fn *visit, void *ctx);
 
 /* Closes the sockets that are still waiting, and frees the reader. No more callbacks run. */
 void kw_proxy_protocol_close(struct kw_proxy_protocol *reader);

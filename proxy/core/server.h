@@ -24,6 +24,7 @@ struct kw_receivers;
 /* Process details reported by INFO. */
 struct kw_server_info {
     char run_id[41];
+    char stable_id[41]; /* the run ID of the first process; a hot restart keeps it */
     char executable[512];
     const char *config_file;               /* "": none */
     const char *unix_socket;               /* path; "": none */

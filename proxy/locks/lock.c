@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/acl/check.h"
 #include "proxy/core/leader.h"
@@ -37,6 +38,12 @@ struct kw_lock_call {
     bool emulated;                  /* a lock library's command; see locks/emulation.h */
     struct kw_lock_args *keepalive; /* owned; the command to send in a lock session, or NULL */
     bool retried;                   /* the lock session was lost, and this is the only retry */
+    struct {                        /* of LOCK ACQUIRE ... WAIT, for kw_lock_rewind() */
+        struct kw_args command;     /* owned; empty for other commands */
+        uint64_t until_ms;
+        struct kw_leader_call *cancel; /* borrowed; the LOCK CANCEL in flight, or NULL */
+        bool canceled;                 /* LOCK CANCEL has been sent, so a nil reply is not a timeout */
+    } wait;
 };
 
 /* A copy of the ACQUIRE arguments without PX and KEEPALIVE, with spare capacity for SESSION and its ID. */
@@ -58,6 +65,8 @@ struct kw_lock_lease {
 };
 
 static void lock_free(struct kw_lock_call *lock) {
+    if (lock->wait.cancel) kw_leader_cancel(lock->session->worker->leader, lock->wait.cancel);
+    kw_args_deinit(&lock->wait.command);
     if (lock->keepalive) kw_str_deinit(&lock->keepalive->bytes);
     kw_free(lock->keepalive);
     kw_free(lock->user);
@@ -113,6 +122,30 @@ static void finish(struct kw_lock_call *lock, const struct kw_str *reply, bool d
     kw_request_finish_async(worker, req, reply);
 }
 
+static uint64_t remaining_wait_ms(const struct kw_lock_call *lock) {
+    uint64_t now_ms = kw_worker_now_us(lock->session->worker) / 1000;
+    return lock->wait.until_ms > now_ms ? lock->wait.until_ms - now_ms : 0;
+}
+
+/* Ends a wait without a reply, and returns its command to the input with the remaining time. */
+static void rewind_wait(struct kw_lock_call *lock) {
+    struct kw_session *session = lock->session;
+    const struct kw_args *args = &lock->wait.command;
+    struct kw_str command = {0}, dropped = {0};
+    size_t wait_at = find_option(args->argv, args->argc, "wait");
+    kw_str_resp_array(&command, args->argc);
+    kw_resp_args(&command, args->argv, wait_at);
+    kw_str_resp_count(&command, remaining_wait_ms(lock));
+    kw_resp_args(&command, args->argv + wait_at + 1, args->argc - wait_at - 1);
+    kw_str_resp_null(&dropped, kw_request_resp(lock->req));
+    lock->req->flags |= KW_REQF_SILENT;
+    finish(lock, &dropped, false);
+    kw_intake_prepend(session, command.data, command.len);
+    kw_session_resume(session);
+    kw_str_deinit(&command);
+    kw_str_deinit(&dropped);
+}
+
 static bool on_reply(void *ctx, const char *reply, size_t len) {
     struct kw_lock_call *lock = ctx;
     struct kw_str text = {.data = (char *)reply, .len = len};
@@ -120,6 +153,10 @@ static bool on_reply(void *ctx, const char *reply, size_t len) {
     unsigned *held = &lock->session->cold->keepalive_locks;
     if (lock->keepalive && reply[0] == ':') ++*held;
     if (lock->releases && reply[0] != '-' && *held > 0) --*held;
+    if (lock->wait.canceled && !disconnected && (reply[0] == '_' || reply[0] == '$') && remaining_wait_ms(lock) > 0) {
+        rewind_wait(lock);
+        return true;
+    }
     if (lock->emulated) kw_emulation_log_rejection(lock->session, reply, len);
     finish(lock, &text, disconnected);
     return !disconnected;
@@ -138,6 +175,62 @@ bool kw_lock_unblock(struct kw_session *session, bool error) {
     finish(lock, &reply, false);
     kw_str_deinit(&reply);
     return true;
+}
+
+/* ---- moving a wait to another process ---- */
+
+static void remember_wait(struct kw_lock_call *lock, const struct kw_command_call *call) {
+    size_t wait_at = find_option(call->argv, call->argc, "wait");
+    uint64_t wait_ms;
+    if (!wait_at || !kw_arg_uint(call->argv[wait_at], UINT32_MAX, &wait_ms)) return;
+    kw_args_add(&lock->wait.command, call->argv, call->argc);
+    lock->wait.until_ms = kw_worker_now_us(lock->session->worker) / 1000 + wait_ms;
+}
+
+static bool on_wait_canceled(void *ctx, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
+    ((struct kw_lock_call *)ctx)->wait.cancel = NULL;
+    return true;
+}
+
+/* The service orders LOCK CANCEL with a concurrent grant, and replies to the wait with either nil or the token. */
+static void cancel_wait(struct kw_lock_call *lock) {
+    struct kw_worker *worker = lock->session->worker;
+    const struct kw_arg *argv = lock->wait.command.argv;
+    struct kw_args cancel = {0};
+    size_t owner_at = 3;
+    while (!kw_arg_is(&argv[owner_at], "owner")) owner_at++; /* find_option() has found it */
+    kw_args_add_text(&cancel, "LOCK");
+    kw_args_add_text(&cancel, "CANCEL");
+    kw_args_add(&cancel, argv + 2, owner_at); /* the names, OWNER and its value */
+    struct kw_leader_request request = {
+        .argv = cancel.argv,
+        .argc = cancel.argc,
+        .resp = 2,
+        .timeout_ms = (unsigned)(kw_server_limits(worker->server)->request_timeout_us / 1000),
+        .fn = on_wait_canceled,
+        .ctx = lock,
+    };
+    lock->wait.cancel = kw_leader_send(worker->leader, &request);
+    lock->wait.canceled = true;
+    kw_args_deinit(&cancel);
+}
+
+bool kw_lock_rewind(struct kw_session *session, bool may_lose_place) {
+    struct kw_lock_call *lock = session->cold ? session->cold->lock : NULL;
+    struct kw_leader_client *leader = session->worker->leader;
+    /* A cancellation that is resent after an election would also end the wait's next attempt. */
+    if (!lock) return !(session->cold && session->cold->lock_rewound && kw_leader_is_canceling(leader));
+    bool waits = lock->req->flags & KW_REQF_UNBOUNDED && remaining_wait_ms(lock) > 0;
+    if (!waits || lock->wait.canceled || lock->req->flags & KW_REQF_SILENT || session->pipeline.inflight > 1)
+        return false;
+    if (find_option(lock->wait.command.argv, lock->wait.command.argc, "req")) {
+        kw_leader_cancel(leader, lock->call);
+        session->cold->lock_rewound = true;
+        rewind_wait(lock);
+    } else if (may_lose_place) {
+        cancel_wait(lock);
+    }
+    return false;
 }
 
 /* ---- KEEPALIVE CONNECTION ---- */
@@ -214,7 +307,6 @@ void kw_lock_each_session(const struct kw_session *session, void (*visit)(void *
 void kw_lock_restore_session(struct kw_session *session, const struct kw_lock_session *lock_session) {
     if (!kw_worker_leader(session->worker)) return; /* 'meta-nodes' was removed, so the lease expires */
     renew(add_lease(session, lock_session), kw_worker_now_us(session->worker) / 1000);
-    session->cold->keepalive_locks++; /* the session may hold one */
 }
 
 static reply_fn on_opened, on_keepalive_reply;
@@ -336,6 +428,7 @@ void kw_cmd_lock(struct kw_command_call *call) {
     if ((keepalive || may_use_session(call)) && !kw_user_administers_locks(user)) lock->user = kw_strdup(user->name);
     lock->keepalive = keepalive;
     lock->releases = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "release");
+    if (grants) remember_wait(lock, call);
     if (keepalive)
         send_keepalive(lock);
     else

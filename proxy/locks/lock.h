@@ -26,6 +26,13 @@ void kw_lock_on_disconnect(struct kw_session *session);
  */
 bool kw_lock_unblock(struct kw_session *session, bool error);
 
+/*
+ * Returns a departing client's wait for a lock to its input, now or later, so that another process can repeat it. With
+ * REQ, that is a retry, which keeps its place in the queue. Any other wait is left alone unless `may_lose_place` is
+ * set. Returns true once no lock command keeps the client from moving. Call it repeatedly.
+ */
+bool kw_lock_rewind(struct kw_session *session, bool may_lose_place);
+
 /* Renews the session's KEEPALIVE CONNECTION leases. Call about 10 times per second for sessions that have any. */
 void kw_lock_tick(struct kw_session *session);
 

@@ -1,14 +1,14 @@
 /*
- * A record is a list of field names and values. A field may repeat, and a flag is present or absent. Times use the
- * monotonic clock, which both processes share. Any new state of a session needs a field here, or a condition in
- * kw_client_can_move() or kw_client_settle().
+ * Times in a record use the monotonic clock, which both processes share. Any new state of a session needs a field here,
+ * or a condition in kw_client_can_move() or kw_client_settle().
  */
 #include "proxy/restart/client.h"
 
-#include <stdio.h>
+#include <string.h>
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "base/record.h"
 #include "cluster/slot.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
@@ -86,154 +86,133 @@ bool kw_client_settle(struct kw_session *session, const struct kw_settle_options
     if (session->wait_unpause || session->wait_script || session->throttled || kw_delivery_pending(session))
         return false;
     /* A client with a WATCH keeps running commands, which a subscriber must not do while its streams are cut. */
-    if (kw_watch_is_open(pipeline) && !kw_watch_is_lost(pipeline) && (session->subscribed || !options->break_watch))
+    if (kw_watch_is_open(pipeline) && !kw_watch_is_lost(pipeline) && (session->subscribed || !options->impatient))
         return false;
     if (kw_flow_unread(session) > KW_DEPARTING_BYTES_MAX || kw_cut_includes(session)) return false;
+    if (!kw_lock_rewind(session, options->impatient)) return false;
     if (pipeline->inflight == 1) rewind_blocked(session, options->repeat_unblock);
     return pipeline->inflight == 0 && !pipeline->closing;
 }
 
 /* ---- saving */
 
-static void put(struct kw_args *record, const char *field, struct kw_arg value) {
-    kw_args_add_text(record, field);
-    kw_args_add(record, &value, 1);
-}
-
-static void put_flag(struct kw_args *record, const char *field, bool on) {
-    if (on) put(record, field, kw_arg_of(""));
-}
-
-static void put_text(struct kw_args *record, const char *field, const char *text) {
-    if (text) put(record, field, kw_arg_of(text));
-}
-
-static void put_number(struct kw_args *record, const char *field, unsigned long long number) {
-    char text[24];
-    snprintf(text, sizeof(text), "%llu", number);
-    put_text(record, field, text);
-}
-
-/* Moves `bytes` into the record. */
-static void put_bytes(struct kw_args *record, const char *field, struct kw_str *bytes) {
-    if (bytes->len) put(record, field, (struct kw_arg){bytes->data, bytes->len});
-    kw_str_deinit(bytes);
-}
-
 static void put_topic(void *record, enum kw_topic_kind kind, struct kw_arg name) {
-    put(record, topic_fields[kind], name);
+    kw_record_put(record, topic_fields[kind], name);
+}
+
+/* The layout of an IP socket address is fixed by the kernel, so it is the same in every version. */
+static void put_address(struct kw_args *record, const char *field, const union kw_address *address) {
+    kw_record_put(record, field, (struct kw_arg){(const char *)&address->in6, sizeof(address->in6)});
 }
 
 void kw_client_save(const struct kw_session *session, struct kw_args *record) {
-    put_number(record, "id", session->pipeline.id);
-    put_number(record, "db", session->pipeline.database);
-    put_number(record, "created", session->created_s);
-    if (session->authenticated) put_text(record, "user", session->user->name);
-    if (session->last_command) put_text(record, "command", kw_command_by_id(session->last_command - 1U)->name);
-#define X(field, member) put_flag(record, field, session->member);
+    kw_record_put_number(record, "id", session->pipeline.id);
+    kw_record_put_number(record, "db", session->pipeline.database);
+    kw_record_put_number(record, "created", session->created_s);
+    if (session->authenticated) kw_record_put_text(record, "user", session->user->name);
+    if (session->last_command)
+        kw_record_put_text(record, "command", kw_command_by_id(session->last_command - 1U)->name);
+#define X(field, member) kw_record_put_flag(record, field, session->member);
     FLAGS(X)
 #undef X
     if (!session->cold) return;
-#define X(field, member) put_text(record, field, session->cold->member);
+#define X(field, member) kw_record_put_text(record, field, session->cold->member);
     TEXTS(X)
 #undef X
-    put_number(record, "failed-logins", session->cold->failed_logins);
+    kw_record_put_number(record, "failed-logins", session->cold->failed_logins);
+    kw_record_put_number(record, "keepalive-locks", session->cold->keepalive_locks);
+    const struct kw_origin *origin = session->cold->origin;
+    if (origin) {
+        put_address(record, "peer", &origin->peer);
+        put_address(record, "local", &origin->local);
+    }
     kw_pubsub_each(session, put_topic, record);
 }
 
 static void put_tracking(struct kw_args *record, const struct kw_session *session) {
     const struct kw_tracking_options *options = kw_tracking_options(session);
     if (!options) return;
-    put_number(record, "tracking", kw_tracking_pending_caching(session));
-#define X(field, member) put_flag(record, field, options->member);
+    kw_record_put_number(record, "tracking", kw_tracking_pending_caching(session));
+#define X(field, member) kw_record_put_flag(record, field, options->member);
     TRACKING_FLAGS(X)
 #undef X
-    for (size_t i = 0; i < options->prefixes.argc; i++) put(record, "prefix", options->prefixes.argv[i]);
+    for (size_t i = 0; i < options->prefixes.argc; i++) kw_record_put(record, "prefix", options->prefixes.argv[i]);
 }
 
 /* The value is "id ttl-ms user", where the user may be empty. */
 static void put_lease(void *record, const struct kw_lock_session *lease) {
     struct kw_str text = {0};
     kw_str_printf(&text, "%llu %llu %s", lease->id, lease->ttl_ms, lease->user ? lease->user : "");
-    put_bytes(record, "lease", &text);
+    kw_record_put_bytes(record, "lease", &text);
 }
 
 void kw_client_save_connection(const struct kw_session *session, struct kw_args *record) {
     struct kw_str bytes = {0};
     int watch_slot = kw_watch_slot(&session->pipeline);
-    if (session->moving_endpoint) put_number(record, "moving-endpoint", session->moving_endpoint);
-    put_number(record, "active", session->last_s);
-    put_flag(record, "monitor", session->monitor);
+    if (session->moving_endpoint) kw_record_put_number(record, "moving-endpoint", session->moving_endpoint);
+    kw_record_put_number(record, "active", session->last_s);
+    kw_record_put_flag(record, "monitor", session->monitor);
     if (kw_watch_is_open(&session->pipeline))
-        put_number(record, "lost-watch", watch_slot < 0 ? 0 : (unsigned)watch_slot);
+        kw_record_put_number(record, "lost-watch", watch_slot < 0 ? 0 : (unsigned)watch_slot);
     put_tracking(record, session);
     kw_lock_each_session(session, put_lease, record);
     kw_intake_copy(session, &bytes);
-    put_bytes(record, "input", &bytes);
+    kw_record_put_bytes(record, "input", &bytes);
     kw_stream_copy_unsent(&session->stream, &bytes);
     kw_outq_append_to(&session->pipeline.out, 0, &bytes);
-    put_bytes(record, "output", &bytes);
+    kw_record_put_bytes(record, "output", &bytes);
 }
 
 /* ---- restoring */
 
-struct record {
-    const struct kw_arg *at, *end;
-};
-
-/* Returns the field's next value and advances past it, or returns NULL. */
-static const struct kw_arg *next(struct record *rest, const char *field) {
-    while (rest->end - rest->at >= 2) {
-        rest->at += 2;
-        if (kw_arg_equals(rest->at[-2], field)) return &rest->at[-1];
-    }
-    return NULL;
-}
-
-static const struct kw_arg *find(struct record record, const char *field) {
-    return next(&record, field);
-}
-
-/* Returns 0 if the field is missing or invalid. */
-static uint64_t number_of(struct record record, const char *field) {
-    const struct kw_arg *value = find(record, field);
-    uint64_t number;
-    return value && kw_arg_uint(*value, UINT64_MAX, &number) ? number : 0;
-}
-
 uint64_t kw_client_record_id(const struct kw_arg *record, size_t count) {
-    return number_of((struct record){record, record + count}, "id");
+    return kw_record_number((struct kw_record){record, record + count}, "id");
 }
 
-static void restore_details(struct kw_session *session, struct record record) {
-    const struct kw_arg *value = find(record, "command");
+static union kw_address address_of(const struct kw_arg *value) {
+    struct sockaddr_storage address = {0};
+    if (value && value->len <= sizeof(address)) memcpy(&address, value->data, value->len);
+    return kw_address_of(&address);
+}
+
+static void restore_origin(struct kw_session *session, struct kw_record record) {
+    const struct kw_arg *peer = kw_record_find(record, "peer");
+    if (!peer) return;
+    struct kw_origin *origin = kw_session_cold(session)->origin = kw_malloc(sizeof(*origin));
+    *origin = (struct kw_origin){address_of(peer), address_of(kw_record_find(record, "local"))};
+}
+
+static void restore_details(struct kw_session *session, struct kw_record record) {
+    const struct kw_arg *value = kw_record_find(record, "command");
     const struct kw_command *cmd = value ? kw_command_by_full_name(value->data, value->len) : NULL;
-    unsigned failed_logins = (unsigned)number_of(record, "failed-logins");
+    unsigned failed_logins = (unsigned)kw_record_number(record, "failed-logins");
+    unsigned keepalive_locks = (unsigned)kw_record_number(record, "keepalive-locks");
+    if (keepalive_locks) kw_session_cold(session)->keepalive_locks = keepalive_locks;
     if (cmd) session->last_command = (uint16_t)(cmd->id + 1);
     if (failed_logins) kw_session_cold(session)->failed_logins = failed_logins;
-    session->created_s = (uint32_t)number_of(record, "created");
-#define X(field, member) session->member = find(record, field) != NULL;
+    session->created_s = (uint32_t)kw_record_number(record, "created");
+#define X(field, member) session->member = kw_record_find(record, field) != NULL;
     FLAGS(X)
 #undef X
 #define X(field, member)                                                                                               \
-    value = find(record, field);                                                                                       \
+    value = kw_record_find(record, field);                                                                             \
     if (value) kw_session_cold(session)->member = kw_strndup(value->data, value->len);
     TEXTS(X)
 #undef X
 }
 
 /* Returns the reason why the session cannot continue, or NULL. */
-static const char *restore_access(struct kw_session *session, struct record record) {
-    const struct kw_arg *user = find(record, "user");
-    uint64_t database = number_of(record, "db");
+static const char *restore_access(struct kw_session *session, struct kw_record record) {
+    const struct kw_arg *user = kw_record_find(record, "user");
+    uint64_t database = kw_record_number(record, "db");
     kw_session_logout(session);
     if (user && !kw_session_restore_user(session, user)) return "its user no longer exists";
     if (database && database >= kw_server_limits(session->worker->server)->databases)
         return "its database no longer exists";
     kw_session_select(session, (unsigned)database);
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        struct record rest = record;
-        for (const struct kw_arg *name; (name = next(&rest, topic_fields[kind]));)
+        struct kw_record rest = record;
+        for (const struct kw_arg *name; (name = kw_record_next(&rest, topic_fields[kind]));)
             kw_pubsub_restore(session, (enum kw_topic_kind)kind, name);
     }
     return kw_pubsub_is_allowed(session, session->user) ? NULL : "its user may no longer use one of its channels";
@@ -241,10 +220,11 @@ static const char *restore_access(struct kw_session *session, struct record reco
 
 struct kw_session *kw_client_restore(struct kw_worker *worker, const struct kw_arg *fields, size_t count) {
     static struct kw_log_limit limit;
-    struct record record = {fields, fields + count};
+    struct kw_record record = {fields, fields + count};
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
-    struct kw_session *session = kw_session_new(worker, number_of(record, "id"));
+    struct kw_session *session = kw_session_new(worker, kw_record_number(record, "id"));
     restore_details(session, record);
+    restore_origin(session, record);
     const char *why = restore_access(session, record);
     if (!why) return session;
     kw_log_limited(&limit, KW_LOG_NOTICE, "Closed client id=%llu during the hot restart, because %s.",
@@ -253,14 +233,15 @@ struct kw_session *kw_client_restore(struct kw_worker *worker, const struct kw_a
     return NULL;
 }
 
-static void restore_tracking(struct kw_session *session, struct record record) {
+static void restore_tracking(struct kw_session *session, struct kw_record record) {
     struct kw_tracking_options options = {0};
-    uint64_t caching = number_of(record, "tracking");
-    if (!find(record, "tracking")) return;
-#define X(field, member) options.member = find(record, field) != NULL;
+    uint64_t caching = kw_record_number(record, "tracking");
+    if (!kw_record_find(record, "tracking")) return;
+#define X(field, member) options.member = kw_record_find(record, field) != NULL;
     TRACKING_FLAGS(X)
 #undef X
-    for (const struct kw_arg *prefix; (prefix = next(&record, "prefix"));) kw_args_add(&options.prefixes, prefix, 1);
+    for (const struct kw_arg *prefix; (prefix = kw_record_next(&record, "prefix"));)
+        kw_args_add(&options.prefixes, prefix, 1);
     kw_tracking_restore(session, &options, caching <= KW_CACHING_NO ? (enum kw_caching)caching : KW_CACHING_UNSET);
 }
 
@@ -282,22 +263,22 @@ static bool restore_output(struct kw_session *session, const struct kw_arg *outp
 }
 
 void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *fields, size_t count) {
-    struct record record = {fields, fields + count}, rest = record;
-    const struct kw_arg *input = find(record, "input");
+    struct kw_record record = {fields, fields + count}, rest = record;
+    const struct kw_arg *input = kw_record_find(record, "input");
     if (!kw_session_open(session, fd, false)) return;
-    if (!restore_output(session, find(record, "output"))) {
+    if (!restore_output(session, kw_record_find(record, "output"))) {
         kw_session_close(session);
         return;
     }
-    session->last_s = (uint32_t)number_of(record, "active");
-    session->moving_endpoint = number_of(record, "moving-endpoint") & 3;
-    if (find(record, "monitor")) kw_monitor_start(session);
-    if (find(record, "lost-watch")) {
+    session->last_s = (uint32_t)kw_record_number(record, "active");
+    session->moving_endpoint = kw_record_number(record, "moving-endpoint") & 3;
+    if (kw_record_find(record, "monitor")) kw_monitor_start(session);
+    if (kw_record_find(record, "lost-watch")) {
         struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
-        cold->watch_slot = (int)(number_of(record, "lost-watch") % KW_SLOT_COUNT);
+        cold->watch_slot = (int)(kw_record_number(record, "lost-watch") % KW_SLOT_COUNT);
         cold->watch_lost = true;
     }
-    for (const struct kw_arg *lease; (lease = next(&rest, "lease"));) restore_lease(session, *lease);
+    for (const struct kw_arg *lease; (lease = kw_record_next(&rest, "lease"));) restore_lease(session, *lease);
     restore_tracking(session, record);
     if (input && !session->pipeline.closing) kw_intake_prepend(session, input->data, input->len);
     kw_session_mark_dirty(session);

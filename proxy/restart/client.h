@@ -17,7 +17,7 @@ bool kw_client_can_move(const struct kw_session *session);
 
 struct kw_settle_options {
     bool repeat_unblock; /* resend CLIENT UNBLOCK, which may have overtaken its command */
-    bool break_watch;    /* do not wait for a WATCH any longer; its EXEC will return nil */
+    bool impatient;      /* break a WATCH, whose EXEC will return nil, and requeue a wait for a lock */
 };
 
 /*

@@ -5,9 +5,11 @@
  * The main threads share the control channel:
  *
  *   new: HELLO pid version        old: FORMAT number
- *                                 old: LISTENER*, SETTING name value (any number of each), then START
+ *                                 old: LISTENER*, SETTING name value [value-in-file] (any number of each)
+ *                                 old: PREDECESSOR stable-id clients, START
  *   new: WAITING reason (any number), then READY workers
  *                                 old: USERS configured current, SCRIPT text, ACCEPT next-client-id, LANE*
+ *                                 old: PENDING* port-kind, SENTINEL* field value ... (any number of each)
  *                                 old: COMMIT
  *   new: COMMITTED
  *

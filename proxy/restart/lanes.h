@@ -14,10 +14,10 @@ struct kw_worker;
 
 /* Shared by the old process's main thread and its workers. Times are monotonic. */
 struct kw_handover {
-    uint64_t break_watch_us; /* from then on, an open WATCH no longer delays its client */
-    uint64_t deadline_us;    /* clients that have not moved by then stay */
-    uint64_t stall_us;       /* a duration: the longest wait for an acknowledgment */
-    _Atomic bool canceled;   /* set by the main thread: move no more clients */
+    uint64_t impatient_us; /* from then on, a WATCH or a wait for a lock no longer delays its client */
+    uint64_t deadline_us;  /* clients that have not moved by then stay */
+    uint64_t stall_us;     /* a duration: the longest wait for an acknowledgment */
+    _Atomic bool canceled; /* set by the main thread: move no more clients */
     /* Set by the workers. */
     _Atomic unsigned settled;  /* workers that have moved every client that could move at once */
     _Atomic unsigned finished; /* workers that no longer use this struct */

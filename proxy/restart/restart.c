@@ -15,6 +15,7 @@
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/net/listening.h"
+#include "base/resp/command.h"
 #include "base/systemd.h"
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
@@ -28,9 +29,6 @@
 #include "proxy/restart/request.h"
 
 enum { POLL_MS = 5, STALL_US = 5 * 1000 * 1000, WORKERS_MAX = 1024, ERRORS_BYTES = 4096 };
-
-/* Client IDs for connections that were accepted earlier, but whose PROXY header is still to come. */
-enum { SPARE_IDS = 10000 };
 
 enum state { IDLE, STARTING, MOVING, COMMITTING, COMMITTED, RETIRED, ABORTING };
 
@@ -60,7 +58,7 @@ struct kw_restart {
     uint64_t deadline_us; /* of STARTING or COMMITTING */
     struct requester requester;
     struct successor successor;
-    struct kw_args sent_settings; /* names and values */
+    struct kw_args sent_settings; /* SETTING messages, in RESP */
     struct kw_handover handover;
     struct kw_str failure; /* the result to report at the end of ABORTING */
 };
@@ -77,12 +75,17 @@ static void reply_failure(struct requester *requester, const char *text) {
     *requester = (struct requester){.fd = -1};
 }
 
+static size_t count_clients(const struct kw_server *server) {
+    size_t count = 0;
+    for (unsigned i = 0; i < server->worker_count; i++) count += server->workers[i].clients.load;
+    return count;
+}
+
 static void reply_success(struct kw_restart *restart) {
     const struct successor *successor = &restart->successor;
     struct kw_job *job = restart->requester.job;
-    size_t moved = restart->handover.moved, remaining = 0;
+    size_t moved = restart->handover.moved, remaining = count_clients(restart->server);
     char text[256];
-    for (unsigned i = 0; i < restart->server->worker_count; i++) remaining += restart->server->workers[i].clients.load;
     if (job && remaining) remaining--; /* the client that waits for this reply */
     snprintf(text, sizeof(text), "Process %d (version %s) has taken over. Clients handed over: %zu. Remaining: %zu.",
              (int)successor->pid, successor->version, moved, remaining);
@@ -166,20 +169,23 @@ static void finish_abort(struct kw_restart *restart) {
 
 struct collector {
     const struct kw_server *server;
-    struct kw_args *pairs;
+    struct kw_args *messages;
 };
 
 /* The new process reads cluster-wide settings itself. As its own, they would outlast their removal. */
-static void collect_setting(void *ctx, const char *name, const char *value) {
+static void collect_setting(void *ctx, const char *name, const char *value, const char *in_file) {
     const struct collector *collector = ctx;
+    struct kw_str message = {0};
     if (collector->server->meta_sync && kw_meta_sync_overrides(collector->server->meta_sync, name)) return;
-    kw_args_add_text(collector->pairs, name);
-    kw_args_add_text(collector->pairs, value);
+    kw_resp_command_start(&message, in_file != NULL, "SETTING %s %s", name, value);
+    if (in_file) kw_str_resp_text(&message, in_file);
+    kw_args_add(collector->messages, &(struct kw_arg){message.data, message.len}, 1);
+    kw_str_deinit(&message);
 }
 
-static void collect_settings(const struct kw_server *server, struct kw_args *pairs) {
-    kw_args_deinit(pairs);
-    kw_config_each_changed(server->cfg, collect_setting, &(struct collector){server, pairs});
+static void collect_settings(const struct kw_server *server, struct kw_args *messages) {
+    kw_args_deinit(messages);
+    kw_config_each_changed(server->cfg, collect_setting, &(struct collector){server, messages});
 }
 
 static bool settings_have_changed(const struct kw_restart *restart) {
@@ -197,12 +203,15 @@ static void send_listener(void *control, int fd) {
 
 static void send_startup_state(struct kw_restart *restart) {
     struct kw_channel *control = restart->successor.control;
-    const struct kw_args *pairs = &restart->sent_settings;
+    const struct kw_args *settings = &restart->sent_settings;
     kw_channel_command(control, -1, "FORMAT %d", KW_RESTART_FORMAT);
     kw_listening_each(send_listener, control);
     collect_settings(restart->server, &restart->sent_settings);
-    for (size_t i = 0; i < pairs->argc; i += 2)
-        kw_channel_command(control, -1, "SETTING %s %s", pairs->argv[i].data, pairs->argv[i + 1].data);
+    for (size_t i = 0; i < settings->argc; i++)
+        kw_channel_send(control, &(struct kw_str){.data = (char *)settings->argv[i].data, .len = settings->argv[i].len},
+                        -1);
+    kw_channel_command(control, -1, "PREDECESSOR %s %zu", restart->server->info.stable_id,
+                       count_clients(restart->server));
     kw_channel_command(control, -1, "START");
 }
 
@@ -249,12 +258,11 @@ static void begin_moving(struct kw_restart *restart, size_t new_workers) {
     relay_errors(&restart->successor, NULL);
     send_users_and_scripts(restart);
     restart->hooks.set_accepting(restart->hooks.ctx, false);
-    kw_channel_command(restart->successor.control, -1, "ACCEPT %llu",
-                       (unsigned long long)server->next_client_id + SPARE_IDS);
+    kw_channel_command(restart->successor.control, -1, "ACCEPT %llu", (unsigned long long)server->next_client_id);
     int *fds = kw_calloc(count, sizeof(*fds));
     if (open_lanes(restart, fds, count)) {
         restart->state = MOVING;
-        handover->break_watch_us = kw_clock_us() + timeout_us(restart) / 2;
+        handover->impatient_us = kw_clock_us() + timeout_us(restart) / 2;
         handover->deadline_us = kw_clock_us() + timeout_us(restart);
         handover->stall_us = timeout_us(restart) < STALL_US ? timeout_us(restart) : STALL_US;
         for (size_t i = 0; i < workers; i++) {
@@ -328,6 +336,7 @@ static void on_poll(uv_timer_t *timer) {
     } else if (restart->state == MOVING && settled) {
         restart->state = COMMITTING;
         restart->deadline_us = kw_clock_us() + handover->stall_us;
+        restart->hooks.send_connections(restart->hooks.ctx, restart->successor.control);
         kw_channel_command(restart->successor.control, -1, "COMMIT");
     } else if (restart->state == ABORTING && handover->finished == workers) {
         uv_timer_stop(timer);
@@ -362,6 +371,8 @@ static int launch(struct kw_restart *restart) {
 static const char *find_obstacle(const struct kw_restart *restart) {
     if (restart->state == COMMITTED || restart->state == RETIRED) return "This process has already been replaced.";
     if (restart->state != IDLE) return "Another hot restart is in progress.";
+    if (restart->settings->hot_restart_timeout_s == 0)
+        return "It is disabled, because 'hot-restart-timeout' is 0. Restart the proxy, or replace its container.";
     if (getpid() == 1) return "The proxy is process 1, so its container would stop. Replace the container instead.";
     if (!kw_config_is_repeatable(restart->server->cfg))
         return "The configuration came from standard input or a pipe, and cannot be read again. Restart the proxy.";
@@ -374,8 +385,6 @@ static void begin(struct kw_restart *restart, struct requester requester) {
         reply_failure(&requester, obstacle);
         return;
     }
-    /* The file's changes replace run-time values by the usual rules, and apply even if the new process fails. */
-    kw_daemon_reload(restart->server->cfg);
     kw_log(KW_LOG_NOTICE, "Hot restart: Starting %s.", kw_launch_path());
     restart->state = STARTING;
     restart->requester = requester;

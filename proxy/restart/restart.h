@@ -15,6 +15,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
+struct kw_channel;
 struct kw_restart;
 struct kw_server;
 struct kw_settings;
@@ -24,6 +25,8 @@ struct kw_restart_hooks {
     const char *(*obstacle)(void *ctx);
     /* Stops or resumes accepting clients. */
     void (*set_accepting)(void *ctx, bool on);
+    /* Sends the connections that the main thread serves. The channel is borrowed. */
+    void (*send_connections)(void *ctx, struct kw_channel *control);
     /* The new process has taken over. Close all listening sockets. */
     void (*commit)(void *ctx);
     /* No more clients will move. Drain the others and exit. It is called again until it returns true. */

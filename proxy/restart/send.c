@@ -13,7 +13,6 @@
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/random.h"
-#include "base/resp/command.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/cut.h"
@@ -68,14 +67,6 @@ static struct lane *pick_lane(struct kw_sender *sender) {
     return &sender->lanes[sender->next_lane++ % sender->lane_count];
 }
 
-static void send_record(struct lane *lane, const char *type, const struct kw_args *record, int fd) {
-    struct kw_str command = {0};
-    kw_resp_command_start(&command, record->argc, "%s", type);
-    kw_resp_args(&command, record->argv, record->argc);
-    kw_channel_send(lane->channel, &command, fd);
-    kw_str_deinit(&command);
-}
-
 /* Sends the client and closes its session here. Returns false, and keeps it, if no descriptor is free. */
 static bool send_client(struct lane *lane, struct kw_session *session) {
     int fd = fcntl(kw_stream_fd(&session->stream), F_DUPFD_CLOEXEC, 0);
@@ -88,7 +79,7 @@ static bool send_client(struct lane *lane, struct kw_session *session) {
     kw_session_close(session);
     STAILQ_INSERT_TAIL(&lane->unacked, parcel, entry);
     lane->sender->unacked++;
-    send_record(lane, parcel->subscribed ? "ATTACH" : "CLIENT", &parcel->record, fd);
+    kw_channel_record(lane->channel, fd, parcel->subscribed ? "ATTACH" : "CLIENT", &parcel->record);
     return true;
 }
 
@@ -126,7 +117,7 @@ static void batch_announce(struct kw_sender *sender) {
     for (struct kw_session *session = NULL; (session = kw_cut_next(sender->batch.cut, session));) {
         struct kw_args record = {0};
         kw_client_save(session, &record);
-        send_record(lane, "SUBSCRIBER", &record, -1);
+        kw_channel_record(lane->channel, -1, "SUBSCRIBER", &record);
         kw_args_deinit(&record);
     }
     kw_channel_command(lane->channel, -1, "PUBLISH");
@@ -160,7 +151,7 @@ static void batch_step(struct kw_sender *sender) {
         }
         batch_end(sender, true);
     } else if (kw_worker_now_us(sender->worker) >= sender->batch.deadline_us) {
-        batch_end(sender, true);
+        batch_end(sender, kw_cut_has_begun(cut)); /* otherwise nothing was missed, and a later batch tries again */
     } else if (!sender->batch.lane && kw_cut_prepare(cut)) {
         batch_announce(sender);
     }
@@ -172,7 +163,7 @@ static void batch_step(struct kw_sender *sender) {
 static bool move_sessions(struct kw_sender *sender) {
     uint64_t now_us = kw_worker_now_us(sender->worker);
     struct kw_settle_options options = {.repeat_unblock = ++sender->steps % UNBLOCK_STEPS == 0,
-                                        .break_watch = now_us >= sender->handover->break_watch_us};
+                                        .impatient = now_us >= sender->handover->impatient_us};
     unsigned marks = sender->unacked < UNACKED_MAX ? MARKS_PER_STEP : 0;
     bool batch_is_open = sender->batch.cut != NULL, done = true;
     for (struct kw_session *session = sender->worker->sessions, *next; session; session = next) {

@@ -3,8 +3,10 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -14,6 +16,7 @@
 #include "base/net/channel.h"
 #include "base/net/listening.h"
 #include "base/systemd.h"
+#include "cluster/topology/proxies.h"
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
@@ -21,7 +24,7 @@
 #include "proxy/restart/format.h"
 #include "proxy/restart/lanes.h"
 
-enum { POLL_MS = 5 };
+enum { POLL_MS = 5, SPARE_DESCRIPTORS = 256 };
 
 struct kw_takeover {
     struct kw_channel *control; /* owned; NULL once the takeover has ended */
@@ -29,6 +32,7 @@ struct kw_takeover {
     struct kw_takeover_hooks hooks;
     uv_timer_t poll;     /* checks for readiness */
     const char *unready; /* the reason that was last reported */
+    char stable_id[KW_PROXY_ID_LEN + 1];
     bool accepting;
     unsigned lanes;
 };
@@ -62,6 +66,19 @@ static int check_format(const struct kw_channel_message *message) {
     return KW_EPROTOCOL;
 }
 
+/*
+ * Grows the descriptor table now. Once threads exist, the kernel blocks them for an RCU grace period each time the
+ * table doubles, which would pause the clients that have already moved. A failure only loses this optimization.
+ */
+static void reserve_descriptors(struct kw_arg clients) {
+    uint64_t count;
+    struct rlimit limit;
+    if (!kw_arg_uint(clients, INT_MAX / 4, &count) || getrlimit(RLIMIT_NOFILE, &limit) != 0) return;
+    count = 2 * count + SPARE_DESCRIPTORS; /* a blocked client also has a backend connection */
+    int fd = fcntl(KW_RESTART_CONTROL_FD, F_DUPFD, (int)(count < limit.rlim_cur ? count : limit.rlim_cur - 1));
+    if (fd >= 0) close(fd);
+}
+
 int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
     if (check_format(kw_channel_wait(takeover->control))) return KW_EPROTOCOL;
     for (struct kw_channel_message *message; (message = kw_channel_wait(takeover->control));) {
@@ -71,14 +88,21 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
         if (kw_arg_equals(argv[0], "LISTENER") && message->fd >= 0) {
             kw_listening_inherit(message->fd);
             message->fd = -1;
+        } else if (kw_arg_equals(argv[0], "PREDECESSOR") && message->argc > 2) {
+            snprintf(takeover->stable_id, sizeof(takeover->stable_id), "%.*s", (int)argv[1].len, argv[1].data);
+            reserve_descriptors(argv[2]);
         } else if (kw_arg_equals(argv[0], "SETTING") && message->argc > 2 &&
-                   kw_config_restore(cfg, &argv[1], &argv[2], &err)) {
+                   kw_config_restore(cfg, &argv[1], &argv[2], message->argc > 3 ? &argv[3] : NULL, &err)) {
             fprintf(stderr, "keyway-proxy: Cannot keep a setting of the running proxy: %s\n", err.text);
             return KW_EINVALID;
         }
     }
     fprintf(stderr, "keyway-proxy: The running proxy canceled the hot restart.\n");
     return KW_ECLOSED;
+}
+
+const char *kw_takeover_stable_id(const struct kw_takeover *takeover) {
+    return takeover && takeover->stable_id[0] ? takeover->stable_id : NULL;
 }
 
 /* ---- on the event loop */
@@ -129,6 +153,8 @@ static void on_message(void *ctx, struct kw_channel_message *message) {
         message->fd = -1;
     } else if (kw_arg_equals(argv[0], "COMMIT")) {
         commit(takeover);
+    } else {
+        takeover->hooks.receive_connection(takeover->hooks.ctx, message);
     }
 }
 

@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
+struct kw_channel_message;
 struct kw_config;
 struct kw_server;
 struct kw_takeover;
@@ -17,6 +18,8 @@ struct kw_takeover_hooks {
     const char *(*unready)(void *ctx);
     /* The process must start accepting clients. */
     void (*accept)(void *ctx);
+    /* A message from kw_restart_hooks.send_connections, or one that this version does not know. */
+    void (*receive_connection)(void *ctx, struct kw_channel_message *message);
     /* The process has replaced the old one, and now owns the PID file and the systemd service. */
     void (*commit)(void *ctx);
     void *ctx;
@@ -30,6 +33,9 @@ struct kw_takeover *kw_takeover_new(void);
 
 /* Receives the sockets, and the settings for the loaded `cfg`. Blocks. Returns 0, or prints and returns an error. */
 int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg);
+
+/* Returns the old process's `stable_id` (core/server.h), borrowed, or NULL. Accepts NULL. */
+const char *kw_takeover_stable_id(const struct kw_takeover *takeover);
 
 /* Continues on the event loop. Call it once all ports are open and the workers have started. `server` is borrowed. */
 void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_server *server,

@@ -84,11 +84,25 @@ static inline bool kw_sentinel_next_name(const char **cursor, struct kw_arg *nam
     return name->data != NULL;
 }
 
+/* ---- sentinel.c */
+
+/* Takes ownership of the socket, and starts reading. Returns the connection, borrowed, or NULL if it has failed. */
+struct kw_sentinel_client *kw_sentinel_client_open(struct kw_sentinel *sentinel, int fd, bool tls);
+/* Runs the buffered requests and sends the output. May close the connection. */
+void kw_sentinel_client_run(struct kw_sentinel_client *client);
+
 /* ---- placement.c */
 
 /* Attaches a new connection to the placement of its IP address, or detaches a closed one. */
 void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip);
 void kw_sentinel_placement_leave(struct kw_sentinel_client *client);
+
+/*
+ * Gives a connection the assignments that another process made, and moves it if its proxy has just failed. Copies `own`
+ * and `shared`, which may be NULL.
+ */
+void kw_sentinel_placement_restore(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *own,
+                                   const struct kw_sentinel_proxy *shared);
 
 /*
  * Replaces the list of proxies, taking ownership, and moves the clients of those that are no longer ready. Returns true

@@ -276,7 +276,7 @@ struct kw_sentinel_peers *kw_sentinel_peers_new(uv_loop_t *loop, struct kw_serve
         .self = true,
         .reachable = true,
     };
-    snprintf(peers->self.id, sizeof(peers->self.id), "%s", server->info.run_id);
+    snprintf(peers->self.id, sizeof(peers->self.id), "%s", server->info.stable_id);
     snprintf(peers->self.host, sizeof(peers->self.host), "%s", settings->sentinel.announce_host);
     return peers;
 }

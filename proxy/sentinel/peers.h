@@ -18,7 +18,7 @@ struct kw_server;
 struct kw_settings;
 
 struct kw_sentinel_proxy {
-    char id[KW_PROXY_ID_LEN + 1];    /* run ID */
+    char id[KW_PROXY_ID_LEN + 1];    /* `stable_id` in core/server.h */
     char host[KW_SEED_HOST_MAX + 1]; /* for this proxy, "" stands for the address that the client connected to */
     unsigned ports[2];               /* for commands: plaintext, then TLS; 0: none */
     unsigned sentinel_ports[2];      /* likewise */

@@ -273,6 +273,19 @@ void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *i
     LIST_INSERT_HEAD(&placement->clients, client, placement_entry);
 }
 
+void kw_sentinel_placement_restore(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *own,
+                                   const struct kw_sentinel_proxy *shared) {
+    struct kw_sentinel_placement *placement = client->placement;
+    if (own) {
+        client->own = memcpy(kw_malloc(sizeof(*own)), own, sizeof(*own));
+        update_own(client);
+    }
+    if (!shared) return;
+    placement->proxy = *shared;
+    if (update(client->sentinel, &placement->proxy, placement->ip, 0) && !own)
+        publish_move(client, shared, &placement->proxy);
+}
+
 void kw_sentinel_placement_leave(struct kw_sentinel_client *client) {
     struct kw_sentinel_placement *placement = client->placement;
     LIST_REMOVE(client, placement_entry);

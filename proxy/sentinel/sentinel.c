@@ -51,7 +51,7 @@ static bool run_request(struct kw_sentinel_client *client, const char *base) {
     return ran;
 }
 
-static void run_input(struct kw_sentinel_client *client) {
+void kw_sentinel_client_run(struct kw_sentinel_client *client) {
     static const struct kw_request_limits limits = {
         .max_bulk_len = INPUT_MAX, .max_multibulk = INT_MAX, .max_bulk_unauth = INPUT_MAX, .big_min = SIZE_MAX};
     struct kw_str *in = &client->in;
@@ -88,7 +88,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_sentinel *sentinel = client->sentinel;
     kw_str_append(&client->in, sentinel->read_buffer, len);
     if (kw_status_is_ready(sentinel->status) != sentinel->proxies[0].ready) kw_sentinel_refresh(sentinel);
-    run_input(client);
+    kw_sentinel_client_run(client);
 }
 
 static void on_end(struct kw_stream *stream, int err KW_UNUSED) {
@@ -122,7 +122,7 @@ static void print_ip(struct sockaddr_storage address, char out[INET6_ADDRSTRLEN]
     if (uv_ip_name((const struct sockaddr *)&address, out, INET6_ADDRSTRLEN) != 0) out[0] = '\0';
 }
 
-void kw_sentinel_accept(struct kw_sentinel *sentinel, int fd, bool tls) {
+struct kw_sentinel_client *kw_sentinel_client_open(struct kw_sentinel *sentinel, int fd, bool tls) {
     static const struct kw_stream_ops ops = {
         .alloc = get_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = on_closed};
     struct kw_sentinel_client *client = kw_calloc(1, sizeof(*client));
@@ -142,12 +142,17 @@ void kw_sentinel_accept(struct kw_sentinel *sentinel, int fd, bool tls) {
     kw_sentinel_placement_join(client, ip);
     if (failed) {
         close_client(client);
-        return;
+        return NULL;
     }
     unsigned keepalive_s = (unsigned)sentinel->settings->tcp_keepalive_s;
     uv_tcp_nodelay(&client->stream.tcp, 1);
     if (keepalive_s) uv_tcp_keepalive(&client->stream.tcp, 1, keepalive_s);
     kw_stream_read(&client->stream, true);
+    return client;
+}
+
+void kw_sentinel_accept(struct kw_sentinel *sentinel, int fd, bool tls) {
+    kw_sentinel_client_open(sentinel, fd, tls);
 }
 
 size_t kw_sentinel_client_count(const struct kw_sentinel *sentinel) {
@@ -167,7 +172,7 @@ void kw_sentinel_refresh(struct kw_sentinel *sentinel) {
     if (!changed && !sentinel->has_waiters) return;
     sentinel->has_waiters = false;
     struct kw_sentinel_client *client;
-    LIST_FOREACH(client, &sentinel->clients, entry) run_input(client); /* also sends the events */
+    LIST_FOREACH(client, &sentinel->clients, entry) kw_sentinel_client_run(client); /* also sends the events */
 }
 
 static void on_peers_changed(void *ctx) {

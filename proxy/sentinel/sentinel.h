@@ -12,6 +12,8 @@
 #include <stddef.h>
 #include <uv.h>
 
+struct kw_channel;
+struct kw_channel_message;
 struct kw_sentinel;
 struct kw_server;
 struct kw_settings;
@@ -35,6 +37,14 @@ size_t kw_sentinel_client_count(const struct kw_sentinel *sentinel);
 
 /* Rechecks now whether this proxy is ready, and notifies the clients that must move. A timer also does this. */
 void kw_sentinel_refresh(struct kw_sentinel *sentinel);
+
+/* Returns true once queries no longer wait for the other proxies, or if there is no Sentinel port. */
+bool kw_sentinel_is_settled(const struct kw_sentinel *sentinel);
+
+/* For a hot restart: sends the plaintext connections to the new process, and closes them here. */
+void kw_sentinel_send_clients(struct kw_sentinel *sentinel, struct kw_channel *channel);
+/* Takes over such a connection. Ignores other messages. Requires kw_sentinel_is_settled(). */
+void kw_sentinel_receive_client(struct kw_sentinel *sentinel, struct kw_channel_message *message);
 
 /*
  * Closes all connections without announcing anything, so that a process that takes over the port keeps the clients.

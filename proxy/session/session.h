@@ -40,6 +40,7 @@ struct kw_session_cold {
     struct kw_script_query *script_query; /* borrowed; the next command waits for it; see scripting/registry.h */
     struct kw_session *script_next;       /* next session that waits for the same query */
     bool script_query_done;               /* the query has completed */
+    bool lock_rewound;                    /* a wait for a lock has been returned to the input; see kw_lock_rewind() */
     const char *script_error;             /* static; the error to return, or NULL to run the command */
 };
 

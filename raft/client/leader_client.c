@@ -75,7 +75,7 @@ struct kw_leader_client {
     /* Calls */
     struct kw_table calls;              /* by tag */
     TAILQ_HEAD(, kw_leader_call) order; /* in submission order */
-    unsigned unsent;
+    unsigned unsent, canceled;
     uint64_t tag;                 /* last tag assigned */
     uint64_t probe;               /* tag of the quorum probe in flight; 0: none */
     uint64_t probe_ms;            /* time of the next probe */
@@ -111,6 +111,7 @@ static void remove_call(struct kw_leader_client *client, struct kw_leader_call *
     kw_table_remove(&client->calls, &call->node);
     TAILQ_REMOVE(&client->order, call, entry);
     if (!call->sent) client->unsent--;
+    if (call->canceled) client->canceled--;
     kw_free(call);
 }
 
@@ -226,14 +227,23 @@ static bool invoke_callback(struct kw_leader_call *call, const char *reply, size
     return delivered;
 }
 
+static void mark_canceled(struct kw_leader_client *client, struct kw_leader_call *call) {
+    client->canceled += !call->canceled;
+    call->canceled = true;
+    call->due_ms = kw_clock_ms() + CANCEL_TIMEOUT_MS;
+}
+
+bool kw_leader_is_canceling(const struct kw_leader_client *client) {
+    return client->canceled > 0;
+}
+
 /* A call that may still be granted a lock is tracked until the lock is released. */
 void kw_leader_cancel(struct kw_leader_client *client, struct kw_leader_call *call) {
     if (!call->grants || (!call->sent && !call->in_doubt)) {
         remove_call(client, call);
         return;
     }
-    call->canceled = true;
-    call->due_ms = kw_clock_ms() + CANCEL_TIMEOUT_MS;
+    mark_canceled(client, call);
     if (call->sent) append_cancel(client, call);
 }
 
@@ -258,8 +268,7 @@ static void complete_call(struct kw_leader_client *client, struct kw_leader_call
         remove_call(client, call);
         return;
     }
-    call->canceled = true;
-    call->due_ms = kw_clock_ms() + CANCEL_TIMEOUT_MS;
+    mark_canceled(client, call);
     requeue(client, call, true);
     if (client->ready) send_call(client, call);
 }

@@ -43,6 +43,8 @@ struct kw_leader_call *kw_leader_send(struct kw_leader_client *client, const str
 
 /* Cancels a call. Stops its wait, and releases the lock if it was granted concurrently. */
 void kw_leader_cancel(struct kw_leader_client *client, struct kw_leader_call *call);
+/* Returns true until the service has acknowledged every cancellation. */
+bool kw_leader_is_canceling(const struct kw_leader_client *client);
 
 /*
  * Subscribes to the events of all locks. `fn` gets the lock's name and "<event> <token> <owner>", where the event is

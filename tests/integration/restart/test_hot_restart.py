@@ -37,13 +37,13 @@ class RestartTest(ProxyTest):
     def setUpClass(cls):
         cls.cluster = cls.pooled_cluster()
 
-    def start(self, directives=None, env=None):
+    def start(self, directives=None, env=None, password=None):
         directory, port = harness.temp_dir("restart"), free_port()
         self.config, self.link = os.path.join(directory, "proxy.conf"), os.path.join(directory, "keyway-proxy")
         self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0}
         self.configure({"cluster-nodes": self.cluster.addresses(), "hot-restart-timeout": FOREVER_S, **(directives or {})})
         self.install(os.path.abspath(bin_path("keyway-proxy")))
-        self.proxy = harness.Proxy(directives=self.settings, argv=[self.config], env=env, program=self.link)
+        self.proxy = harness.Proxy(directives={"requirepass": password, **self.settings}, argv=[self.config], env=env, program=self.link)
         self.addCleanup(self.cluster.flush)
         self.addCleanup(self.proxy.stop)
 
@@ -59,6 +59,14 @@ class RestartTest(ProxyTest):
     def restart(self):
         """Restarts the proxy and waits for the old process to exit, so that no client can still be using it."""
         self.assertEqual(upgrade(self.proxy).wait(60 * harness.TIME_SCALE), 0, self.proxy.log())
+
+    def unix_client(self, path):
+        client = self.client()
+        client.sock.close()
+        client.sock = socket.socket(socket.AF_UNIX)
+        client.sock.settimeout(client.timeout)
+        client.sock.connect(path)
+        return client
 
     def wait_blocked(self, count):
         wait_until(lambda: int(self.proxy.info("clients")["blocked_clients"]) == count, what="%d blocked clients" % count)
@@ -92,8 +100,9 @@ class Handover(RestartTest):
         self.addCleanup(cluster_client.close)
         admin.ok("ACL", "SETUSER", "ann", "on", ">pw", "~app:*", "+@all")
         ann.ok("HELLO", 3, "AUTH", "ann", "pw", "SETNAME", "jobs")
-        for command in ("SELECT 3", "CLIENT SETINFO lib-name x", "CLIENT SETINFO lib-ver 1", "CLIENT NO-EVICT on", "SET app:1 one"):
+        for command in ("SELECT 3", "CLIENT NO-EVICT on", "SET app:1 one"):
             ann.ok(*command.split())
+        ann.pipeline([("CLIENT", "SETINFO", "lib-name", "x"), ("CLIENT", "SETINFO", "lib-ver", "1")])  # not in Redis 7.0
         admin.ok("ACL", "SETUSER", "ann", "off")
         silent.cmd("CLIENT", "REPLY", "OFF")
         anonymous.send(b"*2\r\n$3\r\nGE")
@@ -162,26 +171,6 @@ class Handover(RestartTest):
             self.assertTrue([message[-1] for message in client.read_n(len(names))] == names, command)
             self.assertIn(client("PING"), (b"PONG", [b"pong", b""]))
 
-    @pytest.mark.asan
-    def test_blocked_commands_continue(self):
-        self.start()
-        writer, waiting = self.client(), [self.client() for _ in range(5)]
-        writer.ok("XADD", "s1", "1-0", "old", 1)
-        waiting[1].ok("SELECT", 2)
-        waiting[0].send(encode("BLPOP", "list", 0) + encode("PING"))
-        waiting[1].cmd("BLPOP", "list", FOREVER_S)
-        waiting[2].cmd("BRPOP", self.cluster.key(0), self.cluster.key(1), FOREVER_S)
-        waiting[3].cmd("XREAD", "BLOCK", 0, "STREAMS", "s1", "$")
-        waiting[4].cmd("XREAD", "BLOCK", 0, "STREAMS", "s1", "s2", "$", "$")
-        self.wait_blocked(5)
-        self.restart()
-        key = harness.to_bytes(self.cluster.key(1))
-        self.assertNoErrors(writer.pipeline([("RPUSH", "list", "a"), ("RPUSH", key, "c"), ("XADD", "s1", "2-0", "new", 2)]))
-        self.assertNoErrors(writer.pipeline([("SELECT", 2), ("RPUSH", "list", "b")]))
-        entries = [[b"s1", [[b"2-0", [b"new", b"2"]]]]]
-        self.assertEqual([c.read() for c in waiting], [[b"list", b"a"], [b"list", b"b"], [key, b"c"], entries, entries])
-        self.assertEqual(waiting[0].read(), b"PONG")
-
     def test_blocked_command_keeps_its_deadline(self):
         self.start()
         waiting, owner = self.client(), self.cluster.owner(harness.slot_of("list"))
@@ -194,31 +183,6 @@ class Handover(RestartTest):
                 pass
         self.assertTrue(0 < float(resent[1]) < FOREVER_S, resent[1])
 
-    def test_consumers_get_every_element_once(self):
-        self.start()
-        queues, stop = [self.cluster.key(0), self.cluster.key(1)], threading.Event()
-
-        def consume(client, keys):
-            return list(map(int, iter(lambda: client.ok("BLPOP", *keys, 0)[1], b"end")))
-
-        def produce(client):
-            count = 0
-            while not stop.is_set():
-                client.ok("RPUSH", queues[0], count)
-                count += 1
-            client.ok("RPUSH", queues[0], *["end"] * len(consumers))
-            return count
-
-        consumers = [Worker(consume, self.client(), queues[: 1 + i % 2]) for i in range(6)]
-        producer = Worker(produce, self.client())
-        try:
-            self.restart()
-            self.restart()
-        finally:
-            stop.set()
-        count = producer.finish()
-        self.assertEqual(sorted(n for consumer in consumers for n in consumer.finish()), list(range(count)))
-
     @pytest.mark.asan
     def test_transactions_finish_in_the_old_process(self):
         self.start()
@@ -228,16 +192,16 @@ class Handover(RestartTest):
         old = upgrade(self.proxy)
         self.assertEqual(serving_pid(watch), old.pid)
         other.ok("SET", "w", 1)
-        self.assertEqual(multi.pipeline([("INCR", "b"), ("EXEC",), ("GET", "a")]), [b"QUEUED", [1, 1], b"1"])
+        self.assertEqual(multi.pipeline([("INCR", "a"), ("EXEC",), ("GET", "a")]), [b"QUEUED", [1, 2], b"2"])
         self.assertEqual(watch.pipeline([("MULTI",), ("SET", "w", 2), ("EXEC",)])[-1], None)
         self.assertEqual(old.wait(60), 0)
         self.assertEqual([serving_pid(multi), serving_pid(watch)], [self.proxy.pid] * 2)
 
+    @pytest.mark.timing
     def test_forgotten_watch_moves_and_fails_its_transaction(self):
-        self.start()
+        self.start({"hot-restart-timeout": 4})
         client = self.client()
         client.ok("WATCH", "w")
-        self.configure({"hot-restart-timeout": int(6 * harness.TIME_SCALE)})
         self.restart()
         self.assertEqual(client.pipeline([("MULTI",), ("SET", "w", 1), ("EXEC",)])[-1], None)
         self.assertEqual(client.pipeline([("MULTI",), ("SET", "w", 1), ("EXEC",)])[-1], [b"OK"])
@@ -282,6 +246,28 @@ class Process(RestartTest):
         self.assertError(self.client(password=None)("PING"), "NOAUTH")
         self.assertEqual(self.client(password="spare")("PING"), b"PONG")
         self.assertRaises(ConnectionRefusedError, harness.Client, old_port)
+
+    @pytest.mark.asan
+    def test_secrets_from_the_environment_and_the_file(self):
+        self.start(env={**os.environ, "KEYWAY_REQUIREPASS": "hush", "KEYWAY_USER": "ann on >whisper +@all"}, password="hush")
+        for _ in range(2):
+            self.restart()
+            self.assertEqual(self.client().pipeline([("PING",), ("AUTH", "ann", "whisper")]), [b"PONG", b"OK"])
+            environment = processes.read_logs(["/proc/%d/environ" % self.proxy.pid])
+            self.assertIn("KEYWAY_REQUIREPASS=****", environment)
+            self.assertNotIn("whisper", environment)
+        for self.proxy.password, previous in (("first", "hush"), ("second", "first")):
+            self.configure({"requirepass": self.proxy.password})
+            self.restart()
+            self.assertEqual(self.client()("PING"), b"PONG")
+            self.assertError(self.client()("AUTH", previous), "WRONGPASS")
+
+    def test_setting_that_changed_again_after_a_rewrite(self):
+        self.start()
+        client = self.client()
+        client.pipeline([("CONFIG", "SET", "slowlog-max-len", 2), ("CONFIG", "REWRITE"), ("CONFIG", "SET", "slowlog-max-len", 3)])
+        self.restart()
+        self.assertEqual(client("CONFIG", "GET", "slowlog-max-len")[1], b"3")
 
     def test_changed_users_replace_the_old_ones(self):
         self.start({"user": ["ann", "on", "nopass", "+@all"]})
@@ -330,6 +316,28 @@ class Process(RestartTest):
         self.assertEqual(result.returncode, 1)
         self.assertIn("CLIENT PAUSE", result.stderr)
 
+    def test_cli_upgrades_only_the_named_proxy(self):
+        self.start({"requirepass": "secret"})
+        other = self.start_proxy({"requirepass": "secret", "workers": 1})
+        env = {**os.environ, "KEYWAY_PROXY": "%s:%d" % (harness.HOST, other.port)}
+        argv = [bin_path("keyway-cli"), "proxy", "upgrade", "%s:%d" % (harness.HOST, self.proxy.port), "--password"]
+        denied = subprocess.run(argv + ["wrong"], env=env, capture_output=True, text=True, timeout=90)
+        self.assertEqual(denied.returncode, 1, denied.stdout)
+        result = subprocess.run(argv + ["secret"], env=env, capture_output=True, text=True, timeout=90)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        self.assertNotIn("Hot restart", other.log())
+        self.assertEqual(follow(self.proxy, result.stdout).wait(60), 0)
+
+    def test_check_config_predicts_the_result(self):
+        self.start()
+        argv = [self.link, self.config, "--check-config"]
+        self.assertEqual(subprocess.run(argv, capture_output=True).returncode, 0)
+        self.configure({"tls-port": free_port(), "tls-cert-file": "missing.crt", "tls-key-file": "missing.key"})
+        checked = subprocess.run(argv, capture_output=True, text=True)
+        self.assertEqual(checked.returncode, 2)
+        self.assertFails(checked.stderr.strip().removeprefix("keyway-proxy: "))
+        wait_until(processes.reap_daemons)
+
     def test_sighup_only_reloads(self):
         self.start()
         self.configure({"slowlog-max-len": 9})
@@ -342,6 +350,99 @@ class Process(RestartTest):
             result = subprocess.run([bin_path("keyway-proxy"), "--upgrade", str(pid)], capture_output=True, text=True)
             self.assertEqual(result.returncode, status, result.stderr)
         self.assertEqual(self.cluster.nodes[0]("PING"), b"PONG")
+
+
+class Listeners(RestartTest):
+    @pytest.mark.asan
+    def test_proxy_protocol(self):
+        self.start({"proxy-protocol-from": "127.0.0.9"})
+        v4, v6 = self.client(source="127.0.0.9"), self.client(source="127.0.0.9")
+        v4.send(b"PROXY TCP4 192.0.2.1 192.0.2.9 40000 6379\r\n")
+        v6.send(b"PROXY TCP6 2001:db8::1 2001:db8::9 40000 6379\r\n")
+        self.assertEqual([v4("PING"), v6("PING")], [b"PONG"] * 2)
+        self.restart()
+        for client, addresses in ((v4, "192.0.2.1:40000 192.0.2.9:6379"), (v6, "[2001:db8::1]:40000 [2001:db8::9]:6379")):
+            self.assertEqual("%(addr)s %(laddr)s" % client_info(client), addresses)
+
+    @pytest.mark.timing
+    def test_header_that_arrives_after_the_restart(self):
+        """The proxy waits five seconds for a header."""
+        self.start({"proxy-protocol-from": "127.0.0.9"})
+        silent, partial = self.client(source="127.0.0.9"), self.client(source="127.0.0.9")
+        header = b"PROXY TCP4 192.0.2.1 192.0.2.9 40000 6379\r\n"
+        partial.send(header[:20])
+        self.client().ok("PING")  # the earlier connections have been accepted
+        self.install(FAKE)
+        self.assertFails("during the handover")
+        self.install(os.path.abspath(bin_path("keyway-proxy")))
+        self.restart()
+        silent.send(header)
+        partial.send(header[20:])
+        self.assertEqual([client_info(client)["addr"] for client in (silent, partial)], ["192.0.2.1:40000"] * 2)
+
+    @pytest.mark.asan
+    def test_unix_socket(self):
+        path = os.path.join(harness.temp_dir("unix"), "sock")
+        self.start({"unixsocket": path})
+        client = self.unix_client(path)
+        before = client_info(client)
+        self.restart()
+        self.assertEqual([client_info(client)[field] for field in ("id", "addr", "flags")], [before["id"], path + ":0", before["flags"]])
+        self.assertEqual(serving_pid(self.unix_client(path)), self.proxy.pid)
+        self.proxy.stop()
+        self.assertFalse(os.path.exists(path))
+
+    def test_bind_changes_to_a_wildcard_and_back(self):
+        self.start({"requirepass": "secret"})
+        client, other = self.client(), ("127.0.0.2", self.proxy.port)
+        self.configure({"bind": "0.0.0.0"})
+        self.restart()
+        socket.create_connection(other).close()
+        self.configure({"bind": harness.HOST})
+        self.restart()
+        self.assertRaises(ConnectionRefusedError, socket.create_connection, other)
+        self.assertEqual([serving_pid(client), serving_pid(self.client())], [self.proxy.pid] * 2)
+
+    @pytest.mark.asan
+    def test_sentinel_clients_stay_connected_and_get_no_events(self):
+        ports = [free_port(), free_port()]
+        common = {"sentinel-peers": ["%s:%d" % (harness.HOST, port) for port in ports], "sentinel-down-after": FOREVER_S * 1000, "sentinel-password": "pw"}
+        self.start({"sentinel-port": ports[0], **common})
+        peer = self.start_proxy({"sentinel-port": ports[1], "workers": 1, **common})
+
+        def connect(port, host=1):
+            return self.enterContext(harness.Client(port, source="127.0.1.%d" % host, password="pw"))
+
+        def master(client):
+            return int(client.ok("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
+
+        def wait_ready(count):
+            for port in ports:
+                client = connect(port, 200)
+                wait_until(lambda: harness.parse_info(client.ok("INFO"))["sentinel_ready_proxies"] == str(count))
+
+        # These clients stay on the first proxy, although about half of them would now be placed on the other.
+        with peer.client() as admin:
+            admin.ok("KEYWAY", "DRAIN", "START", "DELAY", FOREVER_S)
+            wait_ready(1)
+            clients = [connect(ports[host % 2], host) for host in range(1, 41)]
+            for client in clients[::3]:
+                client.ok("SENTINEL", "SENTINELS", "mymaster")  # as node-redis does, which gets one proxy per address
+            self.assertEqual({master(client) for client in clients}, {self.proxy.port})
+            admin.ok("KEYWAY", "DRAIN", "CANCEL")
+        wait_ready(2)
+        for client in clients:
+            client.pipeline([("HELLO", 3, "SETNAME", "app"), ("PSUBSCRIBE", "+s[dw]*")])
+        split = connect(ports[0])
+        identity = split.ok("SENTINEL", "MYID")
+        split.send(encode("PING", "split")[:-4])
+        self.restart()
+        split.send(b"it\r\n")
+        self.assertEqual([split.read(), split("SENTINEL", "MYID")], [b"split", identity])
+        self.assertEqual(len(split.ok("SENTINEL", "SENTINELS", "mymaster")), 1)
+        self.assertEqual({(client("CLIENT", "GETNAME"), master(client)) for client in clients}, {(b"app", self.proxy.port)})
+        self.client().ok("KEYWAY", "DRAIN", "START", "DELAY", FOREVER_S)
+        self.assertEqual({client.read()[2] for client in clients}, {b"+sdown"})
 
 
 class Failures(RestartTest):
@@ -361,9 +462,28 @@ class Failures(RestartTest):
         self.assertEqual(client("PING"), b"PONG")
 
     def test_new_process_cannot_reach_the_cluster(self):
-        self.start()
-        self.configure({"cluster-nodes": "%s:%d" % (harness.HOST, free_port()), "hot-restart-timeout": 1})
+        self.start({"hot-restart-timeout": 1})
+        self.configure({"cluster-nodes": "%s:%d" % (harness.HOST, free_port()), "requirepass": "new", "cluster-password": "wrong"})
         self.assertFails("not ready within 'hot-restart-timeout'")
+        self.assertEqual(self.client()("SET", "k", 1), b"OK")
+
+    def test_disabled_or_draining(self):
+        self.start({"hot-restart-timeout": 0})
+        self.assertFails("disabled")
+        admin = self.client()
+        admin.ok("CONFIG", "SET", "hot-restart-timeout", FOREVER_S)
+        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", FOREVER_S)
+        self.assertFails("draining")
+        admin.ok("KEYWAY", "DRAIN", "CANCEL")
+        self.restart()
+
+    def test_port_conflict(self):
+        path = os.path.join(harness.temp_dir("unix"), "sock")
+        self.start({"unixsocket": path})
+        self.configure({"cluster-port": self.cluster.nodes[0].port})
+        self.assertFails("in use")
+        self.assertEqual(wait_until(processes.reap_daemons), [1])
+        self.assertEqual(self.unix_client(path)("PING"), b"PONG")
 
     def check_clients_are_taken_back(self, text):
         load, blocked, subscriber = Load(self.proxy.port, 50), self.client(), self.client()
@@ -448,6 +568,65 @@ class MetadataService(RestartTest):
         self.assertEqual(old.wait(60), 0)
         waiter.ok("LOCK", "RELEASE", "job", "OWNER", "b")
 
+    def queue_waiters(self, name, options):
+        """Returns the clients that wait for a lock that owner "a" holds. Each has a PING pipelined behind its wait."""
+        admin, waiters = self.client(), [self.client() for _ in options]
+        admin.ok("LOCK", "ACQUIRE", name, "OWNER", "a", "PX", FOREVER_S * 1000)
+        for i, waiter in enumerate(waiters):
+            waiter.send(encode("LOCK", "ACQUIRE", name, "OWNER", i, "PX", 60000, "WAIT", FOREVER_S * 1000, *options[i]) + encode("PING"))
+            wait_until(lambda: meta_harness.pairs(admin.ok("LOCK", "INFO", name))["waiters"] == i + 1)
+        return waiters
+
+    @pytest.mark.timing
+    def test_lock_waits_with_req_keep_their_place(self):
+        """The service keeps a place for two seconds."""
+        waiters = self.queue_waiters("queue", [("REQ", i) + ("KEEPALIVE", "CONNECTION") * (i % 2) for i in range(6)])
+        self.restart()
+        self.restart()
+        self.client().ok("LOCK", "RELEASE", "queue", "OWNER", "a")
+        for i, waiter in enumerate(waiters):
+            self.assertIsInstance(waiter.read(), int)
+            self.assertEqual([waiter.read(), waiter("LOCK", "RELEASE", "queue", "OWNER", i)], [b"PONG", 1])
+
+    @pytest.mark.timing
+    def test_long_lock_waits_without_req_move_too(self):
+        (waiter,) = self.queue_waiters("long", [()])
+        self.client().ok("CONFIG", "SET", "hot-restart-timeout", 4)
+        self.restart()
+        self.client().ok("LOCK", "RELEASE", "long", "OWNER", "a")
+        self.assertIsInstance(waiter.read(), int)
+        self.assertEqual([waiter.read(), waiter("LOCK", "RELEASE", "long", "OWNER", 0)], [b"PONG", 1])
+
+    @pytest.mark.asan
+    def test_contended_lock_is_granted_once_per_request(self):
+        stop = threading.Event()
+
+        def contend(client, owner):
+            tokens = []
+            while not stop.is_set():
+                tokens.append(client.ok("LOCK", "ACQUIRE", "busy", "OWNER", owner, "PX", FOREVER_S * 1000, "WAIT", FOREVER_S * 1000, "REQ", len(tokens)))
+                self.assertIsInstance(tokens[-1], int)
+                self.assertEqual(client.pipeline([("INCR", "inside"), ("DECR", "inside"), ("LOCK", "RELEASE", "busy", "OWNER", owner)]), [1, 0, 1])
+            return tokens
+
+        workers = [Worker(contend, self.client(), owner) for owner in range(6)]
+        try:
+            for _ in range(3):
+                self.restart()
+        finally:
+            stop.set()
+        tokens = [token for worker in workers for token in worker.finish()]
+        self.assertEqual(len(tokens), len(set(tokens)))
+
+    def test_key_families_stay_in_effect_and_can_change(self):
+        client = self.client()
+        client.ok("KEYWAY", "FAMILY", "SET", "jobs", "job:{*}:*")
+        client.ok("SET", "job:1:a", "kept")
+        self.restart()
+        self.assertEqual([client("GET", "job:1:a"), client("DEL", "job:1:a")], [b"kept", 1])
+        wait_until(lambda: len(client.ok("KEYWAY", "PROXIES")) == 1)
+        client.ok("KEYWAY", "FAMILY", "DEL", "jobs")
+
     @pytest.mark.timing
     def test_lease_is_renewed_by_the_new_process(self):
         holder = self.client()
@@ -473,3 +652,46 @@ class MetadataService(RestartTest):
             stop.set()
         for worker in workers:
             worker.finish()
+
+    @pytest.mark.asan
+    def test_blocked_commands_continue(self):
+        writer, waiting = self.client(), [self.client() for _ in range(5)]
+        writer.ok("XADD", "s1", "1-0", "old", 1)
+        waiting[1].ok("SELECT", 2)
+        waiting[0].send(encode("BLPOP", "list", 0) + encode("PING"))
+        waiting[1].cmd("BLPOP", "list", FOREVER_S)
+        waiting[2].cmd("BRPOP", self.cluster.key(0), self.cluster.key(1), FOREVER_S)
+        waiting[3].cmd("XREAD", "BLOCK", 0, "STREAMS", "s1", "$")
+        waiting[4].cmd("XREAD", "BLOCK", 0, "STREAMS", "s1", "s2", "$", "$")
+        self.wait_blocked(5)
+        self.restart()
+        key = harness.to_bytes(self.cluster.key(1))
+        self.assertNoErrors(writer.pipeline([("RPUSH", "list", "a"), ("RPUSH", key, "c"), ("XADD", "s1", "2-0", "new", 2)]))
+        self.assertNoErrors(writer.pipeline([("SELECT", 2), ("RPUSH", "list", "b")]))
+        entries = [[b"s1", [[b"2-0", [b"new", b"2"]]]]]
+        self.assertEqual([c.read() for c in waiting], [[b"list", b"a"], [b"list", b"b"], [key, b"c"], entries, entries])
+        self.assertEqual(waiting[0].read(), b"PONG")
+
+    def test_consumers_get_every_element_once(self):
+        queues, stop = [self.cluster.key(0), self.cluster.key(1)], threading.Event()
+
+        def consume(client, keys):
+            return list(map(int, iter(lambda: client.ok("BLPOP", *keys, 0)[1], b"end")))
+
+        def produce(client):
+            count = 0
+            while not stop.is_set():
+                client.ok("RPUSH", queues[0], count)
+                count += 1
+            client.ok("RPUSH", queues[0], *["end"] * len(consumers))
+            return count
+
+        consumers = [Worker(consume, self.client(), queues[: 1 + i % 2]) for i in range(6)]
+        producer = Worker(produce, self.client())
+        try:
+            self.restart()
+            self.restart()
+        finally:
+            stop.set()
+        count = producer.finish()
+        self.assertEqual(sorted(n for consumer in consumers for n in consumer.finish()), list(range(count)))
