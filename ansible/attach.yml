@@ -5,6 +5,7 @@
 - name: Set up the metadata service
   hosts: keyway_meta
   become: true
+  gather_facts: false
   any_errors_fatal: true
   roles:
     - role: keyway_meta
@@ -42,6 +43,7 @@
 - name: Set up the proxies
   hosts: keyway_proxies
   become: true
+  gather_facts: false
   roles:
     - role: keyway_proxy
       tags: [keyway_proxy]

@@ -47,6 +47,7 @@
 - name: Start empty Redis nodes
   hosts: keyway_shards
   become: true
+  gather_facts: false
   any_errors_fatal: true
   roles:
     - redis_shard
@@ -54,6 +55,7 @@
 - name: Start an empty metadata service
   hosts: keyway_meta
   become: true
+  gather_facts: false
   any_errors_fatal: true
   roles:
     - keyway_meta
@@ -61,6 +63,7 @@
 - name: Create the cluster and load the backup
   hosts: keyway_meta[0]
   become: true
+  gather_facts: false
   any_errors_fatal: true
   roles:
     - keyway_cluster
@@ -80,6 +83,7 @@
 - name: Start the proxies
   hosts: keyway_proxies
   become: true
+  gather_facts: false
   roles:
     - keyway_proxy
     - role: keyway_address

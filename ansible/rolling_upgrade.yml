@@ -54,29 +54,13 @@
   roles:
     - role: keyway_common
   tasks:
-    # The package runs a hot restart. If the running version is too old for that, it stops and starts the proxy.
+    # Uses a hot restart. Drains the proxy instead if its version has none, or if keyway_proxy_hot_restart is false.
     - name: Upgrade the proxy
       ansible.builtin.include_role:
-        name: keyway_common
-        tasks_from: install
+        name: keyway_proxy
+        tasks_from: upgrade
       vars:
-        keyway_install: [keyway-cli, keyway-proxy]
         keyway_upgrades: true
-
-    # A failed hot restart leaves the old process serving. Trying again here stops the playbook, or resumes it.
-    - name: Check that the proxy runs the installed binary
-      ansible.builtin.shell: |
-        set -e
-        pid=$(systemctl show --value --property=MainPID keyway-proxy)
-        [ "$pid" = 0 ] || [ "/proc/$pid/exe" -ef /usr/bin/keyway-proxy ] || /usr/bin/keyway-proxy --upgrade "$pid"
-      register: keyway_hot_restart
-      changed_when: keyway_hot_restart.stdout | length > 0
-
-    - name: Wait for the proxy to accept connections
-      ansible.builtin.wait_for:
-        host: "{{ keyway_ip }}"
-        port: "{{ keyway_proxy_port }}"
-        timeout: 30
 
 - name: Verify that the cluster is healthy
   hosts: keyway_meta[0]

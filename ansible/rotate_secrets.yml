@@ -1,7 +1,7 @@
 # Rotates the metadata secret and the Redis password while the cluster stays online. Put the new values in the
 # inventory, and the current values in old.yml as old_secret, old_redis_password or both. Then run:
 #   ansible-playbook rotate_secrets.yml -e @old.yml
-# The proxies restart one at a time, so clients must reconnect. If the rotation is interrupted, run the same command again.
+# Each proxy gets a hot restart in each phase. If the rotation is interrupted, run the same command again.
 # To rotate the client password, see docs/deploy/ansible.md.
 - name: Rotate credentials
   hosts: keyway_meta:keyway_shards:keyway_proxies

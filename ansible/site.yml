@@ -2,6 +2,7 @@
 - name: Set up the Redis nodes
   hosts: keyway_shards
   become: true
+  gather_facts: false
   roles:
     - role: redis_shard
       tags: [keyway_redis]
@@ -9,6 +10,7 @@
 - name: Set up the metadata service
   hosts: keyway_meta
   become: true
+  gather_facts: false
   any_errors_fatal: true
   roles:
     - role: keyway_meta
@@ -17,6 +19,7 @@
 - name: Create or extend the cluster
   hosts: keyway_meta[0]
   become: true
+  gather_facts: false
   roles:
     - role: keyway_cluster
       tags: [keyway_cluster]
@@ -24,6 +27,7 @@
 - name: Set up the proxies
   hosts: keyway_proxies
   become: true
+  gather_facts: false
   roles:
     - role: keyway_proxy
       tags: [keyway_proxy]

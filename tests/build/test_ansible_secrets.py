@@ -15,6 +15,7 @@ yaml = pytest.importorskip("yaml")  # Installed with ansible-core.
 ANSIBLE = pathlib.Path(__file__).resolve().parents[2] / "ansible"
 INPUTS = {"keyway_secret", "keyway_redis_password", "keyway_requirepass", "keyway_requirepass_also", "keyway_proxy_password"}
 INPUTS |= {"source_password", "old_secret", "old_redis_password", "keyway_proxy_settings", "keyway_meta_settings", "keyway_redis_settings"}
+INPUTS |= {"keyway_sentinel_password"}
 COMMANDS = ("command", "shell", "script", "raw")
 
 

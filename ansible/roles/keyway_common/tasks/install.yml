@@ -1,11 +1,13 @@
 # Installs the packages in keyway_install, from the control node or from apt. Changing a version restarts the service,
-# so that requires keyway_upgrades, which rolling_upgrade.yml sets for one host at a time.
+# so that requires keyway_upgrades, which rolling_upgrade.yml sets for one host at a time. If keyway_install_restarts is
+# false, the package leaves the restart to the caller.
 - name: Install the packages from an apt repository
   ansible.builtin.apt:
     name: "{{ keyway_install }}"
     state: "{{ 'latest' if keyway_upgrades | default(false) else 'present' }}"
     update_cache: true
     cache_valid_time: "{{ 0 if keyway_upgrades | default(false) else 3600 }}"
+    policy_rc_d: "{{ omit if keyway_install_restarts | default(true) else 101 }}"
   when: keyway_packages | length == 0
 
 - name: Install the packages from local files
@@ -48,5 +50,6 @@
     - name: Install the packages
       ansible.builtin.apt:
         deb: /var/cache/keyway/{{ item }}
+        policy_rc_d: "{{ omit if keyway_install_restarts | default(true) else 101 }}"
       loop: "{{ keyway_missing }}"
       when: not ansible_check_mode

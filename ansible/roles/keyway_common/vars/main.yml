@@ -34,9 +34,11 @@ keyway_redis_layout: >-
   {%- endfor -%}
   {{ shards }}
 
-# Shell condition: keyway-SERVICE is running, and SERVICE.conf has changed since it started. Unlike a notification, this
-# also catches a change that an interrupted run left unapplied. Use it as keyway_is_outdated | replace('SERVICE', 'meta').
+# Shell condition: keyway-SERVICE is running, and its binary or SERVICE.conf has changed since the process started. Unlike
+# a notification, this also catches a change that an interrupted run left unapplied.
+# Use it as keyway_is_outdated | replace('SERVICE', 'meta').
 keyway_is_outdated: >-
   systemctl --quiet is-active keyway-SERVICE &&
-  began=$(systemctl show --value --timestamp=us+utc --property=InactiveExitTimestamp keyway-SERVICE) &&
-  [ -n "$(find /etc/keyway/SERVICE.conf -newermt "$began")" ]
+  began=$(systemctl show --value --timestamp=us+utc --property=ExecMainStartTimestamp keyway-SERVICE) &&
+  { [ -n "$(find /etc/keyway/SERVICE.conf -newermt "$began")" ] ||
+  [ ! "/proc/$(systemctl show --value --property=MainPID keyway-SERVICE)/exe" -ef /usr/bin/keyway-SERVICE ]; }

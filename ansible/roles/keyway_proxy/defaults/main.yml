@@ -6,6 +6,18 @@ keyway_proxy_bind: "*"
 # Additional keyway-proxy directives, as a mapping of names to values. See `man keyway-proxy`.
 keyway_proxy_settings: {}
 
+# Apply upgrades and changed settings with a hot restart. If false, each proxy is drained, stopped and started instead.
+keyway_proxy_hot_restart: true
+
+# Seconds for which a proxy fails /readyz before it stops, so that load balancers notice. From 0 to 40.
+keyway_proxy_drain_delay: 5
+
+# Port for Sentinel-aware clients, usually 26379. 0 disables it. See docs/migrate/from-sentinel.md.
+keyway_sentinel_port: 0
+keyway_sentinel_master_names: [mymaster]
+# If empty, the Sentinel port requires no password. It reveals the addresses of the proxies, but no data.
+keyway_sentinel_password: ""
+
 # Load the built-in functions (leaderboards, rate limiters and queues) on every shard. See docs/develop/functions.md.
 keyway_library: true
 

@@ -8,6 +8,23 @@ argument_specs:
       keyway_proxy_settings:
         type: dict
         description: Additional keyway-proxy directives.
+      keyway_proxy_hot_restart:
+        type: bool
+        description: Apply upgrades and changed settings with a hot restart. If false, drain and restart each proxy.
+      keyway_proxy_drain_delay:
+        type: int
+        description: Seconds for which a proxy fails /readyz before it stops. From 0 to 40.
+      keyway_sentinel_port:
+        type: int
+        description: Port for Sentinel-aware clients. 0 disables it.
+      keyway_sentinel_master_names:
+        type: list
+        elements: str
+        description: Master names that Sentinel clients can query.
+      keyway_sentinel_password:
+        type: str
+        no_log: true
+        description: Password for the Sentinel port.
       keyway_library:
         type: bool
         description: Load the built-in functions on every shard.

@@ -7,6 +7,17 @@
     quiet: true
   tags: [keyway_configure]
 
+# systemd kills the proxy 60 seconds after SIGTERM, and the rest of a drain takes up to 15 seconds.
+- name: Check the drain delay and the Sentinel port
+  ansible.builtin.assert:
+    that:
+      - 0 <= keyway_proxy_drain_delay | int <= 40
+      - 0 <= keyway_sentinel_port | int <= 65535 and keyway_sentinel_port | int != keyway_proxy_port | int
+    fail_msg: >-
+      Set 'keyway_proxy_drain_delay' to a number of seconds from 0 to 40, and 'keyway_sentinel_port' to 0 or an unused port.
+    quiet: true
+  tags: [keyway_configure]
+
 - name: Install the proxy
   ansible.builtin.include_role:
     name: keyway_common

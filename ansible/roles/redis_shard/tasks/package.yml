@@ -1,4 +1,11 @@
 # Installs the server. An installed server changes only with keyway_upgrades, and only to match keyway_redis_version.
+# YAML reads an unquoted 8.10 as the number 8.1.
+- name: Check the server version
+  ansible.builtin.assert:
+    that: keyway_redis_version is not float and keyway_redis_version | string is match('([0-9][0-9A-Za-z.:+~-]*)?$')
+    fail_msg: The value of 'keyway_redis_version' is invalid. Set it to the start of a package version, in quotes, such as "8.1".
+    quiet: true
+
 - name: Read the installed server version
   ansible.builtin.command:
     argv: [dpkg-query, -W, -f, "${db:Status-Status} ${Version}", "{{ keyway_redis_server }}-server"]
@@ -70,6 +77,7 @@
             name: ["{{ keyway_redis_server }}-server", "{{ keyway_redis_server }}-tools"]
             state: latest # noqa: package-latest
             policy_rc_d: 101
+          register: keyway_redis_apt
           ignore_errors: "{{ ansible_check_mode }}" # The package lists may be missing.
 
         - name: Disable the package's default service
