@@ -28,6 +28,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 STATE = pathlib.Path(os.environ.get("KEYWAY_HOSTS", ROOT / "build-hosts"))
 RELEASE = os.environ.get("KEYWAY_HOSTS_RELEASE", "")  # bookworm or trixie; defaults to the local release
 TREE, DISKS, PACKAGES, KEY = STATE / ("tree" + RELEASE), STATE / "disks", STATE / "packages", STATE / "key"
+KEYWAY_PACKAGES = ROOT / "build-package/packages"
 NETWORK = "10.78.0"
 SWITCH = "keyway-switch"  # the network namespace of the bridge
 # Capabilities that would affect the shared kernel: the clock, devices, modules and the kernel log.
@@ -50,6 +51,10 @@ def text_of(*args):
 
 def ip(*args):
     run("ip", *args)
+
+
+def are_possible():
+    return os.geteuid() == 0 and subprocess.run(["unshare", "--net", "--mount", "--cgroup", "true"], capture_output=True).returncode == 0
 
 
 # ---- the Debian tree
@@ -100,6 +105,22 @@ def offer_packages(files):
     for file in files:
         shutil.copy(file, PACKAGES)
     index(PACKAGES)
+
+
+def repackage(files, name, version):
+    """Copies packages to a new directory and returns it. The copies get `version`, in which {} is the old version."""
+    directory = STATE / name
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
+    for package in files:
+        opened = directory / "opened"
+        run("dpkg-deb", "-R", package, opened)
+        control = (opened / "DEBIAN/control").read_text()
+        old = re.search(r"(?m)^Version: (.*)$", control)[1]
+        (opened / "DEBIAN/control").write_text(re.sub(r"(?<=Version: ){0}|(?<=\(= ){0}".format(re.escape(old)), version.format(old), control))
+        run("dpkg-deb", "-b", "-Zgzip", "-z1", "--root-owner-group", opened, directory, stdout=subprocess.DEVNULL)
+        shutil.rmtree(opened)
+    return directory
 
 
 # ---- the network
@@ -194,6 +215,9 @@ class Host:
 
     def state(self):
         return text_of(*self.inside("systemctl", "is-system-running")).strip() if self.pid() else "off"
+
+    def unit_property(self, unit, name):
+        return text_of(*self.inside("systemctl", "show", "--value", "--property", name, unit)).strip()
 
     def wait_up(self):
         deadline = time.monotonic() + BOOT_S

@@ -1,14 +1,14 @@
 """
 Follows the manual procedures in the docs on real systemd hosts (hosts.py): docs/deploy/systemd.md, the virtual IP in
-docs/deploy/load-balancing.md, and the backup and restore in docs/operate/backup.md.
+docs/deploy/load-balancing.md, the hot restart in docs/operate/hot-restart.md, and docs/operate/backup.md.
 
 The first line of a code block is either "# Run on HOSTS" or "# /PATH on HOSTS". The tests change only what the pages
 tell the reader to change. The one exception is `sysctl`, because the hosts share this machine's kernel.
 """
 
 import concurrent.futures
+import contextlib
 import json
-import os
 import re
 import subprocess
 
@@ -93,12 +93,12 @@ def redis(*args, address=None):
 @pytest.fixture(scope="module")
 def setup_output():
     """Follows the setup guide on new hosts. Returns everything that its commands printed on host 1."""
-    if os.geteuid() != 0 or subprocess.run(["unshare", "--net", "--mount", "--cgroup", "true"], capture_output=True).returncode != 0:
+    if not hosts.are_possible():
         pytest.skip("the test hosts need root privileges and namespaces")
     hosts.down()
     try:
         hosts.up(len(ALL))
-        hosts.offer_packages((hosts.ROOT / "build-package/packages").glob("*.deb"))
+        hosts.offer_packages(hosts.KEYWAY_PACKAGES.glob("*.deb"))
         in_parallel(lambda number: shell(number, "cp /srv/packages/keyway-*.deb /root"), ALL)
         outputs = [follow(block, edits=lambda number: {"\nid 1\n": "\nid %d\n" % number}) for block in docs.blocks(SETUP)]
         yield b"".join(output.get(1, b"") for output in outputs).decode()
@@ -146,6 +146,72 @@ def test_virtual_ip_moves_when_its_proxy_stops(setup_output):
     shell(holder, "systemctl stop keyway-proxy")
     wait_until(lambda: redis("PING", address=VIRTUAL_IP) == ["PONG"], 30, "the virtual IP to move")
     shell(holder, "systemctl start keyway-proxy")
+
+
+@contextlib.contextmanager
+def connection(number):
+    """Yields a function that returns the ID of the process that serves one connection to a proxy. It never reconnects."""
+    with subprocess.Popen(hosts.on_switch("nc", host(number).address, "7379"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as relay:
+
+        def request(line):
+            relay.stdin.write(line.encode() + b"\r\n")
+            relay.stdin.flush()
+            return relay.stdout.readline()
+
+        def process_id():
+            header = request("INFO server")
+            assert header.startswith(b"$"), header
+            return re.search(r"process_id:(\d+)", relay.stdout.read(int(header[1:]) + 2).decode())[1]
+
+        try:
+            assert request("AUTH " + PASSWORDS["<client-password>"]) == b"+OK\r\n"
+            yield process_id
+        finally:
+            relay.kill()
+
+
+def assert_hot_restart(script):
+    """Runs a script on a proxy's host. The client must move to the new main process, and the service must stay up."""
+    wait_healthy()
+    invocation = host(5).unit_property("keyway-proxy", "InvocationID")
+    with connection(5) as process_id:
+        old = process_id()
+        shell(5, script)
+        assert old != process_id() == host(5).unit_property("keyway-proxy", "MainPID")
+        wait_until(lambda: old not in shell(5, "pidof keyway-proxy").decode().split(), 60, "the old process to exit")
+        assert process_id() == host(5).unit_property("keyway-proxy", "MainPID")
+    assert host(5).unit_property("keyway-proxy", "ActiveState") == "active" and host(5).unit_property("keyway-proxy", "InvocationID") == invocation
+
+
+def test_reload_keeps_connections(setup_output):
+    for _ in range(2):  # The second reload starts from a process that systemd did not start.
+        assert_hot_restart("systemctl reload keyway-proxy")
+    invocation = host(5).unit_property("keyway-proxy", "InvocationID")
+    shell(5, "systemctl kill --kill-who=main --signal=KILL keyway-proxy")
+    wait_until(lambda: host(5).unit_property("keyway-proxy", "InvocationID") != invocation and redis("PING") == ["PONG"], 60, "systemd to restart the proxy")
+    wait_healthy()
+
+
+def test_failed_reload_leaves_the_old_process_serving(setup_output):
+    wait_healthy()
+    with connection(5) as process_id:
+        old = process_id()
+        shell(5, "echo 'no-such-directive 1' >>/etc/keyway/proxy.conf")
+        try:
+            shell(5, "if systemctl reload keyway-proxy; then exit 1; fi")
+        finally:
+            shell(5, "sed -i /no-such-directive/d /etc/keyway/proxy.conf")
+        assert old == process_id() == host(5).unit_property("keyway-proxy", "MainPID")
+    assert host(5).unit_property("keyway-proxy", "ActiveState") == "active" and redis("PING") == ["PONG"]
+    wait_until(lambda: b"no-such-directive" in shell(5, "journalctl -u keyway-proxy"), 30, "the reason in the journal")
+    assert_hot_restart("systemctl reload keyway-proxy")
+
+
+def test_package_upgrade_keeps_connections(setup_output):
+    (package,) = hosts.repackage(hosts.KEYWAY_PACKAGES.glob("keyway-proxy_*.deb"), "newer", "{}+newer").iterdir()
+    shell(5, "cat >/root/newer.deb", package.read_bytes())
+    assert_hot_restart("apt-get install -y /root/newer.deb")
+    shell(5, 'test "/proc/$(systemctl show --value --property=MainPID keyway-proxy)/exe" -ef /usr/bin/keyway-proxy')
 
 
 def test_manual_backup_and_restore(setup_output):

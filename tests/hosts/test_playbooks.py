@@ -6,40 +6,23 @@ The steps build on each other and run in order. `./dev test ci` omits those that
 playbooks through Mitogen, which halves their time. With KEYWAY_KEEP=1 the hosts stay up for inspection with hosts.py.
 """
 
-import hashlib
-import json
-import os
-import pathlib
 import re
 import shutil
-import signal
 import subprocess
-import sys
-import tempfile
-import time
 
 import pytest
 
 import hosts
-import processes
 import tls_harness
+from playbooks import (ADDRESS, CLIENT_PASSWORD, MARKER, SECRETS, SETTINGS, cli, new_hosts, play, redis, run_step, save_inventory, status,
+                       under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
 
 pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(900)]
 
-ROOT = hosts.ROOT
-PACKAGES = ROOT / "build-package/packages"
-INVENTORY = hosts.STATE / "inventory.json"
-# Every secret contains this marker, which survives any quoting. It must never appear in Ansible's output or a journal.
-MARKER = "pl4nted"
-CLIENT_PASSWORD, OPS_PASSWORD = "clients-" + MARKER, "its own " + MARKER
-SECRETS = {"keyway_secret": "metadata " + MARKER, "keyway_redis_password": 'no"des # $1 \\ ' + MARKER, "keyway_requirepass": CLIENT_PASSWORD}
-PLANTED = set()  # every secret that the inventory has contained
+OPS_PASSWORD = "its own " + MARKER
 SHARDS, FIRST = 3, 6  # the first six hosts: three shards with a replica each
-ADDRESS = hosts.NETWORK + ".200"
-SETTINGS = {"redis_maxmemory": "200mb", "keyway_address": ADDRESS, "keyway_proxy_settings": {"mset-atomic": "no"}}
 BACKUP = hosts.STATE / "backup"
 CERTIFICATES = hosts.STATE / "certificates"
-BY_MITOGEN = set()
 
 
 def write_inventory(count):
@@ -48,134 +31,16 @@ def write_inventory(count):
     """
     names = ["h%d" % (n + 1) for n in range(count)]
     addresses = {name: {"ansible_host": hosts.Host(name).address} for name in names}
-    inventory = {
-        "all": {
-            "vars": {**hosts.connection(), **SECRETS, **SETTINGS},
-            "hosts": addresses,
-            "children": {
-                "keyway_shards": {"hosts": {n: {"keyway_shard": shard_of(i)} for i, n in enumerate(names)}},
-                "keyway_meta": {"hosts": {n: {"keyway_meta_id": i + 1} for i, n in enumerate(names[:3])}},
-                "keyway_proxies": {"hosts": {n: {} for n in names[3:5] + names[6:7]}},
-            },
-        }
+    groups = {
+        "keyway_shards": {"hosts": {n: {"keyway_shard": shard_of(i)} for i, n in enumerate(names)}},
+        "keyway_meta": {"hosts": {n: {"keyway_meta_id": i + 1} for i, n in enumerate(names[:3])}},
+        "keyway_proxies": {"hosts": {n: {} for n in names[3:5] + names[6:7]}},
     }
-    INVENTORY.write_text(json.dumps(inventory, indent=1))
-    PLANTED.update(SECRETS.values())
-
-
-def assert_no_secrets(text, where):
-    """Also searches for the hashes that Redis ACLs and Ansible's file checksums use."""
-    hashes = [hashlib.new(name, secret.encode()).hexdigest() for name in ("sha1", "sha256") for secret in PLANTED]
-    leaks = [line[:2000] for line in text.splitlines() if any(needle in line for needle in (MARKER, *hashes))]
-    assert not leaks, "secrets in %s:\n%s" % (where, "\n".join(leaks[:5]))
-
-
-def variables_file(**variables):
-    """Returns the value for -e that passes variables without putting them on the command line."""
-    path = hosts.STATE / "variables.json"
-    path.write_text(json.dumps(variables))
-    return "@%s" % path
+    save_inventory(addresses, groups)
 
 
 def shard_of(index):
     return index % SHARDS + 1 if index < FIRST else SHARDS + 1 + (index - FIRST) // 2
-
-
-def play(name, *args, error=None):
-    """Runs a playbook and returns (number of changes, output). If `error` is set, it must fail with that message."""
-    environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
-    environment.update(ANSIBLE_HOST_KEY_CHECKING="no")  # the hosts are new in each run
-    environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
-    verbosity = "-vv" if name in BY_MITOGEN else "-vvv"  # At -vvv, Mitogen logs all module arguments despite no_log.
-    argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name), *args]
-    done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, check=False)
-    assert_no_secrets(done.stdout, "the output of " + name)
-    # Verbose output repeats the arguments of successful tasks, so look for the message only after the last failure starts.
-    failure = done.stdout[max(done.stdout.rfind("\nfatal: "), done.stdout.rfind("\nfailed: "), 0) :]
-    if (done.returncode != 0) != bool(error) or (error or "") not in failure:
-        raise AssertionError("%s failed:\n%s\n...\n%s" % (name, failure[:6000], done.stdout[-2000:]))
-    return sum(int(n) for n in re.findall(r"changed=(\d+)", done.stdout)), done.stdout
-
-
-class Load:
-    """Runs load.py on the hosts' network."""
-
-    def __init__(self, virtual):
-        self.report = hosts.STATE / "load.json"
-        self.report.unlink(missing_ok=True)
-        proxies = [ADDRESS + ":7379"] if virtual else ["%s:7379" % hosts.Host(name).address for name in ("h4", "h5")]
-        argv = hosts.on_switch(sys.executable, str(pathlib.Path(__file__).with_name("load.py")), str(self.report), *proxies)
-        self.process = subprocess.Popen(argv, env={**os.environ, "LOAD_PASSWORD": CLIENT_PASSWORD, "LOAD_TIMEOUT_S": "1" if virtual else "15"})
-
-    def finish(self):
-        self.process.send_signal(signal.SIGTERM)
-        self.process.wait(120)
-        return json.loads(self.report.read_text())
-
-
-def cli(*args):
-    first = hosts.Host("h1")
-    if "keyway_tls" in SETTINGS:
-        args += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
-    return hosts.text_of(*first.inside("env", "KEYWAY_SECRET=" + SECRETS["keyway_secret"], "keyway-cli", *args, "--meta", first.address + ":7380"))
-
-
-def status():
-    return json.loads(cli("status", "--json") or "{}")
-
-
-def wait_for(condition, what):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for %s: %s" % (what, status().get("reasons"))
-        time.sleep(0.2)
-
-
-def wait_healthy():
-    wait_for(lambda: status().get("state") == "healthy", "the cluster to be healthy")
-
-
-def assert_no_crashes():
-    """systemd restarts a service that crashes, so only the journal shows it."""
-    for host in (host for host in hosts.all_hosts() if host.pid()):
-        journal = hosts.text_of(*host.inside("journalctl", "--no-pager", "--unit", "keyway-*"))
-        assert not re.search(r"Main process exited, code=(dumped|killed, status=\d+/(SEGV|ABRT|BUS|ILL|FPE|SYS))", journal), journal[-6000:]
-
-
-def assert_no_secrets_on_hosts():
-    """The journal has the arguments of every Ansible module, and every command line that sudo ran."""
-    as_deploy = ["setpriv", "--reuid=deploy", "--regid=deploy", "--clear-groups"]  # runuser would log the marker to the journal
-    for host in (host for host in hosts.all_hosts() if host.pid()):
-        assert_no_secrets(hosts.text_of(*host.inside("journalctl", "--no-pager", "--all", "--output", "json")), "the journal of " + host.name)
-        exposed = hosts.text_of(*host.inside(*as_deploy, "grep", "-rlsD", "skip", MARKER, "/etc", "/home", "/run", "/tmp", "/var/tmp", "/var/log"))
-        assert not exposed, "an ordinary user of %s can read secrets in:\n%s" % (host.name, exposed)
-
-
-def redis(*args, host=ADDRESS, port=7379, password=CLIENT_PASSWORD):
-    login = ["-a", password] if password else []
-    return hosts.text_of(*hosts.on_switch("timeout", "5", "redis-cli", "-h", host, "-p", port, *login, *args)).strip()
-
-
-def under_load(work, sudden=False, virtual_ms=0):
-    """Returns a step that runs `work` under load, and checks that no request fails and no acknowledged write is lost.
-
-    With `sudden`, a host fails without warning. Replication is asynchronous, so each of the four clients may then lose
-    one write or get one INDOUBT error. With `virtual_ms`, the clients use the virtual IP and no request may take that
-    long.
-    """
-
-    def check():
-        load = Load(virtual_ms > 0)
-        try:
-            wait_for(lambda: redis("EXISTS", "load:%d:0:100" % load.process.pid) == "1", "the load to start")
-            work()
-        finally:
-            stats = load.finish()
-        print("        %s" % ", ".join("%s %s" % pair for pair in {**stats, "errors": len(stats["errors"])}.items()))
-        assert max(len(stats["errors"]), stats["lost"]) <= 4 * sudden and all("INDOUBT" in e for e in stats["errors"]), stats
-        assert not virtual_ms or stats["longest_ms"] < virtual_ms, stats
-
-    return check
 
 
 # ---- the steps, in order
@@ -397,28 +262,12 @@ def remove_shard():
     assert len(status()["shards"]) == SHARDS, status()["shards"]
 
 
-def newer_packages():
-    """Repackages the same programs with a higher version, and returns the directory."""
-    directory = hosts.STATE / "newer"
-    shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir()
-    for package in PACKAGES.glob("*.deb"):
-        opened = directory / "opened"
-        hosts.run("dpkg-deb", "-R", package, opened)
-        control = opened / "DEBIAN/control"
-        control.write_text(re.sub(r"(?m)^(Version: .*)$", r"\1+newer", control.read_text()))
-        hosts.run("dpkg-deb", "-b", "-Zgzip", "--root-owner-group", opened, directory, stdout=subprocess.DEVNULL)
-        shutil.rmtree(opened)
-    return directory
-
-
 def upgrade():
-    newer = "keyway_packages=%s" % newer_packages()
+    newer = "keyway_packages=%s" % hosts.repackage(hosts.KEYWAY_PACKAGES.glob("*.deb"), "newer", "{}+newer")
     play("site.yml", "-e", newer, error="To change the installed version, run rolling_upgrade.yml")
-    proxy = hosts.Host("h5").inside("systemctl", "show", "--value", "keyway-proxy", "--property")
-    started, pid = hosts.text_of(*proxy, "InvocationID"), hosts.text_of(*proxy, "MainPID")
+    pid = hosts.Host("h5").unit_property("keyway-proxy", "MainPID")
     play("rolling_upgrade.yml", "-e", newer)
-    assert hosts.text_of(*proxy, "InvocationID") == started and hosts.text_of(*proxy, "MainPID") != pid, "no hot restart"
+    assert hosts.Host("h5").unit_property("keyway-proxy", "MainPID") != pid
     for name, package in (("h1", "keyway-meta"), ("h6", "keyway-module"), ("h5", "keyway-proxy")):
         version = hosts.text_of(*hosts.Host(name).inside("dpkg-query", "-W", "-f", "${Version}", package))
         assert version.endswith("+newer"), version
@@ -452,8 +301,8 @@ STEPS = [
     step("restore", restore),
     step("import_standalone_redis", import_standalone, slow=True),
     step("attach_running_cluster", under_load(adopt), slow=True),
-    step("rolling_upgrade", under_load(upgrade)),
-    step("rotate_credentials", under_load(rotate), slow=True),
+    step("rolling_upgrade", under_load(upgrade, stay_connected=True)),
+    step("rotate_credentials", under_load(rotate, stay_connected=True), slow=True),
     step("enable_tls_and_rotate_certificates", switch_to_tls, slow=True),
 ]
 
@@ -461,29 +310,12 @@ STEPS = [
 @pytest.fixture(scope="module")
 def completed_steps(request):
     """Boots the hosts. Returns a list with one entry per started step: True if the step passed."""
-    if os.geteuid() != 0 or subprocess.run(["unshare", "--net", "--mount", "--cgroup", "true"], capture_output=True).returncode != 0:
-        pytest.skip("the test hosts need root privileges and namespaces")
-    if not any(item.get_closest_marker("slow") for item in request.session.items):
-        BY_MITOGEN.update(("site.yml", "scale_out.yml", "restore.yml", "rolling_upgrade.yml"))
-    hosts.down()
-    # SSH connections that are left over from an earlier run would hang, so use a new directory for them.
-    with tempfile.TemporaryDirectory(prefix="keyway-ssh-") as ssh, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("ANSIBLE_SSH_CONTROL_PATH_DIR", ssh)
-        try:
-            hosts.up(FIRST)
-            hosts.offer_packages(PACKAGES.glob("*.deb"))
-            yield []
-        finally:
-            if not processes.keep_files():
-                hosts.down()
+    short = not any(item.get_closest_marker("slow") for item in request.session.items)
+    with new_hosts(FIRST, by_mitogen=("site.yml", "scale_out.yml", "restore.yml", "rolling_upgrade.yml") if short else ()):
+        SETTINGS.update(redis_maxmemory="200mb", keyway_address=ADDRESS, keyway_proxy_settings={"mset-atomic": "no"})
+        yield []
 
 
 @pytest.mark.parametrize("run", STEPS)
 def test_playbook(run, completed_steps):
-    if not all(completed_steps):
-        pytest.skip("an earlier step failed")
-    completed_steps.append(False)
-    run()
-    assert_no_crashes()
-    assert_no_secrets_on_hosts()
-    completed_steps[-1] = True
+    run_step(run, completed_steps)
