@@ -11,42 +11,61 @@
 
 enum { OPEN_MARK_US = 3 * 1000 * 1000 };
 
+static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
+    kw_node_set_name(node, from->name);
+    if (node->serves_slots) node->successor = NULL;
+    /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
+    if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
+    if (from->reachable) node->failures = 0;
+    /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
+    bool failed = from->fenced || (from->failed && !from->reachable);
+    /* Do not leave requests in flight on a failed node. */
+    if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
+    node->failed = failed;
+    node->leaving = from->leaving;
+}
+
+static void mark_replicas(const struct kw_topology *topology, unsigned index, struct kw_node **by_index) {
+    struct kw_node *node = by_index[index];
+    unsigned count = topology->nodes[index].replica_count;
+    if (count) node->replicas = kw_realloc(node->replicas, count * sizeof(*node->replicas));
+    for (unsigned nth = 0; nth < count; nth++) {
+        int at = kw_topology_replica(topology, index, nth);
+        if (at >= 0) node->replicas[node->replica_count++] = by_index[at];
+    }
+}
+
+/* Ranks the nodes that share an address. A fence must hold, whichever of them is really there. */
+static int rank_of(const struct kw_topo_node *node) {
+    return 4 * node->fenced + 2 * node->reachable + (node->slot_count > 0);
+}
+
+/*
+ * A worker has one kw_node per address. The topology lists several nodes there if one has taken over the address of
+ * another that is down or has moved, so only one of them describes the kw_node.
+ */
 static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topology, struct kw_node **by_index) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         node->in_topology = node->serves_slots = false;
         node->replica_count = 0;
     }
-    for (unsigned i = 0; i < topology->node_count; i++) {
-        const struct kw_topo_node *from = &topology->nodes[i];
-        struct kw_node *node = kw_node_get(worker, from->host, from->port);
-        by_index[i] = node;
-        kw_node_set_name(node, from->name);
-        node->in_topology = true;
-        node->serves_slots = from->primary && from->slot_count > 0;
-        if (node->serves_slots) node->successor = NULL;
-        /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
-        if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
-        if (from->reachable) node->failures = 0;
-        /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
-        bool failed = from->fenced || (from->failed && !from->reachable);
-        /* Do not leave requests in flight on a failed node. */
-        if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
-        node->failed = failed;
-        node->leaving = from->leaving;
-    }
-}
-
-static void mark_replicas(const struct kw_topology *topology, struct kw_node **by_index) {
+    for (unsigned i = 0; i < topology->node_count; i++)
+        by_index[i] = kw_node_get(worker, topology->nodes[i].host, topology->nodes[i].port);
+    unsigned *chosen = kw_calloc(worker->routes.node_table_size, sizeof(*chosen)); /* by kw_node.index */
     for (unsigned i = 0; i < topology->node_count; i++) {
         const struct kw_topo_node *from = &topology->nodes[i];
         struct kw_node *node = by_index[i];
-        if (!from->replica_count) continue;
-        node->replicas = kw_realloc(node->replicas, from->replica_count * sizeof(*node->replicas));
-        for (unsigned nth = 0; nth < from->replica_count; nth++) {
-            int at = kw_topology_replica(topology, i, nth);
-            if (at >= 0) node->replicas[node->replica_count++] = by_index[at];
-        }
+        if (!node->in_topology || rank_of(from) > rank_of(&topology->nodes[chosen[node->index]]))
+            chosen[node->index] = i;
+        node->in_topology = true;
+        node->serves_slots |= from->primary && from->slot_count > 0;
     }
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        if (chosen[by_index[i]->index] != i) continue;
+        mark_node(by_index[i], &topology->nodes[i]);
+        mark_replicas(topology, i, by_index);
+    }
+    kw_free(chosen);
 }
 
 /* Detects failovers: a primary has lost all its slots to a node that had none. See route.c. */
@@ -80,7 +99,6 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
     worker->routes.topology_us = kw_worker_now_us(worker);
     struct kw_node **by_index = kw_calloc(topology->node_count ? topology->node_count : 1, sizeof(*by_index));
     mark_nodes(worker, topology, by_index);
-    mark_replicas(topology, by_index);
     if (old) mark_successors(worker, old, topology, by_index);
     kw_topology_unref(old);
     bool moved = false;

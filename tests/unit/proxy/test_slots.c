@@ -13,7 +13,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/str.h"
-#include "cluster/topology/topology.h"
+#include "cluster/topology/topology_internal.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
@@ -44,6 +44,17 @@ static int tear_down(void **state KW_UNUSED) {
     return 0;
 }
 
+/* Installs the topology in this CLUSTER NODES text, and frees the text. */
+static void install(struct kw_str *text) {
+    struct kw_topo_view *view;
+    assert_int_equal(kw_topo_view_parse(&view, text->data, text->len, "127.0.0.1"), 0);
+    struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
+    kw_slots_set_topology(worker, merged);
+    kw_topology_unref(merged);
+    kw_topo_view_free(view);
+    kw_str_deinit(text);
+}
+
 /* Installs a topology. Each letter of `owners` owns a third of the slots, in order. The nodes in `others` own none. */
 static void topology(const char *owners, const char *others, unsigned epoch) {
     static const char *const thirds[] = {"0-5460", "5461-10921", "10922-16383"};
@@ -59,13 +70,7 @@ static void topology(const char *owners, const char *others, unsigned epoch) {
         }
         kw_str_append_text(&text, "\n");
     }
-    struct kw_topo_view *view;
-    assert_int_equal(kw_topo_view_parse(&view, text.data, text.len, "127.0.0.1"), 0);
-    struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    kw_slots_set_topology(worker, merged);
-    kw_topology_unref(merged);
-    kw_topo_view_free(view);
-    kw_str_deinit(&text);
+    install(&text);
 }
 
 static struct kw_node *node(char letter) {
@@ -114,12 +119,39 @@ static void test_new_primary_skips_connect_backoff(void **state KW_UNUSED) {
     assert_int_equal(node('e')->connect_not_before_us, UINT64_MAX); /* it sent no view */
 }
 
+/* The primary b has returned at the address of the primary a, which is still listed there. */
+static void test_primaries_that_share_an_address(void **state KW_UNUSED) {
+    static const char *const lines[] = {
+        "7000@1 master,fail - 0 0 1 connected 0-8191",
+        "7000@1 myself,master - 0 0 2 connected 8192-16383",
+        "7002@1 slave aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 0 0 1 connected",
+        "7003@1 slave bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb 0 0 2 connected",
+    };
+    struct kw_str text = {0};
+    for (size_t i = 0; i < KW_ARRAY_LEN(lines); i++) {
+        char id[KW_TOPO_ID_LEN + 1] = "";
+        memset(id, 'a' + (int)i, KW_TOPO_ID_LEN);
+        kw_str_printf(&text, "%s 127.0.0.1:%s\n", id, lines[i]);
+    }
+    install(&text);
+    assert_int_equal(node('a')->replica_count, 1);
+    assert_ptr_equal(node('a')->replicas[0], node('d'));
+    assert_false(node('a')->failed);
+
+    struct kw_topology *fenced = kw_topology_clone(worker->topology);
+    fenced->nodes[0].fenced = true;
+    kw_slots_set_topology(worker, fenced);
+    kw_topology_unref(fenced);
+    assert_true(node('a')->failed);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_shard_follows_new_primary, set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_merged_shard_has_no_successor, set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_removed_successor_is_cleared, set_up, tear_down),
         cmocka_unit_test_setup_teardown(test_new_primary_skips_connect_backoff, set_up, tear_down),
+        cmocka_unit_test_setup_teardown(test_primaries_that_share_an_address, set_up, tear_down),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
