@@ -16,25 +16,22 @@ import harness
 from harness import free_port, wait_until
 
 CHART = os.path.join(harness.REPO, "deploy", "helm", "keyway")
-PROGRAMS = ("helm", "etcd", "kube-apiserver", "kube-controller-manager")
-PACKAGES = ("kubernetes-helm", "kubernetes-server", "etcd")
+PACKAGES = {"helm": "kubernetes-helm", "etcd": "etcd", "kube-apiserver": "kubernetes-server", "kube-controller-manager": "kubernetes-server"}
 NAMESPACE = "cache"
 PODS = "/api/v1/namespaces/%s/pods" % NAMESPACE
 TOKEN = "token-of-the-tests"
 
 
 @functools.cache
-def programs():
-    """Returns the path of each program, installing them if necessary. Skips the test if they are not available."""
-    if all(shutil.which(name) for name in PROGRAMS):
-        return {name: shutil.which(name) for name in PROGRAMS}
-    prefix = os.path.join(harness.REPO, "build-servers", "kubernetes")
-    paths = {name: os.path.join(prefix, "bin", name) for name in PROGRAMS}
-    if not all(os.path.exists(path) for path in paths.values()):
+def program(name):
+    """Returns the path of a program, installing it if necessary. Skips the test if it is not available."""
+    prefix = os.path.join(harness.REPO, "build-servers", PACKAGES[name])
+    path = shutil.which(name) or os.path.join(prefix, "bin", name)
+    if not os.path.exists(path):
         if not shutil.which("micromamba"):
-            raise unittest.SkipTest("the chart tests need %s, or micromamba to install them" % ", ".join(PROGRAMS))
-        subprocess.run(["micromamba", "create", "-y", "-q", "-p", prefix, "--override-channels", "-c", "conda-forge", *PACKAGES], check=True)
-    return paths
+            raise unittest.SkipTest("the chart tests need %s, or micromamba to install it" % name)
+        subprocess.run(["micromamba", "create", "-y", "-q", "-p", prefix, "--override-channels", "-c", "conda-forge", PACKAGES[name]], check=True)
+    return path
 
 
 def settings(values):
@@ -80,9 +77,9 @@ class ControlPlane:
         with open(os.open(self.kubeconfig, os.O_WRONLY | os.O_CREAT, 0o600), "w") as f:
             json.dump({"apiVersion": "v1", "kind": "Config", **config}, f)
 
-    def _spawn(self, program, *args):
-        with open(os.path.join(self.dir, program + ".log"), "wb") as log:
-            harness.spawn([programs()[program], *args], log, log)
+    def _spawn(self, name, *args):
+        with open(os.path.join(self.dir, name + ".log"), "wb") as log:
+            harness.spawn([program(name), *args], log, log)
 
     def request(self, method, path, body=None, raw=False):
         """Raises urllib.error.HTTPError, which is an OSError, unless the request succeeds."""
@@ -99,7 +96,7 @@ class ControlPlane:
         return {pod["metadata"]["name"]: pod for pod in self.get("pods")["items"]}
 
     def helm(self, *args):
-        return subprocess.run([programs()["helm"], "--kubeconfig", self.kubeconfig, *args], capture_output=True, text=True)
+        return subprocess.run([program("helm"), "--kubeconfig", self.kubeconfig, *args], capture_output=True, text=True)
 
     def deploy(self, release, values):
         """Installs or upgrades the chart. Returns Helm's error message, or "" on success."""

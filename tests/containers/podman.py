@@ -70,14 +70,13 @@ def _prepare():
 
 @functools.cache
 def image(packages="prebuilt", server="redis"):
-    """Builds deploy/Containerfile with these arguments, and returns the image's name. Skips the test if it cannot."""
+    """Builds the Containerfile with these arguments, and returns the image's name. Skips the test if it cannot."""
     if _prepare():
         raise unittest.SkipTest(_prepare())
     name = "localhost/keyway:%s-%s-%s" % (RELEASE, packages, server)
     if not (os.environ.get("KEYWAY_IMAGE_REUSE") and call("image", "exists", name).returncode == 0):
         arguments = ["--build-arg=" + text for text in ("BASE=" + BASE, "PACKAGES=" + packages, "SERVER=" + server)]
-        file = os.path.join(harness.REPO, "deploy", "Containerfile")
-        run("build", "--layers=false", "--network", "host", *ULIMITS, *arguments, "-f", file, "-t", name, harness.REPO)
+        run("build", "--layers=false", "--network", "host", *ULIMITS, *arguments, "-t", name, harness.REPO)
         run("image", "prune", "--force")
     return name
 

@@ -3,7 +3,9 @@
 import base64
 import json
 import os
+import re
 import subprocess
+import textwrap
 import threading
 import time
 import unittest
@@ -17,8 +19,6 @@ import podman
 from control_plane import CHART, PODS, ControlPlane
 from harness import ReplyError, wait_until
 from kubelet import Kubelet
-
-pytestmark = pytest.mark.slow
 
 EXTERNAL = {"shards.enabled": False, "externalCluster.nodes": ["redis.example:6379"], "auth.existingSecret": "mine"}
 EVERYTHING = {
@@ -39,11 +39,13 @@ EVERYTHING = {
 
 
 def helm(command, values):
-    argv = [control_plane.programs()["helm"], *command, CHART, *control_plane.settings(values)]
+    argv = [control_plane.program("helm"), *command, CHART, *control_plane.settings(values)]
     return subprocess.run(argv, capture_output=True, text=True)
 
 
 class TestTemplates(unittest.TestCase):
+    TEST_TIMEOUT = 600  # includes the installation of Helm
+
     def test_lint(self):
         for values in ({}, EXTERNAL, EVERYTHING):
             done = helm(["lint", "--strict"], values)
@@ -65,12 +67,25 @@ class TestTemplates(unittest.TestCase):
         for line in ("mset-atomic yes", "durable 0", "maxclients 1000000", 'lock-prefix ""', "family a a:{*}", "family b b:{*}"):
             self.assertIn(line, lines)
 
+    def test_programs_accept_their_configuration(self):
+        output = helm(["template", "keyway"], {"proxy.sentinel.enabled": True}).stdout
+        directory = harness.temp_dir("chart")
+        for name, block in re.findall(r"^  (\S+\.conf): \|\n((?:    .*\n)+)", output, re.M):
+            with open(os.path.join(directory, name), "w") as f:
+                f.write(textwrap.dedent(block).replace("dir /data/", "dir %s/" % directory))
+        env = dict(os.environ, KEYWAY_SECRET="long enough", KEYWAY_META_SECRET="long enough", KEYWAY_BIND="* -::*")
+        for program, name in (("keyway-proxy", "proxy.conf"), ("keyway-meta", "keyway-meta-0.conf")):
+            argv = [harness.bin_path(program), os.path.join(directory, name), "--check-config"]
+            done = subprocess.run(argv, env=env, capture_output=True, text=True)
+            self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
     def test_versions_match_the_programs(self):
         version = subprocess.check_output([harness.bin_path("keyway-proxy"), "--version"], text=True).split()[1]
         with open(os.path.join(CHART, "Chart.yaml")) as f:
             self.assertIn("appVersion: %s\n" % version, f.read())
 
 
+@pytest.mark.slow
 class TestApiServer(unittest.TestCase):
     TEST_TIMEOUT = 900
 
@@ -98,6 +113,7 @@ class TestApiServer(unittest.TestCase):
         self.assertEqual(self.api.get("secrets/keyway")["data"], passwords)
 
 
+@pytest.mark.slow
 @pytest.mark.packages
 class TestPods(unittest.TestCase):
     """The image runs as the chart specifies, and every pod has its own network namespace."""
@@ -108,7 +124,8 @@ class TestPods(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         image = podman.image()
-        control_plane.programs()
+        for name in control_plane.PACKAGES:  # before the network becomes unreachable
+            control_plane.program(name)
         try:
             network = net.Net()
         except net.NetworkUnavailable as error:
@@ -119,6 +136,7 @@ class TestPods(unittest.TestCase):
         # A busy host must not trigger elections or failovers.
         patient = {"election-timeout": 2000, "disk-timeout": 30000, "down-after": 5000}
         cls.values = {"shards.count": 2, "proxy.drainSeconds": 1, "proxy.config.request-timeout": 30000, "meta.config": patient}
+        cls.values["proxy.sentinel.enabled"] = True
         cls.deploy({})
         cls.password = base64.b64decode(cls.api.get("secrets/keyway")["data"]["client-password"]).decode()
         with cls.client() as c:
@@ -133,7 +151,7 @@ class TestPods(unittest.TestCase):
             return condition()
 
         try:
-            wait_until(step, 600, what)
+            wait_until(step, 300, what)
         except harness.WaitTimeout as error:
             raise AssertionError("\n".join([str(error)] + ["--- %s\n%s" % (p.name, p.log()[-1500:]) for p in cls.kubelet.pods.values()]))
 
@@ -178,8 +196,18 @@ class TestPods(unittest.TestCase):
                 c.ok("RENAME", "user:1", "user:4")  # in another shard
                 return c.ok("MGET", *self.KEYS) == [key.encode() for key in self.KEYS]
 
+        def sentinels_agree():
+            hosts = [pod.host.host for pod in self.kubelet.running("proxy")]
+            for host in hosts:
+                with harness.Client(26379, host) as c:
+                    master = [field.decode() for field in c.ok("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")]
+                    if master[0] not in hosts or master[1] != "7379" or "2 usable" not in str(c("SENTINEL", "CKQUORUM", "mymaster")):
+                        return False
+            return True
+
         self.wait(is_healthy, "a healthy cluster")
         self.wait(serves, "the data")
+        self.wait(sentinels_agree, "the Sentinel ports to report the current proxies")
 
     def replace(self, pods, reuse_addresses=False):
         """Kills the pods, and waits for their successors."""
@@ -234,13 +262,31 @@ class TestPods(unittest.TestCase):
             evict(second)
         self.wait(lambda: first.uid not in self.kubelet.pods, "the proxy to exit")
         self.assertEqual(first.process.returncode, 0)
-        self.assertRegex(first.log(), "(?i)drain")
+        self.assertIn("Reporting not ready for 1.0s", first.log())
         self.check_cluster()
 
-    def test_upgrade_adds_a_shard(self):
+    def test_shard_is_added_and_removed(self):
+        """Follows docs/deploy/kubernetes.md."""
         self.deploy({"shards.count": 3})
         self.check_cluster()
         self.assertEqual(len(json.loads(self.cli("shard", "list", "--json").stdout)), 3)
+        done = self.cli("shard", "remove", "keyway-shard-3-0.keyway-shards.cache.svc.cluster.local:6379", "--yes")
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.deploy({"shards.count": 2, "allowScaleDown": True})
+        self.check_cluster()
+
+    def test_redis_pod_that_lost_its_volume_is_replaced(self):
+        """Follows docs/deploy/kubernetes.md."""
+        self.check_cluster()
+        primary = next(node for node in json.loads(self.cli("status", "--json").stdout)["nodes"] if node["role"] == "primary")
+        lost = next(pod for pod in self.kubelet.running("shards") if pod.host.host + ":6379" == primary["address"])
+        self.kubelet.kill(lost)
+        self.kubelet.wipe(lost)
+        self.kubelet.free_hosts = [lost.host]  # the empty node must not pass for the primary
+        self.wait(lambda: any(pod.name == lost.name and pod.ready for pod in self.kubelet.running("shards") if pod is not lost), "the new pod")
+        self.wait(lambda: self.cli("node", "remove", primary["id"], "--yes").returncode == 0, "the failed node to be removed")
+        self.deploy({})
+        self.check_cluster()
 
     def test_metadata_pod_that_lost_its_volume_is_replaced(self):
         """Follows docs/deploy/kubernetes.md."""

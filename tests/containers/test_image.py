@@ -47,6 +47,8 @@ class TestImage(unittest.TestCase):
             c.ok("MSET", "user:1", "ann", "user:4", "eve")
             c.ok("RENAME", "user:1", "user:4")  # needs the module and the metadata service
         self.assertIn("healthy", podman.run("exec", demo.id, "keyway-cli", "status"))
+        with harness.Client(port, password="open sesame") as c:
+            self.assertIn("'hot-restart-timeout' is 0", str(c("KEYWAY", "UPGRADE")))
         self.assertEqual(demo.stop(), 0)
         self.assertNotIn("SIGKILL", demo.logs())
 
@@ -70,10 +72,13 @@ class TestImage(unittest.TestCase):
         podman.run("exec", demo.id, "sh", "-c", "kill -9 $(cat .keyway/local/proxy.pid)")
         self.assertEqual(podman.run("wait", demo.id), "1")
 
-    def test_build_from_source_with_valkey(self):
+    def test_build_from_source(self):
+        self.check_demo(podman.image("source"))
+
+    def test_valkey(self):
         if podman.RELEASE == "bookworm":
             self.skipTest("Debian 12 has no Valkey")
-        demo = self.check_demo(podman.image("source", "valkey"))
+        demo = self.check_demo(podman.image(server="valkey"))
         self.assertIn("Valkey", podman.run("exec", demo.id, "redis-server", "--version"))
 
     def test_one_program_per_container(self):
