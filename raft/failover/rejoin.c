@@ -102,12 +102,16 @@ static int find_redirect_target(struct kw_failover *failover, unsigned index) {
     return follows >= 0 && follows != target && follows != (int)index ? target : -1;
 }
 
-/* The script decides from the replica's own state, so it is harmless if the map is out of date. */
+/*
+ * The script decides from the replica's own state, so it is harmless if the map is out of date. A primary that is not
+ * up may have restarted without its data, which the replica must not copy before a failover.
+ */
 static void follow_moved_primary(struct kw_failover *failover, unsigned index, uint64_t now) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     const struct kw_probe *probe = kw_failover_probe_at(failover, index);
     struct kw_failover_node_state *node_state = &failover->node_states[index];
     if (node->primary || node->primary_index < 0 || !probe || !probe->info_ms || !probe->info.primary_host[0]) return;
+    if (failover->node_states[node->primary_index].health != KW_HEALTH_UP) return;
     if (strcmp(probe->info.primary_host, failover->map->nodes[node->primary_index].host) == 0) return;
     if (!probe->unlinked_ms && has_synced(failover, index, (unsigned)node->primary_index)) return;
     if (now - node_state->reconnect_ms < REJOIN_DELAY_MS) return;

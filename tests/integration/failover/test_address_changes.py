@@ -1,4 +1,4 @@
-"""Redis nodes that return with their data at a new IP address, as pods do. Each address is on the loopback interface, and
+"""Nodes that return with their data at a new IP address, as pods do. Each address is on the loopback interface, and
 tests/tools/names_shim.c stands in for DNS. tests/containers/ repeats this in network namespaces, with the Helm chart.
 """
 
@@ -22,6 +22,13 @@ def move(node, host=None):
     node.config.update({"bind": node.machine.host, "bind-source-addr": node.machine.host})
 
 
+def publish(path, names):
+    """Replaces the shim's file with these (name, address) pairs."""
+    with open(path + ".new", "w") as f:
+        f.writelines("%s %s\n" % pair for pair in names)
+    os.replace(path + ".new", path)
+
+
 @unittest.skipUnless(os.path.exists(SHIM), "this build cannot preload the resolver shim")
 class TestWithMetadataService(harness.ProxyTest):
     @classmethod
@@ -43,9 +50,7 @@ class TestWithMetadataService(harness.ProxyTest):
 
     @classmethod
     def publish_names(cls):
-        with open(cls.names + ".new", "w") as f:
-            f.writelines("port-%d %s\n" % (node.port, node.machine.host) for node in cls.cluster.nodes)
-        os.replace(cls.names + ".new", cls.names)
+        publish(cls.names, [("port-%d" % node.port, node.machine.host) for node in cls.cluster.nodes])
 
     def recorded(self):
         return {node["id"]: node for node in map(pairs, self.meta.leader().keyway("NODES"))}
@@ -94,6 +99,67 @@ class TestWithMetadataService(harness.ProxyTest):
         self.assertNotEqual(self.recorded().get(gone.id, {}).get("reachable"), 1)
         gone.start()
         self.wait_recovered()
+
+
+@unittest.skipUnless(os.path.exists(SHIM), "this build cannot preload the resolver shim")
+class TestMetadataNodes(unittest.TestCase):
+    def test_every_metadata_node_moves_behind_a_running_proxy(self):
+        names = os.path.join(harness.temp_dir("names"), "hosts")
+        env = dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=names)
+        meta = MetaCluster(3, env=env, start=False)
+        self.addCleanup(meta.close)
+        peers = " ".join("%d=meta-%d:%d:%d" % (node.id, node.id, node.port, node.raft_port) for node in meta.nodes)
+
+        def start_at_new_addresses():
+            for node in meta.nodes:
+                node.machine = harness.Machine()
+                node.machine.host = next(_hosts)
+                node.directives.update({"peers": peers, "announce": "meta-%d" % node.id})
+            publish(names, [("meta-%d" % node.id, node.machine.host) for node in meta.nodes])
+            meta.start()
+
+        start_at_new_addresses()
+        meta.wait_format_level()
+        cluster = harness.Cluster(1, 0)
+        self.addCleanup(cluster.stop)
+        meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+        directives = {"meta-nodes": ["meta-%d:%d" % (node.id, node.port) for node in meta.nodes], "meta-secret": SECRET}
+        proxy = harness.Proxy(directives=directives, env=env)
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            token = wait_until(lambda: c.ok("LOCK", "ACQUIRE", "before", "OWNER", "ann", "PX", 600000), 60, "a lock")
+            for node in meta.nodes:
+                node.kill()
+            start_at_new_addresses()
+            later = wait_until(lambda: c.ok("LOCK", "ACQUIRE", "after", "OWNER", "ann", "PX", 600000), 60, "the proxy to follow")
+            self.assertGreater(later, token)
+
+
+class TestReplicaOfMovedPrimary(unittest.TestCase):
+    def test_replica_that_learned_the_address_from_gossip_reconnects(self):
+        cluster = harness.Cluster(2, 1, 600000, config={"appendonly": "yes"})
+        self.addCleanup(cluster.stop)
+        replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
+        primary = next(node for node in cluster.nodes if node.port == int(replica.info("replication")["master_port"]))
+        for node in (replica, primary):
+            node.kill(signal.SIGTERM)
+            move(node)
+        # A node accepts an address from gossip only for a peer that has timed out, so the replica learns it first.
+        primary.start()
+        replica.start()
+        replica("CONFIG", "SET", "cluster-node-timeout", 1000)
+        wait_until(lambda: "%s %s@" % (primary.id, primary.addr) in replica("CLUSTER", "NODES").decode(), 60, "the gossip")
+        replica("CONFIG", "SET", "cluster-node-timeout", 600000)
+        if replica.info("replication")["master_host"] == primary.machine.host:
+            self.skipTest("this server follows the address by itself")
+
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        witness = next(node for node in cluster.nodes if node not in (primary, replica))
+        wait_until(lambda: all(node.addr in witness("CLUSTER", "NODES").decode() for node in cluster.nodes), 60, "the new addresses")
+        meta.leader().keyway("ATTACH", witness("CLUSTER", "NODES"))
+        wait_until(lambda: replica.info("replication")["master_link_status"] == "up", 60, "the replica to reconnect")
+        self.assertEqual(replica.info("replication")["master_host"], primary.machine.host)
 
 
 class TestWithoutMetadataService(harness.ProxyTest):
