@@ -375,7 +375,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "proxy drain",
         .summary = "Move the clients off a proxy",
-        .usage = "HOST:PORT [--delay SECONDS] [--redirect HOST[:PORT]] [options]\n"
+        .usage = "HOST:PORT [--delay SECONDS] [--redirect HOST[:PORT]]\n"
+                 "  [options]\n"
                  "HOST:PORT --cancel [options]",
         .description = "Makes the proxy fail /readyz, waits for load balancers to notice, and then closes its client "
                        "connections between requests. Open transactions may finish first. The command returns when "
@@ -493,9 +494,10 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families set",
         .summary = "Create or change a key family",
-        .usage = "NAME PATTERN [RULE ...] [--migrate] [options]\n"
+        .usage = "NAME PATTERN [RULE ...] [--force | --migrate]\n"
+                 "  [--share PERCENT] [--username USER] [options]\n"
                  "NAME preset PRESET [prefix TEXT] [RULE ...]\n"
-                 "  [--migrate] [options]",
+                 "  [--force | --migrate] [options]",
         .description = "Applies the family on all proxies at the same time. Requires the metadata service. The "
                        "change is rejected if it would make existing keys inaccessible.\n\n" FAMILY_MIGRATION "\n\n"
                        "PATTERN is the stored key name, with braces around the hash tag. PRESET is bullmq, "
@@ -517,7 +519,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families del",
         .summary = "Delete a key family",
-        .usage = "NAME [--migrate] [options]",
+        .usage = "NAME [--force | --migrate] [options]",
         .description = "Removes the family from all proxies at the same time. Requires the metadata service. The "
                        "change is rejected if it would make existing keys inaccessible.\n\n" FAMILY_MIGRATION,
         .examples = "# Delete the family named limiter\n"
@@ -558,7 +560,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "lock run",
         .summary = "Run a command while holding a lock",
-        .usage = "NAME [options] -- COMMAND [ARGUMENT ...]",
+        .usage = "NAME [--no-wait | --wait DURATION] [--skip-status N]\n"
+                 "  [--lease DURATION] [--grace DURATION] [--hold DURATION] [options]\n"
+                 "  -- COMMAND [ARGUMENT ...]",
         .description =
             "Waits for the lock, runs COMMAND while renewing the lease, and releases the lock. COMMAND gets the "
             "fencing token in KEYWAY_LOCK_TOKEN, and receives the termination signals that are sent to keyway-cli.\n\n"

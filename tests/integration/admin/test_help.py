@@ -21,9 +21,10 @@ VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<
           "<host:port[:raftport]>": "127.0.0.1:1:2", "<address>": "127.0.0.1:1", "<workers>": "1", "<map_version>": "0",
           "<id>": "1", "<token>": "1", "<host> <port>": "127.0.0.1 1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
           "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
+          "<host>[:<port>]": "lb.test[:7379]", "<seconds>": "600", "<milliseconds>": "600000",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
 # Matches syntax errors. Errors that depend on state (no such record, no quorum) are acceptable.
-SYNTAX_ERRORS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not|invalid|expected|usage", re.I)
+SYNTAX_ERRORS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not(?! registered)|invalid|expected|usage", re.I)
 
 
 def expand_usage(line):
@@ -71,6 +72,7 @@ class Help(harness.unittest.TestCase):
         usages = [line for line in lines[1:] if not line.startswith(" ")]
         self.assertGreater(len(usages), 5)
         self.assertEqual(len(usages) * 2, len(lines) - 1, "each usage line needs a description")
+        usages = [usage for usage in usages if usage != "UPGRADE"]  # it has no arguments, and replaces the process
         for usage in sorted(usages, key=lambda u: u.split()[0] in run_last):
             for args in expand_usage(usage):
                 with self.subTest(usage=usage, args=args), connect() as c:
@@ -104,7 +106,7 @@ class CliHelp(harness.unittest.TestCase):
                 self.assertEqual([line for line in text.splitlines() if len(line) > 80], [])
 
     def test_every_page_has_an_example_that_parses(self):
-        """Runs each example with --help at the end, which parses the other arguments without acting on them."""
+        """Runs each example with --help as its last option, which parses the other arguments without acting on them."""
         directory = harness.temp_dir("help")
         os.close(os.open(os.path.join(directory, "credentials.conf"), os.O_CREAT, 0o600))
         for name, text in self.pages.items():
@@ -114,7 +116,7 @@ class CliHelp(harness.unittest.TestCase):
                 self.assertTrue(examples, "the page has no example")
                 for example in examples:
                     self.assertTrue(example.startswith(name), example)
-                    done = subprocess.run([self.program, *shlex.split(example), "--help"], capture_output=True, text=True, cwd=directory)
+                    done = subprocess.run([self.program, *shlex.split(example.partition(" -- ")[0]), "--help"], capture_output=True, text=True, cwd=directory)
                     self.assertEqual((done.returncode, done.stderr), (0, ""), example)
 
     def test_usage_shows_action_specific_options(self):
