@@ -131,11 +131,14 @@ static bool mark_finished(struct kw_cli_context *cli) {
                          kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
 }
 
-/* The first phase of a family change ends once each proxy has applied the active list, or has lost its lease. */
+/* The first phase of a family change ends once each registered proxy has applied the active list. */
 static bool confirm_families(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
     struct kw_cli_barrier barrier = {.meta = shards->cli->meta, .lines = restore->families.data};
     bool confirmed = kw_cli_barrier_watch(&barrier);
+    if (barrier.has_expired)
+        kw_report_error("Warning: A proxy has expired. If it is still running, it keeps the old key families until it "
+                        "reaches the metadata service. Make sure that it is stopped.");
     (void)snprintf(restore->obstacle, sizeof(restore->obstacle), "the key families are not applied everywhere: %s",
                    barrier.error);
     kw_cli_barrier_release(&barrier);
