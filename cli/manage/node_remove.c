@@ -30,6 +30,20 @@ static unsigned count_other_replicas(const struct kw_cli_cluster *cluster, const
     return count;
 }
 
+/* A node can take over the address of one that is down. Returns true if `name` can mean only `node`. */
+static bool is_unambiguous(const struct kw_cli_cluster *cluster, const redisReply *node, const char *name) {
+    const char *address = kw_cli_map_text(node, "address");
+    if (kw_cli_cluster_by_id(cluster, name) == node) return true;
+    KW_CLI_FOREACH (other, cluster->nodes) {
+        if (other == node || strcmp(kw_cli_map_text(other, "address"), address) != 0) continue;
+        kw_report_error("Cannot remove node %s: nodes %.8s and %.8s are both listed at that address. Pass the ID "
+                        "instead. Run `keyway-cli status` to see which one is unreachable.",
+                        address, kw_cli_map_text(node, "id"), kw_cli_map_text(other, "id"));
+        return false;
+    }
+    return true;
+}
+
 static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
     const char *address = kw_cli_map_text(node, "address");
     long long slots = kw_cli_map_int(node, "slots", 0);
@@ -225,7 +239,8 @@ int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_o
         const redisReply *node = kw_cli_cluster_find(&cluster, options->address);
         if (node == NULL)
             code = resume_removal(options, &cluster);
-        else if (can_remove(&cluster, node, options->yes) && can_log_in(&cluster, &options->login))
+        else if (is_unambiguous(&cluster, node, options->address) && can_remove(&cluster, node, options->yes) &&
+                 can_log_in(&cluster, &options->login))
             code = remove_node(link, options, &cluster, node);
     }
     kw_cli_cluster_deinit(&cluster);
