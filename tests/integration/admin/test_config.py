@@ -24,7 +24,7 @@ BAD = [
     (["--maxclients", "lots"], "maxclients"),
     (["--timeout", "-5"], "timeout"),
     (["--request-timeout", "-1"], "request-timeout"),
-    (["--request-timeout", "5s"], "request-timeout"),
+    (["--request-timeout", "5 parsecs"], "request-timeout"),
     (["--connect-timeout", "x"], "connect-timeout"),
     (["--read-from", "sometimes"], "read-from"),
     (["--loglevel", "chatty"], "loglevel"),

@@ -532,7 +532,7 @@ class Invocation(CliTest):
     def test_addresses(self):
         self.assertExit(self.cli("status", meta=[""]), USAGE, "--meta requires a non-empty value")
         for address in ("127.0.0.1", "127.0.0.1:x", "127.0.0.1:99999", ":7380"):
-            self.assertExit(self.cli("status", meta=[address]), FAILED, "--meta value '%s': " % address)
+            self.assertExit(self.cli("status", meta=[address]), USAGE, "Invalid metadata node address (from --meta)", "'%s'" % address)
         # An unreachable address is skipped.
         self.assertExit(self.cli("status", meta=["127.0.0.1:%d" % free_port()] + self.meta.addresses()), DEGRADED, "leader 1")
 
@@ -556,7 +556,7 @@ class Invocation(CliTest):
             (["meta", "remove"], "keyway-cli meta remove ID"),
             (["meta", "backup"], "meta backup FILE"),
             (["meta", "list", "--force"], "no option --force"),
-            (["meta", "list", "--timeout", "0"], "--timeout takes a number"),
+            (["meta", "list", "--timeout", "0"], "--timeout takes a duration from 1s"),
             (["attach"], "Missing node address"),
             (["attach", "127.0.0.1:1", "--username", "u"], "KEYWAY_CLUSTER_PASSWORD"),
             (["detach", "word"], "Unexpected argument 'word'"),
