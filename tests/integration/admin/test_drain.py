@@ -147,6 +147,7 @@ class Drain(harness.ProxyTest):
         admin.ok("RPUSH", keys[0], "job")
         self.assertEqual(admin("BLPOP", keys[0], 10), [harness.to_bytes(keys[0]), b"job"])
 
+    @pytest.mark.tsan
     def test_drain_can_be_canceled_and_repeated(self):
         proxy = self.new_proxy()
         c, admin = self.connect(proxy), self.connect(proxy)
