@@ -331,6 +331,10 @@ static const char *restart_obstacle(void *ctx) {
     return NULL;
 }
 
+static unsigned served_slots(void *ctx) {
+    return kw_topology_served_slots(((struct kw_process *)ctx)->topology);
+}
+
 static void set_accepting(void *ctx, bool on) {
     struct kw_process *process = ctx;
     process->paused = !on;
@@ -363,12 +367,13 @@ static bool retire(void *ctx) {
 /* ---- hot restart, in the new process (restart/takeover.h) */
 
 /* This is stricter than a normal start, which serves what it can. Here, the old process can do better. */
-static const char *takeover_unready(void *ctx) {
+static const char *takeover_unready(void *ctx, unsigned old_served_slots) {
     struct kw_process *process = ctx;
     struct kw_server *server = &process->server;
     if (server->meta_sync && !(kw_meta_sync_is_loaded(server->meta_sync) && server->may_lock_known))
         return "it is waiting for the metadata service";
-    if (kw_topology_served_slots(process->topology) == 0) return "no shard is reachable";
+    if (served_slots(process) == 0) return "no shard is reachable";
+    if (served_slots(process) < old_served_slots) return "it reaches fewer shards than the old process";
     if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
     if (!kw_status_is_ready(process->status)) return "the key families are not confirmed";
     return kw_sentinel_is_settled(process->sentinel) ? NULL : "it is waiting for the other proxies";
@@ -568,7 +573,8 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
 }
 
 static void start_restarts(struct kw_process *process) {
-    struct kw_restart_hooks old = {restart_obstacle, set_accepting, send_connections, on_replaced, retire, process};
+    struct kw_restart_hooks old = {restart_obstacle, served_slots, set_accepting, send_connections,
+                                   on_replaced,      retire,       process};
     struct kw_takeover_hooks new = {takeover_unready, on_takeover_accept, receive_connection, on_takeover_commit,
                                     process};
     process->server.restart = kw_restart_new(&process->loop, &process->server, process->settings, &old);

@@ -12,8 +12,10 @@
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/pidfd.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -64,6 +66,23 @@ bool kw_process_alive(const struct kw_process *process) {
         if (fields.threads <= 1 || kw_clock_ms() >= deadline_ms) return false;
         kw_process_pause_ms(5);
     }
+}
+
+/* A PID file outlives a process that was killed, so its number may belong to another one by now. */
+void kw_process_follow_pidfile(struct kw_process *process, const char *pidfile, const char *name, const char *cwd) {
+    char text[32], path[64];
+    struct stat_fields fields;
+    struct stat expected, actual;
+    if (kw_file_read_text(AT_FDCWD, pidfile, text, sizeof(text)) <= 0) return;
+    pid_t pid = (pid_t)strtol(text, NULL, 10);
+    if (pid <= 0 || !stat_read(pid, &fields)) return;
+    (void)snprintf(path, sizeof(path), "/proc/%d/comm", (int)pid);
+    if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) <= 0) return;
+    text[strcspn(text, "\n")] = '\0';
+    (void)snprintf(path, sizeof(path), "/proc/%d/cwd", (int)pid);
+    if (strcmp(text, name) != 0 || stat(path, &actual) != 0 || stat(cwd, &expected) != 0) return;
+    if (actual.st_dev == expected.st_dev && actual.st_ino == expected.st_ino)
+        *process = (struct kw_process){pid, fields.start};
 }
 
 bool kw_process_signal(const struct kw_process *process, int sig) {

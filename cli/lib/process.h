@@ -39,6 +39,9 @@ void kw_process_abandon(struct kw_process_pending *pending);
  */
 bool kw_process_alive(const struct kw_process *process);
 
+/* Sets `process` to the one in `pidfile`, provided that it runs the program `name` in the directory `cwd`. */
+void kw_process_follow_pidfile(struct kw_process *process, const char *pidfile, const char *name, const char *cwd);
+
 /* Sends `sig` to the process. Returns false if it has exited. */
 bool kw_process_signal(const struct kw_process *process, int sig);
 

@@ -32,6 +32,9 @@ int kw_cli_local_load(struct kw_cli_local_state *state) {
     if (rc != 0 && rc != KW_EUNKNOWN)
         kw_report_error("Cannot read the state file in %s: %s.", state->dir,
                         rc == KW_EIO ? strerror(errno) : "the file is corrupt or was not written by keyway-cli");
+    /* A hot restart replaces the process that the state file names. */
+    if (rc == 0)
+        kw_process_follow_pidfile(&state->proxy, kw_cli_local_path(state, "proxy.pid"), "keyway-proxy", state->dir);
     return rc;
 }
 

@@ -6,7 +6,7 @@
  *
  *   new: HELLO pid version        old: FORMAT number
  *                                 old: LISTENER*, SETTING name value [value-in-file] (any number of each)
- *                                 old: PREDECESSOR stable-id clients, START
+ *                                 old: PREDECESSOR stable-id clients served-slots, START
  *   new: WAITING reason (any number), then READY workers
  *                                 old: USERS configured current, SCRIPT text, ACCEPT next-client-id, LANE*
  *                                 old: PENDING* port-kind, SENTINEL* field value ... (any number of each)

@@ -210,8 +210,8 @@ static void send_startup_state(struct kw_restart *restart) {
     for (size_t i = 0; i < settings->argc; i++)
         kw_channel_send(control, &(struct kw_str){.data = (char *)settings->argv[i].data, .len = settings->argv[i].len},
                         -1);
-    kw_channel_command(control, -1, "PREDECESSOR %s %zu", restart->server->info.stable_id,
-                       count_clients(restart->server));
+    kw_channel_command(control, -1, "PREDECESSOR %s %zu %u", restart->server->info.stable_id,
+                       count_clients(restart->server), restart->hooks.served_slots(restart->hooks.ctx));
     kw_channel_command(control, -1, "START");
 }
 

@@ -33,6 +33,7 @@ struct kw_takeover {
     uv_timer_t poll;     /* checks for readiness */
     const char *unready; /* the reason that was last reported */
     char stable_id[KW_PROXY_ID_LEN + 1];
+    uint64_t served_slots; /* by the old process */
     bool accepting;
     unsigned lanes;
 };
@@ -88,9 +89,10 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
         if (kw_arg_equals(argv[0], "LISTENER") && message->fd >= 0) {
             kw_listening_inherit(message->fd);
             message->fd = -1;
-        } else if (kw_arg_equals(argv[0], "PREDECESSOR") && message->argc > 2) {
+        } else if (kw_arg_equals(argv[0], "PREDECESSOR") && message->argc > 3) {
             snprintf(takeover->stable_id, sizeof(takeover->stable_id), "%.*s", (int)argv[1].len, argv[1].data);
             reserve_descriptors(argv[2]);
+            (void)kw_arg_uint(argv[3], UINT_MAX, &takeover->served_slots); /* otherwise any shard will do */
         } else if (kw_arg_equals(argv[0], "SETTING") && message->argc > 2 &&
                    kw_config_restore(cfg, &argv[1], &argv[2], message->argc > 3 ? &argv[3] : NULL, &err)) {
             fprintf(stderr, "keyway-proxy: Cannot keep a setting of the running proxy: %s\n", err.text);
@@ -109,7 +111,7 @@ const char *kw_takeover_stable_id(const struct kw_takeover *takeover) {
 
 static void on_poll(uv_timer_t *timer) {
     struct kw_takeover *takeover = timer->data;
-    const char *unready = takeover->hooks.unready(takeover->hooks.ctx);
+    const char *unready = takeover->hooks.unready(takeover->hooks.ctx, (unsigned)takeover->served_slots);
     if (unready && unready != takeover->unready) kw_channel_command(takeover->control, -1, "WAITING %s", unready);
     takeover->unready = unready;
     if (unready) return;

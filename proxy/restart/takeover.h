@@ -15,7 +15,7 @@ struct kw_takeover;
 
 struct kw_takeover_hooks {
     /* Returns a static reason why the process cannot serve clients yet, or NULL. */
-    const char *(*unready)(void *ctx);
+    const char *(*unready)(void *ctx, unsigned old_served_slots);
     /* The process must start accepting clients. */
     void (*accept)(void *ctx);
     /* A message from kw_restart_hooks.send_connections, or one that this version does not know. */

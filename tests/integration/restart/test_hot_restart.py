@@ -15,6 +15,7 @@ import harness
 import meta_harness
 import processes
 from harness import ProxyTest, Push, Worker, bin_path, encode, free_port, wait_until
+from local_cluster import LocalCluster, run_captured, start_time
 from restart_harness import Load, follow, request_upgrade, upgrade
 from tls_harness import Authority
 
@@ -196,6 +197,32 @@ class Handover(RestartTest):
         self.assertEqual(watch.pipeline([("MULTI",), ("SET", "w", 2), ("EXEC",)])[-1], None)
         self.assertEqual(old.wait(60), 0)
         self.assertEqual([serving_pid(multi), serving_pid(watch)], [self.proxy.pid] * 2)
+
+    @pytest.mark.tsan
+    def test_straggler_passes_through_two_restarts(self):
+        self.start()
+        multi, upload, value = self.client(), self.client(), os.urandom(4 << 20)
+        multi.ok("MULTI")
+        request = encode("SET", "large", value)
+        upload.send(request[: 1 << 20])
+        wait_until(lambda: int(self.proxy.info("stats")["total_net_input_bytes"]) > 1 << 20)
+        first, second = upgrade(self.proxy), upgrade(self.proxy)
+        upload.send(request[1 << 20 :])
+        self.assertEqual([upload.read(), multi.pipeline([("INCR", "n"), ("EXEC",)])], [b"OK", [b"QUEUED", [1]]])
+        self.assertEqual([first.wait(60), second.wait(60)], [0, 0])
+        self.assertTrue(upload("GET", "large") == value)
+        self.assertEqual([serving_pid(multi), serving_pid(upload)], [self.proxy.pid] * 2)
+
+    def test_stopping_the_old_process_does_not_affect_the_new_one(self):
+        path = os.path.join(harness.temp_dir("unix"), "sock")
+        self.start({"unixsocket": path, "drain-delay": FOREVER_S, "drain-timeout": 0})
+        multi = self.client()
+        multi.ok("MULTI")
+        old = upgrade(self.proxy)
+        self.client().ok("CONFIG", "SET", "drain-delay", 0)
+        old.terminate()
+        self.assertEqual([multi.read_until_close(), old.wait(60)], [b"", 0])
+        self.assertEqual(serving_pid(self.unix_client(path)), self.proxy.pid)
 
     @pytest.mark.timing
     def test_forgotten_watch_moves_and_fails_its_transaction(self):
@@ -467,6 +494,14 @@ class Failures(RestartTest):
         self.assertFails("not ready within 'hot-restart-timeout'")
         self.assertEqual(self.client()("SET", "k", 1), b"OK")
 
+    def test_new_process_reaches_fewer_shards(self):
+        self.start({"hot-restart-timeout": 1})
+        wait_until(lambda: self.client()("DBSIZE") == 0)
+        node = self.enterContext(self.cluster.nodes[1].client())
+        node.ok("CONFIG", "SET", "requirepass", "unknown")  # existing connections stay authenticated
+        self.addCleanup(node.ok, "CONFIG", "SET", "requirepass", "")
+        self.assertFails("not ready within 'hot-restart-timeout'")
+
     def test_disabled_or_draining(self):
         self.start({"hot-restart-timeout": 0})
         self.assertFails("disabled")
@@ -527,11 +562,31 @@ class Failures(RestartTest):
         self.assertEqual(wait_until(processes.reap_daemons), [2])
 
 
+class Local(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.local = LocalCluster()
+
+    def test_local_commands_follow_the_new_process(self):
+        result = self.local.up("--shards", 1, "--replicas", 0, "--meta", 0)
+        self.assertEqual(result.returncode, 0, result.stdout)
+        self.addCleanup(self.local.run, "down")
+        with self.local.client() as client:
+            old = serving_pid(client)
+            result = run_captured([bin_path("keyway-cli"), "proxy", "upgrade", "%s:%d" % (harness.HOST, self.local.port)])
+            self.assertEqual(result.returncode, 0, result.stdout)
+            wait_until(lambda: start_time(old) is None, what="the old process to exit")
+            new = serving_pid(client)
+        self.assertEqual(self.local.status()["proxy"]["pid"], new)
+        self.assertEqual(self.local.run("down").returncode, 0)
+        self.assertIsNone(start_time(new))
+
+
 class MetadataService(RestartTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2)
-        cls.meta = meta_harness.MetaCluster(1)
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})  # a migration would break a WATCH
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
 
@@ -638,13 +693,15 @@ class MetadataService(RestartTest):
     def test_cross_slot_transactions_stay_atomic(self):
         stop = threading.Event()
 
-        def transfer(client, keys):
+        def transfer(client, keys, watched):
             count = 0
             while not stop.is_set():
                 count += 1
+                if watched:
+                    client.ok("WATCH", *keys[:watched])
                 self.assertEqual(client.pipeline([("MULTI",), ("INCR", keys[0]), ("DECR", keys[1]), ("EXEC",)])[-1], [count, -count])
 
-        workers = [Worker(transfer, self.client(), [self.cluster.key(s, i) for s in (0, 1)]) for i in range(4)]
+        workers = [Worker(transfer, self.client(), [self.cluster.key(s, i) for s in (0, 1)], i % 3) for i in range(6)]
         try:
             self.restart()
             self.restart()
