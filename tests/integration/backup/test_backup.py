@@ -32,7 +32,7 @@ class Deployment:
         self.cluster = Cluster(primaries, replicas, node_timeout=60000, machines=[machine] * primaries * (1 + replicas), **options)
         add_cleanup(self.cluster.stop)
         self.primaries = self.cluster.nodes[:primaries]
-        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0}, machines=[machine])
+        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 0}, machines=[machine])
         add_cleanup(self.meta.close)
         self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "lock-prefix": "lock:", "request-timeout": 60000}
@@ -193,6 +193,8 @@ class BackupAndRestore(BackupTest):
 
     @pytest.mark.core
     def test_restores_every_type_into_fewer_shards(self):
+        for node, policy in zip(self.source.primaries, ("volatile-lru", "volatile-lfu")):
+            self.configure([node], "maxmemory-policy", policy)  # These add a record before each key.
         write_every_encoding(self.source)
         self.source("SET", "numbered", "three", "EX", 3600, db=3)
         self.source("FUNCTION", "LOAD", LIBRARY)
@@ -505,12 +507,16 @@ class RealSize(BackupTest):
         return output
 
     def digest(self, deployment):
-        with deployment.primaries[0].client(timeout=600) as client:
-            return client.ok("DEBUG", "DIGEST")
+        """A node's digest is a constant XORed with those of its keys, so any odd number of shards gives the same result."""
+        total = 0
+        for node in deployment.primaries:
+            with node.client(timeout=600) as client:
+                total ^= int(bytes(client.ok("DEBUG", "DIGEST")), 16)
+        return total
 
     def test_millions_of_keys_and_huge_values(self):
         config = {"enable-debug-command": "yes", "busy-reply-threshold": 600000}
-        self.source, self.target = (Deployment(self.addCleanup, 1, config=config) for _ in range(2))
+        self.source, self.target = Deployment(self.addCleanup, 1, config=config), Deployment(self.addCleanup, 3, 1, config=config)
         with self.source.primaries[0].client(timeout=600) as client:
             client.ok("DEBUG", "POPULATE", 2000000, "key", 100)
             for n in range(300):
@@ -518,6 +524,8 @@ class RealSize(BackupTest):
             client.ok("SETRANGE", "zeros", 200 * MB, "end")
             for first in range(0, 2000000, 20000):
                 client.ok("HSET", "hash", *range(first, first + 20000))
+                client.ok("RPUSH", "list", *range(first, first + 20000))
+            client.ok("EVAL", "for n = 1, 1000000 do redis.call('XADD', KEYS[1], '*', 'job', n) end", 1, "stream")
         self.measure("backup", self.source)
 
         process = self.start("restore", self.target)
@@ -525,3 +533,4 @@ class RealSize(BackupTest):
         process.send_signal(signal.SIGKILL)
         self.assertIn("Restoring: ", self.measure("restore", self.target))
         self.assertEqual(self.digest(self.target), self.digest(self.source))
+        self.assertEqual([harness.parse_info(node("INFO", "stats"))["sync_full"] for node in self.target.primaries], ["1"] * 3)
