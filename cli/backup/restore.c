@@ -20,8 +20,8 @@
 #include "base/file.h"
 #include "base/resp/command.h"
 #include "cli/backup/load.h"
+#include "cli/backup/proxies.h"
 #include "cli/backup/target.h"
-#include "cli/families/barrier.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
@@ -52,7 +52,6 @@ struct restore {
     unsigned long long keys, expired_keys;
     struct kw_str unfinished; /* owned; the backup ID of an interrupted restore, or "" */
     struct kw_str families;   /* owned; the cluster's list when it was last read */
-    char obstacle[768];       /* for kw_backup_postpone */
 };
 
 /* ---- Checks */
@@ -131,20 +130,6 @@ static bool mark_finished(struct kw_cli_context *cli) {
                          kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
 }
 
-/* The first phase of a family change ends once each registered proxy has applied the active list. */
-static bool confirm_families(struct kw_backup_shards *shards, void *ctx) {
-    struct restore *restore = ctx;
-    struct kw_cli_barrier barrier = {.meta = shards->cli->meta, .lines = restore->families.data};
-    bool confirmed = kw_cli_barrier_watch(&barrier);
-    if (barrier.has_expired)
-        kw_report_error("Warning: A proxy has expired. If it is still running, it keeps the old key families until it "
-                        "reaches the metadata service. Make sure that it is stopped.");
-    (void)snprintf(restore->obstacle, sizeof(restore->obstacle), "the key families are not applied everywhere: %s",
-                   barrier.error);
-    kw_cli_barrier_release(&barrier);
-    return confirmed || kw_backup_postpone(shards, restore->obstacle);
-}
-
 /* An interrupted restore may have changed the families without waiting. */
 static bool await_proxies(struct restore *restore) {
     struct kw_str before = restore->families;
@@ -152,7 +137,7 @@ static bool await_proxies(struct restore *restore) {
     bool good = kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW, &restore->families);
     bool changed = restore->unfinished.len > 0 || strcmp(before.data, restore->families.data) != 0;
     kw_str_deinit(&before);
-    return good && (!changed || kw_backup_retry(&restore->shards, confirm_families, restore));
+    return good && (!changed || kw_backup_await_proxies(&restore->shards, restore->families.data));
 }
 
 /* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */

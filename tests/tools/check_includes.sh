@@ -27,9 +27,9 @@ lua/registry lua/library
 cli/lib
 cli/inspect
 cli/manage
-cli/local cli/lock cli/import cli/doctor cli/backup
+cli/local cli/lock cli/import cli/doctor
 cli/families
-cli/export
+cli/export cli/backup
 cli
 
 raft/state

@@ -258,12 +258,21 @@ class BackupAndRestore(BackupTest):
         try:
             process = self.start("restore", self.target)
             self.assertIn("Verified", process.stdout.readline())
-            self.assertIn("the key families are not applied everywhere", process.stdout.readline())
+            self.assertIn("Waiting, because a proxy is unresponsive", process.stdout.readline())
             self.assertEqual(self.target.contents(), {})
         finally:
             self.target.signal_proxy(signal.SIGCONT)
         self.assertEqual(process.wait(), 0)
         self.assertEqual(self.target("GET", "cart:7:a"), b"1")
+
+    def test_revokes_the_lease_of_an_expired_proxy(self):
+        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
+        self.assertSuccess(self.backup())
+        self.target.primaries[1]("FUNCTION", "LOAD", EPOCH % 2**60)
+        self.target.keyway("PUT", "families", "expired", "192.0.2.1:7379")
+        self.assertSuccess(self.restore(), "Waiting for the lease of an expired proxy")
+        self.assertEqual([int(code.split()[-1]) for code in self.target.epochs()], [2**60 + 1] * 2)
+        self.assertIsNone(self.target.keyway("GET", "families", "expired"))
 
     def test_family_migration_continues_after_a_restore(self):
         """The clusters swap roles, because only a frozen replica keeps the migration from finishing."""
