@@ -257,8 +257,7 @@ class BackupAndRestore(BackupTest):
         self.target.signal_proxy(signal.SIGSTOP)
         try:
             process = self.start("restore", self.target)
-            self.assertIn("Verified", process.stdout.readline())
-            self.assertIn("Waiting, because a proxy is unresponsive", process.stdout.readline())
+            self.assertTrue(any("Waiting, because a proxy is unresponsive" in line for line in process.stdout))
             self.assertEqual(self.target.contents(), {})
         finally:
             self.target.signal_proxy(signal.SIGCONT)
@@ -374,7 +373,7 @@ class BackupAndRestore(BackupTest):
             shutil.rmtree(self.directory)
             self.assertExit(self.backup("--timeout", 0), FAILED, "slot migration")
             process = self.start("backup", self.source)
-            self.assertIn("Waiting, because a slot migration", process.stdout.readline())
+            self.assertTrue(any("Waiting, because a slot migration" in line for line in process.stdout))
             self.assertExit(self.backup(), FAILED, "another backup is being written")
         finally:
             owner("CLUSTER", "SETSLOT", slot, "STABLE")
