@@ -31,6 +31,11 @@ def serving_pid(client):
     return int(harness.parse_info(client.ok("INFO", "server"))["process_id"])
 
 
+def wait_for_failed_start(status):
+    """Reaps the new process, so that the supervisor does not report its exit."""
+    wait_until(lambda: status in processes.reap_daemons(), what="the new process to exit with status %d" % status)
+
+
 class RestartTest(ProxyTest):
     """Each test has its own proxy, which is started from a configuration file and through a symbolic link."""
 
@@ -172,6 +177,19 @@ class Handover(RestartTest):
             self.assertTrue([message[-1] for message in client.read_n(len(names))] == names, command)
             self.assertIn(client("PING"), (b"PONG", [b"pong", b""]))
 
+    @pytest.mark.slow
+    def test_many_blocked_clients_and_subscribers(self):
+        self.start()
+        blocked, subscribers = [self.client() for _ in range(400)], [self.client() for _ in range(400)]
+        for i, client in enumerate(blocked):
+            client.cmd("BLPOP", i, 0)
+        for i, client in enumerate(subscribers):
+            client.ok("SUBSCRIBE", i)
+        self.wait_blocked(len(blocked))
+        self.restart()
+        self.client().pipeline([(command, i, i) for i in range(400) for command in ("RPUSH", "PUBLISH")])
+        self.assertEqual([int(client.read()[-1]) for client in blocked + subscribers], list(range(400)) * 2)
+
     def test_blocked_command_keeps_its_deadline(self):
         self.start()
         waiting, owner = self.client(), self.cluster.owner(harness.slot_of("list"))
@@ -240,15 +258,18 @@ class Handover(RestartTest):
         cache.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "on"), ("GET", "k")])
         monitor.ok("MONITOR")
         self.restart()
+        monitor.cmd("PING")
+        while monitor.read() != b"PONG":
+            pass
         self.assertEqual(cache.read(), Push([b"invalidate", None]))
         cache.ok("GET", "k")
         writer.ok("SET", "k", 1)
         self.assertEqual(cache.read(), Push([b"invalidate", [b"k"]]))
-        self.assertIn(b'"GET" "k"', monitor.read())
+        self.assertIn(b'"GET" "k"', next(line for line in iter(monitor.read, None) if b'"PING"' not in line))
 
     def test_tls_and_redirected_tracking_are_drained(self):
         ca, port = Authority(), free_port()
-        self.start({"tls-port": port, "tls-auth-clients": "no", **ca.issue("proxy").directives()})
+        self.start({"tls-port": port, "tls-auth-clients": "no", "drain-timeout": FOREVER_S, **ca.issue("proxy").directives()})
         target, tracker = self.client(), self.client()
         tracker.ok("CLIENT", "TRACKING", "on", "REDIRECT", target.ok("CLIENT", "ID"))
         with harness.Client(port, tls=ca.client_context()) as secure:
@@ -314,10 +335,15 @@ class Process(RestartTest):
         notify.setblocking(False)
         self.start({"pidfile": pidfile, "metrics-port": metrics_port}, env={**os.environ, "NOTIFY_SOCKET": path})
 
+        def get_readyz():
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open("http://%s:%d/readyz" % (harness.HOST, metrics_port)) as response:
+                return response.status == 200
+
         def check_health():
             while not stop.is_set():
-                urllib.request.build_opener(urllib.request.ProxyHandler({})).open("http://%s:%d/readyz" % (harness.HOST, metrics_port)).close()
+                self.assertTrue(get_readyz())
 
+        wait_until(get_readyz)
         checker = Worker(check_health)
         try:
             self.restart()
@@ -363,7 +389,7 @@ class Process(RestartTest):
         checked = subprocess.run(argv, capture_output=True, text=True)
         self.assertEqual(checked.returncode, 2)
         self.assertFails(checked.stderr.strip().removeprefix("keyway-proxy: "))
-        wait_until(processes.reap_daemons)
+        wait_for_failed_start(1)
 
     def test_sighup_only_reloads(self):
         self.start()
@@ -448,6 +474,7 @@ class Listeners(RestartTest):
                 client = connect(port, 200)
                 wait_until(lambda: harness.parse_info(client.ok("INFO"))["sentinel_ready_proxies"] == str(count))
 
+        wait_ready(2)
         # These clients stay on the first proxy, although about half of them would now be placed on the other.
         with peer.client() as admin:
             admin.ok("KEYWAY", "DRAIN", "START", "DELAY", FOREVER_S)
@@ -466,7 +493,7 @@ class Listeners(RestartTest):
         self.restart()
         split.send(b"it\r\n")
         self.assertEqual([split.read(), split("SENTINEL", "MYID")], [b"split", identity])
-        self.assertEqual(len(split.ok("SENTINEL", "SENTINELS", "mymaster")), 1)
+        self.assertEqual(len(wait_until(lambda: split.ok("SENTINEL", "SENTINELS", "mymaster"))), 1)
         self.assertEqual({(client("CLIENT", "GETNAME"), master(client)) for client in clients}, {(b"app", self.proxy.port)})
         self.client().ok("KEYWAY", "DRAIN", "START", "DELAY", FOREVER_S)
         self.assertEqual({client.read()[2] for client in clients}, {b"+sdown"})
@@ -479,7 +506,7 @@ class Failures(RestartTest):
         client = self.client()
         self.configure({"no-such-directive": 1})
         self.assertFails("exited before it was ready", "no-such-directive")
-        self.assertEqual(wait_until(processes.reap_daemons), [2])
+        wait_for_failed_start(2)
         del self.settings["no-such-directive"]
         self.configure({})
         self.install("missing")
@@ -494,9 +521,11 @@ class Failures(RestartTest):
         self.assertFails("not ready within 'hot-restart-timeout'")
         self.assertEqual(self.client()("SET", "k", 1), b"OK")
 
+    @pytest.mark.timing
     def test_new_process_reaches_fewer_shards(self):
+        """A stall would make the old process reconnect, and lose the shard too."""
         self.start({"hot-restart-timeout": 1})
-        wait_until(lambda: self.client()("DBSIZE") == 0)
+        wait_until(lambda: self.client().ok("INFO", "keyway").count(b"state=ok") == 3)
         node = self.enterContext(self.cluster.nodes[1].client())
         node.ok("CONFIG", "SET", "requirepass", "unknown")  # existing connections stay authenticated
         self.addCleanup(node.ok, "CONFIG", "SET", "requirepass", "")
@@ -517,7 +546,7 @@ class Failures(RestartTest):
         self.start({"unixsocket": path})
         self.configure({"cluster-port": self.cluster.nodes[0].port})
         self.assertFails("in use")
-        self.assertEqual(wait_until(processes.reap_daemons), [1])
+        wait_for_failed_start(1)
         self.assertEqual(self.unix_client(path)("PING"), b"PONG")
 
     def check_clients_are_taken_back(self, text):
@@ -559,7 +588,7 @@ class Failures(RestartTest):
             argv = ["sh", "-c", 'exec "$0" 3<&0', bin_path("keyway-proxy")]
             result = subprocess.run(argv, stdin=theirs, env={**os.environ, "KW_HOT_RESTART": "1"}, capture_output=True, text=True)
         self.assertIn("does not support the running proxy's handover format (999)", result.stderr)
-        self.assertEqual(wait_until(processes.reap_daemons), [2])
+        wait_for_failed_start(2)
 
 
 class Local(harness.ProxyTest):
@@ -653,6 +682,13 @@ class MetadataService(RestartTest):
         self.assertEqual([waiter.read(), waiter("LOCK", "RELEASE", "long", "OWNER", 0)], [b"PONG", 1])
 
     @pytest.mark.asan
+    def test_lock_wait_with_req_does_not_keep_the_old_process(self):
+        (waiter,) = self.queue_waiters("moved", [("REQ", 1)])
+        self.restart()
+        self.client().ok("LOCK", "RELEASE", "moved", "OWNER", "a")
+        self.assertNoErrors(waiter.read_n(2))
+
+    @pytest.mark.timing
     def test_contended_lock_is_granted_once_per_request(self):
         stop = threading.Event()
 
