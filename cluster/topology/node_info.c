@@ -65,6 +65,10 @@ static void set_field(struct kw_node_info *out, const struct field *field, const
     *(long long *)(void *)to = strtoll(digits, NULL, 10);
 }
 
+bool kw_node_info_is_follower(const char *line, size_t len) {
+    return kw_starts_with(line, len, "slave") && memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL;
+}
+
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
     static const char keys[] = "db0:keys=";
     *out = (struct kw_node_info){.link_down_s = -1};
@@ -74,6 +78,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
         if (kw_starts_with(line.data, line.len, keys))
             out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
+        out->replicas -= kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;

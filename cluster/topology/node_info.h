@@ -29,7 +29,7 @@ struct kw_node_info {
     long long stream_offset;         /* master_repl_offset, which a demoted primary keeps until it resyncs */
     long long link_down_s;           /* how long a replica's link has been down; -1 if up or never connected */
     long long priority;              /* replica-priority; 0 means never promote */
-    long long replicas;              /* connected replicas, including those still syncing */
+    long long replicas;              /* connected replicas, even if still syncing, but not followers */
     long long syncing, loading;      /* 1 during a full sync, or while loading data */
     long long aof_rewriting;         /* 1 while the append-only file is incomplete after a full sync */
     long long maxmemory, used_memory;
@@ -41,6 +41,12 @@ struct kw_node_info {
     long long hits, misses;                        /* key lookups */
     bool has_module;                               /* keyway.so is loaded */
 };
+
+/*
+ * Returns true if this line of INFO lists a replica without a port. That is a tool that follows the replication stream,
+ * such as `keyway-cli export`. It never confirms a write.
+ */
+bool kw_node_info_is_follower(const char *line, size_t len);
 
 /* Parses INFO output. Returns false if it has no role. Missing fields are 0, except link_down_s, which is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);

@@ -14,6 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/topology/node_info.h"
 
 enum combine {
     NO_RULE, /* MAX for a number; in a list, the name of each entry selects its rule */
@@ -373,8 +374,9 @@ static void parse_field(struct kw_info_merge *merge, size_t section, const char 
     const char *value = colon + 1;
     size_t value_len = len - name_len - 1;
     if (is_numbered(name, "slave")) {
-        /* WAIT does not count a replica that is still synchronizing. */
-        if (!memmem(value, value_len, "state=online", strlen("state=online"))) return;
+        /* WAIT does not count a follower, or a replica that is still synchronizing. */
+        if (!memmem(value, value_len, "state=online", strlen("state=online")) || kw_node_info_is_follower(line, len))
+            return;
         name_len = (size_t)snprintf(name, sizeof(name), "slave%u", (*replicas)++);
         line = name;
     }

@@ -145,14 +145,16 @@ static void test_parses_primary_info(void **state) {
                    "server_time_usec:1797854278620000\r\n\r\n# Memory\r\nused_memory:916968\r\n"
                    "used_memory_human:895.48K\r\nmaxmemory:1000000\r\nmaxmemory_human:0B\r\n\r\n"
                    "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_rewrite_in_progress:1\r\n\r\n"
-                   "# Replication\r\nrole:master\r\nconnected_slaves:1\r\n"
+                   "# Replication\r\nrole:master\r\nconnected_slaves:2\r\n"
                    "slave0:ip=127.0.0.1,port=7003,state=online,offset=98,lag=1\r\n"
+                   "slave1:ip=127.0.0.1,port=0,state=online,offset=0,lag=1\r\n"
                    "master_replid:313bf14303e61ed8997211cada1d87204d46d46d\r\n"
                    "master_replid2:0000000000000000000000000000000000000000\r\n"
                    "master_repl_offset:112\r\nsecond_repl_offset:-1\r\n");
     assert_false(kw_node_info_is_replica(&info));
     assert_string_equal(info.run_id, "05ec53446e1d9f9e3507fb4ab5cfa371e3d9a0af");
     assert_string_equal(info.replid, "313bf14303e61ed8997211cada1d87204d46d46d");
+    assert_true(info.replicas == 1);
     assert_true(info.offset == 112 && info.time_us == 1797854278620000);
     assert_true(info.used_memory == 916968 && info.maxmemory == 1000000 && info.aof_rewriting == 1);
     assert_true(info.link_down_s == -1 && info.priority == 0 && info.loading == 0);
