@@ -119,6 +119,9 @@ void kw_import_record_read_error(struct kw_import *import, const struct kw_impor
     } else if (has_code(text, "WRONGTYPE") || has_code(text, "NOGROUP") || has_code(text, "ERR no such key")) {
         /* The replication stream reports the change too, so the saved position can advance. */
         kw_import_set_add(&import->changed, key);
+    } else if (is_locked(error) && import->phase == KW_IMPORT_FOLLOW) {
+        /* Retry within the round. Under load, some key is locked in every round, so none would ever be complete. */
+        kw_import_set_add(&import->round, key);
     } else {
         kw_import_requeue(import, key);
         if (!is_locked(error)) kw_import_fail(import->job, "Cannot read keys from %s: %s", import->address, text);
@@ -215,6 +218,7 @@ void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
         long long bytes = sizes[from];
         for (to = from + 1; to < count && bytes + sizes[to] <= KW_IMPORT_BATCH_BYTES; to++) bytes += sizes[to];
         batch_copy(import, keys + from, to - from, bytes);
+        if (to < count || bytes >= KW_IMPORT_BATCH_BYTES / 2) kw_import_feed_keep_up(import->job);
     }
 }
 

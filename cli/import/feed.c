@@ -19,6 +19,7 @@
 #include "cluster/catalog/command.h"
 
 enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
+enum { KEEP_UP_MS = 1000 };
 
 /* ---- Stream position */
 
@@ -241,4 +242,17 @@ void kw_import_feed_read(struct kw_import *import, unsigned wait_ms) {
     if (good) return;
     redisFree(import->feed);
     import->feed = NULL;
+}
+
+void kw_import_feed_keep_up(struct kw_import_job *job) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        redisReply *info = kw_cli_link_command(import->source, "INFO replication");
+        unsigned long long end = (unsigned long long)kw_cli_info_number(kw_cli_reply_text(info), "master_repl_offset");
+        freeReplyObject(info);
+        uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS;
+        while (import->feed != NULL && import->offset < end && kw_clock_ms() < deadline_ms)
+            kw_import_feed_read(import, POLL_MS);
+        if (import->target != NULL && import->replicas > 0)
+            freeReplyObject(kw_cli_link_command(import->target, "WAIT %u %d", import->replicas, KEEP_UP_MS));
+    }
 }

@@ -232,6 +232,11 @@ bool kw_import_read_offset(struct kw_import *import, bool *primary);
 bool kw_import_feed_open(struct kw_import *import);
 /* Consumes the available commands, waiting up to `wait_ms` for the first. No connection may have replies pending. */
 void kw_import_feed_read(struct kw_import *import, unsigned wait_ms);
+/*
+ * Reads every stream to its current end, because a server drops a replica that falls behind. Call it after copying
+ * megabytes. In place, the streams carry the copies too, so this also waits briefly for the real replicas.
+ */
+void kw_import_feed_keep_up(struct kw_import_job *job);
 
 /* ---- Copying and comparing (copy.c). Keys are borrowed, and there are at most KW_IMPORT_PAGE. */
 

@@ -10,6 +10,7 @@
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
 #include "cli/lib/json.h"
+#include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
@@ -168,10 +169,10 @@ static bool is_complete(struct kw_import_job *job) {
 }
 
 /*
- * Copies one page from each source, then sleeps to stay within --share. Does not sleep while changes are piling up,
- * because the job would never finish.
+ * Copies one page from each source. Returns how many milliseconds to sleep to stay within --share. That is 0 while
+ * changes are piling up, because the job would never finish.
  */
-static void run_round(struct kw_import_job *job) {
+static unsigned run_round(struct kw_import_job *job) {
     uint64_t begun_us = kw_clock_us(), longest_us = 0;
     bool idle = true, lagging = false;
     for (unsigned i = 0; i < job->count; i++) idle = idle && kw_import_is_in_sync(&job->sources[i]);
@@ -179,14 +180,14 @@ static void run_round(struct kw_import_job *job) {
         struct kw_import *import = &job->sources[i];
         uint64_t at_us = kw_clock_us();
         kw_import_feed_read(import, idle ? IDLE_MS / job->count + 1 : 0);
-        if (kw_import_failed(job)) return;
+        if (kw_import_failed(job)) return 0;
         restart_if_needed(job);
         kw_import_step(import);
         lagging = lagging || queued(import) >= KW_IMPORT_PAGE;
         if (kw_clock_us() - at_us > longest_us) longest_us = kw_clock_us() - at_us;
     }
     uint64_t took_us = kw_clock_us() - begun_us, due_us = longest_us * 100 / job->options->share;
-    if (!idle && !lagging && due_us > took_us) kw_process_pause_ms((unsigned)((due_us - took_us) / 1000));
+    return !idle && !lagging && due_us > took_us ? (unsigned)((due_us - took_us) / 1000) : 0;
 }
 
 static bool has_little_left(const struct kw_import_job *job) {
@@ -202,6 +203,17 @@ static bool keeps_mismatching(const struct kw_import_job *job) {
     return many;
 }
 
+/* The checkpoint is wrong if the target was emptied or replaced since it was saved. */
+static void check_target(struct kw_import_job *job) {
+    unsigned highest, expected = job->options->all_databases ? 0 : job->claimed;
+    for (unsigned i = 0; i < job->count && job->options->all_databases; i++)
+        expected |= kw_import_read_databases(&job->sources[i], &highest) & job->claimed;
+    for (unsigned database = 0; database < KW_DATABASES_MAX && !job->needs_rescan; database++) {
+        if (expected >> database & 1)
+            job->needs_rescan = kw_cli_link_number(kw_import_target_link(job, database), "DBSIZE", 0) == 0;
+    }
+}
+
 /* Saves the state before copying any key, so that a later run accepts the non-empty databases. */
 static void begin(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
@@ -209,6 +221,7 @@ static void begin(struct kw_import_job *job) {
             kw_import_fail(job, "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
                            job->sources[i].address);
     }
+    if (!kw_import_failed(job)) check_target(job);
     if (!kw_import_failed(job)) restart_if_needed(job);
     job->started = !kw_import_failed(job);
     kw_import_state_save(job);
@@ -221,7 +234,7 @@ void kw_import_job_run(struct kw_import_job *job) {
     kw_cli_screen_catch_signals();
     begin(job);
     while (!kw_cli_screen_interrupted() && !kw_import_failed(job) && !job->switched) {
-        run_round(job);
+        unsigned sleep_ms = run_round(job);
         job->in_sync = is_complete(job);
         progress_show(&progress, job);
         if (kw_clock_ms() - saved_ms >= SAVE_MS) {
@@ -234,6 +247,8 @@ void kw_import_job_run(struct kw_import_job *job) {
             progress_clear(job);
             job->switched = options->cut_over(job);
             retry_at_ms = kw_clock_ms() + options->retry_ms;
+        } else if (sleep_ms > 0) { /* never just before a cutover, which would have more to copy */
+            kw_process_pause_ms(sleep_ms);
         }
     }
     progress_clear(job);

@@ -66,6 +66,14 @@ class ImportDatabases(harness.ProxyTest):
         self.run_import(0, "--no-follow")
         self.assertEqual(in_database(self.proxy, 6, "GET", "late"), b"1")
 
+    def test_resume_after_the_target_was_emptied(self):
+        for number in (0, 3):
+            in_database(self.source, number, "SET", "key", number)
+        self.run_import(0, "--no-follow")
+        in_database(self.proxy, 3, "FLUSHDB")
+        self.run_import(0, "--switch")
+        self.assertEqual(self.contents(self.proxy), self.contents(self.source))
+
     def test_swapped_databases(self):
         in_database(self.source, 1, "SET", "key", 1)
         follower = subprocess.Popen(self.argv, stdout=subprocess.DEVNULL, cwd=self.directory)
