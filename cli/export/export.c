@@ -61,7 +61,7 @@ static void check_families(struct kw_import_job *job) {
     struct kw_cli_meta_link *meta = export->cli->pool.meta;
     char why[160];
     if (meta == NULL) return;
-    redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_CLI_FAMILIES_ACTIVE, NULL);
+    redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
     struct kw_families *now = kw_families_new(kw_cli_reply_text(lines), why, sizeof(why));
     if (lines == NULL)
         kw_import_fail(job, "Cannot check the key families (%s). Run the same command again to resume.", meta->error);
@@ -109,17 +109,18 @@ static void finish_copy(struct kw_import_job *job) {
 
 /*
  * Pausing the nodes can catch a cross-slot transaction halfway. Under load that happens every time, so the second
- * attempt first has the proxies stop starting new ones.
+ * attempt first has the proxies stop starting new ones. The nodes still decide whether it is safe to cut over.
  */
 static bool cut_over(struct kw_import_job *job) {
     const struct export *export = job->options->ctx;
-    struct kw_cli_barrier barrier = {.meta = export->cli->pool.meta,
-                                     .lines = kw_families_text(export->naming.families)};
+    struct kw_cli_barrier barrier = {
+        .meta = export->cli->pool.meta, .ignores_expired = true, .lines = kw_families_text(export->naming.families)};
     if (kw_import_switch(job, finish_copy)) return true;
     if (!job->found_locks || barrier.meta == NULL || kw_import_failed(job)) return false;
     bool watching = kw_cli_barrier_watch(&barrier);
     uint64_t begun_ms = kw_clock_ms(), deadline_ms = begun_ms + KW_IMPORT_SWITCH_MS;
     bool held = watching && kw_cli_barrier_hold(&barrier, deadline_ms);
+    if (!held) kw_report_progress("The proxies did not pause their clients, because %s.", barrier.error);
     while (held && kw_import_has_locks(job, 0) && kw_clock_ms() < deadline_ms) kw_process_pause_ms(LOCKS_POLL_MS);
     bool switched = held && kw_import_switch(job, finish_copy);
     kw_cli_barrier_release(&barrier);
@@ -154,6 +155,7 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
 static int run_job(struct kw_import_job *job, const struct export *export) {
     char done[NAME_SIZE];
     unsigned long long keys = 0;
+    check_families(job);
     claim_databases(job, export->cli->proxy);
     copy_functions(job);
     kw_import_job_run(job);
