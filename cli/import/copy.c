@@ -15,6 +15,7 @@
 #include "cluster/topology/lock_module.h"
 
 enum { UNKNOWN_BYTES = 1024 * 1024, TTL_SLACK_MS = 1000, PROPERTIES = 4 };
+enum { LARGE_BYTES = 32 * 1024 * 1024 };
 
 /* ---- Pipelines */
 
@@ -195,8 +196,21 @@ static void remove_rejected(struct kw_import *import, struct kw_import_key *cons
     }
 }
 
+/* DUMP and RESTORE block a server for the entire value, which can cause a failover. These types lose nothing in parts.
+ */
+static bool copies_in_parts(struct kw_import *import, const struct kw_import_key *key, long long bytes) {
+    static const char *const names[] = {"string", "list", "set", "zset", "hash"};
+    if (bytes < LARGE_BYTES || !import->expires_at) return false;
+    ask_source("TYPE %b", key);
+    redisReply *type = kw_import_source_reply(import, key);
+    bool found = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) found = found || strcmp(kw_cli_reply_text(type), names[i]) == 0;
+    freeReplyObject(type);
+    return found;
+}
+
 static void batch_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, long long bytes) {
-    if (import->formats_differ) {
+    if (import->formats_differ || copies_in_parts(import, keys[0], bytes)) {
         kw_import_rebuild(import, keys, count, bytes);
     } else {
         struct kw_import_key *unreadable[KW_IMPORT_PAGE];

@@ -5,8 +5,8 @@
  *
  * After an interruption, a stream resumes at the same offset. Its commands are not replayed. Instead, each changed key
  * is copied again with DUMP and RESTORE, including its TTL, so copying is idempotent and safe after any crash. Both
- * sides are equal once no changed keys remain. If the target cannot read the source's DUMP format, keys are rebuilt
- * with ordinary commands (rebuild.h). Main thread.
+ * sides are equal once no changed keys remain. If the target cannot read the source's DUMP format, or a key is very
+ * large, it is rebuilt with ordinary commands (rebuild.h). Main thread.
  */
 #ifndef KW_CLI_IMPORT_IMPORT_H
 #define KW_CLI_IMPORT_IMPORT_H

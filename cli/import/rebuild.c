@@ -306,8 +306,11 @@ void kw_import_rebuild(struct kw_import *import, struct kw_import_key *const *ke
         kw_rebuild_read(&jobs[i], on_type, "TYPE %b", keys[i]->name, keys[i]->len);
     }
     /* A large key takes many rounds, and the source disconnects a replica that stops reading. */
-    while (!kw_import_failed(import->job) && run_round(import, jobs, count)) {
-        if (import->feed != NULL) kw_import_feed_read(import, 0);
+    for (unsigned round = 1; !kw_import_failed(import->job) && run_round(import, jobs, count); round++) {
+        if (bytes > KW_IMPORT_BATCH_BYTES && round % (KW_IMPORT_BATCH_BYTES / READ_BYTES) == 0)
+            kw_import_feed_keep_up(import->job);
+        else if (import->feed != NULL)
+            kw_import_feed_read(import, 0);
     }
     for (unsigned i = 0; i < count; i++) {
         struct kw_rebuild *job = &jobs[i];

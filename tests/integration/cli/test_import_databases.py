@@ -74,6 +74,13 @@ class ImportDatabases(harness.ProxyTest):
         self.run_import(0, "--switch")
         self.assertEqual(self.contents(self.proxy), self.contents(self.source))
 
+    def test_large_key_is_copied_in_parts(self):
+        value = os.urandom(1 << 20) * 33
+        self.source("SET", "large", value, "PXAT", 4_000_000_000_000)
+        self.run_import(0, "--no-follow")
+        self.assertTrue(self.contents(self.proxy) == {(0, b"large"): [value, 4_000_000_000_000]})
+        self.assertNotIn("cmdstat_dump", self.source.info())
+
     def test_swapped_databases(self):
         in_database(self.source, 1, "SET", "key", 1)
         follower = subprocess.Popen(self.argv, stdout=subprocess.DEVNULL, cwd=self.directory)
