@@ -15,7 +15,7 @@ enum { POLL_MS = 2, WATCH_MS = 5000 };
 static bool write_phase(struct kw_cli_barrier *barrier, const char *phase) {
     struct kw_str value = {0};
     kw_str_printf(&value, "%s\n%s", phase, barrier->lines);
-    redisReply *reply = kw_cli_meta_call(barrier->meta, KW_CLI_META_WRITE, "PUT", "families", KW_CLI_FAMILIES_CHANGE,
+    redisReply *reply = kw_cli_meta_call(barrier->meta, KW_CLI_META_WRITE, "PUT", "families", KW_FAMILIES_CHANGE,
                                          value.data, "EXPECT", barrier->version[0] ? barrier->version : "ABSENT", NULL);
     kw_str_deinit(&value);
     if (reply == NULL) {
@@ -33,8 +33,12 @@ static bool await_proxies(struct kw_cli_barrier *barrier, uint64_t deadline_ms) 
     for (;; kw_process_pause_ms(POLL_MS)) {
         redisReply *waiting =
             kw_cli_meta_call(barrier->meta, KW_CLI_META_ANY, "FAMILY", "AGREED", barrier->version, NULL);
-        barrier->has_expired = waiting == NULL && strncmp(barrier->meta->error, "EXPIRED ", 8) == 0;
-        if (barrier->has_expired) return true;
+        /* The service reports an expiry only after all registered proxies have acknowledged the phase. */
+        if (waiting == NULL && strncmp(barrier->meta->error, "EXPIRED ", strlen("EXPIRED ")) == 0) {
+            barrier->found_expired = !barrier->ignores_expired;
+            (void)snprintf(barrier->error, sizeof(barrier->error), "a proxy has expired, and may still be running");
+            return barrier->ignores_expired;
+        }
         if (waiting == NULL) {
             (void)snprintf(barrier->error, sizeof(barrier->error), "the change was canceled (%s)",
                            barrier->meta->error);
@@ -60,7 +64,7 @@ bool kw_cli_barrier_hold(struct kw_cli_barrier *barrier, uint64_t deadline_ms) {
 
 void kw_cli_barrier_release(struct kw_cli_barrier *barrier) {
     if (barrier->version[0] != '\0')
-        freeReplyObject(kw_cli_meta_call(barrier->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_CLI_FAMILIES_CHANGE,
+        freeReplyObject(kw_cli_meta_call(barrier->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_FAMILIES_CHANGE,
                                          "EXPECT", barrier->version, NULL));
     barrier->version[0] = '\0';
 }

@@ -10,25 +10,20 @@
 #include <stdint.h>
 
 #include "cli/lib/meta_link.h"
-
-/* Records in the table "families". They must match proxy/meta/families_internal.h. */
-#define KW_CLI_FAMILIES_ACTIVE "of-all-proxies"
-#define KW_CLI_FAMILIES_CHANGE "change"
+#include "cluster/keyspace/family.h"
 
 enum { KW_CLI_VERSION_SIZE = 24 };
 
 struct kw_cli_barrier {
     struct kw_cli_meta_link *meta;     /* borrowed */
     const char *lines;                 /* borrowed; the families that the proxies prepare for */
+    bool ignores_expired;              /* the caller is safe even if a proxy that has expired keeps writing */
+    bool found_expired;                /* the last phase failed because such a proxy may still hold its lease */
     char version[KW_CLI_VERSION_SIZE]; /* of the change record; "" if there is none */
-    bool has_expired;                  /* a proxy has expired, and may still use the active families */
     char error[640];                   /* why the last phase failed, as a clause */
 };
 
-/*
- * Returns true once every registered proxy has responded. Clients are not paused. Both phases set `has_expired`, which
- * a caller must check before it commits.
- */
+/* Returns true once every proxy has responded. Clients are not paused. */
 bool kw_cli_barrier_watch(struct kw_cli_barrier *barrier);
 
 /*

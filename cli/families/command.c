@@ -137,7 +137,7 @@ static const struct kw_cli_command actions[] = {
     {"set", set, ON_CHANGE, .check = check_change, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
      .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`."},
     {"del", del, ON_CHANGE, .check = check_del, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
-    {"cancel", cancel, .bit = ON_CANCEL},
+    {"cancel", cancel, .bit = ON_CANCEL, .timeout_s = CHANGE_TIMEOUT_S},
     {"check", kw_cli_families_check, .options = kw_cli_families_check_options, .needs = KW_CLI_NODE_POOL,
      KW_CLI_NODE_POOL_ARGS},
     {0},

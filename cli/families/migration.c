@@ -24,7 +24,8 @@
 #define RESERVED_SUFFIX ":migrating"
 
 enum {
-    ATTEMPTS_MAX = 12,
+    GIVE_UP_MS = 120000, /* long enough for a proxy to expire */
+    RETRY_MS = 250,      /* after an attempt that paused no client */
     REPLICAS_MS = 1000,
     LOCKS_POLL_MS = 2,
     READS_GRACE_MS = 1000, /* for reads that were sent with an old name before the switch */
@@ -32,6 +33,25 @@ enum {
 };
 
 /* ---- Switching lists */
+
+/* Adds the family with `tag reserved` in `families` through the proxy. Returns the reply, or NULL. */
+static redisReply *set_reserved(const struct kw_family_migration *migration, const struct kw_families *families) {
+    return kw_cli_link_command(migration->cli->proxy, "KEYWAY FAMILY SET %s %s tag reserved",
+                               kw_families_reserved(families), kw_families_reserved_pattern(families));
+}
+
+/* Any change that a proxy coordinates revokes the leases, so this requests one that changes nothing. */
+static void revoke_expired(struct kw_family_migration *migration) {
+    /* The expired proxy may be the one that this process has used. */
+    if (!kw_cli_open_proxy(migration->cli)) {
+        kw_import_fail(&migration->job, "The migration needs a running proxy. Run the same command again to resume.");
+    } else if (kw_family_migration_check_owner(migration) && kw_families_reserved(migration->active) != NULL) {
+        redisReply *reply = set_reserved(migration, migration->active);
+        const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response from the proxy" : NULL);
+        if (error != NULL) kw_report_progress("The expired proxy's lease was not revoked: %s", error);
+        freeReplyObject(reply);
+    }
+}
 
 /* Runs during the pause. Returns why the copies are not ready to be used, or NULL. */
 static const char *finish_copies(struct kw_family_migration *migration, uint64_t deadline_ms) {
@@ -48,43 +68,38 @@ static const char *finish_copies(struct kw_family_migration *migration, uint64_t
 /* Pauses the clients and activates `next`. Returns why that failed, or NULL. */
 static const char *pause_and_commit(struct kw_family_migration *migration, struct kw_cli_barrier *barrier,
                                     const struct kw_families *next) {
-    static const char expired[] = "a proxy has expired";
     bool uses_copies = next == migration->cleaning;
     if (uses_copies && !kw_family_migration_await_replicas(migration, kw_clock_ms() + REPLICAS_MS))
         return "a replica is lagging";
     if (!kw_cli_barrier_watch(barrier)) return barrier->error;
-    if (barrier->has_expired) return expired;
     uint64_t begun_ms = kw_clock_ms(), deadline_ms = begun_ms + KW_IMPORT_SWITCH_MS;
+    migration->options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
     if (!kw_cli_barrier_hold(barrier, deadline_ms)) return barrier->error;
-    if (barrier->has_expired) return expired;
     const char *why = uses_copies ? finish_copies(migration, deadline_ms) : NULL;
     if (why != NULL) return why;
-    if (!kw_family_migration_commit(migration, barrier, next)) return migration->job.error;
+    if (!kw_family_migration_commit(migration, barrier, next)) return "the metadata service ended the pause";
     migration->job.paused_ms = kw_clock_ms() - begun_ms;
     return NULL;
-}
-
-/* A proxy revokes the leases of expired proxies as part of any change, including this one, which changes nothing. */
-static void revoke_expired(struct kw_family_migration *migration) {
-    if (kw_families_reserved(migration->active) == NULL) return;
-    freeReplyObject(kw_cli_link_command(migration->proxy, "KEYWAY FAMILY SET %s %s tag reserved",
-                                        kw_families_reserved(migration->active),
-                                        kw_families_reserved_pattern(migration->active)));
 }
 
 static bool try_switch(struct kw_family_migration *migration, const struct kw_families *next) {
     struct kw_cli_barrier barrier = {.meta = migration->meta, .lines = kw_families_text(next)};
     if (!kw_family_migration_check_owner(migration)) return false;
+    migration->options.retry_ms = RETRY_MS;
     const char *why = pause_and_commit(migration, &barrier, next);
     kw_cli_barrier_release(&barrier);
-    if (barrier.has_expired) revoke_expired(migration);
-    migration->attempts = why != NULL ? migration->attempts + 1 : 0;
-    if (migration->attempts == ATTEMPTS_MAX)
+    if (why == NULL) {
+        migration->postponed_ms = 0;
+        return true;
+    }
+    if (migration->postponed_ms == 0) migration->postponed_ms = kw_clock_ms();
+    if (kw_clock_ms() - migration->postponed_ms >= GIVE_UP_MS)
         kw_import_fail(&migration->job, "Cannot switch the proxies, because %s. Run the same command again to resume.",
                        why);
-    if (why != NULL && !kw_import_failed(&migration->job))
-        kw_report_progress("The switch was postponed, because %s.", why);
-    return why == NULL;
+    if (kw_import_failed(&migration->job)) return false;
+    kw_report_progress("The switch was postponed, because %s.", why);
+    if (barrier.found_expired) revoke_expired(migration);
+    return false;
 }
 
 static bool cut_over(struct kw_import_job *job) {
@@ -92,15 +107,24 @@ static bool cut_over(struct kw_import_job *job) {
     return try_switch(migration, migration->cleaning);
 }
 
+/* A proxy acknowledges a phase only after it has applied earlier changes. Until then, it would reject the next one. */
+static void await_applied(const struct kw_family_migration *migration, const struct kw_families *last) {
+    struct kw_cli_barrier barrier = {.meta = migration->meta, .lines = kw_families_text(last)};
+    (void)kw_cli_barrier_watch(&barrier);
+    kw_cli_barrier_release(&barrier);
+}
+
 /* Deletes the hidden keys, which are the copies or the originals, and ends the migration. */
 static bool clean_up(struct kw_family_migration *migration, bool copies, unsigned long long *deleted) {
     struct kw_import_job *job = &migration->job;
     if (migration->copying != NULL && !kw_family_migration_delete(migration, copies, deleted)) return false;
     (void)kw_family_migration_await_replicas(migration, kw_clock_ms() + REPLICAS_MS);
-    while (!try_switch(migration, copies ? migration->before : migration->after) && !kw_import_failed(job)) {
-        kw_cli_screen_wait(KW_IMPORT_SWITCH_RETRY_MS);
+    const struct kw_families *last = copies ? migration->before : migration->after;
+    while (!try_switch(migration, last) && !kw_import_failed(job)) {
+        kw_cli_screen_wait(migration->options.retry_ms);
         if (kw_cli_screen_interrupted()) kw_import_fail(job, "Interrupted. Run the same command again to resume.");
     }
+    if (!kw_import_failed(job)) await_applied(migration, last);
     return !kw_import_failed(job);
 }
 
@@ -160,11 +184,9 @@ static bool plan(struct kw_family_migration *migration, const struct kw_cli_cont
 /* ---- Running */
 
 /* The proxy rejects this change if a client has a key with one of the new stored names. */
-static bool begin(struct kw_family_migration *migration, const struct kw_cli_context *cli) {
+static bool begin(struct kw_family_migration *migration) {
     static const char conflict[] = "key '";
-    redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY FAMILY SET %s %s tag reserved",
-                                            kw_families_reserved(migration->copying),
-                                            pattern_to_reserve(cli->args[0], migration->after, migration->before));
+    redisReply *reply = set_reserved(migration, migration->copying);
     const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response from the proxy" : NULL);
     const char *key = error != NULL ? strstr(error, conflict) : NULL;
     if (key != NULL)
@@ -224,7 +246,7 @@ static int migrate(struct kw_family_migration *migration, struct kw_cli_context 
     if (!resumes && kw_families_count(migration->before) > 0 && !kw_family_migration_check_unused(migration))
         return KW_EXIT_FAILED;
     if (!kw_family_migration_take_over(migration) || !kw_family_migration_fence(migration)) return KW_EXIT_FAILED;
-    if (!resumes && !begin(migration, cli)) return KW_EXIT_FAILED;
+    if (!resumes && !begin(migration)) return KW_EXIT_FAILED;
     kw_cli_screen_catch_signals();
     if (kw_families_equal(migration->active, migration->copying) && copy_and_switch(migration) != KW_EXIT_OK)
         return KW_EXIT_FAILED;
@@ -234,6 +256,9 @@ static int migrate(struct kw_family_migration *migration, struct kw_cli_context 
 static int cancel(struct kw_family_migration *migration, struct kw_cli_context *cli KW_UNUSED) {
     unsigned long long deleted = 0;
     if (kw_families_reserved(migration->active) == NULL) {
+        /* A process that died before it reserved the names has left its record. */
+        if (strcmp(migration->record_version, "ABSENT") != 0 && kw_family_migration_take_over(migration))
+            kw_family_migration_forget(migration);
         kw_report_progress("No migration is in progress.");
         return KW_EXIT_OK;
     }
@@ -254,7 +279,6 @@ static bool open_cluster(struct kw_family_migration *migration, struct kw_cli_co
         !kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, cli->command))
         return false;
     migration->meta = cli->pool.meta;
-    migration->proxy = cli->proxy;
     migration->options.source_login = cli->login;
     if (migration->meta != NULL)
         return kw_cli_meta_require_direct(migration->meta, cli->command) &&
@@ -265,11 +289,11 @@ static bool open_cluster(struct kw_family_migration *migration, struct kw_cli_co
 
 static int run(struct kw_cli_context *cli, unsigned share,
                int (*action)(struct kw_family_migration *migration, struct kw_cli_context *cli), bool *migrated) {
-    struct kw_family_migration migration = {.options = {.noun = "migration",
+    struct kw_family_migration migration = {.cli = cli,
+                                            .options = {.noun = "migration",
                                                         .to_target = kw_family_migration_to_copy,
                                                         .to_source = kw_family_migration_to_original,
                                                         .cut_over = cut_over,
-                                                        .retry_ms = KW_IMPORT_SWITCH_RETRY_MS,
                                                         .share = share,
                                                         .ctx = &migration}};
     int code = KW_EXIT_FAILED;

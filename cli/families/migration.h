@@ -16,10 +16,11 @@
 #include "cli/families/barrier.h"
 #include "cli/families/naming.h"
 #include "cli/import/import.h"
+#include "cli/lib/command.h"
 
 struct kw_family_migration {
+    struct kw_cli_context *cli;    /* borrowed */
     struct kw_cli_meta_link *meta; /* borrowed */
-    redisContext *proxy;           /* borrowed */
     struct kw_cli_naming naming;
     char id[17]; /* of this process */
 
@@ -31,7 +32,7 @@ struct kw_family_migration {
     struct kw_import_options options;
     struct kw_import_job job; /* runs in place; its `error` is the migration's */
     bool impossible;          /* that error is about a key that has no usable new name */
-    unsigned attempts;        /* to switch to the next list */
+    uint64_t postponed_ms;    /* when the switch to the next list first failed, or 0 */
 };
 
 /* ---- The record (migration_record.c). These return false after failing the job. */
@@ -44,7 +45,10 @@ bool kw_family_migration_check_owner(struct kw_family_migration *migration);
 bool kw_family_migration_take_over(struct kw_family_migration *migration);
 /* Deletes the record of a migration that has not begun. Ignores errors. */
 void kw_family_migration_forget(struct kw_family_migration *migration);
-/* Atomically activates `next`, and releases the barrier, which must hold. The record ends with the last list. */
+/*
+ * Atomically activates `next`, and releases the barrier. The record ends with the last list. Returns false without
+ * failing the job if nothing was written because a record has changed, as when the leader has ended the pause.
+ */
 bool kw_family_migration_commit(struct kw_family_migration *migration, struct kw_cli_barrier *barrier,
                                 const struct kw_families *next);
 

@@ -8,11 +8,10 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/error.h"
 #include "cli/families/migration.h"
 #include "cli/lib/reply.h"
 #include "cluster/keyspace/family_change.h"
-
-#define RECORD KW_FAMILIES_MIGRATION
 
 static bool fail_meta(struct kw_family_migration *migration, const char *action) {
     return kw_import_fail(&migration->job,
@@ -54,8 +53,8 @@ static void adopt_lists(struct kw_family_migration *migration, const char *recor
 
 bool kw_family_migration_read(struct kw_family_migration *migration, bool adopt) {
     char why[160];
-    redisReply *record = read_row(migration, RECORD, migration->record_version);
-    redisReply *lines = record != NULL ? read_row(migration, KW_CLI_FAMILIES_ACTIVE, migration->active_version) : NULL;
+    redisReply *record = read_row(migration, KW_FAMILIES_MIGRATION, migration->record_version);
+    redisReply *lines = record != NULL ? read_row(migration, KW_FAMILIES_ROW, migration->active_version) : NULL;
     struct kw_families *active = lines != NULL ? kw_families_new(kw_cli_reply_text(lines), why, sizeof(why)) : NULL;
     if (lines == NULL) {
         fail_meta(migration, "read the key families");
@@ -86,8 +85,8 @@ static void append_record(const struct kw_family_migration *migration, struct kw
 bool kw_family_migration_take_over(struct kw_family_migration *migration) {
     struct kw_str record = {0};
     append_record(migration, &record);
-    redisReply *reply = kw_cli_meta_call(migration->meta, KW_CLI_META_WRITE, "PUT", "families", RECORD, record.data,
-                                         "EXPECT", migration->record_version, NULL);
+    redisReply *reply = kw_cli_meta_call(migration->meta, KW_CLI_META_WRITE, "PUT", "families", KW_FAMILIES_MIGRATION,
+                                         record.data, "EXPECT", migration->record_version, NULL);
     kw_str_deinit(&record);
     if (reply == NULL) return fail_meta(migration, "record the migration");
     freeReplyObject(reply);
@@ -97,8 +96,8 @@ bool kw_family_migration_take_over(struct kw_family_migration *migration) {
 void kw_family_migration_forget(struct kw_family_migration *migration) {
     if (kw_family_migration_read(migration, false) && migration->owned &&
         kw_families_reserved(migration->active) == NULL)
-        freeReplyObject(kw_cli_meta_call(migration->meta, KW_CLI_META_WRITE, "DELETE", "families", RECORD, "EXPECT",
-                                         migration->record_version, NULL));
+        freeReplyObject(kw_cli_meta_call(migration->meta, KW_CLI_META_WRITE, "DELETE", "families",
+                                         KW_FAMILIES_MIGRATION, "EXPECT", migration->record_version, NULL));
 }
 
 bool kw_family_migration_commit(struct kw_family_migration *migration, struct kw_cli_barrier *barrier,
@@ -109,17 +108,18 @@ bool kw_family_migration_commit(struct kw_family_migration *migration, struct kw
     /* clang-format off */
     const char *argv[] = {
         "GROUP",
-        "6", "PUT", "families", KW_CLI_FAMILIES_ACTIVE, kw_families_text(next), "EXPECT", migration->active_version,
-        "5", "DELETE", "families", KW_CLI_FAMILIES_CHANGE, "EXPECT", barrier->version,
-        "6", "PUT", "families", RECORD, record.data, "EXPECT", migration->record_version,
+        "6", "PUT", "families", KW_FAMILIES_ROW, kw_families_text(next), "EXPECT", migration->active_version,
+        "5", "DELETE", "families", KW_FAMILIES_CHANGE, "EXPECT", barrier->version,
+        "6", "PUT", "families", KW_FAMILIES_MIGRATION, record.data, "EXPECT", migration->record_version,
     };
     /* clang-format on */
-    const char *deletion[] = {"5", "DELETE", "families", RECORD, "EXPECT", migration->record_version};
+    const char *deletion[] = {"5", "DELETE", "families", KW_FAMILIES_MIGRATION, "EXPECT", migration->record_version};
     bool last = kw_families_reserved(next) == NULL;
     if (last) memcpy((void *)(argv + COMMON_ARGS), (const void *)deletion, sizeof(deletion));
     redisReply *reply = kw_cli_meta_call_argv(migration->meta, KW_CLI_META_WRITE, argv, NULL,
                                               last ? COMMON_ARGS + KW_ARRAY_LEN(deletion) : KW_ARRAY_LEN(argv));
     kw_str_deinit(&record);
+    if (reply == NULL && migration->meta->code == KW_ECONFLICT) return false;
     /* The outcome may be unknown, and copying must not continue if the new names are in use. */
     if (reply == NULL) return fail_meta(migration, "switch the key families");
     freeReplyObject(reply);

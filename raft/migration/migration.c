@@ -16,6 +16,7 @@
 #include "base/log.h"
 #include "base/warning.h"
 #include "cluster/failover/operation.h"
+#include "cluster/keyspace/family.h"
 #include "cluster/restore.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
@@ -233,12 +234,21 @@ static bool is_restoring(const struct kw_migration *mig) {
     return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
 }
 
+/* A slot migration would stop the migration of a key family, which then has to copy its keys again. */
+static bool is_renaming_keys(const struct kw_migration *mig) {
+    struct kw_ptable_item item;
+    return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_FAMILIES_MIGRATION,
+                             &item);
+}
+
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
     uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
-    if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig)) return;
+    if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig) ||
+        is_renaming_keys(mig))
+        return;
     if (kw_affinity_plan(&mig->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");

@@ -1,5 +1,6 @@
 """keyway-cli families set --migrate, and keyway-cli export, while clients write through two proxies."""
 
+import contextlib
 import os
 import re
 import shlex
@@ -24,11 +25,12 @@ TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
 
 class Transfers(AttachedTest):
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
-    meta_directives = {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS}
+    meta_directives = {"move-together-for": 0, "down-after": 60000, **meta_harness.LONG_TIMEOUTS}
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
+        cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
         directives = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "workers": 2, "databases-spread": 2}
         directives["request-timeout"] = 60000
         cls.proxies = [harness.Proxy(cls.cluster, directives) for _ in range(2)]
@@ -199,11 +201,49 @@ class Transfers(AttachedTest):
         self.proxies[0].proc.kill()
         self.proxies[0].wait()
         self.proxies[0].start()
-        self.assertSuccess(self.keyway(*SET))
+        self.assertSuccess(self.keyway(*SET), "a proxy has expired")
+        self.assertTrue(all(self.cluster.primary_of(shard)("FUNCTION", "LIST", "LIBRARYNAME", "keyway_epoch") for shard in range(2)))
         stalled.send_signal(signal.SIGCONT)  # It now learns that the originals were deleted.
         self.assertEqual(stalled.wait(60 * harness.TIME_SCALE), FAILED)
         self.assert_filled(self.c, 49)
         self.assertEqual(self.stored(), sorted("app:{%d}:key" % i for i in range(49)))
+
+    def test_consumers_lose_no_element(self):
+        """Each pause disconnects the blocked consumers, possibly just as a node serves them."""
+
+        def produce(c):
+            count = 0
+            while not self.stopping.is_set():
+                c.ok("RPUSH", "app:1:queue", count)
+                count += 1
+            return count
+
+        def consume(proxy):
+            taken = []
+            while True:
+                with self.proxies[proxy].client() as c, contextlib.suppress(ConnectionError, harness.ConnectionClosed):
+                    while (element := c.ok("BLPOP", "app:1:queue", 0)[1]) != b"stop":
+                        taken.append(int(element))
+                    return taken
+
+        producer, consumers = harness.Worker(produce, self.connect(0)), [harness.Worker(consume, i % 2) for i in range(4)]
+        self.assertSuccess(self.keyway(*SET))
+        self.assertSuccess(self.keyway("families", "del", "app", "--migrate"))
+        self.stopping.set()
+        count = producer.finish()
+        self.c.ok("RPUSH", "app:1:queue", *["stop"] * 4)
+        self.assertTrue(sorted(element for consumer in consumers for element in consumer.finish()) == list(range(count)))
+
+    def test_values_beyond_the_replication_buffer(self):
+        """The streams carry the copies too. One page of these keys is twice the buffer of a replica."""
+        value = os.urandom(1 << 20)
+        self.c.pipeline([("SET", "app:1:%d" % i, value) for i in range(32)])
+        primary = self.cluster.owner(harness.slot_of("1"))
+        wait_until(lambda: self.c.pipeline([("SET", "app:1:last", 1), ("WAIT", 1, 1000)])[1] == 1, 60, "the replica")
+        self.addCleanup(primary, "CONFIG", "SET", "client-output-buffer-limit", "replica 256mb 64mb 60")
+        primary("CONFIG", "SET", "client-output-buffer-limit", "replica 16mb 0 0")
+        self.assertSuccess(self.keyway(*SET))
+        self.assertTrue(all(self.c("GET", "app:1:%d" % i) == value for i in range(32)))
 
     def test_cancel(self):
         self.fill(50)
@@ -211,6 +251,26 @@ class Transfers(AttachedTest):
         self.assertSuccess(self.keyway("families", "cancel"), "Canceled the migration")
         self.assertEqual((self.families(), self.stored()), ([], sorted("app:%d:key" % i for i in range(50))))
         self.assertSuccess(self.keyway("families", "cancel"), "No migration")
+
+    @pytest.mark.slow
+    def test_resume_after_a_failover_and_a_slot_migration(self):
+        self.fill(500)
+        writers = self.start_writers()
+        stalled = self.stall_copying()
+        self.healthy()
+        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
+        self.assertSuccess(self.cli("failover", replica.addr))
+        stalled.send_signal(signal.SIGCONT)
+        self.assertEqual(stalled.wait(60 * harness.TIME_SCALE), FAILED)
+        slot = harness.slot_of("0")
+        home = self.cluster.current_owner(slot)
+        away = next(node for node in map(self.cluster.primary_of, range(2)) if node is not home)
+        self.cluster.migrate_slot(slot, away)
+        self.healthy()
+        self.assertSuccess(self.keyway(*SET))
+        self.assert_counted(self.c, writers)
+        self.assert_filled(self.c, 500)
+        self.assertEqual([key for key in self.stored() if not key.startswith("app:{")], ["other:to"])
 
     def test_resume_after_the_switch(self):
         self.fill(50)
@@ -244,18 +304,21 @@ class Transfers(AttachedTest):
             self.addCleanup(node, "CONFIG", "SET", "min-replicas-to-write", 0)
         self.c.ok("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*")
         self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=mine\nredis.register_function('answer', function() return 42 end)")
+        self.cluster.primary_of(0)("FUNCTION", "LOAD", "REPLACE", "#!lua name=keyway_epoch\nredis.register_function('keyway_epoch', function() end)")
+        self.meta.leader().keyway("PUT", "families", "expired", "127.0.0.1:1")  # An export does not wait for leases.
+        self.addCleanup(self.meta.leader().keyway, "DELETE", "families", "expired")
         self.c.ok("FENCED", "door", self.c.ok("LOCK", "ACQUIRE", "door", "OWNER", "ann", "PX", 60000), "SET", "fenced", 1)
         self.fill(1000)
         for number in (1, 2, 0):
             self.c.pipeline([("SELECT", number), ("SET", "deleted", 1), ("SET", "name", number)])
         writers = self.start_writers()
 
-        def export(*args):
-            return self.keyway("export", target.addr, *args, env={"KEYWAY_TARGET_PASSWORD": "target's"})
+        def export(*args, **kw):
+            return self.keyway("export", target.addr, *args, env={"KEYWAY_TARGET_PASSWORD": "target's"}, **kw)
 
         self.assertExit(self.keyway("export", target.addr), FAILED, "'target-password'")
         self.assertExit(self.keyway("export", self.cluster.nodes[0].addr), FAILED, "is a Redis Cluster node")
-        self.assertSuccess(export("--no-follow"), "in databases 0, 1, 2")
+        self.assertSuccess(export("--no-follow", secret=None), "in databases 0, 1, 2")
         for number in (1, 2, 0):
             self.c.pipeline([("SELECT", number), ("DEL", "deleted")])
         self.assertSuccess(export("--switch"), "is now read-only")

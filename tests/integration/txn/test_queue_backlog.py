@@ -45,8 +45,11 @@ class QueueBacklog(harness.ProxyTest):
             with proxy.client() as c:
                 harness.wait_until(lambda: c("SMOVE", *keys, "x") == 0, what="cross-slot writes to be enabled")
 
-    def drain(self, program, jobs, pending_keys, *arguments):
-        """`pending_keys` hold waiting and running jobs. They must span several shards and be gone afterward."""
+    def drain(self, program, jobs, pending_keys, *arguments, during=None):
+        """`pending_keys` hold waiting and running jobs. They must span several shards and be gone afterward.
+
+        `during` is called once the first job has run.
+        """
         jobs *= SCALE
         c = self.client()
         c.ok("FLUSHALL")
@@ -68,6 +71,11 @@ class QueueBacklog(harness.ProxyTest):
         def finished():
             return output.read_bytes().count(b"\n") >= jobs and c.ok("EXISTS", *pending_keys) == 0
 
+        for worker in workers:
+            self.addCleanup(harness.stop_process, worker)
+        if during:
+            harness.wait_until(output.read_bytes, TIMEOUT_S, "the first job")
+            during()
         try:
             harness.wait_until(lambda: finished() or any(worker.poll() is not None for worker in workers), TIMEOUT_S)
         except harness.WaitTimeout:
@@ -76,19 +84,20 @@ class QueueBacklog(harness.ProxyTest):
         for worker in workers:
             harness.stop_process(worker)
 
-        log = errors.read_text()[-3000:]
+        log = errors.read_text()
+        log = log[:1500] + log[1500:][-1500:]
         self.assertEqual(statuses, [None, None], log + output.read_text()[-1000:])
         runs = collections.Counter(map(int, output.read_text().split()))
         self.assertEqual({n: runs[n] for n in range(jobs) if runs[n] != 1}, {}, log)
         self.assertEqual([key for key in pending_keys if c.ok("EXISTS", key)], [], log)
         harness.wait_until(lambda: not any(node("KEYS", "keyway:{*}locks") for node in self.cluster.nodes), what="the locks to be released")
 
-    def drain_bullmq(self, jobs, *queues):
+    def drain_bullmq(self, jobs, *queues, during=None):
         if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
             self.skipTest("needs Node.js 20")
         harness.ensure_node_packages()
         states = ("wait", "active", "delayed", "prioritized", "waiting-children", "failed")
-        self.drain("bullmq_jobs.js", jobs, ["bull:%s:%s" % (queue, state) for queue in queues for state in states], *queues)
+        self.drain("bullmq_jobs.js", jobs, ["bull:%s:%s" % (queue, state) for queue in queues for state in states], *queues, during=during)
 
     def test_bullmq(self):
         self.drain_bullmq(300, "mail")
@@ -98,6 +107,16 @@ class QueueBacklog(harness.ProxyTest):
 
     def test_bullmq_flows_with_a_hash_tag_for_each_queue(self):
         self.drain_bullmq(300, self.cluster.key(0, "reports"), self.cluster.key(1, "pages"))
+
+    def test_bullmq_during_a_family_migration(self):
+        def migrate():
+            argv = [harness.bin_path("keyway-cli"), "families", "set", "bull", "bull:{*}:*", "--migrate", "--proxy", "127.0.0.1:%d" % self.proxy.port]
+            done = subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}, capture_output=True, text=True)
+            self.addCleanup(self.client(), "KEYWAY", "FAMILY", "DEL", "bull", "FORCE")
+            self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+        self.drain_bullmq(600, "mail", during=migrate)
+        self.assertEqual([key for node in self.cluster.nodes for key in node("KEYS", "bull:mail:*")], [])
 
     def test_rq(self):
         self.drain("rq_jobs.py", 300, ["rq:%s:%s" % (state, queue) for state in ("queue", "wip", "deferred", "failed") for queue in ("high", "low")])
