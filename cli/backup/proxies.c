@@ -71,7 +71,7 @@ static bool attempt(struct kw_backup_shards *shards, void *ctx) {
 }
 
 bool kw_backup_await_proxies(struct kw_backup_shards *shards, const char *families) {
-    struct kw_cli_barrier barrier = {.meta = shards->cli->meta, .lines = families};
+    struct kw_cli_barrier barrier = {.meta = shards->cli->meta, .lines = families, .ignores_expired = true};
     bool good = kw_backup_retry(shards, attempt, &barrier);
     shards->obstacle = NULL; /* it may point into the barrier */
     return good;

@@ -35,7 +35,7 @@ static bool await_proxies(struct kw_cli_barrier *barrier, uint64_t deadline_ms) 
             kw_cli_meta_call(barrier->meta, KW_CLI_META_ANY, "FAMILY", "AGREED", barrier->version, NULL);
         /* The service reports an expiry only after all registered proxies have acknowledged the phase. */
         if (waiting == NULL && strncmp(barrier->meta->error, "EXPIRED ", strlen("EXPIRED ")) == 0) {
-            barrier->found_expired = !barrier->ignores_expired;
+            barrier->has_expired = true;
             (void)snprintf(barrier->error, sizeof(barrier->error), "a proxy has expired, and may still be running");
             return barrier->ignores_expired;
         }

@@ -17,8 +17,8 @@ enum { KW_CLI_VERSION_SIZE = 24 };
 struct kw_cli_barrier {
     struct kw_cli_meta_link *meta;     /* borrowed */
     const char *lines;                 /* borrowed; the families that the proxies prepare for */
-    bool ignores_expired;              /* the caller is safe even if a proxy that has expired keeps writing */
-    bool found_expired;                /* the last phase failed because such a proxy may still hold its lease */
+    bool ignores_expired;              /* a phase succeeds despite `has_expired` */
+    bool has_expired;                  /* a proxy has expired, and may still use the active families */
     char version[KW_CLI_VERSION_SIZE]; /* of the change record; "" if there is none */
     char error[640];                   /* why the last phase failed, as a clause */
 };

@@ -98,7 +98,7 @@ static bool try_switch(struct kw_family_migration *migration, const struct kw_fa
                        why);
     if (kw_import_failed(&migration->job)) return false;
     kw_report_progress("The switch was postponed, because %s.", why);
-    if (barrier.found_expired) revoke_expired(migration);
+    if (barrier.has_expired) revoke_expired(migration);
     return false;
 }
 
