@@ -161,9 +161,9 @@ def assert_no_secrets_on_hosts():
         assert not exposed, "an ordinary user of %s can read secrets in:\n%s" % (host.name, exposed)
 
 
-def redis(*args, host=ADDRESS, port=7379, password=CLIENT_PASSWORD):
+def redis(*args, host=ADDRESS, port=7379, password=CLIENT_PASSWORD, timeout_s=5):
     login = ["-a", password] if password else []
-    return hosts.text_of(*hosts.on_switch("timeout", "5", "redis-cli", "-h", host, "-p", port, *login, *args)).strip()
+    return hosts.text_of(*hosts.on_switch("timeout", timeout_s, "redis-cli", "-h", host, "-p", port, *login, *args)).strip()
 
 
 def under_load(work, sudden=False, virtual_ms=0, stay_connected=False):

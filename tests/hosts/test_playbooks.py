@@ -166,7 +166,8 @@ def partition_host():
 
 def back_up():
     shutil.rmtree(BACKUP, ignore_errors=True)
-    assert redis("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*") == "OK"
+    # The first change of families after a proxy's crash waits for that proxy's lease.
+    assert redis("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*", timeout_s=90) == "OK"
     assert redis("MSET", "a", 1, "b", 2, "c", 3, "cart:7:x", 4) == "OK"
     assert redis("ACL", "SETUSER", "ops", "on", ">" + OPS_PASSWORD, "~*", "+@all") == "OK"
     play("backup.yml", "-e", "backup=%s" % BACKUP)

@@ -105,7 +105,8 @@ def upgrade_valkey_and_drain():
     for host in HOSTS:
         programs = hosts.text_of(*host.inside("sh", "-c", "for pid in $(pgrep -x valkey-server); do readlink /proc/$pid/exe; done"))
         assert len(programs.splitlines()) >= 2 and "(deleted)" not in programs, programs
-        assert re.search("(?i)drain", hosts.text_of(*host.inside("journalctl", "--unit", "keyway-proxy", "_SYSTEMD_INVOCATION_ID=" + proxies[host.number - 1])))
+        journal = hosts.text_of(*host.inside("journalctl", "_SYSTEMD_INVOCATION_ID=" + proxies[host.number - 1]))
+        assert "Reporting not ready for 2.0s" in journal, journal[-2000:]
     assert_layout()
 
 
