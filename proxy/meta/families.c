@@ -180,6 +180,8 @@ static void on_entered(void *ctx, const char *reason) {
     sync->busy = false;
     sync->agreed = !reason;
     if (reason && sync->entered) veto(sync, reason);
+    /* A change that repeats the active families has no phase KW_FAMILIES_CHANGED to end it. */
+    if (sync->change.next && strcmp(sync->active, sync->change.next) == 0) kw_family_change_applied(sync);
     reconcile(sync);
 }
 

@@ -152,6 +152,14 @@ class Transfers(AttachedTest):
         self.assertEqual(self.stored(), ["jobs:{mail}:active", "jobs:{mail}:wait"])
         self.assertSuccess(self.cli(*command, meta=False))
 
+    def test_repeated_definition_returns(self):
+        """The revocation of a lease relies on this change, which no proxy has to apply."""
+        writer = self.repeat(1, "INCR", "other:busy")  # The proxy must still be resuming its workers after the commit.
+        for _ in range(150):
+            self.c.ok("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*")
+        self.stopping.set()
+        writer.finish()
+
     def test_other_databases_keep_their_names(self):
         for number in (1, 2, 0):
             self.c.pipeline([("SELECT", number), ("SET", "a:b", number)])
@@ -255,8 +263,8 @@ class Transfers(AttachedTest):
     @pytest.mark.slow
     def test_resume_after_a_failover_and_a_slot_migration(self):
         self.fill(500)
-        writers = self.start_writers()
         stalled = self.stall_copying()
+        writers = self.start_writers()
         self.healthy()
         replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
         self.assertSuccess(self.cli("failover", replica.addr))
