@@ -228,14 +228,18 @@ static void run_carried(struct kw_session *session) {
     if (!intake->ready) frame_clear(session);
 }
 
-static void carried_frame_done(struct kw_session *session, struct input *in) {
-    struct kw_intake *intake = session->intake;
-    /* After an unusual line ending, the partial-frame buffer may extend past the frame. Return those bytes to the
-     * input. */
-    size_t surplus = intake->partial->len - intake->parse.frame_len;
+/* After an unusual line ending, the last copy may extend past what the parser consumed. Returns that to the input. */
+static void return_surplus(struct kw_intake *intake, struct input *in, size_t consumed) {
+    size_t surplus = intake->partial->len - consumed;
+    KW_ASSERT(surplus <= in->off);
     in->off -= surplus;
     in->len += surplus;
-    intake->partial->len -= surplus;
+    intake->partial->len = consumed;
+}
+
+static void carried_frame_done(struct kw_session *session, struct input *in) {
+    struct kw_intake *intake = session->intake;
+    return_surplus(intake, in, intake->parse.frame_len);
     if (intake->streaming) {
         stream_partial(session);
         kw_upload_sent(&session->pipeline);
@@ -258,8 +262,14 @@ static void step_carried(struct kw_session *session, struct input *in) {
     }
     switch (kw_request_parse(&intake->parse, limits_of(session), intake->partial->data, intake->partial->len)) {
     case KW_REQUEST_COMPLETE: carried_frame_done(session, in); break;
-    case KW_REQUEST_EMPTY: frame_clear(session); break;
-    case KW_REQUEST_BIG: big_begin(session); break;
+    case KW_REQUEST_EMPTY:
+        return_surplus(intake, in, intake->parse.frame_len);
+        frame_clear(session);
+        break;
+    case KW_REQUEST_BIG:
+        return_surplus(intake, in, intake->parse.pos);
+        big_begin(session);
+        break;
     case KW_REQUEST_ERROR:
         /* An error reply would wait forever after a streamed request that the node has only partly received. */
         if (intake->upload.request) {

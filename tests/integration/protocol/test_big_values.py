@@ -119,6 +119,26 @@ class BigValues(harness.ProxyTest):
         self.assertTrue(c.ok("LRANGE", self.key, 0, -1) == elements)
         c.ok("DEL", self.key)
 
+    def test_unusual_line_ending_before_a_large_value(self):
+        """Redis ignores the byte after a header's CR, so the next LF can belong to the value."""
+        c = self.client()
+        c.send(b"*1\rX$4\r\nPING\r\n")
+        if c.read() != b"PONG":
+            self.skipTest("this server requires CRLF")
+        for size in (100000, 2 * MB):
+            value = b"first line\n" + b"v" * size
+            request = harness.encode("SET", self.key, value)
+            header = request.index(b"$%d\r\n" % len(value))
+            c.send(harness.encode("PING") + request[:header])
+            self.assertEqual(c.read(), b"PONG")
+            c.send(request[header:].replace(b"\r\n", b"\rX", 1) + harness.encode("GET", self.key))
+            self.assertEqual(c.read(), b"OK")
+            self.assertTrue(c.read() == value)
+        c.send(harness.encode("PING") + b"*0")
+        self.assertEqual(c.read(), b"PONG")
+        c.send(b"\rX" + harness.encode("DEL", self.key))
+        self.assertEqual(c.read(), 1)
+
     def test_interleaved_with_small_requests(self):
         value = pattern(32 * MB)
         big, other = self.client(), self.client()
