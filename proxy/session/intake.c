@@ -155,6 +155,25 @@ static bool save_partial(struct kw_session *session, struct input *in, size_t le
     return true;
 }
 
+/*
+ * Offers the command for streaming, which replaces its keys with their stored names. If it must be buffered after all,
+ * the client's names are restored, because they would otherwise be mapped twice. Returns false if memory is exhausted.
+ */
+static bool try_streaming(struct kw_session *session) {
+    struct kw_intake *intake = session->intake;
+    struct kw_chunk *original = kw_chunk_ref(intake->partial);
+    intake->streaming = kw_session_reader.stream(session, intake);
+    if (intake->streaming || intake->partial == original) {
+        kw_chunk_unref(original);
+        return true;
+    }
+    kw_chunk_unref(intake->partial);
+    intake->partial = original;
+    intake->bigs[0].at = original->len; /* only the first large argument can start a stream */
+    kw_request_parse_reset(&intake->parse);
+    return kw_request_parse(&intake->parse, limits_of(session), original->data, original->len) == KW_REQUEST_BIG;
+}
+
 static bool big_begin(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_big *grown = kw_realloc_try(intake->bigs, (intake->big_count + 1) * sizeof(*grown));
@@ -165,8 +184,9 @@ static bool big_begin(struct kw_session *session) {
     intake->bigs = grown;
     intake->bigs[intake->big_count++] = (struct kw_big){.at = intake->parse.pos};
     intake->big_left = (size_t)intake->parse.bulk_len;
-    if (!intake->streaming && intake->parse.bulk_len >= KW_STREAM_MIN) {
-        intake->streaming = kw_session_reader.stream(session, intake);
+    if (!intake->streaming && intake->parse.bulk_len >= KW_STREAM_MIN && !try_streaming(session)) {
+        out_of_memory(session);
+        return false;
     }
     if (intake->parse.bulk_len >= KW_STREAM_KEPT_MAX) intake->upload.discard = true;
     return true;

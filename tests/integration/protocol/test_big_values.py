@@ -267,3 +267,17 @@ class BigValues(harness.ProxyTest):
             out = c.read_until_close()
             self.assertNotIn(b":", out[:1])
             self.assertEqual(other("GET", self.small), b"s")
+
+
+class MappedNames(harness.ProxyTest):
+    PRIMARIES = 2
+    DIRECTIVES = {"family": ["cart", "cart:{*}:*"], "databases-spread": 1, "request-timeout": 30000}
+
+    def test_command_that_cannot_be_streamed_is_mapped_once(self):
+        """Only the stored names reveal that the keys are in different slots."""
+        c, value = self.client(), pattern(2 * MB)
+        for database in (0, 1):
+            c.ok("SELECT", database)
+            c.ok("MSET", "cart:1:a", "small", "cart:2:a", value)
+            self.assertEqual(sorted(c.ok("KEYS", "*")), [b"cart:1:a", b"cart:2:a"])
+            self.assertTrue(c.ok("MGET", "cart:1:a", "cart:2:a") == [b"small", value])
