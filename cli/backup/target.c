@@ -16,12 +16,17 @@
 
 enum { DUMP_TRAILER_BYTES = 10 /* the RDB version and a checksum */ };
 
+/* `keyway-cli local up` and the playbooks install the bundled library in every new cluster. */
+static bool is_keyway_library(const char *name) {
+    return kw_library_is_internal(name) || strcmp(name, KW_LIBRARY_NAME) == 0;
+}
+
 static bool count_libraries(struct kw_backup_shards *shards, size_t *most) {
     if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         size_t count = 0;
         KW_CLI_FOREACH (library, shards->at[i].reply)
-            count += !kw_library_is_internal(kw_cli_map_text(library, "library_name"));
+            count += !is_keyway_library(kw_cli_map_text(library, "library_name"));
         if (count > *most) *most = count;
     }
     return true;

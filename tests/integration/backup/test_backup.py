@@ -412,6 +412,13 @@ class BackupAndRestore(BackupTest):
         self.assertExit(self.restore("--replace", "--force"), FAILED, "'proto-max-bulk-len' is 2097152")
         self.assertEqual(len(self.target.primaries[0]("FUNCTION", "LIST", "LIBRARYNAME", "greetings")), 1)
 
+    def test_bundled_library_does_not_count_as_data(self):
+        for deployment in (self.source, self.target):
+            self.assertSuccess(self.cli("library", "load", "--proxy", "127.0.0.1:%d" % deployment.proxy.port, meta=False))
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.restore())
+        self.assertEqual(len(self.target("FUNCTION", "LIST", "LIBRARYNAME", "keyway")), 1)
+
     def test_failed_restore_is_reported_and_can_be_repeated(self):
         self.write_keys()
         self.assertSuccess(self.backup())
