@@ -35,6 +35,16 @@ ssize_t kw_file_read_text(int dir_fd, const char *path, char *out, size_t size) 
     return len;
 }
 
+int kw_file_create_directories(const char *path, mode_t mode) {
+    char parent[PATH_MAX];
+    for (size_t len = 0; path[len] != '\0' && len + 1 < sizeof(parent); len++) {
+        parent[len] = '\0';
+        if (len > 0 && path[len] == '/' && mkdir(parent, mode) != 0 && errno != EEXIST) return KW_EIO;
+        parent[len] = path[len];
+    }
+    return mkdir(path, mode) == 0 || errno == EEXIST ? 0 : KW_EIO;
+}
+
 int kw_file_sync_parent(const char *path) {
     char copy[PATH_MAX];
     snprintf(copy, sizeof(copy), "%s", path);

@@ -17,6 +17,9 @@ ssize_t kw_file_read_fd(int fd, void *out, size_t size);
 /* Reads up to `size` - 1 bytes of a file and appends a NUL. Returns their number. On failure, `out` is empty. */
 ssize_t kw_file_read_text(int dir_fd, const char *path, char *out, size_t size);
 
+/* Creates a directory and its missing parents with `mode`, like mkdir -p. Returns 0. */
+int kw_file_create_directories(const char *path, mode_t mode);
+
 /* Syncs the directory that contains `path`, so that its creation or renaming survives a power failure. Returns 0. */
 int kw_file_sync_parent(const char *path);
 

@@ -311,7 +311,7 @@ static bool claim_directory(struct kw_archive *archive) {
 
 bool kw_archive_create(struct kw_archive *archive) {
     char id[ID_SIZE];
-    if (mkdir(archive->path, 0700) != 0 && errno != EEXIST) {
+    if (kw_file_create_directories(archive->path, 0700) != 0) {
         kw_report_error("Cannot create the directory '%s': %s.", archive->path, strerror(errno));
         return false;
     }

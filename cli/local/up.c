@@ -16,6 +16,7 @@
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "cli/lib/link.h"
 #include "cli/lib/port.h"
 #include "cli/lib/reply.h"
@@ -24,20 +25,6 @@
 #include "cli/manage/library.h"
 
 enum { PROXY_TIMEOUT_MS = 5000 };
-
-/* Works like mkdir -p. Returns 0, or KW_EIO with errno set. */
-static int create_directories(const char *dir) {
-    char path[PATH_MAX];
-    (void)snprintf(path, sizeof(path), "%s", dir);
-    for (char *at = path + 1; *at != '\0'; at++) {
-        if (*at != '/') continue;
-        *at = '\0';
-        if (mkdir(path, 0755) != 0 && errno != EEXIST) return KW_EIO;
-        *at = '/';
-    }
-    if (mkdir(path, 0755) != 0 && errno != EEXIST) return KW_EIO;
-    return 0;
-}
 
 /* The processes that this run started. */
 struct started {
@@ -129,7 +116,7 @@ static int cluster_up(struct kw_cli_local_state *state, const struct kw_cli_loca
 
 int kw_cli_local_up(const struct kw_cli_local_options *options) {
     struct kw_cli_local_state state = {0};
-    if (create_directories(options->dir) != 0 || realpath(options->dir, state.dir) == NULL) {
+    if (kw_file_create_directories(options->dir, 0755) != 0 || realpath(options->dir, state.dir) == NULL) {
         kw_report_error("Cannot create directory %s: %s.", options->dir, strerror(errno));
         return KW_EXIT_FAILED;
     }

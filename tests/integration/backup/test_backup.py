@@ -453,6 +453,19 @@ class BackupAndRestore(BackupTest):
         self.assertSuccess(self.verify())
         self.assertExit(self.backup(), FAILED, "already contains a complete backup")
 
+    def test_creates_missing_parent_directories(self):
+        self.directory = self.directory / "keyway" / "monday"
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.verify())
+
+    def test_restored_lock_expires(self):
+        self.addCleanup(self.source, "DEL", "lock:job")
+        self.source("SET", "lock:job", "ann", "NX", "PX", 2000)
+        self.assertSuccess(self.backup())
+        self.assertSuccess(self.restore())
+        wait_until(lambda: self.target("SET", "lock:job", "bob", "NX", "PX", 600000), 60, "the lock to expire")
+        self.target("DEL", "lock:job")
+
     def test_rejects_bad_arguments(self):
         self.assertExit(self.cli("backup", meta=False), USAGE, "DIRECTORY")
         self.assertExit(self.cli("backup", "verify", meta=False), USAGE, "DIRECTORY")
