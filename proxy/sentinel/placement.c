@@ -57,20 +57,25 @@ static const struct kw_sentinel_proxy *find(const struct kw_sentinel_proxy *list
 /* ---- Events */
 
 /* node-redis reacts only to +sdown, and other clients only to +switch-master. `to` is not ready if no proxy is. */
-static void publish_move(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *from,
-                         const struct kw_sentinel_proxy *to) {
+static void publish_switch(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *from,
+                           const struct kw_sentinel_proxy *to, bool with_sdown) {
     struct kw_sentinel_address old = kw_sentinel_data_address(client, from);
     struct kw_sentinel_address next = kw_sentinel_data_address(client, to);
     struct kw_arg name;
     for (const char *cursor = client->sentinel->settings->sentinel.master_names;
          kw_sentinel_next_name(&cursor, &name);) {
-        if (from->ready)
+        if (with_sdown)
             kw_sentinel_publish(client, "+sdown", "master %.*s %s %u", (int)name.len, name.data, old.host, old.port);
         if (to->ready) {
             kw_sentinel_publish(client, "+switch-master", "%.*s %s %u %s %u", (int)name.len, name.data, old.host,
                                 old.port, next.host, next.port);
         }
     }
+}
+
+static void publish_move(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *from,
+                         const struct kw_sentinel_proxy *to) {
+    publish_switch(client, from, to, from->ready);
 }
 
 static void publish_new_peer(struct kw_sentinel_client *client, const struct kw_sentinel_proxy *peer) {
@@ -143,6 +148,10 @@ static void update_own(struct kw_sentinel_client *client) {
 /*
  * Most clients query on one connection and listen on another. Which proxy such a listener uses is unknown, so it is
  * told of the loss of any proxy.
+ *
+ * Jedis queries and listens on one connection to each Sentinel, and uses whichever answer came last. If the proxy that
+ * gave that answer named itself and then dies, only the other connections can move the client. They repeat their own
+ * answer, which changes nothing for a client that already uses it.
  */
 static void apply_changes(const struct kw_sentinel *sentinel, struct kw_sentinel_placement *placement,
                           const struct kw_sentinel_proxy *old, size_t old_count) {
@@ -150,12 +159,13 @@ static void apply_changes(const struct kw_sentinel *sentinel, struct kw_sentinel
     bool moved = update(sentinel, &placement->proxy, placement->ip, 0);
     struct kw_sentinel_client *client;
     LIST_FOREACH(client, &placement->clients, placement_entry) {
+        struct kw_sentinel_proxy told = client->own ? *client->own : before;
         if (client->own) update_own(client);
         if (kw_sentinel_subscription_count(client) == 0) continue;
         if (moved && !client->own) publish_move(client, &before, &placement->proxy);
-        for (size_t i = 0; i < old_count && !client->queried; i++) {
-            if (!(moved && is_same(&old[i], &before)) && is_lost(sentinel, &old[i]))
-                publish_move(client, &old[i], &placement->proxy);
+        for (size_t i = 0; i < old_count && !(client->queried && client->shares); i++) {
+            if (!(told.ready && is_same(&old[i], &told)) && is_lost(sentinel, &old[i]))
+                publish_switch(client, &old[i], client->own ? client->own : &placement->proxy, !client->queried);
         }
         for (size_t i = 1; i < sentinel->proxy_count; i++) {
             if (!find(old, old_count, &sentinel->proxies[i])) publish_new_peer(client, &sentinel->proxies[i]);

@@ -230,6 +230,15 @@ class Failover(SentinelTest):
         moves = collections.Counter(zip(before, map(master_port, clients)))
         self.assertEqual(moves, {(a.port, a.port): 4, (b.port, b.port): 4, (victim.port, a.port): 2, (victim.port, b.port): 2})
 
+    def test_client_that_listens_to_every_sentinel_leaves_a_killed_proxy(self):
+        """Jedis may use the answer of the killed proxy, so it needs an event on a connection that had another answer."""
+        a, victim = self.start_group(2)
+        listener = next(c for c in (self.connect(a), self.connect(a)) if master_port(c) == a.port)
+        listener.ok("SUBSCRIBE", "+switch-master")
+        victim.kill()
+        self.assertEqual(listener.read(), [b"message", b"+switch-master", b"mymaster 127.0.0.1 %d 127.0.0.1 %d" % (victim.port, a.port)])
+        self.assertEqual(listener("PING"), [b"pong", b""])
+
     def test_clients_that_compare_answers_get_the_same_one(self):
         proxies = self.start_group(3)
         shared = {polled_port(self.connect(proxy)) for proxy in proxies for _ in range(3)}
