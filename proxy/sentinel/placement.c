@@ -17,6 +17,7 @@
 #include "base/clock.h"
 #include "base/digest.h"
 #include "base/hash.h"
+#include "base/net/address.h"
 #include "proxy/sentinel/internal.h"
 #include "proxy/settings.h"
 
@@ -24,20 +25,27 @@ enum { CONFLICTS_MAX = 16, CONFLICTS_WINDOW_MS = 10 * 1000 };
 
 /* ---- Addresses */
 
-static struct kw_sentinel_address address_of(const struct kw_sentinel_client *client, const char *host,
-                                             const unsigned ports[2]) {
-    return (struct kw_sentinel_address){host[0] ? host : client->local_host,
+/* With `bind 127.0.0.1 10.0.0.14`, this proxy registers a loopback address, which remote clients cannot use. */
+static const char *host_of(const struct kw_sentinel_client *client, const struct kw_sentinel_proxy *proxy) {
+    const char *host = proxy->host;
+    bool announced = client->sentinel->settings->sentinel.announce_host[0] != '\0';
+    return !host[0] || (proxy->self && !announced && kw_host_is_loopback(host)) ? client->local_host : host;
+}
+
+static struct kw_sentinel_address address_of(const struct kw_sentinel_client *client,
+                                             const struct kw_sentinel_proxy *proxy, const unsigned ports[2]) {
+    return (struct kw_sentinel_address){host_of(client, proxy),
                                         ports[client->tls] ? ports[client->tls] : ports[!client->tls]};
 }
 
 struct kw_sentinel_address kw_sentinel_data_address(const struct kw_sentinel_client *client,
                                                     const struct kw_sentinel_proxy *proxy) {
-    return address_of(client, proxy->host, proxy->ports);
+    return address_of(client, proxy, proxy->ports);
 }
 
 struct kw_sentinel_address kw_sentinel_peer_address(const struct kw_sentinel_client *client,
                                                     const struct kw_sentinel_proxy *proxy) {
-    return address_of(client, proxy->host, proxy->sentinel_ports);
+    return address_of(client, proxy, proxy->sentinel_ports);
 }
 
 /* Proxies are identified by address, which a restart keeps. */

@@ -261,6 +261,12 @@ class Failover(SentinelTest):
             self.enterContext(proxy.client()).ok("CONFIG", "SET", "sentinel-spread", "address")
         self.assertEqual(answers(("PING",)), shared)
 
+    def test_loopback_address_is_not_given_to_other_clients(self):
+        for directives, expected in (({}, b"127.0.0.2"), ({"sentinel-announce-host": "127.0.0.1"}, b"127.0.0.1")):
+            (proxy,) = self.start_group(1, {"bind": ["127.0.0.1", "127.0.0.2"], **directives})
+            c = self.connect(proxy, host="127.0.0.2")
+            self.assertEqual(c("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"), [expected, b"%d" % proxy.port])
+
     def test_proxy_protocol_does_not_apply(self):
         a, _ = self.start_group(2, {"proxy-protocol-from": "127.0.9.1"})
         self.assertEqual(self.connect(a, source="127.0.9.1")("PING"), b"PONG")
