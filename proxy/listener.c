@@ -53,6 +53,11 @@ int kw_listener_check(const struct kw_settings *settings) {
         fprintf(stderr, "keyway-proxy: No client port is enabled. Set 'port', 'tls-port' or 'unixsocket'.\n");
         return KW_EINVALID;
     }
+    char why[128];
+    if (kw_unix_socket_check(settings->unix_socket, why, sizeof(why))) {
+        fprintf(stderr, "keyway-proxy: %s\n", why);
+        return KW_EINVALID;
+    }
     if ((settings->sentinel.port || settings->sentinel.tls_port) && !settings->port && !settings->tls.port) {
         fprintf(stderr, "keyway-proxy: The Sentinel port has no TCP port to direct clients to. Set 'port' or "
                         "'tls-port'.\n");

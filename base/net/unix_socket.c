@@ -20,12 +20,15 @@ static bool is_stale(const struct sockaddr_un *address) {
     return refused;
 }
 
+int kw_unix_socket_check(const char *path, char *why, size_t why_size) {
+    size_t len_max = sizeof((struct sockaddr_un){0}.sun_path) - 1;
+    if (strlen(path) <= len_max) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size, "the 'unixsocket' path is longer than %zu bytes", len_max);
+}
+
 int kw_unix_socket_open(const char *path, unsigned mode, int backlog, char *why, size_t why_size) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    if (strlen(path) >= sizeof(address.sun_path)) {
-        return kw_error_explain(KW_EINVALID, why, why_size, "the 'unixsocket' path is longer than %zu bytes",
-                                sizeof(address.sun_path) - 1);
-    }
+    if (kw_unix_socket_check(path, why, why_size)) return KW_EINVALID;
     memcpy(address.sun_path, path, strlen(path));
     const struct sockaddr *any = (const struct sockaddr *)&address;
     if (!kw_listening_is_inherited(any, sizeof(address)) && is_stale(&address)) unlink(path);

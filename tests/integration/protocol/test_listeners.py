@@ -243,6 +243,12 @@ class UnixSocket(ListenerTest):
             direct.read()
         self.assertEqual(other("BLPOP", "left", 20), [b"left", b"job"])
 
+    def test_check_config_rejects_a_long_path(self):
+        argv = [harness.bin_path("keyway-proxy"), "--check-config", "--unixsocket", "x" * 108]
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+        self.assertEqual(done.returncode, 2)
+        self.assertIn("longer than 107 bytes", done.stderr)
+
     def test_socket_file(self):
         path = os.path.join(harness.temp_dir("unix"), "only.sock")
         for _ in ("new", "left by a crash"):
