@@ -190,6 +190,8 @@ class ValkeyToRedis(ImportChecks, unittest.TestCase):
                         ("ZINCRBY", "ranks", 1000.1, i % 3000),
                         ("XADD", "events", "MAXLEN", 1500, "*", "i", i),
                         ("XREADGROUP", "GROUP", "all", "reader", "STREAMS", "events", ">"),
+                        # Drops trimmed entries from the pending list, which would grow too large for any cutover.
+                        ("XAUTOCLAIM", "events", "all", "reader", 0, 0, "COUNT", 5, "JUSTID"),
                         ("DEL", "changes type"),
                         (("SADD", "RPUSH", "SET")[i % 3], "changes type", i),
                     ]
