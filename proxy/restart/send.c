@@ -230,7 +230,7 @@ void kw_lanes_stop_sending(struct kw_worker *worker) {
 
 static void step_sending(struct kw_sender *sender, uint64_t now_us) {
     struct kw_worker *worker = sender->worker;
-    if (sender->handover->canceled || worker->drain) {
+    if (sender->handover->canceled || worker->draining) {
         end_lanes(sender);
         return;
     }

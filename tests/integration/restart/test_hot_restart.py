@@ -242,6 +242,16 @@ class Handover(RestartTest):
         self.assertEqual([multi.read_until_close(), old.wait(60)], [b"", 0])
         self.assertEqual(serving_pid(self.unix_client(path)), self.proxy.pid)
 
+    def test_clients_move_while_a_canceled_drain_finishes(self):
+        self.start({"workers": 1, "drain-timeout": FOREVER_S})
+        admin, multi = self.client(), self.client()
+        multi.ok("MULTI")
+        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 0)
+        admin.ok("KEYWAY", "DRAIN", "CANCEL")
+        old = upgrade(self.proxy)
+        self.assertEqual([multi("EXEC"), multi.read_until_close(), old.wait(60)], [[], b"", 0])
+        self.assertEqual(serving_pid(admin), self.proxy.pid)
+
     @pytest.mark.timing
     def test_forgotten_watch_moves_and_fails_its_transaction(self):
         self.start({"hot-restart-timeout": 4})
