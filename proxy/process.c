@@ -337,7 +337,7 @@ static unsigned served_slots(void *ctx) {
 
 static void set_accepting(void *ctx, bool on) {
     struct kw_process *process = ctx;
-    process->paused = !on;
+    process->paused = process->server.handing_over = !on;
     if (on) {
         accept_if_ready(process);
     } else {

@@ -55,6 +55,7 @@ struct kw_server {
     struct kw_users *users;                   /* owned reference; workers must use kw_server_users() */
     uv_mutex_t users_lock;
     struct kw_restart *restart; /* owned; main thread; see restart/restart.h */
+    bool handing_over;          /* a hot restart is moving the clients to a new process; main thread only */
     kw_thread_fn *upgrade;      /* runs the job of KEYWAY UPGRADE on the main thread */
     struct kw_client_limit client_limit;
     struct kw_server_info info;

@@ -118,9 +118,14 @@ void kw_drain_close(struct kw_drain *drain) {
 
 /* ---- KEYWAY DRAIN START and CANCEL */
 
+/* Returns true after writing an error. The new process of a hot restart would not continue a drain. */
 static bool rejects_change(const struct kw_drain *drain, struct kw_str *out) {
-    if (drain->plan.exits) kw_str_resp_error(out, "ERR The proxy is already shutting down.");
-    return drain->plan.exits;
+    if (drain->plan.exits) {
+        kw_str_resp_error(out, "ERR The proxy is already shutting down.");
+    } else if (drain->server->handing_over) {
+        kw_str_resp_error(out, "ERR A hot restart is in progress. Reconnect and try again.");
+    }
+    return out->len > 0;
 }
 
 /* Parses [DELAY seconds] [REDIRECT host[:port]]. Returns false after writing an error. */

@@ -252,6 +252,17 @@ class Handover(RestartTest):
         self.assertEqual([multi("EXEC"), multi.read_until_close(), old.wait(60)], [[], b"", 0])
         self.assertEqual(serving_pid(admin), self.proxy.pid)
 
+    def test_old_process_rejects_a_drain(self):
+        """The new process would not continue it."""
+        self.start()
+        straggler = self.client()
+        straggler.ok("WATCH", "w")
+        old = upgrade(self.proxy)
+        self.assertError(straggler("KEYWAY", "DRAIN", "START"), "ERR A hot restart is in progress")
+        straggler.ok("UNWATCH")
+        self.assertEqual(old.wait(60), 0)
+        self.assertEqual(serving_pid(straggler), self.proxy.pid)
+
     @pytest.mark.timing
     def test_forgotten_watch_moves_and_fails_its_transaction(self):
         self.start({"hot-restart-timeout": 4})
