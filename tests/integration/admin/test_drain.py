@@ -35,6 +35,7 @@ class Drain(harness.ProxyTest):
         proxy = harness.Proxy(self.cluster, settings)
         proxy.metrics_port = settings["metrics-port"]
         self.addCleanup(harness.stop_process, proxy.proc)
+        wait_until(lambda: readiness(proxy)[0] == 200, 10, "the proxy to be ready")  # it may accept clients earlier
         return proxy
 
     def connect(self, proxy, *commands):
@@ -62,7 +63,6 @@ class Drain(harness.ProxyTest):
     def test_sigterm_reports_not_ready_and_keeps_serving(self):
         proxy = self.new_proxy(drain_delay=LONG)
         old = self.connect(proxy)
-        wait_until(lambda: readiness(proxy)[0] == 200, 10, "the proxy to be ready")
         os.kill(proxy.pid, signal.SIGTERM)  # after terminate(), the supervisor would require exit status 0
         wait_until(lambda: readiness(proxy) == (503, "draining"), 10, "the proxy to report not ready")
         self.assertEqual(old("SET", "k", 1), b"OK")

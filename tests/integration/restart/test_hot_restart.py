@@ -46,7 +46,7 @@ class RestartTest(ProxyTest):
     def start(self, directives=None, env=None, password=None):
         directory, port = harness.temp_dir("restart"), free_port()
         self.config, self.link = os.path.join(directory, "proxy.conf"), os.path.join(directory, "keyway-proxy")
-        self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0}
+        self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0, "request-timeout": 60000}
         self.configure({"cluster-nodes": self.cluster.addresses(), "hot-restart-timeout": FOREVER_S, **(directives or {})})
         self.install(os.path.abspath(bin_path("keyway-proxy")))
         self.proxy = harness.Proxy(directives={"requirepass": password, **self.settings}, argv=[self.config], env=env, program=self.link)
@@ -153,13 +153,18 @@ class Handover(RestartTest):
         for i, (client, command) in enumerate(subscribers):
             client.ok("HELLO", 2 if i < len(commands) else 3)
             client.ok(*command)
-        tag, stop = self.cluster.key(0).encode(), threading.Event()
+        tag, stop, received = self.cluster.key(0).encode(), threading.Event(), [[] for _ in subscribers]
+
+        def receive(total):
+            for (client, _), messages in zip(subscribers, received):
+                messages += [client.read()[-1] for _ in range(total - len(messages))]
 
         def publish():
             """Writes to the nodes directly, so that the messages keep flowing during the handover."""
             with self.cluster.nodes[0].client() as home, self.cluster.owner(harness.slot_of("shard")).client() as owner:
                 names = []
                 while not stop.is_set():
+                    receive(len(names) - 200)  # a slow proxy must not fall so far behind that the cut times out
                     batch = [b"%s%d" % (tag, len(names) + i) for i in range(5)]
                     home.pipeline([command for name in batch for command in (("PUBLISH", "news", name), ("SET", name, ""))])
                     owner.pipeline([("SPUBLISH", "shard", name) for name in batch])
@@ -173,8 +178,9 @@ class Handover(RestartTest):
         finally:
             stop.set()
         names = publisher.finish()
-        for client, command in subscribers:
-            self.assertTrue([message[-1] for message in client.read_n(len(names))] == names, command)
+        receive(len(names))
+        for (client, command), messages in zip(subscribers, received):
+            self.assertTrue(messages == names, command)
             self.assertIn(client("PING"), (b"PONG", [b"pong", b""]))
 
     @pytest.mark.slow
