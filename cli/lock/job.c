@@ -23,7 +23,8 @@
 
 enum { STEP_MS = 20, SIGNAL_STATUS = 128 };
 
-static const int forwarded[] = {SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+/* SIGCONT comes from the shell's `fg`, and lets a command that stopped in the background claim the terminal. */
+static const int forwarded[] = {SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGCONT};
 
 struct shared {
     _Atomic uint64_t deadline_ms;
@@ -99,9 +100,11 @@ static bool watchdog_start(void) {
 
 /* ---- Signals */
 
+/* A stopped command would leave the signal pending, and hold the lock forever. */
 static void forward(int number) {
     int saved = errno;
     (void)kill(-job.group, number);
+    (void)kill(-job.group, SIGCONT);
     errno = saved;
 }
 

@@ -18,9 +18,13 @@ SKIPPED, LOST, FAILED = 75, 124, 125
 STUBBORN = "trap '' TERM; sleep 600 & echo $!; wait"
 
 
+def state_of(pid):
+    return pathlib.Path("/proc/%d/stat" % pid).read_text().rpartition(") ")[2][0]
+
+
 def is_gone(pid):
     try:
-        return pathlib.Path("/proc/%d/stat" % pid).read_text().rpartition(") ")[2][0] == "Z"
+        return state_of(pid) == "Z"
     except (FileNotFoundError, ProcessLookupError):
         return True
 
@@ -115,6 +119,14 @@ class LockRun(AttachedTest):
             job.stdout.readline()
             job.send_signal(number)
             self.finish(job, 128 + number)
+
+    def test_signals_reach_a_stopped_command(self):
+        for number, status in ((signal.SIGTERM, 128 + signal.SIGTERM), (signal.SIGCONT, 7)):
+            job = self.start("echo $$; kill -STOP $$; exit 7")
+            pid = int(job.stdout.readline())
+            wait_until(lambda: state_of(pid) == "T", what="the command to stop")
+            job.send_signal(number)
+            self.finish(job, status)
 
     def test_leftover_processes_are_stopped(self):
         out, _ = self.finish(self.start("trap '' TERM; sleep 600 & echo $!", "--grace", "100ms"), 0)
