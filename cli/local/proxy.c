@@ -68,6 +68,8 @@ static int conf_write(const struct kw_cli_local_state *state, const char *bind) 
         addresses_print(&text, "meta-nodes", state, true);
         kw_str_printf(&text, "meta-secret %s\n", rc == 0 ? secret : "");
         explicit_bzero(secret, sizeof(secret));
+    } else {
+        kw_str_append_text(&text, "meta-nodes \"\"\n"); /* KEYWAY_META_NODES belongs to another cluster */
     }
     if (rc == 0) rc = kw_cli_local_private_write(kw_cli_local_path(state, CONF_NAME), text.data, text.len);
     kw_str_deinit(&text);

@@ -42,10 +42,10 @@ class LocalCluster:
     def run(self, action, *args, **kw):
         return run_captured(self.argv(action, *args), **kw)
 
-    def up(self, *args):
+    def up(self, *args, **kw):
         timeout = int(60 * min(harness.TIME_SCALE, 2))
         server = [] if "--server" in args or harness.redis_server() == "redis-server" else ["--server", harness.redis_server()]
-        return self.run("up", "--port", self.port, "--timeout", timeout, *server, *args)
+        return self.run("up", "--port", self.port, "--timeout", timeout, *server, *args, **kw)
 
     def status(self):
         return json.loads(self.run("status", "--json").stdout)

@@ -232,6 +232,12 @@ class Metadata(LocalTest):
         self.assertSuccess(local.up("--meta", 1), "Adding 1")
         self.assertEqual([m["state"] for m in local.status()["meta"]], ["ok"])
 
+    def test_the_proxy_ignores_the_metadata_nodes_of_another_cluster(self):
+        local, env = self.new_cluster(), dict(os.environ, KEYWAY_META_NODES="127.0.0.1:%d" % free_port())
+        self.assertSuccess(local.up("--shards", 1, "--replicas", 0, "--meta", 0, env=env))
+        with local.client() as c:
+            self.assertIn(b"meta_configured:0", c("INFO", "metadata"))
+
     def test_state_file_from_older_version(self):
         local = self.new_cluster()
         self.assertSuccess(local.up("--shards", 1, "--replicas", 0, "--meta", 0))
