@@ -40,7 +40,12 @@ static void check_failover_pause(struct kw_cli_doctor *doctor, long long left_ms
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
     struct kw_str line = {0};
+    if (doctor->pool->meta_unreachable) {
+        kw_cli_doctor_add(doctor, KW_FAULT_METADATA, "The metadata service is unreachable.", NULL, "keyway-cli status");
+        return;
+    }
     if (doctor->pool->meta == NULL) {
+        if (doctor->pool->proxy[0] != '\0') return; /* the proxy has no metadata service */
         kw_cli_doctor_add_skipped(
             doctor, "Metadata nodes and proxies. To check them, pass --meta instead of a Redis node address.");
         return;
@@ -148,6 +153,6 @@ const struct kw_cli_command kw_cli_command_doctor = {
     .name = "doctor",
     .run = run,
     .options = options,
-    .needs = KW_CLI_NODE_POOL,
+    .needs = KW_CLI_NODE_POOL | KW_CLI_SERVICE_OPTIONAL,
     KW_CLI_NODE_POOL_ARGS,
 };

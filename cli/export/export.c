@@ -173,7 +173,7 @@ static int run_export(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
     if (cli->json) kw_report_reserve_output();
     if (open_target(&export) && kw_cli_naming_read(&export.naming, cli->proxy) &&
-        kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, cli->command)) {
+        kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command)) {
         (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
         (void)snprintf(scope, sizeof(scope), "export-%u-%u-%08x", export.naming.databases, export.naming.spread,
                        (unsigned)kw_fnv1a_text(KW_FNV1A_INIT, kw_families_text(export.naming.families)));

@@ -276,7 +276,7 @@ static int cancel(struct kw_family_migration *migration, struct kw_cli_context *
 
 static bool open_cluster(struct kw_family_migration *migration, struct kw_cli_context *cli) {
     if (!kw_cli_naming_read(&migration->naming, cli->proxy) || !kw_cli_login_complete(&cli->login) ||
-        !kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, cli->command))
+        !kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command))
         return false;
     migration->meta = cli->pool.meta;
     migration->options.source_login = cli->login;

@@ -288,7 +288,7 @@ const struct kw_cli_command kw_cli_command_bigkeys = {
     .run = bigkeys,
     .bit = BIG,
     .options = options,
-    .needs = KW_CLI_NODE_POOL,
+    .needs = KW_CLI_NODE_POOL | KW_CLI_SERVICE_OPTIONAL,
     KW_CLI_NODE_POOL_ARGS,
 };
 const struct kw_cli_command kw_cli_command_hotkeys = {
@@ -296,6 +296,6 @@ const struct kw_cli_command kw_cli_command_hotkeys = {
     .run = hotkeys,
     .bit = HOT,
     .options = options,
-    .needs = KW_CLI_NODE_POOL,
+    .needs = KW_CLI_NODE_POOL | KW_CLI_SERVICE_OPTIONAL,
     KW_CLI_NODE_POOL_ARGS,
 };

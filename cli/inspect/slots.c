@@ -333,6 +333,6 @@ const struct kw_cli_command kw_cli_command_slots = {
     .name = "slots",
     .run = run,
     .options = options,
-    .needs = KW_CLI_NODE_POOL,
+    .needs = KW_CLI_NODE_POOL | KW_CLI_SERVICE_OPTIONAL,
     KW_CLI_NODE_POOL_ARGS,
 };

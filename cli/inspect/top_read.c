@@ -255,7 +255,7 @@ static void nodes_find(struct kw_top *top) {
 bool kw_top_open(struct kw_top *top) {
     if (top->opened_ms > 0 && kw_clock_ms() - top->opened_ms < REOPEN_MS) return true;
     top->opened_ms = kw_clock_ms();
-    bool good = kw_cli_open_node_pool(top->cli);
+    bool good = kw_cli_open_node_pool(top->cli, true);
     if (good) proxies_find(top);
     nodes_find(top);
     return good;

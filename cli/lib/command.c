@@ -259,14 +259,14 @@ bool kw_cli_open_proxy(struct kw_cli_context *cli) {
     return cli->proxy != NULL;
 }
 
-bool kw_cli_open_node_pool(struct kw_cli_context *cli) {
+bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional) {
     kw_cli_node_pool_close(&cli->pool);
-    return kw_cli_login_complete(&cli->login) &&
-           kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, cli->args[0], cli->command);
+    return kw_cli_login_complete(&cli->login) && kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login,
+                                                                       cli->args[0], service_optional, cli->command);
 }
 
 static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
-    if (needs & KW_CLI_NODE_POOL) return kw_cli_open_node_pool(cli);
+    if (needs & KW_CLI_NODE_POOL) return kw_cli_open_node_pool(cli, (needs & KW_CLI_SERVICE_OPTIONAL) != 0);
     if ((needs & KW_CLI_PROXY) != 0 && !kw_cli_open_proxy(cli)) return false;
     if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
     cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);

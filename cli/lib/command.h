@@ -67,7 +67,8 @@ enum kw_cli_need {
     KW_CLI_CLUSTER = 4,
     KW_CLI_NODE_POOL = 8,
     KW_CLI_PROXY = 16,
-    KW_CLI_DIRECT = 32, /* with META or CLUSTER: a proxy cannot relay all of the command's requests */
+    KW_CLI_DIRECT = 32,           /* with META or CLUSTER: a proxy cannot relay all of the command's requests */
+    KW_CLI_SERVICE_OPTIONAL = 64, /* with NODE_POOL: the command also runs while the metadata service is down */
 };
 
 /* The wording of the error for an unknown action. */
@@ -120,7 +121,7 @@ int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **ar
 bool kw_cli_open_proxy(struct kw_cli_context *cli);
 
 /* Opens or reopens cli->pool. Returns false after reporting an error. */
-bool kw_cli_open_node_pool(struct kw_cli_context *cli);
+bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional);
 
 extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_backup,
     kw_cli_command_bigkeys, kw_cli_command_create, kw_cli_command_databases, kw_cli_command_detach,

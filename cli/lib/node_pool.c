@@ -260,11 +260,29 @@ static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply 
     return report_no_topology();
 }
 
-/* Uses the primaries that a proxy without a metadata service lists. */
+/* Numbers the shards as the proxy does, which remembers their IDs while the metadata service is down. */
+static void adopt_shard_ids(struct kw_cli_node_pool *pool, const char *info) {
+    struct kw_cli_info_shard shard;
+    unsigned highest = 0;
+    for (const char *at = info; kw_cli_info_next_shard(&at, &shard);) highest = shard.id > highest ? shard.id : highest;
+    kw_str_printf(&pool->shard_registry, "%u\n", highest);
+    for (unsigned i = 0; i < pool->count; i++) {
+        const struct kw_topo_node *node = pool->nodes[i].topo;
+        for (const char *at = info; kw_cli_info_next_shard(&at, &shard);) {
+            if (strcmp(shard.primary, node->addr) == 0)
+                kw_str_printf(&pool->shard_registry, "%s %u primary\n", node->id, shard.id);
+        }
+    }
+    shards_count(pool);
+}
+
+/* Uses the primaries that a proxy lists, and closes the link to the service. Returns false without reporting an error.
+ */
 static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
     char error[128];
     struct kw_cli_info_shard shard;
     bool found = false;
+    if (pool->meta->target.proxy_count == 0) return false;
     redisContext *proxy = kw_cli_link_open_any_proxy(pool->meta->target.proxies, pool->meta->target.proxy_count,
                                                      PROXY_TIMEOUT_MS, pool->proxy, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
@@ -272,11 +290,15 @@ static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
         for (const char *at = kw_cli_reply_text(info); !found && kw_cli_info_next_shard(&at, &shard);)
             found = discover_from_seed(pool, shard.primary, complete);
     }
+    if (found) {
+        adopt_shard_ids(pool, kw_cli_reply_text(info));
+        pool->meta_unreachable = !pool->meta->absent;
+        kw_cli_meta_close(pool->meta);
+        pool->meta = NULL;
+    }
     freeReplyObject(info);
     redisFree(proxy);
-    kw_cli_meta_close(pool->meta);
-    pool->meta = NULL;
-    return found || report_no_topology();
+    return found;
 }
 
 redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
@@ -302,13 +324,16 @@ static void load_shard_registry(struct kw_cli_node_pool *pool) {
 }
 
 static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
-                               const char *command) {
+                               bool service_optional, const char *command) {
     pool->meta = kw_cli_meta_open(target, TIMEOUT_MS);
     if (pool->meta == NULL) return false;
     redisReply *nodes = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "NODES", NULL);
     bool good = false;
     if (pool->meta->absent) {
-        good = discover_from_proxy(pool);
+        good = discover_from_proxy(pool) || report_no_topology();
+    } else if (nodes == NULL && service_optional && pool->meta->code == KW_EUNREACHABLE && discover_from_proxy(pool)) {
+        kw_report_error("Warning: The metadata service is unreachable, so the shards come from proxy %s.", pool->proxy);
+        good = true;
     } else if (nodes == NULL) {
         (void)kw_cli_meta_failed(pool->meta, command);
         kw_report_error(
@@ -327,9 +352,11 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
 }
 
 bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
-                           const struct kw_cli_login *login, const char *address, const char *command) {
+                           const struct kw_cli_login *login, const char *address, bool service_optional,
+                           const char *command) {
     *pool = (struct kw_cli_node_pool){.login = login};
-    return address != NULL ? discover_from_address(pool, address) == 0 : discover_from_meta(pool, target, command);
+    return address != NULL ? discover_from_address(pool, address) == 0
+                           : discover_from_meta(pool, target, service_optional, command);
 }
 
 void kw_cli_node_pool_close(struct kw_cli_node_pool *pool) {

@@ -23,20 +23,23 @@ struct kw_cli_node_pool {
     const struct kw_cli_login *login; /* borrowed */
     struct kw_cli_meta_link *meta;    /* owned; NULL if the user passed a Redis node, or if there is no service */
     char proxy[KW_CLI_ADDRESS_SIZE];  /* without `meta`: the proxy that named the nodes, or "" */
+    bool meta_unreachable;            /* without `meta`: there is a service, but it did not respond */
     struct kw_topology *topology;     /* holds a reference */
     struct kw_cli_pool_node *nodes;   /* owned; in topology order */
     unsigned count;
     unsigned shard_count;
     unsigned *primaries;          /* owned; index of each shard's primary, in order of their IDs */
-    struct kw_str shard_registry; /* owned; empty without the metadata service */
+    struct kw_str shard_registry; /* owned; empty if the user passed a Redis node */
 };
 
 /*
  * Discovers the cluster from the Redis node at `address`, or from `target` if that is NULL, and connects to
  * its nodes. Returns false after reporting an error. Call kw_cli_node_pool_close either way. `login` is borrowed.
+ * With `service_optional`, a proxy names the nodes if the metadata service is unreachable.
  */
 bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
-                           const struct kw_cli_login *login, const char *address, const char *command);
+                           const struct kw_cli_login *login, const char *address, bool service_optional,
+                           const char *command);
 void kw_cli_node_pool_close(struct kw_cli_node_pool *pool);
 
 /*

@@ -236,7 +236,7 @@ static int run(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
     if (by_count)
         code = by_slots(cli->meta, cli);
-    else if (kw_cli_open_node_pool(cli))
+    else if (kw_cli_open_node_pool(cli, false))
         code = by_costs(&cli->pool, cli);
     for (unsigned i = 0; i < request.weight_count; i++) kw_free(request.weights[i].name);
     return code;

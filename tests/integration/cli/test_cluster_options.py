@@ -178,3 +178,28 @@ class WithoutService(CliTest):
         self.meta.nodes[0].kill()
         result = wait_until(lambda: (r := self.cli("status", *proxy, meta=False)).returncode == DEGRADED and r, what="a degraded status")
         self.assertExit(result, DEGRADED, "Cannot get the status from the metadata service", self.cluster.nodes[0].addr)
+
+
+class DuringAnOutage(AttachedTest):
+    def test_inspection_commands_use_the_proxy_and_keep_the_shard_ids(self):
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})
+        self.addCleanup(proxy.stop)
+
+        def run(*args):
+            return self.cli(*args, "--port", proxy.port, meta=False, secret=None)
+
+        def shards():
+            result = run("slots", "--json")
+            self.assertSuccess(result)
+            return {shard["number"]: shard["primary"] for shard in json.loads(result.stdout.splitlines()[-1])["shards"]}
+
+        self.assertSuccess(self.cli("reshard", "--only", "0", "--from", 1, "--to", 2, "--yes"))  # shard 2 now comes first in slot order
+        expected = shards()
+        with proxy.client() as c:
+            wait_until(lambda: all(address in str(harness.parse_info(c.ok("INFO", "keyway"))["shard%d" % n]) for n, address in expected.items()))
+        for node in self.meta.nodes:
+            node.kill()
+        self.assertEqual(shards(), expected)
+        self.assertSuccess(run("top", "--once", "--interval", "100ms"), expected[1])
+        self.assertExit(run("doctor"), DEGRADED, "The metadata service is unreachable.")
+        self.assertExit(run("families", "check"), FAILED, "cannot reach")
