@@ -235,22 +235,27 @@ class Deployment(EventsTest):
         primary = self.node(self.primaries()[2])
         self.addCleanup(self.c.ok, "FLUSHALL")
         wait_until(lambda: self.c("MSETNX", key, 1, other, 1) == 1, 30, "cross-slot writes to be enabled")
-        before = Scrape(self.port)
+
+        def scrape():
+            """A scrape omits the nodes that take more than half a second to reply."""
+            return wait_until(lambda: (s := Scrape(self.port))("keyway_shard_keys", shard=shard) is not None and s, what="a complete scrape")
+
+        before = scrape()
         self.c.pipeline([("GET", key)] * 3 + [("GET", "{a}missing")] * 2)
-        after = Scrape(self.port)
+        after = scrape()
         for name, count in (("hits", 3), ("misses", 2)):
             name = "keyway_node_keyspace_%s_total" % name
             self.assertGreaterEqual(after(name, node=primary.addr, shard=shard) - before(name, node=primary.addr, shard=shard), count)
         self.assertEqual(self.c("MSETNX", key, 2, other, 2), 0)
         self.assertIn("WRONGTYPE", str(self.c("RPOPLPUSH", key, other)))
-        after = Scrape(self.port)
+        after = scrape()
         names = ["keyway_cross_slot_%s_total" % name for name in ("transactions", "multi_shard", "errors")]
         self.assertEqual([after(name) - before(name) for name in names], [2, 2, 1])
 
         wait_until(lambda: Scrape(self.port)("keyway_shard_keys", shard=shard) == primary("DBSIZE") > 0)
         self.addCleanup(primary, "CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
         primary("CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1)
-        wait_until(lambda: Scrape(self.port)("keyway_node_evicted_keys_total", node=primary.addr, shard=shard) > 0)
+        wait_until(lambda: scrape()("keyway_node_evicted_keys_total", node=primary.addr, shard=shard) > 0)
 
 
 class Service(EventsTest):
