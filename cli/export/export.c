@@ -147,7 +147,7 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
     if (databases == NULL || databases->type != REDIS_REPLY_ARRAY)
         kw_import_fail(job, "Cannot list the databases: %s", kw_cli_reply_error(databases, "no response"));
     for (unsigned i = 0; i < kw_cli_list_len(databases) && i < KW_DATABASES_MAX; i++) {
-        if (kw_cli_map_int(databases->element[i], "keys", 0) > 0) (void)kw_import_target_link(job, i);
+        if (kw_cli_map_int(kw_cli_list_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
     }
     freeReplyObject(databases);
 }

@@ -35,7 +35,7 @@ bool kw_cli_naming_read(struct kw_cli_naming *naming, redisContext *proxy) {
         list->type == REDIS_REPLY_ARRAY)
         naming->families = kw_families_new("", why, sizeof(why));
     for (size_t i = 0; i < kw_cli_list_len(list) && naming->families != NULL; i++)
-        naming->families = append_row(naming->families, list->element[i], why);
+        naming->families = append_row(naming->families, kw_cli_list_at(list, i), why);
     if (naming->families != NULL)
         kw_namespace_set_spread(naming->spread);
     else

@@ -41,16 +41,16 @@ static int echo_len(const struct kw_arg *arg) {
 /* ---- Connection commands */
 
 /* Compares digests, so that the time taken does not depend on the password. */
-static bool is_password(const struct kw_arg *given, const char *password) {
+static bool is_password(struct kw_arg given, const char *password) {
     char a[KW_SHA256_HEX + 1], b[KW_SHA256_HEX + 1];
-    kw_sha256_hex(given->data, given->len, a);
+    kw_sha256_hex(given.data, given.len, a);
     kw_sha256_hex(password, strlen(password), b);
     return CRYPTO_memcmp(a, b, sizeof(a)) == 0;
 }
 
-/* `user` may be NULL. Returns false after writing an error. */
-static bool authenticate(struct call *call, const struct kw_arg *user, const struct kw_arg *password) {
-    bool known = !user || kw_arg_equals(*user, "default") || kw_arg_equals(*user, call->settings->username);
+/* Returns false after writing an error. */
+static bool authenticate(struct call *call, struct kw_arg user, struct kw_arg password) {
+    bool known = kw_arg_equals(user, "default") || kw_arg_equals(user, call->settings->username);
     bool valid = known && (!call->settings->password[0] || is_password(password, call->settings->password));
     if (!valid) kw_str_resp_error(call->out, "WRONGPASS invalid username-password pair or user is disabled.");
     call->client->authenticated |= valid;
@@ -63,7 +63,7 @@ static void run_auth(struct call *call) {
     } else if (call->argc == 2 && !call->settings->password[0]) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
-    } else if (authenticate(call, call->argc == 3 ? &call->argv[1] : NULL, &call->argv[call->argc - 1])) {
+    } else if (authenticate(call, call->argc == 3 ? call->argv[1] : kw_arg_of("default"), call->argv[call->argc - 1])) {
         kw_str_resp_simple(call->out, "OK");
     }
 }
@@ -112,7 +112,7 @@ static void run_hello(struct call *call) {
             return;
         }
     }
-    if (login && !authenticate(call, login, login + 1)) return;
+    if (login && !authenticate(call, login[0], login[1])) return;
     if (!call->client->authenticated) {
         kw_str_resp_error(call->out,
                           "NOAUTH Authentication required. Send AUTH first, or use HELLO <proto> AUTH <user> <pass>.");
