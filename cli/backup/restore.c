@@ -2,7 +2,7 @@
  * `keyway-cli restore`: loads a backup into a running cluster of any size.
  *
  *   1. Verify the files and check the cluster (target.h).
- *   2. Merge the metadata, which also raises the fencing tokens, and record that a restore is in progress.
+ *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
  *   3. If the key families have changed, wait until no proxy can use the previous ones.
  *   4. Empty the shards, and send each key to the primary of its slot.
  *   5. Check that nothing was lost on the way, and remove the record.
@@ -17,6 +17,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "base/file.h"
 #include "base/resp/command.h"
 #include "cli/backup/load.h"
@@ -300,8 +301,13 @@ static bool check_loaded(struct restore *restore) {
 static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
-    if (!merge_metadata(cli, archive)) return false;
-    bool good = mark_unfinished(cli, archive) && await_proxies(restore) && prepare_shards(restore) &&
+    if (!mark_unfinished(cli, archive)) return false;
+    if (!merge_metadata(cli, archive)) {
+        bool unchanged = restore->unfinished.len == 0 && cli->meta->code != KW_EINDOUBT;
+        if (unchanged) (void)mark_finished(cli);
+        return false;
+    }
+    bool good = await_proxies(restore) && prepare_shards(restore) &&
                 kw_archive_read(archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
                 check_loaded(restore) && apply_redis_settings(cli, archive) && mark_finished(cli);
     if (!good)

@@ -259,6 +259,8 @@ class BackupAndRestore(BackupTest):
             process = self.start("restore", self.target)
             self.assertTrue(any("Waiting, because a proxy is unresponsive" in line for line in process.stdout))
             self.assertEqual(self.target.contents(), {})
+            marked, merged = (self.target.keyway("VERSION", "families", key) for key in ("restore", "of-all-proxies"))
+            self.assertTrue(0 < marked < merged, "a kill right after the merge must leave the mark")
         finally:
             self.target.signal_proxy(signal.SIGCONT)
         self.assertEqual(process.wait(), 0)
