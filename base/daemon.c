@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/base.h"
@@ -41,6 +42,11 @@ bool kw_daemon_take_check_option(int *argc, char **argv) {
 /* Sets errno on failure. */
 static bool can_append(const char *path) {
     char directory[PATH_MAX];
+    struct stat info;
+    if (stat(path, &info) == 0 && S_ISDIR(info.st_mode)) {
+        errno = EISDIR;
+        return false;
+    }
     if (access(path, W_OK) == 0) return true;
     if (errno != ENOENT) return false;
     snprintf(directory, sizeof(directory), "%s", path);

@@ -2,6 +2,7 @@
 #include "proxy/listener.h"
 
 #include <errno.h>
+#include <libgen.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
@@ -71,6 +72,24 @@ int kw_listener_check(const struct kw_settings *settings) {
             return KW_EINVALID;
         }
     }
+    return 0;
+}
+
+int kw_listener_predict(const struct kw_settings *settings, long long metrics_port) {
+    for (unsigned kind = 0; metrics_port && kind < KW_PORT_KINDS; kind++) {
+        if (port_of(settings, kind) != metrics_port) continue;
+        fprintf(stderr, "keyway-proxy: Port conflict: '%s' %lld is also used by '%s'. Choose a different port.\n",
+                "metrics-port", metrics_port, directives[kind]);
+        return KW_EINVALID;
+    }
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%s", settings->unix_socket);
+    /* Not an error, because systemd creates a RuntimeDirectory= only when it starts the service. */
+    if (path[0] && access(dirname(path), W_OK | X_OK) != 0)
+        fprintf(stderr,
+                "keyway-proxy: Cannot create the Unix socket %s: %s. The proxy will exit unless that directory exists "
+                "and is writable when it starts.\n",
+                settings->unix_socket, strerror(errno));
     return 0;
 }
 

@@ -41,4 +41,10 @@ void kw_listener_close(struct kw_listener *listener);
 /* Checks that the client ports are enabled and distinct. Returns 0, or KW_EINVALID after printing an error. */
 int kw_listener_check(const struct kw_settings *settings);
 
+/*
+ * For --check-config: prints the problems that startup would find only by opening the sockets. `metrics_port` may be 0.
+ * Returns 0 or KW_EINVALID.
+ */
+int kw_listener_predict(const struct kw_settings *settings, long long metrics_port);
+
 #endif

@@ -63,7 +63,7 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_ta
     }
     kw_config_hide_args(cfg, argc, argv);
     if (only_check)
-        return kw_process_check(settings) && kw_daemon_finish_check("keyway-proxy", &settings->daemon)
+        return kw_process_check(cfg, settings) && kw_daemon_finish_check("keyway-proxy", &settings->daemon)
                    ? 0
                    : EXIT_BAD_SETTING;
     if (takeover && kw_takeover_inherit(takeover, cfg)) return EXIT_BAD_SETTING;

@@ -21,6 +21,7 @@
 #include "base/net/bind.h"
 #include "base/net/listening.h"
 #include "base/random.h"
+#include "base/status/site.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
 #include "base/warning.h"
@@ -540,8 +541,11 @@ static int start_tls(const struct kw_settings *settings) {
     return err;
 }
 
-bool kw_process_check(const struct kw_settings *settings) {
-    if (!kw_user_store_check(settings) || kw_listener_check(settings) || start_tls(settings)) return false;
+bool kw_process_check(const struct kw_config *cfg, const struct kw_settings *settings) {
+    long long metrics_port = kw_site_required_port(&settings->metrics, cfg, settings->bind);
+    if (!kw_user_store_check(settings) || kw_listener_check(settings) || kw_listener_predict(settings, metrics_port) ||
+        start_tls(settings))
+        return false;
     kw_tls_stop();
     return true;
 }

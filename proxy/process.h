@@ -14,6 +14,6 @@ struct kw_takeover;
 int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover);
 
 /* Runs the startup checks that need neither the ports nor other servers. Returns false after printing an error. */
-bool kw_process_check(const struct kw_settings *settings);
+bool kw_process_check(const struct kw_config *cfg, const struct kw_settings *settings);
 
 #endif

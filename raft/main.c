@@ -84,7 +84,7 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
     }
     kw_config_hide_args(cfg, argc, argv);
     if (only_check)
-        return kw_meta_server_check(settings) && kw_daemon_finish_check("keyway-meta", &settings->daemon)
+        return kw_meta_server_check(cfg, settings) && kw_daemon_finish_check("keyway-meta", &settings->daemon)
                    ? 0
                    : KW_META_EXIT_CONFIG;
     kw_format_cap_level(getenv("KEYWAY_META_FORMATS")); /* for tests only */

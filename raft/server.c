@@ -17,6 +17,7 @@
 #include "base/log.h"
 #include "base/net/bind.h"
 #include "base/net/descriptors.h"
+#include "base/status/site.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
 #include "raft/admin/status.h"
@@ -293,10 +294,28 @@ static void start_leader_work(struct kw_meta_server *server) {
     server->leases = kw_leases_new(&server->loop, server->raft_node);
 }
 
-bool kw_meta_server_check(struct kw_meta_settings *settings) {
-    struct kw_meta_server server = {.settings = settings};
+/* Finds the conflicts that startup would find only by opening the ports. */
+static int check_port_conflicts(const struct kw_meta_server *server, char *why, size_t why_size) {
+    static const char *const names[] = {"port", "tls-port", "raft-port", "metrics-port"};
+    const struct kw_meta_settings *settings = server->settings;
+    const long long ports[] = {settings->port, settings->tls.port, server->identity.address.raft_port,
+                               kw_site_required_port(&settings->metrics, server->cfg, settings->bind)};
+    for (size_t i = 1; i < KW_ARRAY_LEN(ports); i++) {
+        for (size_t other = 0; other < i; other++) {
+            if (!ports[i] || ports[i] != ports[other]) continue;
+            return kw_error_explain(KW_EINVALID, why, why_size,
+                                    "Port conflict: '%s' %lld is also used by '%s'. Choose a different port.", names[i],
+                                    ports[i], names[other]);
+        }
+    }
+    return 0;
+}
+
+bool kw_meta_server_check(struct kw_config *cfg, struct kw_meta_settings *settings) {
+    struct kw_meta_server server = {.cfg = cfg, .settings = settings};
     char why[WHY_SIZE] = "";
-    if (kw_meta_settings_check(settings, &server.identity, why, sizeof(why)) || start_tls(&server, why, sizeof(why))) {
+    if (kw_meta_settings_check(settings, &server.identity, why, sizeof(why)) ||
+        check_port_conflicts(&server, why, sizeof(why)) || start_tls(&server, why, sizeof(why))) {
         fprintf(stderr, "keyway-meta: %s\n", why);
         return false;
     }

@@ -16,7 +16,7 @@ enum { KW_META_EXIT_CONFIG = 1, KW_META_EXIT_DATA_DIR = 2, KW_META_EXIT_DISK = 7
 int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings);
 
 /* Runs the startup checks that need neither the ports nor the data directory. Returns false after printing an error. */
-bool kw_meta_server_check(struct kw_meta_settings *settings);
+bool kw_meta_server_check(struct kw_config *cfg, struct kw_meta_settings *settings);
 
 /* The NULL-terminated feature list for kw_api_open(). */
 extern const struct kw_api_feature *const kw_meta_features[];

@@ -232,6 +232,12 @@ static void on_request(void *ctx, struct kw_http_exchange *exchange, const struc
     }
 }
 
+long long kw_site_required_port(const struct kw_site_settings *settings, const struct kw_config *cfg,
+                                const char *bind) {
+    bool same_addresses = !settings->bind[0] || strcmp(settings->bind, bind) == 0;
+    return same_addresses && kw_config_is_given(cfg, "metrics-port") ? settings->port : 0;
+}
+
 int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_options *options, char *why,
                  size_t why_size) {
     char reason[256];

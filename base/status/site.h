@@ -66,4 +66,7 @@ bool kw_site_is_busy(const struct kw_site *site);
 /* Closes and frees the site, which may be NULL. */
 void kw_site_close(struct kw_site *site);
 
+/* Returns the port that kw_site_open() must be able to open on the `bind` addresses, or 0 if it needs none of them. */
+long long kw_site_required_port(const struct kw_site_settings *settings, const struct kw_config *cfg, const char *bind);
+
 #endif

@@ -35,6 +35,13 @@ def test_a_valid_configuration_has_no_side_effects(program, text, tmp_path):
         ("proxy", "user ann on sometimes", 2, "ann"),
         ("proxy", "user ann on -flushal", 0, "will exit unless"),
         ("proxy", "logfile no/log", 2, "Cannot open log file"),
+        ("proxy", "logfile .", 2, "Is a directory"),
+        ("proxy", "port 7000\nmetrics-port 7000", 2, "'metrics-port' 7000 is also used by 'port'"),
+        ("proxy", "sentinel-port 7000\nmetrics-port 7000", 2, "'metrics-port' 7000 is also used by 'sentinel-port'"),
+        ("proxy", "unixsocket no/socket", 0, "will exit unless that directory exists"),
+        ("meta", META + "logfile .", 1, "Is a directory"),
+        ("meta", META + "metrics-port 17380", 1, "'metrics-port' 17380 is also used by 'raft-port'"),
+        ("meta", META + "announce a\nraft-port 7380", 1, "'raft-port' 7380 is also used by 'port'"),
         ("meta", "", 1, "'peers' is not set"),
         ("meta", META + "heartbeat 1s\nelection-timeout 1.5s", 1, "(1500ms) must be at least twice 'heartbeat' (1000ms)"),
         ("meta", META + "tls-port 7000\ntls-cert-file no.crt\ntls-key-file no.key", 1, "tls-"),
@@ -43,6 +50,12 @@ def test_a_valid_configuration_has_no_side_effects(program, text, tmp_path):
 def test_problems_are_reported(program, text, status, message, tmp_path):
     result = check(program, text, tmp_path)
     assert result.returncode == status and message in result.stderr, result.stderr
+
+
+@pytest.mark.parametrize("text", ["port 9379", "port 7000\nmetrics-port 7000\nmetrics-bind 127.0.0.2", "unixsocket socket"])
+def test_listeners_that_would_start_are_accepted(text, tmp_path):
+    result = check("proxy", text, tmp_path)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 class Durations(ProxyTest):
