@@ -12,6 +12,7 @@
 #include "base/error.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
+#include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/slot.h"
@@ -44,18 +45,15 @@ static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_l
     return reply;
 }
 
-/*
- * Queries each member. Behind a proxy, a member that asks for the secret is running. If none responds, this host has no
- * route to them, which says nothing about their health. Returns false in that case.
- */
-static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+/* Queries each member, and returns true if any responds. Behind a proxy, one that asks for the secret is running. */
+static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link, bool relayed) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
-    bool any = !link->relayed;
+    bool any = false;
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         struct kw_cli_meta_view *member = &status->members[i];
         const redisReply *map = kw_cli_list_at(members, i);
-        kw_cli_meta_view_read(member, kw_cli_map_text(map, "address"), link->relayed ? "" : link->target.secret);
-        if (link->relayed && member->denied) {
+        kw_cli_meta_view_read(member, kw_cli_map_text(map, "address"), relayed ? "" : link->target.secret);
+        if (relayed && member->denied) {
             bool leads = kw_cli_map_int(map, "id", 0) == kw_cli_map_int(status->status, "leader", 0);
             *member = (struct kw_cli_meta_view){.reachable = true, .term = -1, .applied_index = -1};
             (void)snprintf(member->role, sizeof(member->role), "%s", leads ? "leader" : "follower");
@@ -65,9 +63,23 @@ static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_
     return any;
 }
 
+static bool is_proxy(const struct kw_cli_meta_link *link) {
+    redisReply *info = kw_cli_link_command(link->context, "INFO metadata");
+    bool found = strstr(kw_cli_reply_text(info), "\nmeta_configured:") != NULL;
+    freeReplyObject(info);
+    return found;
+}
+
+/* Returns false if this host reaches only a proxy. Having no route to the members says nothing about their health. */
+static bool reach_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+    /* The address in --meta may be that of a proxy. */
+    if (!link->relayed && (read_members(status, link, false) || !is_proxy(link))) return true;
+    return read_members(status, link, true);
+}
+
 static void check_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
     const redisReply *members = kw_cli_map_get(status->status, "members");
-    bool checked = read_members(status, link);
+    bool checked = reach_members(status, link);
     for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         const redisReply *map = kw_cli_list_at(members, i);
         const char *address = kw_cli_map_text(map, "address");

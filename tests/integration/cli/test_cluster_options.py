@@ -66,6 +66,14 @@ class ThroughProxy(AttachedTest):
         status = json.loads(self.healthy("--json", "--proxy", self.address, meta=False, secret=None, env=LOGIN).stdout)
         self.assertEqual((len(status["shards"]), [member["role"] for member in status["members"]]), (2, ["leader"]))
 
+    def test_status_with_a_proxy_as_meta(self):
+        with self.proxy.client() as c:
+            c.ok("CONFIG", "SET", "requirepass", "")
+            try:
+                self.healthy("--meta", self.address, meta=False, secret=None)
+            finally:
+                c.ok("CONFIG", "SET", "requirepass", "clients")
+
     def test_migration_without_the_secret(self):
         for source, target in ((1, 2), (2, 1)):
             self.assertSuccess(self.bare("reshard", "--only", "8000", "--from", source, "--to", target, "--yes", "--proxy", self.address))
