@@ -44,6 +44,7 @@ static bool check(struct kw_cli_context *cli) {
 }
 
 static int run(struct kw_cli_context *cli) {
+    request.command = cli->command;
     request.address = cli->args[0];
     request.login = cli->login;
     return is_add(cli) ? kw_cli_node_add(cli->meta, &request) : kw_cli_node_remove(cli->meta, &request);

@@ -12,6 +12,7 @@ enum { KW_CLI_NODE_POLL_MS = 25, KW_CLI_NODE_ANSWER_MS = 2000 };
 
 struct kw_cli_node_options {
     struct kw_cli_login login;
+    const char *command;    /* for add; its name in error messages */
     const char *address;    /* borrowed from argv, like `replica_of` */
     const char *replica_of; /* for add; NULL adds a primary without slots */
     unsigned timeout_s;

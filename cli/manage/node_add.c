@@ -153,13 +153,13 @@ unsigned kw_cli_node_bus_port(const char *text, const char *id) {
 static bool check_access(const struct addition *add, struct kw_cli_meta_link *link) {
     struct kw_seed node = {.port = add->node.port};
     (void)snprintf(node.host, sizeof(node.host), "%s", add->node.host);
-    return kw_cli_access_check(link, "node add", &node, 1);
+    return kw_cli_access_check(link, add->options->command, &node, 1);
 }
 
 /* While cross-slot writes are enabled, a node without the module could be neither promoted nor given slots. */
 static bool check_module(const struct addition *add, struct kw_cli_meta_link *link, const char *info) {
     if (kw_module_is_listed(info)) return true;
-    redisReply *status = kw_cli_meta_query(link, "STATUS", "node add");
+    redisReply *status = kw_cli_meta_query(link, "STATUS", add->options->command);
     if (status == NULL) return false;
     bool required = kw_cli_map_int(status, "cross_slot_writes", 0) != 0;
     freeReplyObject(status);
@@ -289,7 +289,7 @@ static bool wait_until_listed(struct addition *add, struct kw_cli_meta_link *lin
     struct kw_cli_cluster now = {0};
     bool seen = false;
     while (!seen) {
-        if (!kw_cli_cluster_read(&now, link, "node add")) break;
+        if (!kw_cli_cluster_read(&now, link, add->options->command)) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, add->id);
         seen = node != NULL && kw_cli_cluster_is_primary(node) == (add->primary == NULL);
         if (!seen && !kw_cli_node_wait(add->deadline_ms, add->node.name, "to appear in the metadata service")) break;
@@ -320,7 +320,7 @@ static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
     bool good = false;
-    if (!kw_cli_cluster_read(&add.cluster, link, "node add")) goto out;
+    if (!kw_cli_cluster_read(&add.cluster, link, options->command)) goto out;
     if (options->replica_of != NULL) {
         add.primary = kw_cli_cluster_require_primary(&add.cluster, options->replica_of);
         if (add.primary == NULL) goto out;

@@ -88,7 +88,8 @@ static bool check_dump_formats(struct kw_cli_context *cli) {
 }
 
 static int add(struct kw_cli_context *cli) {
-    struct kw_cli_node_options options = {.login = cli->login, .address = cli->args[0], .timeout_s = TIMEOUT_S};
+    struct kw_cli_node_options options = {
+        .login = cli->login, .command = cli->command, .address = cli->args[0], .timeout_s = TIMEOUT_S};
     if (cli->json) kw_report_reserve_output();
     if (!request.empty && !check_dump_formats(cli)) return KW_EXIT_FAILED;
     if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;

@@ -53,6 +53,10 @@ class ThroughProxy(AttachedTest):
                 self.assertSuccess(self.bare(*command, "--proxy", self.address))
                 self.assertSuccess(self.cli(*command, env=LOGIN))
 
+    def test_shard_add_names_itself_in_errors(self):
+        result = self.bare("shard", "add", unused_address(), "--empty", "--meta", self.meta.addresses()[0], secret="incorrect")
+        self.assertExit(result, FAILED, "Command 'shard add' failed")
+
     def test_position_and_spelling(self):
         self.assertSuccess(self.bare("--proxy", self.address, "lock", "list"))
         self.assertSuccess(self.bare("lock", "--proxy=" + self.address, "list"))
