@@ -10,13 +10,14 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/digest.h"
+#include "base/warning.h"
 #include "proxy/core/server.h"
 #include "proxy/sentinel/internal.h"
 
 /* The oldest release that has all of these commands. */
 #define REDIS_VERSION "7.2.0"
 
-enum { ECHO_BYTES = 128, NAME_BYTES_MAX = 256 };
+enum { ECHO_BYTES = 128, NAME_BYTES_MAX = 256, LOGIN_DELAY_MS = 100 };
 
 enum {
     NO_AUTH = 1,     /* allowed before authentication */
@@ -48,11 +49,21 @@ static bool is_password(struct kw_arg given, const char *password) {
     return CRYPTO_memcmp(a, b, sizeof(a)) == 0;
 }
 
+static void record_failed_login(struct kw_sentinel_client *client) {
+    char subject[INET6_ADDRSTRLEN + 16];
+    snprintf(subject, sizeof(subject), "client %s", client->placement->ip);
+    kw_warning(subject, 1,
+               "Login to the Sentinel port failed with a wrong username or password. Further attempts are delayed. "
+               "Give the client this proxy's 'sentinel-password', or block it if you do not recognize it.");
+    client->throttled_until_ms = kw_clock_ms() + LOGIN_DELAY_MS;
+}
+
 /* Returns false after writing an error. */
 static bool authenticate(struct call *call, struct kw_arg user, struct kw_arg password) {
     bool known = kw_arg_equals(user, "default") || kw_arg_equals(user, call->settings->username);
     bool valid = known && (!call->settings->password[0] || is_password(password, call->settings->password));
     if (!valid) kw_str_resp_error(call->out, "WRONGPASS invalid username-password pair or user is disabled.");
+    if (!valid && call->settings->password[0]) record_failed_login(call->client);
     call->client->authenticated |= valid;
     return valid;
 }

@@ -27,6 +27,7 @@ struct kw_sentinel_client {
     char *name;                        /* owned; may be NULL */
     int resp;
     bool tls, authenticated, quitting;
+    uint64_t throttled_until_ms; /* monotonic; after a failed login, the next one waits until then */
     struct kw_str in, out;
     struct kw_request_parse parse;
     struct kw_args topics[KW_SENTINEL_TOPIC_KINDS]; /* its subscriptions */
@@ -66,7 +67,7 @@ struct kw_sentinel {
     uint16_t turns[KW_SENTINEL_TURN_COUNTERS]; /* by hash of the IP address, so that they outlive the connections */
     uint64_t started_ms;                       /* monotonic; 0 until kw_sentinel_start() */
     bool settled;                              /* the peers are known, or the wait for them has timed out */
-    bool has_waiters;                          /* a query waits for news about the peers */
+    bool has_waiters;                          /* a request waits for news about the peers, or is throttled */
     bool timer_closed;
     uv_timer_t timer;
     char read_buffer[KW_SENTINEL_READ_SIZE];

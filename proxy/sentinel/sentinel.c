@@ -39,6 +39,11 @@ static void flush(struct kw_sentinel_client *client) {
     if (failed || client->quitting) close_client(client);
 }
 
+/* Only logins wait, so that the health checks of a proxy with an outdated password do not time out. */
+static bool is_throttled(const struct kw_sentinel_client *client, const struct kw_arg *command) {
+    return kw_clock_ms() < client->throttled_until_ms && (kw_arg_is(command, "auth") || kw_arg_is(command, "hello"));
+}
+
 /* Runs the request that was just parsed at `base`. Returns false if it must wait. */
 static bool run_request(struct kw_sentinel_client *client, const char *base) {
     const struct kw_request_parse *parse = &client->parse;
@@ -46,7 +51,7 @@ static bool run_request(struct kw_sentinel_client *client, const char *base) {
     if (parse->is_inline) base = parse->unquoted;
     for (uint32_t i = 0; i < parse->argc_seen; i++)
         argv[i] = (struct kw_arg){base + parse->args[i].off, parse->args[i].len};
-    bool ran = kw_sentinel_run(client, argv, parse->argc_seen);
+    bool ran = !is_throttled(client, &argv[0]) && kw_sentinel_run(client, argv, parse->argc_seen);
     kw_free(argv);
     return ran;
 }

@@ -7,6 +7,7 @@ tests/compat/test_sentinel_clients.py.
 import collections
 import signal
 import subprocess
+import time
 
 import pytest
 
@@ -324,6 +325,17 @@ class Failover(SentinelTest):
         self.wait_ready([a], 1, password="new")
         b.start()
         self.wait_ready([a, b], 2, password="new")
+
+    def test_failed_logins_are_logged_and_delayed(self):
+        (proxy,) = self.start_group(1, {"sentinel-password": "right"})
+        c, started = self.connect(proxy), time.monotonic()
+        for password in ("a", "b", "c", "right"):
+            c.cmd("AUTH", password)
+        for _ in range(3):
+            self.assertError(c.read(), "WRONGPASS")
+        self.assertEqual(c.read(), b"OK")
+        self.assertGreater(time.monotonic() - started, 0.29)
+        wait_until(lambda: "Login to the Sentinel port failed" in proxy.log(), what="the warning")
 
     def test_tls(self):
         """Proxies without a plaintext Sentinel port check each other over TLS. TLS clients get the TLS port."""
