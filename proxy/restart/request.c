@@ -24,11 +24,18 @@ static socklen_t address_of(pid_t pid, struct sockaddr_un *address) {
     return (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)len);
 }
 
+/* Any local user can listen on the address, but only these may request a restart and read its result. */
+static bool is_trusted(int fd) {
+    struct ucred peer;
+    socklen_t len = sizeof(peer);
+    return getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &len) == 0 && (peer.uid == 0 || peer.uid == geteuid());
+}
+
 int kw_restart_request_connect(void) {
     struct sockaddr_un address;
     socklen_t len = address_of(getpid(), &address);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd < 0 || connect(fd, (struct sockaddr *)&address, len) == 0) return fd;
+    if (fd < 0 || (connect(fd, (struct sockaddr *)&address, len) == 0 && is_trusted(fd))) return fd;
     close(fd);
     return -1;
 }
@@ -107,8 +114,9 @@ int kw_restart_request(const char *pid_text) {
     if (bind(listener, (struct sockaddr *)&address, len) == 0 && listen(listener, BACKLOG) == 0) {
         code = await_result(listener, pid);
     } else {
-        code = fail("Cannot wait for the result: %s. Another --upgrade of process %d may be running.", strerror(errno),
-                    (int)pid);
+        code = fail("Cannot wait for the result: %s. Another --upgrade of process %d may be running. If not, find the "
+                    "process that holds the socket with `ss -xlp`, or use `keyway-cli proxy upgrade`.",
+                    strerror(errno), (int)pid);
     }
     close(listener);
     return code;

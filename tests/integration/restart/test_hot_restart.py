@@ -425,6 +425,27 @@ class Process(RestartTest):
         wait_until(lambda: self.client()("CONFIG", "GET", "slowlog-max-len")[1] == b"9")
         self.assertNotIn("Hot restart", self.proxy.log())
 
+    def test_result_is_not_sent_to_another_user(self):
+        self.start()
+        self.configure({"no-such-directive": 1})
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind("\0keyway-proxy-upgrade-%d" % self.proxy.pid)
+            user = os.geteuid()
+            try:
+                os.seteuid(user + 1)
+            except OSError:
+                self.skipTest("needs permission to act as another user")
+            try:
+                listener.listen()  # This records the owner.
+            finally:
+                os.seteuid(user)
+            listener.settimeout(60)
+            os.kill(self.proxy.pid, signal.SIGUSR2)
+            with listener.accept()[0] as connection:
+                self.assertEqual(connection.recv(100), b"")
+        wait_until(lambda: "Hot restart failed" in self.proxy.log(), what="the result")
+        wait_for_failed_start(2)
+
     def test_upgrade_option_signals_only_proxies(self):
         for pid, status in ((self.cluster.nodes[0].proc.pid, 3), ("x", 2), (0, 2)):
             result = subprocess.run([bin_path("keyway-proxy"), "--upgrade", str(pid)], capture_output=True, text=True)
