@@ -756,7 +756,8 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
         if (kw_request_copy_frame(worker, req, key->data, key->len)) {
             fail_out_of_memory(session, req);
             session->pipeline.hold = false;
-            req = NULL;
+            kw_key_positions_deinit(&keys);
+            return true; /* an upload without a request is discarded; buffering it would produce a second reply */
         }
     }
     kw_key_positions_deinit(&keys);

@@ -10,7 +10,7 @@ struct kw_intake;
 /* Runs a complete command. Returns false if it must wait; the session records why and calls again later. */
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame);
 
-/* Tries to stream a command whose large value is still arriving. Returns true if the upload has started. */
+/* Tries to stream a command whose large value is still arriving. Returns true if the upload has started or failed. */
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake);
 
 /* Runs a command that the proxy handles itself (handlers.c). The reply keeps its place in the pipeline. */
