@@ -10,6 +10,9 @@
  * loser's writes are discarded. It is therefore sent to one committed replica. Another is chosen only if that one has
  * died, or has been unresponsive long enough to rule out its promotion. A failover is canceled only after every
  * TAKEOVER in flight has expired.
+ *
+ * A replica that TAKEOVER would not give a new epoch starts an election instead (lua/scripts/failover/takeover.lua).
+ * That counts as a TAKEOVER that takes effect later and expires later.
  */
 #include "cluster/failover/plan.h"
 
@@ -31,6 +34,7 @@ enum {
     GOSSIP_MS = 500,         /* for the last failover to propagate to all nodes */
     PAUSE_MS = 1000,         /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
     GIVE_UP_MS = 5000,       /* before lifting a useless fence, or abandoning an unresponsive replica */
+    ELECTION_MS = 5000,      /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
     FLAP_GRACE_MS = 10000    /* grace period for a primary that replaced an unresponsive one */
 };
 
@@ -348,17 +352,29 @@ static uint64_t last_takeover_ms(const struct kw_failover_input *input) {
     return progress->takeover_ms ? progress->takeover_ms : progress->since_ms;
 }
 
+/* Waits for up to `ms`. An election can promote `to` at any time, so its role is polled during one. */
+static void wait_for_promotion(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned to,
+                               unsigned ms) {
+    if (!input->progress.electing) {
+        wait_for(next, ms);
+    } else if (input->now_ms - input->progress.view_ms < EPOCH_POLL_MS) {
+        wait_for(next, EPOCH_POLL_MS);
+    } else {
+        set_action(next, KW_DO_VIEW, (int)to, NULL);
+    }
+}
+
 /* Cancels the failover once every TAKEOVER has expired and `to` is confirmed not to have been promoted. */
 static void cancel_when_safe(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                              unsigned to, const char *why) {
     const struct kw_failover_progress *progress = &input->progress;
-    uint64_t certain_ms = last_takeover_ms(input) + KW_FAILOVER_EXPIRE_MS;
+    uint64_t certain_ms = last_takeover_ms(input) + KW_FAILOVER_EXPIRE_MS + (progress->electing ? ELECTION_MS : 0);
     if (progress->view_ms > certain_ms) {
         cancel(next, input, from, why);
     } else if (input->now_ms > certain_ms) {
         set_action(next, KW_DO_VIEW, (int)to, NULL);
     } else {
-        wait_for(next, (unsigned)(certain_ms + 1 - input->now_ms));
+        wait_for_promotion(next, input, to, (unsigned)(certain_ms + 1 - input->now_ms));
     }
 }
 
@@ -543,7 +559,7 @@ static void promote(struct kw_failover_next *next, const struct kw_failover_inpu
     } else if (!is_primary(input, from)) {
         cancel_when_safe(next, input, from, to, "the node owns no slots, or the slot map lists a different primary");
     } else if (progress->takeover_ms && input->now_ms - progress->takeover_ms < RETRY_MS) {
-        wait_for(next, RETRY_MS);
+        wait_for_promotion(next, input, to, RETRY_MS);
     } else {
         take_over(next, input, from, to);
     }

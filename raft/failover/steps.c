@@ -1,6 +1,7 @@
 /* Executes the steps of a failover, as Raft records and as commands to the Redis nodes. A failed step is retried. */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "base/base.h"
 #include "base/clock.h"
@@ -86,6 +87,7 @@ static void on_reply(void *ctx, const redisReply *reply) {
     case KW_DO_RESUME: progress->resumed = true; break;
     case KW_DO_VIEW: record_view(failover, reply); break;
     case KW_DO_TAKEOVER:
+        if (reply->type == REDIS_REPLY_STATUS && strcmp(reply->str, "ELECTION") == 0) progress->electing = true;
         if (reply->type != REDIS_REPLY_INTEGER) break;
         kw_log(KW_LOG_NOTICE, "failover: Assigned the new primary %lld slot%s of its shard that it did not know about.",
                reply->integer, reply->integer == 1 ? "" : "s");

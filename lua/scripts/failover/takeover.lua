@@ -1,5 +1,6 @@
--- Promotes a replica, and corrects its slots if its view of the cluster is stale. Returns the number of slots that had to
--- be added, or the reply of CLUSTER FAILOVER if there were none.
+-- Promotes a replica, and corrects its slots if its view of the cluster is stale. Returns the number of slots that had
+-- to be added, or the reply of CLUSTER FAILOVER if there were none. Returns the status ELECTION if it has started an
+-- election instead, in which case the caller runs it again until the node is a primary.
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
@@ -85,7 +86,31 @@ local function reopen_window()
   end
 end
 
+-- Returns true if TAKEOVER would leave this node with its primary's epoch, so that the primary could win its slots
+-- back. A replica at another node's former address pings itself and adopts that epoch, and Redis never raises an epoch
+-- that is already the highest. Only BUMPEPOCH reveals this. In any other case, it takes the same epoch that TAKEOVER
+-- would.
+--
+-- Only an election can raise the epoch then. It may promote the node outside this script, so it is not an option if the
+-- slots need correcting.
+local function needs_election()
+  local nodes, count = '\n' .. redis.call('CLUSTER', 'NODES'), 0
+  local primary = nodes:match('myself,slave%S* (%x+)') or '-'
+  local epoch, slots = nodes:match('\n' .. primary .. ' [^\n]- (%d+) %a*connected([^\n]*)')
+  if not epoch or step ~= 'none' or redis.pcall('CLUSTER', 'BUMPEPOCH').ok ~= 'STILL ' .. epoch then
+    return false
+  end
+  for_each_slot(slots, function()
+    count = count + 1
+  end)
+  return count >= tonumber(expected_count)
+end
+
 forget_foreign_slots()
+if needs_election() then
+  redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
+  return redis.status_reply('ELECTION')
+end
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
 local added = add_missing_slots()
 if step == 'open' then

@@ -440,3 +440,65 @@ class Lease(Base):
         print("note: a machine is gone: %.2f s without a write" % writer.gap)
         self.assertGreater(writer.gap, 2.0, "expected down-after plus the frozen proxy's lease")
         self.assertLess(writer.gap, 5.0)
+
+
+def cluster_info(node, field):
+    return int(dict(line.split(":", 1) for line in node("CLUSTER", "INFO").decode().split()).get("cluster_" + field, 0))
+
+
+class EpochTie(Base):
+    """A replica that restarts at another node's former address pings itself, and adopts its primary's config epoch from
+    that message. CLUSTER FAILOVER TAKEOVER keeps the epoch if it is the highest, so the old primary could win again.
+    """
+
+    METAS = 1
+
+    def tie_epochs(self):
+        """Gives both nodes of shard 0 the highest epoch. Returns the primary, the replica and the epoch."""
+        primary = self.primary(0)
+        replica = self.cluster.replicas_of(primary)[0]
+
+        def has_highest_epoch():
+            primary("CLUSTER", "BUMPEPOCH")
+            for node in self.cluster.nodes:
+                node("PUBLISH", "gossip", "")  # every message on the cluster bus carries the sender's epochs
+            epochs = {cluster_info(node, "current_epoch") for node in self.cluster.nodes}
+            return epochs == {cluster_info(replica, "my_epoch")}
+
+        wait_until(has_highest_epoch, 30, "the shard to have the highest epoch")
+        own_line = re.search(r":(\d+)@(\d+)\S* myself", replica("CLUSTER", "NODES").decode())
+        meets = cluster_info(replica, "stats_messages_meet_received")
+        replica("CLUSTER", "MEET", "127.0.0.1", *own_line.groups())
+        wait_until(lambda: cluster_info(replica, "stats_messages_meet_received") > meets, 30, "its own message")
+        wait_until(lambda: b"handshake" not in replica("CLUSTER", "NODES"), 30, "the handshake to end")
+        return primary, replica, cluster_info(primary, "my_epoch")
+
+    def wait_promoted(self, replica, epoch):
+        wait_until(lambda: self.primary(0) is replica, 20, "the replica to be promoted")
+        self.wait_idle()
+        self.assertGreater(cluster_info(replica, "my_epoch"), epoch)
+
+    def test_planned_failover_takes_a_new_epoch(self):
+        _, replica, epoch = self.tie_epochs()
+        writer = self.writer(0, "planned")
+        self.meta.leader().keyway("FAILOVER", replica.addr)
+        self.wait_promoted(replica, epoch)
+        writer.wait_more()
+        writer.stop()
+        self.assertEqual(writer.errors, [])
+        self.assertEqual([value for _, value in writer.good], list(range(1, len(writer.good) + 1)))
+
+    def test_crashed_primary_returns_as_a_replica(self):
+        primary, replica, epoch = self.tie_epochs()
+        primary.kill()
+        self.wait_promoted(replica, epoch)
+        client, key = self.client(), self.cluster.key(0, "crashed")
+        client.ok("SET", key, "after")
+        primary.start()
+        wait_until(self.healthy, 30, "the old primary to be in sync")
+        self.assertIs(self.primary(0), replica)
+        self.assertEqual(client("GET", key), b"after")
+
+
+class EpochTieInOnlyShard(EpochTie):
+    PRIMARIES = 1

@@ -43,6 +43,27 @@ static void test_pause_covers_all_but_restarted_primaries(void **state) {
     assert_string_equal(next.op.to, ID_B);
 }
 
+static void test_failover_is_not_canceled_during_an_election(void **state) {
+    (void)state;
+    struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
+    struct kw_failover_node nodes[] = {
+        {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_UP},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info},
+    };
+    struct kw_failover_op op = {.reason = KW_FAILOVER_PLANNED, .step = KW_FAILOVER_PROMOTE, .from = ID_A, .to = ID_B};
+    struct kw_failover_input input = {.now_ms = 4000, .nodes = nodes, .count = 2, .op = &op};
+    input.progress = (struct kw_failover_progress){.since_ms = 1000, .takeover_ms = 2000, .view_ms = 3000};
+    struct kw_failover_next next;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_RESUME);
+    input.progress.electing = true;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_VIEW);
+    input.now_ms = input.progress.view_ms = 7400;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_RESUME);
+}
+
 /* ---- operation.h */
 
 static bool parse(struct kw_failover_op *op, const char *text) {
@@ -427,6 +448,7 @@ static void test_majority_decides_health(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_pause_covers_all_but_restarted_primaries),
+        cmocka_unit_test(test_failover_is_not_canceled_during_an_election),
         cmocka_unit_test(test_operation_round_trips),
         cmocka_unit_test(test_operation_ignores_unknown_fields),
         cmocka_unit_test(test_rejects_malformed_operations),
