@@ -7,7 +7,7 @@
 
 /* Parses an exact copy, so that the sanitizer sees any read past `len`. */
 static enum kw_proxy_header_status parse(struct kw_proxy_header *header, const uint8_t *data, size_t len) {
-    char *copy = malloc(len ? len : 1);
+    char *copy = calloc(1, len ? len : 1);
     KW_ASSERT(copy);
     if (len) memcpy(copy, data, len);
     enum kw_proxy_header_status status = kw_proxy_header_parse(header, copy, len);
