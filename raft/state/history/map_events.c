@@ -172,9 +172,10 @@ void kw_history_on_map(struct kw_meta_state *state, const struct kw_map *map) {
 void kw_history_on_failover(struct kw_meta_state *state, const struct kw_failover_op *before,
                             const struct kw_failover_op *after) {
     const struct kw_failover_op *op = after ? after : before;
-    int primary = op ? kw_map_find(state->map, op->from) : -1;
+    if (!op || (before && after)) return;
+    int primary = kw_map_find(state->map, op->from);
     /* A failover that completes has already replaced the primary in the slot map. */
-    if ((before && after) || !kw_map_owns_slots(state->map, primary)) return;
+    if (!kw_map_owns_slots(state->map, primary)) return;
     unsigned *ids = kw_meta_state_shard_ids(state);
     struct kw_event event = {.type = after ? KW_EVENT_FAILOVER_STARTED : KW_EVENT_FAILOVER_ABORTED,
                              .shard = ids[primary],
