@@ -55,8 +55,9 @@ static void handle_family_state(struct kw_api_call *call) {
 }
 
 /*
- * AGREED version: returns the proxies that have not acknowledged that phase yet, or else any expiry as an error. That has
- * the version of the record, or 0 if a proxy has crashed and restarted, and its old registration is about to expire.
+ * AGREED version: returns the proxies that have not acknowledged that phase yet, or else any expiry as an error. That
+ * has the version of the record, or 0 if a proxy has crashed and restarted, and its old registration is about to
+ * expire.
  */
 static void handle_family_agreed(struct kw_api_call *call) {
     struct kw_api *api = call->api;
