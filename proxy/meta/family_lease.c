@@ -70,9 +70,17 @@ static void renew_by_service(struct kw_family_sync *sync, uint64_t now) {
 /* ---- Renewal by the shards */
 
 /*
- * A proxy cannot expire while the service vouches for it, so an epoch that it sees during that time concerns other
- * proxies. A proxy that has never reached the service starts from the first epoch that it sees.
- *
+ * Returns true if this proxy cannot have expired, so that a new epoch concerns other proxies. That holds while the
+ * service vouches for it, and for one lease after it started. A proxy that has never reached the service starts from
+ * the first epoch that it sees.
+ */
+static bool may_accept_epoch(const struct kw_family_sync *sync, uint64_t now) {
+    const struct kw_family_lease *lease = &sync->lease;
+    if (!sync->loaded) return !lease->epoch_read_ms;
+    return now < (lease->vouched_ms ? lease->vouched_ms : lease->started_ms) + KW_FAMILY_LEASE_MS;
+}
+
+/*
  * Every primary stores the epoch, so those that are busy or loading need not report it. If all of them deny access, no
  * coordinator can have advanced it.
  */
@@ -81,11 +89,11 @@ static void on_epoch(void *ctx, const struct kw_epoch_result *result) {
     struct kw_family_lease *lease = &sync->lease;
     uint64_t now = kw_clock_ms();
     bool majority = result->replied > result->shards / 2 && (result->succeeded || result->denied == result->replied);
-    bool vouched = lease->vouched_ms ? now < lease->vouched_ms + KW_FAMILY_LEASE_MS : !lease->epoch_read_ms;
+    bool accepts = may_accept_epoch(sync, now);
     lease->round = NULL;
     if (majority) lease->epoch_read_ms = lease->polled_ms;
     if (result->epoch > lease->seen_epoch) lease->seen_epoch = result->epoch;
-    if (vouched) lease->accepted_epoch = lease->seen_epoch;
+    if (accepts) lease->accepted_epoch = lease->seen_epoch;
     if (lease->seen_epoch > lease->accepted_epoch) {
         if (lease->end_ms > now) lease->end_ms = now; /* gives requests in flight time to finish before the change */
         publish(sync);

@@ -87,8 +87,8 @@ class Expiry(harness.ProxyTest):
     def test_change_proceeds_without_killed_frozen_and_partitioned_proxies(self):
         gate, metrics_port = self.enterContext(Gate(self.node.port)), harness.free_port()
         healthy, killed = self.start(), self.start()
-        frozen = self.start(**{"request-timeout": 600000})
         partitioned = self.start(gate.addr, **{"request-timeout": 1000, "metrics-port": metrics_port})
+        frozen = self.start(**{"request-timeout": 600000})  # last, so that it usually freezes before its first renewal
         c, sleeper, stranded, queued = (self.enterContext(p.client()) for p in (healthy, frozen, partitioned, partitioned))
         sleeper.ok("SET", "k", 1)
         queued.pipeline([("MULTI",), ("SET", "limiter:3:a", "stale")])
