@@ -909,7 +909,7 @@ class Attached(MetaTest):
             old.kill()
             new = self.meta.wait_leader(old)
             wait_until(lambda: "observer: Monitoring 1 Redis node." in new.log()[logged[new.id] :], 10, "the new leader to poll")
-            self.assertNotIn(1, [n["reachable"] for n in self.nodes(new).values()])
+            wait_until(lambda: 1 not in [n["reachable"] for n in self.nodes(new).values()], 10, "the dead node to be noticed")
             version = self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"), "REPLACE")
             self.assertIsInstance(version, int)
         wait_until(lambda: [n["reachable"] for n in self.nodes(new).values()] == [1] * 6, 10, "the observer to watch the new one")
