@@ -5,13 +5,13 @@
 #include "base/net/channel.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <poll.h>
 #include <sys/queue.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/net/descriptors.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 
@@ -53,7 +53,7 @@ static void watch(struct kw_channel *channel) {
 static void drop_first(struct kw_channel *channel) {
     struct outgoing *out = STAILQ_FIRST(&channel->queue);
     STAILQ_REMOVE_HEAD(&channel->queue, entry);
-    if (out->fd >= 0) close(out->fd);
+    if (out->fd >= 0) kw_descriptors_close_copy(out->fd);
     explicit_bzero(out->bytes, out->len); /* it may hold secrets */
     kw_free(out);
 }
@@ -86,7 +86,7 @@ static void send_queued(struct kw_channel *channel) {
             if (errno != EAGAIN && errno != EINTR) fail_sending(channel);
             return;
         }
-        if (out->fd >= 0) close(out->fd);
+        if (out->fd >= 0) kw_descriptors_close_copy(out->fd);
         out->fd = -1;
         out->sent += (size_t)sent;
         if (out->sent == out->len) drop_first(channel);
@@ -98,7 +98,7 @@ void kw_channel_send(struct kw_channel *channel, const struct kw_str *command, i
     if (channel->send_failed) return;
     uint32_t len = (uint32_t)command->len;
     struct outgoing *out = kw_malloc(sizeof(*out) + sizeof(len) + len);
-    *out = (struct outgoing){.fd = fd < 0 ? -1 : fcntl(fd, F_DUPFD_CLOEXEC, 0), .len = sizeof(len) + len};
+    *out = (struct outgoing){.fd = fd < 0 ? -1 : kw_descriptors_copy(fd), .len = sizeof(len) + len};
     memcpy(out->bytes, &len, sizeof(len));
     memcpy(out->bytes + sizeof(len), command->data, len);
     bool was_idle = STAILQ_EMPTY(&channel->queue);

@@ -1,6 +1,7 @@
 /* Raises the process's limit of file descriptors as far as needed and allowed. */
 #include "base/net/descriptors.h"
 
+#include <fcntl.h>
 #include <limits.h>
 #include <sys/resource.h>
 #include <unistd.h>
@@ -53,6 +54,14 @@ struct kw_descriptors kw_descriptors_fit(long long wanted, long long reserve) {
                wanted, budget.clients, limit, capped_reserve(limit, reserve), wanted + reserve);
     }
     return budget;
+}
+
+int kw_descriptors_copy(int fd) {
+    return fcntl(fd, F_DUPFD_CLOEXEC, 0);
+}
+
+void kw_descriptors_close_copy(int copy) {
+    close(copy);
 }
 
 int kw_descriptors_check(long long wanted, long long reserve, char *why, size_t why_size) {

@@ -26,6 +26,13 @@ struct kw_descriptors kw_descriptors_fit(long long wanted, long long reserve);
 /* Returns the lowest free descriptor number, which the kernel will assign next. `any` is any open descriptor. */
 int kw_descriptors_next(int any);
 
+/*
+ * Returns a close-on-exec copy of a descriptor, or -1 if none is free. Close it with kw_descriptors_close_copy(), which
+ * tests/tools/tsan.supp names, unless you pass it on. Thread-safe.
+ */
+int kw_descriptors_copy(int fd);
+void kw_descriptors_close_copy(int copy);
+
 /* Validates CONFIG SET maxclients. Returns 0, or KW_ELIMIT with Redis's error message in `why`. */
 int kw_descriptors_check(long long wanted, long long reserve, char *why, size_t why_size);
 

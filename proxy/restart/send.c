@@ -5,13 +5,12 @@
  * A record and its socket are kept until the new process acknowledges them. If a lane closes first, the new process has
  * not used the socket, and the client is restored here. Subscribers move in batches, with a cut (pubsub/cut.h).
  */
-#include <fcntl.h>
 #include <sys/queue.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/net/channel.h"
+#include "base/net/descriptors.h"
 #include "base/random.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -69,7 +68,7 @@ static struct lane *pick_lane(struct kw_sender *sender) {
 
 /* Sends the client and closes its session here. Returns false, and keeps it, if no descriptor is free. */
 static bool send_client(struct lane *lane, struct kw_session *session) {
-    int fd = fcntl(kw_stream_fd(&session->stream), F_DUPFD_CLOEXEC, 0);
+    int fd = kw_descriptors_copy(kw_stream_fd(&session->stream));
     if (fd < 0) return false;
     struct parcel *parcel = kw_malloc(sizeof(*parcel));
     *parcel =
@@ -94,7 +93,7 @@ static void pop_parcel(struct lane *lane, bool restore) {
     if (session) {
         kw_client_attach(session, parcel->fd, record->argv, record->argc);
     } else {
-        close(parcel->fd);
+        kw_descriptors_close_copy(parcel->fd);
     }
     kw_args_deinit(&parcel->record);
     kw_free(parcel);
