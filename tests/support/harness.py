@@ -97,7 +97,7 @@ local function busy(seconds)
         return time[1] + time[2] / 1e6
     end
     local began, steps = now(), 0
-    repeat steps = steps + 1 until now() - began > seconds or steps > seconds * 1e6
+    repeat steps = steps + 1 until now() - began > seconds or (steps > seconds * 1e6 and now() == began)
 end
 """
 
