@@ -96,7 +96,9 @@ static void on_outcome(void *ctx, int err, const char *reply, size_t len) {
     struct kw_families_state state = {0};
     if (err || !kw_families_read_state(&state, reply, len)) {
         fail_text(sync, "The metadata service timed out. The change may or may not have been applied.");
-    } else if (strcmp(state.lines, sync->change.next) != 0) {
+    } else if (strcmp(state.lines, sync->change.next) != 0 ||
+               (state.phase != KW_FAMILIES_SETTLED && state.change == sync->change.version)) {
+        /* A commit deletes the phase record. That reveals a failed commit even if the families were to stay equal. */
         fail_text(sync, kw_family_change_conflict);
     } else if (strcmp(sync->active, state.lines) == 0 && !sync->busy) {
         complete_phase(sync, KW_FAMILIES_CHANGED);
