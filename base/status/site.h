@@ -56,7 +56,7 @@ struct kw_site_options {
 int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_options *options, char *why,
                  size_t why_size);
 /*
- * Starts accepting connections, or stops for good. A site that shares its port with a predecessor
+ * Starts accepting connections, or stops permanently. A site that shares its port with a predecessor
  * (base/net/listening.h) waits for this call, so that health checks never reach a process that is still starting.
  * Accepts NULL.
  */

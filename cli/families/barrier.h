@@ -1,5 +1,5 @@
 /*
- * Coordinates the phases of a key family change in place of a proxy (raft/commands/families.c), so that the caller can
+ * Coordinates the phases of a key family change instead of a proxy (raft/commands/families.c), so that the caller can
  * work while no client is using database 0. If this process stalls or dies, the metadata leader cancels the change
  * after five seconds. Main thread.
  */
