@@ -4,6 +4,7 @@ Requests are retried until they succeed or request-timeout expires. Each test co
 error.
 """
 
+import contextlib
 import time
 
 import pytest
@@ -56,22 +57,33 @@ class Redirects(harness.ProxyTest):
             move.finish()
         self.assertEqual(self.c("GET", b"{half}new"), b"n")
 
-    def test_moved(self):
-        moves = self.cluster.errors("MOVED")
-        for _ in range(4):
+    @contextlib.contextmanager
+    def client_with_stale_topology(self):
+        """Moves the slot, yields a client of a proxy that has not noticed, and checks that the proxy got a MOVED.
+
+        The proxy is new each time, because a redirect makes it poll the nodes, which could reveal the next move.
+        """
+        proxy = self.start_proxy({**self.DIRECTIVES, "topology-refresh": 60000})
+        with proxy.client() as c:
+            harness.wait_until(lambda: c("INFO", "everything").count(b"state=ok") == self.PRIMARIES, 10, "the first poll")
+            self.assertEqual(c("GET", self.keys[0]), self.keys[0])
             self.begin().move_all().finish()
-            self.assertEqual(self.c.pipeline([("GET", k) for k in self.keys]), self.keys)
-            self.assertEqual(self.c("MGET", *self.keys), self.keys)
-        self.assertGreater(self.cluster.errors("MOVED"), moves)
+            before = self.cluster.errors("MOVED")
+            yield c
+        self.assertGreater(self.cluster.errors("MOVED"), before)
+
+    def test_moved(self):
+        with self.client_with_stale_topology() as c:
+            self.assertEqual(c.pipeline([("GET", k) for k in self.keys]), self.keys)
+        with self.client_with_stale_topology() as c:
+            self.assertEqual(c("MGET", *self.keys), self.keys)
 
     def test_streamed_value_after_redirect(self):
         """The proxy probes slot ownership before it streams a value. The probe's reply must not reach the client."""
         value = b"v" * (1200 << 10)
         for count in (2, 4):
-            self.begin().move_all().finish()
-            moves = self.cluster.errors("MOVED")
-            self.assertEqual(self.c("RPUSH", b"{half}large", value, value), count)
-            self.assertGreater(self.cluster.errors("MOVED"), moves)
+            with self.client_with_stale_topology() as c:
+                self.assertEqual(c("RPUSH", b"{half}large", value, value), count)
         self.assertEqual(self.c("DEL", b"{half}large"), 1)
 
     def test_tryagain_waits_for_migration(self):
