@@ -1,175 +1,349 @@
-"""`./dev bench reshard`: adds a fourth shard to a cluster under load, rebalances, and removes the shard again.
+"""`./dev bench reshard`: migrates slots under load, next to `redis-cli`, raw server commands and an earlier commit.
 
-`keyway-cli shard add` and `redis-cli --cluster rebalance` alternate on the same data. In both cases the load, by
-default 50% of the maximum rate, goes through a Keyway proxy, so only the migration method differs. All key names are
-compared before and after, as are the digests and expiration times of the keys that the load does not write.
+  keys         Add a fourth shard to a cluster with a million small keys
+  mixed        The same with 5 GB of 50 KB strings, hashes, lists, sets, sorted sets and streams
+  cpu          The same as `keys` on the default server and without load, for the sources' CPU time per key
+  database     Migrate a numbered database with a million keys, without --large
+  leaderboard  Migrate a sorted set with 5 million members, without --large
+  slot         Migrate one idle slot with 100 keys on the default server
+
+Every migration starts from a new cluster with the same data, and the methods take turns. The load always goes through
+a Keyway proxy, so only the migration method differs. Afterward, every node must have the expected number of keys, and
+every migrated key its value and expiration time.
+
+  ./dev bench reshard --scale 0.02 --runs 1 --only keys,cpu      a quick run
 """
 
 import argparse
 import collections
+import contextlib
 import json
 import os
 import statistics
 import subprocess
 import threading
 import time
+import unittest
 
+import baseline
 import harness
 import measure
 import meta_harness
+import reshard_data as data
 
-DESCRIPTION = """Add and remove a fourth shard under load, and compare the duration and client latency with redis-cli."""
 JSON = os.path.join(harness.REPO, "build", "bench-reshard.json")
+BASELINE = "997cb7a"
+ROWS = ("keys", "mixed", "cpu", "database", "leaderboard", "slot")
 GOSSIP_MS = 15000
 CONNECTIONS = 16
-QUIET_CHUNKS = 7
-CHUNK_S = 1  # the load runs in chunks of this length until the migration ends
+CHUNK_S = 0.5  # the load runs in chunks of this length until the migration ends
+TIMEOUT_S = 900
+
+# `sets` are the data, and the first one also defines the load. `tag` selects the only slot that migrates, if any.
+Row = collections.namedtuple("Row", "name title server sets methods loaded tag database", defaults=(True, None, 0))
 
 
 def parse(args):
-    parser = argparse.ArgumentParser("./dev bench reshard", description=DESCRIPTION)
-    parser.add_argument("--runs", type=int, default=3, help="Run each tool this many times (default: %(default)s)")
-    parser.add_argument("--keys", type=int, default=1000000, help="Create this many keys (default: %(default)s)")
-    parser.add_argument("--load", type=int, default=50, help="Run the load at this percentage of the maximum request rate (default: %(default)s)")
-    parser.add_argument("--size", type=int, default=100, help="Use values of this many bytes (default: %(default)s)")
-    parser.add_argument("--mixed-mb", type=int, default=20, help="Add this many MB of strings, hashes, lists, sets, sorted sets and streams (default: %(default)s)")
+    parser = argparse.ArgumentParser("./dev bench reshard", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", default=",".join(ROWS), help="Run only these comma-separated rows")
+    parser.add_argument("--runs", type=int, default=3, help="Run each method this many times (default: %(default)s)")
+    parser.add_argument("--scale", type=float, default=1, help="Multiply the amount of data by this factor (default: %(default)s)")
+    parser.add_argument("--load", type=int, default=15, help="Run the load at this percentage of the maximum request rate (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=100, help="Use small values of this many bytes (default: %(default)s)")
+    parser.add_argument("--server", default="redis-8.8", help="Use redis-8.8, valkey-9.1 or this server binary, except for cpu and slot (default: %(default)s)")
+    parser.add_argument("--baseline", action="store_true", help="Also run commit %s, which is built in build-baseline/ on first use" % BASELINE)
+    parser.add_argument("--floor", action="store_true", help="Also run the server's atomic migration with raw commands")
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
-    return parser.parse_args(args)
+    options = parser.parse_args(args)
+    options.only = options.only.split(",")
+    if not set(options.only) <= set(ROWS):
+        parser.error("--only takes %s" % ", ".join(ROWS))
+    return options
 
 
-class Load:
-    """Runs bench_load with equal numbers of reads and writes."""
-
-    def __init__(self, proxy, options):
-        self.common = [harness.bin_path("bench_load"), "--targets", "%s:%d" % (harness.HOST, proxy.port), "--workload", "mixed"]
-        self.common += ["--connections", str(CONNECTIONS), "--keys", str(options.keys), "--size", str(options.size)]
-
-    def run(self, *args):
-        done = subprocess.run(self.common + list(map(str, args)), stdout=subprocess.PIPE, check=True)
-        return json.loads(done.stdout)
+# ---- migration methods
 
 
 class Keyway:
-    names = {"add": "keyway-cli shard add", "remove": "keyway-cli shard remove"}
+    name = "Keyway"
+    directory = None  # of the proxy and the metadata service
 
-    def __init__(self, cluster, fresh):
-        self.fresh = fresh
-        self.meta = meta_harness.MetaCluster(1)
+    def __init__(self, cluster, fresh, tag):
+        self.cluster, self.fresh, self.tag = cluster, fresh, tag
+        self.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS, start=False)
+        self.meta.nodes[0].program = self.program("keyway-meta")
+        self.meta.start().wait_format_level()
         self.meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
-        self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
+        self.proxy = harness.Proxy(None, settings, program=self.program("keyway-proxy"))
 
-    def command(self, action):
-        return [harness.bin_path("keyway-cli"), "shard", action, self.fresh.addr, "--meta", ",".join(self.meta.addresses())]
+    def program(self, name):
+        return os.path.join(self.directory, name) if self.directory else harness.bin_path(name)
+
+    def join(self):
+        """`shard add` joins the node itself."""
+
+    def migrate(self):
+        if self.tag:
+            slot = harness.slot_of(self.tag)
+            args = ["reshard", "--only", str(slot), "--from", self.cluster.owner(slot).addr, "--to", self.fresh.addr]
+        else:
+            args = ["shard", "add", self.fresh.addr]
+        return run_command([harness.bin_path("keyway-cli"), *args, "--meta", ",".join(self.meta.addresses())])
 
     def close(self):
         self.proxy.stop()
         self.meta.close()
 
 
-class RedisCli:
-    names = {"add": "redis-cli --cluster rebalance", "remove": "redis-cli --cluster rebalance, weight 0"}
+class Baseline(Keyway):
+    name = "Commit " + BASELINE
 
-    def __init__(self, cluster, fresh):
-        self.cluster, self.fresh = cluster, fresh
-        cluster.nodes[0]("CLUSTER", "MEET", fresh.machine.host, fresh.port, fresh.bus_port)
-        harness.wait_until(lambda: len(fresh("CLUSTER", "NODES").splitlines()) == 4, 30, "the nodes to meet")
-        self.proxy = harness.Proxy([node.addr for node in cluster.nodes])
+    def __init__(self, *args):
+        self.directory = baseline.build(BASELINE)
+        super().__init__(*args)
 
-    def command(self, action):
-        how = ["--cluster-use-empty-masters"] if action == "add" else ["--cluster-weight", self.fresh("CLUSTER", "MYID").decode() + "=0"]
-        return ["redis-cli", "--cluster", "rebalance", self.cluster.nodes[0].addr, *how]
+
+class External:
+    """A method that works without the metadata service."""
+
+    def __init__(self, cluster, fresh, tag):
+        self.cluster, self.fresh, self.tag = cluster, fresh, tag
+        self.proxy = harness.Proxy(cluster)
+
+    def join(self):
+        if self.fresh in self.cluster.nodes:
+            return
+        for node in self.cluster.nodes:
+            node("CLUSTER", "MEET", self.fresh.machine.host, self.fresh.port, self.fresh.bus_port)
+
+        def joined(node):
+            info = harness.parse_info(node("CLUSTER", "INFO"))
+            return (info["cluster_state"], info["cluster_slots_ok"]) == ("ok", "16384") and self.fresh.id.encode() in node("CLUSTER", "NODES")
+
+        harness.wait_until(lambda: all(map(joined, self.cluster.nodes + [self.fresh])), 60, "the new node to join")
+
+    def plan(self):
+        """Returns (source, first slot, last slot) for each range that a rebalancing would migrate."""
+        if self.tag:
+            slot = harness.slot_of(self.tag)
+            return [(self.cluster.owner(slot), slot, slot)]
+        firsts = [self.cluster.shard_slot(shard) for shard in range(3)]
+        return [(node, first, first + harness.SLOTS // 12 - 1) for node, first in zip(self.cluster.nodes, firsts)]
 
     def close(self):
         self.proxy.stop()
 
 
-class Migration(threading.Thread):
-    """Runs and times the command that migrates the slots."""
+class RedisCli(External):
+    name = "redis-cli"
 
-    def __init__(self, argv):
-        super().__init__()
-        self.argv, self.seconds, self.failed = argv, None, None
-        self.start()
+    def migrate(self):
+        """Uses the redis-cli that is installed next to the server, with its default options."""
+        program = os.path.join(os.path.dirname(self.fresh.program), "redis-cli")
+        return run_command([program, "--cluster", "rebalance", self.cluster.nodes[0].addr, "--cluster-use-empty-masters"])
+
+
+class BareMigrate(External):
+    """Sends one MIGRATE per slot. Only those count as CPU time, not listing the keys or assigning the slots."""
+
+    name = "Bare MIGRATE"
+    source_seconds = 0
+
+    def migrate(self):
+        for source, first, last in self.plan():
+            with source.client() as old, self.fresh.client() as new:
+                slots = range(first, last + 1)
+                new.pipeline([("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id) for slot in slots])
+                old.pipeline([("CLUSTER", "SETSLOT", slot, "MIGRATING", self.fresh.id) for slot in slots])
+                batches = [old.ok("CLUSTER", "GETKEYSINSLOT", slot, 100000) for slot in slots]
+                with measure.CpuTimer({"source": [source.proc.pid]}) as timer:
+                    for keys in filter(None, batches):
+                        old.ok("MIGRATE", harness.HOST, self.fresh.port, "", 0, 10000, "KEYS", *keys)
+                self.source_seconds += timer.spent["source"]
+                for node in (new, old):
+                    node.pipeline([("CLUSTER", "SETSLOT", slot, "NODE", self.fresh.id) for slot in slots])
+        return True
+
+
+class BareAtomic(External):
+    name = "Bare atomic migration"
+
+    def migrate(self):
+        for source, first, last in self.plan():
+            if "valkey_version" in source.info("server"):
+                source("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last, "NODE", self.fresh.id)
+            else:
+                self.fresh("CLUSTER", "MIGRATION", "IMPORT", first, last)
+            harness.wait_until(lambda: last not in data.slots_of(source), TIMEOUT_S, "the atomic migration")  # noqa: B023
+        return True
+
+
+def run_command(argv):
+    env = dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET)
+    done = subprocess.run(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S)
+    if done.returncode != 0:
+        print("%s failed: %s" % (os.path.basename(argv[0]), done.stdout.strip()[-400:]), flush=True)
+    return done.returncode == 0
+
+
+# ---- clients
+
+
+def run_load(proxy, row, *args):
+    argv = [harness.bin_path("bench_load"), "--targets", "%s:%d" % (harness.HOST, proxy.port), "--connections", CONNECTIONS]
+    argv += [*row.sets[0].load, "--seconds", CHUNK_S, *args]
+    return json.loads(subprocess.run(list(map(str, argv)), stdout=subprocess.PIPE, check=True).stdout)
+
+
+class Probe(threading.Thread):
+    """Increments counters every 2 ms, alternately with INCR and a script. Finds the longest write pause and lost writes."""
+
+    def __init__(self, proxy, row):
+        super().__init__(daemon=True)
+        self.client = proxy.client(timeout=120)
+        self.client.ok("SELECT", row.database)
+        self.keys = ["{%s}probe" % row.tag] if row.tag else ["probe:%d" % n for n in range(25)]
+        self.counts = dict.fromkeys(self.keys, 0)
+        self.longest_s = self.errors = self.lost = 0
+        self.stop = threading.Event()
+        for key in self.keys:
+            self.client.ok("SET", key, 0)
 
     def run(self):
-        began = time.monotonic()
-        env = dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET)
-        self.failed = subprocess.run(self.argv, env=env, stdout=subprocess.DEVNULL, check=False).returncode != 0
-        self.seconds = time.monotonic() - began
+        sent = 0
+        while not self.stop.wait(0.002):
+            sent += 1
+            key, began = self.keys[sent % len(self.keys)], time.monotonic()
+            reply = self.client("INCR", key) if sent % 2 else self.client("EVAL", "return redis.call('INCR', KEYS[1])", 1, key)
+            self.longest_s = max(self.longest_s, time.monotonic() - began)
+            if isinstance(reply, harness.ReplyError):
+                self.errors += 1
+            else:
+                self.lost += reply <= self.counts[key]
+                self.counts[key] = reply
+
+    def finish(self):
+        """Stops the probe and deletes its keys."""
+        self.stop.set()
+        if self.is_alive():
+            self.join()
+        with self.client:
+            self.lost += sum(int(self.client.ok("GETDEL", key) or 0) < count for key, count in self.counts.items())
 
 
-# Creates a value of about 50 KB. ARGV[1] selects the type, and half of the keys get an expiration time.
-MIXED = """
-local n, key, pad = tonumber(ARGV[1]), KEYS[1], ARGV[2]
-for i = 1, 50 do
-  local v = i .. pad:sub(i * 1000 - 999, i * 1000)
-  redis.call(unpack(({{'APPEND', key, v}, {'HSET', key, i, v}, {'RPUSH', key, v}, {'SADD', key, v}, {'ZADD', key, i, v}, {'XADD', key, i, 'f', v}})[n % 6 + 1]))
-end
-if n % 12 < 6 then redis.call('PEXPIREAT', key, 4e12 + n) end"""
+# ---- one migration
 
 
-def fill_mixed(proxy, megabytes):
-    pad = os.urandom(25000).hex()
-    with proxy.client() as c:
-        for first in range(0, megabytes * 20, 20):
-            assert c.pipeline([("EVAL", MIXED, 1, "mixed:%d" % n, n, pad) for n in range(first, first + 20)]) == [None] * 20
+def wrong_keys(row, nodes, target):
+    """Counts the keys that are missing or left over on any node, and those with a wrong value on the target."""
+    expected = [sum(keys.size_on(node) for keys in row.sets) for node in nodes]
+
+    def surplus():
+        return sum(abs(node("DBSIZE") - len(node("KEYS", "keyway:*")) - size) for node, size in zip(nodes, expected))
+
+    with contextlib.suppress(harness.WaitTimeout):
+        # A source may delete the migrated keys in the background.
+        harness.wait_until(lambda: [node("DBSIZE") for node in nodes] == expected, 20)
+    exact = [node("DBSIZE") for node in nodes] == expected
+    return (0 if exact else surplus()) + sum(keys.wrong_on(target) for keys in row.sets)
 
 
-def census(nodes):
-    """Returns the count of each key name (with its digest, if the load does not write it) and the expiration times."""
-    found, expiries = collections.Counter(), {}
-    for node in nodes:
-        with node.client() as c:
-            cursor = None
-            while cursor != b"0":
-                cursor, names = c.ok("SCAN", cursor or 0, "COUNT", 500)
-                mixed = [name for name in names if name.startswith(b"mixed:")]
-                digests = dict(zip(mixed, c.ok("DEBUG", "DIGEST-VALUE", *mixed))) if mixed else {}
-                expiries.update(zip(mixed, c.pipeline([("PEXPIRETIME", name) for name in mixed])))
-                found.update(name + digests.get(name, b"") for name in names)
-    return found, expiries
+def commands_used(sources):
+    migrate = any(node.calls("migrate") for node in sources)
+    atomic = any(node.calls("cluster|syncslots") for node in sources)
+    return " and ".join(["atomic"] * atomic + ["MIGRATE"] * migrate) or "none"
 
 
-def run(tool_class, options):
-    """Runs one tool on a new cluster. Yields the results for adding the shard, then for removing it."""
-    cluster = harness.Cluster(3, 0, GOSSIP_MS)
-    config = {"cluster-node-timeout": GOSSIP_MS, "cluster-require-full-coverage": "no", "cluster-allow-replica-migration": "no"}
-    with harness.Server(config=config, cluster=True) as fresh:
-        tool = tool_class(cluster, fresh)
-        try:
-            load = Load(tool.proxy, options)
-            fill_mixed(tool.proxy, options.mixed_mb)
-            peak = load.run("--fill", "--seconds", CHUNK_S)
-            rate = int(peak["per_second"] * options.load / 100)
-            after = census(cluster.nodes)
-            for action, name in tool.names.items():
-                quiet = [load.run("--seconds", CHUNK_S, "--rate", rate) for _ in range(QUIET_CHUNKS)]
-                migration = Migration(tool.command(action))
-                chunks = []
-                while migration.is_alive():
-                    chunks.append(load.run("--seconds", CHUNK_S, "--rate", rate))
-                before, after = after, census(cluster.nodes + [fresh])
-                yield {
-                    "way": name,
-                    "seconds": migration.seconds,
-                    "failed": migration.failed,
-                    "rate": rate,
-                    "quiet_p99_us": statistics.median(chunk["p99_us"] for chunk in quiet),
-                    "p99_us": statistics.median(chunk["p99_us"] for chunk in chunks),
-                    "worst_p99_us": max(chunk["p99_us"] for chunk in chunks),
-                    "errors": sum(chunk["errors"] + chunk["nils"] for chunk in chunks),
-                    "wrong": len(before[0] - after[0]) + len(after[0] - before[0]),
-                    "shifted": len(before[1].items() - after[1].items()),
-                }
-        finally:
-            tool.close()
-            cluster.stop()
+def timed_migration(method, target):
+    """Returns the seconds until the target has joined, the seconds in total, and whether the method succeeded."""
+    began = time.monotonic()
+    method.join()
+    work = harness.Worker(method.migrate)
+    while work.is_alive() and b"cluster_state:ok" not in target("CLUSTER", "INFO"):
+        time.sleep(0.01)
+    joined = time.monotonic()
+    succeeded = work.finish(TIMEOUT_S)
+    return joined - began, time.monotonic() - began, succeeded
+
+
+def measure_once(row, method_class, options, rates):
+    """Migrates on a new cluster. `rates` keeps the request rate of each row, so that all methods get the same load."""
+    with contextlib.ExitStack() as stack:
+        cluster = harness.Cluster(3, 0, GOSSIP_MS, program=row.server)
+        stack.callback(cluster.stop)
+        if row.tag:
+            source = cluster.owner(harness.slot_of(row.tag))
+            target = cluster.nodes[cluster.nodes.index(source) - 1]
+        else:
+            target = stack.enter_context(harness.Server(row.server, config=cluster.nodes[0].config, cluster=True))
+            target.id = target("CLUSTER", "MYID").decode()
+        sources = [node for node in cluster.nodes if node is not target]
+        for keys in row.sets:
+            if isinstance(keys, data.MixedValues) and not keys.payloads:
+                keys.create_templates(cluster.nodes[0])
+            data.on_each(keys.fill, cluster.nodes)
+        method = method_class(cluster, target, row.tag)
+        stack.callback(method.close)
+        probe, chunks, quiet = Probe(method.proxy, row), [], None
+        if row.loaded:
+            if row.name not in rates:
+                rates[row.name] = int(statistics.median(run_load(method.proxy, row)["per_second"] for _ in range(3)) * options.load / 100)
+            quiet = run_load(method.proxy, row, "--rate", rates[row.name])
+            probe.start()
+        with measure.CpuTimer({"sources": [node.proc.pid for node in sources], "target": [target.proc.pid]}) as timer:
+            migration = harness.Worker(timed_migration, method, target)
+            while row.loaded and migration.is_alive():
+                chunks.append(run_load(method.proxy, row, "--rate", rates[row.name], "--seed", len(chunks) + 2))
+            join_s, seconds, succeeded = migration.finish(TIMEOUT_S)
+        if row.loaded:  # the sources may still be deleting keys
+            chunks.append(run_load(method.proxy, row, "--rate", rates[row.name]))
+        probe.finish()
+        moved = max(1, target("DBSIZE"))
+        return {
+            "row": row.name,
+            "method": method.name,
+            "commands": commands_used(sources),
+            "succeeded": succeeded,
+            "seconds": seconds,
+            "join_s": join_s,
+            "source_us": getattr(method, "source_seconds", timer.spent["sources"]) / moved * 1e6,
+            "target_us": timer.spent["target"] / moved * 1e6,
+            "quiet_p99_ms": quiet["p99_us"] / 1e3 if quiet else 0,
+            "p99_ms": statistics.median(chunk["p99_us"] for chunk in chunks[:-1] or chunks) / 1e3 if chunks else 0,
+            "pause_ms": max([probe.longest_s * 1e3] + [chunk["max_us"] / 1e3 for chunk in chunks]),
+            "errors": probe.errors + sum(chunk["errors"] + chunk["nils"] for chunk in chunks),
+            "wrong": probe.lost + wrong_keys(row, sources + [target], target),
+        }
+
+
+def create_row(name, options):
+    keys, megabytes, members = (max(1, int(size * options.scale)) for size in (1000000, 5000, 5000000))
+    ours = [Keyway] + [Baseline] * options.baseline
+    if name == "cpu":
+        title = "`shard add` with {:,} keys and no load".format(keys)
+        return Row(name, title, harness.redis_server(), [data.SmallKeys(keys, options.size)], ours + [BareMigrate], loaded=False)
+    try:
+        server = os.path.abspath(options.server) if os.sep in options.server else harness.newer_server(options.server)
+    except unittest.SkipTest as e:
+        raise SystemExit("bench: %s" % e)
+    ours += [BareAtomic] * options.floor
+    if name == "keys":
+        return Row(name, "`shard add` with {:,} keys".format(keys), server, [data.SmallKeys(keys, options.size)], ours + [RedisCli])
+    if name == "mixed":
+        sets = [data.SmallKeys(max(2, keys // 10), options.size), data.MixedValues(megabytes)]
+        return Row(name, "`shard add` with {:,} MB of mixed values".format(megabytes), server, sets, ours + [RedisCli])
+    if name == "database":
+        keyset = data.DatabaseKeys(keys, options.size)
+        title = "A numbered database with {:,} keys".format(keys)
+        return Row(name, title, server, [keyset], ours, tag=keyset.PREFIX.strip("{}"), database=keyset.DATABASE)
+    return Row(name, "A leaderboard with {:,} members".format(members), server, [data.Leaderboard(members)], ours, tag="board")
 
 
 def one_slot_ms():
     """Returns the median time to migrate an idle slot of 100 small keys, with RESHARD and with raw Redis commands."""
     cluster, times = harness.Cluster(3, 0, GOSSIP_MS), {"keyway": [], "bare": []}
-    tool = Keyway(cluster, None)
+    tool = Keyway(cluster, None, None)
     source, target = cluster.nodes[:2]
     try:
         with tool.meta.leader().raw() as meta, source.client() as old, target.client() as new:
@@ -201,31 +375,60 @@ def one_slot_ms():
     return {name: statistics.median(samples) for name, samples in times.items()}
 
 
+# ---- results
+
+
+def render_row(row, runs):
+    """Renders the medians of each method. Pauses are the longest of all runs, and counts are totals."""
+    by_method = collections.defaultdict(list)
+    for run in runs:
+        by_method[run["method"]].append(run)
+    medians = {method: {name: statistics.median(run[name] for run in samples) for name, value in samples[0].items() if not isinstance(value, str)}
+               for method, samples in by_method.items()}  # fmt: skip
+    if row["name"] == "cpu":
+        columns = {"Seconds": "seconds", "Source CPU per key, us": "source_us", "Target CPU per key, us": "target_us"}
+    else:
+        columns = {"Seconds": "seconds", "Of which joining": "join_s", "p99, ms": "p99_ms", "p99 before, ms": "quiet_p99_ms"}
+    headers = ["Method", "Commands", *columns, "Longest pause, ms (median, max)", "Failed requests", "Wrong keys", "Incomplete runs"]
+    lines = ["%(title)s, server %(version)s, %(rate)d requests per second:\n" % row, "| %s |" % " | ".join(headers), "|---" * len(headers) + "|"]
+    for method, samples in by_method.items():
+        cells = [method, ", ".join(sorted({run["commands"] for run in samples}))] + ["%.1f" % medians[method][name] for name in columns.values()]
+        cells.append("%.0f, %.0f" % (medians[method]["pause_ms"], max(run["pause_ms"] for run in samples)) if row["rate"] else "-")
+        cells += [str(sum(run[name] for run in samples)) for name in ("errors", "wrong")] + [str(sum(not run["succeeded"] for run in samples))]
+        lines.append("| %s |" % " | ".join(cells))
+    lines.append("")
+    for method in sorted(set(medians) & {Keyway.name, Baseline.name}, reverse=True):
+        if RedisCli.name in medians:
+            ours, theirs = medians[method], medians[RedisCli.name]
+            rebalance_s = theirs["seconds"] - theirs["join_s"]
+            ratios = (rebalance_s / ours["seconds"], rebalance_s / (ours["seconds"] - ours["join_s"]))
+            lines.append("- %s: `shard add` is %.1f times as fast as `rebalance` alone, or %.1f times without joining the node." % (method, *ratios))
+        if BareMigrate.name in medians:
+            lines.append("- %s: %.2f times the source CPU of bare MIGRATE." % (method, medians[method]["source_us"] / medians[BareMigrate.name]["source_us"]))
+    return "\n".join(lines).rstrip()
+
+
 def render(stored):
-    """Renders one row per command, with the medians of its runs."""
-    runs = stored["runs"]
-    lines = ["| Command | Seconds | p99, ms | Baseline p99, ms | Max p99, ms | Failed requests | Keys lost, duplicated or changed | Expiration times changed |", "|---|---|---|---|---|---|---|---|"]
-    for title in [tool.names[action] for action in Keyway.names for tool in (Keyway, RedisCli)]:
-        matching = [run for run in runs if run["way"] == title]
-        medians = {name: statistics.median(run[name] for run in matching) for name in ("seconds", "p99_us", "quiet_p99_us", "worst_p99_us")}
-        wrong, shifted = (sum(run[name] for run in matching) for name in ("wrong", "shifted"))
-        failed = sum(run["errors"] + run["failed"] for run in matching)
-        cells = ["%.1f" % medians["seconds"]] + ["%.1f" % (medians[name] / 1e3) for name in ("p99_us", "quiet_p99_us", "worst_p99_us")]
-        lines.append("| `%s` | %s | %d | %d | %d |" % (title, " | ".join(cells), failed, wrong, shifted))
-    lines.append("\nMigrating one slot with 100 keys: %(keyway).1f ms with Keyway, %(bare).1f ms with raw Redis commands." % stored["one_slot_ms"])
-    return "\n".join(lines)
+    parts = [render_row(row, [run for run in stored["runs"] if run["row"] == row["name"]]) for row in stored["rows"]]
+    if stored["one_slot_ms"]:
+        parts.append("Migrating one slot with 100 keys: %(keyway).1f ms with Keyway, %(bare).1f ms with raw Redis commands." % stored["one_slot_ms"])
+    return "\n\n".join(parts)
 
 
 def main(args):
     options = parse(args)
-    runs = []
-    for nth in range(options.runs):
-        for tool in (Keyway, RedisCli) if nth % 2 == 0 else (RedisCli, Keyway):
-            for one in run(tool, options):
-                runs.append(one)
-                print("%(way)s: %(seconds).1f s, p99 %(p99_us).0f us, %(errors)d errors" % one, flush=True)
-    stored = {"kind": "reshard", "machine": measure.host_info(), "keys": options.keys, "load": options.load, "runs": runs, "one_slot_ms": one_slot_ms()}
-    with open(options.json, "w") as f:
-        json.dump(stored, f, indent=1)
-    print("\n%d keys of %d bytes and %d MB of mixed types, %d%% load, medians of %d runs each\n" % (options.keys, options.size, options.mixed_mb, options.load, options.runs))
-    print(render(stored))
+    stored, rates = {"kind": "reshard", "machine": measure.host_info(), "rows": [], "runs": [], "one_slot_ms": None}, {}
+    for name in options.only:
+        if name == "slot":
+            stored["one_slot_ms"] = one_slot_ms()
+        else:
+            row = create_row(name, options)
+            for nth in range(options.runs):
+                for method in row.methods[:: -1 if nth % 2 else 1]:
+                    run = measure_once(row, method, options, rates)
+                    stored["runs"].append(run)
+                    print("%(row)s, %(method)s: %(seconds).1f s, longest pause %(pause_ms).0f ms, %(errors)d errors, %(wrong)d wrong keys" % run, flush=True)
+            stored["rows"].append({"name": name, "title": row.title, "version": measure.version_of(row.server), "rate": rates.get(name, 0)})
+        with open(options.json, "w") as f:
+            json.dump(stored, f, indent=1)
+    print("\nMedians of %d runs each\n\n%s" % (options.runs, render(stored)))
