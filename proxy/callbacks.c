@@ -10,6 +10,7 @@
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/request/coalesce.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/reply.h"
 #include "proxy/request/slots.h"
@@ -75,6 +76,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .published = kw_publish_correct_count,
     .script_reply = kw_restricted_script_reply,
     .resume_script = kw_cross_slot_resume_script,
+    .send_alone = kw_coalesce_send_alone,
     .name = client_name,
     .address = client_address,
 };

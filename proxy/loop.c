@@ -28,6 +28,7 @@
 #include "proxy/keyspace/family.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/request/coalesce.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/send.h"
 #include "proxy/request/slots.h"
@@ -80,15 +81,21 @@ static void on_retry(uv_timer_t *handle) {
     if (worker->links.dirty || worker->clients.dirty) finish_iteration(worker);
 }
 
+static inline bool has_work(const struct kw_worker *worker) {
+    return worker->links.dirty || worker->clients.dirty || kw_txn_engine_has_work(worker) ||
+           kw_coalesce_has_work(worker);
+}
+
 static void finish_iteration(struct kw_worker *worker) {
     for (int round = 0; round < MAX_FLUSH_ROUNDS; round++) {
+        if (KW_UNLIKELY(kw_coalesce_has_work(worker))) kw_coalesce_flush(worker);
         kw_dispatch_run_passes(worker, KW_RUN_NEEDED);
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
         if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_process(worker);
         kw_link_flush_all(worker);
         kw_session_flush_all(worker);
         if (worker->links.recheck_paused) kw_upstream_recheck_paused(worker);
-        if (!worker->links.dirty && !worker->clients.dirty && !kw_txn_engine_has_work(worker)) break;
+        if (!has_work(worker)) break;
     }
     if (worker->dispatch.retry_wanted && !worker->thread->retry_armed) {
         worker->thread->retry_armed = true;
@@ -96,7 +103,7 @@ static void finish_iteration(struct kw_worker *worker) {
     }
     worker->dispatch.retry_wanted = false;
     /* Work that is left over must not wait for the next event. */
-    if (worker->links.dirty || worker->clients.dirty || kw_txn_engine_has_work(worker)) kw_worker_wake(worker);
+    if (has_work(worker)) kw_worker_wake(worker);
 }
 
 static void after_poll(uv_check_t *handle) {
@@ -138,6 +145,7 @@ static void on_tick(uv_timer_t *handle) {
     }
     kw_evict_end(worker);
     kw_linger_tick(worker);
+    kw_coalesce_tick(worker);
     kw_upstream_tick(worker);
     kw_pubsub_tick(worker->pubsub);
     kw_tracking_tick(worker);
@@ -174,6 +182,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_free(worker->tracking->targets);
     kw_free(worker->tracking);
     kw_stats_deinit(&worker->stats);
+    kw_coalesce_deinit(worker);
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_free(worker->drain);
     kw_free(worker->argv);
@@ -208,6 +217,7 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     worker->planner = kw_planner_new();
     worker->slowlog = kw_slowlog_new();
     kw_hot_keys_init(&worker->hot_keys, kw_clock_us());
+    kw_coalesce_init(worker);
     worker->pubsub = kw_pubsub_new(worker);
     worker->tracking = kw_calloc(1, sizeof(*worker->tracking));
     worker->monitor = kw_calloc(1, sizeof(*worker->monitor));

@@ -74,6 +74,7 @@ struct kw_settings {
     long long topology_refresh_ms;
     long long node_links;
     int read_from;
+    int coalesce_reads;
     long long durable;
     int cross_slot;
     long long cross_slot_max_bytes;
@@ -131,6 +132,7 @@ struct kw_limits {
     unsigned databases;
     bool cross_slot; /* cross-slot commands run atomically */
     bool mset_atomic;
+    bool coalesce_reads;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
     size_t cross_slot_max_hops;

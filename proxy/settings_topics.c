@@ -7,7 +7,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout topology-refresh node-links"},
     {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},
-    {"Reads and durability", "read-from durable"},
+    {"Reads and durability", "read-from coalesce-reads durable"},
     {"Databases and key families", "databases databases-spread family"},
     {"Cross-slot operations", "cross-slot cross-slot-max-bytes cross-slot-max-hops mset-atomic"},
     {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies cluster-emulation"},

@@ -58,6 +58,13 @@ if(KEYWAY_TESTS)
   target_link_libraries(discovery_probe PRIVATE kw_cluster)
 endif()
 
+# A proxy with a deliberate bug, which a consistency checker must find.
+if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
+  add_executable(stale_proxy tools/stale_proxy.c ${PROJECT_SOURCE_DIR}/proxy/main.c)
+  target_link_libraries(stale_proxy PRIVATE kw_proxy_core)
+  kw_wrap(stale_proxy tools/stale_proxy.c)
+endif()
+
 # The benchmark's load generator, and the baseline server that proxies are compared with.
 if(KEYWAY_TESTS)
   add_executable(bench_floor bench/floor.c)

@@ -24,7 +24,7 @@ static unsigned find_min(struct kw_sketch *sketch) {
     return sketch->hand;
 }
 
-void kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash) {
+uint32_t kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash) {
     struct kw_sketch_counter *counter = find(sketch, item, len, hash);
     if (!counter) {
         unsigned index = find_min(sketch);
@@ -34,7 +34,7 @@ void kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8
         kw_str_clear(&counter->item);
         kw_str_append(&counter->item, item, len);
     }
-    counter->count++;
+    return ++counter->count - counter->error;
 }
 
 void kw_sketch_deinit(struct kw_sketch *sketch) {

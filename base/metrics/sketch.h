@@ -28,8 +28,11 @@ struct kw_sketch {
     unsigned hand;                                     /* clock hand; earlier counts exceed `min_count` */
 };
 
-/* Counts an item, which is copied and not empty. Equal items must have equal hashes. Amortized constant time. */
-void kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash);
+/*
+ * Counts an item, which is copied and not empty. Equal items must have equal hashes. Returns the lower bound on its
+ * occurrences. Amortized constant time.
+ */
+uint32_t kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash);
 /* Frees its memory and leaves it empty. */
 void kw_sketch_deinit(struct kw_sketch *sketch);
 

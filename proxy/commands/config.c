@@ -382,8 +382,7 @@ struct reset {
 static void reset_visit(struct kw_worker *worker, void *context) {
     (void)context;
     kw_stats_deinit(&worker->stats);
-    kw_hot_keys_deinit(&worker->hot_keys);
-    kw_hot_keys_init(&worker->hot_keys, kw_worker_now_us(worker));
+    kw_hot_keys_reset(&worker->hot_keys, kw_worker_now_us(worker));
     if (worker->scripts.uses) kw_script_stat_table_reset(worker->scripts.uses);
 }
 

@@ -256,6 +256,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
                   "cross_slot_recoveries:%llu\r\n",
                   (unsigned long long)info->stats.txns, (unsigned long long)info->stats.txn_errors,
                   (unsigned long long)info->stats.txn_retries, (unsigned long long)info->stats.txn_recoveries);
+    kw_str_printf(out, "coalesced_reads:%llu\r\n", (unsigned long long)info->stats.coalesced);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
     kw_str_append_text(out, "latency_histogram_usec:");

@@ -54,6 +54,11 @@ void kw_hot_keys_deinit(struct kw_hot_keys *hot) {
     for (size_t i = 0; i < KW_ARRAY_LEN(hot->periods); i++) next_period(hot);
 }
 
+void kw_hot_keys_reset(struct kw_hot_keys *hot, uint64_t now_us) {
+    kw_hot_keys_deinit(hot);
+    hot->since_us = hot->now_us = now_us;
+}
+
 void kw_hot_keys_tick(struct kw_hot_keys *hot, uint64_t now_us) {
     for (uint64_t period = hot->now_us / PERIOD_US; period < now_us / PERIOD_US; period++) {
         next_period(hot);
@@ -79,7 +84,9 @@ static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int
     if (!hot->periods[0]) hot->periods[0] = kw_calloc(1, sizeof(struct kw_hot_period));
     struct kw_hot_period *period = hot->periods[0];
     period->samples++;
-    kw_sketch_add(&period->sketches[KW_HOT_KEYS], &item, sizeof(item.slot) + len, hash_of(&item, len));
+    uint32_t samples =
+        kw_sketch_add(&period->sketches[KW_HOT_KEYS], &item, sizeof(item.slot) + len, hash_of(&item, len));
+    if (samples >= SAMPLES_MIN) hot->signals |= KW_HOT_SAMPLED;
     kw_sketch_add(&period->sketches[KW_HOT_SLOTS], &item, sizeof(item.slot), hash_of(&item, 0));
 }
 

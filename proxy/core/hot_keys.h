@@ -18,9 +18,16 @@ enum { KW_HOT_INTERVAL = 64 };
 
 enum kw_hot_kind { KW_HOT_KEYS, KW_HOT_SLOTS, KW_HOT_KINDS };
 
+/* The reasons why request/coalesce.h must look at a request. They share a byte, so that others pay for one test. */
+enum kw_hot_signal {
+    KW_HOT_SAMPLED = 1 << 0,    /* the last sample was a frequent key; the next request that is examined clears it */
+    KW_HOT_COALESCING = 1 << 1, /* the worker has hot reads */
+};
+
 /* Per-worker state. Worker thread only. */
 struct kw_hot_keys {
     int64_t countdown; /* uses until the next sample */
+    uint8_t signals;   /* enum kw_hot_signal */
     uint64_t random;
     uint64_t since_us, now_us;        /* when counting began, and the last tick */
     struct kw_hot_period *periods[2]; /* owned; current and previous; NULL if it has no samples */
@@ -28,6 +35,8 @@ struct kw_hot_keys {
 
 void kw_hot_keys_init(struct kw_hot_keys *hot, uint64_t now_us);
 void kw_hot_keys_deinit(struct kw_hot_keys *hot);
+/* Drops all samples. Hot reads are not affected. */
+void kw_hot_keys_reset(struct kw_hot_keys *hot, uint64_t now_us);
 /* Expires old samples. Call it a few times per second. */
 void kw_hot_keys_tick(struct kw_hot_keys *hot, uint64_t now_us);
 

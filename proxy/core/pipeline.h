@@ -111,6 +111,8 @@ struct kw_pipeline_client {
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
+    /* Dispatches a COALESCED request, because its client has sent another command. */
+    void (*send_alone)(struct kw_request *req);
     /* Return the client's name (borrowed, "" if unset) and its address. */
     const char *(*name)(const struct kw_pipeline *pipeline);
     union kw_address (*address)(const struct kw_pipeline *pipeline);

@@ -5,6 +5,8 @@
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h)
  *
+ * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
+ *
  * A parked request is waiting to be sent or resent. pipeline->queue links a client's commands in reply order.
  * pipeline->active links the requests for nodes, including parts, in arrival order.
  */
@@ -30,7 +32,8 @@ struct kw_reply_handler;
 
 /* X(state, allowed next states) */
 #define KW_REQUEST_STATES(X)                                                                                           \
-    X(NEW, BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                                    \
+    X(NEW, BIT(COALESCED) | BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                   \
+    X(COALESCED, BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                              \
     X(PARKED, BIT(INFLIGHT) | BIT(DONE))                                                                               \
     X(INFLIGHT, BIT(PARKED) | BIT(REPLICATING) | BIT(DONE))                                                            \
     X(REPLICATING, BIT(DONE))                                                                                          \
@@ -103,7 +106,7 @@ struct kw_request {
         };
         struct { /* with KW_REQF_INTERNAL; see upstream/internal.h */
             const struct kw_reply_handler *handler;
-            void *context; /* borrowed; for the handler */
+            void *context; /* borrowed; for the handler, or the hot read of a COALESCED request */
         };
     };
     struct kw_request *link_next;
@@ -126,7 +129,7 @@ struct kw_request {
     };
     uint32_t reply_bytes;
     union {
-        uint32_t part_index; /* for a part */
+        uint32_t part_index; /* for a part, or a COALESCED request */
         uint32_t script_use; /* for a script call; see lua/registry/stats.h */
     };
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */

@@ -144,6 +144,7 @@ struct kw_worker {
     uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;
+    struct kw_coalescer *coalescer; /* see request/coalesce.h */
     struct kw_slowlog *slowlog;
     struct kw_stats stats;
 };

@@ -34,6 +34,7 @@
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/emulation.h"
 #include "proxy/pubsub/publish.h"
+#include "proxy/request/coalesce.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/current_script.h"
 #include "proxy/request/group.h"
@@ -270,7 +271,7 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
         }
         bytes = NULL;
     }
-    kw_dispatch_new(&session->pipeline, req, bytes, len);
+    if (!kw_coalesce_try(worker, req, bytes, len)) kw_dispatch_new(&session->pipeline, req, bytes, len);
 }
 
 /* Makes a large argument contiguous, because it must be read. */

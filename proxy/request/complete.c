@@ -16,6 +16,9 @@
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 
 void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req) {
+    /* This request must not overtake a read that waits to be coalesced. */
+    if (pipeline->queue_tail && KW_UNLIKELY(pipeline->queue_tail->state == KW_REQ_COALESCED))
+        kw_pipeline_client.send_alone(pipeline->queue_tail);
     req->pipeline = pipeline;
     if (KW_UNLIKELY(pipeline->reply_off || pipeline->reply_skip)) req->flags |= KW_REQF_SILENT;
     if (KW_UNLIKELY(pipeline->resp3)) req->flags |= KW_REQF_RESP3;

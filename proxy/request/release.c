@@ -6,6 +6,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/active.h"
+#include "proxy/request/coalesce.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
@@ -17,6 +18,7 @@ static bool has_link(const struct kw_request *req) {
 
 static void release_part(struct kw_worker *worker, struct kw_request *part) {
     if (part->state == KW_REQ_REPLICATING) kw_durable_release(worker, part);
+    if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
     if (part->state != KW_REQ_INFLIGHT) {
         kw_request_free(worker, part);
         return;

@@ -73,7 +73,9 @@ static void complete(struct kw_link *link, const char *text, size_t len) {
 
 void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bool done) {
     struct kw_outq *kept = &link->head->reply;
-    bool keeps_all = link->head->handler->keeps_reply, is_complete = done && kept->bytes == 0;
+    const struct kw_reply_handler *handler = link->head->handler;
+    bool keeps_all = handler->keeps_reply && (!handler->kept_bytes_max || kept->bytes <= handler->kept_bytes_max);
+    bool is_complete = done && kept->bytes == 0;
     size_t capacity = is_complete || kept->bytes >= READ_MAX ? 0 : READ_MAX - kept->bytes;
     size_t copied = keeps_all || len < capacity ? len : capacity;
     if (copied && !kw_outq_copy_try(kept, link->worker->pool, bytes, copied, KEPT_CHUNK)) {

@@ -19,9 +19,10 @@ struct kw_reply_handler {
     void (*reply)(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
     /* The link was closed first. `sent` is true if the node may have run the command. */
     void (*lost)(struct kw_link *link, struct kw_request *req, bool sent);
-    bool keeps_reply;  /* req->reply holds the entire reply */
-    bool is_setup;     /* part of the link's setup: the next tick resends it if the node is busy or loading */
-    bool opens_bundle; /* takes only the header of an array, or the first error before it: see request/bundle.h */
+    size_t kept_bytes_max; /* limits keeps_reply: req->reply may be incomplete if it is larger; 0: no limit */
+    bool keeps_reply;      /* req->reply holds the entire reply */
+    bool is_setup;         /* part of the link's setup: the next tick resends it if the node is busy or loading */
+    bool opens_bundle;     /* takes only the header of an array, or the first error before it: see request/bundle.h */
 };
 
 extern const struct kw_reply_handler kw_ignore_reply;
