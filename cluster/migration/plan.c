@@ -95,14 +95,17 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
     }
 }
 
-/* Plans an atomic migration. If a successor of the target does not know that it owns the window, claims it normally. */
+/*
+ * Plans an atomic migration until the source has given up the window. The nodes run the job by themselves, so POLL
+ * continues during a failover, and with either node. RECORD abandons the window.
+ */
 static void plan_atomic(struct kw_migration_next *next, const struct kw_migration_input *input) {
-    if (input->progress.empty) {
-        plan_claim(next, input);
-    } else if (!input->nodes_known || !input->source_up || !input->target_up) {
+    if (input->progress.atomic_failed || (!input->nodes_known && input->op->cancelled)) {
+        set_action(next, KW_MIGRATION_RECORD);
+    } else if (!input->nodes_known || (!input->source_up && !input->target_up)) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else {
-        set_action(next, input->progress.atomic_failed ? KW_MIGRATION_RECORD : KW_MIGRATION_POLL);
+        set_action(next, KW_MIGRATION_POLL);
     }
 }
 
@@ -112,14 +115,14 @@ void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration
     bool may_continue = input->op->step == KW_MIGRATION_CLAIM && !input->target_failover;
     if (input->now_ms < input->progress.quiet_ms) {
         wait_for(next, input->progress.quiet_ms - input->now_ms, NULL);
+    } else if (input->op->step == KW_MIGRATION_ATOMIC && !input->progress.empty) {
+        plan_atomic(next, input);
     } else if (input->failover && !may_continue) {
         wait_for(next, RETRY_MS, NULL); /* failover takes priority */
     } else if (input->op->step == KW_MIGRATION_READY) {
         plan_ready(next, input);
     } else if (input->op->step == KW_MIGRATION_OPEN) {
         plan_open(next, input);
-    } else if (input->op->step == KW_MIGRATION_ATOMIC) {
-        plan_atomic(next, input);
     } else {
         plan_claim(next, input);
     }

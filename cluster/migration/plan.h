@@ -26,7 +26,7 @@ struct kw_migration_progress {
     bool unconfirmed;   /* some moved keys are not confirmed on a replica of the target */
     bool empty;         /* the source has no keys left */
     bool cleared;       /* the source has no backup copies left */
-    bool atomic_failed; /* ATOMIC: the nodes failed repeatedly, and the window has not moved */
+    bool atomic_failed; /* ATOMIC: the window has not moved, and no node has a job for it */
     bool claimed;       /* CLAIM, and below: the target reports that it owns the window */
     bool notified;      /* the source and the other primaries were notified */
     bool settled;       /* no node has a higher epoch */
@@ -55,7 +55,7 @@ enum kw_migration_action {
     KW_MIGRATION_SEND,    /* move a batch of keys */
     KW_MIGRATION_CONFIRM, /* wait until a replica of the target has the batch */
     KW_MIGRATION_CLEAR,   /* verify that the source is empty, and drop its backup copies */
-    KW_MIGRATION_POLL,    /* poll the atomic migration, or start it if it is not running */
+    KW_MIGRATION_POLL,    /* start, watch or cancel the nodes' atomic migration */
     KW_MIGRATION_TAKE,    /* assign the window to the target */
     KW_MIGRATION_NOTIFY,  /* notify the other nodes */
     KW_MIGRATION_SETTLE,  /* give the target the highest epoch */

@@ -475,6 +475,11 @@ const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, con
     return failover && failover->prober ? kw_prober_find(failover->prober, id) : NULL;
 }
 
+void kw_failover_query(struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    if (probe && !probe->queried_ms) kw_prober_query(failover->prober, id);
+}
+
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv) {
     return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)

@@ -119,6 +119,9 @@ const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 /* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */
 const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
 
+/* Refreshes that view, unless a refresh is already pending. */
+void kw_failover_query(struct kw_failover *failover, const char *id);
+
 /* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
 void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
 

@@ -17,12 +17,15 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_migration_op op = {0};
     bool migrating = kw_handover_read(&op, state) && (op.step == KW_MIGRATION_OPEN || op.step == KW_MIGRATION_CLAIM);
+    bool atomic = op.step == KW_MIGRATION_ATOMIC;
     int source = migrating ? kw_handover_primary(map, op.transfers[0].from) : -1;
-    int target = migrating ? kw_handover_primary(map, op.transfers[0].to) : -1;
+    int target = migrating || atomic ? kw_handover_primary(map, op.transfers[0].to) : -1;
     *uncertain = (struct kw_slot_set){0};
-    if (op.step == KW_MIGRATION_ATOMIC) *uncertain = op.window;
-    if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
-        (op.step == KW_MIGRATION_CLAIM || !valkey)) {
+    if (atomic && map->owner[kw_slot_set_next(&op.window, 0)] != target) *uncertain = op.window;
+    if (atomic && target == kw_handover_primary(map, replica)) {
+        kw_str_append_text(out, "import - ");
+    } else if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
+               (op.step == KW_MIGRATION_CLAIM || !valkey)) {
         unsigned slot = kw_slot_set_next(&op.window, 0);
         kw_str_printf(out, "%s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id);
         for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&op.window, slot + 1)) kw_str_printf(out, " %u", slot);
@@ -38,7 +41,7 @@ bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct
     struct kw_migration_op op = {0};
     int shard = kw_handover_primary(map, failover->from);
     bool blocks = failover->reason == KW_FAILOVER_PLANNED && kw_handover_read(&op, state) &&
-                  op.step == KW_MIGRATION_CLAIM &&
+                  (op.step == KW_MIGRATION_CLAIM || op.step == KW_MIGRATION_ATOMIC) &&
                   (kw_handover_primary(map, op.transfers[0].from) == shard ||
                    kw_handover_primary(map, op.transfers[0].to) == shard);
     kw_migration_op_deinit(&op);

@@ -24,6 +24,7 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
  *
  *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
  *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
+ *   "import - "          the shard is the target of an atomic migration
  *   "none - "            there are no such slots
  *
  * Sets `uncertain` to the slots whose owner may differ from the map.
@@ -33,7 +34,8 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
 
 /*
  * Returns true if a planned failover must wait because slots of its shard are changing owner. Its two nodes would
- * disagree on those slots, and the old primary would drop its keys instead of following the new one.
+ * disagree on those slots, and the old primary would drop its keys instead of following the new one. An atomic
+ * migration is canceled for it.
  */
 bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover);
 

@@ -19,6 +19,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_TOUCH] = kw_lua_migration_touch,     [KW_SCRIPT_CLEAR] = kw_lua_migration_clear,
     [KW_SCRIPT_REPAIR] = kw_lua_migration_repair,   [KW_SCRIPT_TAKE] = kw_lua_migration_take,
     [KW_SCRIPT_BUMP] = kw_lua_failover_bump_epoch,  [KW_SCRIPT_MARKER] = kw_lua_migration_marker,
+    [KW_SCRIPT_COUNT] = kw_lua_migration_count,     [KW_SCRIPT_ATOMIC] = kw_lua_migration_atomic,
 };
 
 /* ---- commands */
@@ -70,7 +71,8 @@ int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_lin
 
 void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_script script,
                               const struct kw_probe *node) {
-    kw_migration_call_text(call, "EVAL");
+    /* A node that has paused writes postpones EVAL. */
+    kw_migration_call_text(call, script == KW_SCRIPT_ATOMIC ? "EVAL_RO" : "EVAL");
     struct kw_str text = {0};
     /* These two run before the window is marked, when the module may still reject keyed calls in its slots. */
     if (node->info.has_module && (script == KW_SCRIPT_MEASURE || script == KW_SCRIPT_BEGIN))

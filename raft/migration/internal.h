@@ -6,6 +6,7 @@
 #include "raft/failover/failover.h"
 #include "raft/leader/task.h"
 #include "raft/migration/affinity.h"
+#include "raft/migration/atomic.h"
 #include "raft/migration/calls.h"
 #include "raft/migration/migration.h"
 #include "raft/store/node.h"
@@ -15,13 +16,6 @@ struct kw_migration_peer {
     struct kw_migration *migration;
     char id[KW_TOPO_ID_LEN + 1];
     struct kw_control_link *link; /* owned; may be NULL */
-};
-
-/* The state of Valkey's atomic slot migration (atomic.c). */
-struct kw_migration_atomic_state {
-    bool source_owns;  /* the source still owns the window */
-    bool subscribed;   /* a proxy collects notifications from the target */
-    unsigned attempts; /* attempts since the last success */
 };
 
 /* The steps that had to be repeated since the migration last made progress. */
@@ -49,13 +43,13 @@ struct kw_migration {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
     bool stops_compression; /* on the source, around each batch */
     bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
-    struct kw_migration_atomic_state atomic_state;
+    struct kw_atomic_state atomic_state;
     char spare[40];                   /* key name of this window's spare */
     struct kw_migration_call repairs; /* owned; the arguments of REPAIR */
     unsigned repair_count;
     struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
-    bool atomic;                             /* from MEASURE: use Valkey's atomic migration */
+    bool atomic;                             /* from MEASURE: use the servers' atomic migration */
     char why[KW_MIGRATION_WHY_SIZE];
     long long target_replicas; /* how many replicas of the target must confirm the migrated keys */
     bool confirmed;            /* CONFIRM, SETTLE: the replicas are up to date; MARK: no slot has locks */
@@ -85,6 +79,11 @@ static inline const struct kw_probe *kw_migration_probe(const struct kw_migratio
 static inline bool kw_migration_is_valkey(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     const struct kw_probe *probe = kw_migration_probe(mig, peer);
     return probe && probe->info.valkey[0];
+}
+
+/* Checks memory in advance, because a replica enforces maxmemory only after promotion, and then evicts keys. */
+static inline bool kw_migration_is_full(const struct kw_node_info *info) {
+    return info->maxmemory && info->used_memory > info->maxmemory / 10 * 9;
 }
 
 /* Sends the commands of `mig->step`. After all replies, records the progress and schedules the next evaluation. */
@@ -119,6 +118,8 @@ bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_m
 void kw_migration_reply_done(struct kw_migration *mig, bool ok);
 /* Reports to the pacer that the source was busy until now and sent `keys` keys. */
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
+/* Notes why the step has to be repeated. `rejected` means that a node has replied with an error. */
+void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
 /* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
 struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 
@@ -129,8 +130,5 @@ void kw_migration_measure(struct kw_migration *mig);
 /* SEND, and its preparation during BEGIN (send.c). */
 void kw_migration_send_keys(struct kw_migration *mig);
 void kw_migration_prepare_sending(struct kw_migration *mig);
-/* POLL, and whether the next window can migrate atomically (atomic.c). */
-void kw_migration_poll_atomic(struct kw_migration *mig);
-bool kw_migration_can_be_atomic(const struct kw_migration *mig);
 
 #endif

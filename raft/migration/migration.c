@@ -22,6 +22,7 @@
 #include "raft/leader/handover.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
+enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
 /* ---- connections to the two primaries */
@@ -45,6 +46,7 @@ static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *pee
         .port = map->nodes[index].port,
         .auth = mig->options.auth,
         .command_timeout_ms = COMMAND_TIMEOUT_MS,
+        .reply_max = REPLY_MAX,
         .on_up = on_up,
         .ctx = mig,
     };
@@ -100,7 +102,12 @@ static bool record(struct kw_migration *mig, const struct kw_migration_op *op, c
 
 /* Identifies the shards by their current primaries, because a former one may leave the cluster. */
 static void update_peer_ids(const struct kw_migration *mig, struct kw_migration_op *op) {
-    if (op->transfer_count == 0) return;
+    const struct kw_map *map = kw_migration_map(mig);
+    for (unsigned i = 1; i < op->transfer_count; i++) {
+        int target = kw_handover_primary(map, op->transfers[i].to);
+        if (target >= 0) memcpy(op->transfers[i].to, map->nodes[target].id, sizeof(op->transfers[i].to));
+    }
+    if (op->transfer_count == 0 || !mig->from.id[0] || !mig->to.id[0]) return;
     memcpy(op->transfers[0].from, mig->from.id, sizeof(mig->from.id));
     memcpy(op->transfers[0].to, mig->to.id, sizeof(mig->to.id));
 }
@@ -130,7 +137,7 @@ static bool record_next(struct kw_migration *mig) {
         next.keys += mig->keys;
         break;
     default:
-        if (mig->progress.atomic_failed) {
+        if (next.step == KW_MIGRATION_ATOMIC && !mig->progress.settled) {
             kw_migration_op_transition(&next, KW_MIGRATION_READY);
             break;
         }
@@ -187,9 +194,8 @@ static void execute_step(struct kw_migration *mig, const struct kw_migration_nex
     }
 }
 
-/* Checks memory in advance, because a replica enforces maxmemory only after promotion, and then evicts keys. */
 static bool is_full(const struct kw_probe *probe) {
-    return probe && probe->info.maxmemory && probe->info.used_memory > probe->info.maxmemory / 10 * 9;
+    return probe && kw_migration_is_full(&probe->info);
 }
 
 static bool target_owns(const struct kw_migration *mig) {
@@ -319,7 +325,7 @@ static void load_op(struct kw_migration *mig) {
     log_change(mig, &before);
     if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
     if (mig->op.step == KW_MIGRATION_ENDED) {
-        mig->atomic_state.attempts = 0;
+        mig->atomic_state.failures = 0;
         mig->automatic = (struct kw_slot_set){0};
     }
     if (before.step != mig->op.step || mig->op.step == KW_MIGRATION_READY) { /* canceling does not affect a window */
@@ -327,6 +333,7 @@ static void load_op(struct kw_migration *mig) {
         mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
         mig->phase_started_ms = kw_clock_ms();
         mig->stall = (struct kw_migration_stall){0};
+        mig->atomic_state.window = (struct kw_atomic_window){0};
         mig->alarm = NULL;
         mig->spare[0] = '\0';
         mig->keys = 0;
@@ -343,6 +350,7 @@ static void load_failover(struct kw_migration *mig) {
     if (exists && kw_failover_op_parse(&op, item.value, item.value_len))
         exists = !kw_handover_blocks_failover(state, &op);
     if (exists != (mig->failover != 0)) kw_migration_reset_progress(mig);
+    if (exists && !mig->failover) kw_atomic_on_failover(mig);
     mig->failover = exists ? item.version : 0;
 }
 
@@ -352,6 +360,7 @@ void kw_migration_update(struct kw_migration *mig) {
     if (is_leader != mig->is_leader) {
         mig->is_leader = is_leader;
         mig->affinity.count = 0;
+        kw_str_clear(&mig->atomic_state.libraries);
         kw_pace_begin(&mig->pace, kw_clock_us());
         kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
     }
@@ -395,6 +404,8 @@ void kw_migration_colocated_slots(const struct kw_migration *mig, struct kw_slot
 static void destroy(void *owner) {
     struct kw_migration *mig = owner;
     kw_migration_call_deinit(&mig->repairs);
+    kw_str_deinit(&mig->atomic_state.libraries);
+    kw_str_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
     kw_free(mig);
 }

@@ -34,7 +34,7 @@ void kw_migration_record_work(struct kw_migration *mig, unsigned keys) {
     kw_pace_record_batch(&mig->pace, mig->options.limits, keys, mig->step_started_us, kw_clock_us());
 }
 
-static void record_stall(struct kw_migration *mig, bool rejected, const char *reason) {
+void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason) {
     struct kw_migration_stall *stall = &mig->stall;
     stall->last_ms = kw_clock_ms();
     if (!stall->first_ms) stall->first_ms = stall->last_ms;
@@ -49,7 +49,7 @@ static void record_progress(struct kw_migration *mig) {
     switch (mig->step.action) {
     case KW_MIGRATION_MEASURE:
         if (progress->ready) break;
-        record_stall(mig, false, "the target primary does not report cluster_state:ok");
+        kw_migration_record_stall(mig, false, "the target primary does not report cluster_state:ok");
         pause_ms = RETRY_MS;
         break;
     case KW_MIGRATION_BEGIN: progress->begun = true; break;
@@ -60,17 +60,17 @@ static void record_progress(struct kw_migration *mig) {
     case KW_MIGRATION_MARK:
         progress->marked = mig->confirmed;
         if (mig->confirmed) break;
-        record_stall(mig, false, locked_reason);
+        kw_migration_record_stall(mig, false, locked_reason);
         pause_ms = LOCKED_MS;
         break;
     case KW_MIGRATION_CONFIRM: progress->unconfirmed = !mig->confirmed; break;
-    case KW_MIGRATION_POLL: pause_ms = progress->empty ? 0 : RETRY_MS; break;
+    case KW_MIGRATION_POLL: pause_ms = kw_atomic_poll_delay_ms(mig); break;
     case KW_MIGRATION_TAKE: progress->claimed = true; break;
     case KW_MIGRATION_NOTIFY: progress->notified = true; break;
     case KW_MIGRATION_SETTLE:
         progress->settled = mig->confirmed;
         if (mig->confirmed) break;
-        record_stall(mig, false, "the nodes do not agree on the new owner of some slots");
+        kw_migration_record_stall(mig, false, "the nodes do not agree on the new owner of some slots");
         pause_ms = SETTLE_POLL_MS;
         break;
     default: break; /* the other steps record their own progress */
@@ -84,7 +84,7 @@ void kw_migration_reply_done(struct kw_migration *mig, bool ok) {
     if (finished && mig->step_ok) {
         record_progress(mig);
     } else if (finished) {
-        if (!mig->step_rejected) record_stall(mig, false, "a primary did not respond as expected");
+        if (!mig->step_rejected) kw_migration_record_stall(mig, false, "a primary did not respond as expected");
         kw_migration_reset_progress(mig);
         kw_migration_step_done(mig, RETRY_MS);
     }
@@ -104,7 +104,7 @@ static void record_rejection(struct kw_migration *mig, const redisReply *error) 
     snprintf(reason, sizeof(reason), "node %s:%u rejected a step (%.*s)", probe->host, probe->port,
              (int)kw_secret_error_len(error->str, strnlen(error->str, ERROR_LEN_MAX)), error->str);
     mig->step_rejected = true;
-    record_stall(mig, true, reason);
+    kw_migration_record_stall(mig, true, reason);
 }
 
 bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply) {
@@ -112,7 +112,7 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
     if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
     if (kw_module_is_rejection(reply->str)) {
         mig->step_rejected = true;
-        record_stall(mig, false, locked_reason);
+        kw_migration_record_stall(mig, false, locked_reason);
         return false;
     }
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
@@ -519,7 +519,7 @@ void kw_migration_run_step(struct kw_migration *mig) {
         kw_migration_command(mig, &mig->from, on_replicas, "INFO replication");
         break;
     case KW_MIGRATION_CLEAR: clear(mig); break;
-    case KW_MIGRATION_POLL: kw_migration_poll_atomic(mig); break;
+    case KW_MIGRATION_POLL: kw_atomic_poll(mig); break;
     case KW_MIGRATION_TAKE: claim_slots(mig); break;
     case KW_MIGRATION_NOTIFY: set_slots(mig, &mig->from, &mig->op.window, "NODE", mig->to.id); break;
     case KW_MIGRATION_SETTLE: settle(mig); break;

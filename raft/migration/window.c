@@ -7,15 +7,12 @@
 #include <string.h>
 
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/events.h"
 #include "raft/migration/internal.h"
 
 enum {
     SLOTS_MAX = 256,
     SLOTS_VALKEY = 64, /* Valkey waits for its replicas on each SETSLOT */
     KEYS_MAX = 5000,
-    SLOTS_ATOMIC = 1024, /* each window costs a fork and a bulk deletion on the source */
-    KEYS_ATOMIC = 20000,
     DATABASE_KEYS_MAX = 50000,
     AUTOMATIC_KEYS_MAX = 10000, /* beyond this, migrating costs more than co-location saves */
     CHUNK_SLOTS = 128,
@@ -23,12 +20,57 @@ enum {
     KEYS_SIZED_PER_MS = 500, /* a slot's keys cannot be paged, so all are sized in one call */
 };
 
+/* Each atomic window costs a fork, so it is large. Its size only bounds the work that a failure wastes. */
+enum {
+    ATOMIC_KEYS_MAX = 1000000,
+    ATOMIC_KEYS_VALKEY = 20000, /* Valkey blocks while it deletes the window's keys */
+    ATOMIC_BYTES_MAX = 1 << 30,
+    ATOMIC_CHUNK_SLOTS = 2048,
+};
+
+/* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
+static unsigned max_slots(const struct kw_migration *mig) {
+    unsigned share = (unsigned)mig->options.limits->share_percent;
+    if (mig->atomic) return share * share;
+    return kw_migration_is_valkey(mig, &mig->to) ? SLOTS_VALKEY : SLOTS_MAX;
+}
+
+/* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */
+static long long max_atomic_keys(const struct kw_migration *mig) {
+    const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
+    long long keys = kw_migration_is_valkey(mig, &mig->from) ? ATOMIC_KEYS_VALKEY : ATOMIC_KEYS_MAX;
+    long long bytes = ATOMIC_BYTES_MAX;
+    if (!source || !target || source->info.keys <= 0) return keys;
+    long long spare_bytes = target->info.maxmemory / 10 * 9 - target->info.used_memory;
+    if (target->info.maxmemory && spare_bytes / 2 < bytes) bytes = spare_bytes / 2;
+    long long fitting = bytes / (source->info.used_memory / source->info.keys + 1);
+    return fitting < keys ? fitting : keys;
+}
+
 /* Returns true if the window is full or has all remaining slots. */
 static bool is_window_complete(const struct kw_migration *mig) {
-    unsigned max_slots = mig->atomic ? SLOTS_ATOMIC : kw_migration_is_valkey(mig, &mig->to) ? SLOTS_VALKEY : SLOTS_MAX;
-    return kw_slot_set_count(&mig->next_window) >= max_slots ||
-           mig->window_keys >= (mig->atomic ? KEYS_ATOMIC : KEYS_MAX) ||
+    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) || (!mig->atomic && mig->window_keys >= KEYS_MAX) ||
            kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
+}
+
+/* The sizes of the keys do not matter to an atomic migration. */
+static void on_counted(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
+    bool full = false;
+    long long max_keys = ok ? max_atomic_keys(mig) : 0;
+    unsigned slots = kw_slot_set_count(&mig->next_window);
+    for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
+        long long keys = reply->element[i + 1]->integer;
+        full = slots >= max_slots(mig) || (mig->window_keys > 0 && mig->window_keys + keys > max_keys);
+        if (full) break;
+        mig->measure_cursor = (unsigned)reply->element[i]->integer % KW_SLOT_COUNT + 1;
+        mig->window_keys += (unsigned)keys;
+        kw_slot_set_add(&mig->next_window, mig->measure_cursor - 1);
+        slots++;
+    }
+    mig->progress.measured = ok && mig->op.transfer_count > 0 && (full || is_window_complete(mig));
+    kw_migration_reply_done(mig, ok);
 }
 
 /*
@@ -44,7 +86,7 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
         snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
         return;
     }
-    if (mig->op.large || mig->atomic || (bytes <= kw_migration_max_bytes(mig) && !large_database)) {
+    if (mig->op.large || (bytes <= kw_migration_max_bytes(mig) && !large_database)) {
         kw_slot_set_add(&mig->next_window, slot);
         return;
     }
@@ -82,33 +124,10 @@ static void on_state(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
-static void on_subscribers(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    mig->atomic_state.subscribed = reply && reply->elements == 2 && reply->element[1]->integer > 0;
-    kw_migration_reply_done(mig, reply != NULL);
-}
-
-static void on_event_classes(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    if (mig->atomic_state.subscribed && reply && reply->elements == 2 && reply->element[1]->len > 0)
-        mig->atomic = false;
-    kw_migration_reply_done(mig, reply != NULL);
-}
-
-/*
- * The target of an atomic migration emits notifications for the imported writes, and nothing in its stream shows where
- * they end and the clients' writes begin. So keys are migrated individually while clients receive notifications.
- */
-static void check_subscribers(struct kw_migration *mig) {
-    kw_migration_command(mig, &mig->to, on_subscribers, "PUBSUB NUMSUB %s", KW_EVENTS_CHANNEL);
-    kw_migration_command(mig, &mig->to, on_event_classes, "CONFIG GET notify-keyspace-events");
-}
-
 static void begin(struct kw_migration *mig) {
     mig->next_window = mig->skipped = (struct kw_slot_set){0};
     mig->measure_cursor = mig->window_keys = 0;
-    mig->atomic = kw_migration_can_be_atomic(mig);
-    if (mig->atomic) check_subscribers(mig);
+    kw_atomic_check(mig);
     kw_migration_command(mig, &mig->to, on_state, "CLUSTER INFO");
 }
 
@@ -118,12 +137,14 @@ static void add_slots(struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
-    unsigned requested = 0;
-    kw_migration_start_script(mig, &mig->from, &call, KW_SCRIPT_MEASURE);
-    kw_migration_call_number(&call, CHUNK_KEYS);
-    kw_migration_call_number(&call, mig->atomic ? 1 : mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
+    unsigned requested = 0, chunk = mig->atomic ? ATOMIC_CHUNK_SLOTS : CHUNK_SLOTS;
+    kw_migration_start_script(mig, &mig->from, &call, mig->atomic ? KW_SCRIPT_COUNT : KW_SCRIPT_MEASURE);
+    if (!mig->atomic) {
+        kw_migration_call_number(&call, CHUNK_KEYS);
+        kw_migration_call_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
+    }
     for (unsigned slot = mig->measure_cursor;
-         requested < CHUNK_SLOTS && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
+         requested < chunk && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] == from) {
             kw_migration_call_number(&call, slot);
             requested++;
@@ -133,7 +154,7 @@ static void add_slots(struct kw_migration *mig) {
         }
     }
     if (requested) {
-        kw_migration_send_call(mig, &mig->from, &call, on_measured);
+        kw_migration_send_call(mig, &mig->from, &call, mig->atomic ? on_counted : on_measured);
     } else {
         kw_migration_call_deinit(&call);
         mig->measure_cursor = KW_SLOT_COUNT;

@@ -68,6 +68,19 @@ def server_release():
     return "-".join(re.match(r"(\w+) server v=(\d+\.\d+)", banner.lower()).groups())
 
 
+def has_atomic_migration():
+    """True if redis_server() can migrate slots by itself."""
+    product, release = server_release().split("-")
+    return tuple(map(int, release.split("."))) >= ((9, 0) if product == "valkey" else (8, 4))
+
+
+def deny_atomic_migration(*nodes):
+    """Makes the metadata service migrate these nodes' slots key by key, until "+@all" is granted again."""
+    command = "migrateslots" if server_release().startswith("valkey") else "migration"
+    for node in nodes if has_atomic_migration() else ():
+        node("ACL", "SETUSER", "default", "-cluster|" + command)
+
+
 def sanitizer_of(path):
     """Returns "address", "thread" or "", depending on the sanitizer runtime that is linked into a program."""
     try:

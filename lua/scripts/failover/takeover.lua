@@ -15,6 +15,14 @@ local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')
 local known_epoch, expected_count, expected_slots, other_slots = ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*)$')
 local OWN_SLOTS = 'myself[^\n]*connected([^\n]*)'
 
+-- The source of an atomic migration has deleted its keys, so the replica first reads all that its primary has sent.
+if step == 'import' then
+  if redis.call('INFO', 'replication'):find('master_last_io_seconds_ago:0') then
+    return redis.error_reply('ERR the replica is still receiving migrated keys')
+  end
+  step = 'none'
+end
+
 local function for_each_slot(ranges, visit)
   for first, last in ranges:gmatch('[ ,](%d+)%-?(%d*)') do
     for slot = tonumber(first), tonumber(last) or tonumber(first) do

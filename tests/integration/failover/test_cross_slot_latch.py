@@ -157,7 +157,7 @@ class Locks(LatchTest):
         if not is_valkey():
             self.skipTest("only Valkey marks slots outside a script")
         source, target = self.start(2, 1)[:2]
-        source("ACL", "SETUSER", "default", "-cluster|migrateslots")
+        harness.deny_atomic_migration(source)
         self.assertTrue(self.migrate_locked_slot(source, target))
 
     def migrate_locked_slot(self, source, target):
@@ -176,7 +176,7 @@ class Locks(LatchTest):
         def waits():
             return any("holds a lock" in pairs(op)["detail"] for op in self.meta.leader().keyway("OPS"))
 
-        # Valkey 9 migrates the slots atomically, and the lock with them.
+        # Newer servers migrate the slots atomically, and the lock with them.
         wait_until(lambda: waits() or not self.meta.leader().keyway("OPS"), 30, "the migration to wait or finish")
         waited = bool(self.meta.leader().keyway("OPS"))
         if waited:
@@ -196,9 +196,7 @@ class Locks(LatchTest):
         """Sets up a key-by-key migration. Returns the source, the target and a key in each of three source slots."""
         source, target = self.start(2, 1)[:2]
         self.wait_enabled()
-        if is_valkey():
-            for node in (source, *self.cluster.replicas_of(source)):
-                node("ACL", "SETUSER", "default", "-cluster|migrateslots")
+        harness.deny_atomic_migration(source, *self.cluster.replicas_of(source))
         keys = [self.cluster.key(0, "k", n) for n in range(3)]
         for key in keys:
             source("SET", key, "value")

@@ -403,7 +403,7 @@ class Migration(harness.ProxyTest):
         return next(place[1] for first, last, place, *_ in self.meta.leader().keyway("SLOTS") if first <= slot <= last)
 
     def test_large_key_requires_large_option(self):
-        if self.is_atomic():
+        if harness.has_atomic_migration():
             self.skipTest("these nodes move slots of any size")
         source, target = self.primaries()[:2]
         slot = self.last_slot(source)
@@ -590,13 +590,10 @@ class Migration(harness.ProxyTest):
             self.assertEqual((expected - received, received - expected), ({}, {}), "missing, unexpected")
         self.assertEqual(c("DEL", *names), len(names))
 
-    def is_atomic(self):
-        return int(self.cluster.nodes[0].info("server").get("valkey_version", "0").split(".")[0]) >= 9
-
     @pytest.mark.core
     def test_native_atomic_migration(self):
-        if not self.is_atomic():
-            self.skipTest("needs Valkey 9")
+        if not harness.has_atomic_migration():
+            self.skipTest("needs Redis 8.4 or Valkey 9")
         c, slot = self.client(), harness.slot_of("huge")
         c.ok("SET", "huge", os.urandom(5 << 20))
         before = sum(node.calls("cluster|setslot") for node in self.cluster.nodes)
@@ -604,14 +601,14 @@ class Migration(harness.ProxyTest):
         self.assertEqual(sum(node.calls("cluster|setslot") for node in self.cluster.nodes), before)
         self.assertEqual(c.pipeline([("STRLEN", "huge"), ("SET", "huge", "small")]), [5 << 20, b"OK"])
         for node in self.cluster.nodes:  # falls back to key-by-key migration
-            node("ACL", "SETUSER", "default", "-cluster|migrateslots")
+            harness.deny_atomic_migration(node)
             self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
         self.assertEqual(self.migrate_slot(slot)[::2], (0, ""))
         self.assertEqual(c("GETDEL", "huge"), b"small")
         self.check_integrity()
 
     def test_large_database_requires_large_option(self):
-        if self.is_atomic():
+        if harness.has_atomic_migration():
             self.skipTest("these nodes move slots of any size")
         c = self.client()
         c.ok("SELECT", 3)

@@ -1,0 +1,71 @@
+/*
+ * The servers' own atomic slot migration, which Redis has since 8.4 and Valkey since 9.0. The source forks, and sends a
+ * snapshot of the window and then the later writes. It pauses all writes for the handover, in which the target takes
+ * the slots. Clients are not redirected before that, and large keys block neither node. See decision 21.
+ *
+ * The functions run as part of a step (internal.h). Loop thread only.
+ */
+#ifndef KW_RAFT_MIGRATION_ATOMIC_H
+#define KW_RAFT_MIGRATION_ATOMIC_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/str.h"
+#include "cluster/topology/topology.h"
+
+struct kw_migration;
+
+enum kw_atomic_job_state { KW_JOB_NONE, KW_JOB_RUNNING, KW_JOB_COMMITTED, KW_JOB_FAILED, KW_JOB_STATES };
+
+/* What one node reports about the window. lua/scripts/migration/atomic.lua describes the states. */
+struct kw_atomic_report {
+    bool received; /* if false, the node is unreachable and the other fields are zero */
+    enum kw_atomic_job_state state;
+    char peer[KW_TOPO_ID_LEN + 1];  /* the job's other node */
+    char owner[KW_TOPO_ID_LEN + 1]; /* of the window, in this node's view; "" if it has none */
+    bool owns;                      /* that is this node */
+    bool busy;                      /* a new job has to wait */
+    bool able;                      /* it permits the commands, and has no slot that is migrating key by key */
+    bool full;                      /* it is low on memory */
+    long long replicas, offset;     /* connected replicas, and the replication offset */
+};
+
+/* This leader's knowledge of the recorded window. Zeroed when the step changes. */
+struct kw_atomic_window {
+    struct kw_atomic_report source, target;
+    long long pause_timeout_ms; /* the source's setting */
+    bool started, moved;        /* this leader has started a job; the source has given up the slots */
+    long long checkpoint;       /* an offset of the target that one of its replicas must reach */
+    uint64_t checkpoint_ms;     /* when it was set; 0 if there is none */
+    bool replicated;            /* a replica has reached a checkpoint since the start, or since the move */
+    uint64_t doubt_ms;          /* since when the outcome of the handover has been unknown; or 0 */
+    char problem[160];          /* why the job failed, or "" */
+};
+
+struct kw_atomic_state {
+    struct kw_atomic_window window;
+    unsigned failures;               /* windows that have failed in a row */
+    bool subscribed;                 /* a proxy collects notifications from the target */
+    struct kw_str libraries, latest; /* owned; the source's function libraries before and after the job */
+};
+
+/* ---- atomic.c */
+
+/* MEASURE: sets mig->atomic if the next window can migrate atomically. Replies to this step may clear it again. */
+void kw_atomic_check(struct kw_migration *mig);
+/* POLL: starts, watches or cancels the window's job. */
+void kw_atomic_poll(struct kw_migration *mig);
+/* Returns the delay before the next POLL. */
+unsigned kw_atomic_poll_delay_ms(const struct kw_migration *mig);
+/* Call this when a failover begins, even in the middle of a step. */
+void kw_atomic_on_failover(struct kw_migration *mig);
+
+/* ---- libraries.c */
+
+/* Clears mig->atomic if a job would overwrite a function library on the target with different code. */
+void kw_atomic_compare_libraries(struct kw_migration *mig);
+/* Repeats changes to the libraries that the job's snapshot has undone on the target. */
+void kw_atomic_repair_libraries(struct kw_migration *mig);
+
+#endif
