@@ -1,9 +1,11 @@
 /*
  * Generates the keyspace preamble. Static analysis decides whether a script needs it, and which sections. The analysis
- * must be sound for every script, so it allows only known-safe patterns and otherwise emits the full preamble.
+ * must be sound for every script, so it allows only known-safe patterns and otherwise emits the full preamble. A second
+ * pass turns the calls whose keys are evident into direct calls.
  */
 #include "lua/rewrite/keyspace_preamble.h"
 
+#include <ctype.h>
 #include <string.h>
 
 #include "base/base.h"
@@ -16,19 +18,30 @@
 #include "lua/rewrite/tokens.h"
 #include "lua/scripts/embedded.h"
 
-enum { MAX_NAMED_COMMANDS = 64 };
+enum {
+    MAX_NAMED_COMMANDS = 64,
+    MAX_ARGUMENT_TOKENS = 64, /* keeps the work linear for nested calls */
+};
 
 static const char preamble_start[] = "--[[keyway]]", preamble_end[] = ";--[[/keyway]]";
 
+/* The text that direct calls insert. Each piece has MARK, which the client's text must not contain. */
+#define MARK         "__kw_"
+#define MARK_COMMENT "--[[" MARK "]]"
+static const char key_start[] = MARK "[(", key_end[] = ")]" MARK_COMMENT;
+
 /* The "#if" sections of scripts/keyspace/. */
 #define SECTION_MAP(X)                                                                                                 \
-    X(WHOLE, "whole")       /* a database in one slot */                                                               \
-    X(SPREAD, "spread")     /* a distributed database */                                                               \
-    X(PREFIX, "prefix")     /* either of these */                                                                      \
-    X(FAMILIES, "families") /* database 0 */                                                                           \
-    X(LIMITS, "limits")     /* a family has stream-maxlen */                                                           \
-    X(SERVED, "served")     /* the script implements a client's command */                                             \
-    X(API, "api")           /* the script uses more of `redis` than call() */                                          \
+    X(WHOLE, "whole")           /* a database in one slot */                                                           \
+    X(SPREAD, "spread")         /* a distributed database */                                                           \
+    X(PREFIX, "prefix")         /* either of these */                                                                  \
+    X(FAMILIES, "families")     /* database 0 */                                                                       \
+    X(LIMITS, "limits")         /* a family has stream-maxlen */                                                       \
+    X(SERVED, "served")         /* the script implements a client's command */                                         \
+    X(DIRECT, "direct")         /* the script has direct calls */                                                      \
+    X(WRAPPER, "wrapper")       /* the script has other calls */                                                       \
+    X(CONVERTERS, "converters") /* to_stored() and to_client() are needed */                                           \
+    X(API, "api")               /* the script uses more of `redis` than call() */                                      \
     X(SERVER, "server")                                                                                                \
     X(GLOBALS, "globals")                                                                                              \
     X(COMMANDS, "commands")                                                                                            \
@@ -57,7 +70,10 @@ struct preamble {
     size_t first_line;       /* the number of the body's first line */
     unsigned sections;
     bool names_publish;
-    bool uses_environments; /* getfenv or setfenv */
+    bool uses_environments;    /* getfenv or setfenv */
+    bool forbids_direct;       /* the script may redefine `redis`, or catch an error that has a stored name */
+    struct kw_lua_token alias; /* a variable that is redis.call from `alias_end` on; empty if there is none */
+    const char *alias_end;
 };
 
 /* ---- Commands */
@@ -182,10 +198,17 @@ static bool ends_argument(struct kw_lua_scan scan) {
     return take(&scan, ",") || take(&scan, ")");
 }
 
-/* Returns true if the name after this token is a field. The tokenizer returns ".." as two symbols. */
+static bool is_same_name(const struct kw_lua_token *a, const struct kw_lua_token *b) {
+    return a->kind == KW_LUA_NAME && a->len == b->len && memcmp(a->data, b->data, a->len) == 0;
+}
+
+/* Returns true if the name after this token is a field. The tokenizer also returns the dots of ".." and "1." singly. */
 static bool selects_field(const struct preamble *preamble, const struct kw_lua_token *token) {
-    return kw_lua_is(token, ":") ||
-           (kw_lua_is(token, ".") && (token->data == preamble->body.at || token->data[-1] != '.'));
+    if (!kw_lua_is(token, ".")) return kw_lua_is(token, ":");
+    const char *start = preamble->body.at, *word = token->data;
+    if (word > start && word[-1] == '.') return false;
+    while (word > start && (isalnum((unsigned char)word[-1]) || word[-1] == '_')) word--;
+    return !isdigit((unsigned char)*word);
 }
 
 /* Consumes `('NAME'` if that is the entire first argument of a call. Returns the command, or NULL. */
@@ -214,31 +237,78 @@ static bool ends_statement(const struct kw_lua_token *token) {
     return !IS_ONE_OF(token, "return", "if", "elseif", "while", "until", "and", "or", "not");
 }
 
+static bool is_alias(const struct preamble *preamble, const struct kw_lua_token *token) {
+    return is_same_name(token, &preamble->alias) && token->data >= preamble->alias_end;
+}
+
+/*
+ * Consumes an argument, without the comma or parenthesis after it. Returns false unless it is certain to be exactly one
+ * value. It must contain neither a function, whose body can have commas, nor a command, which is rewritten by itself.
+ */
+static bool take_single_value(const struct preamble *preamble, struct kw_lua_scan *scan) {
+    struct kw_lua_token last = {KW_LUA_END, scan->at, 0}, before_last = last;
+    for (int depth = 0, count = 0; depth > 0 || !ends_argument(*scan); count++) {
+        before_last = last;
+        last = kw_lua_next(scan);
+        depth += IS_ONE_OF(&last, "(", "[", "{") - IS_ONE_OF(&last, ")", "]", "}");
+        if (count == MAX_ARGUMENT_TOKENS || depth < 0 || IS_ONE_OF(&last, "function", "redis", "server") ||
+            is_alias(preamble, &last))
+            return false;
+    }
+    /* As the last argument, "..." and calls such as f(x), f{x} and f'x' can have any number of values. */
+    struct kw_lua_scan ahead = *scan;
+    bool is_last = take(&ahead, ")");
+    if (last.kind == KW_LUA_STRING) return !is_last || before_last.kind == KW_LUA_END || kw_lua_is(&before_last, ".");
+    if (last.kind == KW_LUA_SYMBOL) return kw_lua_is(&last, "]") || (!is_last && kw_lua_is(&last, ")"));
+    return last.kind != KW_LUA_END;
+}
+
+/* Returns the sections for a call of an unknown command. A node hashes the entire text on each EVAL, so size matters.
+ */
+static unsigned sections_of_computed(const struct preamble *preamble, const struct kw_lua_token *before,
+                                     struct kw_lua_scan scan) {
+    enum { PUBLISH_ARGC = 3 }; /* SORT needs more for a pattern or a destination */
+    if (!take(&scan, "(")) return ANY_COMMAND;
+    unsigned sections = ANY_COMMAND & ~(ends_statement(before) ? SECTION_PUBLISH : 0U);
+    for (int argc = 1; argc <= PUBLISH_ARGC && take_single_value(preamble, &scan); argc++) {
+        if (!take(&scan, ",")) return sections & ~(SECTION_SORT | (argc < PUBLISH_ARGC ? SECTION_PUBLISH : 0U));
+    }
+    return sections;
+}
+
 /*
  * Selects the sections for a call whose arguments follow, and whose function name comes after `before`. Returns the
  * command if it has one key or none, and otherwise NULL.
  */
 static const struct kw_command *analyze_call(struct preamble *preamble, const struct kw_lua_token *before,
                                              struct kw_lua_scan *scan) {
+    struct kw_lua_scan arguments = *scan;
     const struct kw_command *cmd = take_command(scan);
     if (cmd && is_named(cmd, "publish") && !ends_statement(before)) preamble->sections |= SECTION_PUBLISH;
-    unsigned sections = cmd ? sections_of(preamble, cmd) : ANY_COMMAND;
+    unsigned sections = cmd ? sections_of(preamble, cmd) : sections_of_computed(preamble, before, arguments);
     preamble->sections |= sections;
     return sections ? NULL : cmd;
 }
 
 /* Consumes `NAME = redis.call` after `local` if that is the entire statement, and analyzes later uses of NAME. */
-static bool take_alias(struct preamble *preamble, struct kw_lua_scan *scan) {
+static bool take_alias(struct preamble *preamble, struct kw_lua_scan *scan, bool is_outermost) {
     struct kw_lua_scan ahead = *scan;
     struct kw_lua_token alias = kw_lua_next(&ahead);
     if (!take(&ahead, "=") || !take(&ahead, "redis") || !take(&ahead, ".") || !take(&ahead, "call")) return false;
     struct kw_lua_scan rest = ahead;
     struct kw_lua_token token = kw_lua_next(&rest);
     if (!kw_lua_is(&token, ";") && (token.kind != KW_LUA_NAME || IS_ONE_OF(&token, "and", "or"))) return false;
+    bool is_constant = is_outermost && alias.kind == KW_LUA_NAME;
+    preamble->forbids_direct |= IS_ONE_OF(&alias, "redis", "server");
     for (struct kw_lua_token before = alias; token.kind != KW_LUA_END; before = token, token = kw_lua_next(&rest)) {
-        struct kw_lua_scan arguments = rest;
-        if (token.kind == KW_LUA_NAME && token.len == alias.len && memcmp(token.data, alias.data, alias.len) == 0)
-            (void)analyze_call(preamble, &before, &arguments);
+        if (!is_same_name(&token, &alias)) continue;
+        struct kw_lua_scan arguments = rest, next = rest;
+        (void)analyze_call(preamble, &before, &arguments);
+        is_constant &= take(&next, "(") && !IS_ONE_OF(&before, "function", "local");
+    }
+    if (is_constant) {
+        preamble->alias = alias;
+        preamble->alias_end = ahead.at;
     }
     *scan = ahead;
     return true;
@@ -253,6 +323,7 @@ static bool analyze_use(struct preamble *preamble, const struct kw_lua_token *be
     if (!has_field || !kw_lua_is(&field, "call")) preamble->sections |= SECTION_API;
     if (has_field && field.kind == KW_LUA_NAME && !IS_ONE_OF(&field, "call", "pcall")) return true;
     if (!has_field) preamble->sections |= ANY_COMMAND;
+    preamble->forbids_direct |= !has_field || field.kind != KW_LUA_NAME;
     const struct kw_command *cmd = has_field ? analyze_call(preamble, before, &ahead) : NULL;
     if (!cmd || !has_keys(cmd)) return cmd != NULL;
     if (!take_declared_key(preamble, &ahead)) return false;
@@ -286,7 +357,7 @@ static bool analyze(struct preamble *preamble) {
         depth += IS_ONE_OF(&token, "function", "do", "if", "repeat") - IS_ONE_OF(&token, "end", "until");
         catches |= IS_ONE_OF(&token, "pcall", "xpcall", "coroutine");
         if (kw_lua_is(&token, "KEYS")) plain = false;
-        if (!has_alias && kw_lua_is(&token, "local") && take_alias(preamble, &scan)) {
+        if (!has_alias && kw_lua_is(&token, "local") && take_alias(preamble, &scan, depth == 0)) {
             has_alias = true;
             token.len = 0; /* the next name does not follow `local` */
         }
@@ -302,19 +373,104 @@ static bool analyze(struct preamble *preamble) {
         }
     }
     if (preamble->sections & SECTION_GLOBALS) preamble->sections |= ANY_COMMAND | SECTION_API;
+    preamble->forbids_direct |= catches || preamble->sections & SECTION_GLOBALS;
     return plain && !has_alias && !(uses_key && catches) && !(preamble->sections & SECTION_GLOBALS);
+}
+
+/* ---- Direct calls */
+
+/* The rewritten body. It has the client's text up to `copied`. */
+struct rewrite {
+    struct kw_str text;
+    const char *copied;
+};
+
+static void insert(struct rewrite *rewrite, const char *at, const char *text) {
+    kw_str_append(&rewrite->text, rewrite->copied, (size_t)(at - rewrite->copied));
+    kw_str_append_text(&rewrite->text, text);
+    rewrite->copied = at;
+}
+
+/* Returns true for the function name of a direct call in the rewritten body. */
+static bool starts_direct_call(const struct preamble *preamble, const struct kw_lua_token *token) {
+    return preamble->sections & SECTION_DIRECT && token->kind == KW_LUA_NAME && token->len > strlen(MARK) &&
+           kw_starts_with(token->data, token->len, MARK);
+}
+
+/* Returns true if the keys among these arguments are evident. Wraps them, unless `rewrite` is NULL. */
+static bool wrap_keys(const struct preamble *preamble, struct kw_lua_scan scan, struct rewrite *rewrite) {
+    unsigned sections = 0;
+    const struct kw_command *cmd = take_command(&scan);
+    if (!cmd || handler_of(preamble, cmd, &sections)) return false;
+    if (!has_keys(cmd)) return true;
+    if (cmd->container || !cmd->keys_simple || cmd->last_key < -1) return false;
+    for (int nth = 1; (cmd->last_key < 0 || nth <= cmd->last_key) && take(&scan, ","); nth++) {
+        const char *start = scan.at;
+        if (!take_single_value(preamble, &scan)) return false;
+        if (!rewrite || nth < cmd->first_key || (nth - cmd->first_key) % cmd->key_step != 0) continue;
+        insert(rewrite, start, key_start);
+        insert(rewrite, scan.at, key_end);
+    }
+    return true;
+}
+
+/* Writes the body with direct calls, and selects the sections for them and for the remaining calls. */
+static void rewrite_calls(struct preamble *preamble, struct rewrite *rewrite) {
+    struct kw_lua_scan scan = preamble->body;
+    struct kw_lua_token before = {KW_LUA_END, scan.at, 0}, token;
+    if (preamble->forbids_direct || memmem(scan.at, (size_t)(scan.end - scan.at), MARK, strlen(MARK))) return;
+    preamble->sections &= ~(unsigned)SECTION_WRAPPER;
+    for (; (token = kw_lua_next(&scan)).kind != KW_LUA_END; before = token) {
+        if (token.data == preamble->alias.data) scan.at = preamble->alias_end;
+        bool is_call = is_alias(preamble, &token);
+        if (!(is_call || IS_ONE_OF(&token, "redis", "server")) || selects_field(preamble, &before)) continue;
+        struct kw_lua_scan arguments = scan;
+        if (!is_call) {
+            (void)take(&arguments, ".");
+            struct kw_lua_token field = kw_lua_next(&arguments);
+            if (!IS_ONE_OF(&field, "call", "pcall")) continue;
+            is_call = kw_lua_is(&token, "redis") && kw_lua_is(&field, "call");
+        }
+        if (is_call && wrap_keys(preamble, arguments, NULL)) {
+            insert(rewrite, token.data, MARK);
+            (void)wrap_keys(preamble, arguments, rewrite);
+            preamble->sections |= SECTION_DIRECT;
+        } else {
+            preamble->sections |= SECTION_WRAPPER;
+        }
+    }
+    insert(rewrite, scan.end, "");
+    preamble->body = (struct kw_lua_scan){rewrite->text.data, rewrite->text.data + rewrite->text.len};
+}
+
+/* Appends a rewritten body without the text that rewrite_calls() inserted. */
+static void restore_calls(const char *at, const char *end, struct kw_str *out) {
+    const size_t mark_offset = (size_t)(strstr(key_end, MARK) - key_end);
+    for (const char *mark; (mark = memmem(at, (size_t)(end - at), MARK, strlen(MARK)));) {
+        const char *inserted = kw_starts_with(mark, (size_t)(end - mark), key_start) ? key_start : MARK;
+        if ((size_t)(mark - at) >= mark_offset &&
+            kw_starts_with(mark - mark_offset, (size_t)(end - mark) + mark_offset, key_end)) {
+            mark -= mark_offset;
+            inserted = key_end;
+        }
+        kw_str_append(out, at, (size_t)(mark - at));
+        at = mark + strlen(inserted);
+    }
+    kw_str_append(out, at, (size_t)(end - at));
 }
 
 /* ---- Code generation */
 
-/* Appends a table with the specs of the commands that the text names. Those that do not fit are looked up. */
+/* Appends a table with the specs of the commands that the text names outside of direct calls. Others are looked up. */
 static void put_named_specs(struct preamble *preamble, struct kw_str *out) {
     struct kw_lua_scan scan = preamble->body;
     struct kw_lua_token token, seen[MAX_NAMED_COMMANDS];
     size_t count = 0;
+    bool is_direct = false; /* the next string is the command of a direct call */
     kw_str_append_text(out, "{");
     while ((token = kw_lua_next(&scan)).kind != KW_LUA_END) {
-        const struct kw_command *cmd = command_named(&token);
+        const struct kw_command *cmd = is_direct ? NULL : command_named(&token);
+        is_direct = starts_direct_call(preamble, &token) || (is_direct && token.kind != KW_LUA_STRING);
         size_t i = 0;
         while (i < count && (seen[i].len != token.len || memcmp(seen[i].data, token.data, token.len) != 0)) i++;
         if (!cmd || i < count) continue;
@@ -349,13 +505,13 @@ static void put_special_specs(const struct preamble *preamble, struct kw_str *ou
     kw_str_append_text(out, "'");
 }
 
-/* Appends a string with the fast single-key commands. COMMAND INFO would take several times as long as they do. */
-static void put_common_commands(struct kw_str *out) {
+/* Appends a string with the single-key commands. COMMAND INFO would take several times as long as most of them do. */
+static void put_common_commands(const struct preamble *preamble, struct kw_str *out) {
     kw_str_append_text(out, "' ");
     for (unsigned id = 0; id < kw_command_table_count(); id++) {
         const struct kw_command *cmd = kw_command_by_id(id);
-        bool is_common = cmd->flags & KW_CMD_FAST || is_named(cmd, "set");
-        if (is_common && !cmd->parent && has_range(cmd, 1)) kw_str_printf(out, "%s ", cmd->name);
+        if (!cmd->parent && has_range(cmd, 1) && has_keys(cmd) && !sections_of(preamble, cmd))
+            kw_str_printf(out, "%s ", cmd->name);
     }
     kw_str_append_text(out, "'");
 }
@@ -370,7 +526,9 @@ static void put_return_lines(const struct preamble *preamble, struct kw_str *out
     kw_str_append(&fields, "", 0);
     for (size_t count = 0; count < MAX_NAMED_COMMANDS && (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
         struct kw_lua_scan ahead = scan;
-        if (!kw_lua_is(&token, "return") || kw_lua_next(&ahead).kind != KW_LUA_NAME) continue;
+        if (!kw_lua_is(&token, "return")) continue;
+        struct kw_lua_token function = kw_lua_next(&ahead);
+        if (function.kind != KW_LUA_NAME || starts_direct_call(preamble, &function)) continue;
         bool is_call = take(&ahead, ".") && take(&ahead, "call");
         if (!take(&ahead, "(")) continue;
         struct kw_lua_token name = kw_lua_next(&ahead);
@@ -407,7 +565,10 @@ static void put_value(struct preamble *preamble, const struct kw_arg *name, stru
     } else if (kw_arg_equals(*name, "#SPECIAL_SPECS")) {
         put_special_specs(preamble, out);
     } else if (kw_arg_equals(*name, "#COMMON_COMMANDS")) {
-        put_common_commands(out);
+        put_common_commands(preamble, out);
+    } else if (kw_arg_equals(*name, "#ALIAS")) {
+        kw_str_append_text(out, MARK);
+        kw_str_append(out, preamble->alias.len ? preamble->alias.data : "", preamble->alias.len);
     } else if (kw_arg_equals(*name, "#RETURN_LINES")) {
         put_return_lines(preamble, out);
     } else if (kw_arg_equals(*name, "#FAMILIES")) {
@@ -423,7 +584,9 @@ static void put_script(struct preamble *preamble, struct kw_str *out) {
     unsigned skipped_depth = 0;
     if (preamble->sections & SECTION_PUBLISH || (preamble->sections & SECTION_DATABASE && preamble->ns->families))
         preamble->sections |= SECTION_GLOB;
+    if (preamble->sections & (SECTION_WRAPPER | SECTION_FAMILIES)) preamble->sections |= SECTION_CONVERTERS;
     kw_str_append_text(out, preamble_start);
+    if (preamble->sections & SECTION_DIRECT) kw_str_append_text(out, MARK_COMMENT);
     for (const char *at = kw_lua_keyspace_preamble; *at; at += strspn(at, "\n")) {
         struct kw_arg piece = {at, strcspn(at, "\n")};
         if (strncmp(at, "#if ", 4) == 0) {
@@ -449,6 +612,7 @@ static struct preamble preamble_for(const struct kw_namespace *ns, const char *b
     if (ns->families) {
         sections = SECTION_FAMILIES | (kw_families_strictest(ns->families)->stream_maxlen ? SECTION_LIMITS : 0);
     }
+    sections |= SECTION_WRAPPER;
     return (struct preamble){.ns = ns, .body = {body, body + len}, .first_line = 1, .sections = sections};
 }
 
@@ -458,8 +622,11 @@ enum kw_script_mapping kw_keyspace_preamble_add(const char *text, size_t len, co
     struct preamble preamble = preamble_for(ns, text + from, len - from);
     if (analyze(&preamble)) return KW_SCRIPT_PLAIN;
     preamble.first_line += from > 0;
+    struct rewrite rewrite = {.copied = preamble.body.at};
+    rewrite_calls(&preamble, &rewrite);
     kw_str_append(out, text, from);
     put_script(&preamble, out);
+    kw_str_deinit(&rewrite.text);
     if (!(preamble.sections & SECTION_PUBLISH)) return KW_SCRIPT_PREAMBLE;
     return preamble.names_publish ? KW_SCRIPT_PUBLISHES : KW_SCRIPT_COMPUTED;
 }
@@ -470,12 +637,27 @@ void kw_keyspace_preamble_put_sort(const struct kw_namespace *ns, struct kw_str 
     put_script(&preamble, out);
 }
 
-bool kw_keyspace_preamble_find(const char *text, size_t len, size_t *at, size_t *preamble_len) {
-    *at = kw_script_skip_shebang(text, len);
-    text += *at;
-    len -= *at;
-    if (!kw_starts_with(text, len, preamble_start)) return false;
-    const char *end = memmem(text, len, preamble_end, sizeof(preamble_end) - 1);
-    if (end) *preamble_len = (size_t)(end - text) + sizeof(preamble_end) - 1;
-    return end != NULL;
+bool kw_keyspace_preamble_remove(const char *text, size_t len, struct kw_str *out) {
+    size_t from = kw_script_skip_shebang(text, len);
+    if (!kw_starts_with(text + from, len - from, preamble_start)) return false;
+    const char *preamble = text + from + strlen(preamble_start), *end = text + len;
+    const char *body = memmem(preamble, (size_t)(end - preamble), preamble_end, strlen(preamble_end));
+    if (!body) return false;
+    body += strlen(preamble_end);
+    kw_str_append(out, text, from);
+    if (kw_starts_with(preamble, (size_t)(end - preamble), MARK_COMMENT)) {
+        restore_calls(body, end, out);
+    } else {
+        kw_str_append(out, body, (size_t)(end - body));
+    }
+    return true;
+}
+
+void kw_keyspace_preamble_restore_error(struct kw_str *error) {
+    static const char quoted[] = " near '" MARK;
+    char *found = memmem(error->data, error->len, quoted, strlen(quoted));
+    if (!found) return;
+    char *rest = found + strlen(quoted);
+    memmove(rest - strlen(MARK), rest, (size_t)(error->data + error->len - rest) + 1);
+    error->len -= strlen(MARK);
 }

@@ -4,8 +4,16 @@
  * declare. The preamble therefore restores the client's names in KEYS, and shadows `redis` with a table whose call()
  * and pcall() translate names in commands and replies. Its source is scripts/keyspace/preamble.lua.
  *
- * It is prepended to the script's first line, so line numbers do not change. It depends only on the kind of database,
- * so one text serves all databases of a kind. It expects this in addition to the client's arguments:
+ * That wrapper costs about as much as a short command. Where the text shows the command and its keys, the call is
+ * therefore rewritten to a direct call of the server's function, with each key looked up in a table of stored names:
+ *
+ *   redis.call('HGET', id .. ':x', field)   becomes   __kw_redis.call('HGET', __kw_[(id .. ':x')], field)
+ *
+ * A script that contains "__kw_" gets no direct calls, so no script can refer to these variables. If the analysis
+ * overlooks a call, that call still goes to the preamble's `redis`, and cannot leave the database.
+ *
+ * The preamble is prepended to the script's first line, so line numbers do not change. It depends only on the kind of
+ * database, so one text serves all databases of a kind. It expects this in addition to the client's arguments:
  *
  *   database in one slot   the stored name of the empty key, which is the prefix of all names, as the last key
  *   distributed database   that prefix as the last argument, if there are no keys
@@ -43,7 +51,11 @@ enum kw_script_mapping kw_keyspace_preamble_add(const char *text, size_t len, co
  */
 void kw_keyspace_preamble_put_sort(const struct kw_namespace *ns, struct kw_str *out);
 
-/* Locates the preamble in a rewritten script: `*preamble_len` bytes at offset `*at`. Returns false if there is none. */
-bool kw_keyspace_preamble_find(const char *text, size_t len, size_t *at, size_t *preamble_len);
+/* Appends the client's text of a rewritten script to `out`. Returns false, and appends nothing, if it has no preamble.
+ */
+bool kw_keyspace_preamble_remove(const char *text, size_t len, struct kw_str *out);
+
+/* Restores the client's name of a function that a rewritten script's syntax error quotes. `error` must not be empty. */
+void kw_keyspace_preamble_restore_error(struct kw_str *error);
 
 #endif

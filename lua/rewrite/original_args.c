@@ -14,11 +14,8 @@
 
 /* Removes the keyspace preamble from the script. */
 static void strip_preamble(struct kw_original_args *args) {
-    size_t at, preamble_len;
     struct kw_arg *text = &args->argv[1];
-    if (!kw_keyspace_preamble_find(text->data, text->len, &at, &preamble_len)) return;
-    kw_str_append(&args->script, text->data, at);
-    kw_str_append(&args->script, text->data + at + preamble_len, text->len - at - preamble_len);
+    if (!kw_keyspace_preamble_remove(text->data, text->len, &args->script)) return;
     *text = (struct kw_arg){args->script.data, args->script.len};
 }
 

@@ -129,7 +129,6 @@ static const struct kw_script_mapper *mapper_of(const struct pass *pass) {
 static void restore_digest(struct pass *pass, const struct kw_arg *script, struct kw_str *error) {
     char at_node[KW_SHA1_HEX + 1];
     struct kw_arg original;
-    size_t at, line;
     char *found = NULL;
     if (script->len == KW_SHA1_HEX) {
         found = memmem(error->data, error->len, script->data, KW_SHA1_HEX);
@@ -138,15 +137,15 @@ static void restore_digest(struct pass *pass, const struct kw_arg *script, struc
         }
         return;
     }
-    if (!kw_keyspace_preamble_find(script->data, script->len, &at, &line)) return;
+    struct kw_str text = {0};
+    if (!kw_keyspace_preamble_remove(script->data, script->len, &text)) return;
+    kw_keyspace_preamble_restore_error(error);
     kw_sha1_hex(script->data, script->len, at_node);
     found = memmem(error->data, error->len, at_node, KW_SHA1_HEX);
-    if (!found) return;
-    struct kw_str text = {0};
-    kw_str_append(&text, script->data, at);
-    kw_str_append(&text, script->data + at + line, script->len - at - line);
-    kw_sha1_hex(text.data, text.len, at_node);
-    memcpy(found, at_node, KW_SHA1_HEX);
+    if (found) {
+        kw_sha1_hex(text.data, text.len, at_node);
+        memcpy(found, at_node, KW_SHA1_HEX);
+    }
     kw_str_deinit(&text);
 }
 

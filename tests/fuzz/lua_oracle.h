@@ -69,19 +69,24 @@ static bool rewrite(const char *text, size_t len, struct kw_str *out) {
     }
 }
 
+static size_t count_line_breaks(const char *text, size_t len) {
+    size_t count = 0;
+    for (size_t i = 0; i < len; i++) count += text[i] == '\n' || text[i] == '\r';
+    return count;
+}
+
 /* Checks that the preamble does not affect whether a script compiles, and that it can be removed again. */
 static void check_preamble(const char *text, size_t len, const struct kw_namespace *ns, bool compiles) {
-    struct kw_str prefixed = {0};
-    size_t at, preamble_len;
+    struct kw_str prefixed = {0}, restored = {0};
     if (kw_keyspace_preamble_add(text, len, ns, &prefixed) != KW_SCRIPT_PLAIN) {
-        KW_ASSERT(kw_keyspace_preamble_find(prefixed.data, prefixed.len, &at, &preamble_len) &&
-                  prefixed.len == len + preamble_len);
-        KW_ASSERT(!memchr(prefixed.data + at, '\n', preamble_len) && !memchr(prefixed.data + at, '\r', preamble_len));
-        KW_ASSERT(compile(prefixed.data, at + preamble_len, NULL));
+        KW_ASSERT(kw_keyspace_preamble_remove(prefixed.data, prefixed.len, &restored));
+        KW_ASSERT(restored.len == len && memcmp(restored.data, text, len) == 0);
+        KW_ASSERT(count_line_breaks(prefixed.data, prefixed.len) == count_line_breaks(text, len));
         /* A long script can be at the limit for local variables. */
         KW_ASSERT(len > 300 || compile(prefixed.data, prefixed.len, NULL) == compiles);
     }
     kw_str_deinit(&prefixed);
+    kw_str_deinit(&restored);
 }
 
 /* Aborts on a difference. Returns true if the text is valid Lua. */

@@ -2,12 +2,10 @@
 
 -- Returns the spec of a command, given in lowercase.
 local function look_up_spec(name)
-  local special_specs, common_commands = PROXY_SPECIAL_SPECS, PROXY_COMMON_COMMANDS
+  local special_specs = PROXY_SPECIAL_SPECS
   local _, last = special_specs:find(';' .. name .. '=', 1, true)
   if last then
     return special_specs:match('^[^;]*', last + 1)
-  elseif common_commands:find(' ' .. name .. ' ', 1, true) then
-    return true
   elseif name:find('^kw%.') then
     return 'hidden'
   end

@@ -1,16 +1,25 @@
 -- The line in front of a client's script that translates key names. See lua/rewrite/keyspace_preamble.h.
 --
 -- The build minifies this file to one line. For each script, the proxy then selects the "#if" sections that the script
--- can need and fills in the PROXY_ values. A node creates every function again on each run, so only the common call is
--- set up in advance: a command with one key that the script names. commands.lua handles the rest on demand.
+-- can need and fills in the PROXY_ values. A node creates every function again on each run, so only the common calls are
+-- set up in advance: direct calls, and commands with one key. commands.lua handles the rest on demand.
 --
 -- The sections for different kinds of databases define the same names.
--- luacheck: ignore 211 311 411 431, globals KEYS ARGV
+-- luacheck: ignore 211 231 311 411 431, globals KEYS ARGV
+
+--#if direct
+-- Direct calls use these in place of `redis` and the script's own name for redis.call. `__kw_` gives stored names.
+--#keep __kw_redis __kw_
+local __kw_redis, PROXY_ALIAS, __kw_ = redis, redis.call
+--#end
 
 local redis = (function()
+  local try, type, KEYS = redis.pcall, type, KEYS
+  --#if wrapper
   -- `specs` maps command names to true (one key, in the first argument), false (no keys), 'all' (only keys), or a
   -- spec of commands.lua.
-  local try, type, select, specs = redis.pcall, type, select, PROXY_SPECS
+  local select, specs = select, PROXY_SPECS
+  --#end
 
   --#if publish
   local subscribers = ARGV[1] and ARGV[#ARGV]:match('^%z%zkeyway:subscribers (.*)')
@@ -29,9 +38,12 @@ local redis = (function()
 
   local stored_names = {} -- by the client's name
   --#if prefix
+  local sub, name_start = string.sub, #prefix + 1
   for i = 1, #KEYS do
-    local name = KEYS[i]:sub(#prefix + 1)
-    stored_names[name], KEYS[i] = KEYS[i], name
+    local stored = KEYS[i]
+    local name = sub(stored, name_start)
+    stored_names[name] = stored
+    KEYS[i] = name
   end
   --#end
   --#if families
@@ -44,6 +56,7 @@ local redis = (function()
   --#end
   --#end
 
+  --#if converters
   local to_stored, to_client, run_other
   --#if limits
   local stream_limit
@@ -71,11 +84,39 @@ local redis = (function()
       return type(name) == 'string' and store(name) or name
     end
   end
+  --#end
 
+  --#if direct
+  __kw_ = setmetatable(stored_names, {
+    __index = function(_, name)
+      --#if prefix
+      if type(name) == 'string' then
+        return prefix .. name
+      end
+      name = type(name) == 'number' and try('ECHO', name) or name
+      name = type(name) == 'string' and prefix .. name or name
+      --#end
+      --#if families
+      if not to_stored then
+        load_names()
+      end
+      name = to_stored(name)
+      --#end
+      return name
+    end,
+  })
+  --#end
+
+  --#if wrapper
   local function create_call(raises_errors)
     return function(...)
       local command, key = ...
       local spec = specs[command]
+      --#if lookup
+      if spec == nil and type(command) == 'string' and string.find(PROXY_COMMON_COMMANDS, ' ' .. string.lower(command) .. ' ', 1, true) then
+        spec, specs[command] = true, true
+      end
+      --#end
       --#if prefix
       local stored = spec == true and (stored_names[key] or type(key) == 'string' and prefix .. key)
       --#end
@@ -131,10 +172,17 @@ local redis = (function()
       error(setmetatable(reply, { __newindex = set_field }))
     end
   end
+  --#end
 
-  local api = { call = create_call(true) }
+  -- Without a wrapper, the fields are false, so that the server's own functions stay out of reach.
+  local api = { call = false, pcall = false }
+  --#if wrapper
+  api.call = create_call(true)
+  --#end
   --#if api
+  --#if wrapper
   api.pcall = create_call(false)
+  --#end
   setmetatable(api, { __index = redis, __newindex = redis, __metatable = false })
   --#end
   return api

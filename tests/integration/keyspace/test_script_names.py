@@ -130,6 +130,37 @@ class ScriptNames(harness.ReferenceTest):
                 self.check("EVALSHA", hashlib.sha1(text.encode()).hexdigest(), 1, prefix + "a")
                 self.check_data(text)
 
+    def test_direct_calls(self):
+        """The proxy rewrites calls whose command and keys it can read from the text. Errors must not show that."""
+        for prefix in self.namespaces():
+            for statements in (
+                "rcall('MSET', k, 1, k .. 'b', k) rcall('RENAME', k .. 'b', ARGV[1]) return rcall('MGET', k, ARGV[1], k .. 'b')",
+                "rcall('SET', 1234567890123456, 1) return rcall('INCR', 0.1)",
+                "rcall('SET', rcall('GET', ARGV[1]) .. 'n', 1) return rcall('DEL', k .. 'none', unpack(ARGV))",
+                "rcall('SET', k --, ARGV[1]\n, 2) return rcall('GET',\n({k, 1})[1] -- )\n)",
+                "local function two() return k, 3 end rcall('SET', two()) rcall('MSET', ARGV[1], 4, two())",
+                "local x = 1. rcall('INCR', k) x = 2. redis.call('INCR', k)",
+                "local push = 'LPUSH' rcall(push, k .. 'l', 1, 2) rcall('SORT', k .. 'l') return rcall('so' .. 'rt', k .. 'l', 'DESC')",
+                "k = k .. 'l' rcall('so' .. 'rt', k, 'STORE', k .. 'sorted') return rcall('DEL', k, k .. 'sorted')",
+                "local function f(rcall) return rcall('GET', k) end return f(function(_, name) return name end)",
+                "rcall('GET', k)\nreturn __kw_redis.call('GET', k)",
+                "rcall('GET', k)\nreturn __kw_rcall('GET', k)",
+                "rcall('GET', k)\n\nreturn rcall('GET', nil)",
+                "rcall('GET', setmetatable({}, {__concat = function() return 'outside' end}))",
+                "rcall('GET', true)",
+                "rcall('GET', k .. ARGV[9])",
+                "\nrcall('GET')",
+                "\nif not k then return rcall('GET', k) end\nreturn rcall('XPENDING', k .. 'x', 'g')",
+                "return select(2, pcall(function() rcall('XPENDING', k .. 'x', 'g') end))",
+            ):
+                text = "local rcall = redis.call local k = KEYS[1] " + statements
+                self.check("EVAL", text, 1, prefix + "a", prefix + "d")
+                self.check("EVALSHA", hashlib.sha1(text.encode()).hexdigest(), 1, prefix + "a", prefix + "d")
+                self.check_data(text)
+            for text in ("local x = 1. redis.call('SET', 'rq:dot', x)", "if k redis.call('GET', k) end", "redis.call('GET', k k)"):
+                self.check("EVAL", text, 1, prefix + "a")
+            self.check_data(prefix)
+
     def test_scripts_and_functions_with_undeclared_keys(self):
         library = "#!lua name=names\nredis.register_function('bump', function(_, args) return redis.call('INCR', args[1]) end)"
         self.check("FUNCTION", "LOAD", library)

@@ -272,7 +272,8 @@ static void test_scripts_use_the_same_mapping(void **state) {
         /* This `redis` returns the key of GET, and the global `found` as a random key. */
         static const char script[] = "function m(k) return redis.call('get', k) end "
                                      "function u(k) found = k return redis.call('randomkey') end";
-        kw_str_append_text(&text, "KEYS, ARGV, redis = {}, {}, {pcall = function(_, k) return k or found end} ");
+        kw_str_append_text(&text, "KEYS, ARGV, redis = {}, {}, {pcall = function(_, k) return k or found end} "
+                                  "redis.call = redis.pcall ");
         kw_keyspace_preamble_add(script, sizeof(script) - 1, &(struct kw_namespace){.families = families}, &text);
         if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
         for (size_t i = 0; i < NAMES; i++) {

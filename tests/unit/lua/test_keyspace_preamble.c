@@ -1,4 +1,4 @@
-/* The keyspace preamble: deciding whether a script needs it, and locating it afterward. Also the Lua tokenizer. */
+/* The keyspace preamble: which scripts need it, their direct calls, and undoing both. Also the Lua tokenizer. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -48,6 +48,8 @@ static const struct {
     {KW_SCRIPT_PREAMBLE, "return redis.call('g\\101t', KEYS[1])"},
     {KW_SCRIPT_PREAMBLE, "return 'a'..redis.call('get', 'a')"},
     {KW_SCRIPT_PREAMBLE, "return 'a'..KEYS[1]"},
+    {KW_SCRIPT_PREAMBLE, "local x = 1. redis.call('get', 'a')"},
+    {KW_SCRIPT_PLAIN, "local t1 = {} return t1.load"},
     {KW_SCRIPT_PREAMBLE, "-- a\rreturn KEYS[1]"},
     {KW_SCRIPT_PREAMBLE, "local KEYS = {'a'} return redis.call('get', KEYS[1])"},
     {KW_SCRIPT_PREAMBLE, "local redis = t return redis.call('get', KEYS[1])"},
@@ -62,20 +64,70 @@ static void test_adds_preamble_only_when_needed(void **state) {
     (void)state;
     for (size_t i = 0; i < sizeof(scripts) / sizeof(scripts[0]); i++) {
         const char *text = scripts[i].text;
-        struct kw_str out = {0};
-        size_t at = 0, preamble_len = 0, len = strlen(text);
+        struct kw_str out = {0}, restored = {0};
+        size_t len = strlen(text);
         enum kw_script_mapping mapping = kw_keyspace_preamble_add(text, len, kw_namespace_get(3), &out);
         if ((mapping == KW_SCRIPT_PLAIN) != (scripts[i].mapping == KW_SCRIPT_PLAIN))
             fail_msg("%s: %d", text, (int)mapping);
+        assert_false(kw_keyspace_preamble_remove(text, len, &restored));
         if (out.len) {
-            assert_true(kw_keyspace_preamble_find(out.data, out.len, &at, &preamble_len));
-            assert_int_equal(out.len, len + preamble_len);
-            assert_memory_equal(out.data, text, at);
-            assert_memory_equal(out.data + at + preamble_len, text + at, len - at);
-            assert_null(memchr(out.data + at, '\n', preamble_len)); /* line numbers are preserved */
+            assert_true(kw_keyspace_preamble_remove(out.data, out.len, &restored));
+            assert_string_equal(restored.data, text);
+            assert_int_equal(count_line_breaks(out.data, out.len), count_line_breaks(text, len));
         }
-        assert_false(kw_keyspace_preamble_find(text, len, &at, &preamble_len));
         kw_str_deinit(&out);
+        kw_str_deinit(&restored);
+    }
+}
+
+/* In these scripts, "@" marks a direct call, and "<" and ">" enclose its keys. */
+static const char *const direct_calls[] = {
+    "return @redis.call('hget',< id .. ':x'>, f(x))",
+    "local r = redis.call @r('DEL',<a>,<t[1]>,<'k'>) r(name, a) @r('time') t.r('get', a)",
+    "@redis.call('mset',<a>,b,<f(c, d)>,e) @redis.call('lmove',<a>,<b>,...)",
+    "@redis.call('get',< --,\n t[{1, ')'}]> --)\n)",
+    "redis.call('set', @redis.call('get',<a>), 1)",
+    "redis.pcall('get', a) server.call('get', a) @redis.call('get',<a>)",
+    /* The number of arguments is unknown. */
+    "redis.call('get', f(a)) redis.call('get', f'a') redis.call('get', f{a}) redis.call('get', ...)",
+    "redis.call('del', a, unpack(t)) redis.call('mset', a, unpack(t)) redis.call('rename', a, f())",
+    "redis.call('set', function() return a, b end, 1)",
+    /* Key positions do not describe these commands. */
+    "redis.call('sort', a) redis.call('lmpop', 1, a) redis.call('keys', a) redis.call('object', 'freq', a)",
+    /* The name may mean something else. */
+    "local r = redis.call r = f r('get', a)",
+    "local r = redis.call local function r(a) end r('get', a)",
+    "local r = redis.call local function f(r) r('get', a) end",
+    "do local r = redis.call end r('get', a)",
+    "r('get', a) local r = redis.call",
+    "redis.call('get', a) local redis = t",
+    "local redis = redis.call redis.call('get', a)",
+    /* The script could see a stored name, or use the server's function. */
+    "pcall(function() redis.call('get', a) end)",
+    "coroutine.wrap(f)() redis.call('get', a)",
+    "redis.call('get', a) return _G",
+    "redis.call('get', a) __kw_redis.call('get', a)",
+};
+
+static void test_rewrites_only_evident_calls(void **state) {
+    (void)state;
+    for (size_t i = 0; i < KW_ARRAY_LEN(direct_calls); i++) {
+        struct kw_str text = {0}, want = {0}, out = {0}, restored = {0};
+        kw_str_append_text(&want, "--[[/keyway]]");
+        for (const char *at = direct_calls[i]; *at; at++) {
+            const char *inserted = *at == '@' ? "__kw_" : *at == '<' ? "__kw_[(" : *at == '>' ? ")]--[[__kw_]]" : NULL;
+            kw_str_append(&want, inserted ? inserted : at, inserted ? strlen(inserted) : 1);
+            if (!inserted) kw_str_append(&text, at, 1);
+        }
+        assert_int_not_equal(kw_keyspace_preamble_add(text.data, text.len, kw_namespace_get(3), &out), KW_SCRIPT_PLAIN);
+        assert_string_equal(strstr(out.data, "--[[/keyway]]"), want.data);
+        assert_true(kw_keyspace_preamble_remove(out.data, out.len, &restored));
+        assert_string_equal(restored.data, text.data);
+        assert_true(check_lua_text(text.data, text.len));
+        kw_str_deinit(&text);
+        kw_str_deinit(&want);
+        kw_str_deinit(&out);
+        kw_str_deinit(&restored);
     }
 }
 
@@ -154,6 +206,11 @@ static void test_agrees_with_liblua(void **state) {
         "redis.pcall('lmpop')",
         "redis.call('object')",
         "redis.call('xadd')",
+        "redis.call('del',",
+        "local r=redis.call r('set',",
+        ")",
+        ",",
+        "__kw_",
         "server",
         "_G",
         " x=",
@@ -179,6 +236,7 @@ static void test_agrees_with_liblua(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_adds_preamble_only_when_needed),
+        cmocka_unit_test(test_rewrites_only_evident_calls),
         cmocka_unit_test(test_tokenizes_comments_and_strings),
         cmocka_unit_test(test_handles_truncated_scripts),
         cmocka_unit_test(test_agrees_with_liblua),
