@@ -82,8 +82,11 @@ local function size_of(database)
   if slot_size == 0 or slot_size > MAX_COUNTED_KEYS then
     return slot_size
   end
-  for _, key in ipairs(redis.call('CLUSTER', 'GETKEYSINSLOT', slot, slot_size)) do
-    if database_of(key) == database then
+  -- Many clients send INFO on every new connection, so this loop is kept short.
+  local keys, prefix = redis.call('CLUSTER', 'GETKEYSINSLOT', slot, slot_size), ARGV[database]
+  local length = #prefix
+  for i = 1, #keys do
+    if sub(keys[i], 1, length) == prefix then
       size = size + 1
     end
   end
