@@ -2,25 +2,30 @@
 Measure the overhead of rewriting key names for numbered databases and key families:
 
 * the proxy's CPU time per request in database 3, and with ten families defined, relative to plain database 0
-* a script's run time on the Redis node, with and without key name rewriting
-* the Redis CPU time of three BullMQ queues on three shards, relative to standalone Redis
+* the Redis CPU time of short scripts in database 3, next to standalone Redis and commit 997cb7a
+* the Redis CPU time of three BullMQ queues in database 3 and in a key family, next to the same two
 
-Ratios are medians of the per-round ratios.
+Redis CPU time is the total of all three shards. Ratios are medians of the per-round ratios. For a quick run:
+
+  ./dev bench families --only queues --no-family --rounds 3
 """
 
 import argparse
 import collections
-import json
+import contextlib
 import os
 import statistics
 import subprocess
+from unittest import mock
 
+import baseline
 import cost_meter
 import cost_workloads
 import generator
 import harness
 import measure
 
+BASELINE = "997cb7a"
 FAMILIES = " --family ".join("f%d fam%d:{*}:*" % (n, n) for n in range(10)).split()
 
 # `key` and `baseline_key` are key patterns. The baseline runs the same command on the same number of shards, in
@@ -33,8 +38,11 @@ REQUESTS = [
     Request("GET, key in the tenth family", "GET", "families", 0, "fam9:%s:x", "fam9:%s:x", None),
 ]
 
-SCRIPTS = {1: "local k = KEYS[1] return redis.call('GET', k)",
-           11: "local k = KEYS[1] for i = 1, 10 do redis.call('GET', k) end return redis.call('GET', k)"}
+SCRIPTS = {
+    "1 command": "local k = KEYS[1] return redis.call('GET', k)",
+    "11 commands": "local k = KEYS[1] for i = 1, 10 do redis.call('GET', k) end return redis.call('GET', k)",
+    "1 computed command": "return redis.call(ARGV[1], KEYS[1])",
+}
 CALLS = 3000
 
 
@@ -85,51 +93,113 @@ def show_requests(cluster, proxies, options):
         meter.stop()
 
 
-def node_us(proxy, nodes, text, database):
-    """Returns the microseconds per script call, as reported by the Redis node."""
-    with proxy.client() as client:
-        client.ok("SELECT", database)
-        client.ok("EVAL", text, 1, "key:1")
-        for node in nodes:
-            node("CONFIG", "RESETSTAT")
-        client.pipeline([("EVAL", text, 1, "key:1")] * CALLS)
-    stats = [line for node in nodes for line in node("INFO", "commandstats").decode().splitlines() if line.startswith("cmdstat_eval:")]
-    assert len(stats) == 1, stats
-    fields = dict(field.split("=") for field in stats[0].split(":")[1].split(","))
-    return int(fields["usec"]) / int(fields["calls"])
+class System:
+    """Servers under test, and the database and key prefix that a workload uses on them."""
+
+    def __init__(self, title, endpoint, nodes, database, prefix="bull"):
+        self.title, self.endpoint, self.nodes, self.database, self.prefix = title, endpoint, nodes, database, prefix
 
 
-def show_scripts(proxy, nodes, options):
-    more = {calls: [] for calls in SCRIPTS}
-    for _ in range(options.rounds * 3):
-        for calls, text in SCRIPTS.items():
-            more[calls].append(node_us(proxy, nodes, text, 3) - node_us(proxy, nodes, text, 0))
-    one, eleven = (statistics.median(more[calls]) for calls in (1, 11))
-    print("\nIn database 3, a script takes %.1f µs longer on the Redis node (goal: 3), plus %.2f µs per additional command (goal: 0.4)."
-          % (one, (eleven - one) / 10), flush=True)
+def keyway(stack, title, bin_dir, database, directives):
+    """Starts the version of Keyway in `bin_dir` on its own three shards."""
+    with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
+        cluster = harness.Cluster(3, node_timeout=60000, module=os.path.exists(harness.bin_path("keyway.so")))
+        stack.callback(cluster.stop)
+        proxy = harness.Proxy(cluster, {"workers": 1, **directives})
+        stack.callback(proxy.stop)
+    return System(title, proxy, cluster.nodes, database)
 
 
-def jobs(port, count):
-    script = os.path.join(harness.REPO, "tests", "bench", "bullmq.js")
-    done = subprocess.run(["node", script, str(port), str(count)], capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stderr[-500:]
-    return json.loads(done.stdout)
+def interleave(systems, rounds, sample):
+    """Returns each system's samples. The order alternates, and an additional first round loads the scripts."""
+    samples = {system: [] for system in systems}
+    for number in range(rounds + 1):
+        for system in systems[:: -1 if number % 2 else 1]:
+            samples[system].append(sample(system))
+    return {system: values[1:] for system, values in samples.items()}
 
 
-def show_queues(proxy, cluster, options):
-    with harness.Server() as plain:
-        sides = {"keyway": (proxy, [node.proc.pid for node in cluster.nodes]), "redis": (plain, [plain.proc.pid])}
-        used = {name: [] for name in sides}
-        for number in range(options.rounds + 1):
-            for name in sorted(sides, reverse=number % 2 == 0):
-                server, pids = sides[name]
-                with measure.CpuTimer({"nodes": pids}) as cpu:
-                    jobs(server.port, options.jobs)
-                used[name].append(cpu.spent["nodes"] * 1e6 / options.jobs)
-        ratios = [k / r for k, r in list(zip(used["keyway"], used["redis"]))[1:]]  # the first round loads the scripts
-        shards = sum(any(b"bull:" in key for key in node("KEYS", "*")) for node in cluster.nodes)
-    print("\nBullMQ with three queues on %d shards uses %s times the Redis CPU time of standalone Redis (goal: 1.2): %.0f vs. %.0f µs per job."
-          % (shards, median(ratios), statistics.median(used["keyway"][1:]), statistics.median(used["redis"][1:])), flush=True)
+def node_us(system, work, count):
+    """Returns the CPU microseconds that all Redis servers spend on each of the `count` units of `work`."""
+    with measure.CpuTimer({"nodes": [node.proc.pid for node in system.nodes]}) as cpu:
+        work()
+    return cpu.spent["nodes"] * 1e6 / count
+
+
+def relative(samples, reference):
+    return median([ours / theirs for ours, theirs in zip(samples, reference)])
+
+
+def script_us(system, command, text):
+    with system.endpoint.client() as client:
+        client.ok("SELECT", system.database)
+        digest = client.ok("SCRIPT", "LOAD", text)
+        calls = [(command, text if command == "EVAL" else digest, 1, "key:1", "GET")] * CALLS
+
+        def work():
+            assert set(client.pipeline(calls)) == {None}
+
+        return node_us(system, work, CALLS)
+
+
+def show_scripts(systems, options):
+    print("\n| Redis CPU time per script, µs | %s |" % " | ".join(system.title for system in systems))
+    print("|---" * (len(systems) + 1) + "|")
+    for command in ("EVALSHA", "EVAL"):
+        for title, text in SCRIPTS.items():
+            samples = interleave(systems, options.rounds, lambda system: script_us(system, command, text))
+            print("| %s, %s | %s |" % (command, title, " | ".join("%.1f" % statistics.median(samples[s]) for s in systems)), flush=True)
+
+
+def job_us(system, jobs):
+    argv = ["node", os.path.join(harness.REPO, "tests", "bench", "bullmq.js"), system.endpoint.port, jobs, system.database, system.prefix]
+
+    def work():
+        done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, timeout=300)
+        assert done.returncode == 0, done.stderr[-500:]
+
+    return node_us(system, work, jobs)
+
+
+def show_queues(systems, options):
+    harness.ensure_node_packages()
+    samples = interleave(systems, options.rounds, lambda system: job_us(system, options.jobs))
+    print("\n| BullMQ | Redis CPU time per job, µs | Relative to standalone Redis (goal in database 3: 1.3) |")
+    print("|---|---|---|")
+    for system in systems:
+        print("| %s | %.0f | %s |" % (system.title, statistics.median(samples[system]), relative(samples[system], samples[systems[0]])), flush=True)
+
+
+def compare_nodes(stack, options):
+    """Runs the parts that measure the CPU time of the Redis servers."""
+    versions = {"Keyway": harness.bin_path("")}
+    if not options.no_baseline:
+        versions[BASELINE] = baseline.build(BASELINE)
+    redis = stack.enter_context(harness.Server())
+    systems = [System("Standalone Redis", redis, [redis], 3)]
+    systems += [keyway(stack, name + ", database 3", bin_dir, 3, {}) for name, bin_dir in versions.items()]
+    if options.only in (None, "scripts"):
+        show_scripts(systems, options)
+    if options.only in (None, "queues"):
+        cluster = harness.Cluster(1, node_timeout=60000, module=False)
+        stack.callback(cluster.stop)
+        systems.insert(1, System("One cluster node with a hash tag, no proxy", cluster.nodes[0], cluster.nodes, 0, "{bull}"))
+        if not options.no_family:
+            family = {"family": ["bull", "bull:{*}:*"]}
+            systems += [keyway(stack, name + ", key family", bin_dir, 0, family) for name, bin_dir in versions.items()]
+        show_queues(systems, options)
+
+
+def compare_proxies(stack, options):
+    cluster = harness.Cluster(3, node_timeout=15000)
+    stack.callback(cluster.stop)
+    proxies = {}
+    for name, more in (("plain", {}), ("families", {"family": FAMILIES})):
+        proxies[name] = harness.Proxy(cluster, {"workers": 1, **more})
+        stack.callback(proxies[name].stop)
+        with proxies[name].client() as c:
+            c.ok("FUNCTION", "FLUSH")  # otherwise a proxy with different families could not start
+    show_requests(cluster, proxies, options)
 
 
 def main(args):
@@ -138,20 +208,12 @@ def main(args):
     parser.add_argument("--seconds", type=float, default=0.5, help="Run each measurement for this many seconds (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=3000, help="Run this many BullMQ jobs per round (default: %(default)s)")
     parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="Run only this part")
+    parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + BASELINE)
+    parser.add_argument("--no-family", action="store_true", help="Run BullMQ only in database 3, not in a key family")
     options = parser.parse_args(args)
-    cluster = harness.Cluster(3, node_timeout=15000)
-    proxies = {}
-    for name, more in (("plain", {}), ("families", {"family": FAMILIES}), ("queues", {"family": ["bull", "bull:{*}:*"]})):
-        proxies[name] = harness.Proxy(cluster, {"workers": 1, **more})
-        with proxies[name].client() as c:
-            c.ok("FUNCTION", "FLUSH")  # otherwise a proxy with different families could not start
     if options.only in (None, "requests"):
-        show_requests(cluster, proxies, options)
-    if options.only in (None, "scripts"):
-        show_scripts(proxies["plain"], cluster.nodes, options)
-    if options.only in (None, "queues"):
-        cluster.flush()
-        show_queues(proxies["queues"], cluster, options)
-    for proxy in proxies.values():
-        proxy.stop()
-    cluster.stop()
+        with contextlib.ExitStack() as stack:
+            compare_proxies(stack, options)
+    if options.only != "requests":
+        with contextlib.ExitStack() as stack:
+            compare_nodes(stack, options)
