@@ -30,6 +30,6 @@ async function run() {
 }
 
 run().catch((error) => {
-  console.error(error);
+  console.error(error.message);
   process.exit(1);
 });

@@ -105,7 +105,7 @@ def keyway(stack, title, bin_dir, database, directives):
     with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
         cluster = harness.Cluster(3, node_timeout=60000, module=os.path.exists(harness.bin_path("keyway.so")))
         stack.callback(cluster.stop)
-        proxy = harness.Proxy(cluster, {"workers": 1, **directives})
+        proxy = harness.Proxy(cluster, {"workers": 1, "request-timeout": 60000, **directives})
         stack.callback(proxy.stop)
     return System(title, proxy, cluster.nodes, database)
 
