@@ -3,7 +3,7 @@
  * key. Specs only approximate the options of a few commands, so those options are also parsed exactly. A command whose
  * keys cannot be determined requires access to all keys.
  *
- * lua/scripts/acl_preamble.lua applies the same checks to the commands that scripts call.
+ * lua/scripts/acl_checker.lua applies the same checks to the commands that scripts call.
  */
 #include "cluster/acl/check.h"
 

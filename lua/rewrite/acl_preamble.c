@@ -1,4 +1,5 @@
-/* Generates the arguments of acl_preamble.lua, which documents their format, and decodes its errors. */
+/* Fills in acl_preamble.lua and acl_checker.lua, which document the formats of their values, and decodes their errors.
+ */
 #include "lua/rewrite/acl_preamble.h"
 
 #include <ctype.h>
@@ -10,10 +11,40 @@
 #include "base/glob.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/shebang.h"
+#include "lua/rewrite/template.h"
 #include "lua/rewrite/tokens.h"
 #include "lua/scripts/embedded.h"
 
 enum { ZERO = 'M', NUMBER_MAX = 12 }; /* each number in an entry is encoded as one letter */
+enum { POSITION_LEN = 5 };
+
+/* The shortcut compares one item after another, so it covers only this many. The checker handles the rest. */
+enum { COMMANDS_MAX = 32, PATTERNS_MAX = 32, RULES_MAX = 8 };
+
+/* The calls that acl_preamble.lua allows without the checker. */
+struct shortcut {
+    struct shortcut_command {
+        struct kw_arg name; /* as the script spells it */
+        size_t rule;        /* 0 without a key or channel; otherwise 1 + an index into `rules` */
+        bool variadic;      /* more keys can follow the first */
+    } commands[COMMANDS_MAX];
+    const struct kw_acl_item *patterns[PATTERNS_MAX]; /* borrowed from the user */
+    uint32_t rules[RULES_MAX];                        /* each is a set of indexes into `patterns` */
+    size_t command_count, pattern_count, rule_count;
+};
+
+struct preamble {
+    const struct kw_user *user;
+    unsigned database;
+    struct kw_arg body;                   /* the script after its shebang */
+    struct kw_str entries, other_entries; /* owned */
+    bool dynamic;                         /* the script may call commands that it does not name */
+    bool has_subcommands;                 /* an entry starts with "|" */
+    bool reserved;                        /* a key pattern may match the names that no user can access */
+    bool kinds[128];                      /* the kinds of positions in the entries */
+    struct shortcut shortcut;
+    size_t function, command, pattern, rule; /* the current items of the template's loops */
+};
 
 /* The fields of `redis` that scripts may use. Fields that newer servers add stay hidden, as they might run commands. */
 static const char *const harmless[] = {
@@ -22,6 +53,13 @@ static const char *const harmless[] = {
     "LOG_WARNING", "REPL_ALL",       "REPL_AOF",           "REPL_NONE",     "REPL_REPLICA",      "REPL_SLAVE",
     "SERVER_NAME", "VALKEY_VERSION", "VALKEY_VERSION_NUM", "REDIS_VERSION", "REDIS_VERSION_NUM",
 };
+
+bool kw_acl_preamble_is_harmless(const struct kw_lua_token *field) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++) {
+        if (kw_lua_is(field, harmless[i])) return true;
+    }
+    return false;
+}
 
 /* ---- patterns */
 
@@ -64,20 +102,63 @@ static void put_lua_pattern(struct kw_str *out, const char *glob, size_t len) {
     kw_str_deinit(&pattern);
 }
 
-static void put_patterns(struct kw_str *out, const struct kw_acl_list *patterns, bool all) {
-    if (all) kw_str_append_text(out, "3,'',0,");
+/* Returns the selector's key or channel patterns, with "*" in place of allkeys and allchannels. */
+static const struct kw_acl_list *patterns_of(const struct kw_selector *selector, bool channels) {
+    static char star[] = "*";
+    static struct kw_acl_item any_name = {star, 1, KW_ACCESS_BOTH};
+    static const struct kw_acl_list all = {&any_name, 1};
+    if (channels) return selector->all_channels ? &all : &selector->channels;
+    return selector->all_keys ? &all : &selector->keys;
+}
+
+/* Returns the number of bytes before the first special character. */
+static size_t literal_len(const struct kw_acl_item *glob) {
+    return strcspn(glob->text, "*?[\\");
+}
+
+static bool is_exact(const struct kw_acl_item *glob) {
+    return literal_len(glob) == glob->len;
+}
+
+static bool is_prefix(const struct kw_acl_item *glob) {
+    return strcmp(glob->text + literal_len(glob), "*") == 0;
+}
+
+/* Appends an exact name, a prefix or a Lua pattern. */
+static void put_pattern(struct kw_str *out, const struct kw_acl_item *glob) {
+    if (is_exact(glob) || is_prefix(glob)) {
+        kw_lua_append_string(out, glob->text, literal_len(glob));
+    } else {
+        put_lua_pattern(out, glob->text, glob->len);
+    }
+}
+
+static void put_patterns(struct kw_str *out, const struct kw_acl_list *patterns) {
     for (size_t i = 0; i < patterns->count; i++) {
         const struct kw_acl_item *glob = &patterns->items[i];
-        size_t plain = strcspn(glob->text, "*?[\\");
         kw_str_printf(out, "%u,", glob->value);
-        if (plain == glob->len || strcmp(glob->text + plain, "*") == 0) {
-            kw_lua_append_string(out, glob->text, plain);
-            kw_str_printf(out, ",%zu,", plain + (plain == glob->len));
+        put_pattern(out, glob);
+        if (is_exact(glob) || is_prefix(glob)) {
+            kw_str_printf(out, ",%zu,", literal_len(glob) + is_exact(glob));
         } else {
-            put_lua_pattern(out, glob->text, glob->len);
             kw_str_append_text(out, ",false,");
         }
     }
+}
+
+/* Returns true if a key pattern may match a stored name of a numbered database, or one of Keyway's own keys. */
+static bool may_match_reserved(const struct kw_user *user) {
+    static const char *const starts[] = {"{db", "<db", "keyway:"};
+    for (size_t i = 0; i < user->selector_count; i++) {
+        const struct kw_acl_list *patterns = patterns_of(&user->selectors[i], false);
+        for (size_t p = 0; p < patterns->count; p++) {
+            const struct kw_acl_item *glob = &patterns->items[p];
+            for (size_t s = 0; s < KW_ARRAY_LEN(starts); s++) {
+                if (memcmp(glob->text, starts[s], strnlen(starts[s], literal_len(glob))) == 0) return true;
+            }
+        }
+    }
+    return false;
 }
 
 static void put_databases(struct kw_str *out) {
@@ -89,14 +170,14 @@ static void put_databases(struct kw_str *out) {
     kw_str_append_text(out, "'");
 }
 
-static void put_selector(struct kw_str *out, const struct kw_selector *selector, unsigned database) {
-    int all_keys_access = kw_selector_allows_stored_names(selector, database) ? KW_ACCESS_BOTH : 0;
+static void put_selector(struct kw_str *out, const struct preamble *preamble, const struct kw_selector *selector) {
+    int all_keys_access = kw_selector_allows_stored_names(selector, preamble->database) ? KW_ACCESS_BOTH : 0;
     while (all_keys_access && !kw_selector_allows_key(selector, NULL, (unsigned)all_keys_access)) all_keys_access--;
     kw_str_append_text(out, "{{");
-    put_patterns(out, &selector->keys, selector->all_keys);
-    put_databases(out);
+    put_patterns(out, patterns_of(selector, false));
+    if (preamble->reserved) put_databases(out);
     kw_str_append_text(out, "},{");
-    put_patterns(out, &selector->channels, selector->all_channels);
+    put_patterns(out, patterns_of(selector, true));
     kw_str_printf(out, "},%d},", all_keys_access);
 }
 
@@ -127,7 +208,7 @@ static void put_spec(struct kw_str *out, const struct kw_key_spec *spec) {
     }
 }
 
-static void put_positions(struct kw_str *out, const struct kw_command *cmd) {
+static void put_positions(struct kw_str *out, const struct kw_user *user, const struct kw_command *cmd) {
     switch (cmd->extractor) {
     case KW_EXTRACT_SET: put_position(out, 's', KW_ACCESS_WRITE, 1, 0, 1); break;
     case KW_EXTRACT_BITFIELD: put_position(out, 'b', KW_ACCESS_READ, 1, 0, 1); break;
@@ -143,52 +224,126 @@ static void put_positions(struct kw_str *out, const struct kw_command *cmd) {
         if (cmd->key_spec_count == 0 && kw_command_has_keys(cmd)) put_unknown_position(out);
         if (cmd->serving->how == KW_SERVE_PUBLISH) put_position(out, 'c', 0, 1, 0, 1);
     }
+    if (user->limits_databases && strcmp(cmd->name, "copy") == 0) put_position(out, 'd', 0, 3, 0, 1);
 }
 
-/* The destination for command entries: a Lua table, or a string with one entry per line. */
-struct entries {
-    const struct kw_user *user;
-    unsigned database;
-    struct kw_str *out;
-    bool in_table;
-};
+static bool allows_command(const struct preamble *preamble, const struct kw_selector *selector,
+                           const struct kw_command *cmd, const struct kw_arg *first) {
+    return kw_selector_allows_command(selector, cmd, first) &&
+           kw_selector_allows_script_database(selector, preamble->database, cmd);
+}
 
-static void put_entry(const struct entries *to, const char *name, const struct kw_command *cmd,
+/* Adds a table field to `entries` if the script names the command, and otherwise a line to `other_entries`. */
+static void add_entry(struct preamble *preamble, bool named, const char *name, const struct kw_command *cmd,
                       const struct kw_arg *first, bool has_parts) {
-    if (to->in_table) {
-        kw_str_append_text(to->out, "[");
-        kw_lua_append_string(to->out, name, strlen(name));
-        kw_str_append_text(to->out, "]='");
+    const struct kw_user *user = preamble->user;
+    struct kw_str *out = named ? &preamble->entries : &preamble->other_entries;
+    if (named) {
+        kw_str_append_text(out, "[");
+        kw_lua_append_string(out, name, strlen(name));
+        kw_str_append_text(out, "]='");
     } else {
-        kw_str_printf(to->out, "%s ", name);
+        kw_str_printf(out, "%s ", name);
     }
-    if (has_parts) kw_str_append_text(to->out, "|");
+    if (has_parts) kw_str_append_text(out, "|");
+    preamble->has_subcommands |= has_parts;
     if (!cmd->container) {
-        for (size_t i = 0; i < to->user->selector_count; i++) {
-            const struct kw_selector *selector = &to->user->selectors[i];
-            bool allowed = kw_selector_allows_command(selector, cmd, first) &&
-                           kw_selector_allows_script_database(selector, to->database, cmd);
-            kw_str_append_text(to->out, allowed ? "+" : "-");
-        }
-        put_positions(to->out, cmd);
-        if (to->user->limits_databases && strcmp(cmd->name, "copy") == 0) put_position(to->out, 'd', 0, 3, 0, 1);
+        for (size_t i = 0; i < user->selector_count; i++)
+            kw_str_append_text(out, allows_command(preamble, &user->selectors[i], cmd, first) ? "+" : "-");
+        size_t at = out->len;
+        put_positions(out, user, cmd);
+        for (; at < out->len; at += POSITION_LEN) preamble->kinds[(unsigned char)out->data[at]] = true;
     }
-    kw_str_append_text(to->out, to->in_table ? "'," : "\n");
+    kw_str_append_text(out, named ? "'," : "\n");
 }
 
-static void put_command(const struct entries *to, const struct kw_command *cmd) {
+static void add_entries(struct preamble *preamble, bool named, const struct kw_command *cmd) {
     bool has_parts = cmd->container;
     if (cmd->origin == KW_COMMAND_OWN) return;
-    for (size_t i = 0; i < to->user->selector_count; i++) {
-        const struct kw_selector *selector = &to->user->selectors[i];
+    for (size_t i = 0; i < preamble->user->selector_count; i++) {
+        const struct kw_selector *selector = &preamble->user->selectors[i];
         for (size_t r = 0; r < selector->rules.count; r++) {
             struct kw_arg first = kw_selector_first_argument(selector, &selector->rules.items[r], cmd);
-            if (first.data) put_entry(to, selector->rules.items[r].text, cmd, &first, false);
+            if (first.data) add_entry(preamble, named, selector->rules.items[r].text, cmd, &first, false);
             has_parts |= first.data != NULL;
         }
     }
-    put_entry(to, cmd->name, cmd, NULL, has_parts);
+    add_entry(preamble, named, cmd->name, cmd, NULL, has_parts);
 }
+
+/* ---- the shortcut */
+
+/* What a call needs in addition to the permission for its command. */
+struct demand {
+    bool has_name; /* the first argument is a key or channel */
+    bool channel, variadic;
+    unsigned access;
+};
+
+/* Derives the demand from the positions that the checker uses. Returns false if the shortcut cannot express them. */
+static bool find_demand(const struct kw_user *user, const struct kw_command *cmd, struct demand *demand) {
+    struct kw_str text = {0};
+    put_positions(&text, user, cmd);
+    bool simple = text.len == 0;
+    *demand = (struct demand){.has_name = text.len > 0};
+    if (text.len == POSITION_LEN) {
+        char kind = text.data[0];
+        int first = text.data[2] - ZERO, last = text.data[3] - ZERO;
+        simple = strchr("rsbc", kind) && first == 1;
+        demand->channel = kind == 'c';
+        demand->variadic = last != 0;
+        /* The shortcut does not read the options of SET and BITFIELD, so it assumes the most demanding ones. */
+        demand->access = kind == 's' || kind == 'b' ? KW_ACCESS_BOTH : (unsigned)(text.data[1] - '0');
+    }
+    kw_str_deinit(&text);
+    return simple;
+}
+
+/* Returns the patterns that grant the access, as a set of indexes into shortcut->patterns. Adds them while they fit. */
+static uint32_t add_patterns(struct shortcut *shortcut, const struct kw_acl_list *patterns, unsigned access) {
+    uint32_t set = 0;
+    for (size_t i = 0; i < patterns->count; i++) {
+        size_t at = 0;
+        while (at < shortcut->pattern_count && shortcut->patterns[at] != &patterns->items[i]) at++;
+        if (at == PATTERNS_MAX || (patterns->items[i].value & access) != access) continue;
+        shortcut->patterns[at] = &patterns->items[i];
+        shortcut->pattern_count += at == shortcut->pattern_count;
+        set |= UINT32_C(1) << at;
+    }
+    return set;
+}
+
+/* Adds the command under this spelling, if the user may run it. With one name, any selector can allow the call. */
+static void add_shortcut(struct preamble *preamble, const struct kw_command *cmd, struct kw_arg name) {
+    struct shortcut *shortcut = &preamble->shortcut;
+    struct demand demand;
+    if (shortcut->command_count == COMMANDS_MAX || cmd->container || cmd->origin == KW_COMMAND_OWN) return;
+    for (size_t i = 0; i < shortcut->command_count; i++) {
+        const struct kw_arg *other = &shortcut->commands[i].name;
+        if (other->len == name.len && memcmp(other->data, name.data, name.len) == 0) return;
+    }
+    if (!find_demand(preamble->user, cmd, &demand)) return;
+
+    bool allowed = false;
+    uint32_t set = 0;
+    for (size_t i = 0; i < preamble->user->selector_count; i++) {
+        const struct kw_selector *selector = &preamble->user->selectors[i];
+        if (!allows_command(preamble, selector, cmd, NULL)) continue;
+        allowed = true;
+        if (demand.has_name) set |= add_patterns(shortcut, patterns_of(selector, demand.channel), demand.access);
+    }
+    if (!allowed) return;
+    size_t rule = 0;
+    if (demand.has_name) {
+        while (rule < shortcut->rule_count && shortcut->rules[rule] != set) rule++;
+        if (set == 0 || rule == RULES_MAX) return;
+        shortcut->rule_count += rule == shortcut->rule_count;
+        shortcut->rules[rule++] = set;
+    }
+    shortcut->commands[shortcut->command_count++] = (struct shortcut_command){name, rule, demand.variadic};
+}
+
+/* ---- the script */
 
 static const struct kw_command *command_in(const struct kw_lua_token *token) {
     return token->kind == KW_LUA_STRING ? kw_command_lookup(token->data, token->len) : NULL;
@@ -204,48 +359,129 @@ static bool is_plain_use(struct kw_lua_scan scan) {
     return cmd && !cmd->container && (kw_lua_is(&next[4], ",") || kw_lua_is(&next[4], ")"));
 }
 
-/* Appends entries for the commands in the script's literals, and for all others if it may call them dynamically. */
-static void put_commands(struct kw_str *out, const struct kw_user *user, unsigned database, const struct kw_arg *body) {
-    struct kw_lua_scan scan = {body->data, body->data + body->len};
-    struct kw_str lines = {0};
+/* Adds the commands in the script's literals, and entries for all others if it may call them dynamically. */
+static void add_commands(struct preamble *preamble) {
+    struct kw_lua_scan scan = {preamble->body.data, preamble->body.data + preamble->body.len};
     unsigned count = kw_command_count();
-    bool plain = true, *named = kw_calloc(count, sizeof(*named));
+    bool *named = kw_calloc(count, sizeof(*named));
     for (struct kw_lua_token token; (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
         const struct kw_command *cmd = command_in(&token);
-        if (cmd && cmd->id < count) named[cmd->id] = true;
-        if (kw_lua_is(&token, "redis") || kw_lua_is(&token, "server")) plain &= is_plain_use(scan);
+        if (cmd && cmd->id < count) {
+            named[cmd->id] = true;
+            add_shortcut(preamble, cmd, (struct kw_arg){token.data, token.len});
+        }
+        if (kw_lua_is(&token, "redis") || kw_lua_is(&token, "server")) preamble->dynamic |= !is_plain_use(scan);
     }
-    kw_str_append_text(&lines, "\n");
-    kw_str_append_text(out, "{");
+    kw_str_append(&preamble->entries, "", 0);
+    kw_str_append_text(&preamble->other_entries, "\n");
     for (unsigned id = 0; id < count; id++) {
-        struct entries to = {user, database, named[id] ? out : &lines, named[id]};
-        if (named[id] || !plain) put_command(&to, kw_command_by_id(id));
+        if (named[id] || preamble->dynamic) add_entries(preamble, named[id], kw_command_by_id(id));
     }
-    kw_str_append_text(out, "},");
-    kw_lua_append_string(out, lines.data, lines.len);
-    kw_str_deinit(&lines);
     kw_free(named);
+}
+
+static bool mentions(const struct preamble *preamble, const char *name) {
+    return memmem(preamble->body.data, preamble->body.len, name, strlen(name)) != NULL;
+}
+
+/* ---- the template */
+
+/* Evaluates the condition of a section in acl_checker.lua that handles some kinds of positions. */
+static bool has_positions(const struct preamble *preamble, struct kw_arg section) {
+    static const struct {
+        const char *name, *kinds;
+    } sections[] = {{"numkeys", "n"}, {"set", "s"},  {"bitfield", "b"}, {"channel", "c"},     {"georadius", "g"},
+                    {"xread", "x"},   {"sort", "o"}, {"copy", "d"},     {"options", "sbgxod"}};
+    size_t i = 0;
+    while (i < KW_ARRAY_LEN(sections) && !kw_arg_equals(section, sections[i].name)) i++;
+    KW_ASSERT(i < KW_ARRAY_LEN(sections));
+    const char *kind = sections[i].kinds;
+    while (*kind && !preamble->kinds[(unsigned char)*kind]) kind++;
+    return *kind != '\0';
+}
+
+/* Advances to the first or next rule that contains the current pattern. Returns false if there is none. */
+static bool next_rule(struct preamble *preamble, bool first) {
+    const struct shortcut *shortcut = &preamble->shortcut;
+    size_t rule = first ? 0 : preamble->rule + 1;
+    while (rule < shortcut->rule_count && !(shortcut->rules[rule] >> preamble->pattern & 1)) rule++;
+    preamble->rule = rule;
+    return rule < shortcut->rule_count;
+}
+
+static const struct kw_acl_item *current_pattern(const struct preamble *preamble) {
+    return preamble->shortcut.patterns[preamble->pattern];
+}
+
+static bool enter_section(void *ctx, struct kw_arg name, size_t round) {
+    struct preamble *preamble = ctx;
+    const struct shortcut *shortcut = &preamble->shortcut;
+    if (kw_arg_equals(name, "function")) {
+        preamble->function = round;
+        return round == 0 || (round == 1 && (preamble->dynamic || mentions(preamble, "pcall")));
+    }
+    if (kw_arg_equals(name, "command")) return (preamble->command = round) < shortcut->command_count;
+    if (kw_arg_equals(name, "pattern")) return (preamble->pattern = round) < shortcut->pattern_count;
+    if (kw_arg_equals(name, "rule")) return next_rule(preamble, round == 0);
+    if (kw_arg_equals(name, "raises")) return preamble->function == 0;
+    if (kw_arg_equals(name, "variadic")) return shortcut->commands[preamble->command].variadic;
+    if (kw_arg_equals(name, "exact")) return is_exact(current_pattern(preamble));
+    if (kw_arg_equals(name, "prefix"))
+        return is_prefix(current_pattern(preamble)) && current_pattern(preamble)->len > 1;
+    if (kw_arg_equals(name, "glob"))
+        return !is_exact(current_pattern(preamble)) && !is_prefix(current_pattern(preamble));
+    if (kw_arg_equals(name, "reserved")) return preamble->reserved;
+    if (kw_arg_equals(name, "dynamic")) return preamble->dynamic;
+    if (kw_arg_equals(name, "subcommands")) return preamble->has_subcommands;
+    return has_positions(preamble, name);
+}
+
+static void put_value(void *ctx, struct kw_arg name, struct kw_str *out) {
+    const struct preamble *preamble = ctx;
+    const struct shortcut_command *commands = preamble->shortcut.commands;
+    if (kw_arg_equals(name, "FUNCTION")) {
+        kw_str_append_text(out, preamble->function == 0 ? "'call'" : "'pcall'");
+    } else if (kw_arg_equals(name, "COMMAND")) {
+        kw_lua_append_string(out, commands[preamble->command].name.data, commands[preamble->command].name.len);
+    } else if (kw_arg_equals(name, "COMMAND_RULE")) {
+        kw_str_printf(out, "%zu", commands[preamble->command].rule);
+    } else if (kw_arg_equals(name, "PATTERN_RULE")) {
+        kw_str_printf(out, "%zu", preamble->rule + 1);
+    } else if (kw_arg_equals(name, "PATTERN")) {
+        put_pattern(out, current_pattern(preamble));
+    } else if (kw_arg_equals(name, "PREFIX_LENGTH")) {
+        kw_str_printf(out, "%zu", literal_len(current_pattern(preamble)));
+    } else if (kw_arg_equals(name, "SELECTORS")) {
+        for (size_t i = 0; i < preamble->user->selector_count; i++)
+            put_selector(out, preamble, &preamble->user->selectors[i]);
+    } else if (kw_arg_equals(name, "ENTRIES")) {
+        kw_str_append(out, preamble->entries.data, preamble->entries.len);
+    } else if (kw_arg_equals(name, "OTHER_ENTRIES")) {
+        kw_lua_append_string(out, preamble->other_entries.data, preamble->other_entries.len);
+    } else {
+        KW_ASSERT(kw_arg_equals(name, "HARMLESS_FIELDS"));
+        for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++) {
+            if (mentions(preamble, harmless[i])) kw_str_printf(out, "%s=redis.%s,", harmless[i], harmless[i]);
+        }
+    }
 }
 
 /* ---- the preamble */
 
 void kw_acl_preamble_add(const struct kw_user *user, unsigned database, const struct kw_arg *script,
                          struct kw_str *out) {
+    static const struct kw_lua_template template = {kw_lua_acl_preamble, enter_section, put_value};
     size_t from = kw_script_skip_shebang(script->data, script->len);
-    struct kw_arg body = {script->data + from, script->len - from};
+    struct preamble preamble = {.user = user, .database = database, .body = {script->data + from, script->len - from}};
     kw_str_append(out, script->data, from);
-    if (body.len == 0) return;
-    const char *rest = kw_lua_append_until(out, kw_lua_acl_preamble, "PROXY_HARMLESS_FIELDS");
-    for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++) {
-        const char *name = harmless[i];
-        if (memmem(body.data, body.len, name, strlen(name))) kw_str_printf(out, "%s=redis.%s,", name, name);
-    }
-    rest = kw_lua_append_until(out, rest, "PROXY_SELECTORS");
-    for (size_t i = 0; i < user->selector_count; i++) put_selector(out, &user->selectors[i], database);
-    rest = kw_lua_append_until(out, rest, "PROXY_ENTRIES");
-    put_commands(out, user, database, &body);
-    kw_str_printf(out, "%s %s", rest, kw_lua_acl_shadows);
-    kw_str_append(out, body.data, body.len);
+    if (preamble.body.len == 0) return;
+    preamble.reserved = may_match_reserved(user);
+    add_commands(&preamble);
+    kw_lua_template_expand(&template, &preamble, out);
+    kw_str_printf(out, " %s", kw_lua_acl_shadows);
+    kw_str_append(out, preamble.body.data, preamble.body.len);
+    kw_str_deinit(&preamble.entries);
+    kw_str_deinit(&preamble.other_entries);
 }
 
 static const char node_guard_end[] = " --[[end of node guard]];";

@@ -3,8 +3,8 @@
  * shadows `redis` with a table whose call() and pcall() check each command (acl_preamble.lua), and hides every name
  * that leads to the globals. The script follows in the same block, so it cannot escape that scope.
  *
- * The script is analyzed only to keep the preamble short. The check fails closed: a wrong analysis may deny a permitted
- * command, but never runs one unchecked. See docs/decisions/0017-script-rights.md. Thread-safe.
+ * The script is analyzed only to keep the preamble short and fast. The check fails closed: a wrong analysis may deny a
+ * permitted command, but never runs one unchecked. See docs/decisions/0017-script-rights.md. Thread-safe.
  */
 #ifndef KW_LUA_REWRITE_ACL_PREAMBLE_H
 #define KW_LUA_REWRITE_ACL_PREAMBLE_H
@@ -13,12 +13,17 @@
 #include "base/str.h"
 #include "cluster/acl/check.h"
 
+struct kw_lua_token;
+
 /*
  * Appends the script with its preamble, which depends on the user's permissions, the known commands and, if the user
  * has database rules, the selected `database`.
  */
 void kw_acl_preamble_add(const struct kw_user *user, unsigned database, const struct kw_arg *script,
                          struct kw_str *out);
+
+/* Returns true for a field of `redis` that runs no commands, and that restricted users may therefore use. */
+bool kw_acl_preamble_is_harmless(const struct kw_lua_token *field);
 
 /*
  * Appends the script with the node guard on its first line of code. The guard is for a script that runs on one node

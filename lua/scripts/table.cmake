@@ -3,7 +3,7 @@
 
 lua_script(VERBATIM ../library/library)
 
-lua_script(LINE acl_preamble)
+lua_script(SECTIONS acl_preamble)
 lua_script(LINE acl_shadows)
 lua_script(LINE node_guard)
 lua_script(LINE seed)

@@ -8,8 +8,10 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
+#include "lua/registry/calls.h"
 #include "lua/registry/functions.h"
 #include "lua/registry/scripts.h"
+#include "lua/rewrite/acl_approval.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/analysis.h"
 #include "lua/scripts/embedded.h"
@@ -37,6 +39,7 @@ struct source {
 struct kw_restricted_script {
     struct source source;
     char sha1[KW_SHA1_HEX + 1]; /* of the rewritten script */
+    struct kw_acl_approval approval;
 };
 
 static bool find_text(struct kw_scripts *scripts, const char *sha1, struct kw_str *text) {
@@ -66,6 +69,10 @@ bool kw_script_is_restricted(const struct kw_session *session, const struct kw_c
     return kw_current_script_effects(worker, cmd, worker->argv) & KW_ANALYSIS_NODE_WIDE;
 }
 
+static bool needs_node_guard(const struct kw_session *session, const struct kw_arg *text) {
+    return is_confined(session) && kw_script_side_effects(text->data, text->len) & KW_ANALYSIS_NODE_WIDE;
+}
+
 /* The guard comes first, so that the user's permissions are checked before it. */
 static void add_preambles(const struct kw_session *session, const struct kw_arg *text, struct kw_str *out) {
     struct kw_str checked = {0};
@@ -75,7 +82,7 @@ static void add_preambles(const struct kw_session *session, const struct kw_arg 
     } else {
         kw_str_append(&checked, text->data, text->len);
     }
-    if (is_confined(session) && kw_script_side_effects(text->data, text->len) & KW_ANALYSIS_NODE_WIDE) {
+    if (needs_node_guard(session, text)) {
         kw_node_guard_add(&(struct kw_arg){checked.data, checked.len}, out);
     } else {
         kw_str_append(out, checked.data, checked.len);
@@ -83,8 +90,9 @@ static void add_preambles(const struct kw_session *session, const struct kw_arg 
     kw_str_deinit(&checked);
 }
 
-/* Returns the rewritten script's SHA-1, valid until the next call, or NULL if `text` is NULL and `sha1` is unknown. */
-static const char *rewritten_digest(struct kw_session *session, const char *sha1, const struct kw_arg *text) {
+/* Returns the script's row, valid until the next call, or NULL if `text` is NULL and `sha1` is unknown. */
+static const struct kw_restricted_script *find_row(struct kw_session *session, const char *sha1,
+                                                   const struct kw_arg *text) {
     struct kw_worker *worker = session->worker;
     struct kw_scripts *scripts = worker->server->scripts;
     struct source source = {.changes = kw_scripts_changes(scripts), .commands = kw_command_count()};
@@ -99,38 +107,59 @@ static const char *rewritten_digest(struct kw_session *session, const char *sha1
     if (!worker->scripts.restricted)
         worker->scripts.restricted = kw_calloc(CACHE_SIZE, sizeof(*worker->scripts.restricted));
     struct kw_restricted_script *row = &worker->scripts.restricted[hash % CACHE_SIZE];
-    if (memcmp(&row->source, &source, sizeof(source)) == 0) return row->sha1;
+    if (memcmp(&row->source, &source, sizeof(source)) == 0) return row;
 
     struct kw_str found = {0}, rewritten = {0};
     bool known = text || find_text(scripts, sha1, &found);
     if (text) kw_scripts_register(scripts, text->data, text->len);
     if (known) {
-        add_preambles(session, text ? text : &(struct kw_arg){found.data, found.len}, &rewritten);
+        struct kw_arg script = text ? *text : (struct kw_arg){found.data, found.len};
+        add_preambles(session, &script, &rewritten);
         (void)kw_scripts_add(scripts, rewritten.data, rewritten.len, row->sha1);
         row->source = source;
+        row->approval = session->user->restricts_scripts && !needs_node_guard(session, &script)
+                            ? kw_acl_approve(session->user, acl_database(session), &script)
+                            : (struct kw_acl_approval){0};
     }
     kw_str_deinit(&found);
     kw_str_deinit(&rewritten);
-    return known ? row->sha1 : NULL;
+    return known ? row : NULL;
+}
+
+/* Returns true if the current call's script needs no preamble with these keys. */
+static bool is_approved(const struct kw_session *session, const struct kw_restricted_script *row, size_t argc) {
+    const struct kw_arg *argv = session->worker->argv;
+    long long key_count;
+    return row->approval.selectors && kw_script_numkeys_is_valid(&argv[2], argc) && kw_arg_int(&argv[2], &key_count) &&
+           kw_acl_approval_covers(row->approval, session->user, argv + 3, (size_t)key_count);
 }
 
 /* Writes the replacement for the call's first argument. Returns true if it is source code instead of a SHA-1. */
-static bool replace_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *arg,
-                           struct kw_str *out) {
+static bool replace_script(struct kw_session *session, const struct kw_command *cmd, size_t argc, struct kw_str *out) {
+    const struct kw_arg *arg = &session->worker->argv[1];
     struct kw_scripts *scripts = session->worker->server->scripts;
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
         char original_sha1[KW_SHA1_HEX + 1];
         kw_sha1_hex(arg->data, arg->len, original_sha1);
-        if (!find_text(scripts, rewritten_digest(session, original_sha1, arg), out)) add_preambles(session, arg, out);
+        const struct kw_restricted_script *row = find_row(session, original_sha1, arg);
+        if (is_approved(session, row, argc)) {
+            kw_str_append(out, arg->data, arg->len);
+        } else if (!find_text(scripts, row->sha1, out)) {
+            add_preambles(session, arg, out);
+        }
         return true;
     }
     bool function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;
     const char *sha1 = arg->len == KW_SHA1_HEX ? arg->data : NULL;
     if (function) sha1 = kw_functions_script(session->worker->scripts.functions, arg, scripts);
-    if (sha1) sha1 = rewritten_digest(session, sha1, NULL);
+    const struct kw_restricted_script *row = sha1 ? find_row(session, sha1, NULL) : NULL;
+    if (row) {
+        kw_str_append(out, is_approved(session, row, argc) ? row->source.sha1 : row->sha1, KW_SHA1_HEX);
+        return false;
+    }
     /* Raise the error from a script, so that it keeps its position in a transaction and argument errors come first. */
-    kw_str_append_text(out, sha1 ? sha1 : function ? kw_lua_wrappers_no_function : kw_lua_wrappers_no_script);
-    return !sha1;
+    kw_str_append_text(out, function ? kw_lua_wrappers_no_function : kw_lua_wrappers_no_script);
+    return true;
 }
 
 bool kw_restricted_script_begin(struct kw_session *session, const struct kw_command *cmd,
@@ -141,7 +170,7 @@ bool kw_restricted_script_begin(struct kw_session *session, const struct kw_comm
     struct kw_mapping mapping = {
         .worker = worker, .cmd = cmd, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
     struct kw_str script = {0}, text = {0};
-    const char *call = calls[replace_script(session, cmd, &worker->argv[1], &script)][!!(cmd->flags & KW_CMD_READONLY)];
+    const char *call = calls[replace_script(session, cmd, argc, &script)][!!(cmd->flags & KW_CMD_READONLY)];
     *out = (struct kw_mapped_command){0};
     kw_session_cold(session)->pipeline.restricted_scripts = true;
     kw_str_resp_array(&text, argc);

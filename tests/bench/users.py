@@ -2,21 +2,55 @@
 Measure the cost of ACL checks for a restricted user:
 
 * the proxy's instructions per GET, relative to the default user
-* the run time of the user's scripts, as reported by the Redis node
+* the Redis node's CPU time for the user's scripts, relative to the default user and next to an earlier commit
 * the time until ACL SETUSER on one proxy takes effect on another, with three metadata nodes
+
+  ./dev bench users --only scripts
 """
 
 import argparse
+import collections
+import os
 import statistics
+import subprocess
 import time
 
+import baseline
 import cost_meter
 import cost_workloads
 import harness
-from families import CALLS, SCRIPTS
+import measure
 from meta_harness import SECRET, MetaCluster
 
 RULES = ["on", "nopass", "~key:*", "+@all", "-@dangerous"]
+BASELINE = "997cb7a"
+
+SCRIPTS = {  # the text and its arguments
+    "GET": ["return redis.call('GET', KEYS[1])"],
+    "11 GETs": ["local k = KEYS[1] for i = 1, 10 do redis.call('GET', k) end return redis.call('GET', k)"],
+    "lock release": ["if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0", "token"],
+    "rate limiter": ["""local key = KEYS[1]
+                        local count = redis.call('INCRBY', key, ARGV[1])
+                        if redis.call('PTTL', key) < 0 then redis.call('PEXPIRE', key, ARGV[2]) end
+                        return {count, count <= tonumber(ARGV[3]) and 1 or 0}""", 1, 60000, 100],
+}
+# The proxy cannot tell from the text which keys these use, so they get the ACL preamble.
+SCRIPTS.update({name + " with a computed key": [text.replace("KEYS[1]", "KEYS[#KEYS]"), *args] for name, (text, *args) in SCRIPTS.items()})
+SCRIPTS["EXISTS with two computed keys"] = ["return redis.call('EXISTS', KEYS[#KEYS], KEYS[#KEYS])"]
+LIBRARY = "#!lua name=bench\nredis.register_function('%s', function(KEYS, ARGV) %s end)"
+
+Row = collections.namedtuple("Row", "call script rules")
+TYPICAL = "~app:* +@all -@dangerous"
+ROWS = [Row("EVALSHA", script, TYPICAL) for script in SCRIPTS] + [
+    Row("EVALSHA", "GET with a computed key", "~* +@all -@dangerous"),
+    Row("EVALSHA", "GET with a computed key", "~app:[0-9]* +@all"),
+    Row("EVALSHA", "rate limiter with a computed key", "%R~config:* ~jobs:* ~app:* +@all"),
+    Row("EVALSHA", "rate limiter with a computed key", "%R~* +@read (~app:* +@all)"),
+    Row("EVAL", "GET", TYPICAL),
+    Row("EVAL", "rate limiter", TYPICAL),
+    Row("EVAL", "rate limiter with a computed key", TYPICAL),
+    Row("FCALL", "rate limiter", TYPICAL),
+]
 
 
 def gets_of(user):
@@ -36,24 +70,93 @@ def show_requests(cluster):
     print("A restricted user's GET takes %.2f times as many proxy instructions." % (ann / default), flush=True)
 
 
-def node_us(proxy, node, user, call, text):
-    with proxy.client() as client:
-        client.ok("AUTH", user, "")
-        sha1 = client.ok("SCRIPT", "LOAD", text)
-        node("CONFIG", "RESETSTAT")
-        assert not any(client.pipeline([(call, text if call == "eval" else sha1, 1, "key:1")] * CALLS))
-    return float(node("INFO", "commandstats").decode().split("cmdstat_%s:" % call)[1].split("usec_per_call=")[1].split(",")[0])
+class Node:
+    """A cluster of one node, whose work is measured in microseconds of CPU time."""
+
+    UNIT, FORMAT, CALLS = "CPU time in µs", "%.1f", 3000
+
+    def __init__(self, program=None):
+        self.cluster = harness.Cluster(1, node_timeout=60000, program=program)
+        self.pid = self.cluster.nodes[0].proc.pid
+
+    def work(self):
+        """Returns the work since the node started."""
+        return measure.cpu_seconds([self.pid]) * 1e6
 
 
-def show_scripts(cluster, rounds):
-    proxy = harness.Proxy(cluster, {"workers": 1, "user": ["ann"] + RULES})
-    node = cluster.owner(harness.slot_of("key:1"))
-    for call in ("evalsha", "eval"):
-        for commands, text in SCRIPTS.items():
-            samples = [[node_us(proxy, node, user, call, text) for user in ("ann", "default")] for _ in range(rounds)]
-            ann, default = map(statistics.median, zip(*samples))
-            print("%s (commands: %d) takes %.1f µs on the Redis node instead of %.1f µs." % (call.upper(), commands, ann, default), flush=True)
-    proxy.stop()
+class CountedNode(Node):
+    """A node that runs under callgrind, whose work is measured in instructions."""
+
+    UNIT, FORMAT, CALLS = "instructions", "%.0f", 500
+
+    def __init__(self):
+        self.dir, self.dumps, self.total = harness.temp_dir("callgrind"), 0, 0
+        program = os.path.join(self.dir, "server")
+        with open(program, "w") as f:
+            f.write('#!/bin/sh\nexec valgrind -q --tool=callgrind --callgrind-out-file=%s/out %s "$@"\n' % (self.dir, harness.redis_server()))
+        os.chmod(program, 0o755)
+        super().__init__(program)
+
+    def work(self):
+        subprocess.run(["vgdb", "--pid=%d" % self.pid, "dump"], capture_output=True, timeout=60, check=True)
+        self.dumps += 1
+        with open(os.path.join(self.dir, "out.%d" % self.dumps)) as f:
+            self.total += cost_meter.summary(f.read())
+        return self.total
+
+
+def work_per_call(node, client, command):
+    """Sends the command in a pipeline, which leaves the node little other work and so gives the highest ratios."""
+    client.ok(*command)
+    before = node.work()
+    replies = client.pipeline([command] * node.CALLS)
+    spent = node.work() - before
+    assert not any(isinstance(reply, harness.ReplyError) for reply in replies), replies[0]
+    return spent / node.CALLS
+
+
+def log_in(proxy, user):
+    client = proxy.client(timeout=120)
+    client.ok("AUTH", user, "")
+    return client
+
+
+def command_for(admin, row):
+    text, *args = SCRIPTS[row.script]
+    if row.call == "FCALL":
+        admin.ok("FUNCTION", "LOAD", "REPLACE", LIBRARY % (row.script.replace(" ", "_"), text))
+        text = row.script.replace(" ", "_")
+    return (row.call, admin.ok("SCRIPT", "LOAD", text) if row.call == "EVALSHA" else text, 1, "app:1", *args)
+
+
+def show_scripts(options):
+    node = CountedNode() if options.instructions else Node()
+    programs = {"Restricted user": None}
+    if not options.no_baseline:
+        programs["Restricted user, " + BASELINE] = os.path.join(baseline.build(BASELINE), "keyway-proxy")
+    proxies = {name: harness.Proxy(node.cluster, {"workers": 1}, program=program) for name, program in programs.items()}
+    admins = {name: proxy.client(timeout=120) for name, proxy in proxies.items()}
+    print("| Call | Script | Rules | Default user, node %s | %s |" % (node.UNIT, " | ".join(proxies)))
+    print("|---" * (4 + len(proxies)) + "|")
+    for row in ROWS:
+        sides = {}
+        for name, proxy in proxies.items():
+            admins[name].ok("ACL", "SETUSER", "ann", "reset", "on", "nopass", *row.rules.split())
+            sides[name] = (log_in(proxy, "ann"), command_for(admins[name], row))
+        sides["default"] = (admins["Restricted user"], sides["Restricted user"][1])
+        samples = collections.defaultdict(list)
+        for number in range(options.rounds):
+            for name in sorted(sides, reverse=number % 2 == 0):
+                samples[name].append(work_per_call(node, *sides[name]))
+        ratios = ["%.2f" % statistics.median(a / b for a, b in zip(samples[name], samples["default"])) for name in proxies]
+        default = node.FORMAT % statistics.median(samples["default"])
+        print("| %s | %s | `%s` | %s | %s |" % (row.call, row.script, row.rules, default, " | ".join(ratios)), flush=True)
+        for name in proxies:
+            sides[name][0].close()
+    for name, proxy in proxies.items():
+        admins[name].close()
+        proxy.stop()
+    node.cluster.stop()
 
 
 def show_changes(cluster, users):
@@ -76,11 +179,19 @@ def show_changes(cluster, users):
 
 def main(args):
     parser = argparse.ArgumentParser("./dev bench users", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, help="Run this many rounds (default: 7, or 1 with --instructions)")
     parser.add_argument("--users", type=int, default=1000, help="Create this many users (default: %(default)s)")
+    parser.add_argument("--only", choices=["requests", "scripts", "changes"], help="Run only this part")
+    parser.add_argument("--instructions", action="store_true", help="Count the node's instructions for scripts instead of its CPU time")
+    parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + BASELINE)
     options = parser.parse_args(args)
-    cluster = harness.Cluster(3, node_timeout=15000)
-    show_requests(cluster)
-    show_scripts(cluster, options.rounds)
-    show_changes(cluster, options.users)
-    cluster.stop()
+    options.rounds = options.rounds or (1 if options.instructions else 7)
+    if options.only in (None, "scripts"):
+        show_scripts(options)
+    if options.only != "scripts":
+        cluster = harness.Cluster(3, node_timeout=15000)
+        if options.only != "changes":
+            show_requests(cluster)
+        if options.only != "requests":
+            show_changes(cluster, options.users)
+        cluster.stop()

@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
+#include "lua/rewrite/acl_approval.h"
 #include "lua/rewrite/acl_preamble.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -26,6 +27,7 @@ static void compare(const struct kw_user *user, const struct kw_user *copy, cons
     }
     kw_acl_preamble_add(user, 0, line, &text);
     KW_ASSERT(!memchr(text.data, '\n', text.len));
+    (void)kw_acl_approval_covers(kw_acl_approve(user, 0, line), user, argv, argc);
     kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);
     kw_str_deinit(&text);
     kw_free(argv);
