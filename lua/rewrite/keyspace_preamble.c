@@ -15,6 +15,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/shebang.h"
+#include "lua/rewrite/template.h"
 #include "lua/rewrite/tokens.h"
 #include "lua/scripts/embedded.h"
 
@@ -546,63 +547,47 @@ static void put_return_lines(const struct preamble *preamble, struct kw_str *out
     kw_str_deinit(&fields);
 }
 
-/* Evaluates an "#if" condition, which is "NAME" or "not NAME". */
-static bool condition_holds(const struct preamble *preamble, struct kw_arg condition) {
+static bool has_section(void *ctx, struct kw_arg name, size_t round KW_UNUSED) {
+    const struct preamble *preamble = ctx;
 #define X(name, text) text,
     static const char *const names[] = {SECTION_MAP(X)};
 #undef X
-    bool negated = strncmp(condition.data, "not ", 4) == 0;
-    if (negated) condition = (struct kw_arg){condition.data + 4, condition.len - 4};
     size_t bit = 0;
-    while (bit < KW_ARRAY_LEN(names) && !kw_arg_equals(condition, names[bit])) bit++;
+    while (bit < KW_ARRAY_LEN(names) && !kw_arg_equals(name, names[bit])) bit++;
     KW_ASSERT(bit < KW_ARRAY_LEN(names));
-    return (preamble->sections >> bit & 1) != negated;
+    return preamble->sections >> bit & 1;
 }
 
-static void put_value(struct preamble *preamble, const struct kw_arg *name, struct kw_str *out) {
-    if (kw_arg_equals(*name, "#SPECS")) {
+static void put_value(void *ctx, struct kw_arg name, struct kw_str *out) {
+    struct preamble *preamble = ctx;
+    if (kw_arg_equals(name, "SPECS")) {
         put_named_specs(preamble, out);
-    } else if (kw_arg_equals(*name, "#SPECIAL_SPECS")) {
+    } else if (kw_arg_equals(name, "SPECIAL_SPECS")) {
         put_special_specs(preamble, out);
-    } else if (kw_arg_equals(*name, "#COMMON_COMMANDS")) {
+    } else if (kw_arg_equals(name, "COMMON_COMMANDS")) {
         put_common_commands(preamble, out);
-    } else if (kw_arg_equals(*name, "#ALIAS")) {
+    } else if (kw_arg_equals(name, "ALIAS")) {
         kw_str_append_text(out, MARK);
         kw_str_append(out, preamble->alias.len ? preamble->alias.data : "", preamble->alias.len);
-    } else if (kw_arg_equals(*name, "#RETURN_LINES")) {
+    } else if (kw_arg_equals(name, "RETURN_LINES")) {
         put_return_lines(preamble, out);
-    } else if (kw_arg_equals(*name, "#FAMILIES")) {
+    } else if (kw_arg_equals(name, "FAMILIES")) {
         kw_str_append_text(out, kw_families_lua(preamble->ns->families));
     } else {
-        KW_ASSERT(kw_arg_equals(*name, "#USES_ENVIRONMENTS"));
+        KW_ASSERT(kw_arg_equals(name, "USES_ENVIRONMENTS"));
         kw_str_append_text(out, preamble->uses_environments ? "true" : "false");
     }
 }
 
-/* Appends the preamble and the script's body. See minify() in cmake/lua.cmake for the template format. */
+/* Appends the preamble and the script's body. */
 static void put_script(struct preamble *preamble, struct kw_str *out) {
-    unsigned skipped_depth = 0;
+    static const struct kw_lua_template template = {kw_lua_keyspace_preamble, has_section, put_value};
     if (preamble->sections & SECTION_PUBLISH || (preamble->sections & SECTION_DATABASE && preamble->ns->families))
         preamble->sections |= SECTION_GLOB;
     if (preamble->sections & (SECTION_WRAPPER | SECTION_FAMILIES)) preamble->sections |= SECTION_CONVERTERS;
     kw_str_append_text(out, preamble_start);
     if (preamble->sections & SECTION_DIRECT) kw_str_append_text(out, MARK_COMMENT);
-    for (const char *at = kw_lua_keyspace_preamble; *at; at += strspn(at, "\n")) {
-        struct kw_arg piece = {at, strcspn(at, "\n")};
-        if (strncmp(at, "#if ", 4) == 0) {
-            if (skipped_depth || !condition_holds(preamble, (struct kw_arg){at + 4, piece.len - 4})) skipped_depth++;
-        } else if (kw_arg_equals(piece, "#end")) {
-            if (skipped_depth) skipped_depth--;
-        } else if (!skipped_depth) {
-            kw_str_append_text(out, " ");
-            if (*at == '#') {
-                put_value(preamble, &piece, out);
-            } else {
-                kw_str_append(out, at, piece.len);
-            }
-        }
-        at += piece.len;
-    }
+    kw_lua_template_expand(&template, preamble, out);
     kw_str_append_text(out, preamble_end);
     kw_str_append(out, preamble->body.at, (size_t)(preamble->body.end - preamble->body.at));
 }
