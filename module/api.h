@@ -33,6 +33,19 @@ typedef struct {
     uint32_t range_count;
 } rm_migration_info;
 
+/* The data of RM_EVENT_REDIS_MIGRATION. */
+typedef struct {
+    uint64_t version;
+    char source_id[41], target_id[41];
+    const char *task_id;
+    const struct {
+        int32_t count;
+        struct {
+            uint16_t first, last;
+        } ranges[];
+    } * slots;
+} rm_redis_migration_info;
+
 typedef int rm_command_fn(rm_context *context, rm_string **argv, int argc);
 typedef int rm_key_event_fn(rm_context *context, int type, const char *event, rm_string *key);
 typedef void rm_event_fn(rm_context *context, rm_event event, uint64_t phase, void *data);
@@ -43,8 +56,8 @@ enum { RM_IN_SCRIPT = 1 << 0, RM_IS_REPLICA = 1 << 3, RM_IS_CLUSTER = 1 << 5, RM
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LOADED = 1 << 12 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_CRON = 8 };
-enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16, RM_EVENT_VALKEY_MIGRATION = 19 };
-enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4 };
+enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16, RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
+enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
 enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
@@ -105,9 +118,11 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
 
 /* NULL if the server lacks them. */
 #define RM_OPTIONAL_API(X)                                                                                             \
-    X(unsigned long long, CommandFilterGetClientId, rm_command *) /* Redis 7.2 and later */                            \
-    X(int, GetModuleOptionsAll, void)                             /* Redis 7.2 and later */                            \
-    X(int, ClusterCanAccessKeysInSlot, int)                       /* Redis with atomic slot migration */
+    X(unsigned long long, CommandFilterGetClientId, rm_command *)  /* Redis 7.2 and later */                           \
+    X(int, GetModuleOptionsAll, void)                              /* Redis 7.2 and later */                           \
+    X(int, PublishMessage, rm_context *, rm_string *, rm_string *) /* both used only for atomic slot migration */      \
+    X(const char *, GetMyClusterID, void)                                                                              \
+    X(int, ClusterCanAccessKeysInSlot, int) /* Redis with atomic slot migration */
 
 #define RM_DECLARE(result, name, ...) result (*name)(__VA_ARGS__);
 typedef struct {

@@ -1,13 +1,40 @@
 /* Loads the module and dispatches server events. */
 #include "module/module.h"
 
+#include <stdio.h>
 #include <string.h>
 
 /* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 1, API_VERSION = 1 };
+enum { MODULE_VERSION = 2, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
+
+/*
+ * Shows the proxies which keyspace notifications come from an import, by publishing a marker (lua/rewrite/events.h).
+ * Only the server knows the exact point at which it takes over the slots.
+ */
+static void publish_import(rm_context *context, bool completed, int first_slot, int last_slot) {
+    static const char channel_name[] = "__keyway__:events";
+    char text[96];
+    if (!rm.PublishMessage || !rm.GetMyClusterID || rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING))
+        return;
+    int length = snprintf(text, sizeof text, "%.40s %s %d-%d", rm.GetMyClusterID(), completed ? "imported" : "import",
+                          first_slot, last_slot);
+    rm_string *channel = rm.CreateString(NULL, channel_name, sizeof channel_name - 1);
+    rm_string *marker = rm.CreateString(NULL, text, (size_t)length);
+    rm.PublishMessage(context, channel, marker);
+    rm.FreeString(NULL, channel);
+    rm.FreeString(NULL, marker);
+}
+
+static void on_redis_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
+    (void)event;
+    if (phase != RM_IMPORT_STARTED && phase != RM_REDIS_IMPORT_COMPLETED) return;
+    const rm_redis_migration_info *info = data;
+    for (int32_t i = 0; i < info->slots->count; i++)
+        publish_import(context, phase != RM_IMPORT_STARTED, info->slots->ranges[i].first, info->slots->ranges[i].last);
+}
 
 static void on_valkey_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)event;
@@ -15,8 +42,10 @@ static void on_valkey_migration(rm_context *context, rm_event event, uint64_t ph
     bool started = phase == RM_IMPORT_STARTED && !(rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING));
     if (!started && phase != RM_IMPORT_ABORTED && phase != RM_IMPORT_COMPLETED) return;
     const rm_migration_info *info = data;
-    for (uint32_t i = 0; i < info->range_count; i++)
+    for (uint32_t i = 0; i < info->range_count; i++) {
         kw_locks_set_importing(info->ranges[i].first, info->ranges[i].last, started);
+        if (phase != RM_IMPORT_ABORTED) publish_import(context, !started, info->ranges[i].first, info->ranges[i].last);
+    }
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
@@ -81,6 +110,8 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
         look_up("ValkeyModule_GetModuleOptionsAll", &function) == RM_OK && rm.GetModuleOptionsAll &&
         (rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION) &&
         rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
+    if (!valkey_migration && rm.ClusterCanAccessKeysInSlot)
+        rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_REDIS_MIGRATION, 1}, on_redis_migration);
     /* Without the implicit signal, KW.EXPIREAT leaves WATCH and client tracking alone. */
     rm.SetModuleOptions(context, RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD |
                                      (valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));

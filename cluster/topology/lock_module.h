@@ -13,6 +13,9 @@
 /* A node that has loaded the module has a line in INFO that starts with this text. */
 #define KW_MODULE_INFO_LINE "module:name=keyway,"
 
+/* The first version of the module that marks the notifications of an atomic slot import (lua/rewrite/events.h). */
+enum { KW_MODULE_MARKS_IMPORTS = 2 };
+
 /* The fix for a node without the module, as a sentence. */
 #define KW_MODULE_FIX                                                                                                  \
     "Install the keyway-module package, add 'loadmodule /usr/lib/keyway/keyway.so' to the Redis configuration, and "   \

@@ -39,6 +39,7 @@ struct kw_node_info {
     long long keys;                                /* in database 0, the only one in a cluster */
     long long evicted_keys, expired_keys;          /* since the node started, as are the next two */
     long long hits, misses;                        /* key lookups */
+    long long module_version;                      /* of keyway.so, or 0 */
     bool has_module;                               /* keyway.so is loaded */
 };
 

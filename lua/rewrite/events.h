@@ -11,6 +11,11 @@
  *   hold           A MIGRATE is about to restore keys on this node. Other clients' commands can run in between.
  *   release KEYS   The MIGRATE has finished. KEYS are the keys that it restored, each as LENGTH:NAME.
  *
+ * The server module publishes two more, for each range of an atomic slot migration to this node:
+ *
+ *   import FIRST-LAST     Notifications for these slots now come from the migration.
+ *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
+ *
  * A hot restart uses the same channel for markers of its own; see proxy/pubsub/cut.h.
  *
  * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.

@@ -82,12 +82,26 @@ static void end_marker(struct kw_event_filter *filter) {
     memset(filter->alias, 0, sizeof(filter->alias));
 }
 
+/* A reply to CLUSTER NODES that follows the takeover cannot classify the notifications that precede it. */
+static void mark_import(struct kw_event_filter *filter, struct kw_arg range, bool completed) {
+    struct kw_slot_set slots;
+    if (!kw_slot_set_parse(&slots, range.data, range.data + range.len)) return;
+    for (unsigned slot = kw_slot_set_next(&slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&slots, slot + 1))
+        (completed ? kw_slot_set_remove : kw_slot_set_add)(&filter->foreign, slot);
+    for (struct kw_notification *queued = filter->head; completed && queued; queued = queued->next)
+        queued->dropped |= queued->awaits_slots && kw_slot_set_has(&slots, slot_of(queued));
+}
+
 void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *marker, uint64_t now_us) {
     struct kw_arg operand = *marker;
     struct kw_arg verb = kw_arg_cut(&operand, ' ');
     if (kw_arg_equals(verb, "hold") || kw_arg_equals(verb, "release")) {
         release(filter, operand);
         if (kw_arg_equals(verb, "hold")) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
+        return;
+    }
+    if (kw_arg_equals(verb, "import") || kw_arg_equals(verb, "imported")) {
+        mark_import(filter, operand, kw_arg_equals(verb, "imported"));
         return;
     }
     end_marker(filter);

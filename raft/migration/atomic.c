@@ -18,6 +18,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
 #include "lua/rewrite/events.h"
 #include "raft/leader/handover.h"
 #include "raft/migration/internal.h"
@@ -197,14 +198,16 @@ static void on_subscribers(void *ctx, const redisReply *reply) {
 
 static void on_event_classes(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    if (mig->atomic_state.subscribed && reply && reply->elements == 2 && reply->element[1]->len > 0)
+    const struct kw_probe *target = mig->task.closing ? NULL : kw_migration_probe(mig, &mig->to);
+    mig->atomic_state.subscribed &= reply && reply->elements == 2 && reply->element[1]->len > 0;
+    if (mig->atomic_state.subscribed && (!target || target->info.module_version < KW_MODULE_MARKS_IMPORTS))
         mig->atomic = false;
     kw_migration_reply_done(mig, reply != NULL);
 }
 
 /*
- * The target emits notifications for the imported writes, and nothing in its stream shows where they end and the
- * clients' writes begin. So keys are migrated individually while clients receive notifications.
+ * The target emits notifications for the imported writes, and only the module can show where they end and the clients'
+ * writes begin. Without it, keys are migrated individually while clients receive notifications.
  */
 static void check_subscribers(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->to, on_subscribers, "PUBSUB NUMSUB %s", KW_EVENTS_CHANNEL);

@@ -23,7 +23,7 @@ enum {
 /* Each atomic window costs a fork, so it is large. Its size only bounds the work that a failure wastes. */
 enum {
     ATOMIC_KEYS_MAX = 1000000,
-    ATOMIC_KEYS_VALKEY = 20000, /* Valkey blocks while it deletes the window's keys */
+    ATOMIC_KEYS_SMALL = 20000, /* Valkey blocks while it deletes them, and proxies must filter their notifications */
     ATOMIC_BYTES_MAX = 1 << 30,
     ATOMIC_CHUNK_SLOTS = 2048,
 };
@@ -38,7 +38,8 @@ static unsigned max_slots(const struct kw_migration *mig) {
 /* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */
 static long long max_atomic_keys(const struct kw_migration *mig) {
     const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
-    long long keys = kw_migration_is_valkey(mig, &mig->from) ? ATOMIC_KEYS_VALKEY : ATOMIC_KEYS_MAX;
+    bool is_small = kw_migration_is_valkey(mig, &mig->from) || mig->atomic_state.subscribed;
+    long long keys = is_small ? ATOMIC_KEYS_SMALL : ATOMIC_KEYS_MAX;
     long long bytes = ATOMIC_BYTES_MAX;
     if (!source || !target || source->info.keys <= 0) return keys;
     long long spare_bytes = target->info.maxmemory / 10 * 9 - target->info.used_memory;

@@ -1,5 +1,6 @@
 """The servers' own atomic slot migration, on Redis and on Valkey: what moves with a slot, and failures during a job."""
 
+import collections
 import time
 import unittest
 
@@ -8,6 +9,7 @@ import pytest
 import harness
 from harness import Cluster, Proxy, Worker, lock_hash, newer_server, slot_of, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
+from notifications import Subscriber
 
 PAUSE_TIMEOUT_MS = 200  # of the source; Valkey waits for at least 2 seconds anyway
 LIBRARY = "#!lua name=versioned\nredis.register_function('version', function() return %d end)"
@@ -19,11 +21,11 @@ class AtomicTest(unittest.TestCase):
     release = None
     replicas = 1
 
-    def start(self, meta_nodes=1, password=None):
+    def start(self, meta_nodes=1, password=None, module=True):
         self.is_valkey = self.release.startswith("valkey")
         self.timeout_setting = "cluster-manual-failover-timeout" if self.is_valkey else "cluster-slot-migration-write-pause-timeout"
         config = {self.timeout_setting: PAUSE_TIMEOUT_MS}
-        self.cluster = Cluster(2, self.replicas, 60000, config, password, program=newer_server(self.release))
+        self.cluster = Cluster(2, self.replicas, 60000, config, password, program=newer_server(self.release), module=module)
         self.addCleanup(self.cluster.stop)
         login = {"cluster-password": password} if password else {}
         self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login})
@@ -235,6 +237,32 @@ class Contents:
         self.assertEqual(self.c("FENCED", "lock", token, "GET", self.tag), b"locked")
         self.finish()
 
+    def move_with_subscriber(self, module):
+        self.start(module=module)
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "KEA")
+        done, written = [], []
+
+        def write(client):
+            while not done:
+                written.append(client.ok("INCR", self.tag))
+
+        with Subscriber(self.proxy, patterns=["__keyevent@0__:*"]) as subscriber:
+            writer = Worker(write, self.client())
+            self.addCleanup(done.append, True)
+            for _ in range(3):
+                self.begin()
+                self.finish()
+                self.source, self.target = self.target, self.source
+            done.append(True)
+            writer.finish()
+            events = [(channel, key) for *_, channel, key in subscriber.drain(self.cluster.nodes)]
+        self.assertEqual(collections.Counter(events), {(b"__keyevent@0__:incrby", self.tag.encode()): len(written)})
+
+    def test_subscribers_see_each_write_once(self):
+        self.move_with_subscriber(module=True)
+        self.assert_moved_atomically(self.source)
+
     def move_large_slots(self, keys, members):
         """Moves database 3 and a leaderboard under load. Returns the longest request in seconds."""
         self.start()
@@ -300,6 +328,10 @@ class OnRedis(Faults, Contents, AtomicTest):
         self.finish()
         self.assertIn("Keys are migrated individually instead", self.meta.leader().log())
         self.assert_idle(self.source, self.target)
+
+    def test_subscribers_need_the_module(self):
+        self.move_with_subscriber(module=False)
+        self.assertEqual(self.jobs(self.source), [])
 
     def test_durable_writes_move_individually(self):
         self.start()

@@ -582,6 +582,7 @@ class Migration(harness.ProxyTest):
                 self.assertEqual(self.migrate_slot(harness.slot_of("events"))[::2], (0, ""))
             stop.set()
             writer.finish()
+            self.assertEqual(c("DEL", *expiring), 0)  # an atomic migration moves expired keys too
             messages = [subscriber.drain(self.cluster.nodes) for subscriber in (by_key, by_event)]
         expected.update((name, b"expired") for name in expiring)
         keyspace = [(channel[15:], event) for *_, channel, event in messages[0] if not channel.startswith(b"__keyevent@")]
