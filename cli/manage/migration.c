@@ -17,7 +17,7 @@
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 
-enum { POLL_MS = 200, LOG_PROGRESS_MS = 5000 };
+enum { POLL_MS = 50, LOG_PROGRESS_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */
 enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
 

@@ -197,31 +197,38 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
 
 /* ---- Joining */
 
-/* Sends CLUSTER MEET to `node` until it knows the new node. Gossip would take seconds. */
-static bool introduce(const struct addition *add, const struct kw_cli_redis_node *node) {
+/* Sends CLUSTER MEET to `node` until it knows the new node, or only once. Gossip would take seconds. */
+static bool introduce(const struct addition *add, const struct kw_cli_redis_node *node, bool waits) {
     for (;;) {
         int known = kw_cli_redis_node_reports(node, "CLUSTER NODES", add->id);
         if (known != 0) return known > 0;
         if (!kw_cli_redis_node_meet(node, &add->node, add->bus_port)) return false;
+        if (!waits) return true;
         if (!kw_cli_node_wait(add->deadline_ms, add->node.name, "to join the cluster")) return false;
     }
 }
 
 /* Skips unreachable nodes other than the primary. They learn of the new node through gossip. */
-static bool join(const struct addition *add) {
+static bool introduce_to_all(const struct addition *add, bool waits) {
     KW_CLI_FOREACH (at, add->cluster.nodes) {
         struct kw_cli_redis_node node;
+        if (!waits && kw_cli_map_int(at, "reachable", -1) == 0) continue;
         if (strcmp(kw_cli_map_text(at, "id"), add->id) == 0) continue;
         if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), &add->options->login,
                                       KW_CLI_NODE_ANSWER_MS) != 0) {
             if (at == add->primary) return false;
             continue;
         }
-        bool good = introduce(add, &node);
+        bool good = introduce(add, &node, waits);
         kw_cli_redis_node_close(&node);
         if (!good) return false;
     }
     return true;
+}
+
+/* A handshake takes a few of the nodes' timer ticks, so all of them start before the first is awaited. */
+static bool join(const struct addition *add) {
+    return introduce_to_all(add, false) && introduce_to_all(add, true);
 }
 
 /* Retries CLUSTER REPLICATE, which fails until the new node knows its primary. */
