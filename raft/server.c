@@ -47,7 +47,7 @@ struct kw_meta_server {
     struct kw_observer *observer;
     struct kw_failover *failover;
     struct kw_leases *leases;
-    struct kw_migration *migration;
+    struct kw_migrator *migration;
     struct kw_control_link_auth nodes_auth; /* for the Redis nodes; borrows from the settings */
     struct kw_api *api;
     bool stopping, closing;
@@ -289,6 +289,7 @@ static void start_leader_work(struct kw_meta_server *server) {
                                                      .failover = server->failover,
                                                      .auth = &server->nodes_auth,
                                                      .affinity_ttl_s = &settings->affinity_ttl_s,
+                                                     .max_sources = &settings->move_max_sources,
                                                      .limits = &settings->migration};
     server->migration = kw_migration_new(&server->loop, &migration_options);
     server->leases = kw_leases_new(&server->loop, server->raft_node);

@@ -40,6 +40,7 @@ struct kw_meta_settings {
     bool failover, keep_lost;
     long long down_after_ms;
     struct kw_pace_limits migration;
+    long long move_max_sources;
     long long affinity_ttl_s;
     char *cluster_nodes;
     char *cluster_username;

@@ -1,6 +1,7 @@
 /*
  * Formats, parses and updates migration records: "move STEP total=N moved=N left=N keys=N [cancelled=yes] [paused=yes]
- * [large=yes] [window=SLOTS] [FROM>TO:SLOTS ...] [why=...]". `why` is last. Unknown fields are ignored.
+ * [large=yes] [id=N] [window=SLOTS] [blocking=BYTES] [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is
+ * the window of a transfer other than the first. `why` is last. Unknown fields are ignored.
  */
 #include "cluster/migration/operation.h"
 
@@ -10,6 +11,8 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/base.h"
+#include "base/hash.h"
+#include "cluster/slot.h"
 
 static const char *const steps[KW_MIGRATION_STEPS] = {
     [KW_MIGRATION_READY] = "ready",   [KW_MIGRATION_OPEN] = "open",   [KW_MIGRATION_CLAIM] = "claim",
@@ -23,7 +26,7 @@ static const char *const steps[KW_MIGRATION_STEPS] = {
 static const unsigned transitions[KW_MIGRATION_STEPS] = {
     [KW_MIGRATION_READY] =
         1 << KW_MIGRATION_READY | 1 << KW_MIGRATION_OPEN | 1 << KW_MIGRATION_ATOMIC | 1 << KW_MIGRATION_ENDED,
-    [KW_MIGRATION_OPEN] = 1 << KW_MIGRATION_CLAIM,
+    [KW_MIGRATION_OPEN] = 1 << KW_MIGRATION_OPEN | 1 << KW_MIGRATION_CLAIM,
     [KW_MIGRATION_CLAIM] = 1 << KW_MIGRATION_READY,
     [KW_MIGRATION_ATOMIC] = 1 << KW_MIGRATION_READY,
 };
@@ -40,8 +43,48 @@ void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_st
     KW_ASSERT(transitions[op->step] & 1U << step);
     KW_ASSERT(step != KW_MIGRATION_ENDED || op->transfer_count == 0);
     op->step = step;
-    if (!kw_migration_op_has_window(op)) op->window = (struct kw_slot_set){0};
+    if (!kw_migration_op_has_window(op)) {
+        op->window = (struct kw_slot_set){0};
+        op->large_bytes = 0;
+    }
     KW_ASSERT(is_valid(op));
+}
+
+/* Derived from the slot count and the last transfer (FNV-1a). */
+uint32_t kw_migration_op_id(const struct kw_migration_op *op) {
+    const struct kw_migration_transfer *last = &op->transfers[op->transfer_count - 1];
+    uint32_t hash = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
+    if (op->id) return op->id;
+    return hash ? hash : 1;
+}
+
+/* Exchanges the operation's step and window with those that are stored in its first transfer. */
+static void swap_window(struct kw_migration_op *op) {
+    struct kw_migration_transfer *first = &op->transfers[0], stored = *first;
+    first->step = op->step;
+    first->window = op->window;
+    first->large_bytes = op->large_bytes;
+    op->step = stored.step;
+    op->window = stored.window;
+    op->large_bytes = stored.large_bytes;
+}
+
+void kw_migration_op_focus(struct kw_migration_op *op, unsigned index) {
+    if (index == 0) return;
+    struct kw_migration_transfer chosen = op->transfers[index];
+    op->id = kw_migration_op_id(op);
+    swap_window(op);
+    memmove(op->transfers + 1, op->transfers, index * sizeof(*op->transfers));
+    op->transfers[0] = chosen;
+    swap_window(op);
+}
+
+void kw_migration_op_normalize(struct kw_migration_op *op) {
+    if (op->step != KW_MIGRATION_READY || op->transfer_count == 0) return;
+    swap_window(op); /* the first transfer may have moved up when its predecessor finished */
+    for (unsigned i = 1; op->step == KW_MIGRATION_READY && i < op->transfer_count; i++) {
+        if (op->transfers[i].step != KW_MIGRATION_READY) kw_migration_op_focus(op, i);
+    }
 }
 
 void kw_migration_op_deinit(struct kw_migration_op *op) {
@@ -64,6 +107,11 @@ struct kw_migration_transfer *kw_migration_op_add(struct kw_migration_op *op, co
     return transfer;
 }
 
+void kw_migration_spare_key(char out[KW_MIGRATION_SPARE_SIZE], unsigned first_slot) {
+    /* Use the fencing token key of a lock with an empty name. */
+    snprintf(out, KW_MIGRATION_SPARE_SIZE, "keyway:fence:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(first_slot));
+}
+
 /* ---- text form */
 
 void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op) {
@@ -72,13 +120,19 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
     if (op->cancelled) kw_str_append_text(out, " cancelled=yes");
     if (op->paused) kw_str_append_text(out, " paused=yes");
     if (op->large) kw_str_append_text(out, " large=yes");
+    if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
     if (kw_migration_op_has_window(op)) {
         kw_str_append_text(out, " window=");
         kw_slot_set_print(out, &op->window);
     }
+    if (op->large_bytes) kw_str_printf(out, " blocking=%llu", op->large_bytes);
     for (unsigned i = 0; i < op->transfer_count; i++) {
-        kw_str_printf(out, " %s>%s:", op->transfers[i].from, op->transfers[i].to);
-        kw_slot_set_print(out, &op->transfers[i].slots);
+        const struct kw_migration_transfer *transfer = &op->transfers[i];
+        kw_str_printf(out, " %s>%s:", transfer->from, transfer->to);
+        kw_slot_set_print(out, &transfer->slots);
+        if (transfer->step == KW_MIGRATION_READY) continue;
+        kw_str_printf(out, " also=%s:%llu:", steps[transfer->step], transfer->large_bytes);
+        kw_slot_set_print(out, &transfer->window);
     }
     if (op->why[0]) kw_str_printf(out, " why=%s", op->why);
 }
@@ -98,6 +152,25 @@ static bool parse_transfer(struct kw_migration_op *op, const char *at, const cha
     return kw_slot_set_parse(&kw_migration_op_add(op, from, to)->slots, at + head, end) == end;
 }
 
+static bool parse_step(enum kw_migration_step *step, const char *at, const char *end) {
+    unsigned index = 0;
+    while (index < KW_MIGRATION_STEPS && !kw_arg_equals((struct kw_arg){at, (size_t)(end - at)}, steps[index])) index++;
+    *step = (enum kw_migration_step)index;
+    return index < KW_MIGRATION_STEPS;
+}
+
+/* Parses the window of the transfer that was parsed last. */
+static bool parse_other_window(struct kw_migration_op *op, const char *at, const char *end) {
+    if (op->transfer_count < 2 || !kw_migration_op_has_window(op)) return false;
+    struct kw_migration_transfer *transfer = &op->transfers[op->transfer_count - 1];
+    struct kw_arg rest = {at, (size_t)(end - at)};
+    struct kw_arg step = kw_arg_cut(&rest, ':'), bytes = kw_arg_cut(&rest, ':');
+    if (rest.len == 0 || !parse_step(&transfer->step, step.data, step.data + step.len)) return false;
+    transfer->large_bytes = kw_digits(bytes.data, bytes.data + bytes.len);
+    return transfer->step != KW_MIGRATION_READY && transfer->step != KW_MIGRATION_ENDED &&
+           kw_slot_set_parse(&transfer->window, rest.data, end) == end && kw_slot_set_count(&transfer->window) > 0;
+}
+
 static bool parse_field(struct kw_migration_op *op, const char *at, const char *end) {
     const char *keys = value_of(at, end, "keys"), *total = value_of(at, end, "total");
     const char *moved = value_of(at, end, "moved"), *left = value_of(at, end, "left");
@@ -108,7 +181,11 @@ static bool parse_field(struct kw_migration_op *op, const char *at, const char *
     op->cancelled = op->cancelled || value_of(at, end, "cancelled");
     op->paused = op->paused || value_of(at, end, "paused");
     op->large = op->large || value_of(at, end, "large");
-    const char *window = value_of(at, end, "window");
+    const char *id = value_of(at, end, "id"), *blocking = value_of(at, end, "blocking");
+    if (id) op->id = (uint32_t)kw_digits(id, end);
+    if (blocking) op->large_bytes = kw_digits(blocking, end);
+    const char *window = value_of(at, end, "window"), *also = value_of(at, end, "also");
+    if (also) return parse_other_window(op, also, end);
     if (window) return kw_slot_set_parse(&op->window, window, end) == end;
     return !memchr(at, '>', (size_t)(end - at)) || parse_transfer(op, at, end);
 }
@@ -118,19 +195,12 @@ static const char *field_end(const char *at, const char *end) {
     return blank ? blank : end;
 }
 
-static bool parse_step(struct kw_migration_op *op, const char *at, const char *end) {
-    unsigned step = 0;
-    while (step < KW_MIGRATION_STEPS && !kw_arg_equals((struct kw_arg){at, (size_t)(end - at)}, steps[step])) step++;
-    op->step = (enum kw_migration_step)step;
-    return step < KW_MIGRATION_STEPS;
-}
-
 static bool parse(struct kw_migration_op *op, const char *at, const char *end) {
     static const char kind[] = "move ";
     if ((size_t)(end - at) < sizeof(kind) || memcmp(at, kind, sizeof(kind) - 1) != 0) return false;
     at += sizeof(kind) - 1;
     const char *stop = field_end(at, end);
-    if (!parse_step(op, at, stop)) return false;
+    if (!parse_step(&op->step, at, stop)) return false;
     while (stop < end) {
         at = stop + 1;
         stop = field_end(at, end);
@@ -140,6 +210,10 @@ static bool parse(struct kw_migration_op *op, const char *at, const char *end) {
             break;
         }
         if (!parse_field(op, at, stop)) return false;
+    }
+    if (!kw_migration_op_has_window(op)) { /* swap_window() must not pass these on */
+        op->window = (struct kw_slot_set){0};
+        op->large_bytes = 0;
     }
     return is_valid(op);
 }

@@ -9,6 +9,9 @@
  *   MEASURE - RECORD atomic - POLL, POLL ... - SETTLE - RECORD ready
  *
  * Failure handling:
+ *   - A batch fails, but its keys may still reach the target. The source stops redirecting clients in that slot until
+ *     ACCEPT has deleted the copies (raft/migration/send.c).
+ *   - A large key blocks both nodes. Its size is recorded first, so that no leader mistakes that for a failure.
  *   - The target dies with unreplicated keys. The source keeps copies until CONFIRM; BEGIN and ACCEPT restore them.
  *   - The source dies. Its successor is promoted and marked as migrating atomically (raft/failover/takeover.c).
  *   - The source dies after TAKE. An uninformed successor would reclaim the slots, and the target would drop their
@@ -71,6 +74,8 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
     } else if (progress->unconfirmed) {
         set_action(next, KW_MIGRATION_CONFIRM);
         next->why = "the source or target shard has no replica with the latest keys yet";
+    } else if (progress->large_bytes > input->op->large_bytes) {
+        set_action(next, KW_MIGRATION_RECORD);
     } else if (!progress->empty) {
         set_action(next, KW_MIGRATION_SEND);
     } else {

@@ -30,6 +30,8 @@ struct kw_migration_progress {
     bool claimed;       /* CLAIM, and below: the target reports that it owns the window */
     bool notified;      /* the source and the other primaries were notified */
     bool settled;       /* no node has a higher epoch */
+    /* OPEN: the key size to record before the next key may be sent; 0 if none */
+    unsigned long long large_bytes;
 };
 
 struct kw_migration_input {

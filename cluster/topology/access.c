@@ -64,6 +64,8 @@ static const struct {
     {"WAIT", "0 0", KW_CAN_MIGRATE},
     {"MULTI", "", KW_CAN_MIGRATE},
     {"EXEC", "", KW_CAN_MIGRATE},
+    {"CLIENT LIST", "", KW_CAN_MIGRATE},
+    {"CLIENT KILL", "ID 1", KW_CAN_MIGRATE},
 };
 _Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_access.denied has one bit per command");
 

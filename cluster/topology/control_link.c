@@ -442,6 +442,11 @@ enum kw_control_link_failure kw_control_link_failure(const struct kw_control_lin
     return link->failure;
 }
 
+void kw_control_link_set_limits(struct kw_control_link *link, unsigned command_timeout_ms, size_t reply_max) {
+    link->opts.command_timeout_ms = command_timeout_ms;
+    link->opts.reply_max = reply_max;
+}
+
 bool kw_control_link_is_up(const struct kw_control_link *link) {
     return link->state == UP;
 }

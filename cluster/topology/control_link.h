@@ -67,6 +67,9 @@ int kw_control_link_command(struct kw_control_link *link, kw_control_link_reply_
  */
 void kw_control_link_cork(struct kw_control_link *link, bool on);
 
+/* Changes the options `command_timeout_ms`, for commands that are sent from now on, and `reply_max`. */
+void kw_control_link_set_limits(struct kw_control_link *link, unsigned command_timeout_ms, size_t reply_max);
+
 /* Returns the current or last numeric peer address, without the port, or "" if none. Valid until the next call. */
 const char *kw_control_link_address(const struct kw_control_link *link);
 

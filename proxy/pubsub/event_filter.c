@@ -129,6 +129,8 @@ void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_t
 
 void kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us) {
     if (now_us >= filter->end_deadline_us) end_marker(filter);
+    /* A hold that delays nothing may last, because a frozen node restores its batch when it resumes. */
+    if (filter->hold_deadline_us && !filter->head) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
     if (filter->hold_deadline_us && now_us >= filter->hold_deadline_us) release(filter, (struct kw_arg){"", 0});
 }
 

@@ -161,7 +161,7 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
 }
 
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
-                  struct kw_failover *failover, struct kw_leases *leases, struct kw_migration *migration) {
+                  struct kw_failover *failover, struct kw_leases *leases, struct kw_migrator *migration) {
     api->raft_node = raft_node;
     api->observer = observer;
     api->failover = failover;

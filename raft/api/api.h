@@ -31,7 +31,7 @@ struct kw_api_options {
 int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_options *options, char *why, size_t why_size);
 /* Starts accepting clients. The arguments are borrowed until kw_api_stop_serving(). */
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
-                  struct kw_failover *failover, struct kw_leases *leases, struct kw_migration *migration);
+                  struct kw_failover *failover, struct kw_leases *leases, struct kw_migrator *migration);
 
 /* Raft node events: entries were applied, or the role, term or leader changed. */
 void kw_api_on_applied(struct kw_api *api);

@@ -198,7 +198,7 @@ struct kw_api {
     struct kw_observer *observer;   /* borrowed */
     struct kw_failover *failover;   /* borrowed */
     struct kw_leases *leases;       /* borrowed */
-    struct kw_migration *migration; /* borrowed */
+    struct kw_migrator *migration;  /* borrowed */
     struct kw_pool *pool;
     char *read_buffer;
     struct kw_arg *argv; /* scratch */

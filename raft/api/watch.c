@@ -202,13 +202,6 @@ static void publish_fence(struct kw_api *api) {
     publish(api, FENCE, fenced ? item.version : 0, 0);
 }
 
-/* Derives an ID that is stable during a migration, from its slot count and last transfer (FNV-1a). Never 0. */
-static uint32_t migration_id(const struct kw_migration_op *op) {
-    const struct kw_migration_transfer *last = &op->transfers[op->transfer_count - 1];
-    uint32_t name = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
-    return name ? name : 1;
-}
-
 static void publish_migration(struct kw_api *api) {
     struct kw_migration_op op = {0};
     struct kw_ptable_item item;
@@ -216,7 +209,7 @@ static void publish_migration(struct kw_api *api) {
     if (item.version == api->watchers->migration_version) return;
     api->watchers->migration_version = item.version;
     bool runs = kw_handover_read(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
-    if (!runs || op.transfer_count > 0) publish(api, MIGRATION, runs ? migration_id(&op) : 0, 0);
+    if (!runs || op.transfer_count > 0) publish(api, MIGRATION, runs ? kw_migration_op_id(&op) : 0, 0);
     kw_migration_op_deinit(&op);
 }
 

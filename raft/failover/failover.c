@@ -25,6 +25,7 @@
 
 enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, STUCK_STEP_MS = 10000 };
 enum {
+    VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
     BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
     TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
 };
@@ -68,6 +69,17 @@ static struct kw_vote_count *count_votes(const struct kw_failover *failover, uin
     return counts;
 }
 
+/*
+ * A primary that migrates a large key is expected to be unresponsive for a while. The excuse outlasts the migration
+ * briefly, because the votes lag.
+ */
+static void excuse_migration(struct kw_failover *failover, unsigned index, uint64_t now) {
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (node_state->health != KW_HEALTH_UNRESPONSIVE) return;
+    uint64_t until_ms = node_state->health_ms + kw_handover_block_ms(kw_failover_state(failover), (int)index);
+    if (until_ms > now) node_state->excused_ms = until_ms < now + VOTE_LAG_MS ? until_ms : now + VOTE_LAG_MS;
+}
+
 /* Updates each node's health from the majority vote. */
 static void update_health(struct kw_failover *failover, uint64_t now) {
     static const char *const names[] = {
@@ -88,6 +100,7 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
         node_state->health_ms = now;
         kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", node_name(&failover->map->nodes[i]), names[health]);
     }
+    for (unsigned i = 0; i < failover->map->node_count; i++) excuse_migration(failover, i, now);
     kw_free(counts);
 }
 
@@ -117,11 +130,12 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
         const struct kw_failover_node_state *node_state = &failover->node_states[i];
         bool usable =
             probe && probe->info_ms && !node_state->wrong_shard && !has_copied_other_shard(failover, i, probe);
+        bool excused = node_state->health == KW_HEALTH_UNRESPONSIVE && kw_clock_ms() < node_state->excused_ms;
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
             .slots = node_state->slots,
-            .health = node_state->health,
+            .health = excused ? KW_HEALTH_UNKNOWN : node_state->health,
             .health_ms = node_state->health_ms,
             .took_over_ms = node_state->relieved_ms,
             .queried_ms = probe ? probe->queried_ms : 0,

@@ -29,6 +29,7 @@ struct kw_failover_process {
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     uint64_t health_ms, relieved_ms;
+    uint64_t excused_ms; /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_failover_process process;
     unsigned slots;                     /* number of slots that it owns in the map */
     uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */

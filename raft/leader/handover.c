@@ -12,26 +12,43 @@ int kw_handover_primary(const struct kw_map *map, const char *id) {
     return index < 0 ? -1 : map->nodes[index].primary_index;
 }
 
+/* Focuses the window whose source is this shard, if there is one. A shard is the source of one window at most. */
+static void focus_source(struct kw_migration_op *op, const struct kw_map *map, int shard) {
+    for (unsigned i = 1; i < op->transfer_count; i++) {
+        if (op->transfers[i].step == KW_MIGRATION_READY || kw_handover_primary(map, op->transfers[i].from) != shard)
+            continue;
+        kw_migration_op_focus(op, i);
+        return;
+    }
+}
+
+static bool involves(const struct kw_migration_transfer *transfer, const struct kw_map *map, int shard) {
+    return kw_handover_primary(map, transfer->from) == shard || kw_handover_primary(map, transfer->to) == shard;
+}
+
 void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_meta_state *state,
                        const char *replica, bool valkey) {
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_migration_op op = {0};
-    bool migrating = kw_handover_read(&op, state) && (op.step == KW_MIGRATION_OPEN || op.step == KW_MIGRATION_CLAIM);
-    bool atomic = op.step == KW_MIGRATION_ATOMIC;
+    if (kw_handover_read(&op, state)) focus_source(&op, map, kw_handover_primary(map, replica));
+    bool migrating = (op.step == KW_MIGRATION_OPEN || op.step == KW_MIGRATION_CLAIM);
+    bool atomic = op.step == KW_MIGRATION_ATOMIC; /* such a window is the only one */
     int source = migrating ? kw_handover_primary(map, op.transfers[0].from) : -1;
     int target = migrating || atomic ? kw_handover_primary(map, op.transfers[0].to) : -1;
     *uncertain = (struct kw_slot_set){0};
     if (atomic && map->owner[kw_slot_set_next(&op.window, 0)] != target) *uncertain = op.window;
     if (atomic && target == kw_handover_primary(map, replica)) {
-        kw_str_append_text(out, "import - ");
+        kw_str_append_text(out, "import - - ");
     } else if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
                (op.step == KW_MIGRATION_CLAIM || !valkey)) {
         unsigned slot = kw_slot_set_next(&op.window, 0);
-        kw_str_printf(out, "%s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id);
+        char spare[KW_MIGRATION_SPARE_SIZE];
+        kw_migration_spare_key(spare, slot);
+        kw_str_printf(out, "%s %s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id, spare);
         for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&op.window, slot + 1)) kw_str_printf(out, " %u", slot);
         if (op.step == KW_MIGRATION_CLAIM) *uncertain = op.window;
     } else {
-        kw_str_append_text(out, "none - ");
+        kw_str_append_text(out, "none - - ");
     }
     kw_migration_op_deinit(&op);
 }
@@ -40,10 +57,24 @@ bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_migration_op op = {0};
     int shard = kw_handover_primary(map, failover->from);
-    bool blocks = failover->reason == KW_FAILOVER_PLANNED && kw_handover_read(&op, state) &&
-                  (op.step == KW_MIGRATION_CLAIM || op.step == KW_MIGRATION_ATOMIC) &&
-                  (kw_handover_primary(map, op.transfers[0].from) == shard ||
-                   kw_handover_primary(map, op.transfers[0].to) == shard);
+    bool blocks = false;
+    if (failover->reason != KW_FAILOVER_PLANNED || !kw_handover_read(&op, state)) return false;
+    for (unsigned i = 0; i < op.transfer_count; i++) {
+        enum kw_migration_step step = kw_migration_op_step(&op, i);
+        blocks |= (step == KW_MIGRATION_CLAIM || step == KW_MIGRATION_ATOMIC) && involves(&op.transfers[i], map, shard);
+    }
     kw_migration_op_deinit(&op);
     return blocks;
+}
+
+unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard) {
+    struct kw_migration_op op = {0};
+    unsigned long long bytes = 0;
+    if (!kw_handover_read(&op, state)) return 0;
+    for (unsigned i = 0; i < op.transfer_count; i++) {
+        if (involves(&op.transfers[i], kw_meta_state_map(state), shard))
+            bytes += i == 0 ? op.large_bytes : op.transfers[i].large_bytes;
+    }
+    kw_migration_op_deinit(&op);
+    return kw_migration_block_ms(bytes);
 }

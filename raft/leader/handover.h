@@ -22,10 +22,10 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
 /*
  * Describes the migrating slots of the shard of `replica` for the promotion script:
  *
- *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
- *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
- *   "import - "          the shard is the target of an atomic migration
- *   "none - "            there are no such slots
+ *   "open ID SPARE SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
+ *   "claim ID SPARE SLOT ..."  node ID has all keys, and may own the slots
+ *   "import - - "              the shard is the target of an atomic migration
+ *   "none - - "                there are no such slots
  *
  * Sets `uncertain` to the slots whose owner may differ from the map.
  */
@@ -38,5 +38,8 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
  * migration is canceled for it.
  */
 bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover);
+
+/* Returns how long a large key's migration may block the primary with this index, in milliseconds. Usually 0. */
+unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard);
 
 #endif

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/migration/plan.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
@@ -20,6 +19,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_REPAIR] = kw_lua_migration_repair,   [KW_SCRIPT_TAKE] = kw_lua_migration_take,
     [KW_SCRIPT_BUMP] = kw_lua_failover_bump_epoch,  [KW_SCRIPT_MARKER] = kw_lua_migration_marker,
     [KW_SCRIPT_COUNT] = kw_lua_migration_count,     [KW_SCRIPT_ATOMIC] = kw_lua_migration_atomic,
+    [KW_SCRIPT_CHOOSE] = kw_lua_migration_choose,   [KW_SCRIPT_FORGET] = kw_lua_migration_forget,
 };
 
 /* ---- commands */
@@ -53,6 +53,11 @@ void kw_migration_call_slots(struct kw_migration_call *call, const struct kw_slo
     for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) kw_migration_call_number(call, slot);
 }
 
+void kw_migration_call_append(struct kw_migration_call *call, const struct kw_migration_call *other) {
+    const char *at = other->bytes.data;
+    for (unsigned i = 0; i < other->count; at += other->lens[i++]) kw_migration_call_arg(call, at, other->lens[i]);
+}
+
 int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
                            void *ctx) {
     const char **argv = (const char **)kw_calloc(call->count, sizeof(char *));
@@ -70,7 +75,7 @@ int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_lin
 /* ---- scripts and their arguments */
 
 void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_script script,
-                              const struct kw_probe *node) {
+                              const struct kw_probe *node, unsigned expire_ms) {
     /* A node that has paused writes postpones EVAL. */
     kw_migration_call_text(call, script == KW_SCRIPT_ATOMIC ? "EVAL_RO" : "EVAL");
     struct kw_str text = {0};
@@ -81,12 +86,7 @@ void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_
     kw_migration_call_arg(call, text.data, text.len);
     kw_str_deinit(&text);
     kw_migration_call_text(call, "0");
-    kw_migration_call_number(call, kw_expiry_us(node, KW_MIGRATION_EXPIRE_MS));
-}
-
-void kw_migration_spare_key(char out[40], unsigned first_slot) {
-    /* Use the fencing token key of a lock with an empty name. */
-    snprintf(out, 40, "keyway:fence:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(first_slot));
+    kw_migration_call_number(call, kw_expiry_us(node, expire_ms));
 }
 
 void kw_migration_call_login(struct kw_migration_call *call, const struct kw_control_link_auth *auth) {
@@ -101,18 +101,17 @@ void kw_migration_call_login(struct kw_migration_call *call, const struct kw_con
     kw_str_deinit(&login);
 }
 
-unsigned kw_migration_call_repairs(struct kw_migration_call *call, const redisReply *spare, const char *run) {
+unsigned kw_migration_call_repairs(struct kw_migration_call *call, const redisReply *spare, const char *run,
+                                   bool *failed) {
     const redisReply *state = spare->type == REDIS_REPLY_ARRAY ? kw_redis_map_get(spare, "") : NULL;
     const char *separator = state && state->type == REDIS_REPLY_STRING ? strchr(state->str, ' ') : NULL;
+    *failed = separator && strtol(separator + 1, NULL, 10) >= 0;
     if (!separator) return 0;
     bool same = strlen(run) == (size_t)(separator - state->str) && memcmp(state->str, run, strlen(run)) == 0;
-    long failed = strtol(separator + 1, NULL, 10);
     unsigned count = 0;
     for (size_t i = 0; i + 1 < spare->elements; i += 2) {
         const redisReply *key = spare->element[i], *value = spare->element[i + 1];
-        bool in_part = (long)kw_slot_of_key(key->str, key->len) == failed;
-        if (key->len == 0 || (same && !in_part)) continue;
-        kw_migration_call_text(call, in_part ? "failed" : "lost");
+        if (key->len == 0 || (value->str[0] == '?' ? !*failed : same)) continue;
         kw_migration_call_arg(call, key->str, key->len);
         kw_migration_call_arg(call, value->str, value->len);
         count++;

@@ -25,10 +25,28 @@ struct kw_migration_stall {
     char reason[KW_TOPO_HOST_MAX + 256];
 };
 
+/* What SEND keeps between batches (send.c). */
+struct kw_migration_sending {
+    unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
+    unsigned max_slots;     /* per batch; 0 before the first */
+    unsigned failures;      /* batches that have failed in a row */
+    bool stops_compression; /* on the source, around each batch */
+    bool keeps_values;      /* the target has a replica, so the spare keeps each batch until it is confirmed */
+    bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
+    bool shares_target;     /* no proxy did at the last batch, so other sources may send at the same time */
+    bool awaits_target;     /* it needs the target to itself, and waits for the other sources' batches */
+    char bystander[KW_TOPO_ID_LEN + 1]; /* the primary that this batch's fence points to, or "" */
+    struct kw_slot_set small;           /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
+    struct kw_slot_set batch;           /* the slots of the batch in flight */
+    struct kw_str unreleased;           /* owned; the keys of a failed batch whose notifications are still held back */
+};
+
+/* Migrates the windows of one transfer at a time. */
 struct kw_migration {
     struct kw_task task;
+    struct kw_migrator *migrator; /* the owner */
     struct kw_migration_options options;
-    struct kw_migration_op op;         /* owned */
+    struct kw_migration_op op;         /* owned; the record with this transfer in front, or ENDED if it has none */
     uint64_t op_version;               /* version of its record; 0: none */
     uint64_t failover;                 /* version of the failover's record; 0 if none runs, or it waits for us */
     struct kw_migration_peer from, to; /* of the first transfer */
@@ -40,13 +58,12 @@ struct kw_migration {
     uint64_t step_started_us, phase_started_ms;
     unsigned long long keys; /* migrated so far in this window */
     struct kw_pace pace;
-    unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
-    bool stops_compression; /* on the source, around each batch */
-    bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
+    struct kw_migration_sending sending;
     struct kw_atomic_state atomic_state;
-    char spare[40];                   /* key name of this window's spare */
-    struct kw_migration_call repairs; /* owned; the arguments of REPAIR */
+    char spare[KW_MIGRATION_SPARE_SIZE]; /* key name of this window's spare */
+    struct kw_migration_call repairs;    /* owned; the arguments of REPAIR */
     unsigned repair_count;
+    bool has_failed_batch;                   /* from BEGIN: the target may have copies of keys that did not migrate */
     struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
     bool atomic;                             /* from MEASURE: use the servers' atomic migration */
@@ -57,10 +74,22 @@ struct kw_migration {
     const char *alarm;         /* static, or stall.reason; NULL: none */
     struct kw_migration_stall stall;
     struct kw_migration_peer *replying; /* the sender of the latest reply */
-    struct kw_affinity_table affinity;
-    struct kw_slot_set automatic; /* slots that are migrating automatically, for affinity */
+    struct kw_slot_set automatic;       /* slots that are migrating automatically, for affinity */
     bool is_leader;
 };
+
+/* Distributes the transfers of the recorded operation among its migrations (migrator.c). */
+struct kw_migrator {
+    struct kw_migration sources[KW_MIGRATION_SOURCES_MAX];
+    struct kw_migration_op op; /* owned; as recorded, or ENDED */
+    uint64_t op_version;
+    struct kw_affinity_table affinity;
+    unsigned open_tasks;
+    void (*closed)(void *ctx);
+    void *closed_ctx;
+};
+
+enum { KW_MIGRATION_KEY_BYTES = 1024 }; /* the pacer counts this many bytes as one key */
 
 static inline struct kw_map *kw_migration_map(const struct kw_migration *mig) {
     return kw_meta_state_map(kw_raft_node_state(mig->options.raft_node));
@@ -85,6 +114,24 @@ static inline bool kw_migration_is_valkey(const struct kw_migration *mig, const 
 static inline bool kw_migration_is_full(const struct kw_node_info *info) {
     return info->maxmemory && info->used_memory > info->maxmemory / 10 * 9;
 }
+
+/* ---- migration.c */
+
+void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
+                       const struct kw_migration_options *options);
+/* Loads the migrator's record. `transfer` is the index of the one to work on, or -1 for none. */
+void kw_migration_load(struct kw_migration *mig, int transfer);
+/* Notes the role and any failover, and schedules an evaluation. */
+void kw_migration_refresh(struct kw_migration *mig, bool is_leader);
+/* `closed` runs from the loop, after the last reply handler. */
+void kw_migration_stop(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx);
+
+/* ---- migrator.c */
+
+/* Turns `next` into a wait if it would conflict with what another source is doing. */
+void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next);
+
+/* ---- running a step */
 
 /* Sends the commands of `mig->step`. After all replies, records the progress and schedules the next evaluation. */
 void kw_migration_run_step(struct kw_migration *mig);
@@ -120,6 +167,9 @@ void kw_migration_reply_done(struct kw_migration *mig, bool ok);
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
 /* Notes why the step has to be repeated. `rejected` means that a node has replied with an error. */
 void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
+/* Sends CLUSTER SETSLOT for each of the slots. */
+void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
+                            const char *state, const char *id);
 /* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
 struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 
@@ -130,5 +180,10 @@ void kw_migration_measure(struct kw_migration *mig);
 /* SEND, and its preparation during BEGIN (send.c). */
 void kw_migration_send_keys(struct kw_migration *mig);
 void kw_migration_prepare_sending(struct kw_migration *mig);
+/* Ends the hold on the target's notifications that a failed batch has left, if there is one (send.c). */
+void kw_migration_release_failed_batch(struct kw_migration *mig);
+/* BEGIN and ACCEPT (repair.c). */
+void kw_migration_begin_window(struct kw_migration *mig);
+void kw_migration_accept_window(struct kw_migration *mig);
 
 #endif

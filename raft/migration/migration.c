@@ -1,6 +1,6 @@
 /*
- * The migration control loop. evaluate() builds the planner's input, and execute_step() runs the chosen step: a Raft
- * record, or commands to the nodes (steps.c). When all replies have arrived, the next evaluation follows.
+ * The control loop of one source. evaluate() builds the planner's input, and execute_step() runs the chosen step: a
+ * Raft record, or commands to the nodes (steps.c). When all replies have arrived, the next evaluation follows.
  *
  * An error or a missing reply discards all unrecorded progress. Once the commands in flight have expired, the window
  * restarts from the state that the nodes report.
@@ -10,7 +10,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -53,6 +52,13 @@ static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *pee
     peer->link = kw_control_link_new(mig->task.timer.loop, &options);
 }
 
+/* A large key delays the replies, and a repair reads it from the source. */
+static void set_link_limits(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    if (!peer->link) return;
+    kw_control_link_set_limits(peer->link, COMMAND_TIMEOUT_MS + kw_migration_block_ms(mig->op.large_bytes),
+                               REPLY_MAX + (size_t)mig->op.large_bytes);
+}
+
 static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     const struct kw_probe *probe = kw_migration_probe(mig, peer);
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && peer->link && kw_control_link_is_up(peer->link);
@@ -71,6 +77,7 @@ static bool is_failing_over(const struct kw_migration *mig, const struct kw_migr
 
 void kw_migration_reset_progress(struct kw_migration *mig) {
     mig->progress = (struct kw_migration_progress){.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MS};
+    mig->sending.small = (struct kw_slot_set){0};
 }
 
 /* tests/chaos/steps.py has its breakpoint here. */
@@ -126,13 +133,19 @@ static bool record_next(struct kw_migration *mig) {
         }
         next.window = mig->next_window;
         /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
-        if (next.transfer_count == 0 || kw_slot_set_count(&next.window) == 0) {
+        if (next.transfer_count < mig->op.transfer_count || next.transfer_count == 0 ||
+            kw_slot_set_count(&next.window) == 0) {
             kw_migration_op_transition(&next, KW_MIGRATION_READY);
         } else {
             kw_migration_op_transition(&next, mig->atomic ? KW_MIGRATION_ATOMIC : KW_MIGRATION_OPEN);
         }
         break;
     case KW_MIGRATION_OPEN:
+        if (mig->progress.large_bytes > next.large_bytes) {
+            kw_migration_op_transition(&next, KW_MIGRATION_OPEN);
+            next.large_bytes = mig->progress.large_bytes;
+            break;
+        }
         kw_migration_op_transition(&next, KW_MIGRATION_CLAIM);
         next.keys += mig->keys;
         break;
@@ -145,6 +158,7 @@ static bool record_next(struct kw_migration *mig) {
         kw_migration_op_finish_window(&next, next.step == KW_MIGRATION_ATOMIC ? mig->window_keys : 0);
         break;
     }
+    kw_migration_op_normalize(&next);
     bool sent = record(mig, &next, map);
     kw_map_unref(map);
     kw_migration_op_deinit(&next);
@@ -175,9 +189,10 @@ static void execute_step(struct kw_migration *mig, const struct kw_migration_nex
     mig->step = *next;
     mig->step_started_us = kw_clock_us();
     mig->alarm = waits && next->why ? next->why : stall_reason(mig);
-    if (mig->alarm) {
+    const char *alarm = kw_migration_alarm(mig->migrator);
+    if (alarm) {
         kw_warning_ongoing("migration", ALARM_GRACE_MS,
-                           "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", mig->alarm);
+                           "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", alarm);
     } else {
         kw_warning_clear("migration");
     }
@@ -255,7 +270,7 @@ static void plan_affinity(struct kw_migration *mig) {
     if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig) ||
         is_renaming_keys(mig))
         return;
-    if (kw_affinity_plan(&mig->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
+    if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
         mig->busy = record(mig, &op, NULL);
@@ -265,12 +280,15 @@ static void plan_affinity(struct kw_migration *mig) {
 }
 
 static void evaluate(struct kw_migration *mig) {
+    mig->sending.awaits_target = false;
     if (!mig->is_leader || mig->busy || mig->task.closing) return;
     const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
     bool runs = op && op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
     struct kw_migration_next next;
     connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
     connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
+    set_link_limits(mig, &mig->from);
+    set_link_limits(mig, &mig->to);
     struct kw_migration_input world = {
         .now_ms = kw_clock_ms(),
         .op = op,
@@ -287,8 +305,11 @@ static void evaluate(struct kw_migration *mig) {
         .progress = mig->progress,
     };
     kw_migration_plan(&next, &world);
+    kw_migrator_admit(mig, &next);
     execute_step(mig, &next);
-    if (mig->affinity.count && (!op || op->step == KW_MIGRATION_ENDED)) plan_affinity(mig);
+    const struct kw_migrator *migrator = mig->migrator;
+    if (mig == migrator->sources && migrator->affinity.count && migrator->op.step == KW_MIGRATION_ENDED)
+        plan_affinity(mig);
 }
 
 static void on_task_timer(uv_timer_t *timer) {
@@ -297,38 +318,29 @@ static void on_task_timer(uv_timer_t *timer) {
 
 /* ---- committed operations */
 
-static void log_change(const struct kw_migration *mig, const struct kw_migration_op *before) {
+/* Returns true if only another source, or a cancellation, has changed the record. */
+static bool is_unaffected(const struct kw_migration *mig, const struct kw_migration_op *before) {
     const struct kw_migration_op *op = &mig->op;
-    if (!mig->is_leader || before->step == op->step) return;
-    if (op->step == KW_MIGRATION_ENDED) {
-        kw_log(KW_LOG_NOTICE, "migration: Finished after migrating %u of %u slot%s and %llu key%s%s%s.", op->moved,
-               op->total, op->total == 1 ? "" : "s", op->keys, op->keys == 1 ? "" : "s", op->why[0] ? ": " : "",
-               op->why);
-    } else if (before->step == KW_MIGRATION_ENDED) {
-        kw_log(KW_LOG_NOTICE, "migration: Migrating %u slot%s.", op->total, op->total == 1 ? "" : "s");
-    }
+    if (before->step != op->step || before->transfer_count == 0 || op->transfer_count == 0) return false;
+    if (op->step != KW_MIGRATION_READY) return memcmp(&before->window, &op->window, sizeof(op->window)) == 0;
+    return before->paused == op->paused && !(mig->busy && mig->step.action == KW_MIGRATION_RECORD) &&
+           memcmp(&before->transfers[0].slots, &op->transfers[0].slots, sizeof(op->window)) == 0;
 }
 
-static void load_op(struct kw_migration *mig) {
-    const struct kw_meta_state *state = kw_raft_node_state(mig->options.raft_node);
-    struct kw_ptable_item item;
+void kw_migration_load(struct kw_migration *mig, int transfer) {
     struct kw_migration_op before = mig->op;
-    bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
-    if (item.version == mig->op_version) return;
-    bool known = kw_handover_read(&mig->op, state);
-    if (!known) mig->op = (struct kw_migration_op){.step = KW_MIGRATION_ENDED};
-    if (exists && !known)
-        kw_log(KW_LOG_WARNING,
-               "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
-    if (mig->op_version == 0) before.step = KW_MIGRATION_ENDED;
-    mig->op_version = item.version;
-    log_change(mig, &before);
+    mig->op = (struct kw_migration_op){.step = KW_MIGRATION_ENDED};
+    mig->op_version = mig->migrator->op_version;
+    if (transfer >= 0) {
+        kw_migration_op_copy(&mig->op, &mig->migrator->op);
+        kw_migration_op_focus(&mig->op, (unsigned)transfer);
+    }
     if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
     if (mig->op.step == KW_MIGRATION_ENDED) {
         mig->atomic_state.failures = 0;
         mig->automatic = (struct kw_slot_set){0};
     }
-    if (before.step != mig->op.step || mig->op.step == KW_MIGRATION_READY) { /* canceling does not affect a window */
+    if (!is_unaffected(mig, &before)) {
         uint64_t quiet_ms = mig->progress.quiet_ms;
         mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
         mig->phase_started_ms = kw_clock_ms();
@@ -337,6 +349,7 @@ static void load_op(struct kw_migration *mig) {
         mig->alarm = NULL;
         mig->spare[0] = '\0';
         mig->keys = 0;
+        kw_str_clear(&mig->sending.unreleased);
     }
     kw_migration_op_deinit(&before);
 }
@@ -354,71 +367,40 @@ static void load_failover(struct kw_migration *mig) {
     mig->failover = exists ? item.version : 0;
 }
 
-void kw_migration_update(struct kw_migration *mig) {
-    if (!mig) return;
-    bool is_leader = kw_raft_node_role(mig->options.raft_node) == KW_ROLE_LEADER;
+void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
     if (is_leader != mig->is_leader) {
         mig->is_leader = is_leader;
-        mig->affinity.count = 0;
         kw_str_clear(&mig->atomic_state.libraries);
         kw_pace_begin(&mig->pace, kw_clock_us());
         kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
     }
-    load_op(mig);
     load_failover(mig);
-    kw_task_schedule(&mig->task, 0);
-}
-
-const char *kw_migration_alarm(const struct kw_migration *mig) {
-    return mig && mig->is_leader && mig->alarm && mig->alarm[0] ? mig->alarm : NULL;
-}
-
-bool kw_migration_is_failing(const struct kw_migration *mig) {
-    return mig && kw_migration_alarm(mig) == mig->stall.reason && mig->stall.rejected;
-}
-
-unsigned long long kw_migration_keys(const struct kw_migration *mig) {
-    return mig && mig->is_leader && mig->op.step == KW_MIGRATION_OPEN ? mig->keys : 0;
-}
-
-void kw_migration_report_coaccess(struct kw_migration *mig, unsigned slot, unsigned anchor) {
-    if (!mig || !mig->is_leader || *mig->options.affinity_ttl_s == 0) return;
-    kw_affinity_record(&mig->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
-    kw_task_schedule(&mig->task, RETRY_MS); /* wait for related reports, which arrive together */
-}
-
-void kw_migration_report_latency(struct kw_migration *mig, const struct kw_pace_report *report) {
-    if (mig) kw_pace_observe(&mig->pace, mig->options.limits, report, kw_clock_us());
-}
-
-unsigned kw_migration_pace(const struct kw_migration *mig) {
-    return mig ? kw_pace_speed(&mig->pace, mig->options.limits, kw_clock_us()) : 100;
-}
-
-void kw_migration_colocated_slots(const struct kw_migration *mig, struct kw_slot_set *slots) {
-    if (mig) kw_affinity_slots(&mig->affinity, slots);
+    /* The others have nothing to do without a transfer, except to disconnect. */
+    if (mig == mig->migrator->sources || mig->op.step != KW_MIGRATION_ENDED || mig->from.link || mig->to.link)
+        kw_task_schedule(&mig->task, 0);
 }
 
 /* ---- lifecycle */
 
 static void destroy(void *owner) {
     struct kw_migration *mig = owner;
+    kw_str_deinit(&mig->sending.unreleased);
     kw_migration_call_deinit(&mig->repairs);
     kw_str_deinit(&mig->atomic_state.libraries);
     kw_str_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
-    kw_free(mig);
 }
 
-struct kw_migration *kw_migration_new(uv_loop_t *loop, const struct kw_migration_options *options) {
-    struct kw_migration *mig = kw_calloc(1, sizeof(*mig));
+void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
+                       const struct kw_migration_options *options) {
+    mig->migrator = migrator;
     mig->options = *options;
+    mig->op.step = KW_MIGRATION_ENDED;
     mig->from.migration = mig->to.migration = mig;
     kw_task_init(&mig->task, loop, options->raft_node, on_task_timer, destroy, mig);
-    return mig;
 }
 
-void kw_migration_close(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx) {
+void kw_migration_stop(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx) {
     kw_task_close(&mig->task, closed, ctx);
     connect_peer(mig, &mig->from, NULL);
     connect_peer(mig, &mig->to, NULL);

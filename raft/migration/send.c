@@ -8,6 +8,12 @@
  * MIGRATE uses its own connection to the target, so a script cannot mute its keyspace notifications there. Instead, the
  * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see
  * lua/rewrite/events.h).
+ *
+ * If MIGRATE fails, the target may have the keys all the same, or get them later. A client that deletes one on the
+ * source must not be redirected to that copy. The slot is therefore fenced: it is marked as migrating to a bystander, a
+ * third primary, which sends requests for missing keys back to the source. ACCEPT deletes the copies, and MARK lifts
+ * the fence. On Redis, the script sets the fence when MIGRATE fails. Valkey does not allow that, so there each batch is
+ * fenced in advance. Without a bystander, the source waits longer, and ACCEPT deletes only unchanged copies.
  */
 #include <hiredis/hiredis.h>
 #include <string.h>
@@ -16,13 +22,20 @@
 #include "raft/migration/internal.h"
 
 enum {
-    BATCH_SLOTS_MAX = 32, /* each nonempty slot costs a round trip to the target */
-    MIGRATE_MS = 100,     /* how long the source waits for a frozen target */
-    KEY_BYTES = 1024,     /* bytes that the pacer counts as one key */
+    BATCH_SLOTS_MAX = 32,    /* each nonempty slot costs a round trip to the target */
+    BATCH_SLOTS_FIRST = 4,   /* until the round-trip time is known */
+    FENCED_BATCH_FACTOR = 4, /* see batch_keys() */
+    MIGRATE_MS = 100,        /* how long the source waits for a frozen target */
+    UNFENCED_MS = 400,       /* the same without a bystander */
+    LARGE_BYTES = 1 << 20,   /* a larger key must be recorded in the operation first */
+    SIZES_VALID_MS = 5000,   /* how long the sizes from MEASURE are trusted */
+    RETRY_US = 300 * 1000,   /* after a failed batch, so that clients get through between the fences */
+    SIZE_SAMPLES = 5,        /* the default of MEMORY USAGE */
+    SAMPLED_FAILURES = 2,    /* after this many, the estimate may be what is wrong */
 };
 
 /* The reply of KW_SCRIPT_SEND. */
-enum { SENT_KEYS, SENT_BYTES, SENT_EXPIRIES, SENT_NEXT_SLOT, SENT_NAMES, SENT_FIELDS };
+enum { SENT_KEYS, SENT_BYTES, SENT_EXPIRIES, SENT_NEXT_SLOT, SENT_NAMES, SENT_TOO_LARGE, SENT_FAILURE, SENT_FIELDS };
 
 static bool is_array(const redisReply *reply, size_t elements) {
     return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
@@ -37,13 +50,13 @@ static void on_setting(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     const char *value =
         is_array(reply, 1) && is_array(reply->element[0], 2) ? reply->element[0]->element[1]->str : NULL;
-    mig->stops_compression = value && strcmp(value, "yes") == 0;
+    mig->sending.stops_compression = value && strcmp(value, "yes") == 0;
     kw_migration_reply_done(mig, reply != NULL);
 }
 
 /* Reads the setting in a transaction, which also tests whether transactions are allowed. */
 void kw_migration_prepare_sending(struct kw_migration *mig) {
-    mig->next_slot = 0;
+    mig->sending.next_slot = 0;
     kw_migration_command(mig, &mig->from, on_queued, "MULTI");
     kw_migration_command(mig, &mig->from, on_queued, "CONFIG GET rdbcompression");
     kw_migration_command(mig, &mig->from, on_setting, "EXEC");
@@ -61,42 +74,104 @@ static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
     kw_migration_send_asking(mig, &call);
 }
 
-static void publish_marker(struct kw_migration *mig, const char *verb, const redisReply *names,
+static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names,
                            kw_control_link_reply_fn *fn) {
     struct kw_migration_call call = {0};
     struct kw_str marker = {0};
     kw_str_printf(&marker, "%s ", verb);
-    if (names) kw_str_append(&marker, names->str, names->len);
+    kw_str_append(&marker, names.data, names.len);
     kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_MARKER);
     kw_migration_call_arg(&call, marker.data, marker.len);
     kw_str_deinit(&marker);
     kw_migration_send_call(mig, &mig->to, &call, fn);
 }
 
-/* `names` is NULL if the batch has failed. */
-static void release_notifications(struct kw_migration *mig, const redisReply *names) {
-    if (mig->target_holds && kw_migration_can_continue(mig, &mig->to)) publish_marker(mig, "release", names, on_queued);
-    mig->target_holds = false;
+static void release_notifications(struct kw_migration *mig, struct kw_arg names) {
+    if (mig->sending.target_holds && kw_migration_can_continue(mig, &mig->to))
+        publish_marker(mig, "release", names, on_queued);
+    mig->sending.target_holds = false;
+}
+
+void kw_migration_release_failed_batch(struct kw_migration *mig) {
+    struct kw_str *names = &mig->sending.unreleased;
+    if (names->len) publish_marker(mig, "release", (struct kw_arg){names->data, names->len}, on_queued);
+    kw_str_clear(names);
+}
+
+static bool fences_in_advance(const struct kw_migration *mig) {
+    return mig->sending.bystander[0] && kw_migration_is_valkey(mig, &mig->from);
+}
+
+/* A fence in advance makes the source save its configuration twice, which would cost more than a short batch. */
+static unsigned batch_keys(const struct kw_migration *mig) {
+    unsigned keys = kw_pace_keys(&mig->pace) * (fences_in_advance(mig) ? FENCED_BATCH_FACTOR : 1);
+    return keys < KW_PACE_KEYS_MAX ? keys : KW_PACE_KEYS_MAX;
+}
+
+/* Prefers a primary that responds, and then one with slots, which the source is sure to know. */
+static void choose_bystander(struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int best = -1;
+    mig->sending.bystander[0] = '\0';
+    for (unsigned i = 0; i < map->node_count && best < 3; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (!node->primary || strcmp(node->id, mig->from.id) == 0 || strcmp(node->id, mig->to.id) == 0) continue;
+        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, node->id);
+        int score = (probe && probe->health == KW_HEALTH_UP ? 2 : 0) + kw_map_owns_slots(map, (int)i);
+        if (score == 0 || score <= best) continue; /* a replaced target has neither, and may have copies */
+        best = score;
+        memcpy(mig->sending.bystander, node->id, sizeof(mig->sending.bystander));
+    }
+}
+
+/* With a distant target, the round trips of many slots would block the source for too long. */
+static void adapt_slot_count(struct kw_migration *mig) {
+    bool slow = kw_clock_us() - mig->step_started_us > (uint64_t)mig->options.limits->max_block_ms * 1000;
+    unsigned slots = slow ? (mig->sending.max_slots + 1) / 2 : mig->sending.max_slots * 2;
+    mig->sending.max_slots = slots < BATCH_SLOTS_MAX ? slots : BATCH_SLOTS_MAX;
 }
 
 static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
-    long long keys = sent[SENT_KEYS]->integer, weight = sent[SENT_BYTES]->integer / KEY_BYTES;
-    mig->keys += (unsigned long long)keys;
-    mig->next_slot = (unsigned)sent[SENT_NEXT_SLOT]->integer;
-    mig->progress.empty = kw_slot_set_next(&mig->op.window, mig->next_slot) == KW_SLOT_COUNT;
+    long long keys = sent[SENT_KEYS]->integer, weight = sent[SENT_BYTES]->integer / KW_MIGRATION_KEY_BYTES;
+    if (keys > 0) {
+        mig->stall = (struct kw_migration_stall){0};
+        mig->sending.failures = 0;
+    }
+    mig->sending.next_slot = (unsigned)sent[SENT_NEXT_SLOT]->integer;
+    mig->progress.empty = kw_slot_set_next(&mig->op.window, mig->sending.next_slot) == KW_SLOT_COUNT;
     mig->progress.unconfirmed = keys > 0;
+    mig->progress.large_bytes = 2 * (unsigned long long)sent[SENT_TOO_LARGE]->integer; /* room to grow */
     kw_migration_record_work(mig, (unsigned)(weight > keys ? weight : keys));
+    adapt_slot_count(mig);
+    release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
     if (sent[SENT_EXPIRIES]->elements) fix_expiries(mig, sent[SENT_EXPIRIES]);
+    if (fences_in_advance(mig)) kw_migration_set_slots(mig, &mig->from, &mig->sending.batch, "MIGRATING", mig->to.id);
+}
+
+/* Restarts the window at once, because clients wait at the fence. None of the leader's commands is in flight. */
+static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
+    kw_str_append(&mig->sending.unreleased, sent[SENT_NAMES]->str, sent[SENT_NAMES]->len);
+    mig->sending.target_holds = false;
+    mig->sending.failures++;
+    mig->sending.small = (struct kw_slot_set){0};
+    mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
+    mig->pace.resume_us = kw_clock_us() + RETRY_US;
 }
 
 static void on_sent(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, SENT_FIELDS) && mig->to.link &&
-              kw_migration_probe(mig, &mig->to);
-    unsigned long long keys_before = mig->keys;
-    release_notifications(mig, ok ? reply->element[SENT_NAMES] : NULL);
-    if (ok) record_sent(mig, reply->element);
-    if (mig->keys > keys_before) mig->stall = (struct kw_migration_stall){0};
+    bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, SENT_FIELDS) &&
+              kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
+    if (ok) mig->keys += (unsigned long long)reply->element[SENT_KEYS]->integer;
+    if (!ok) {
+        release_notifications(mig, kw_arg_of(""));
+    } else if (kw_migration_check_reply(mig, reply->element[SENT_FAILURE])) {
+        kw_control_link_cork(mig->from.link, true);
+        record_sent(mig, reply->element);
+        kw_control_link_cork(mig->from.link, false);
+    } else {
+        record_failure(mig, reply->element);
+    }
     kw_migration_reply_done(mig, ok);
 }
 
@@ -105,35 +180,45 @@ static void on_executed(void *ctx, const redisReply *reply) {
     if (is_array(reply, 3)) {
         on_sent(mig, reply->element[1]);
     } else {
-        mig->stops_compression = false; /* nothing has run */
-        release_notifications(mig, NULL);
-        kw_migration_reply_done(mig, reply != NULL);
+        mig->sending.stops_compression = false; /* nothing has run */
+        release_notifications(mig, kw_arg_of(""));
+        kw_migration_reply_done(mig, reply != NULL && !fences_in_advance(mig)); /* a restart lifts the fence */
     }
 }
 
+/* See lua/scripts/migration/send.lua for the arguments. */
 static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
     struct kw_migration_call call = {0};
+    const struct kw_migration_sending *sending = &mig->sending;
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    long long keys = kw_pace_keys(&mig->pace), bytes = keys * KEY_BYTES;
+    long long keys = batch_keys(mig), bytes = keys * KW_MIGRATION_KEY_BYTES;
     long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
+    bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_SEND);
     kw_migration_call_text(&call, target->info.run_id);
     kw_migration_call_text(&call, target->host);
     kw_migration_call_number(&call, target->port);
-    kw_migration_call_number(&call, MIGRATE_MS);
+    kw_migration_call_login(&call, mig->options.auth);
     kw_migration_call_number(&call, keys);
     kw_migration_call_number(&call, bytes < max_bytes ? bytes : max_bytes);
-    kw_migration_call_login(&call, mig->options.auth);
-    unsigned slot = kw_slot_set_next(&mig->op.window, mig->next_slot);
-    for (unsigned i = 0; i < BATCH_SLOTS_MAX && slot < KW_SLOT_COUNT; i++) {
+    kw_migration_call_number(&call, sending->bystander[0] ? MIGRATE_MS : UNFENCED_MS);
+    kw_migration_call_number(&call, LARGE_BYTES);
+    kw_migration_call_number(&call, (long long)mig->op.large_bytes);
+    kw_migration_call_number(&call, kw_migration_block_ms(mig->op.large_bytes) / 2);
+    kw_migration_call_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
+    kw_migration_call_number(&call, sending->keeps_values);
+    kw_migration_call_number(&call, sending->target_holds);
+    kw_migration_call_text(&call, fences_in_advance(mig) ? "fenced" : sending->bystander);
+    unsigned slot = kw_slot_set_next(&sending->batch, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&sending->batch, slot + 1)) {
         kw_migration_call_number(&call, slot);
-        slot = kw_slot_set_next(&mig->op.window, slot + 1);
+        kw_migration_call_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));
     }
     kw_migration_send_call(mig, &mig->from, &call, fn);
 }
 
 static void send_to_source(struct kw_migration *mig) {
-    if (!mig->stops_compression) {
+    if (!mig->sending.stops_compression) {
         send_batch(mig, on_sent);
         return;
     }
@@ -144,20 +229,66 @@ static void send_to_source(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->from, on_executed, "EXEC");
 }
 
-static void on_held(void *ctx, const redisReply *reply) {
+/* Sends the batch, unless a command that prepares it has failed. */
+static void on_prepared(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from) &&
-              kw_migration_can_continue(mig, &mig->to);
+    bool ok =
+        reply && mig->step_ok && kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
     if (ok) {
-        mig->target_holds = reply->integer == 1;
         mig->step_started_us = kw_clock_us(); /* the pace measures how long the source is busy */
         kw_control_link_cork(mig->from.link, true);
         send_to_source(mig);
         kw_control_link_cork(mig->from.link, false);
+    } else {
+        release_notifications(mig, kw_arg_of(""));
     }
     kw_migration_reply_done(mig, ok);
 }
 
+/* Fences only the slots that the batch will send, because each SETSLOT waits for the replicas and the disk. */
+static void on_chosen(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->elements > 0 && kw_migration_can_continue(mig, &mig->from);
+    if (ok) {
+        mig->sending.batch = (struct kw_slot_set){0};
+        for (size_t i = 0; i < reply->elements; i++)
+            kw_slot_set_add(&mig->sending.batch, (unsigned)reply->element[i]->integer % KW_SLOT_COUNT);
+        kw_control_link_cork(mig->from.link, true);
+        kw_migration_set_slots(mig, &mig->from, &mig->sending.batch, "MIGRATING", mig->sending.bystander);
+        kw_migration_command(mig, &mig->from, on_prepared, "PING");
+        kw_control_link_cork(mig->from.link, false);
+    } else {
+        release_notifications(mig, kw_arg_of(""));
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+static void on_held(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from);
+    mig->sending.target_holds = reply && reply->integer == 1;
+    mig->sending.shares_target = ok && !mig->sending.target_holds;
+    if (ok && fences_in_advance(mig)) {
+        struct kw_migration_call call = {0};
+        kw_migration_start_script(mig, &mig->from, &call, KW_SCRIPT_CHOOSE);
+        kw_migration_call_number(&call, batch_keys(mig));
+        kw_migration_call_slots(&call, &mig->sending.batch);
+        kw_migration_send_call(mig, &mig->from, &call, on_chosen);
+        kw_migration_reply_done(mig, true);
+    } else {
+        on_prepared(mig, ok ? reply : NULL);
+    }
+}
+
 void kw_migration_send_keys(struct kw_migration *mig) {
-    publish_marker(mig, "hold", NULL, on_held);
+    struct kw_migration_sending *sending = &mig->sending;
+    unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
+    choose_bystander(mig);
+    if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
+    sending->batch = (struct kw_slot_set){0};
+    for (unsigned i = 0; i < sending->max_slots && slot < KW_SLOT_COUNT; i++) {
+        kw_slot_set_add(&sending->batch, slot);
+        slot = kw_slot_set_next(&mig->op.window, slot + 1);
+    }
+    publish_marker(mig, "hold", kw_arg_of(""), on_held);
 }

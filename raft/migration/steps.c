@@ -52,7 +52,10 @@ static void record_progress(struct kw_migration *mig) {
         kw_migration_record_stall(mig, false, "the target primary does not report cluster_state:ok");
         pause_ms = RETRY_MS;
         break;
-    case KW_MIGRATION_BEGIN: progress->begun = true; break;
+    case KW_MIGRATION_BEGIN:
+        progress->begun = true;
+        progress->opened = progress->marked = false; /* a step that was in flight during a reset may have set these */
+        break;
     case KW_MIGRATION_ACCEPT:
         progress->opened = true;
         progress->unconfirmed = true; /* keys sent before a reset may be unconfirmed */
@@ -170,10 +173,10 @@ void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *pe
     kw_migration_send_call(mig, peer, &call, fn);
 }
 
-/* ---- opening the window */
+/* ---- helpers for all steps */
 
-static void set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
-                      const char *state, const char *id) {
+void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
+                            const char *state, const char *id) {
     unsigned slot = kw_slot_set_next(slots, 0);
     for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
         kw_migration_command(mig, peer, kw_migration_expect_success, "CLUSTER SETSLOT %u %s %s", slot, state, id);
@@ -187,7 +190,7 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
 
 void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
                                enum kw_migration_script script) {
-    kw_migration_call_script(call, script, kw_migration_probe(mig, peer));
+    kw_migration_call_script(call, script, kw_migration_probe(mig, peer), KW_MIGRATION_EXPIRE_MS);
 }
 
 void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
@@ -200,55 +203,6 @@ void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migrati
 void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call) {
     kw_migration_command(mig, &mig->to, kw_migration_expect_success, "ASKING");
     kw_migration_send_call(mig, &mig->to, call, kw_migration_expect_success);
-}
-
-static void on_begun(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    bool ok = kw_migration_check_reply(mig, reply) && target;
-    kw_migration_call_deinit(&mig->repairs);
-    mig->repair_count = 0;
-    if (ok) {
-        kw_migration_start_spare_script(mig, &mig->to, &mig->repairs, KW_SCRIPT_REPAIR);
-        mig->repair_count = kw_migration_call_repairs(&mig->repairs, reply, target->info.run_id);
-    }
-    kw_migration_reply_done(mig, ok);
-}
-
-/*
- * A node that has just joined may not know a slot's owner. It would reject clients there, and never learn the owner
- * once it imports the slot, so assign the owner explicitly.
- */
-static void on_owners(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    struct kw_topo_view *view = kw_migration_parse_view(reply);
-    const struct kw_slot_set *window = &mig->op.window;
-    struct kw_slot_set unknown = {0};
-    unsigned slot = view ? kw_slot_set_next(window, 0) : KW_SLOT_COUNT;
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
-        if (!kw_topo_view_owner(view, slot)) kw_slot_set_add(&unknown, slot);
-    }
-    set_slots(mig, &mig->to, &unknown, "NODE", mig->from.id);
-    kw_migration_reply_done(mig, view != NULL);
-    kw_topo_view_free(view);
-}
-
-static void begin(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
-    kw_migration_command(mig, &mig->to, on_owners, "CLUSTER NODES");
-    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_BEGIN);
-    kw_migration_call_text(&call, kw_migration_probe(mig, &mig->to)->info.run_id);
-    kw_migration_send_call(mig, &mig->from, &call, on_begun);
-    kw_migration_prepare_sending(mig);
-}
-
-/* Opens the slots and repairs lost keys in one write, so that no client command runs in between. */
-static void accept_window(struct kw_migration *mig) {
-    set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
-    if (mig->repair_count == 0) return;
-    kw_log(KW_LOG_NOTICE, "migration: Repairing %u key%s that may be missing or incomplete on the target shard.",
-           mig->repair_count, mig->repair_count == 1 ? "" : "s");
-    kw_migration_send_asking(mig, &mig->repairs);
 }
 
 /* ---- marking the window on the source */
@@ -356,7 +310,7 @@ static void on_reserved(void *ctx, const redisReply *reply) {
 static void mark(struct kw_migration *mig) {
     mig->confirmed = true;
     if (!kw_migration_probe(mig, &mig->from)->info.has_module) {
-        set_slots(mig, &mig->from, &mig->op.window, "MIGRATING", mig->to.id);
+        kw_migration_set_slots(mig, &mig->from, &mig->op.window, "MIGRATING", mig->to.id);
     } else if (kw_migration_is_valkey(mig, &mig->from)) {
         send_mark_script(mig, NULL, on_reserved);
     } else {
@@ -403,6 +357,7 @@ static void on_replicas(void *ctx, const redisReply *reply) {
     struct kw_node_info info;
     bool ok = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len) &&
               peer->link && kw_migration_probe(mig, peer);
+    if (ok && peer == &mig->to) mig->sending.keeps_values = info.replicas > 0;
     if (ok && info.replicas > 0) {
         bool target = peer == &mig->to;
         if (target) {
@@ -420,7 +375,7 @@ static void on_cleared(void *ctx, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER;
     mig->progress.cleared = ok && reply->integer == 0;
     if (!mig->progress.cleared) mig->progress.empty = false;
-    mig->next_slot = 0;
+    mig->sending.next_slot = 0;
     kw_migration_reply_done(mig, ok);
 }
 
@@ -437,7 +392,7 @@ static void on_ping(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     bool ok = kw_migration_check_reply(mig, reply) && mig->to.link &&
               kw_clock_us() - mig->step_started_us < KW_MIGRATION_EXPIRE_MS * 1000ULL;
-    if (ok) set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
+    if (ok) kw_migration_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
     kw_migration_reply_done(mig, ok);
 }
 
@@ -508,8 +463,8 @@ void kw_migration_run_step(struct kw_migration *mig) {
     kw_control_link_cork(mig->to.link, true);
     switch (mig->step.action) {
     case KW_MIGRATION_MEASURE: kw_migration_measure(mig); break;
-    case KW_MIGRATION_BEGIN: begin(mig); break;
-    case KW_MIGRATION_ACCEPT: accept_window(mig); break;
+    case KW_MIGRATION_BEGIN: kw_migration_begin_window(mig); break;
+    case KW_MIGRATION_ACCEPT: kw_migration_accept_window(mig); break;
     case KW_MIGRATION_MARK: mark(mig); break;
     case KW_MIGRATION_SEND: kw_migration_send_keys(mig); break;
     case KW_MIGRATION_CONFIRM:
@@ -521,7 +476,7 @@ void kw_migration_run_step(struct kw_migration *mig) {
     case KW_MIGRATION_CLEAR: clear(mig); break;
     case KW_MIGRATION_POLL: kw_atomic_poll(mig); break;
     case KW_MIGRATION_TAKE: claim_slots(mig); break;
-    case KW_MIGRATION_NOTIFY: set_slots(mig, &mig->from, &mig->op.window, "NODE", mig->to.id); break;
+    case KW_MIGRATION_NOTIFY: kw_migration_set_slots(mig, &mig->from, &mig->op.window, "NODE", mig->to.id); break;
     case KW_MIGRATION_SETTLE: settle(mig); break;
     default: break;
     }

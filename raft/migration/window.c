@@ -81,6 +81,8 @@ static void on_counted(void *ctx, const redisReply *reply) {
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
     long long keys = row[1]->integer, bytes = row[2]->integer;
     unsigned database = kw_namespace_database_of(row[4]->str, row[4]->len);
+    bool all_sized = keys <= mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS;
+    if (all_sized && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
     bool large_database = database && keys > DATABASE_KEYS_MAX;
     if (kw_slot_set_has(&mig->automatic, slot) && (database || keys > AUTOMATIC_KEYS_MAX)) {
         kw_slot_set_add(&mig->skipped, slot);
@@ -126,7 +128,7 @@ static void on_state(void *ctx, const redisReply *reply) {
 }
 
 static void begin(struct kw_migration *mig) {
-    mig->next_window = mig->skipped = (struct kw_slot_set){0};
+    mig->next_window = mig->skipped = mig->sending.small = (struct kw_slot_set){0};
     mig->measure_cursor = mig->window_keys = 0;
     kw_atomic_check(mig);
     kw_migration_command(mig, &mig->to, on_state, "CLUSTER INFO");

@@ -9,7 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KW_FORMAT_LEVEL = 7 }; /* highest level that this build supports; each has a row in level.c */
+enum { KW_FORMAT_LEVEL = 8 }; /* highest level that this build supports; each has a row in level.c */
 
 /* Returns the highest level that this process supports. */
 unsigned kw_format_level(void);

@@ -2,8 +2,8 @@
 --
 -- The source keeps a backup of each key that it has sent until a replica of the target has the key. The backup is a hash
 -- in the window's first slot. It has the field "EXPIRETIME DUMP" for each key, and the state "RUN_ID SLOT" in the field
--- "". RUN_ID identifies the target's process. SLOT is the slot whose keys may have reached the target only in part, and
--- which the source still has, or -1.
+-- "". RUN_ID identifies the target's process. SLOT is -1, or the slot of a batch that has failed and is not repaired yet.
+-- That batch's keys have the field "?", followed by their dump if the slot could not be fenced.
 --
 -- A node above maxmemory lets a script write once it has run a deleting command, even if that deleted nothing. Scripts
 -- therefore delete first. Valkey does not allow SETSLOT in scripts, because it waits for the replicas.

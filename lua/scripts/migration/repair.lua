@@ -1,8 +1,9 @@
 -- On the target: applies the source's backup after an interrupted migration.
--- ARGV: deadline, the backup's name, then the state, the name and the backup value of each key.
+-- ARGV: deadline, the backup's name, then the name and the backup value of each key.
 --
--- The source still has a "failed" key, so an unchanged copy on the target is deleted. The source no longer has a "lost"
--- key, so it is restored if the target lacks it.
+-- The source still has the keys of a failed batch, so they are deleted. If their slot was not fenced, a client may have
+-- created one here, so only an unchanged copy is. The source no longer has the other keys, so they are restored if the
+-- target lacks them.
 --#include ../events
 
 return with_marker('mute', function()
@@ -18,15 +19,15 @@ return with_marker('mute', function()
     return own_dump
   end
 
-  for i = 3, #ARGV, 3 do
-    local state, key = ARGV[i], ARGV[i + 1]
-    local expires_at, dump = string.match(ARGV[i + 2], '^(%-?%d+) (.*)$')
-    if state == 'failed' then
-      if redis.call('DUMP', key) == normalize(dump) then
-        redis.call('DEL', key)
+  for i = 3, #ARGV, 2 do
+    local key, value = ARGV[i], ARGV[i + 1]
+    if value:sub(1, 1) == '?' then
+      if value == '?' or redis.call('DUMP', key) == normalize(value:sub(2)) then
+        redis.call('UNLINK', key)
       end
     elseif redis.call('EXISTS', key) == 0 then
-      redis.call('RESTORE', key, expires_at == '-1' and 0 or expires_at, dump, 'ABSTTL')
+      local expires_at = value:match('^%-?%d+')
+      redis.call('RESTORE', key, expires_at == '-1' and 0 or expires_at, value:sub(#expires_at + 2), 'ABSTTL')
     end
   end
   return 'OK'

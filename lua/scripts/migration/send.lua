@@ -1,22 +1,27 @@
 -- On the source: sends one batch of keys to the target, and replaces the backup of the previous batch with this one.
 --
--- ARGV: deadline, the backup's name, the target's run ID, host and port, the timeout in milliseconds, the maximum keys and
--- bytes, the AUTH arguments of MIGRATE (each after a newline), then the slots.
--- Returns the keys and the bytes sent, a list of keys and their expiry times, the slot to continue with, and the sent keys
--- as "LENGTH:NAME" entries.
+-- Returns the keys and the bytes sent, a list of keys and their expiry times, the slot to continue with, the keys as
+-- "LENGTH:NAME" entries, the size of a key that exceeds `allowed_bytes` or 0, and the error of MIGRATE or 0.
 --#include ../events
 
 return with_marker('mute', function(is_muted)
   --#include prologue
 
-  local backup, run_id, max_keys, max_bytes = ARGV[2], ARGV[3], tonumber(ARGV[7]), tonumber(ARGV[8])
-  local key_count, bytes, expiries, sent = 0, 0, {}, {}
+  local backup, run_id, host, port = ARGV[2], ARGV[3], ARGV[4], ARGV[5]
+  local login = ARGV[6] -- the AUTH arguments of MIGRATE, each after a newline
+  local max_keys, max_bytes, timeout_ms = tonumber(ARGV[7]), tonumber(ARGV[8]), ARGV[9]
+  -- A key above `large_bytes` is sent only up to `allowed_bytes`, and with its own timeout.
+  local large_bytes, allowed_bytes, large_timeout_ms = tonumber(ARGV[10]), tonumber(ARGV[11]), ARGV[12]
+  local size_samples, keeps_values, lists_names = ARGV[13], ARGV[14] == '1', ARGV[15] == '1'
+  local bystander = ARGV[16] -- a node ID, "fenced" if the slots already are, or empty if there is none
+  local FIRST_SLOT = 17 -- each slot is followed by 1 if all of its keys are known to be small
 
-  local migrate_prefix = { 'MIGRATE', ARGV[4], ARGV[5], '', 0, ARGV[6], 'COPY', 'REPLACE' }
-  for arg in string.gmatch(ARGV[9], '\n([^\n]+)') do
-    migrate_prefix[#migrate_prefix + 1] = arg
+  local pcall_redis = redis.pcall
+  local key_count, bytes, expiries, names, too_large = 0, 0, {}, {}, 0
+  local auth = {}
+  for arg in string.gmatch(login, '\n([^\n]+)') do
+    auth[#auth + 1] = arg
   end
-  migrate_prefix[#migrate_prefix + 1] = 'KEYS'
 
   -- Removes all fields but the state. Returns false if there is no backup.
   local function clear_backup()
@@ -30,77 +35,129 @@ return with_marker('mute', function(is_muted)
       end
     end
     redis.call('HDEL', backup, backup, unpack(fields))
+    redis.call('HSET', backup, '', run_id .. ' -1')
     return true
   end
   local has_backup = clear_backup()
 
-  local function is_full()
-    return key_count >= max_keys or bytes >= max_bytes
-  end
-
   -- Redis 7.0 skips a key that expires during MIGRATE, and UNLINK would then delete it without an "expired" event.
-  local function expires_soon(key)
-    local ttl = tonumber(redis.pcall('PTTL', key)) or -1
-    return ttl >= 0 and ttl < 20
-  end
+  local min_expiry = is_muted and now[1] * 1000 + now[2] / 1000 + 20 or 0
 
-  -- Adds a key to the reply, and returns its value for the backup.
-  local function record_key(key, dump)
-    local expires_at = redis.call('PEXPIRETIME', key)
-    expires_at = expires_at < 0 and '-1' or string.format('%.0f', expires_at)
-    if expires_at ~= '-1' then
-      expiries[#expiries + 1] = key
-      expiries[#expiries + 1] = expires_at
-    end
-    sent[#sent + 1] = #key .. ':' .. key
-    bytes = bytes + (#dump > 256 and redis.call('MEMORY', 'USAGE', key) or #dump) -- a dump is compressed
-    return expires_at .. ' ' .. dump
-  end
-
-  local function send_keys(slot, keys)
-    local migrate, backup_fields, live_keys = { unpack(migrate_prefix) }, { '', run_id .. ' ' .. slot }, {}
-    for _, key in ipairs(keys) do
-      if is_full() then
+  -- Returns the keys for MIGRATE, those of them that have not expired, their expiry times, and whether one is large.
+  local function select_keys(candidates, are_small)
+    local keys, live_keys, live_expiries, count, live_count, has_large = {}, {}, {}, 0, 0, false
+    for i = 1, #candidates do
+      if key_count + count >= max_keys or bytes >= max_bytes then
         break
       end
-      if key ~= backup and not (is_muted and expires_soon(key)) then
-        local dump = redis.pcall('DUMP', key)
-        -- A key without a dump has expired, and only MIGRATE can remove it.
-        if type(dump) == 'string' then
-          backup_fields[#backup_fields + 1] = key
-          backup_fields[#backup_fields + 1] = record_key(key, dump)
-          live_keys[#live_keys + 1] = key
+      local key = candidates[i]
+      -- A key that has expired may count as missing, and then only MIGRATE can remove it.
+      local expires_at = tonumber(pcall_redis('PEXPIRETIME', key)) or -2
+      if key ~= backup and (expires_at < 0 or expires_at >= min_expiry) then
+        if expires_at ~= -2 then
+          if not are_small then
+            local size = tonumber(pcall_redis('MEMORY', 'USAGE', key, 'SAMPLES', size_samples)) or 0
+            if size > large_bytes and size > allowed_bytes then
+              too_large = size
+              break
+            end
+            bytes, has_large = bytes + size, has_large or size > large_bytes
+          end
+          live_count = live_count + 1
+          live_keys[live_count] = key
+          live_expiries[live_count] = expires_at
         end
-        migrate[#migrate + 1] = key
-        key_count = key_count + 1
+        count = count + 1
+        keys[count] = key
       end
     end
-    if #migrate == #migrate_prefix then
+    return keys, live_keys, live_expiries, has_large
+  end
+
+  local function back_up(keys, key_expiries)
+    local fields = {}
+    for i = 1, #keys do
+      local prefix = key_expiries[i] < 0 and '-1 ' or string.format('%.0f ', key_expiries[i])
+      fields[2 * i - 1] = keys[i]
+      fields[2 * i] = prefix .. redis.call('DUMP', keys[i])
+    end
+    redis.call('HSET', backup, unpack(fields))
+  end
+
+  local function add_to_reply(keys, key_expiries)
+    for i = 1, #keys do
+      if key_expiries[i] >= 0 then
+        expiries[#expiries + 1] = keys[i]
+        expiries[#expiries + 1] = string.format('%.0f', key_expiries[i])
+      end
+      if lists_names then
+        names[#names + 1] = #keys[i] .. ':' .. keys[i]
+      end
+    end
+  end
+
+  local function migrate(keys, timeout)
+    if #auth == 0 then
+      return pcall_redis('MIGRATE', host, port, '', 0, timeout, 'COPY', 'REPLACE', 'KEYS', unpack(keys))
+    end
+    local command = { 'MIGRATE', host, port, '', 0, timeout, 'COPY', 'REPLACE', unpack(auth) }
+    command[#command + 1] = 'KEYS'
+    for i = 1, #keys do
+      command[#command + 1] = keys[i]
+    end
+    return pcall_redis(unpack(command))
+  end
+
+  -- The target may have these keys now or later, so clients must not be redirected there until they are deleted.
+  local function record_failure(slot, keys)
+    local is_fenced = bystander == 'fenced'
+      or bystander ~= '' and not redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', bystander).err
+    if not has_backup then
       return
     end
-    if has_backup then
-      redis.call('HSET', backup, unpack(backup_fields))
+    local fields = { '', run_id .. ' ' .. slot }
+    for i = 1, #keys do
+      fields[2 * i + 1] = keys[i]
+      fields[2 * i + 2] = '?' .. (is_fenced and '' or redis.call('DUMP', keys[i]))
     end
-    redis.call(unpack(migrate))
+    redis.call('HSET', backup, unpack(fields))
+  end
+
+  -- Returns the error if MIGRATE has failed.
+  local function send_keys(slot, are_small)
+    local candidates = redis.call('CLUSTER', 'GETKEYSINSLOT', slot, max_keys + 1)
+    local keys, live_keys, live_expiries, has_large = select_keys(candidates, are_small)
+    if #keys == 0 then
+      return nil
+    end
+    if keeps_values and has_backup and #live_keys > 0 then
+      back_up(live_keys, live_expiries)
+    end
+    add_to_reply(live_keys, live_expiries)
+    local reply = migrate(keys, has_large and large_timeout_ms or timeout_ms)
+    if reply.err then
+      record_failure(slot, live_keys)
+      return reply
+    end
     if #live_keys > 0 then
       redis.call('UNLINK', unpack(live_keys))
     end
+    key_count = key_count + #keys
+    return nil
   end
 
-  local index = 10
+  local index, failure = FIRST_SLOT, nil
   while ARGV[index] do
     local slot = ARGV[index]
     if key_count > 0 and key_count + redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot) > max_keys then
       break
     end
-    send_keys(slot, redis.call('CLUSTER', 'GETKEYSINSLOT', slot, max_keys + 1))
-    if is_full() then
+    failure = send_keys(slot, ARGV[index + 1] == '1')
+    if failure or too_large > 0 or key_count >= max_keys or bytes >= max_bytes then
       break
     end
-    index = index + 1
+    index = index + 2
   end
-  if has_backup then
-    redis.call('HSET', backup, '', run_id .. ' -1')
-  end
-  return { key_count, bytes, expiries, tonumber(ARGV[index] or ARGV[index - 1] + 1), table.concat(sent) }
+  local next_slot = tonumber(ARGV[index] or ARGV[index - 2] + 1)
+  return { key_count, bytes, expiries, next_slot, table.concat(names), too_large, failure or 0 }
 end)

@@ -16,7 +16,7 @@ import meta as chaos
 
 OLD_PROGRAM = os.environ.get("KEYWAY_OLD_META")
 WRITERS, COUNTERS = 3, 2
-LEVEL = 7  # the format level that this build reads
+LEVEL = 8  # the format level that this build reads
 GROUP = ("GROUP", 6, "PUT", "config", "a", "1", "EXPECT", "ABSENT", 4, "PUT", "families", "b", "2")
 
 

@@ -1,0 +1,48 @@
+"""MIGRATE blocks both primaries while it moves a very large key. That is not a failure."""
+
+import pytest
+
+import harness
+from harness import wait_until
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
+from migration_harness import forbid_atomic_migration
+
+DOWN_AFTER_MS = 400
+FILL = "for i = ARGV[1], ARGV[1] + 99999 do redis.call('ZADD', KEYS[1], i * 7919 % 1000003, i) end"
+
+
+class LongMigrate(harness.ProxyTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(3, 1, 1000)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000})
+        cls.addClassCleanup(cls.meta.close)
+        cls.leader = cls.meta.leader()
+        cls.leader.keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 120000})
+        wait_until(lambda: all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in cls.cluster.nodes), 30, "the settings")
+
+    def record(self):
+        return self.leader.keyway("GET", "operations", "move").decode()
+
+    @pytest.mark.timing
+    def test_no_failover(self):
+        c, key = self.client(), self.cluster.key(0, n=1)
+        source, target = self.cluster.nodes[:2]
+        for first in range(0, 2000000, 100000):
+            c.ok("EVAL", FILL, 1, key, first)
+        self.cluster.wait_ok()
+        forbid_atomic_migration(self.cluster)
+        self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id, "LARGE")
+        wait_until(lambda: " blocking=" in self.record(), 60, "the key's size to be recorded")
+        self.leader("CONFIG", "SET", "down-after", DOWN_AFTER_MS)
+        wait_until(lambda: self.record().startswith("move ended"), 120, "the migration to finish")
+        self.leader("CONFIG", "SET", "down-after", 60000)
+        for node in (source, target):
+            self.assertNotIn("failover: Primary %s " % node.addr, self.leader.log())
+            self.assertEqual(node.info("replication")["role"], "master")
+        wait_until(lambda: target("ZCARD", key) == 2000000, 30, "the target to serve the key")
+        self.assertEqual(c("ZCARD", key), 2000000)
+        blocked_us = max(entry[2] for entry in source("SLOWLOG", "GET", 128) if entry[3][0].upper() == b"MIGRATE")
+        self.assertGreater(blocked_us, 1.5 * DOWN_AFTER_MS * 1000, "the key is too small to prove anything")
