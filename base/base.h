@@ -13,6 +13,18 @@
 #define KW_UNUSED                       __attribute__((unused))
 #define KW_ARRAY_LEN(a)                 (sizeof(a) / sizeof((a)[0]))
 
+/*
+ * The path of an ordinary request is inlined explicitly, because a call costs about 20 instructions and the compiler's
+ * own choices change with unrelated edits. Put KW_INLINE on the definition only; with LTO it also applies to callers in
+ * other files. Keep such a function small by moving its rare cases to KW_NOINLINE functions.
+ */
+#ifdef __OPTIMIZE__
+#define KW_INLINE __attribute__((always_inline)) inline
+#else
+#define KW_INLINE inline
+#endif
+#define KW_NOINLINE __attribute__((noinline))
+
 /* Returns the enclosing object of type `type`, given a pointer to its `member`. */
 #define KW_CONTAINER_OF(ptr, type, member) ((type *)(void *)((char *)(ptr)-offsetof(type, member)))
 

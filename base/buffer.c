@@ -109,14 +109,12 @@ struct kw_chunk *kw_chunk_new_try(struct kw_pool *pool, size_t cap) {
     return chunk;
 }
 
-struct kw_chunk *kw_chunk_ref(struct kw_chunk *chunk) {
+KW_INLINE struct kw_chunk *kw_chunk_ref(struct kw_chunk *chunk) {
     chunk->refs++;
     return chunk;
 }
 
-void kw_chunk_unref(struct kw_chunk *chunk) {
-    KW_ASSERT(chunk->refs > 0);
-    if (--chunk->refs > 0) return;
+static KW_NOINLINE void chunk_recycle(struct kw_chunk *chunk) {
     struct kw_pool *pool = chunk->pool;
     pool->live--;
     if (chunk->cls == KW_CHUNK_OVERSIZE) {
@@ -128,9 +126,14 @@ void kw_chunk_unref(struct kw_chunk *chunk) {
     pool->free_count[chunk->cls]++;
 }
 
-static struct kw_seg *seg_new_try(struct kw_pool *pool) {
+KW_INLINE void kw_chunk_unref(struct kw_chunk *chunk) {
+    KW_ASSERT(chunk->refs > 0);
+    if (KW_UNLIKELY(--chunk->refs == 0)) chunk_recycle(chunk);
+}
+
+static KW_INLINE struct kw_seg *seg_new_try(struct kw_pool *pool) {
     struct kw_seg *seg = pool->free_segs;
-    if (seg) {
+    if (KW_LIKELY(seg)) {
         pool->free_segs = seg->next;
         pool->free_seg_count--;
     } else {
@@ -144,10 +147,10 @@ static struct kw_seg *seg_new_try(struct kw_pool *pool) {
 }
 
 /* Frees the segment and the reference that it holds. */
-static void seg_free(struct kw_pool *pool, struct kw_seg *seg) {
+static KW_INLINE void seg_free(struct kw_pool *pool, struct kw_seg *seg) {
     kw_chunk_unref(seg->chunk);
     pool->live--;
-    if (pool->free_seg_count >= FREE_SEGS_MAX) {
+    if (KW_UNLIKELY(pool->free_seg_count >= FREE_SEGS_MAX)) {
         pool->bytes -= sizeof(*seg);
         kw_free(seg);
         return;
@@ -157,7 +160,7 @@ static void seg_free(struct kw_pool *pool, struct kw_seg *seg) {
     pool->free_seg_count++;
 }
 
-static void push(struct kw_outq *q, struct kw_seg *seg) {
+static KW_INLINE void push(struct kw_outq *q, struct kw_seg *seg) {
     if (q->tail) {
         q->tail->next = seg;
     } else {
@@ -167,33 +170,46 @@ static void push(struct kw_outq *q, struct kw_seg *seg) {
     q->bytes += seg->len;
 }
 
-char *kw_outq_copy_try(struct kw_outq *q, struct kw_pool *pool, const void *bytes, size_t len, size_t cap) {
-    struct kw_seg *tail = q->tail;
-    /* Append in place only if no other queue has written to the chunk after our last byte. */
-    if (!tail || tail->off + tail->len != tail->chunk->len || tail->chunk->cap - tail->chunk->len < len) {
-        struct kw_seg *seg = seg_new_try(pool);
-        if (!seg) return NULL;
-        seg->chunk = kw_chunk_new_try(pool, len > cap ? len : cap);
-        if (!seg->chunk) {
-            pool->live--;
-            pool->bytes -= sizeof(*seg);
-            kw_free(seg);
-            return NULL;
-        }
-        seg->off = 0;
-        seg->len = 0;
-        push(q, seg);
-        tail = seg;
-    }
-    char *dest = tail->chunk->data + tail->chunk->len;
-    memcpy(dest, bytes, len);
-    tail->chunk->len += len;
-    tail->len += len;
-    q->bytes += len;
-    return dest;
+/* Returns true if `len` bytes fit after the last segment, and no other queue has written to its chunk since. */
+static KW_INLINE bool has_room(const struct kw_outq *q, size_t len) {
+    const struct kw_seg *tail = q->tail;
+    return tail && tail->off + tail->len == tail->chunk->len && tail->chunk->cap - tail->chunk->len >= len;
 }
 
-int kw_outq_ref_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *chunk, size_t off, size_t len) {
+/* Appends an empty segment in a new chunk. Returns false if out of memory. */
+static KW_NOINLINE bool add_chunk(struct kw_outq *q, struct kw_pool *pool, size_t cap) {
+    struct kw_seg *seg = seg_new_try(pool);
+    if (!seg) return false;
+    seg->chunk = kw_chunk_new_try(pool, cap);
+    if (!seg->chunk) {
+        pool->live--;
+        pool->bytes -= sizeof(*seg);
+        kw_free(seg);
+        return false;
+    }
+    seg->off = 0;
+    seg->len = 0;
+    push(q, seg);
+    return true;
+}
+
+/* Copies bytes to the end of the last segment, which must have room for them. */
+static KW_INLINE char *extend(struct kw_outq *q, const void *bytes, size_t len) {
+    struct kw_seg *tail = q->tail;
+    struct kw_chunk *chunk = tail->chunk;
+    char *dest = chunk->data + chunk->len;
+    chunk->len += len;
+    tail->len += len;
+    q->bytes += len;
+    return memcpy(dest, bytes, len);
+}
+
+KW_INLINE char *kw_outq_copy_try(struct kw_outq *q, struct kw_pool *pool, const void *bytes, size_t len, size_t cap) {
+    if (KW_UNLIKELY(!has_room(q, len)) && !add_chunk(q, pool, len > cap ? len : cap)) return NULL;
+    return extend(q, bytes, len);
+}
+
+KW_INLINE int kw_outq_ref_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *chunk, size_t off, size_t len) {
     if (len == 0) return 0;
     struct kw_seg *tail = q->tail;
     if (tail && tail->chunk == chunk && tail->off + tail->len == off) {
@@ -210,11 +226,13 @@ int kw_outq_ref_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *ch
     return 0;
 }
 
-int kw_outq_add_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *chunk, size_t off, size_t len) {
-    if (len >= KW_REF_MIN) return kw_outq_ref_try(q, pool, chunk, off, len);
-    if (len == 0) return 0;
-    size_t cap = q->bytes + len > 2048 ? class_bytes[KW_CHUNK_16K] : class_bytes[KW_CHUNK_4K];
-    return kw_outq_copy_try(q, pool, chunk->data + off, len, cap) ? 0 : KW_ENOMEM;
+KW_INLINE int kw_outq_add_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *chunk, size_t off, size_t len) {
+    if (KW_UNLIKELY(len == 0 || len >= KW_REF_MIN)) return kw_outq_ref_try(q, pool, chunk, off, len);
+    if (KW_UNLIKELY(!has_room(q, len)) &&
+        !add_chunk(q, pool, class_bytes[q->bytes + len > 2048 ? KW_CHUNK_16K : KW_CHUNK_4K]))
+        return KW_ENOMEM;
+    extend(q, chunk->data + off, len);
+    return 0;
 }
 
 void kw_outq_splice(struct kw_outq *dst, struct kw_outq *src) {
@@ -227,6 +245,18 @@ void kw_outq_splice(struct kw_outq *dst, struct kw_outq *src) {
     dst->tail = src->tail;
     dst->bytes += src->bytes;
     *src = (struct kw_outq){0};
+}
+
+KW_INLINE void kw_outq_splice_or_copy(struct kw_outq *dst, struct kw_outq *src, struct kw_pool *pool, size_t copy_max) {
+    struct kw_seg *seg = src->head;
+    if (!seg) return;
+    if (!seg->next && seg->len <= copy_max && dst->tail &&
+        kw_outq_add_try(dst, pool, seg->chunk, seg->off, seg->len) == 0) {
+        seg_free(pool, seg);
+        *src = (struct kw_outq){0};
+    } else {
+        kw_outq_splice(dst, src);
+    }
 }
 
 void kw_outq_move_segments(struct kw_outq *dst, struct kw_outq *src, int count) {
@@ -264,7 +294,7 @@ int kw_outq_iov(const struct kw_outq *q, struct iovec *iov, int max) {
     return count;
 }
 
-void kw_outq_consume(struct kw_outq *q, struct kw_pool *pool, size_t len) {
+KW_NOINLINE void kw_outq_consume(struct kw_outq *q, struct kw_pool *pool, size_t len) {
     KW_ASSERT(len <= q->bytes);
     q->bytes -= len;
     while (q->head && len >= q->head->len) {
@@ -281,8 +311,8 @@ void kw_outq_consume(struct kw_outq *q, struct kw_pool *pool, size_t len) {
     }
 }
 
-void kw_outq_clear(struct kw_outq *q, struct kw_pool *pool) {
-    if (q->bytes || q->head) kw_outq_consume(q, pool, q->bytes);
+KW_INLINE void kw_outq_clear(struct kw_outq *q, struct kw_pool *pool) {
+    if (q->head) kw_outq_consume(q, pool, q->bytes);
 }
 
 size_t kw_outq_peek(const struct kw_outq *q, char *out, size_t max) {

@@ -73,6 +73,8 @@ int kw_outq_add_try(struct kw_outq *q, struct kw_pool *pool, struct kw_chunk *ch
 /* These move all of `src`, or its first `count` segments, to the end of `dst`. They cannot fail. */
 void kw_outq_splice(struct kw_outq *dst, struct kw_outq *src);
 void kw_outq_move_segments(struct kw_outq *dst, struct kw_outq *src, int count);
+/* Like kw_outq_splice(), but copies a lone segment of up to `copy_max` bytes, so that `dst` has fewer segments. */
+void kw_outq_splice_or_copy(struct kw_outq *dst, struct kw_outq *src, struct kw_pool *pool, size_t copy_max);
 
 /*
  * Moves the first `len` bytes of `src`, which must hold at least that many, to the end of `dst`. Returns 0, or

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 
 static void reserve(struct kw_str *str, size_t more) {
     if (more < str->cap - str->len) return;                    /* "<" leaves room for the NUL */
@@ -22,7 +23,7 @@ void kw_str_deinit(struct kw_str *str) {
     *str = (struct kw_str){0};
 }
 
-void kw_str_clear(struct kw_str *str) {
+KW_INLINE void kw_str_clear(struct kw_str *str) {
     str->len = 0;
     if (str->data) str->data[0] = '\0';
 }
@@ -60,19 +61,29 @@ void kw_str_printf(struct kw_str *str, const char *fmt, ...) {
     va_end(args);
 }
 
-size_t kw_resp_header(char *out, char type, unsigned long long number) {
+/* Writes the digits of a number, and returns how many there are. */
+static KW_NOINLINE size_t write_digits(char *out, unsigned long long number) {
     char digits[24];
     size_t at = sizeof(digits);
     do {
         digits[--at] = (char)('0' + number % 10);
         number /= 10;
     } while (number);
-    size_t len = sizeof(digits) - at;
-    out[0] = type;
-    memcpy(out + 1, digits + at, len);
-    out[len + 1] = '\r';
-    out[len + 2] = '\n';
-    return len + 3;
+    memcpy(out, digits + at, sizeof(digits) - at);
+    return sizeof(digits) - at;
+}
+
+KW_INLINE size_t kw_resp_header(char *out, char type, unsigned long long number) {
+    char *at = out;
+    *at++ = type;
+    if (KW_LIKELY(number < 100)) {
+        if (number >= 10) *at++ = (char)('0' + (unsigned)number / 10);
+        *at++ = (char)('0' + (unsigned)number % 10);
+    } else {
+        at += write_digits(at, number);
+    }
+    memcpy(at, "\r\n", 2);
+    return (size_t)(at - out) + 2;
 }
 
 static void header(struct kw_str *str, char type, size_t count) {

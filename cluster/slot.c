@@ -1,7 +1,7 @@
 /*
- * Computes CRC16 with slicing-by-8: eight bytes at a time, then four, then single bytes. The eight 256-entry tables (4
- * KiB) fit in the L1 cache. Table k holds the CRC of a byte followed by k zero bytes. The tables are filled before
- * main() and never change.
+ * Computes CRC16 with slicing-by-16. Table k holds the CRC of a byte followed by k zero bytes, so the CRC of up to 16
+ * bytes is the XOR of one entry per byte. The entry for '{' also has bit 16 + k set, so the same pass shows whether a
+ * short key can have a hash tag. The tables are filled before main() and never change.
  *
  * See Kounavis and Berry, "A Systematic Approach to Building High Performance Software-Based CRC Generators" (ISCC
  * 2005).
@@ -11,9 +11,11 @@
 #include <stdint.h>
 #include <string.h>
 
-enum { SLICES = 8, POLYNOMIAL = 0x1021 };
+#include "base/base.h"
 
-static uint16_t crc_table[SLICES][256];
+enum { SLICES = 16, POLYNOMIAL = 0x1021, CRC_MASK = 0xffff };
+
+static uint32_t crc_table[SLICES][256];
 static char slot_tags[KW_SLOT_COUNT][KW_SLOT_TAG_LEN];
 
 static void fill_crc_tables(void) {
@@ -30,26 +32,47 @@ static void fill_crc_tables(void) {
             crc_table[slice][byte] = (uint16_t)((crc << 8) ^ crc_table[0][(crc >> 8) & 0xffU]);
         }
     }
+    for (unsigned slice = 0; slice < SLICES; slice++) crc_table[slice]['{'] |= (CRC_MASK + 1U) << slice;
 }
 
-static unsigned crc16(const unsigned char *at, size_t len) {
-    unsigned crc = 0;
-
-    for (; len >= SLICES; at += SLICES, len -= SLICES) {
-        crc = (unsigned)crc_table[7][at[0] ^ (crc >> 8)] ^ crc_table[6][at[1] ^ (crc & 0xffU)] ^ crc_table[5][at[2]] ^
-              crc_table[4][at[3]] ^ crc_table[3][at[4]] ^ crc_table[2][at[5]] ^ crc_table[1][at[6]] ^
-              crc_table[0][at[7]];
+/* Returns the CRC of up to SLICES bytes. The result exceeds CRC_MASK if one of them is '{'. */
+static KW_INLINE uint32_t crc_of_block(const unsigned char *at, size_t len) {
+    const unsigned char *end = at + len;
+    uint32_t crc = 0;
+#define BYTE(n)                                                                                                        \
+    case n: crc ^= crc_table[(n)-1][end[-(n)]]; __attribute__((fallthrough))
+    switch (len) {
+        BYTE(16);
+        BYTE(15);
+        BYTE(14);
+        BYTE(13);
+        BYTE(12);
+        BYTE(11);
+        BYTE(10);
+        BYTE(9);
+        BYTE(8);
+        BYTE(7);
+        BYTE(6);
+        BYTE(5);
+        BYTE(4);
+        BYTE(3);
+        BYTE(2);
+        BYTE(1);
+    default: break;
     }
-    if (len >= SLICES / 2) {
-        crc = (unsigned)crc_table[3][at[0] ^ (crc >> 8)] ^ crc_table[2][at[1] ^ (crc & 0xffU)] ^ crc_table[1][at[2]] ^
-              crc_table[0][at[3]];
-        at += SLICES / 2;
-        len -= SLICES / 2;
-    }
-    for (; len > 0; at++, len--) {
-        crc = ((crc << 8) & 0xffffU) ^ crc_table[0][(crc >> 8) ^ *at];
-    }
+#undef BYTE
     return crc;
+}
+
+/* Starts with the partial block. The CRC so far then counts as if it were XORed into the next block's first bytes. */
+static unsigned crc16(const unsigned char *at, size_t len) {
+    size_t done = len % SLICES;
+    uint32_t crc = crc_of_block(at, done);
+    for (; done < len; done += SLICES) {
+        crc = crc_table[SLICES - 1][crc >> 8 & 0xffU] ^ crc_table[SLICES - 2][crc & 0xffU] ^
+              crc_of_block(at + done, SLICES);
+    }
+    return crc & CRC_MASK;
 }
 
 /* Spreads each 14-bit number over the low four bits of four characters. No two of these tags share a slot. */
@@ -71,7 +94,7 @@ void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag
     *tag_len = len;
     if (len == 0) return;
 
-    const char *open = memchr(key, '{', len);
+    const char *open = key[0] == '{' ? key : memchr(key, '{', len);
     if (!open) return;
     open++;
     size_t left = len - (size_t)(open - key);
@@ -82,10 +105,18 @@ void kw_slot_hash_tag(const char *key, size_t len, const char **tag, size_t *tag
     *tag_len = (size_t)(close - open);
 }
 
-unsigned kw_slot_of_key(const char *key, size_t len) {
+static KW_NOINLINE unsigned slot_of_tag(const char *key, size_t len) {
     const char *tag;
     size_t tag_len;
 
     kw_slot_hash_tag(key, len, &tag, &tag_len);
-    return crc16((const unsigned char *)tag, tag_len) & (KW_SLOT_COUNT - 1);
+    return tag_len ? crc16((const unsigned char *)tag, tag_len) % KW_SLOT_COUNT : 0;
+}
+
+KW_INLINE unsigned kw_slot_of_key(const char *key, size_t len) {
+    if (len > 0 && len <= SLICES && key[0] != '{') {
+        uint32_t crc = crc_of_block((const unsigned char *)key, len);
+        if (KW_LIKELY(crc <= CRC_MASK)) return crc % KW_SLOT_COUNT;
+    }
+    return slot_of_tag(key, len);
 }

@@ -149,8 +149,8 @@ int kw_stream_flush(struct kw_stream *stream, struct kw_outq *out, struct kw_poo
     return 0;
 }
 
-size_t kw_stream_unsent(const struct kw_stream *stream) {
-    return uv_stream_get_write_queue_size((const uv_stream_t *)&stream->tcp);
+KW_INLINE size_t kw_stream_unsent(const struct kw_stream *stream) {
+    return stream->tcp.write_queue_size;
 }
 
 void kw_stream_copy_unsent(const struct kw_stream *stream, struct kw_str *out) {

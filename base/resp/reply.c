@@ -6,6 +6,9 @@
 
 #include <string.h>
 
+#include "base/base.h"
+#include "base/resp/header.h"
+
 enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP, STATE_UNWRAP };
 
 static const uint64_t PENDING_MAX = 1ULL << 40;
@@ -106,23 +109,23 @@ static bool step_type(struct kw_reply_scan *scan, char c) {
     return true;
 }
 
-static const char nil[] = "$-1\r\n";
-enum { NIL_LEN = sizeof(nil) - 1 };
-
-/* Parses digits followed by CRLF. Returns the offset after the CRLF, or 0 if they are incomplete or malformed. */
-static inline size_t parse_length_fast(const char *buf, size_t at, size_t len, int64_t *out) {
-    enum { DIGITS_MAX = 9 };
-    size_t first = at;
-    int64_t n = 0;
-    size_t end = len - at > DIGITS_MAX ? at + DIGITS_MAX : len;
-    for (; at < end; at++) {
-        unsigned digit = (unsigned)(unsigned char)buf[at] - '0';
-        if (digit > 9) break;
-        n = n * 10 + digit;
+/* Skips a bulk string or a line that is complete. Returns false for any other element. `*at` must be before `end`. */
+static KW_INLINE bool skip_scalar(const char **at, const char *end) {
+    enum { CONSTANT_LEN = 5 };
+    const char *next = *at;
+    size_t len;
+    if (*next == '$' && kw_resp_take_header(&next, end, '$', &len)) {
+        if (KW_UNLIKELY((size_t)(end - next) < len + 2)) return false;
+        *at = next + len + 2;
+    } else if (end - next >= CONSTANT_LEN &&
+               (memcmp(next, "+OK\r\n", CONSTANT_LEN) == 0 || memcmp(next, "$-1\r\n", CONSTANT_LEN) == 0)) {
+        *at = next + CONSTANT_LEN;
+    } else {
+        const char *lf = *next == ':' || *next == '+' || *next == '-' ? memchr(next, '\n', (size_t)(end - next)) : NULL;
+        if (!lf) return false;
+        *at = lf + 1;
     }
-    if (at == first || at + 2 > len || buf[at] != '\r' || buf[at + 1] != '\n') return 0;
-    *out = n;
-    return at + 2;
+    return true;
 }
 
 /*
@@ -131,45 +134,32 @@ static inline size_t parse_length_fast(const char *buf, size_t at, size_t len, i
  * reply is complete if that is nonzero and scan->pending is 0.
  */
 static size_t skip_elements_fast(struct kw_reply_scan *scan, const char *buf, size_t len) {
-    size_t at = 0;
+    const char *at = buf, *end = buf + len;
     uint64_t pending = scan->pending;
     if (pending == 0) {
         pending = 1;
         scan->first = buf[0];
     }
-    while (pending > 0 && at < len) {
-        char type = buf[at];
-        int64_t n;
-        size_t next = 0;
-        if (type == '$') {
-            next = parse_length_fast(buf, at + 1, len, &n);
-            if (next > 0 && len - next >= (size_t)n + 2) {
-                next += (size_t)n + 2;
-            } else if (len - at >= NIL_LEN && memcmp(buf + at, nil, NIL_LEN) == 0) {
-                next = at + NIL_LEN;
-            } else {
-                break;
-            }
+    while (pending > 0 && at < end) {
+        if (skip_scalar(&at, end)) {
             pending--;
-        } else if (type == ':' || type == '+' || type == '-') {
-            const char *lf = memchr(buf + at, '\n', len - at);
-            if (!lf) break;
-            next = (size_t)(lf - buf) + 1;
-            pending--;
-        } else if (type == '*' || type == '%' || type == '~' || type == '>') {
-            next = parse_length_fast(buf, at + 1, len, &n);
-            if (next == 0 || pending_after(pending, type, n) > PENDING_MAX) break;
-            pending = pending_after(pending, type, n);
-        } else {
-            break;
+            continue;
         }
+        char type = *at;
+        const char *next = at;
+        size_t n;
+        bool aggregate = type == '*' || type == '%' || type == '~' || type == '>';
+        if (!aggregate || !kw_resp_take_header(&next, end, type, &n)) break;
+        if (pending_after(pending, type, (int64_t)n) > PENDING_MAX) break;
+        pending = pending_after(pending, type, (int64_t)n);
         at = next;
     }
-    if (at > 0) scan->pending = pending;
-    return at;
+    if (at > buf) scan->pending = pending;
+    return (size_t)(at - buf);
 }
 
-enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used) {
+static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scan *scan, const char *buf, size_t len,
+                                                      size_t *used) {
     size_t i = 0;
     while (i < len) {
         switch (scan->state) {
@@ -214,4 +204,17 @@ enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, 
     }
     *used = len;
     return KW_REPLY_MORE;
+}
+
+KW_INLINE enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used) {
+    const char *at = buf;
+    if (KW_LIKELY(scan->state == STATE_TYPE && scan->pending == 0 && len > 0 && skip_scalar(&at, buf + len))) {
+        scan->first = buf[0];
+        *used = (size_t)(at - buf);
+        return KW_REPLY_DONE;
+    }
+    size_t scanned = 0; /* a separate variable lets the caller keep `*used` in a register */
+    enum kw_reply_result result = scan_in_steps(scan, buf, len, &scanned);
+    *used = scanned;
+    return result;
 }

@@ -12,6 +12,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/dialect.h"
+#include "base/resp/header.h"
 
 enum { STATE_START, STATE_LEN, STATE_HEADER, STATE_PAYLOAD, STATE_BIG, STATE_INLINE };
 enum {
@@ -30,7 +31,7 @@ void kw_request_parse_deinit(struct kw_request_parse *p) {
     *p = (struct kw_request_parse){0};
 }
 
-void kw_request_parse_reset(struct kw_request_parse *p) {
+KW_INLINE void kw_request_parse_reset(struct kw_request_parse *p) {
     if (KW_UNLIKELY(p->unquoted != NULL)) {
         kw_free(p->unquoted);
         p->unquoted = NULL;
@@ -60,16 +61,12 @@ static enum kw_request_result fail(struct kw_request_parse *p, const char *text)
     return KW_REQUEST_ERROR;
 }
 
-static inline bool is_crlf(const char *at) {
-    return memcmp(at, "\r\n", 2) == 0;
-}
-
 /*
  * Returns true if the two bytes at `at` are not a valid line ending. Requests are forwarded as they are, so accepting
  * one that the node rejects would close a backend connection that other clients share.
  */
 static bool is_bad_line_end(const struct kw_request_limits *limits, const char *at) {
-    return !is_crlf(at) && limits->follows_dialect && kw_dialect_has(KW_DIALECT_STRICT_CRLF);
+    return !kw_resp_is_crlf(at) && limits->follows_dialect && kw_dialect_has(KW_DIALECT_STRICT_CRLF);
 }
 
 static const char invalid_crlf[] = "invalid CRLF in request";
@@ -85,8 +82,7 @@ static bool parse_number(const char *text, size_t len, long long *out) {
     return true;
 }
 
-static bool args_reserve(struct kw_request_parse *p, uint32_t count) {
-    if (KW_LIKELY(count <= p->args_cap)) return true;
+static KW_NOINLINE bool args_grow(struct kw_request_parse *p, uint32_t count) {
     uint32_t cap = p->args_cap ? p->args_cap : ARGS_INITIAL;
     while (cap < count) cap *= 2;
     struct kw_request_arg *grown = kw_realloc_try(p->args, cap * sizeof(*grown));
@@ -97,7 +93,7 @@ static bool args_reserve(struct kw_request_parse *p, uint32_t count) {
 }
 
 static bool args_push(struct kw_request_parse *p, size_t off, size_t len, bool big) {
-    if (!args_reserve(p, p->argc_seen + 1)) return false;
+    if (p->argc_seen == p->args_cap && !args_grow(p, p->argc_seen + 1)) return false;
     p->args[p->argc_seen++] = (struct kw_request_arg){.off = off, .len = len, .big = big};
     return true;
 }
@@ -256,63 +252,46 @@ static enum kw_request_result step_inline(struct kw_request_parse *p, const stru
     return split_inline(p, buf, line, limits->follows_dialect && kw_dialect_has(KW_DIALECT_ADJACENT_QUOTES));
 }
 
-/* Parses "<type><digits>\r\n" at `at`. Returns the offset after it, or 0 if it is incomplete or unusual. */
-static inline size_t parse_header_fast(const char *buf, size_t at, size_t len, char type, uint32_t *out) {
-    enum { DIGITS_MAX = 9 };
-    if (at + 4 > len || buf[at] != type) return 0;
-    unsigned first = (unsigned)(unsigned char)buf[++at] - '0';
-    if (first > 9) return 0;
-    uint32_t n = first;
-    size_t end = len - at > DIGITS_MAX ? at + DIGITS_MAX : len;
-    for (at++; at < end; at++) {
-        unsigned digit = (unsigned)(unsigned char)buf[at] - '0';
-        if (digit > 9) break;
-        if (n == 0) return 0; /* a leading zero */
-        n = n * 10 + digit;
-    }
-    if (at + 2 > len || !is_crlf(buf + at)) return 0;
-    *out = n;
-    return at + 2;
-}
-
 /*
  * Fast path: parses a complete, ordinary request in one pass. Otherwise returns KW_REQUEST_MORE with the parser's state
  * unchanged, and the state machine starts from the first byte.
  */
-static enum kw_request_result parse_fast(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                         const char *buf, size_t len) {
+static KW_INLINE enum kw_request_result parse_fast(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                                   const char *buf, size_t len) {
     enum { ARG_BYTES_MIN = 6 };
-    uint32_t argc, bulk;
-    size_t pos = parse_header_fast(buf, 0, len, '*', &argc);
-    if (pos == 0 || argc == 0 || argc > len / ARG_BYTES_MIN || (long long)argc > limits->max_multibulk) {
+    const char *at = buf, *end = buf + len;
+    size_t argc, bulk;
+    if (KW_UNLIKELY(!kw_resp_take_header(&at, end, '*', &argc) || argc == 0 || (long long)argc > limits->max_multibulk))
         return KW_REQUEST_MORE;
+    if (KW_UNLIKELY(argc > p->args_cap)) {
+        if (argc > len / ARG_BYTES_MIN) return KW_REQUEST_MORE;
+        if (!args_grow(p, (uint32_t)argc)) return KW_REQUEST_NOMEM;
     }
-    if (!args_reserve(p, argc)) return KW_REQUEST_NOMEM;
-    long long max_bulk =
-        limits->max_bulk_len < limits->max_bulk_unauth ? limits->max_bulk_len : limits->max_bulk_unauth;
-    for (uint32_t i = 0; i < argc; i++) {
-        size_t at = parse_header_fast(buf, pos, len, '$', &bulk);
-        if (at == 0 || bulk > max_bulk || bulk >= limits->big_min || len - at < (size_t)bulk + 2)
-            return KW_REQUEST_MORE;
-        if (!is_crlf(buf + at + bulk)) return KW_REQUEST_MORE;
-        p->args[i] = (struct kw_request_arg){.off = at, .len = bulk};
-        pos = at + bulk + 2;
+    size_t too_long =
+        (size_t)(limits->max_bulk_len < limits->max_bulk_unauth ? limits->max_bulk_len : limits->max_bulk_unauth) + 1;
+    if (too_long > limits->big_min) too_long = limits->big_min;
+    struct kw_request_arg *arg = p->args;
+    for (size_t left = argc; left > 0; left--, arg++) {
+        if (KW_UNLIKELY(!kw_resp_take_header(&at, end, '$', &bulk) || bulk >= too_long)) return KW_REQUEST_MORE;
+        if (KW_UNLIKELY((size_t)(end - at) < bulk + 2 || !kw_resp_is_crlf(at + bulk))) return KW_REQUEST_MORE;
+        arg->off = (size_t)(at - buf);
+        arg->len = bulk;
+        arg->big = false;
+        at += bulk + 2;
     }
-    p->argc = p->argc_seen = argc;
+    p->argc = p->argc_seen = (uint32_t)argc;
     p->state = STATE_HEADER;
-    p->pos = p->frame_len = pos;
+    p->pos = p->frame_len = (size_t)(at - buf);
     return KW_REQUEST_COMPLETE;
 }
 
-enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                        const char *buf, size_t len) {
+static KW_NOINLINE enum kw_request_result parse_slow(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                                     const char *buf, size_t len) {
     if (p->state == STATE_START) {
         if (len == 0) {
             p->need = 1;
             return KW_REQUEST_MORE;
         }
-        enum kw_request_result fast = parse_fast(p, limits, buf, len);
-        if (KW_LIKELY(fast != KW_REQUEST_MORE)) return fast;
         p->state = buf[0] == '*' ? STATE_LEN : STATE_INLINE;
     }
     for (;;) {
@@ -332,6 +311,13 @@ enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct
         }
         if (result != KW_REQUEST_COMPLETE) return result;
     }
+}
+
+KW_INLINE enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct kw_request_limits *limits,
+                                                  const char *buf, size_t len) {
+    enum kw_request_result result =
+        KW_LIKELY(p->state == STATE_START && len > 0) ? parse_fast(p, limits, buf, len) : KW_REQUEST_MORE;
+    return KW_LIKELY(result != KW_REQUEST_MORE) ? result : parse_slow(p, limits, buf, len);
 }
 
 const struct kw_request_limits kw_request_unlimited = {

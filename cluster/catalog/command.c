@@ -8,6 +8,7 @@
 #include <stdatomic.h>
 #include <strings.h>
 
+#include "base/base.h"
 #include "base/dialect.h"
 #include "base/error.h"
 #include "cluster/catalog/command_internal.h"
@@ -29,7 +30,7 @@ static const char *const tips[] = {
 #include "cluster/catalog/command_table.inc"
 };
 
-/* Constant after startup: `serving` and `traits` are set before main(). */
+/* Constant after startup: `serving`, `traits` and `single_key` are set before main(). */
 static struct kw_command commands[KW_COMMAND_TABLE_COUNT] = {
 #define COMMAND(id_, name_, len_, arity_, newer_, flags_, acl_, first_, last_, step_, simple_, extractor_, spec_,      \
                 spec_n, tip_, tip_n, request_, response_, sub_, sub_n, parent_, origin_)                               \
@@ -88,10 +89,13 @@ static bool long_name_is(const struct kw_command *cmd, const char *name, size_t 
     return local_len == len && strncasecmp(local, name, len) == 0;
 }
 
-static const struct kw_command *find(const char *name, size_t len, unsigned scope) {
+static KW_INLINE size_t home_slot(struct kw_packed_name packed, size_t len, unsigned scope) {
+    return (size_t)(kw_name_hash(packed, len, scope, KW_COMMAND_INDEX_MULTIPLIER) >> (64 - KW_COMMAND_INDEX_BITS));
+}
+
+static KW_NOINLINE const struct kw_command *find(const char *name, size_t len, unsigned scope) {
     struct kw_packed_name packed = kw_packed_name(name, len);
-    uint64_t hash = kw_name_hash(packed, len, scope, KW_COMMAND_INDEX_MULTIPLIER);
-    for (size_t at = (size_t)(hash >> (64 - KW_COMMAND_INDEX_BITS));; at = (at + 1) % INDEX_SIZE) {
+    for (size_t at = home_slot(packed, len, scope);; at = (at + 1) % INDEX_SIZE) {
         const struct index_slot *slot = &command_index[at];
         if (KW_LIKELY(slot->head == packed.head && slot->tail == packed.tail && slot->len == len &&
                       slot->scope == scope)) {
@@ -99,6 +103,12 @@ static const struct kw_command *find(const char *name, size_t len, unsigned scop
         }
         if (slot->len == 0) return kw_command_learned_find(name, len, scope);
     }
+}
+
+static bool is_single_key(const struct kw_command *cmd) {
+    return cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == 1 && cmd->serving->how == KW_SERVE_KEYS &&
+           !(cmd->flags & (KW_CMD_NOSCRIPT | KW_CMD_MOVABLEKEYS | KW_CMD_BLOCKING)) &&
+           !(cmd->traits & (KW_TRAIT_SCRIPT_WRAP | KW_TRAIT_CURSOR));
 }
 
 /* Points each command at its serve table row, or its container's, to avoid lookups by name later. */
@@ -113,10 +123,18 @@ __attribute__((constructor)) static void fill_serving(void) {
         struct kw_command *cmd = &commands[id];
         if (!cmd->serving) cmd->serving = cmd->parent ? cmd->parent->serving : &kw_serving_by_keys;
         cmd->traits = cmd->serving->traits | (cmd->parent ? cmd->parent->traits : 0);
+        cmd->single_key = is_single_key(cmd);
     }
 }
 
-const struct kw_command *kw_command_lookup(const char *name, size_t len) {
+KW_INLINE const struct kw_command *kw_command_lookup(const char *name, size_t len) {
+    if (KW_LIKELY(len >= 3 && len <= 8)) {
+        /* Try the first entry with a cheaper case folding. It also changes "@[\]^_", into bytes that no name has. */
+        uint64_t word = kw_name_load(name, len);
+        struct kw_packed_name packed = {.head = word | (word & 0x4040404040404040ULL) >> 1};
+        const struct index_slot *slot = &command_index[home_slot(packed, len, 0)];
+        if (KW_LIKELY(slot->head == packed.head && slot->len == len && slot->scope == 0)) return &commands[slot->id];
+    }
     return len ? find(name, len, 0) : NULL;
 }
 
@@ -153,7 +171,7 @@ const struct kw_command *kw_command_by_id(unsigned id) {
     return kw_command_learned_at(id - KW_COMMAND_TABLE_COUNT);
 }
 
-static bool arity_allows(int arity, size_t argc) {
+static KW_INLINE bool arity_allows(int arity, size_t argc) {
     return arity >= 0 ? argc == (size_t)arity : argc >= (size_t)-arity;
 }
 
@@ -167,14 +185,14 @@ bool kw_command_accepts_newer(void) {
     return atomic_load_explicit(&newer_accepted, memory_order_relaxed);
 }
 
-bool kw_command_is_accepted(const struct kw_command *cmd) {
-    if (cmd->origin != KW_COMMAND_VALKEY) return true;
+KW_INLINE bool kw_command_is_accepted(const struct kw_command *cmd) {
+    if (KW_LIKELY(cmd->origin != KW_COMMAND_VALKEY)) return true;
     return kw_command_accepts_newer() &&
            !(cmd->traits & KW_TRAIT_VALKEY_ONLY && kw_dialect_has(KW_DIALECT_REDIS_BRAND));
 }
 
-bool kw_command_arity_ok(const struct kw_command *cmd, size_t argc) {
-    if (arity_allows(cmd->arity, argc)) return true;
+KW_INLINE bool kw_command_arity_ok(const struct kw_command *cmd, size_t argc) {
+    if (KW_LIKELY(arity_allows(cmd->arity, argc))) return true;
     return arity_allows(cmd->arity_newer, argc) && kw_command_accepts_newer();
 }
 

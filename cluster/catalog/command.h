@@ -194,6 +194,8 @@ struct kw_command {
     const struct kw_command *parent;  /* container of a subcommand, or NULL */
     const struct kw_serving *serving; /* how it is served; never NULL */
     unsigned traits;                  /* KW_TRAIT_ flags, including the container's */
+    /* A built-in command like GET or ZADD: its only key is argv[1], and it is forwarded with no special treatment. */
+    bool single_key;
 };
 
 /* ---- Lookup. Thread-safe, lock-free and allocation-free. */

@@ -22,7 +22,7 @@ static inline uint64_t kw_name_fold(uint64_t word) {
     return word | ((((from_a ^ after_z) & ~word) & (ones * 0x80)) >> 2);
 }
 
-static inline uint64_t kw_name_load(const char *bytes, size_t len) {
+static KW_INLINE uint64_t kw_name_load(const char *bytes, size_t len) {
     uint64_t word = 0;
 #if __BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__
     if (len >= 8) {
@@ -34,6 +34,11 @@ static inline uint64_t kw_name_load(const char *bytes, size_t len) {
         memcpy(&low, bytes, 4);
         memcpy(&high, bytes + len - 4, 4);
         return low | (uint64_t)high << (8 * (len - 4));
+    }
+    if (len == 3) {
+        uint16_t low;
+        memcpy(&low, bytes, 2);
+        return low | (uint64_t)(unsigned char)bytes[2] << 16;
     }
 #endif
     for (size_t i = 0; i < len && i < 8; i++) word |= (uint64_t)(unsigned char)bytes[i] << (8 * i);
@@ -48,7 +53,7 @@ static inline struct kw_packed_name kw_packed_name(const char *name, size_t len)
 }
 
 /* Hashes a name within a scope (0, or the container's ID + 1). Use the top bits. Must match gen_commands.py. */
-static inline uint64_t kw_name_hash(struct kw_packed_name packed, size_t len, unsigned scope, uint64_t multiplier) {
+static KW_INLINE uint64_t kw_name_hash(struct kw_packed_name packed, size_t len, unsigned scope, uint64_t multiplier) {
     uint64_t mixed = ((packed.head ^ (packed.tail << 1 | packed.tail >> 63)) + scope + len) * multiplier;
     return (mixed ^ mixed >> 29) * multiplier;
 }

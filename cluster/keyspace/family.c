@@ -130,10 +130,14 @@ static bool round_trips(const struct kw_families *families, const char *name, si
     return same;
 }
 
+KW_INLINE bool kw_families_may_match(const struct kw_families *families, const char *name, size_t len) {
+    return len > 0 && families->may_match[(unsigned char)name[0]];
+}
+
 enum kw_family_match kw_families_find(const struct kw_families *families, const char *name, size_t len, int *index) {
     struct tag tag;
     *index = -1;
-    if (KW_LIKELY(len == 0 || !families->may_match[(unsigned char)name[0]])) return KW_FAMILY_NONE;
+    if (KW_LIKELY(!kw_families_may_match(families, name, len))) return KW_FAMILY_NONE;
     const struct kw_family *family = family_of(families, name, len, &tag);
     if (family) *index = (int)(family - families->list);
     bool bare = family && (family->requires_tag || family->warns) && name[tag.from] != '{';

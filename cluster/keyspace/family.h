@@ -61,6 +61,8 @@ const char *kw_families_text(const struct kw_families *families);
 /* The empty list. */
 extern const struct kw_families kw_families_none;
 
+/* A fast filter. If it returns false, the name belongs to no family and is stored unchanged. */
+bool kw_families_may_match(const struct kw_families *families, const char *name, size_t len);
 enum kw_family_match kw_families_classify(const struct kw_families *families, const char *name, size_t len);
 /* Like kw_families_classify(), and sets `*family` to the index of the matching family, or -1. */
 enum kw_family_match kw_families_find(const struct kw_families *families, const char *name, size_t len, int *family);

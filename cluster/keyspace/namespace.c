@@ -102,7 +102,7 @@ const struct kw_families *kw_namespace_families(void) {
     return version ? version->ns.families : &kw_families_none;
 }
 
-const struct kw_namespace *kw_namespace_get(unsigned number) {
+KW_INLINE const struct kw_namespace *kw_namespace_get(unsigned number) {
     const struct version *version = number == KW_NAMESPACE_FAMILIES ? current_version() : NULL;
     if (version) return &version->ns;
     if (number == 0 || number >= KW_DATABASES_MAX) return NULL;
@@ -121,7 +121,7 @@ size_t kw_namespace_stored_len(const struct kw_namespace *ns, const char *name, 
     return ns->families ? kw_families_store(ns->families, name, len, NULL) : ns->tag_len + len;
 }
 
-void kw_namespace_store(const struct kw_namespace *ns, const char *name, size_t len, char *out) {
+KW_INLINE void kw_namespace_store(const struct kw_namespace *ns, const char *name, size_t len, char *out) {
     if (ns->families) {
         kw_families_store(ns->families, name, len, out);
         return;

@@ -51,7 +51,7 @@ static enum kw_name_rule container_rule(const struct kw_command *cmd) {
     return KW_NAMES_NONE;
 }
 
-static enum kw_name_rule derive(const struct kw_command *cmd) {
+static KW_NOINLINE enum kw_name_rule derive(const struct kw_command *cmd) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         if (has_word(rows[i].commands, cmd->name, cmd->name_len)) return rows[i].rule;
     }
@@ -68,7 +68,7 @@ static enum kw_name_rule derive(const struct kw_command *cmd) {
     return accesses_data && (learned || rejected) ? KW_NAMES_UNKNOWN : KW_NAMES_NONE;
 }
 
-enum kw_name_rule kw_name_rule(const struct kw_command *cmd) {
+KW_INLINE enum kw_name_rule kw_name_rule(const struct kw_command *cmd) {
     /* The rule plus 1, by command ID; 0 until first use. Commands never change, so racing threads store one value. */
     static _Atomic uint8_t cache[1024 + KW_COMMAND_LEARNED_MAX];
     KW_ASSERT(cmd->id < KW_ARRAY_LEN(cache));

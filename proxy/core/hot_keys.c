@@ -102,6 +102,10 @@ __attribute__((noinline)) void kw_hot_keys_sample(struct kw_hot_keys *hot, const
     }
 }
 
+KW_NOINLINE void kw_hot_keys_sample_one(struct kw_hot_keys *hot, int slot, const struct kw_arg *argv) {
+    for (; hot->countdown < 0; hot->countdown += next_gap(hot)) record_sample(hot, &argv[1], slot);
+}
+
 /* ---- ranking ---- */
 
 struct row {

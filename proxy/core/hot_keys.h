@@ -49,6 +49,14 @@ static inline void kw_hot_keys_observe(struct kw_hot_keys *hot, const struct kw_
     if (KW_UNLIKELY(hot->countdown < 0)) kw_hot_keys_sample(hot, plan, argv);
 }
 
+/* For kw_hot_keys_observe_one only. */
+void kw_hot_keys_sample_one(struct kw_hot_keys *hot, int slot, const struct kw_arg *argv);
+
+/* Counts the key of a `single_key` command, which has no plan. */
+static KW_INLINE void kw_hot_keys_observe_one(struct kw_hot_keys *hot, int slot, const struct kw_arg *argv) {
+    if (KW_UNLIKELY(--hot->countdown < 0)) kw_hot_keys_sample_one(hot, slot, argv);
+}
+
 /* Samples merged from all workers. Zero-initialize it. Not thread-safe. */
 struct kw_hot_ranking {
     struct kw_table rows[KW_HOT_KINDS];

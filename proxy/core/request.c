@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/error.h"
 #include "base/resp/reader.h"
 #include "base/resp/request.h"
@@ -23,7 +24,16 @@ enum {
     PARK_REPLY_MAX = 1024,
 };
 
-struct kw_request *kw_request_new(struct kw_worker *worker) {
+/* Zeroes a request in pieces. GCC turns one memset of this size into `rep stos`, which is slow to start. */
+static KW_INLINE void zero(struct kw_request *req) {
+    enum { PIECE = 64 };
+#pragma GCC unroll 8
+    for (size_t at = 0; at < sizeof(*req); at += PIECE) {
+        memset((char *)req + at, 0, sizeof(*req) - at < PIECE ? sizeof(*req) - at : PIECE);
+    }
+}
+
+KW_INLINE struct kw_request *kw_request_new(struct kw_worker *worker) {
     struct kw_request *req = worker->requests.free;
     if (KW_LIKELY(req != NULL)) {
         worker->requests.free = req->queue_next;
@@ -31,7 +41,7 @@ struct kw_request *kw_request_new(struct kw_worker *worker) {
             worker->requests.free_low = worker->requests.free_count;
         }
         kw_request_prefetch(worker->requests.free);
-        memset(req, 0, sizeof(*req));
+        zero(req);
     } else {
         req = kw_calloc(1, sizeof(*req));
     }
@@ -53,7 +63,8 @@ void kw_request_trim(struct kw_worker *worker) {
 
 void kw_request_pool_deinit(struct kw_worker *worker) {
     for (struct kw_request *req; (req = worker->requests.free); kw_free(req)) worker->requests.free = req->queue_next;
-    kw_outq_clear(&worker->requests.park, worker->pool);
+    if (worker->requests.park) kw_chunk_unref(worker->requests.park);
+    worker->requests.park = NULL;
 }
 
 void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
@@ -62,14 +73,19 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
     *frame = (struct kw_frame){0};
 }
 
-void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
-    if (KW_UNLIKELY(req->fence) && req->fence_query && worker->leader)
-        kw_leader_cancel(worker->leader, req->fence_query);
-    if (KW_UNLIKELY(req->place != NULL)) kw_blocked_order_free(req);
-    kw_frame_clear(worker, &req->frame);
-    kw_outq_clear(&req->reply, worker->pool);
+/* Frees the things that few requests have. */
+static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
+    if (req->fence && req->fence_query && worker->leader) kw_leader_cancel(worker->leader, req->fence_query);
+    if (req->place) kw_blocked_order_free(req);
+    kw_outq_clear(&req->frame.rest, worker->pool);
     if (req->group) kw_group_free(worker, req->group);
-    if (worker->requests.free_count >= FREE_REQUESTS_MAX) {
+}
+
+KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
+    if (KW_UNLIKELY(req->fence || req->place || req->frame.rest.head || req->group)) free_extras(worker, req);
+    if (req->frame.chunk) kw_chunk_unref(req->frame.chunk);
+    kw_outq_clear(&req->reply, worker->pool);
+    if (KW_UNLIKELY(worker->requests.free_count >= FREE_REQUESTS_MAX)) {
         kw_free(req);
         return;
     }
@@ -78,7 +94,7 @@ void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
     worker->requests.free_count++;
 }
 
-void kw_request_set_state(struct kw_request *req, enum kw_request_state state) {
+KW_INLINE void kw_request_set_state(struct kw_request *req, enum kw_request_state state) {
 #define BIT(name) (1U << KW_REQ_##name)
     static const unsigned allowed_next[] = {
 #define X(name, next) next,
@@ -89,35 +105,39 @@ void kw_request_set_state(struct kw_request *req, enum kw_request_state state) {
     req->state = (uint8_t)state;
 }
 
-/* Copies `bytes` into a shared chunk. Returns the copy, which borrows from *chunk, or NULL if out of memory. */
-static char *park(struct kw_worker *worker, const void *bytes, size_t len, struct kw_chunk **chunk) {
-    /* The queue is only an allocator. Nothing reads from it. */
-    char *copy = kw_outq_copy_try(&worker->requests.park, worker->pool, bytes, len, PARK_CHUNK);
-    if (!copy) return NULL;
-    *chunk = worker->requests.park.tail->chunk;
-    while (KW_UNLIKELY(worker->requests.park.head != worker->requests.park.tail)) {
-        kw_outq_consume(&worker->requests.park, worker->pool, worker->requests.park.head->len);
-    }
-    return copy;
+static KW_NOINLINE struct kw_chunk *replace_park(struct kw_worker *worker, size_t len) {
+    struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, len > PARK_CHUNK ? len : PARK_CHUNK);
+    if (!chunk) return NULL;
+    if (worker->requests.park) kw_chunk_unref(worker->requests.park);
+    return worker->requests.park = chunk;
+}
+
+/* Copies `bytes` into a shared chunk, at offset `*off`. Returns that chunk (borrowed), or NULL if out of memory. */
+static KW_INLINE struct kw_chunk *park(struct kw_worker *worker, const void *bytes, size_t len, size_t *off) {
+    struct kw_chunk *chunk = worker->requests.park;
+    if (KW_UNLIKELY(!chunk || chunk->cap - chunk->len < len) && !(chunk = replace_park(worker, len))) return NULL;
+    *off = chunk->len;
+    chunk->len += len;
+    memcpy(chunk->data + *off, bytes, len);
+    return chunk;
 }
 
 int kw_request_copy_frame(struct kw_worker *worker, struct kw_request *req, const void *bytes, size_t len) {
-    struct kw_chunk *chunk;
-    char *copy = park(worker, bytes, len, &chunk);
-    if (!copy) return KW_ENOMEM;
+    size_t off;
+    struct kw_chunk *chunk = park(worker, bytes, len, &off);
+    if (!chunk) return KW_ENOMEM;
     req->frame.chunk = kw_chunk_ref(chunk);
-    req->frame.off = (size_t)(copy - chunk->data);
+    req->frame.off = off;
     req->frame.len = len;
     return 0;
 }
 
-int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk, size_t off,
-                            size_t len) {
+KW_INLINE int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk,
+                                      size_t off, size_t len) {
     /* Otherwise each small buffered reply would need its own chunk. */
-    if (len < PARK_REPLY_MAX && !req->reply.head) {
-        const char *copy = park(worker, chunk->data + off, len, &chunk);
-        if (!copy) return KW_ENOMEM;
-        return kw_outq_ref_try(&req->reply, worker->pool, chunk, (size_t)(copy - chunk->data), len);
+    if (KW_LIKELY(len < PARK_REPLY_MAX && !req->reply.head)) {
+        chunk = park(worker, chunk->data + off, len, &off);
+        return chunk ? kw_outq_ref_try(&req->reply, worker->pool, chunk, off, len) : KW_ENOMEM;
     }
     return kw_outq_add_try(&req->reply, worker->pool, chunk, off, len);
 }

@@ -187,7 +187,7 @@ static inline int kw_request_resp(const struct kw_request *req) {
 }
 
 /* Prefetches the next request, since a long pipeline does not fit in the CPU cache. Accepts NULL. */
-static inline void kw_request_prefetch(const struct kw_request *req) {
+static KW_INLINE void kw_request_prefetch(const struct kw_request *req) {
     if (!req) return;
     enum { CACHE_LINE = 64 };
     for (size_t at = 0; at < sizeof(*req); at += CACHE_LINE) __builtin_prefetch((const char *)req + at, 1);

@@ -13,6 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/net/address.h"
 #include "base/resp/request.h"
@@ -250,9 +251,9 @@ static uint64_t wall_seconds(struct kw_slowlog *log, uint64_t now_us) {
     return log->cached_wall_s;
 }
 
-static bool is_slow(const struct kw_worker *worker, uint64_t total_us) {
+static KW_INLINE bool is_slow(const struct kw_worker *worker, uint64_t total_us) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
-    return limits->slowlog_slower_us >= 0 && total_us >= (uint64_t)limits->slowlog_slower_us &&
+    return total_us >= (uint64_t)limits->slowlog_slower_us && limits->slowlog_slower_us >= 0 &&
            limits->slowlog_max_len > 0;
 }
 
@@ -291,8 +292,7 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
     return true;
 }
 
-__attribute__((noinline)) static void add_request(struct kw_worker *worker, const struct kw_request *req,
-                                                  uint64_t total_us) {
+static KW_NOINLINE void add_request(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
     if (may_leak_secret(req->cmd, req->reply_type == '-')) return;
     if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us)) return;
     struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
@@ -300,7 +300,7 @@ __attribute__((noinline)) static void add_request(struct kw_worker *worker, cons
     describe_args(entry, req);
 }
 
-void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+KW_INLINE void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
     if (KW_UNLIKELY(is_slow(worker, total_us))) add_request(worker, req, total_us);
 }
 

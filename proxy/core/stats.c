@@ -11,23 +11,25 @@ void kw_stats_deinit(struct kw_stats *stats) {
     *stats = (struct kw_stats){0};
 }
 
-static struct kw_command_stats *row_for(struct kw_stats *stats, unsigned id) {
-    if (KW_UNLIKELY(id >= stats->command_count)) {
-        size_t count = kw_command_count();
-        if (count <= id) count = (size_t)id + 1;
-        stats->commands = kw_realloc(stats->commands, count * sizeof(*stats->commands));
-        memset(stats->commands + stats->command_count, 0, (count - stats->command_count) * sizeof(*stats->commands));
-        stats->command_count = count;
-    }
+static KW_NOINLINE void add_rows(struct kw_stats *stats, unsigned id) {
+    size_t count = kw_command_count();
+    if (count <= id) count = (size_t)id + 1;
+    stats->commands = kw_realloc(stats->commands, count * sizeof(*stats->commands));
+    memset(stats->commands + stats->command_count, 0, (count - stats->command_count) * sizeof(*stats->commands));
+    stats->command_count = count;
+}
+
+static KW_INLINE struct kw_command_stats *row_for(struct kw_stats *stats, unsigned id) {
+    if (KW_UNLIKELY(id >= stats->command_count)) add_rows(stats, id);
     return &stats->commands[id];
 }
 
-void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed) {
+KW_INLINE void kw_stats_command(struct kw_stats *stats, const struct kw_command *cmd, uint64_t total_us, bool failed) {
     struct kw_command_stats *row = row_for(stats, cmd->id);
     stats->requests++;
     row->calls++;
     row->total_us += total_us;
-    row->failed += failed;
+    if (KW_UNLIKELY(failed)) row->failed++;
 }
 
 const char *kw_stats_family_name(unsigned family) {

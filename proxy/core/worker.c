@@ -9,7 +9,7 @@
 enum { READ_CHUNK = 64 * 1024 };
 
 /* Each worker checks the lease itself, because after a freeze it may run before the main thread does. */
-void kw_worker_read_clock(struct kw_worker *worker) {
+KW_NOINLINE void kw_worker_read_clock(struct kw_worker *worker) {
     worker->clock.now_us = worker->clock.received_us = kw_clock_us();
     worker->clock.now_valid = true;
     if (worker->alert && kw_alert_lease_has_ended(worker->alert, worker->clock.now_us))
@@ -23,7 +23,7 @@ struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker) {
     return worker->rbuf;
 }
 
-bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
+KW_INLINE bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
     if (KW_LIKELY(argc <= worker->argv_cap)) return true;
     struct kw_arg *grown = kw_realloc_try(worker->argv, argc * 2 * sizeof(*grown));
     if (!grown) return false;
@@ -32,7 +32,7 @@ bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
     return true;
 }
 
-void kw_pipeline_wake(struct kw_pipeline *pipeline) {
+KW_INLINE void kw_pipeline_wake(struct kw_pipeline *pipeline) {
     if (pipeline->dirty) return;
     pipeline->dirty = true;
     pipeline->dirty_next = pipeline->worker->clients.dirty;

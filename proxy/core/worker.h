@@ -57,8 +57,8 @@ struct kw_worker_links {
 struct kw_request_pool {
     struct kw_request *free; /* list by queue_next */
     size_t free_count;
-    size_t free_low;     /* the lowest free_count since the last trim */
-    struct kw_outq park; /* holds small frames and replies that have to wait */
+    size_t free_low;       /* the lowest free_count since the last trim */
+    struct kw_chunk *park; /* one reference, or NULL; takes small frames and replies that have to wait */
 };
 
 /* The state of scripting that the reply path and other features share. Pointers are owned, and NULL until needed. */
@@ -81,6 +81,7 @@ struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see keyspace/family_stats.c */
     uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
+    char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };
 
 /* The worker's part in a hot restart. See restart/lanes.h. */

@@ -13,6 +13,7 @@
 #include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/keyspace/rules.h"
+#include "cluster/slot.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/analysis.h"
@@ -76,13 +77,17 @@ void kw_command_reject(struct kw_session *session, const struct kw_command *cmd,
 }
 
 /* Fills worker->argv from the parsed request. Returns false if out of memory. */
-static bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *parse, const char *base,
-                      uint32_t count) {
+static KW_INLINE bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *parse, const char *base,
+                                unsigned big_count) {
+    size_t count = parse->argc_seen;
     if (!kw_worker_argv_reserve(worker, count)) return false;
-    if (parse->is_inline) base = parse->unquoted;
-    for (uint32_t i = 0; i < count; i++) {
-        const struct kw_request_arg *arg = &parse->args[i];
-        worker->argv[i] = (struct kw_arg){arg->big ? NULL : base + arg->off, arg->len};
+    if (KW_UNLIKELY(parse->is_inline)) base = parse->unquoted;
+    struct kw_arg *argv = worker->argv;
+    const struct kw_request_arg *args = parse->args;
+    if (KW_LIKELY(big_count == 0)) {
+        for (; count > 0; count--, args++) *argv++ = (struct kw_arg){base + args->off, args->len};
+    } else {
+        for (; count > 0; count--, args++) *argv++ = (struct kw_arg){args->big ? NULL : base + args->off, args->len};
     }
     return true;
 }
@@ -93,7 +98,7 @@ static bool is_http(const struct kw_arg *name) {
 }
 
 /* RESP2 cannot distinguish replies from messages, so subscribers get few commands. Returns true if it sent an error. */
-static bool rejects_subscriber(struct kw_session *session, const struct kw_command *cmd) {
+static KW_NOINLINE bool rejects_subscriber(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str *text = &session->worker->scratch;
     if (session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED) return false;
     kw_str_resp_error(text,
@@ -105,7 +110,7 @@ static bool rejects_subscriber(struct kw_session *session, const struct kw_comma
 }
 
 /* Sends the unknown command or arity error in worker->scratch, or NOAUTH if that takes precedence. */
-__attribute__((noinline)) static void reject_invalid(struct kw_session *session, const struct kw_command *cmd) {
+static KW_NOINLINE void reject_invalid(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str noauth = {0};
     bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
                   kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_login_default(session, &noauth);
@@ -113,25 +118,30 @@ __attribute__((noinline)) static void reject_invalid(struct kw_session *session,
     kw_str_deinit(&noauth);
 }
 
+static KW_NOINLINE void reject_unknown(struct kw_session *session, size_t argc_seen) {
+    struct kw_worker *worker = session->worker;
+    if (is_http(&worker->argv[0])) {
+        static struct kw_log_limit limit;
+        kw_log_limited(&limit, KW_LOG_WARNING,
+                       "Closed %s: it sent an HTTP request to the Redis port. Check the port that your health "
+                       "checks and browsers use. This could also be a cross-protocol attack.",
+                       kw_session_describe(session));
+        kw_session_close(session);
+        return;
+    }
+    kw_planner_unknown_error(&worker->scratch, worker->argv, argc_seen);
+    reject_invalid(session, NULL);
+}
+
 /* Looks up the command or subcommand. Returns NULL after sending an error. */
-static const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t argc_seen) {
+static KW_INLINE const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t argc_seen) {
     struct kw_worker *worker = session->worker;
     const struct kw_arg *argv = worker->argv;
     struct kw_str *text = &worker->scratch;
     kw_str_clear(text);
     const struct kw_command *cmd = argv[0].data ? kw_command_lookup(argv[0].data, argv[0].len) : NULL;
     if (KW_UNLIKELY(!cmd || !kw_command_is_accepted(cmd))) {
-        if (is_http(&argv[0])) {
-            static struct kw_log_limit limit;
-            kw_log_limited(&limit, KW_LOG_WARNING,
-                           "Closed %s: it sent an HTTP request to the Redis port. Check the port that your health "
-                           "checks and browsers use. This could also be a cross-protocol attack.",
-                           kw_session_describe(session));
-            kw_session_close(session);
-            return NULL;
-        }
-        kw_planner_unknown_error(text, argv, argc_seen);
-        reject_invalid(session, NULL);
+        reject_unknown(session, argc_seen);
         return NULL;
     }
     if (KW_UNLIKELY(cmd->container && argc_seen > 1)) {
@@ -158,9 +168,8 @@ static const struct kw_command *find_command(struct kw_session *session, size_t 
     return cmd;
 }
 
-/* Creates and enqueues a request. Inlined because every forwarded command needs it. */
-__attribute__((always_inline)) static inline struct kw_request *request_for(struct kw_session *session,
-                                                                            const struct kw_command *cmd, int slot) {
+/* Creates and enqueues a request. */
+static KW_INLINE struct kw_request *request_for(struct kw_session *session, const struct kw_command *cmd, int slot) {
     struct kw_request *req = kw_request_new(session->worker);
     req->cmd = cmd;
     req->slot = (int16_t)slot;
@@ -399,8 +408,8 @@ static bool rejects_forward(struct kw_session *session, const struct kw_command 
     return true;
 }
 
-__attribute__((noinline)) static bool rejects_reserved_keys(struct kw_session *session, const struct kw_command *cmd,
-                                                            const struct kw_plan *plan, size_t argc) {
+static KW_NOINLINE bool rejects_reserved_keys(struct kw_session *session, const struct kw_command *cmd,
+                                              const struct kw_plan *plan, size_t argc) {
     struct kw_str error = {0};
     if (!kw_names_reserved(session, cmd, session->worker->argv, argc, plan, &error)) return false;
     kw_command_reject(session, cmd, &error);
@@ -408,8 +417,16 @@ __attribute__((noinline)) static bool rejects_reserved_keys(struct kw_session *s
     return true;
 }
 
+static KW_NOINLINE bool rejects_reserved_key(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str error = {0};
+    if (!kw_name_reserved(session, &session->worker->argv[1], &error)) return false;
+    kw_command_reject(session, cmd, &error);
+    kw_str_deinit(&error);
+    return true;
+}
+
 /* Rejects a command that adds connection state if the client is about to switch connections. */
-__attribute__((noinline)) static bool rejects_state(struct kw_session *session, const struct kw_command *cmd) {
+static KW_NOINLINE bool rejects_state(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str *error = &session->worker->scratch;
     kw_str_clear(error);
     if (!kw_moving_rejects_state(session, error)) return false;
@@ -420,8 +437,8 @@ __attribute__((noinline)) static bool rejects_state(struct kw_session *session, 
 typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* Starts a cross-slot operation once all earlier commands have completed. */
-__attribute__((noinline)) static bool run_cross_slot(struct kw_session *session, const struct kw_command *cmd,
-                                                     size_t argc, begin_fn *begin) {
+static KW_NOINLINE bool run_cross_slot(struct kw_session *session, const struct kw_command *cmd, size_t argc,
+                                       begin_fn *begin) {
     struct kw_worker *worker = session->worker;
     kw_str_clear(&worker->scratch);
     if (kw_names_reserved_unplanned(session, cmd, worker->argv, argc, &worker->scratch)) {
@@ -434,8 +451,8 @@ __attribute__((noinline)) static bool run_cross_slot(struct kw_session *session,
 }
 
 /* Runs a command that may use keys outside its slot. */
-__attribute__((noinline)) static bool run_with_undeclared_keys(struct kw_session *session, const struct kw_command *cmd,
-                                                               int slot, size_t argc) {
+static KW_NOINLINE bool run_with_undeclared_keys(struct kw_session *session, const struct kw_command *cmd, int slot,
+                                                 size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_str *frame = &worker->scratch;
     kw_str_clear(frame);
@@ -454,8 +471,8 @@ __attribute__((noinline)) static bool run_with_undeclared_keys(struct kw_session
 }
 
 /* Handles a command that the planner rejected or that must not be split: runs it cross-slot, or sends the error. */
-__attribute__((noinline)) static bool run_unplannable(struct kw_session *session, const struct kw_command *cmd,
-                                                      const struct kw_plan *plan, size_t argc) {
+static KW_NOINLINE bool run_unplannable(struct kw_session *session, const struct kw_command *cmd,
+                                        const struct kw_plan *plan, size_t argc) {
     struct kw_worker *worker = session->worker;
     if (kw_copy_leaves_database(session, cmd, worker->argv, argc)) return kw_copy_run(session, cmd, worker->argv, argc);
     kw_str_clear(&worker->scratch);
@@ -473,8 +490,8 @@ __attribute__((noinline)) static bool run_unplannable(struct kw_session *session
 }
 
 /* Runs a command whose key names are final, or queues it. Sets `queued` if a transaction queued or rejected it. */
-static bool run_named(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                      size_t argc, bool *queued) {
+static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_command *cmd,
+                                  const struct kw_frame_source *frame, size_t argc, bool *queued) {
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
@@ -537,8 +554,8 @@ static bool run_named(struct kw_session *session, const struct kw_command *cmd, 
 }
 
 /* Maps key names for a numbered database or key families, then runs the command. Kept out of the fast path. */
-__attribute__((noinline)) static bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
-                                                  const struct kw_frame_source *frame, size_t argc, bool *queued) {
+static KW_NOINLINE bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
+                                    const struct kw_frame_source *frame, size_t argc, bool *queued) {
     struct kw_mapped_command named;
     unsigned database = session->pipeline.database;
     struct kw_str error = {0};
@@ -573,8 +590,8 @@ static inline bool run_plan(struct kw_session *session, const struct kw_command 
 }
 
 /* Like run_plan(), but applies the caller's permissions to a script. */
-__attribute__((noinline)) static bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
-                                                     const struct kw_frame_source *frame, size_t argc, bool *queued) {
+static KW_NOINLINE bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
+                                       const struct kw_frame_source *frame, size_t argc, bool *queued) {
     struct kw_mapped_command call;
     struct kw_str error = {0};
     if (!kw_script_is_restricted(session, cmd)) return run_plan(session, cmd, frame, argc, queued);
@@ -589,8 +606,8 @@ __attribute__((noinline)) static bool run_restricted(struct kw_session *session,
 }
 
 /* The slow path while MONITOR, CLIENT PAUSE or a key family change is active, or the family lease has ended. */
-static bool run_alert(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                      size_t argc) {
+static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_command *cmd,
+                                  const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
     if (kw_monitor_rejects(session, cmd)) {
         kw_str_clear(&worker->scratch);
@@ -637,16 +654,52 @@ static void monitor_stream(struct kw_session *session, const struct kw_command *
     kw_str_deinit(&line);
 }
 
-static inline bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                       size_t argc) {
+/*
+ * Does what run_plan() would do with a `single_key` command, which needs no planning. Returns false, without any
+ * effect, if the session or the frame needs more than that.
+ */
+static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw_command *cmd,
+                                     const struct kw_frame_source *frame, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    const struct kw_arg *argv = worker->argv;
+    struct kw_arg bytes = {frame->base, frame->len};
+    if (KW_UNLIKELY(session->transaction || frame->parse->is_inline || frame->big_count || bytes.len >= KW_REF_MIN))
+        return false;
+    if (KW_UNLIKELY(worker->serves_locks) && kw_emulation_applies(session, cmd, argv, argc)) return false;
+    int slot;
+    if (KW_UNLIKELY(session->pipeline.ns)) {
+        if ((slot = kw_map_single_key(session, &bytes)) < 0) return false;
+        worker->stats.in_database[session->pipeline.database]++;
+    } else {
+        slot = (int)kw_slot_of_key(argv[1].data, argv[1].len);
+    }
+    kw_hot_keys_observe_one(&worker->hot_keys, slot, argv);
+    if (KW_UNLIKELY(!session->pipeline.database && kw_name_may_be_reserved(&argv[1], slot)) &&
+        rejects_reserved_key(session, cmd))
+        return true;
+    struct kw_request *req = request_for(session, cmd, slot);
+    req->ns = session->pipeline.ns;
+    if (!kw_coalesce_try(worker, req, bytes.data, bytes.len))
+        kw_dispatch_new_inline(&session->pipeline, req, bytes.data, bytes.len);
+    return true;
+}
+
+static KW_NOINLINE bool run_any(struct kw_session *session, const struct kw_command *cmd,
+                                const struct kw_frame_source *frame, size_t argc) {
     bool queued = false;
-    return KW_UNLIKELY(kw_alert_flags(session->worker->alert)) ? run_alert(session, cmd, frame, argc)
-                                                               : run_plan(session, cmd, frame, argc, &queued);
+    return run_plan(session, cmd, frame, argc, &queued);
+}
+
+static KW_INLINE bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
+                          size_t argc) {
+    if (KW_UNLIKELY(kw_alert_flags(session->worker->alert))) return run_alert(session, cmd, frame, argc);
+    return KW_LIKELY(cmd->single_key && try_single_key(session, cmd, frame, argc)) ||
+           run_any(session, cmd, frame, argc);
 }
 
 /* Runs a scripting command, unless it must wait for a script body. */
-__attribute__((noinline)) static bool run_script(struct kw_session *session, const struct kw_command *cmd,
-                                                 const struct kw_frame_source *frame, size_t argc) {
+static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_command *cmd,
+                                   const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
     worker->scripts.use = 0;
     enum kw_script_readiness status = kw_script_registry_prepare(session, cmd, worker->argv, argc);
@@ -661,14 +714,14 @@ __attribute__((noinline)) static bool run_script(struct kw_session *session, con
     return taken;
 }
 
-bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
-                            const struct kw_frame_source *frame, size_t argc) {
-    return (cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc);
+KW_NOINLINE bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
+                                        const struct kw_frame_source *frame, size_t argc) {
+    return cmd->flags & KW_CMD_NOSCRIPT ? run_script(session, cmd, frame, argc) : run(session, cmd, frame, argc);
 }
 
 /* Runs a command for a user with restricted permissions or quotas. */
-__attribute__((noinline)) static bool run_checked(struct kw_session *session, const struct kw_command *cmd,
-                                                  const struct kw_frame_source *frame, size_t argc) {
+static KW_NOINLINE bool run_checked(struct kw_session *session, const struct kw_command *cmd,
+                                    const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
     size_t bytes = frame->len;
     for (unsigned i = 0; i < frame->big_count; i++) bytes += frame->bigs[i].data.bytes;
@@ -679,39 +732,49 @@ __attribute__((noinline)) static bool run_checked(struct kw_session *session, co
         return true;
     }
     if (session->subscribed && rejects_subscriber(session, cmd)) return true;
-    if (!(cmd->flags & KW_CMD_NOSCRIPT ? run_script : run)(session, cmd, frame, argc)) return false;
+    if (!kw_command_run_wrapped(session, cmd, frame, argc)) return false;
     kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
     kw_session_charge(session, KW_QUOTA_BYTES, bytes);
     return true;
 }
 
+/* Runs a command that has large arguments. */
+static KW_NOINLINE bool run_large(struct kw_session *session, const struct kw_command *cmd,
+                                  const struct kw_frame_source *frame, size_t argc) {
+    struct kw_pool *pool = session->worker->pool;
+    struct kw_outq flattened = {0};
+    bool taken = true;
+    if (!flatten_large_args(session, cmd, frame, &flattened)) {
+        kw_session_close(session);
+    } else {
+        taken = (session->checked ? run_checked : kw_command_run_wrapped)(session, cmd, frame, argc);
+    }
+    kw_outq_clear(&flattened, pool);
+    return taken;
+}
+
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame) {
-    struct kw_worker *worker = session->worker;
     size_t argc = frame->parse->argc_seen;
-    session->pipeline.reply_skip = session->reply_skip_next;
-    session->reply_skip_next = false;
-    if (!fill_argv(worker, frame->parse, frame->base, (uint32_t)argc)) {
+    if (KW_UNLIKELY(session->pipeline.reply_skip) || KW_UNLIKELY(session->reply_skip_next)) {
+        session->pipeline.reply_skip = session->reply_skip_next;
+        session->reply_skip_next = false;
+    }
+    if (KW_UNLIKELY(!fill_argv(session->worker, frame->parse, frame->base, frame->big_count))) {
         kw_session_close(session);
         return true;
     }
     const struct kw_command *cmd = find_command(session, argc, argc);
     if (!cmd) return true;
     if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
-    struct kw_outq flattened = {0};
-    bool taken = true;
-    if (KW_UNLIKELY(frame->big_count > 0) && !flatten_large_args(session, cmd, frame, &flattened)) {
-        kw_session_close(session);
-    } else {
-        taken = KW_UNLIKELY(session->checked)               ? run_checked(session, cmd, frame, argc)
-                : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
-                                                            : run(session, cmd, frame, argc);
-        if (!taken) {
-            /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is retried. */
-            session->reply_skip_next = session->pipeline.reply_skip;
-            if (session->pipeline.tracking) kw_tracking_set_caching(session, session->pipeline.caching);
-        }
+    bool taken = KW_UNLIKELY(frame->big_count > 0)           ? run_large(session, cmd, frame, argc)
+                 : KW_UNLIKELY(session->checked)             ? run_checked(session, cmd, frame, argc)
+                 : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
+                                                             : run(session, cmd, frame, argc);
+    if (KW_UNLIKELY(!taken)) {
+        /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is retried. */
+        session->reply_skip_next = session->pipeline.reply_skip;
+        if (session->pipeline.tracking) kw_tracking_set_caching(session, session->pipeline.caching);
     }
-    if (KW_UNLIKELY(flattened.head != NULL)) kw_outq_clear(&flattened, worker->pool);
     return taken;
 }
 
@@ -719,7 +782,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     struct kw_worker *worker = session->worker;
     const struct kw_request_parse *parse = &intake->parse;
     uint32_t argc_seen = parse->argc_seen;
-    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->partial->data, argc_seen)) return false;
+    if (intake->big_count > 1 || !fill_argv(worker, parse, intake->partial->data, intake->big_count)) return false;
     const struct kw_command *cmd = kw_command_lookup(worker->argv[0].data, worker->argv[0].len);
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
@@ -730,7 +793,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
     if (session->pipeline.ns) {
         if (!kw_map_streamed_command(session, cmd, intake)) return false;
-        (void)fill_argv(worker, parse, intake->partial->data, argc_seen); /* argv is already large enough */
+        (void)fill_argv(worker, parse, intake->partial->data, intake->big_count); /* argv is already large enough */
     }
     if (!kw_planner_plan_early(worker->planner, cmd, worker->argv, parse->argc, argc_seen, &slot)) return false;
     struct kw_key_positions keys;

@@ -97,7 +97,7 @@ void kw_mapped_command_deinit(struct kw_mapped_command *mapped) {
     for (unsigned i = 0; mapped->big_offsets && i < mapped->frame.big_count; i++) {
         mapped->frame.bigs[i].at = mapped->big_offsets[i];
     }
-    kw_free(mapped->big_offsets);
+    if (mapped->big_offsets) kw_free(mapped->big_offsets);
     if (mapped->parse.args) kw_request_parse_deinit(&mapped->parse);
     if (mapped->chunk) kw_chunk_unref(mapped->chunk);
 }

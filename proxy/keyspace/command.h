@@ -39,6 +39,13 @@ bool kw_mapped_command_init(struct kw_session *session, const struct kw_command 
  */
 bool kw_map_streamed_command(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake);
 
+/*
+ * Maps a `single_key` command outside a transaction without allocating, and updates worker->argv. `frame` holds the
+ * complete RESP command, and is replaced by bytes that are valid until the next call. Returns the key's slot, or -1
+ * without changing anything if the command needs kw_mapped_command_init().
+ */
+int kw_map_single_key(struct kw_session *session, struct kw_arg *frame);
+
 /* Releases the mapped command. Call after it has been dispatched or deferred. */
 void kw_mapped_command_deinit(struct kw_mapped_command *mapped);
 

@@ -1,15 +1,17 @@
 /*
  * Copies a command's RESP frame and replaces its key names with the stored ones, without copying large arguments.
- * Implements kw_mapping_rename() and kw_map_streamed_command().
+ * Implements kw_mapping_rename(), kw_map_single_key() and kw_map_streamed_command().
  */
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
+#include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/mapping.h"
@@ -69,6 +71,25 @@ bool kw_mapping_rename(struct kw_mapping *mapping, const struct kw_key_positions
     out->frame.off = 0;
     out->frame.len = chunk->len;
     return true;
+}
+
+KW_INLINE int kw_map_single_key(struct kw_session *session, struct kw_arg *frame) {
+    struct kw_worker *worker = session->worker;
+    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
+    struct kw_arg *key = &worker->argv[1];
+    if (ns->families)
+        return kw_families_may_match(ns->families, key->data, key->len) ? -1 : (int)kw_slot_of_key(key->data, key->len);
+    if (frame->len + KW_NAME_GROWTH + 1 > sizeof(worker->keyspace.renamed)) return -1;
+    /* The tag is a prefix, so the key is copied together with the arguments after it. */
+    char *start = worker->keyspace.renamed;
+    size_t head = (size_t)(worker->argv[0].data - frame->data) + worker->argv[0].len + 2;
+    size_t rest = frame->len - (size_t)(key->data - frame->data), len = ns->tag_len + key->len;
+    memcpy(start, frame->data, head);
+    char *stored = start + head + kw_resp_header(start + head, '$', len);
+    kw_namespace_store(ns, key->data, rest, stored);
+    *key = (struct kw_arg){stored, len};
+    *frame = (struct kw_arg){start, (size_t)(stored - start) + ns->tag_len + rest};
+    return (int)(ns->spread ? kw_slot_of_key(stored, len) : ns->slot);
 }
 
 /* Durability and trimming rules need the complete command, so they prevent streaming. */

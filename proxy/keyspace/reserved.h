@@ -30,14 +30,19 @@ bool kw_names_reserved_slow(const struct kw_session *session, const struct kw_co
 bool kw_names_reserved_unplanned(const struct kw_session *session, const struct kw_command *cmd,
                                  const struct kw_arg *argv, size_t argc, struct kw_str *error);
 
-static inline bool kw_name_may_be_internal(const struct kw_arg *name) {
+static KW_INLINE bool kw_name_may_be_internal(const struct kw_arg *name) {
     static const char prefix[] = "keyway:";
     return name->len >= sizeof(prefix) && name->data && memcmp(name->data, prefix, sizeof(prefix) - 1) == 0;
 }
 
+/* A fast filter for the only key of a command. */
+static KW_INLINE bool kw_name_may_be_reserved(const struct kw_arg *name, int slot) {
+    return kw_namespace_may_use_slot(slot) || kw_name_may_be_internal(name);
+}
+
 /* A fast filter that is false for nearly all scripts and commands with one key. */
-static inline bool kw_names_may_be_reserved(const struct kw_command *cmd, const struct kw_arg *argv,
-                                            const struct kw_plan *plan) {
+static KW_INLINE bool kw_names_may_be_reserved(const struct kw_command *cmd, const struct kw_arg *argv,
+                                               const struct kw_plan *plan) {
     if (kw_namespace_may_use_slot(plan->slot)) return true;
     if (!plan->keys) return plan->slot >= 0 && kw_name_may_be_internal(&argv[1]);
     if (plan->kind != KW_PLAN_FORWARD || !(cmd->flags & KW_CMD_NOSCRIPT)) return true;

@@ -5,11 +5,12 @@
 #include "proxy/request/active.h"
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 
 /* Counts a multi-key command, which later requests for its slot may have to wait for. */
-static void count_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int delta) {
+static KW_NOINLINE void count_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int delta) {
     pipeline->multikey += (uint32_t)delta;
     if (req->slot < 0) return;
     struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
@@ -17,9 +18,9 @@ static void count_multikey(struct kw_pipeline *pipeline, const struct kw_request
     if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)delta;
 }
 
-void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
-    if (req->flags & KW_REQF_MULTIKEY) count_multikey(pipeline, req, 1);
-    pipeline->writes += kw_request_is_write(req);
+KW_INLINE void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
+    if (KW_UNLIKELY(req->flags & KW_REQF_MULTIKEY)) count_multikey(pipeline, req, 1);
+    if (kw_request_is_write(req)) pipeline->writes++;
     req->active_prev = pipeline->active_tail;
     req->active_next = NULL;
     if (pipeline->active_tail) {
@@ -30,7 +31,7 @@ void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req) {
     pipeline->active_tail = req;
 }
 
-static void set_waiting(struct kw_pipeline *pipeline, bool on) {
+static KW_NOINLINE void set_waiting(struct kw_pipeline *pipeline, bool on) {
     struct kw_worker *worker = pipeline->worker;
     if ((pipeline->waiting_index > 0) == on) return;
     if (on) {
@@ -57,10 +58,10 @@ static void request_pass(struct kw_pipeline *pipeline) {
     kw_pipeline_wake(pipeline);
 }
 
-void kw_dispatch_remove(struct kw_request *req) {
+KW_INLINE void kw_dispatch_remove(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return;
-    if (req->state == KW_REQ_PARKED && --pipeline->parked == 0) set_waiting(pipeline, false);
+    if (KW_UNLIKELY(req->state == KW_REQ_PARKED) && --pipeline->parked == 0) set_waiting(pipeline, false);
     if (req->active_prev) {
         req->active_prev->active_next = req->active_next;
     } else {
@@ -72,9 +73,9 @@ void kw_dispatch_remove(struct kw_request *req) {
         pipeline->active_tail = req->active_prev;
     }
     req->active_prev = req->active_next = NULL;
-    if (req->flags & KW_REQF_MULTIKEY) count_multikey(pipeline, req, -1);
-    pipeline->writes -= kw_request_is_write(req);
-    if (pipeline->parked > 0) request_pass(pipeline);
+    if (KW_UNLIKELY(req->flags & KW_REQF_MULTIKEY)) count_multikey(pipeline, req, -1);
+    if (kw_request_is_write(req)) pipeline->writes--;
+    if (KW_UNLIKELY(pipeline->parked > 0)) request_pass(pipeline);
 }
 
 void kw_dispatch_unpark(struct kw_request *req) {

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/command.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -18,7 +19,7 @@
 /* Timeouts above about 1,000 years count as infinite. */
 static const double MAX_TIMEOUT_US = 3e16;
 
-bool kw_request_is_blocking(const struct kw_request *req) {
+KW_INLINE bool kw_request_is_blocking(const struct kw_request *req) {
     return req->flags & KW_REQF_UNBOUNDED && req->cmd && req->cmd->flags & KW_CMD_BLOCKING && !req->parent;
 }
 

@@ -70,7 +70,7 @@ bool kw_coalesce_join(struct kw_request *req, const char *bytes, size_t len);
  * Makes a newly enqueued request a member if it is a hot read. `bytes` is its frame, which is copied, or NULL for a
  * large one. Returns false if the caller must dispatch the request.
  */
-static inline bool kw_coalesce_try(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
+static KW_INLINE bool kw_coalesce_try(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
     if (KW_LIKELY(!worker->hot_keys.signals) || req->pipeline->queue_head != req || !bytes) return false;
     bool sampled = worker->hot_keys.signals & KW_HOT_SAMPLED;
     return (sampled || *kw_coalesce_filter(worker->coalescer, req->slot, bytes, len)) &&

@@ -15,6 +15,8 @@ void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req);
  * earlier ones. The request is freed now or later.
  */
 void kw_request_complete(struct kw_worker *worker, struct kw_request *req);
+/* The same function, compiled into its caller. Use it only for the replies of nodes. */
+void kw_request_complete_inline(struct kw_worker *worker, struct kw_request *req);
 
 /* Like kw_request_complete(), for a request that is still in pipeline->active. */
 void kw_request_complete_active(struct kw_worker *worker, struct kw_request *req);

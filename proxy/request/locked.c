@@ -29,7 +29,7 @@ static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /* ---- Sending */
 
-bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
+KW_INLINE bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
     if (link->locks.module == KW_MODULE_ABSENT) return false;
     return !req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns));
 }

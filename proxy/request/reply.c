@@ -40,14 +40,14 @@ enum {
 };
 
 /* Clears a node's busy state once it has run a request. */
-static void clear_busy(struct kw_link *link, const struct kw_request *req) {
+static KW_NOINLINE void clear_busy(struct kw_link *link, const struct kw_request *req) {
     if (req->reply_type == '-' || (req->cmd && req->cmd->flags & KW_CMD_ALLOW_BUSY)) return;
     link->node->busy.since_us = 0;
     kw_dispatch_retry_all(link->worker);
 }
 
 /* Releases the request's link. Returns false if the request must first wait there for replicas. */
-static bool release_link(struct kw_link *link, struct kw_request *req) {
+static KW_NOINLINE bool release_link(struct kw_link *link, struct kw_request *req) {
     if (req->flags & KW_REQF_DURABLE && req->pipeline && kw_durable_needs_replicas(link, req)) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) {
         kw_exclusive_finished(link, req);
@@ -56,7 +56,7 @@ static bool release_link(struct kw_link *link, struct kw_request *req) {
     return true;
 }
 
-static void finish(struct kw_link *link, struct kw_request *req) {
+static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
     if (KW_LIKELY(!(req->flags & KW_REQF_UNBOUNDED))) {
         kw_histogram_observe(&link->node->times, kw_worker_now_us(link->worker) - req->sent_us);
     }
@@ -70,8 +70,13 @@ static void finish(struct kw_link *link, struct kw_request *req) {
     if (KW_UNLIKELY(replicates)) {
         kw_durable_await_replicas(link, req);
     } else {
-        kw_request_complete(link->worker, req);
+        kw_request_complete_inline(link->worker, req);
     }
+}
+
+/* The copy of finish() for the rare cases. */
+static KW_NOINLINE void finish_failed(struct kw_link *link, struct kw_request *req) {
+    finish(link, req);
 }
 
 /* Reports a queued command's error, which starts `text`, as EXECABORT. The client has already seen QUEUED for it. */
@@ -90,8 +95,10 @@ static void close_if_unblocked(struct kw_request *req, const char *text, size_t 
 }
 
 /* Handles a complete error reply: follows a redirect, or passes the error to the client. */
-static void handle_error(struct kw_link *link, const char *text, size_t len) {
+static KW_NOINLINE void handle_error(struct kw_link *link) {
     struct kw_request *req = kw_link_pop(link);
+    char text[ERROR_READ_MAX];
+    size_t len = kw_outq_peek(&req->reply, text, sizeof(text));
     const struct kw_pipeline *pipeline = req->pipeline;
     if (link->worker->draining || (pipeline && (pipeline->input_closed || pipeline->leaving)))
         close_if_unblocked(req, text, len);
@@ -104,10 +111,11 @@ static void handle_error(struct kw_link *link, const char *text, size_t len) {
     }
     if (req->flags & KW_REQF_QUEUE_ERROR) reply_aborted(link->worker, req, text, len);
     if (KW_UNLIKELY(req->ns)) kw_names_map_error(link->worker, req);
-    finish(link, req);
+    finish_failed(link, req);
 }
 
-static void buffer_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len) {
+static KW_INLINE void buffer_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                                   size_t len) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (kw_request_buffer_reply(link->worker, req, chunk, off, len)) {
         /* Out of memory: close the client and drop its replies. */
@@ -117,8 +125,8 @@ static void buffer_piece(struct kw_link *link, struct kw_request *req, struct kw
     pipeline->held_bytes += len;
 }
 
-static void forward_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
-                          size_t len) {
+static KW_INLINE void forward_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                                    size_t len) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!(req->flags & KW_REQF_SILENT) && kw_outq_add_try(&pipeline->out, link->worker->pool, chunk, off, len)) {
         kw_pipeline_client.close(pipeline);
@@ -129,7 +137,7 @@ static void forward_piece(struct kw_link *link, struct kw_request *req, struct k
 }
 
 /* Rewrites a reply that was buffered completely. Returns false if the request must be resent. */
-static bool rewrite_reply(struct kw_link *link, struct kw_request *req) {
+static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *req) {
     if (req->fence && req->reply_type != '-' && !kw_fence_check_reply(link, req)) return false;
     if (req->flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_names_map_reply(link->worker, req)) {
         kw_pipeline_client.close(req->pipeline);
@@ -153,12 +161,12 @@ static bool completes_nil(const struct kw_request *req, size_t len) {
     return req->reply_type == '_' || (req->reply_type == '*' && req->reply.bytes + len == strlen("*-1\r\n"));
 }
 
-static void data_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
-                       bool done) {
+static KW_INLINE void data_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                                 size_t len, bool done) {
     struct kw_pipeline *pipeline = req->pipeline;
     bool at_head = !req->parent && pipeline->queue_head == req;
     if (KW_UNLIKELY(req->watches_locks) && done && completes_nil(req, len)) {
-        if (!kw_locked_retry(link, kw_link_pop(link), "", 0)) finish(link, req);
+        if (!kw_locked_retry(link, kw_link_pop(link), "", 0)) finish_failed(link, req);
         return;
     }
     if (KW_UNLIKELY(req->flags & (KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
@@ -171,21 +179,19 @@ static void data_piece(struct kw_link *link, struct kw_request *req, struct kw_c
         buffer_piece(link, req, chunk, off, len);
         if (at_head && !done && req->reply.bytes >= STREAM_FROM && !pipeline->closing) kw_request_emit_ready(pipeline);
     }
-    if (!done || link->closing) return;
+    if (KW_UNLIKELY(!done || link->closing)) return;
     if (KW_UNLIKELY(link->head != req)) return; /* it has already completed or timed out */
     if (KW_LIKELY(req->reply_type != '-')) {
         kw_link_pop(link);
         finish(link, req);
         return;
     }
-    char text[ERROR_READ_MAX];
-    size_t got = kw_outq_peek(&req->reply, text, sizeof(text));
-    handle_error(link, text, got);
+    handle_error(link);
 }
 
 /* Consumes the replies to MULTI and the queued commands. Keeps the first error for later. */
-static void queued_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
-                         bool done) {
+static KW_NOINLINE void queued_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                                     size_t len, bool done) {
     bool opens_bundle = req->flags & KW_REQF_INTERNAL && req->handler->opens_bundle;
     if (req->reply_type == '-' && !(req->flags & KW_REQF_QUEUE_ERROR)) {
         if (req->pipeline) buffer_piece(link, req, chunk, off, len);
@@ -201,7 +207,8 @@ static void queued_piece(struct kw_link *link, struct kw_request *req, struct kw
 }
 
 /* Passes a push or unsolicited reply to the link's owner. Returns false if it is unexpected. */
-static bool unsolicited_piece(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len, bool done) {
+static KW_NOINLINE bool unsolicited_piece(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len,
+                                          bool done) {
     if (kw_outq_add_try(&link->push, link->worker->pool, chunk, off, len)) return false;
     if (!done) return true;
     bool is_push = link->scan.first == '>';
@@ -221,8 +228,8 @@ static bool unsolicited_piece(struct kw_link *link, struct kw_chunk *chunk, size
 }
 
 /* Consumes a reply whose client has disconnected. */
-static void orphaned_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
-                           bool done) {
+static KW_NOINLINE void orphaned_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                                       size_t len, bool done) {
     bool abandoned = req->flags & KW_REQF_ABANDONED;
     if (abandoned && kw_outq_add_try(&req->reply, link->worker->pool, chunk, off, len)) {
         kw_link_close(link, "out of memory");
@@ -236,18 +243,18 @@ static void orphaned_piece(struct kw_link *link, struct kw_request *req, struct 
     if (abandoned) kw_link_close(link, "no longer needed");
 }
 
-static void reply_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len,
-                        bool done) {
+static KW_INLINE void reply_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
+                                  size_t len, bool done) {
     bool first = !req->reply_type;
     if (first) req->reply_type = link->scan.first;
-    if (req->pipeline && kw_request_is_blocking(req) && !(req->flags & KW_REQF_DURABLE)) {
+    if (KW_UNLIKELY(kw_request_is_blocking(req)) && req->pipeline && !(req->flags & KW_REQF_DURABLE)) {
         kw_pipeline_client.blocked_piece(req, chunk, off, len, first);
     }
     if (KW_UNLIKELY(req->skip > 0)) {
         queued_piece(link, req, chunk, off, len, done);
-    } else if (req->flags & KW_REQF_INTERNAL) {
+    } else if (KW_UNLIKELY(req->flags & KW_REQF_INTERNAL)) {
         kw_internal_receive(link, chunk->data + off, len, done);
-    } else if (!req->pipeline) {
+    } else if (KW_UNLIKELY(!req->pipeline)) {
         orphaned_piece(link, req, chunk, off, len, done);
     } else {
         data_piece(link, req, chunk, off, len, done);

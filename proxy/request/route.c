@@ -10,7 +10,7 @@
 #include "proxy/request/replica_reads.h"
 #include "proxy/upstream/upstream.h"
 
-static struct kw_node *any_primary(struct kw_worker *worker) {
+static KW_NOINLINE struct kw_node *any_primary(struct kw_worker *worker) {
     struct kw_node *found = NULL;
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         if (!node->serves_slots || node->failed) continue;
@@ -19,16 +19,19 @@ static struct kw_node *any_primary(struct kw_worker *worker) {
     return found;
 }
 
-static struct kw_node *node_of(struct kw_worker *worker, const struct kw_request *req) {
+static KW_INLINE struct kw_node *node_of(struct kw_worker *worker, const struct kw_request *req) {
     struct kw_node *node = req->target;
-    /* A request for a shard follows it to its new primary. */
-    while (node && req->flags & KW_REQF_SHARD && node->successor) node = node->successor;
-    if (!node) node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : any_primary(worker);
+    if (KW_LIKELY(!node)) {
+        node = KW_LIKELY(req->slot >= 0) ? kw_worker_owner(worker, (unsigned)req->slot) : any_primary(worker);
+    } else if (req->flags & KW_REQF_SHARD) {
+        /* A request for a shard follows it to its new primary. */
+        while (node->successor) node = node->successor;
+    }
     /* A frozen node still accepts connections, but requests would hang there. Wait for its successor. */
     return node && node->failed ? NULL : node;
 }
 
-static bool must_wait(struct kw_node *node, const struct kw_request *req) {
+static KW_INLINE bool must_wait(struct kw_node *node, const struct kw_request *req) {
     return KW_UNLIKELY(node->busy.since_us) && !kw_node_busy_may_send(node, req);
 }
 
@@ -47,7 +50,8 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
 }
 
 /* The slow path, for requests that cannot use just any shared or replica link. */
-static struct kw_link *special_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
+static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const struct kw_request *req,
+                                                struct kw_link *prefer) {
     if (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
     if (req->flags & KW_REQF_FCALL && !kw_functions_ready(node)) return NULL;
     if (req->flags & KW_REQF_ADMIN) {
@@ -59,7 +63,8 @@ static struct kw_link *special_link(struct kw_node *node, const struct kw_reques
                                                               : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }
 
-struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req, struct kw_link *prefer) {
+KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req,
+                                        struct kw_link *prefer) {
     struct kw_node *node = node_of(worker, req);
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !kw_replica_may_read(worker, req)) return NULL;

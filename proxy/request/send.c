@@ -26,8 +26,7 @@ enum { NODE_RETRY_US = 10 * 1000, BACKOFF_MIN_MS = 5, BACKOFF_MAX_MS = 100, RECE
  * Numbers a request that has just become active. Returns false if the client has no other active request for its slot.
  * Another client's request can cause a false positive, which is harmless.
  */
-static bool note_arrival(struct kw_pipeline *pipeline, struct kw_request *req) {
-    struct kw_worker *worker = pipeline->worker;
+static KW_INLINE bool note_arrival(struct kw_worker *worker, struct kw_pipeline *pipeline, struct kw_request *req) {
     uint32_t *last = &worker->dispatch.last_arrival[req->slot + 1];
     uint32_t previous = *last, arrival = ++worker->dispatch.arrivals;
     *last = req->arrival = arrival;
@@ -38,7 +37,7 @@ static bool note_arrival(struct kw_pipeline *pipeline, struct kw_request *req) {
  * Once a migration starts, a node may reject a multi-key command (TRYAGAIN) but run a later one. So later requests for
  * the slot wait for its reply, unless both are reads, and are then batched (bundle.h). All others stay pipelined.
  */
-static bool held_by_multikey(const struct kw_pipeline *pipeline, const struct kw_request *req) {
+static KW_NOINLINE bool held_by_multikey(const struct kw_pipeline *pipeline, const struct kw_request *req) {
     if (req->slot < 0) return false;
     /* Fast path: a command with 10,000 keys may have as many parts, and each one checks this. */
     const struct kw_slot_use *use = &pipeline->worker->dispatch.multikey[req->slot];
@@ -50,8 +49,8 @@ static bool held_by_multikey(const struct kw_pipeline *pipeline, const struct kw
     return false;
 }
 
-static bool can_send_now(struct kw_pipeline *pipeline, const struct kw_request *req) {
-    struct kw_worker *worker = pipeline->worker;
+static KW_INLINE bool can_send_now(struct kw_worker *worker, struct kw_pipeline *pipeline,
+                                   const struct kw_request *req) {
     if (pipeline->active_head == req) {
         pipeline->route_seq = worker->routes.seq;
         if (KW_LIKELY(!(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY)))) return true;
@@ -59,12 +58,13 @@ static bool can_send_now(struct kw_pipeline *pipeline, const struct kw_request *
     }
     if (pipeline->parked > 0 || pipeline->route_seq != worker->routes.seq || (req->flags & KW_REQF_EXCLUSIVE))
         return false;
-    if (pipeline->multikey > 0 && (req->guard == KW_GUARD_WANTED || held_by_multikey(pipeline, req))) return false;
+    if (KW_UNLIKELY(pipeline->multikey > 0) && (req->guard == KW_GUARD_WANTED || held_by_multikey(pipeline, req)))
+        return false;
     if (KW_UNLIKELY(kw_request_is_message(req)) && pipeline->writes > 0) return false;
-    return !worker->routes.any_open || req->slot < 0 || !kw_slots_is_open(worker, (unsigned)req->slot);
+    return KW_LIKELY(!worker->routes.any_open) || req->slot < 0 || !kw_slots_is_open(worker, (unsigned)req->slot);
 }
 
-static void fail_out_of_memory(struct kw_worker *worker, struct kw_request *req) {
+static KW_NOINLINE void fail_out_of_memory(struct kw_worker *worker, struct kw_request *req) {
     kw_request_reply_error(worker, req, "ERR out of memory");
     kw_request_complete_active(worker, req);
 }
@@ -91,7 +91,7 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
     }
 }
 
-static void expire_request(struct kw_worker *worker, struct kw_request *req) {
+static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_request *req) {
     if (req->flags & KW_REQF_IN_DOUBT && !(req->flags & KW_REQF_READONLY)) {
         kw_request_reply_error(worker, req,
                                "INDOUBT The node was lost while the command was blocked, and no replacement became "
@@ -115,7 +115,7 @@ static void expire_request(struct kw_worker *worker, struct kw_request *req) {
  * if its link was unresponsive all that time, or if it has no link and earlier requests just timed out. A node that is
  * working through a long pipeline never counts as dead.
  */
-static bool timed_out_in_backlog(const struct kw_pipeline *pipeline, const struct kw_link *link) {
+static KW_NOINLINE bool timed_out_in_backlog(const struct kw_pipeline *pipeline, const struct kw_link *link) {
     struct kw_worker *worker = pipeline->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
@@ -134,27 +134,24 @@ static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *li
     return pipeline->active_head->parent != req->parent;
 }
 
-void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
+/* Returns true if a new request needs nothing from locked.h: it is one command, and no lock can reorder it. */
+static KW_INLINE bool ignores_locks(const struct kw_link *link, const struct kw_request *req, bool follows) {
+    if (req->slot < 0 || req->skip_total) return false;
+    return KW_LIKELY(!follows) || (!(req->flags & KW_REQF_UNBOUNDED) && !kw_locked_is_possible(link, req));
+}
+
+/* Sends a request that key locks may affect. Returns false if it has to go through a pass instead. */
+static KW_NOINLINE bool send_around_locks(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
+                                          bool follows) {
+    if (held_by_locks(req->pipeline, link, req, follows)) return false;
+    kw_request_set_state(req, KW_REQ_INFLIGHT);
+    if (kw_locked_send(link, req, bytes, len, follows && req->slot >= 0)) fail_out_of_memory(link->worker, req);
+    return true;
+}
+
+static KW_NOINLINE void park_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_worker *worker = pipeline->worker;
-    kw_dispatch_append(pipeline, req);
-    bool follows = note_arrival(pipeline, req);
-    struct kw_link *prefer = KW_UNLIKELY(kw_durable_is_active(worker)) ? kw_durable_begin(pipeline, req) : NULL;
-    if (KW_LIKELY(can_send_now(pipeline, req))) {
-        struct kw_link *link = kw_route_link(worker, req, prefer);
-        if (KW_UNLIKELY(worker->clock.received_us != worker->clock.now_us) && timed_out_in_backlog(pipeline, link)) {
-            expire_request(worker, req);
-            return;
-        }
-        bool plain = !follows && req->slot >= 0 && !req->skip_total;
-        if (KW_LIKELY(link != NULL) && (KW_LIKELY(plain) || !held_by_locks(pipeline, link, req, follows))) {
-            kw_request_set_state(req, KW_REQ_INFLIGHT);
-            int err = KW_LIKELY(plain) ? kw_link_send(link, req, bytes, len)
-                                       : kw_locked_send(link, req, bytes, len, follows && req->slot >= 0);
-            if (KW_UNLIKELY(err)) fail_out_of_memory(worker, req);
-            return;
-        }
-    }
-    if (KW_UNLIKELY(req->flags & KW_REQF_DURABLE) && kw_durable_must_reject(worker, req)) {
+    if (req->flags & KW_REQF_DURABLE && kw_durable_must_reject(worker, req)) {
         expire_request(worker, req);
         return;
     }
@@ -164,6 +161,32 @@ void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const
         return;
     }
     kw_dispatch_park(req, 0);
+}
+
+KW_INLINE void kw_dispatch_new_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes,
+                                      size_t len) {
+    struct kw_worker *worker = pipeline->worker;
+    kw_dispatch_append(pipeline, req);
+    bool follows = note_arrival(worker, pipeline, req);
+    struct kw_link *prefer = KW_UNLIKELY(kw_durable_is_active(worker)) ? kw_durable_begin(pipeline, req) : NULL;
+    if (KW_LIKELY(can_send_now(worker, pipeline, req))) {
+        struct kw_link *link = kw_route_link(worker, req, prefer);
+        if (KW_UNLIKELY(worker->clock.received_us != worker->clock.now_us) && timed_out_in_backlog(pipeline, link)) {
+            expire_request(worker, req);
+            return;
+        }
+        if (KW_LIKELY(link && ignores_locks(link, req, follows))) {
+            kw_request_set_state(req, KW_REQ_INFLIGHT);
+            if (KW_UNLIKELY(kw_link_send(link, req, bytes, len))) fail_out_of_memory(worker, req);
+            return;
+        }
+        if (link && send_around_locks(link, req, bytes, len, follows)) return;
+    }
+    park_new(pipeline, req, bytes, len);
+}
+
+KW_NOINLINE void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
+    kw_dispatch_new_inline(pipeline, req, bytes, len);
 }
 
 /* Sends a parked request, on `prefer` only if that is set (see order.h). Returns true if it is no longer parked. */

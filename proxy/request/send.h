@@ -13,6 +13,8 @@
  * copied once, or NULL if req->frame holds it.
  */
 void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
+/* The same function, compiled into its caller. Use it only for the most common commands. */
+void kw_dispatch_new_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
 
 enum kw_run_passes {
     KW_RUN_NEEDED, /* pipelines that requested a pass */

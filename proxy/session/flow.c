@@ -31,7 +31,7 @@ enum {
  * their effects, so the limit doubles every second. Eventually all run, as in Redis, unless client-output-buffer-limit
  * closes the client.
  */
-static size_t unread_allowed(const struct kw_session *session) {
+static KW_NOINLINE size_t unread_allowed(const struct kw_session *session) {
     if (!session->ever_authenticated) return UNAUTHENTICATED_BYTES;
     size_t allowed = UNREAD_BYTES;
     size_t waiting = kw_intake_backlog(session);
@@ -44,7 +44,7 @@ static size_t unread_allowed(const struct kw_session *session) {
     return waiting > allowed ? waiting : allowed;
 }
 
-bool kw_flow_is_backlogged(const struct kw_session *session) {
+KW_INLINE bool kw_flow_is_backlogged(const struct kw_session *session) {
     size_t unread = kw_session_output_bytes(session);
     return KW_UNLIKELY(unread > UNAUTHENTICATED_BYTES) && unread > unread_allowed(session);
 }
@@ -58,7 +58,7 @@ bool kw_flow_caught_up(const struct kw_session *session) {
  * Returns true if the client has enough requests in flight for its average reply size. Four are always allowed. The
  * window shrinks when many clients fetch large values, to limit head-of-line blocking.
  */
-static bool window_is_full(const struct kw_session *session) {
+static KW_INLINE bool window_is_full(const struct kw_session *session) {
     size_t reply_bytes = (size_t)session->pipeline.reply_avg + 1;
     size_t expected = (session->pipeline.inflight + 1) * reply_bytes;
     if (KW_LIKELY(expected <= SHARE_BYTES) || session->pipeline.inflight < 4) return false;
@@ -88,18 +88,31 @@ static bool must_pause(const struct kw_session *session) {
     return !kw_flow_is_mid_operation(session) && (!kw_watch_is_open(pipeline) || kw_watch_is_lost(pipeline));
 }
 
-bool kw_flow_full(const struct kw_session *session) {
-    if (session->pipeline.closing || session->pipeline.close_after_reply) return true;
-    if (session->pipeline.hold)
-        return !(session->intake && session->intake->streaming && kw_upload_ready(&session->pipeline));
-    if (KW_UNLIKELY(session->pipeline.leaving) && kw_flow_is_leaving(session)) return true;
-    if (session->pipeline.wait_idle) return true;
-    bool flagged = session->wait_unpause || session->wait_script || session->throttled || session->departing;
-    if (KW_UNLIKELY(flagged) && must_pause(session)) return true;
-    size_t max = kw_server_limits(session->worker->server)->max_inflight;
-    if (session->pipeline.inflight >= max) return true;
-    if (window_is_full(session)) return true;
-    return session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_is_backlogged(session);
+static KW_INLINE bool is_at_limit(const struct kw_session *session) {
+    return session->pipeline.inflight >= kw_server_limits(session->worker->server)->max_inflight ||
+           window_is_full(session) || session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_is_backlogged(session);
+}
+
+static KW_INLINE bool is_flagged(const struct kw_session *session) {
+    return session->wait_unpause || session->wait_script || session->throttled || session->departing;
+}
+
+/* kw_flow_full() for a session that is closing, waiting or leaving. */
+static KW_NOINLINE bool is_held_back(const struct kw_session *session) {
+    const struct kw_pipeline *pipeline = &session->pipeline;
+    if (pipeline->closing || pipeline->close_after_reply) return true;
+    if (pipeline->hold) return !(session->intake && session->intake->streaming && kw_upload_ready(pipeline));
+    return kw_flow_is_leaving(session) || pipeline->wait_idle || (is_flagged(session) && must_pause(session)) ||
+           is_at_limit(session);
+}
+
+KW_INLINE bool kw_flow_full(const struct kw_session *session) {
+    const struct kw_pipeline *pipeline = &session->pipeline;
+    if (KW_UNLIKELY(pipeline->hold || pipeline->wait_idle || pipeline->leaving || pipeline->close_after_reply ||
+                    pipeline->closing) ||
+        KW_UNLIKELY(is_flagged(session)))
+        return is_held_back(session);
+    return KW_UNLIKELY(is_at_limit(session));
 }
 
 bool kw_flow_is_blocked(const struct kw_session *session) {

@@ -93,7 +93,7 @@ static void release_if_idle(struct kw_session *session) {
     if (intake && !intake->partial && !intake->streaming && intake->backlog.bytes == 0) kw_intake_free(session);
 }
 
-static void protocol_error(struct kw_session *session, const char *text) {
+static KW_NOINLINE void protocol_error(struct kw_session *session, const char *text) {
     struct kw_worker *worker = session->worker;
     struct kw_request *req = kw_request_new(worker);
     req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
@@ -130,7 +130,7 @@ static bool partial_append(struct kw_session *session, struct input *in, size_t 
     return true;
 }
 
-static void out_of_memory(struct kw_session *session) {
+static KW_NOINLINE void out_of_memory(struct kw_session *session) {
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING,
                    "Closed %s: out of memory while reading its request. Check proxy_used_memory in INFO. Lower "
@@ -140,7 +140,7 @@ static void out_of_memory(struct kw_session *session) {
 }
 
 /* Moves an incomplete frame from the read buffer to the partial-frame buffer, together with the parser's state. */
-static bool save_partial(struct kw_session *session, struct input *in, size_t len) {
+static KW_NOINLINE bool save_partial(struct kw_session *session, struct input *in, size_t len) {
     struct kw_worker *worker = session->worker;
     struct kw_intake *intake = intake_get(session);
     struct kw_request_parse spare = intake->parse;
@@ -174,7 +174,7 @@ static bool try_streaming(struct kw_session *session) {
     return kw_request_parse(&intake->parse, limits_of(session), original->data, original->len) == KW_REQUEST_BIG;
 }
 
-static bool big_begin(struct kw_session *session) {
+static KW_NOINLINE bool big_begin(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_big *grown = kw_realloc_try(intake->bigs, (intake->big_count + 1) * sizeof(*grown));
     if (!grown) {
@@ -234,7 +234,7 @@ static size_t bytes_to_copy(const struct kw_intake *intake, const struct input *
 }
 
 /* Runs the complete frame in the partial-frame buffer, or keeps it there if it must wait. */
-static void run_carried(struct kw_session *session) {
+static KW_NOINLINE void run_carried(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
     struct kw_frame_source frame = {
         .parse = &intake->parse,
@@ -270,7 +270,7 @@ static void carried_frame_done(struct kw_session *session, struct input *in) {
 }
 
 /* Continues parsing the frame in the partial-frame buffer. */
-static void step_carried(struct kw_session *session, struct input *in) {
+static KW_NOINLINE void step_carried(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
     if (intake->big_left > 0) {
         big_bytes(session, in);
@@ -304,7 +304,7 @@ static void step_carried(struct kw_session *session, struct input *in) {
 }
 
 /* Parses one frame that starts in the read buffer. */
-static void step_fresh(struct kw_session *session, struct input *in) {
+static KW_INLINE void step_fresh(struct kw_session *session, struct input *in) {
     struct kw_worker *worker = session->worker;
     struct kw_request_parse *parse = &worker->parse;
     const char *base = in->chunk->data + in->off;
@@ -331,19 +331,15 @@ static bool is_ready(const struct kw_session *session) {
     return session->intake && session->intake->ready;
 }
 
-static bool in_progress(const struct kw_session *session) {
-    return session->intake && session->intake->partial;
-}
-
 /* Runs commands from the input until it is empty or flow control stops the session. */
-static void process(struct kw_session *session, struct input *in) {
+static KW_NOINLINE void process(struct kw_session *session, struct input *in) {
     while ((in->len > 0 || is_ready(session)) && !kw_flow_full(session)) {
-        if (KW_UNLIKELY(is_ready(session))) {
-            run_carried(session);
-        } else if (in_progress(session)) {
-            step_carried(session, in);
-        } else {
+        if (KW_LIKELY(!session->intake || !session->intake->partial)) {
             step_fresh(session, in);
+        } else if (is_ready(session)) {
+            run_carried(session);
+        } else {
+            step_carried(session, in);
         }
     }
 }

@@ -11,6 +11,7 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "cluster/keyspace/namespace.h"
@@ -90,7 +91,7 @@ void kw_session_close_after_reply(struct kw_session *session) {
     kw_session_mark_dirty(session);
 }
 
-size_t kw_session_output_bytes(const struct kw_session *session) {
+KW_INLINE size_t kw_session_output_bytes(const struct kw_session *session) {
     return session->pipeline.out.bytes + kw_stream_unsent(&session->stream);
 }
 

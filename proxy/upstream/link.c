@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "proxy/core/pipeline.h"
@@ -229,7 +230,7 @@ struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
     return link;
 }
 
-void kw_link_mark_dirty(struct kw_link *link) {
+KW_INLINE void kw_link_mark_dirty(struct kw_link *link) {
     if (link->dirty) return;
     link->dirty = true;
     link->dirty_next = link->worker->links.dirty;
@@ -262,7 +263,7 @@ uint64_t kw_link_sent_offset(const struct kw_link *link) {
     return link->connected && !link->login ? link->enqueued - link->out.bytes : 0;
 }
 
-static void fifo_push(struct kw_link *link, struct kw_request *req) {
+static KW_INLINE void fifo_push(struct kw_link *link, struct kw_request *req) {
     req->link = link;
     req->link_next = NULL;
     if (link->tail) {
@@ -275,7 +276,7 @@ static void fifo_push(struct kw_link *link, struct kw_request *req) {
     req->sent_us = kw_worker_now_us(link->worker);
 }
 
-struct kw_request *kw_link_pop(struct kw_link *link) {
+KW_INLINE struct kw_request *kw_link_pop(struct kw_link *link) {
     struct kw_request *req = link->head;
     link->head = req->link_next;
     if (!link->head) {
@@ -289,7 +290,7 @@ struct kw_request *kw_link_pop(struct kw_link *link) {
 }
 
 /* Resets the request's reply state, which may still hold an earlier rejection. */
-static void expect_reply(struct kw_link *link, struct kw_request *req) {
+static KW_INLINE void expect_reply(struct kw_link *link, struct kw_request *req) {
     if (KW_UNLIKELY(req->reply.bytes > 0)) kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
     req->skip = req->skip_total;
@@ -308,7 +309,7 @@ void kw_link_abandon(struct kw_link *link) {
 }
 
 /* Makes the bytes that were just copied to link->out the request's frame, so that it can be resent. */
-static inline void share_frame(struct kw_link *link, struct kw_request *req, const char *copy, size_t len) {
+static KW_INLINE void share_frame(struct kw_link *link, struct kw_request *req, const char *copy, size_t len) {
     struct kw_chunk *chunk = link->out.tail->chunk;
     req->frame.chunk = kw_chunk_ref(chunk);
     req->frame.off = (size_t)(copy - chunk->data);
@@ -316,7 +317,7 @@ static inline void share_frame(struct kw_link *link, struct kw_request *req, con
 }
 
 /* Puts a request in flight whose last `len` bytes were just queued. Returns 0. */
-static inline int end_send(struct kw_link *link, struct kw_request *req, size_t len) {
+static KW_INLINE int end_send(struct kw_link *link, struct kw_request *req, size_t len) {
     link->enqueued += len;
     req->link_end = link->enqueued;
     fifo_push(link, req);
@@ -336,7 +337,7 @@ int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *h
     return end_send(link, req, len);
 }
 
-int kw_link_send_asking(struct kw_link *link, const struct kw_request *req) {
+KW_NOINLINE int kw_link_send_asking(struct kw_link *link, const struct kw_request *req) {
     static const char asking[] = "*1\r\n$6\r\nASKING\r\n";
     return req->asking ? kw_link_send_internal(link, NULL, asking, sizeof(asking) - 1) : 0;
 }
@@ -346,7 +347,7 @@ static void on_touch_reply(struct kw_link *link, struct kw_request *req KW_UNUSE
     if (kw_reply_is_node_busy(text, len)) link->touch = KW_TOUCH_UNKNOWN;
 }
 
-int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
+KW_NOINLINE int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
     static const struct kw_reply_handler handler = {.reply = on_touch_reply};
     uint8_t wanted = no_touch ? KW_TOUCH_DISABLED : KW_TOUCH_DEFAULT;
     if (link->touch == wanted) return 0;
@@ -363,7 +364,7 @@ int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len) 
 }
 
 /* Queues a frame without its first `skip` bytes. Large pieces are queued by reference, because it may be resent. */
-static int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_t skip) {
+static KW_NOINLINE int queue_frame(struct kw_link *link, const struct kw_frame *frame, size_t skip) {
     struct kw_pool *pool = link->worker->pool;
     int err = 0;
     if (frame->chunk) {
@@ -400,7 +401,7 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
 }
 
 /* Handles uncommon prerequisites: scripts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
-static int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
     if (req->flags & KW_REQF_RUN && kw_link_query_run_id(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
@@ -412,8 +413,7 @@ static int prepare(struct kw_link *link, struct kw_request *req, const char *byt
 }
 
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
-__attribute__((always_inline)) static inline int begin_send(struct kw_link *link, struct kw_request *req,
-                                                            const char *bytes, size_t len) {
+static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO |
                              KW_REQF_RUN | KW_REQF_DURABLE;
     expect_reply(link, req);
@@ -430,7 +430,7 @@ int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const ch
     return kw_link_queue_prefixed(link, &req->frame, prefix) ? KW_ENOMEM : end_send(link, req, 0);
 }
 
-int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+KW_INLINE int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_worker *worker = link->worker;
     if (begin_send(link, req, bytes, len)) return KW_ENOMEM;
     if (KW_LIKELY(bytes != NULL)) {

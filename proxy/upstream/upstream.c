@@ -129,14 +129,10 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     return link;
 }
 
-/*
- * The choice depends only on the client while routes.seq is unchanged. All of a client's requests for a node must share
- * one link to stay in order.
- */
-struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id) {
+static KW_NOINLINE struct kw_link *pick_among_several(struct kw_node *node, enum kw_link_kind kind,
+                                                      uint64_t client_id) {
     struct kw_link **links = node->links[kind];
     unsigned wanted = links_wanted(node);
-    if (KW_LIKELY(wanted == 1 && node->link_count[kind] == 1 && !links[0]->paused && !links[0]->held)) return links[0];
     while (node->link_count[kind] < wanted && add_link(node, kind)) continue;
     unsigned count = node->link_count[kind];
     for (unsigned i = 0; i < count; i++) {
@@ -149,6 +145,17 @@ struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint6
     /* No link can be added, so a paused one must resume for the other clients. */
     node->worker->links.recheck_paused = true;
     return links[client_id % count];
+}
+
+/*
+ * The choice depends only on the client while routes.seq is unchanged. All of a client's requests for a node must share
+ * one link to stay in order.
+ */
+KW_INLINE struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id) {
+    struct kw_link *first = node->links[kind][0];
+    if (KW_LIKELY(node->link_count[kind] == 1 && links_wanted(node) == 1 && !first->paused && !first->held))
+        return first;
+    return pick_among_several(node, kind, client_id);
 }
 
 /* Closes an extra link once it is idle. */

@@ -11,6 +11,7 @@
 #include <sys/queue.h>
 #include <uv.h>
 
+#include "base/base.h"
 #include "base/buffer.h"
 #include "base/metrics/histogram.h"
 #include "base/net/dial.h"
@@ -202,9 +203,10 @@ void kw_node_close_links(struct kw_node *node, const char *why);
 /* Returns a shared link, or NULL while the node is unreachable (see node->last_error). */
 struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id);
 /* Like kw_link_pick(), for a client's request. Picks the kind that matches the request's protocol. */
-static inline struct kw_link *kw_link_for(struct kw_node *node, const struct kw_request *req, enum kw_link_kind resp2,
-                                          enum kw_link_kind resp3) {
-    return kw_link_pick(node, req->flags & KW_REQF_RESP3 ? resp3 : resp2, req->pipeline->id);
+static KW_INLINE struct kw_link *kw_link_for(struct kw_node *node, const struct kw_request *req,
+                                             enum kw_link_kind resp2, enum kw_link_kind resp3) {
+    uint64_t id = req->pipeline->id;
+    return req->flags & KW_REQF_RESP3 ? kw_link_pick(node, resp3, id) : kw_link_pick(node, resp2, id);
 }
 /* Returns an idle or new private link that uses `resp`, or NULL. Release it with kw_link_put_private(). */
 struct kw_link *kw_link_get_private(struct kw_node *node, int resp);

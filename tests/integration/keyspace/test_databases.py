@@ -61,6 +61,16 @@ class Databases(harness.ProxyTest):
         self.assertIn(b" db=3 ", c("CLIENT", "INFO"))
         self.assertEqual(c("GET", "a"), b"3")
 
+    def test_pipelined_commands_of_every_length(self):
+        """The stored name can need one more digit, and commands of about 1 KiB and more are mapped differently."""
+        lengths = [*range(0, 12), *range(90, 102), *range(960, 1030)]
+        for database, tag in ((3, b"{db3q}"), (12, b"{db12i}")):
+            self.c.ok("SELECT", database)
+            commands = [x for n in lengths for x in (("SET", b"k" * n, n), ("APPEND", b"k" * n, "!"), ("GET", b"k" * n))]
+            self.assertEqual(self.c.pipeline(commands)[2::3], [b"%d!" % n for n in lengths])
+            stored = [name for node in self.cluster.nodes for name in node("KEYS", tag + b"*")]
+            self.assertEqual(set(stored), {tag + b"k" * n for n in lengths})
+
     def test_select_inside_multi(self):
         c = self.c
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 3), ("SET", "a", 1), ("EXEC",)])[-1], [b"OK", b"OK"])

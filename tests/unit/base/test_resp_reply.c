@@ -2,12 +2,15 @@
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include <cmocka.h>
 
+#include "base/arg.h"
 #include "base/base.h"
+#include "base/resp/header.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
 
@@ -253,6 +256,28 @@ static void test_unwrapped_array_ends_after_header(void **state KW_UNUSED) {
     assert_int_equal(scan.first, '-');
 }
 
+/* Changes each byte of some headers to every value, and cuts them at every length. */
+static void test_header_accepts_only_canonical_lines(void **state KW_UNUSED) {
+    static const char *const lines[] = {"$0\r\n", "$9\r\n", "$10\r\n", "$123\r\n", "$999999999\r\n", "$1000000000\r\n"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(lines); i++) {
+        size_t size = strlen(lines[i]);
+        for (size_t change = 0; change < size * 256; change++) {
+            char line[16] = {0}, canonical[32];
+            memcpy(line, lines[i], size);
+            line[change / 256] = (char)(change % 256);
+            size_t expected = kw_digits(line + 1, line + size), number = 0;
+            size_t expected_len = (size_t)snprintf(canonical, sizeof(canonical), "$%zu\r\n", expected);
+            for (size_t len = 0; len <= size; len++) {
+                const char *at = line;
+                bool valid = expected < 1000000000 && expected_len <= len && memcmp(line, canonical, expected_len) == 0;
+                assert_int_equal(kw_resp_take_header(&at, line + len, '$', &number), valid);
+                assert_ptr_equal(at, valid ? line + expected_len : line);
+                if (valid) assert_int_equal(number, expected);
+            }
+        }
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_finds_end_of_every_type),
@@ -262,6 +287,7 @@ int main(void) {
         cmocka_unit_test(test_rejects_huge_counts_before_overflow),
         cmocka_unit_test(test_handles_bulk_over_4_gib),
         cmocka_unit_test(test_handles_deep_nesting),
+        cmocka_unit_test(test_header_accepts_only_canonical_lines),
         cmocka_unit_test(test_unwrapped_array_ends_after_header),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -4,6 +4,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include <cmocka.h>
@@ -111,6 +112,18 @@ static void test_commands_with_keys_have_rules(void **state) {
     }
 }
 
+/* kw_map_single_key() does not look at the rule. */
+static void test_single_key_commands_map_only_their_key(void **state) {
+    (void)state;
+    assert_true(kw_command_lookup("get", 3)->single_key);
+    assert_true(kw_command_lookup("set", 3)->single_key);
+    for (unsigned id = 0; id < kw_command_table_count(); id++) {
+        const struct kw_command *cmd = kw_command_by_id(id);
+        if (cmd->single_key && (kw_name_rule(cmd) != KW_NAMES_KEYS || abs(cmd->arity) < 2 || abs(cmd->arity_newer) < 2))
+            fail_msg("%s", cmd->name);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_tags_are_fixed),
@@ -118,6 +131,7 @@ int main(void) {
         cmocka_unit_test(test_strips_tags_from_messages),
         cmocka_unit_test(test_distributed_databases),
         cmocka_unit_test(test_commands_with_keys_have_rules),
+        cmocka_unit_test(test_single_key_commands_map_only_their_key),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -82,10 +82,34 @@ static void test_sliced_crc_matches_reference(void **state) {
     }
 }
 
+/* Short keys find their braces while they are hashed, so every pair of positions matters. */
+static void test_braces_at_every_position(void **state) {
+    (void)state;
+    for (size_t len = 2; len <= 20; len++) {
+        for (size_t open = 0; open < len; open++) {
+            for (size_t other = open + 1; other < len; other++) {
+                unsigned char key[] = "abcdefghijklmnopqrst";
+                key[open] = key[other] = '{';
+                assert_int_equal(kw_slot_of_key((const char *)key, len), reference_slot(key, len));
+                key[other] = '}';
+                size_t tag_len = other - open - 1;
+                assert_int_equal(kw_slot_of_key((const char *)key, len),
+                                 tag_len ? reference_slot(key + open + 1, tag_len) : reference_slot(key, len));
+                if (other + 1 == len) continue;
+                key[other] = '{';
+                key[len - 1] = '}';
+                assert_int_equal(kw_slot_of_key((const char *)key, len),
+                                 reference_slot(key + open + 1, len - open - 2));
+            }
+        }
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_known_vectors),
         cmocka_unit_test(test_hash_tags),
+        cmocka_unit_test(test_braces_at_every_position),
         cmocka_unit_test(test_sliced_crc_matches_reference),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -197,7 +197,8 @@ static void test_out_of_memory_keeps_frame(void **state KW_UNUSED) {
     for (long nth = 1; nth <= 4; nth++) {
         struct kw_request *req = sent_request_of("BLPOP k 9");
         worker->clock.now_us = PARSED_US + 1500 * 1000;
-        kw_outq_clear(&worker->requests.park, worker->pool); /* force the copy to allocate */
+        kw_chunk_unref(worker->requests.park); /* force the copy to allocate */
+        worker->requests.park = NULL;
         size_t old_len = req->frame.len;
         kw_alloc_fail_nth(nth);
         kw_blocking_begin(worker, req);
