@@ -7,13 +7,28 @@
 
 #include <string.h>
 
+#include "base/alloc.h"
+
 static struct kw_sketch_counter *find(struct kw_sketch *sketch, const void *item, size_t len, uint8_t hash) {
-    const uint8_t *end = sketch->hashes + KW_SKETCH_SIZE;
-    for (const uint8_t *at = sketch->hashes; (at = memchr(at, hash, (size_t)(end - at))); at++) {
-        struct kw_sketch_counter *counter = &sketch->counters[at - sketch->hashes];
-        if (counter->item.len == len && memcmp(counter->item.data, item, len) == 0) return counter;
+    for (unsigned at = sketch->by_hash[hash]; at; at = sketch->counters[at - 1].next) {
+        const struct kw_arg *other = &sketch->counters[at - 1].item;
+        if (other->len == len && other->data[0] == *(const char *)item && memcmp(other->data, item, len) == 0)
+            return &sketch->counters[at - 1];
     }
     return NULL;
+}
+
+/* Moves a counter to the list of another hash. An unused counter is in no list. */
+static void rehash(struct kw_sketch *sketch, unsigned index, uint8_t hash) {
+    struct kw_sketch_counter *counter = &sketch->counters[index];
+    if (counter->item.len > 0) {
+        uint16_t *at = &sketch->by_hash[counter->hash];
+        while (*at != index + 1) at = &sketch->counters[*at - 1].next;
+        *at = counter->next;
+    }
+    counter->hash = hash;
+    counter->next = sketch->by_hash[hash];
+    sketch->by_hash[hash] = (uint16_t)(index + 1);
 }
 
 static unsigned find_min(struct kw_sketch *sketch) {
@@ -28,16 +43,17 @@ uint32_t kw_sketch_add(struct kw_sketch *sketch, const void *item, size_t len, u
     struct kw_sketch_counter *counter = find(sketch, item, len, hash);
     if (!counter) {
         unsigned index = find_min(sketch);
-        sketch->hashes[index] = hash;
+        rehash(sketch, index, hash);
         counter = &sketch->counters[index];
         counter->error = counter->count;
-        kw_str_clear(&counter->item);
-        kw_str_append(&counter->item, item, len);
+        char *copy = counter->small;
+        if (len > sizeof(counter->small)) copy = counter->large = kw_realloc(counter->large, len);
+        counter->item = (struct kw_arg){memcpy(copy, item, len), len};
     }
     return ++counter->count - counter->error;
 }
 
 void kw_sketch_deinit(struct kw_sketch *sketch) {
-    for (unsigned i = 0; i < KW_SKETCH_SIZE; i++) kw_str_deinit(&sketch->counters[i].item);
+    for (unsigned i = 0; i < KW_SKETCH_SIZE; i++) kw_free(sketch->counters[i].large);
     memset(sketch, 0, sizeof(*sketch));
 }

@@ -3,7 +3,7 @@
  * Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data Streams", 2005). A new item takes over the
  * smallest counter. Any item with a frequency above 1 / KW_SKETCH_SIZE is guaranteed a counter.
  *
- * Zero-initialize a sketch. Not thread-safe.
+ * Zero-initialize a sketch, and do not copy it. Not thread-safe.
  */
 #ifndef KW_BASE_METRICS_SKETCH_H
 #define KW_BASE_METRICS_SKETCH_H
@@ -11,19 +11,23 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "base/str.h"
+#include "base/arg.h"
 
 enum { KW_SKETCH_SIZE = 256 };
 
 struct kw_sketch_counter {
-    struct kw_str item; /* owned */
+    struct kw_arg item; /* in `small` or `large` */
+    char *large;        /* owned; NULL until an item does not fit in `small` */
     uint32_t count;     /* upper bound on the item's occurrences */
     uint32_t error;     /* count - error is the lower bound */
+    uint16_t next;      /* 1-based index of the next counter with the same hash; 0: none */
+    uint8_t hash;
+    char small[29]; /* makes the struct 64 bytes */
 };
 
 struct kw_sketch {
     struct kw_sketch_counter counters[KW_SKETCH_SIZE]; /* unused counters have a count of 0 */
-    uint8_t hashes[KW_SKETCH_SIZE];                    /* item hashes; small enough for a linear scan */
+    uint16_t by_hash[UINT8_MAX + 1];                   /* 1-based index of the first counter; 0: none */
     uint32_t min_count;                                /* lower bound on all counts */
     unsigned hand;                                     /* clock hand; earlier counts exceed `min_count` */
 };
