@@ -44,7 +44,7 @@ if(NOT level STREQUAL " -O0" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ
   target_compile_options(kw_flags INTERFACE -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2)
 endif()
 
-# Link-time optimization (LTO) saves about 12% of the instructions per request. Test programs link without it, because
+# Link-time optimization (LTO) saves up to 28% of the instructions per request. Test programs link without it, because
 # --wrap has no effect on calls that LTO resolves. A build with tests therefore needs fat objects, which also contain
 # machine code and take longer to compile.
 if(KEYWAY_LTO AND CMAKE_C_COMPILER_ID STREQUAL "GNU" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)

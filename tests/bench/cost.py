@@ -1,7 +1,8 @@
 """
 Counts the instructions and system calls that the proxy spends per request, next to the baseline in cost_baseline.json.
 
-    ./dev bench cost [ROW ...]              Print all workloads (cost_workloads.py), or the given ones
+    ./dev bench cost [ROW ...]              Print all workloads (cost_workloads.py) and the targets, or the given workloads
+    ./dev bench cost --targets              Print only the targets, next to commit 997cb7a (built on first use)
     ./dev bench cost --profile ROW [-n N]   Also print the N most expensive functions of one workload
     ./dev bench cost --rewrite              Measure all workloads and save the result as the new baseline
 """
@@ -13,6 +14,7 @@ import os
 import re
 import sys
 
+import baseline as earlier
 import cost_meter
 import cost_workloads
 import harness
@@ -27,6 +29,13 @@ DEPENDS = {
     "instructions": ("libc6", "libuv1", "libjemalloc2", "valgrind", "node", "compiler", "avx2"),
     "calls": ("libc6", "libuv1", "libjemalloc2", "node"),
 }
+EARLIER_COMMIT = "997cb7a"
+# (title, workload, the workload that it is divided by or None, upper limit)
+TARGETS = (
+    ("GET in pipelines of 32", "get-pipeline", None, 1200),
+    ("SET in pipelines of 32", "set-pipeline", None, 1200),
+    ("GET in database 3, relative to database 0", "get-database", "get", 1.1),
+)
 
 
 def load_baseline():
@@ -77,8 +86,8 @@ def check_cost(name, figure, found, baseline, allowed):
 
 
 @contextlib.contextmanager
-def running(meters):
-    """Starts one cluster, and one instrumented proxy for each meter class."""
+def running(meters, earlier_bin=None):
+    """Starts one cluster and an instrumented proxy for each meter class, then the proxy in `earlier_bin` if it is set."""
     with contextlib.ExitStack() as stack:
         cluster = harness.Cluster()
         stack.callback(cluster.stop)
@@ -87,6 +96,9 @@ def running(meters):
             if meter.missing():
                 sys.exit(meter.missing())
             proxies.append(meter(cluster))
+            stack.callback(proxies[-1].stop)
+        if earlier_bin:
+            proxies.append(cost_meter.Instructions(cluster, program=os.path.join(earlier_bin, "keyway-proxy")))
             stack.callback(proxies[-1].stop)
         cost_workloads.fill(proxies[0])
         yield proxies
@@ -111,6 +123,20 @@ def show(names, proxies):
     return measured
 
 
+def show_targets(proxies):
+    """Measures the targets on the current proxy and, if there is a second one, on that of EARLIER_COMMIT."""
+    print("\n| Instructions per request | Keyway | %s | Ratio | Target |\n|---|---|---|---|---|" % EARLIER_COMMIT)
+    for title, name, divisor, limit in TARGETS:
+        found = []
+        for proxy in proxies:
+            counts = [proxy.measure(cost_workloads.ROWS[row])["instructions"] if row else 1 for row in (name, divisor)]
+            found.append(counts[0] / counts[1])
+        text = ("{:.2f}" if divisor else "{:,.0f}").format
+        before = "%s | %.2f" % (text(found[1]), found[0] / found[1]) if len(found) > 1 else "- | -"
+        verdict = "met" if found[0] <= limit else "not met"
+        print("| %s | %s | %s | &le; %s: %s |" % (title, text(found[0]), before, text(limit), verdict), flush=True)
+
+
 def show_profile(name, lines, proxy):
     print("\nInstructions per %s for %s, by function:" % (cost_workloads.ROWS[name].unit, name))
     costs = proxy.profile(cost_workloads.ROWS[name])
@@ -123,6 +149,8 @@ def main(args):
     options = argparse.ArgumentParser(prog="./dev bench cost", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--profile", metavar="ROW", choices=list(cost_workloads.ROWS), help="Profile this workload")
     options.add_argument("--rewrite", action="store_true", help="Save the results as the new baseline")
+    options.add_argument("--targets", action="store_true", help="Measure only the targets")
+    options.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + EARLIER_COMMIT)
     options.add_argument("-n", type=int, default=40, dest="lines", help="Print this many functions (default: %(default)s)")
     options.add_argument("rows", nargs="*", help=", ".join(cost_workloads.ROWS))
     options = options.parse_args(args)
@@ -132,8 +160,14 @@ def main(args):
             sys.exit("Unknown workload '%s'. Choose from: %s" % (name, ", ".join(cost_workloads.ROWS)))
     if options.rewrite and (options.rows or options.profile):
         sys.exit("--rewrite measures all workloads. Remove the workload names.")
-    with running(METERS) as proxies:
-        measured = show(names, proxies)
+    if options.targets and (options.rows or options.profile or options.rewrite):
+        sys.exit("--targets cannot be combined with workload names, --profile or --rewrite.")
+    with_targets = not (options.rows or options.profile or options.rewrite)
+    earlier_bin = earlier.build(EARLIER_COMMIT) if with_targets and not options.no_baseline else None
+    with running(METERS[:1] if options.targets else METERS, earlier_bin) as proxies:
+        measured = {} if options.targets else show(names, proxies[:len(METERS)])
+        if with_targets:
+            show_targets([proxy for proxy in proxies if isinstance(proxy, cost_meter.Instructions)])
         if options.profile:
             show_profile(options.profile, options.lines, proxies[0])
     if options.rewrite:

@@ -73,9 +73,9 @@ class Meter(harness.Proxy):
         probe = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True, timeout=60)
         return "cannot trace processes on this host: %s" % probe.stderr.strip() if probe.returncode else ""
 
-    def __init__(self, cluster, directives=None):
+    def __init__(self, cluster, directives=None, program=None):
         self.nodes = [node.proc for node in cluster.nodes]
-        super().__init__(cluster, dict(DIRECTIVES, **(directives or {})))
+        super().__init__(cluster, dict(DIRECTIVES, **(directives or {})), program=program)
 
     def start(self, wait=True):
         self.argv = [arg.format(dir=self.dir) for arg in self.TOOL] + self.argv

@@ -84,6 +84,19 @@ def pipelined_gets(n):
     return [("GET", key(32 * n + i)) for i in range(32)]
 
 
+def pipelined_sets(n):
+    return [("SET", key(32 * n + i), SMALL) for i in range(32)]
+
+
+def database_gets(proxy):
+    """Sets up the GETs of the row `get` in database 3."""
+    conns, units = clients(lambda n: [("GET", key(n))])(proxy)
+    for n, conn in enumerate(conns):
+        conn.client.ok("SELECT", 3)
+        conn.client.ok("SET", key(n), SMALL)
+    return conns, units
+
+
 def mget(n):
     return [["MGET"] + [key(10 * n + i) for i in range(10)]]
 
@@ -128,6 +141,8 @@ ROWS = {
     "get": Row("GET 64 B", "request", clients(lambda n: [("GET", key(n))]), 20),
     "set": Row("SET 64 B", "request", clients(lambda n: [("SET", key(n), SMALL)]), 20),
     "get-pipeline": Row("GET 64 B, pipeline 32", "request", clients(pipelined_gets), 4),
+    "set-pipeline": Row("SET 64 B, pipeline 32", "request", clients(pipelined_sets), 4),
+    "get-database": Row("GET 64 B, database 3", "request", database_gets, 20),
     "mget": Row("Cross-slot MGET, 10 keys", "request", clients(mget), 10),
     "mget-many": Row("MGET of 2,000 keys", "request", clients(lambda n: [("MGET", *map(key, range(2000)))], 1), 2),
     "get-16k": Row("GET 16 KiB", "request", clients(lambda n: [("GET", "large:%d" % n)]), 10),
