@@ -90,8 +90,7 @@ static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int
     kw_sketch_add(&period->sketches[KW_HOT_SLOTS], &item, sizeof(item.slot), hash_of(&item, 0));
 }
 
-__attribute__((noinline)) void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan,
-                                                  const struct kw_arg *argv) {
+KW_NOINLINE void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan, const struct kw_arg *argv) {
     bool one_slot = plan->kind == KW_PLAN_FORWARD || plan->kind == KW_PLAN_EXCLUSIVE;
     for (; hot->countdown < 0; hot->countdown += next_gap(hot)) {
         if (plan->key_count > 0) {

@@ -158,7 +158,7 @@ static void add_member(struct kw_hot_read *read, struct kw_request *req) {
     read->members[read->count++] = req;
 }
 
-__attribute__((noinline)) bool kw_coalesce_join(struct kw_request *req, const char *bytes, size_t len) {
+KW_NOINLINE bool kw_coalesce_join(struct kw_request *req, const char *bytes, size_t len) {
     struct kw_worker *worker = req->pipeline->worker;
     bool sampled = worker->hot_keys.signals & KW_HOT_SAMPLED;
     worker->hot_keys.signals &= (uint8_t)~KW_HOT_SAMPLED;

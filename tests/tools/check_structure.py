@@ -17,15 +17,16 @@ MAX_FIELDS_PER_STRUCT = 50
 SETTINGS = re.compile(r"kw_\w*settings")
 
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.S)
+ATTRIBUTE = re.compile(r"(?:__attribute__\(\(.*?\)\)|KW_PRINTF\(.*?\)) ?")  # these look like function names
 PUBLIC_FUNCTION = re.compile(r"^(?!.*\bstatic\b)(?:\w[^\n;=(]*?[ *])?(\w+)\([^;{}]*\) \{$", re.M)
 STATIC_NAME = re.compile(r"^static\b[^;=(\[{]*?(\w+) ?[;=(\[]", re.M)
 STRUCT = re.compile(r"^struct (\w+) \{$(.*?)^\}", re.M | re.S)
 
 
 def read_sources():
-    """Returns the code of each product file by relative path, without comments and literals."""
+    """Returns the code of each product file by relative path, without comments, literals and attributes."""
     paths = (path for top in PRODUCT for path in sorted((ROOT / top).rglob("*.[ch]")))
-    return {str(path.relative_to(ROOT)): COMMENT_OR_LITERAL.sub("", path.read_text()) for path in paths}
+    return {str(path.relative_to(ROOT)): ATTRIBUTE.sub("", COMMENT_OR_LITERAL.sub("", path.read_text())) for path in paths}
 
 
 def call_graph(sources):
