@@ -342,7 +342,9 @@ static bool transition_aborts(enum kw_request_state from, enum kw_request_state 
 static void test_invalid_transitions_abort(void **state KW_UNUSED) {
     enum { STATES = KW_REQ_DONE + 1 };
     static const bool allowed[STATES][STATES] = {
-        [KW_REQ_NEW] = {[KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_NEW] =
+            {[KW_REQ_COALESCED] = true, [KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_COALESCED] = {[KW_REQ_PARKED] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
         [KW_REQ_PARKED] = {[KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
         [KW_REQ_INFLIGHT] = {[KW_REQ_PARKED] = true, [KW_REQ_REPLICATING] = true, [KW_REQ_DONE] = true},
         [KW_REQ_REPLICATING] = {[KW_REQ_DONE] = true},
