@@ -16,7 +16,9 @@ LIBRARY = "#!lua name=versioned\nredis.register_function('version', function() r
 
 
 class AtomicTest(unittest.TestCase):
-    """Each test has its own cluster of two shards, and migrates the slot of `self.tag` from the first to the second."""
+    """Each test has its own cluster, and migrates the slot of `self.tag` from the first shard to the second. With a
+    third shard, the proxy still reaches a majority of the primaries while one is frozen.
+    """
 
     release = None
     replicas = 1
@@ -25,7 +27,7 @@ class AtomicTest(unittest.TestCase):
         self.is_valkey = self.release.startswith("valkey")
         self.timeout_setting = "cluster-manual-failover-timeout" if self.is_valkey else "cluster-slot-migration-write-pause-timeout"
         config = {self.timeout_setting: PAUSE_TIMEOUT_MS}
-        self.cluster = Cluster(2, self.replicas, 60000, config, password, program=newer_server(self.release), module=module)
+        self.cluster = Cluster(3, self.replicas, 60000, config, password, program=newer_server(self.release), module=module)
         self.addCleanup(self.cluster.stop)
         login = {"cluster-password": password} if password else {}
         self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login})
@@ -34,7 +36,7 @@ class AtomicTest(unittest.TestCase):
         self.meta.leader().keyway("ATTACH", self.source("CLUSTER", "NODES"))
         self.proxy = Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 600000, **login})
         self.addCleanup(self.proxy.stop)
-        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2 * self.replicas, 30, "the replicas")
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 3 * self.replicas, 30, "the replicas")
         wait_until(lambda: all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in self.cluster.nodes), 30, "the nodes' settings")
         self.tag = self.cluster.key(0)
         self.slot = slot_of(self.tag)
@@ -95,7 +97,7 @@ class AtomicTest(unittest.TestCase):
             self.wait_before_handover()
             self.target.freeze()
             self.delay_handover(False)
-            wait_until(lambda: self.jobs(self.source)[0] != "waiting-to-pause", 30, "the source to pause")
+            wait_until(lambda: self.jobs(self.source)[0] not in ("snapshotting", "replicating", "waiting-to-pause"), 30, "the source to pause")
             self.delay_handover(True)
             self.source.freeze()
             self.target.thaw()
@@ -126,7 +128,7 @@ class AtomicTest(unittest.TestCase):
         self.delay_handover(False)
 
     def replica_of(self, primary):
-        return self.cluster.nodes[2 + self.cluster.nodes.index(primary)]
+        return self.cluster.nodes[3 + self.cluster.nodes.index(primary)]
 
 
 class Faults:
@@ -264,12 +266,12 @@ class Contents:
         self.assert_moved_atomically(self.source)
 
     def move_large_slots(self, keys, members):
-        """Moves database 3 and a leaderboard under load. Returns the longest request in seconds."""
+        """Moves database 2 and a leaderboard under load. Returns the longest request in seconds."""
         self.start()
         for first in range(0, members, 1000):
             self.c.ok("ZADD", self.tag, *(arg for i in range(first, first + 1000) for arg in (i, "player:%d" % i)))
         database = self.client()
-        database.ok("SELECT", 3)
+        database.ok("SELECT", 2)
         for first in range(0, keys, 1000):
             database.ok("MSET", *(arg for i in range(first, first + 1000) for arg in (i, i)))
         done, waits = [], [0]
@@ -285,7 +287,7 @@ class Contents:
 
         writer = Worker(write)
         self.addCleanup(done.append, True)
-        self.begin("%d,%d" % tuple(sorted((self.slot, 6232))))
+        self.begin("%d,%d" % tuple(sorted((self.slot, 2859))))
         self.finish(moved=2)
         done.append(True)
         writer.finish()

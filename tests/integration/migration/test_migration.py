@@ -630,7 +630,7 @@ class Migration(harness.ProxyTest):
         source, *_, target = sorted(self.primaries(), key=lambda node: -node["slots"])
         moved = self.last_moved()
         self.meta.leader().keyway("RESHARD", slots, "FROM", source["id"], "TO", target["id"])
-        wait_until(lambda: self.last_moved() not in (moved, 0), 30, "the first slots to have moved")
+        wait_until(lambda: self.last_moved() not in (moved, 0) or not self.meta.leader().keyway("OPS"), 30, "the first slots to have moved")
         return [next(n for n in self.cluster.nodes if n.addr == node["address"]) for node in (source, target)]
 
     def last_moved(self):
@@ -640,6 +640,9 @@ class Migration(harness.ProxyTest):
     def survive(self, kill):
         writers = Writers(self.proxy, allow_indoubt=True)
         self.addCleanup(writers.stop)
+        for node in self.meta.running() if harness.has_atomic_migration() else ():  # one job would move all slots
+            self.addCleanup(lambda node=node: node.alive() and node("CONFIG", "SET", "move-share", 80))
+            node("CONFIG", "SET", "move-share", 15)
         source, target = self.start_migration(2000)
         kill(source, target)
         result, text = self.wait_finished()
