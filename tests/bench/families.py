@@ -5,7 +5,8 @@ Measure the overhead of rewriting key names for numbered databases and key famil
 * the Redis CPU time of short scripts in database 3, next to standalone Redis and commit 997cb7a
 * the Redis CPU time of three BullMQ queues in database 3 and in a key family, next to the same two
 
-Redis CPU time is the total of all three shards. Ratios are medians of the per-round ratios. For a quick run:
+Redis CPU time is the total of all three shards, although database 3 uses only one. On a busy host, runs take longer, and
+the idle shards add more. Ratios are medians of the per-round ratios. For a quick run:
 
   ./dev bench families --only queues --no-family --rounds 3
 """
@@ -120,14 +121,14 @@ def interleave(systems, rounds, sample):
 
 
 def node_us(system, work, count):
-    """Returns the CPU microseconds that all Redis servers spend on each of the `count` units of `work`."""
-    with measure.CpuTimer({"nodes": [node.proc.pid for node in system.nodes]}) as cpu:
+    """Returns the CPU microseconds that each Redis server spends on each of the `count` units of `work`."""
+    with measure.CpuTimer({node: [node.proc.pid] for node in system.nodes}) as cpu:
         work()
-    return cpu.spent["nodes"] * 1e6 / count
+    return [seconds * 1e6 / count for seconds in cpu.spent.values()]
 
 
-def relative(samples, reference):
-    return median([ours / theirs for ours, theirs in zip(samples, reference)])
+def relative(samples, reference, combine):
+    return median([combine(ours) / combine(theirs) for ours, theirs in zip(samples, reference)])
 
 
 def script_us(system, command, text):
@@ -139,7 +140,7 @@ def script_us(system, command, text):
         def work():
             assert set(client.pipeline(calls)) == {None}
 
-        return node_us(system, work, CALLS)
+        return sum(node_us(system, work, CALLS))
 
 
 def show_scripts(systems, options):
@@ -164,10 +165,11 @@ def job_us(system, jobs):
 def show_queues(systems, options):
     harness.ensure_node_packages()
     samples = interleave(systems, options.rounds, lambda system: job_us(system, options.jobs))
-    print("\n| BullMQ | Redis CPU time per job, µs | Relative to standalone Redis (goal in database 3: 1.3) |")
-    print("|---|---|---|")
+    print("\n| BullMQ | Redis CPU time per job, µs | Relative to standalone Redis (goal in database 3: 1.3) | Busiest node only |")
+    print("|---|---|---|---|")
     for system in systems:
-        print("| %s | %.0f | %s |" % (system.title, statistics.median(samples[system]), relative(samples[system], samples[systems[0]])), flush=True)
+        ratios = " | ".join(relative(samples[system], samples[systems[0]], combine) for combine in (sum, max))
+        print("| %s | %.0f | %s |" % (system.title, statistics.median(map(sum, samples[system])), ratios), flush=True)
 
 
 def compare_nodes(stack, options):
