@@ -5,14 +5,13 @@ Measure the cost of ACL checks for a restricted user:
 * the Redis node's CPU time for the user's scripts, relative to the default user and next to an earlier commit
 * the time until ACL SETUSER on one proxy takes effect on another, with three metadata nodes
 
-  ./dev bench users --only scripts
+  ./dev bench users --only scripts --rounds 3
 """
 
 import argparse
 import collections
 import os
 import statistics
-import subprocess
 import time
 
 import baseline
@@ -24,6 +23,7 @@ from meta_harness import SECRET, MetaCluster
 
 RULES = ["on", "nopass", "~key:*", "+@all", "-@dangerous"]
 BASELINE = "997cb7a"
+CALLS = 3000
 
 SCRIPTS = {  # the text and its arguments
     "GET": ["return redis.call('GET', KEYS[1])"],
@@ -70,49 +70,13 @@ def show_requests(cluster):
     print("A restricted user's GET takes %.2f times as many proxy instructions." % (ann / default), flush=True)
 
 
-class Node:
-    """A cluster of one node, whose work is measured in microseconds of CPU time."""
-
-    UNIT, FORMAT, CALLS = "CPU time in µs", "%.1f", 3000
-
-    def __init__(self, program=None):
-        self.cluster = harness.Cluster(1, node_timeout=60000, program=program)
-        self.pid = self.cluster.nodes[0].proc.pid
-
-    def work(self):
-        """Returns the work since the node started."""
-        return measure.cpu_seconds([self.pid]) * 1e6
-
-
-class CountedNode(Node):
-    """A node that runs under callgrind, whose work is measured in instructions."""
-
-    UNIT, FORMAT, CALLS = "instructions", "%.0f", 500
-
-    def __init__(self):
-        self.dir, self.dumps, self.total = harness.temp_dir("callgrind"), 0, 0
-        program = os.path.join(self.dir, "server")
-        with open(program, "w") as f:
-            f.write('#!/bin/sh\nexec valgrind -q --tool=callgrind --callgrind-out-file=%s/out %s "$@"\n' % (self.dir, harness.redis_server()))
-        os.chmod(program, 0o755)
-        super().__init__(program)
-
-    def work(self):
-        subprocess.run(["vgdb", "--pid=%d" % self.pid, "dump"], capture_output=True, timeout=60, check=True)
-        self.dumps += 1
-        with open(os.path.join(self.dir, "out.%d" % self.dumps)) as f:
-            self.total += cost_meter.summary(f.read())
-        return self.total
-
-
-def work_per_call(node, client, command):
-    """Sends the command in a pipeline, which leaves the node little other work and so gives the highest ratios."""
+def node_us(cluster, client, command):
+    """Returns the node's CPU time per call. A pipeline leaves the node little other work, so it gives the highest ratios."""
     client.ok(*command)
-    before = node.work()
-    replies = client.pipeline([command] * node.CALLS)
-    spent = node.work() - before
+    with measure.CpuTimer({"node": [cluster.nodes[0].proc.pid]}) as cpu:
+        replies = client.pipeline([command] * CALLS)
     assert not any(isinstance(reply, harness.ReplyError) for reply in replies), replies[0]
-    return spent / node.CALLS
+    return cpu.spent["node"] * 1e6 / CALLS
 
 
 def log_in(proxy, user):
@@ -130,13 +94,15 @@ def command_for(admin, row):
 
 
 def show_scripts(options):
-    node = CountedNode() if options.instructions else Node()
+    cluster = harness.Cluster(1, node_timeout=60000)
     programs = {"Restricted user": None}
     if not options.no_baseline:
         programs["Restricted user, " + BASELINE] = os.path.join(baseline.build(BASELINE), "keyway-proxy")
-    proxies = {name: harness.Proxy(node.cluster, {"workers": 1}, program=program) for name, program in programs.items()}
+    proxies = {name: harness.Proxy(cluster, {"workers": 1}, program=program) for name, program in programs.items()}
     admins = {name: proxy.client(timeout=120) for name, proxy in proxies.items()}
-    print("| Call | Script | Rules | Default user, node %s | %s |" % (node.UNIT, " | ".join(proxies)))
+    for admin in admins.values():
+        harness.wait_until(lambda: admin("EXISTS", "app:1") == 0, 120, "the proxy to reach the node")
+    print("| Call | Script | Rules | Default user, node CPU time | %s |" % " | ".join(proxies))
     print("|---" * (4 + len(proxies)) + "|")
     for row in ROWS:
         sides = {}
@@ -147,16 +113,16 @@ def show_scripts(options):
         samples = collections.defaultdict(list)
         for number in range(options.rounds):
             for name in sorted(sides, reverse=number % 2 == 0):
-                samples[name].append(work_per_call(node, *sides[name]))
+                samples[name].append(node_us(cluster, *sides[name]))
         ratios = ["%.2f" % statistics.median(a / b for a, b in zip(samples[name], samples["default"])) for name in proxies]
-        default = node.FORMAT % statistics.median(samples["default"])
+        default = "%.1f µs" % statistics.median(samples["default"])
         print("| %s | %s | `%s` | %s | %s |" % (row.call, row.script, row.rules, default, " | ".join(ratios)), flush=True)
         for name in proxies:
             sides[name][0].close()
     for name, proxy in proxies.items():
         admins[name].close()
         proxy.stop()
-    node.cluster.stop()
+    cluster.stop()
 
 
 def show_changes(cluster, users):
@@ -179,13 +145,11 @@ def show_changes(cluster, users):
 
 def main(args):
     parser = argparse.ArgumentParser("./dev bench users", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, help="Run this many rounds (default: 7, or 1 with --instructions)")
+    parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
     parser.add_argument("--users", type=int, default=1000, help="Create this many users (default: %(default)s)")
     parser.add_argument("--only", choices=["requests", "scripts", "changes"], help="Run only this part")
-    parser.add_argument("--instructions", action="store_true", help="Count the node's instructions for scripts instead of its CPU time")
     parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + BASELINE)
     options = parser.parse_args(args)
-    options.rounds = options.rounds or (1 if options.instructions else 7)
     if options.only in (None, "scripts"):
         show_scripts(options)
     if options.only != "scripts":
