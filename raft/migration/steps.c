@@ -370,6 +370,16 @@ static void on_replicas(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
+/* A replica that neither the map nor the last probe knows of is new, and has yet to copy everything. */
+static bool may_have_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int primary = kw_map_find(map, peer->id);
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!map->nodes[i].primary && map->nodes[i].primary_index == primary) return true;
+    }
+    return kw_migration_probe(mig, peer)->info.replicas > 0;
+}
+
 static void on_cleared(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER;
@@ -471,7 +481,7 @@ void kw_migration_run_step(struct kw_migration *mig) {
         mig->confirmed = true;
         /* Queried each time, because a replica may have just connected. */
         kw_migration_command(mig, &mig->to, on_replicas, "INFO replication");
-        kw_migration_command(mig, &mig->from, on_replicas, "INFO replication");
+        if (may_have_replicas(mig, &mig->from)) kw_migration_command(mig, &mig->from, on_replicas, "INFO replication");
         break;
     case KW_MIGRATION_CLEAR: clear(mig); break;
     case KW_MIGRATION_POLL: kw_atomic_poll(mig); break;

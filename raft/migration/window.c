@@ -16,7 +16,7 @@ enum {
     DATABASE_KEYS_MAX = 50000,
     AUTOMATIC_KEYS_MAX = 10000, /* beyond this, migrating costs more than co-location saves */
     CHUNK_SLOTS = 128,
-    CHUNK_KEYS = 400,
+    CHUNK_KEYS = 800,
     KEYS_SIZED_PER_MS = 500, /* a slot's keys cannot be paged, so all are sized in one call */
 };
 

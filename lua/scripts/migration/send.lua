@@ -43,16 +43,31 @@ return with_marker('mute', function(is_muted)
   -- Redis 7.0 skips a key that expires during MIGRATE, and UNLINK would then delete it without an "expired" event.
   local min_expiry = is_muted and now[1] * 1000 + now[2] / 1000 + 20 or 0
 
-  -- Returns the keys for MIGRATE, those of them that have not expired, their expiry times, and whether one is large.
-  local function select_keys(candidates, are_small)
+  -- If no key on this node has an expiry time, that saves a command per key.
+  local has_expiries = not redis.call('INFO', 'keyspace'):find('db0:keys=%d+,expires=0,')
+
+  local function contains_backup(keys)
+    for i = 1, #keys do
+      if keys[i] == backup then
+        return true
+      end
+    end
+    return false
+  end
+
+  -- Returns the keys for MIGRATE, those of them that have not expired, their expiry times if any, and whether one is large.
+  local function select_keys(candidates, are_small, limit)
+    if are_small and not has_expiries and #candidates <= limit and not contains_backup(candidates) then
+      return candidates, candidates, {}, false
+    end
     local keys, live_keys, live_expiries, count, live_count, has_large = {}, {}, {}, 0, 0, false
     for i = 1, #candidates do
-      if key_count + count >= max_keys or bytes >= max_bytes then
+      if count >= limit or bytes >= max_bytes then
         break
       end
       local key = candidates[i]
       -- A key that has expired may count as missing, and then only MIGRATE can remove it.
-      local expires_at = tonumber(pcall_redis('PEXPIRETIME', key)) or -2
+      local expires_at = not has_expiries and -1 or tonumber(pcall_redis('PEXPIRETIME', key)) or -2
       if key ~= backup and (expires_at < 0 or expires_at >= min_expiry) then
         if expires_at ~= -2 then
           if not are_small then
@@ -65,7 +80,7 @@ return with_marker('mute', function(is_muted)
           end
           live_count = live_count + 1
           live_keys[live_count] = key
-          live_expiries[live_count] = expires_at
+          live_expiries[live_count] = expires_at >= 0 and string.format('%.0f', expires_at)
         end
         count = count + 1
         keys[count] = key
@@ -77,18 +92,17 @@ return with_marker('mute', function(is_muted)
   local function back_up(keys, key_expiries)
     local fields = {}
     for i = 1, #keys do
-      local prefix = key_expiries[i] < 0 and '-1 ' or string.format('%.0f ', key_expiries[i])
       fields[2 * i - 1] = keys[i]
-      fields[2 * i] = prefix .. redis.call('DUMP', keys[i])
+      fields[2 * i] = (key_expiries[i] or '-1') .. ' ' .. redis.call('DUMP', keys[i])
     end
     redis.call('HSET', backup, unpack(fields))
   end
 
   local function add_to_reply(keys, key_expiries)
     for i = 1, #keys do
-      if key_expiries[i] >= 0 then
+      if key_expiries[i] then
         expiries[#expiries + 1] = keys[i]
-        expiries[#expiries + 1] = string.format('%.0f', key_expiries[i])
+        expiries[#expiries + 1] = key_expiries[i]
       end
       if lists_names then
         names[#names + 1] = #keys[i] .. ':' .. keys[i]
@@ -124,16 +138,18 @@ return with_marker('mute', function(is_muted)
   end
 
   -- Returns the error if MIGRATE has failed.
-  local function send_keys(slot, are_small)
-    local candidates = redis.call('CLUSTER', 'GETKEYSINSLOT', slot, max_keys + 1)
-    local keys, live_keys, live_expiries, has_large = select_keys(candidates, are_small)
+  local function send_keys(slot, are_small, limit)
+    local candidates = redis.call('CLUSTER', 'GETKEYSINSLOT', slot, limit + 1)
+    local keys, live_keys, live_expiries, has_large = select_keys(candidates, are_small, limit)
     if #keys == 0 then
       return nil
     end
     if keeps_values and has_backup and #live_keys > 0 then
       back_up(live_keys, live_expiries)
     end
-    add_to_reply(live_keys, live_expiries)
+    if has_expiries or lists_names then
+      add_to_reply(live_keys, live_expiries)
+    end
     local reply = migrate(keys, has_large and large_timeout_ms or timeout_ms)
     if reply.err then
       record_failure(slot, live_keys)
@@ -148,15 +164,21 @@ return with_marker('mute', function(is_muted)
 
   local index, failure = FIRST_SLOT, nil
   while ARGV[index] do
-    local slot = ARGV[index]
-    if key_count > 0 and key_count + redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot) > max_keys then
+    local slot, are_small = ARGV[index], ARGV[index + 1] == '1'
+    local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot)
+    -- Splitting a slot costs another batch, so small keys may exceed the limit to avoid that.
+    local fits = key_count + count <= (are_small and 2 * max_keys or max_keys)
+    if key_count > 0 and not fits then
       break
     end
-    failure = send_keys(slot, ARGV[index + 1] == '1')
-    if failure or too_large > 0 or key_count >= max_keys or bytes >= max_bytes then
+    failure = count > 0 and send_keys(slot, are_small, fits and count or max_keys)
+    if failure or too_large > 0 or bytes >= max_bytes or not fits then
       break
     end
     index = index + 2
+    if key_count >= max_keys then
+      break
+    end
   end
   local next_slot = tonumber(ARGV[index] or ARGV[index - 2] + 1)
   return { key_count, bytes, expiries, next_slot, table.concat(names), too_large, failure or 0 }

@@ -14,7 +14,7 @@ FILL = "for i = ARGV[1], ARGV[1] + 99999 do redis.call('ZADD', KEYS[1], i * 7919
 class LongMigrate(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(3, 1, 1000)
+        cls.cluster = harness.Cluster(3, 1, 60000)
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000})
         cls.addClassCleanup(cls.meta.close)
@@ -32,13 +32,19 @@ class LongMigrate(harness.ProxyTest):
         source, target = self.cluster.nodes[:2]
         for first in range(0, 2000000, 100000):
             c.ok("EVAL", FILL, 1, key, first)
-        self.cluster.wait_ok()
+        (replica,) = self.cluster.replicas_of(source)
+        wait_until(lambda: replica("DBSIZE") == 1 and replica.info("replication")["slave_repl_offset"] == source.info("replication")["master_repl_offset"], 60, "the replica")
         forbid_atomic_migration(self.cluster)
         self.leader.keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", source.id, "TO", target.id, "LARGE")
         wait_until(lambda: " blocking=" in self.record(), 60, "the key's size to be recorded")
         self.leader("CONFIG", "SET", "down-after", DOWN_AFTER_MS)
+        for node in self.cluster.nodes[2:]:  # the two primaries are already blocked
+            node("CONFIG", "SET", "cluster-node-timeout", DOWN_AFTER_MS)
         wait_until(lambda: self.record().startswith("move ended"), 120, "the migration to finish")
         self.leader("CONFIG", "SET", "down-after", 60000)
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "cluster-node-timeout", 60000)
+        self.cluster.wait_ok()
         for node in (source, target):
             self.assertNotIn("failover: Primary %s " % node.addr, self.leader.log())
             self.assertEqual(node.info("replication")["role"], "master")
