@@ -6,8 +6,12 @@ the checks of `./dev chaos failover`:
 
 * After each migration, every key is on exactly one shard and its replicas, with the correct value and expiration time.
 * All Redis nodes and the metadata service agree on the slot map, and no slot is left migrating or importing.
+* No acknowledged write is lost, no deleted key comes back, and cross-slot transactions stay atomic (see registers.py).
 * A scan through a proxy returns every key that existed for the entire scan.
 * Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
+  Only a cross-slot transaction may give up while one of its shards is unavailable.
+
+Pass --durable 0 to test the atomic migration of Redis 8.8 and Valkey 9.1. Lost writes are then only counted.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
@@ -23,6 +27,7 @@ import time
 import data
 import failover
 import harness
+import registers
 from harness import ReplyError, wait_until
 from meta_harness import SECRET
 
@@ -34,6 +39,7 @@ COMMAND_TIMEOUT_S = 120
 MAX_SLOTS = 3000
 # Errors that are allowed during a fault: the outcome is unknown, or too few replicas were available.
 ALLOWED_ERRORS = {"INDOUBT", "NOREPLICAS"}
+ALLOWED_TRANSACTION_ERRORS = ALLOWED_ERRORS | {"TIMEOUT", "TRYAGAIN", "CLUSTERDOWN"}
 
 
 class MigrationChecker(failover.FailoverChecker):
@@ -44,25 +50,27 @@ class MigrationChecker(failover.FailoverChecker):
         self.errors = collections.Counter()
         self.scans, self.latest_ms = 0, 0
 
-    def check_errors(self, replies, commands, sent):
+    def check_errors(self, replies, commands, sent, allowed):
         fault_free = self.fault_free_since and sent > self.fault_free_since
         if replies is None and fault_free:
             self.fail("connection closed unexpectedly after %r" % (commands,))
         for reply in replies or []:
             if isinstance(reply, ReplyError):
                 self.errors[reply.code] += 1
-                if fault_free or reply.code not in ALLOWED_ERRORS:
+                if fault_free or reply.code not in allowed:
                     self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", reply))
 
 
 class ErrorCheckingClient:
     """A client mixin that reports errors and closed connections to the checker."""
 
+    allowed_errors = ALLOWED_ERRORS
+
     def send(self, *commands):
         sent = time.monotonic()
         replies = super().send(*commands)
         if not self.stop.is_set():
-            self.checker.check_errors(replies, commands, sent)
+            self.checker.check_errors(replies, commands, sent, self.allowed_errors)
         return replies
 
 
@@ -77,6 +85,14 @@ class Writer(ErrorCheckingClient, failover.Writer):
 
 class Reader(ErrorCheckingClient, failover.Reader):
     pass
+
+
+class RegisterWriter(ErrorCheckingClient, registers.RegisterWriter):
+    pass
+
+
+class TransactionWriter(ErrorCheckingClient, registers.TransactionWriter):
+    allowed_errors = ALLOWED_TRANSACTION_ERRORS
 
 
 class Scanner(ErrorCheckingClient, data.Client):
@@ -100,10 +116,10 @@ class Scanner(ErrorCheckingClient, data.Client):
 
 
 class Run(failover.Run):
-    def __init__(self, seed, durable):
-        super().__init__(seed, durable)
-        self.checker = MigrationChecker(durable)
-        self.clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
+    META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the transactions would start migrations of their own
+
+    def __init__(self, seed, durable, network=None):
+        super().__init__(seed, durable, network)
         self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
         self.command = None  # the keyway-cli process
@@ -114,10 +130,22 @@ class Run(failover.Run):
             written = c.pipeline([("SET", "k%d" % i, "v%d" % i, "PXAT", EXPIRE_AT_MS + i) for i in range(KEYS)])
             assert set(written) == {b"OK"}, written
 
+    def create_checker(self, durable):
+        return MigrationChecker(durable)
+
+    def create_clients(self):
+        clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
+        if self.checker.durable:
+            tags = ["t%d" % tag for tag in range(data.TAGS)]
+            clients += [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6]))]
+        return clients
+
     def spare(self, name):
         directory = os.path.join(self.cluster.dir, name)
         os.mkdir(directory)
-        return harness.Server(None, directory, self.cluster.nodes[0].config, cluster=True).start()
+        machine = self.net.host() if self.net else harness.LOCAL
+        config = {**self.cluster.nodes[0].config, "bind": machine.host}
+        return harness.Server(None, directory, config, cluster=True, machine=machine).start()
 
     # ---- cluster state
 
@@ -293,21 +321,42 @@ class Run(failover.Run):
         self.checker.latest_ms = max(self.checker.latest_ms, late_ms)
         if late_ms > MAX_EXPIRY_DRIFT_MS:
             self.checker.fail("a key expires %d ms late" % late_ms)
-        seen = {}
-        for row, node in self.members():
-            for key in node("KEYS", "*") if row["role"] == "primary" else []:
-                if key in seen:
-                    self.checker.fail("%r is on both %s and %s" % (key, seen[key], node.addr))
-                    return
-                seen[key] = node.addr
+        try:
+            # After an atomic migration, the source may delete its copies in the background.
+            wait_until(lambda: not self.misplaced_keys(), CONVERGE_TIMEOUT_S, "each key to be on one shard")
+        except harness.WaitTimeout:
+            self.checker.fail("; ".join(self.misplaced_keys()[:5]))
+            return
         for row, node in self.members():
             if row["role"] == "replica":
                 primary = self.node_of({"id": row["primary"]})
                 same = lambda: set(node("KEYS", "k[0-9]*")) == set(primary("KEYS", "k[0-9]*"))  # noqa: E731
                 wait_until(same, CONVERGE_TIMEOUT_S, "replica %s to have the keys of its primary" % node.addr)
-        left = [key for key in seen if key.startswith(b"keyway:")]
-        if left:
-            self.checker.fail("internal keys remain: %r" % left)
+
+    def misplaced_keys(self):
+        """Describes the keys that are on two shards, and the internal keys other than those of transactions."""
+        seen, found = {}, []
+        for row, node in self.members():
+            for key in node("KEYS", "*") if row["role"] == "primary" else []:
+                if key in seen:
+                    found.append("%r is on both %s and %s" % (key, seen[key], node.addr))
+                elif key.startswith(b"keyway:") and not key.startswith(b"keyway:{"):
+                    found.append("the internal key %r remains" % key)
+                seen[key] = node.addr
+        return found
+
+    def transaction_keys(self):
+        """Returns the locks and records of transactions. Tombstones are omitted, because they expire."""
+        primaries = [node for row, node in self.members() if row["role"] == "primary"]
+        return [key for node in primaries for key in node("KEYS", "keyway:{*") if b"}ended:" not in key]
+
+    def final_check(self):
+        super().final_check()
+        wait_until(lambda: not self.transaction_keys(), 40, "all transactions to finish: %r" % self.transaction_keys()[:5])
+        with self.proxies[0].client() as c:
+            for client in self.clients:
+                if isinstance(client, (RegisterWriter, TransactionWriter)):
+                    client.final_check(c)
 
 
 CHANGES = {"reshard": Run.reshard, "rebalance": Run.rebalance, "add": Run.add, "remove": Run.remove}

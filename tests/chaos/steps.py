@@ -1,131 +1,364 @@
 #!/usr/bin/python3
 """
 Migrate one slot repeatedly and inject each fault after each step. gdb stops the metadata leader at the chosen step, so the
-run requires permission to trace processes. The load and the checks are those of `./dev chaos moves`. The run ends with
-"N passed, N failed, N skipped".
+run requires permission to trace processes. The checks are those of `./dev chaos moves`.
+
+On Redis 8.8 and Valkey 9.1 (set KEYWAY_REDIS_SERVER), the servers migrate the slot atomically. gdb then also stops the
+source or the target in each phase of that migration, while clients write, delete and run cross-slot transactions in the slot.
+Atomic migration is not used with `durable`. So that a failover still has no excuse for losing a write, a primary fails only
+after it has sent its writes to its replica. Pass --durable to migrate key by key on these servers too.
+
+Faults:
+  kill      Kill the process, and restart it after it was replaced
+  freeze    Freeze the process until it was replaced and the migration has finished
+  cut       The same with a network partition, which requires permission to create network namespaces
+  replace   Run a planned failover
+  stall     Freeze a primary and its replica for longer than a source pauses its writes
+  cut_link  Partition the source's shard from the other Redis nodes for that long
+  lose      Kill the target, whose replica was disconnected for a while when the migration began
+
+The run ends with "N passed, N failed, N skipped".
 """
 
 import argparse
+import collections
 import itertools
+import os
 import pathlib
+import platform
+import signal
 import subprocess
 import sys
+import threading
 import time
 
 import moves
+import cuts
 import harness
+import net
+import registers
 from harness import wait_until
 
 TAG = "stepped"
 NAMES = [b"{%s}%d" % (TAG.encode(), i) for i in range(20)]  # one batch
 STEPS = "look measure record begin accept mark confirm send confirm clear record take tell settle record".split()  # cluster/migration/plan.c
-FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "replace"), ("source", "target"))] + ["kill_leader"]
+FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "cut"), ("source", "target", "leader"))]
+FAULTS += ["replace_source", "replace_target"]
+ATOMIC_FAULTS = FAULTS + ["stall_source", "stall_target", "cut_link", "lose_target"]
+STEPS_MAX = 40  # while clients use the slot, the number of the leader's steps varies
+PAUSE_TIMEOUT_S = 10  # by default, both servers resume writes on the source if the handover takes longer
+EPOLL_CALLS = {"x86_64": ("232", "281"), "aarch64": ("22",)}  # the numbers of epoll_wait and epoll_pwait
+
+# The phases of an atomic migration: the node that is halted, and the function of each server at which it halts.
+PHASES = {
+    "snapshot": ("source", {"redis": "asmSlotSnapshotAndStreamStart", "valkey": "slotExportJobBeginSnapshotToTargetSocket"}),
+    "loaded": ("target", {"redis": "asmSyncBufferStreamToDb", "valkey": "clusterCommandSyncSlotsSnapshotEof"}),
+    "paused": ("source", {"redis": "asmSendStreamEofIfDrained", "valkey": "clusterCommandSyncSlotsRequestFailover"}),
+    "granted": ("target", {"redis": "asmImportTakeover", "valkey": "performSlotImportJobFailover"}),
+    "claimed": ("target", {"redis": "asmNotifyConfigUpdated", "valkey": "propagateSyncSlotsFinish"}),
+    "announced": ("source", {"redis": "asmNotifyConfigUpdated", "valkey": "clusterUpdateSlotExportsOnOwnershipChange"}),
+}
+
+Roles = collections.namedtuple("Roles", "source target leader")
+
+
+def has_atomic_migration():
+    product, release = harness.server_release().split("-")
+    return tuple(map(int, release.split("."))) >= {"redis": (8, 4), "valkey": (9, 0)}[product]
 
 
 class Breakpoint:
-    """Uses gdb to halt a process after a number of migration steps, until release() is called."""
+    """Uses gdb to halt a process at a call of a function, until release() is called.
 
-    def __init__(self, process, steps):
-        commands = ["break kw_migration_step_done", "ignore 1 %d" % (steps - 1), "attach %d" % process.pid, "shell echo attached", "continue"]
-        commands += ["shell echo halted; read line", "detach"]
-        argv = ["timeout", "60", "gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", harness.bin_path("keyway-meta")]
+    The process halts at call number `calls`, and for `delay_s` at each earlier one.
+    """
+
+    def __init__(self, process, function, calls=1, delay_s=0):
+        commands = ["handle all nostop noprint pass", "break " + function, "attach %d" % process.pid, "shell echo attached"]
+        commands += ["continue", "shell sleep %g" % delay_s] * (calls - 1) if delay_s else ["ignore 1 %d" % (calls - 1)]
+        commands += ["continue", "shell echo halted; read line", "detach"]
+        argv = ["gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", os.readlink("/proc/%d/exe" % process.pid)]
         argv += [arg for command in commands for arg in ("-ex", command)]
         self.gdb = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        output = self.read_until("attached")
-        assert "Breakpoint 1 at" in output and "ptrace" not in output, output
+        self.output = ""
+        self.read_until("attached")
+        assert "Breakpoint 1 at" in self.output and "ptrace" not in self.output, self.output
+        self.reader = harness.Worker(self.read_until, "halted")
 
     def read_until(self, marker):
-        """Returns gdb's output up to the given line."""
-        return "".join(itertools.takewhile(lambda line: line.strip() != marker, self.gdb.stdout))
+        self.output = "".join(itertools.takewhile(lambda line: line.strip() != marker, self.gdb.stdout))
 
-    def wait(self):
-        output = self.read_until("halted")
-        assert "Breakpoint 1" in output, "the migration did not reach the breakpoint: " + output
+    def reached(self):
+        if self.reader.is_alive():
+            return False
+        assert "Breakpoint 1" in self.output, "the process stopped elsewhere: " + self.output
+        return True
 
     def release(self):
-        self.gdb.communicate()
+        if self.reader.is_alive():
+            self.gdb.send_signal(signal.SIGTERM)  # gdb detaches before it exits
+        self.gdb.stdin.close()
+        self.gdb.wait()
+        self.reader.join()
+        self.gdb.stdout.close()
 
 
 class Run(moves.Run):
-    META_DIRECTIVES = {"election-timeout": 3000}  # the leader is paused while gdb attaches
+    META_DIRECTIVES = {**moves.Run.META_DIRECTIVES, "election-timeout": 3000}  # the leader is paused while gdb attaches
+    DURABLE = 1
+    STEP_DELAY_S = 0
+    halted = None  # the process that has the breakpoint
 
-    def __init__(self):
-        super().__init__(0, 1)
+    def __init__(self, network=None):
+        super().__init__(0, self.DURABLE, network)
         with self.proxies[0].client() as c:
             c.ok("MSET", *(arg for name in NAMES for arg in (name, name)))
 
+    def is_moved(self):
+        return not self.meta.leader().keyway("OPS")
+
     def wait_moved(self):
-        wait_until(lambda: not self.meta.leader().keyway("OPS"), moves.COMMAND_TIMEOUT_S, "the migration to finish")
+        wait_until(self.is_moved, moves.COMMAND_TIMEOUT_S, "the migration to finish")
 
     def wait_replaced(self, node):
         wait_until(lambda: node.addr not in [row["address"] for row in self.shards()], 30, "the failover")
 
-    # ---- faults; each starts while the leader is halted, and the leader resumes at its `yield`
+    def replica_of(self, primary):
+        members = self.members()
+        primary_id = next(row["id"] for row, node in members if node is primary)
+        return next(node for row, node in members if row["role"] == "replica" and row["primary"] == primary_id)
 
-    def kill(self, node, *_):
+    def suspend(self, node):
+        """Freezes a process. Without `durable`, a primary freezes while it waits for events, with all writes sent."""
+        if node in self.meta.nodes:
+            return node.stop()
+        if self.DURABLE or node is self.halted:
+            return node.freeze()
+
+        def frozen_while_idle():
+            node.freeze()
+            directory = pathlib.Path("/proc/%d" % node.proc.pid)
+            wait_until(lambda: "T (stopped)" in (directory / "status").read_text(), 15, "the node to freeze")
+            if (directory / "syscall").read_text().split()[0] in EPOLL_CALLS[platform.machine()]:
+                return True
+            node.thaw()
+            return False
+
+        wait_until(frozen_while_idle, 30, "the node to be idle")
+
+    def resume(self, node):
+        return node.cont() if node in self.meta.nodes else node.thaw()
+
+    # ---- faults. Each one prepares before the migration starts, and strikes after its first `yield`, while a process is
+    # halted. That process resumes at the second `yield`.
+
+    def nothing(self, *_):
+        yield
+        yield
+
+    def kill(self, node, roles):
+        yield
+        self.suspend(node)
         node.proc.kill()
         yield
         node.proc.wait()
-        if node in self.cluster.nodes:
+        if node is not roles.leader:
             self.wait_replaced(node)
         node.start()
 
-    def freeze(self, node, *_):
-        """Freezes a node until it is replaced. It resumes as a stale primary with commands pending in its sockets."""
-        node.freeze()
-        yield
+    def outlast(self, node, roles, resume):
+        """Calls resume() once the node was replaced and the migration has finished. The node then has stale commands."""
+        if node is roles.leader:
+            self.meta.wait_leader(other_than=node)
+            self.wait_moved()
+            resume()
+            return
         self.wait_replaced(node)
         self.wait_moved()
         log = pathlib.Path(node.log_path)
         logged = log.stat().st_size
-        node.thaw()
-        wait_until(lambda: node.info("replication")["role"] == "slave", 30, "the old primary to step down")
-        assert b"New configEpoch" not in log.read_bytes()[logged:], "the old primary bumped its config epoch"
+        resume()
+        wait_until(lambda: node.info("replication")["role"] == "slave", 60, "the old primary to step down")
+        self.check_stale_primary(log.read_bytes()[logged:])
 
-    def replace(self, node, leader, target):
-        target("CLIENT", "PAUSE", 200, "WRITE")  # otherwise, the next steps would overtake the failover
-        leader.cmd("KEYWAY", "FAILOVER", node.addr)
+    def check_stale_primary(self, log):
+        assert b"New configEpoch" not in log, "the old primary bumped its config epoch"
+
+    def freeze(self, node, roles):
         yield
-        reply = leader.read()
+        self.suspend(node)
+        yield
+        self.outlast(node, roles, lambda: self.resume(node))
+
+    def partition(self, isolated, others):
+        routes = [(a.machine, b.machine) for a in isolated for b in others if b not in isolated]
+        self.net.cut(*routes, *[(b, a) for a, b in routes])
+
+    def cut(self, node, roles):
+        yield
+        self.suspend(node)
+        self.partition([node], cuts.all_processes(self))
+        self.resume(node)
+        yield
+        self.outlast(node, roles, self.net.cut)
+
+    def replace(self, node, roles):
+        with roles.leader.raw() as leader:
+            yield
+            if self.DURABLE:
+                roles.target("CLIENT", "PAUSE", 200, "WRITE")  # otherwise, the next steps would overtake the failover
+            leader.cmd("KEYWAY", "FAILOVER", node.addr)
+            yield
+            reply = leader.read()
         assert node.info("replication")["role"] == "slave", "the old primary did not step down: %r" % reply
 
-    def fault_after(self, steps, fault):
-        leader, slot, (how, who) = self.meta.leader(), harness.slot_of(TAG), fault.split("_")
+    def breakpoint(self, step, roles):
+        self.halted = roles.leader
+        return Breakpoint(roles.leader.proc, "kw_migration_step_done", step, self.STEP_DELAY_S)
+
+    def fault_after(self, step, fault):
+        """Migrates the slot to the next shard. Returns False if the migration had fewer steps, so no fault was injected."""
+        leader, slot, (how, _, who) = self.meta.leader(), harness.slot_of(TAG), fault.partition("_")
         owner = next(place[2].decode() for first, last, place, *_ in leader.keyway("SLOTS") if first <= slot <= last)
         shards = self.shards()
         at = [row["id"] for row in shards].index(owner)
-        source, target = shards[at], shards[at - 1]
-        victim = {"source": self.node_of(source), "target": self.node_of(target), "leader": leader}[who]
-        with leader.raw() as first, leader.raw() as second:
-            injection = getattr(self, how)(victim, second, self.node_of(target))
-            halt = Breakpoint(leader.proc, steps)
-            first.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", target["id"])
-            halt.wait()
-            next(injection)
-            halt.release()
-            next(injection, None)
+        roles = Roles(self.node_of(shards[at]), self.node_of(shards[at - 1]), leader)
+        injection = getattr(self, fault)(roles) if fault == "cut_link" else getattr(self, how)(getattr(roles, who, None), roles)
+        finished = leader.log().count("migration: Finished")
+        with leader.raw() as c:
+            halt = self.breakpoint(step, roles)
+            try:
+                next(injection)
+                c.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"])
+                wait_until(lambda: halt.reached() or leader.log().count("migration: Finished") > finished, 60, "the breakpoint")
+                reached = halt.reached()
+                if reached:
+                    next(injection)
+            finally:
+                halt.release()
+            if reached:
+                next(injection, None)
+            injection.close()
         self.wait_healthy()
         assert " moved=1 " in self.meta.leader().keyway("GET", "operations", "move").decode(), "the slot has not moved"
         self.check_slots()
         self.check_keys()
         with self.proxies[0].client() as c:
             assert c.ok("MGET", *NAMES) == NAMES, "the slot lost keys"
+        return reached
+
+
+class BusyRun(Run):
+    """Clients use the slot while it migrates."""
+
+    def create_clients(self):
+        counters = registers.Counters([TAG] + [self.cluster.tag(shard) for shard in range(3)])
+        clients = [moves.RegisterWriter(self, number, [TAG]) for number in range(2)]
+        clients += [moves.TransactionWriter(self, 2 + number, counters) for number in range(2)]
+        clients.append(moves.RegisterWriter(self, 4, [self.cluster.tag(shard, 1) for shard in range(3)]))
+        for client in clients:
+            client.allowed_errors = client.allowed_errors | {"CLUSTERDOWN", "TIMEOUT"}  # some faults outlast request-timeout
+        return clients
+
+
+class AtomicRun(BusyRun):
+    """The servers migrate the slot."""
+
+    META_DIRECTIVES = {**Run.META_DIRECTIVES, "down-after": 2000}  # the nodes are also paused while gdb attaches
+    DURABLE = 0
+    STEP_DELAY_S = 0.1  # lets the servers make progress, so that few of the leader's steps are polls
+
+    def breakpoint(self, step, roles):
+        """`step` is the number of one of the leader's steps, or a key of PHASES."""
+        if step not in PHASES:
+            return super().breakpoint(step, roles)
+        who, functions = PHASES[step]
+        self.halted = getattr(roles, who)
+        return Breakpoint(self.halted.proc, functions[harness.server_release().split("-")[0]])
+
+    def check_stale_primary(self, log):
+        """A stale target raises its epoch without being told to. Only the data shows whether that did harm."""
+
+    def stall(self, node, _):
+        replica = self.replica_of(node)
+        yield
+        self.suspend(node)
+        replica.freeze()
+        yield
+        time.sleep(PAUSE_TIMEOUT_S + 2)
+        node.thaw()
+        # The replica resumes last, because a failover could lose what the primary acknowledges from now on.
+        wait_until(lambda: any(row["address"] == node.addr and row["reachable"] for row in self.nodes()), 30, "the primary to respond")
+        replica.thaw()
+
+    def cut_link(self, roles):
+        shard = [roles.source, self.replica_of(roles.source)]
+        yield
+        self.partition(shard, self.cluster.nodes)
+        yield
+        time.sleep(PAUSE_TIMEOUT_S + 2)
+        self.net.cut()
+
+    def lose(self, node, _):
+        replica = self.replica_of(node)
+        replica("CONFIG", "SET", "masterauth", "wrong")
+        replica("CLIENT", "KILL", "TYPE", "master")
+        # A migration may wait for the replica, which then reconnects.
+        reconnect = threading.Timer(3, replica, ("CONFIG", "SET", "masterauth", ""))
+        reconnect.start()
+        try:
+            yield
+            self.suspend(node)
+            node.proc.kill()
+            yield
+        finally:
+            reconnect.cancel()
+            replica("CONFIG", "SET", "masterauth", "")
+        node.proc.wait()
+        self.wait_replaced(node)
+        node.start()
 
 
 def main():
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--only", nargs="+", choices=FAULTS, default=FAULTS)
-    options.add_argument("--steps", nargs="+", type=int, default=range(1, len(STEPS) + 1), help=", ".join("%d %s" % pair for pair in enumerate(STEPS, 1)))
-    options = options.parse_args()
-    run, passed = Run(), 0
+    names = ", ".join("%d %s" % pair for pair in enumerate(STEPS, 1))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", nargs="+", choices=ATOMIC_FAULTS + ["nothing"], metavar="FAULT", help=", ".join(ATOMIC_FAULTS))
+    parser.add_argument("--steps", nargs="+", type=lambda text: text if text in PHASES else int(text), metavar="STEP",
+                        help="Key by key in an idle slot: %s. Otherwise, any number. Atomic migration also has %s." % (names, ", ".join(PHASES)))
+    parser.add_argument("--durable", action="store_true", help="Use `durable 1` on all servers, so that the slot migrates key by key")
+    parser.add_argument("--busy", action="store_true", help="Use the slot while it migrates key by key, too")
+    parser.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
+    options = parser.parse_args()
+    atomic = has_atomic_migration() and not options.durable
+    run_class = AtomicRun if atomic else BusyRun if options.busy else Run
+    last_step = len(STEPS) if run_class is Run else STEPS_MAX
+    options.only = options.only or (ATOMIC_FAULTS if atomic else FAULTS)
+    options.steps = options.steps or [*(PHASES if atomic else ()), *range(1, last_step + 1)]
+    if not atomic and (set(options.steps) & set(PHASES) or not set(options.only) <= {*FAULTS, "nothing"}):
+        parser.error("this step or fault needs a server with atomic migration")
+    faults = [fault for fault in options.only if not (options.no_cuts and fault.startswith("cut"))]
+    try:
+        network = net.Net() if any(fault.startswith("cut") for fault in faults) else None
+    except net.NetworkUnavailable as e:
+        print("chaos: %s. Run as root, or pass --no-cuts to skip partitions." % e)
+        return 2
+    run, passed, skipped = run_class(network), 0, 0
     try:
         run.start_load()
-        for steps, fault in itertools.product(options.steps, options.only):
-            print("%8.1f %s after step %d, %s" % (time.monotonic() - run.began, fault, steps, STEPS[steps - 1]), flush=True)
-            run.fault_after(steps, fault)
-            if run.checker.failures:
-                break
-            passed += 1
+        for step in options.steps:
+            reached = 0
+            for fault in faults:
+                name = "%d, %s" % (step, STEPS[step - 1]) if run_class is Run and step <= last_step else step
+                print("%8.1f %s after step %s" % (time.monotonic() - run.began, fault, name), flush=True)
+                reached += run.fault_after(step, fault)
+                assert not run.checker.failures, "stopping after %s" % fault
+                if not reached:
+                    break
+            passed += reached
+            if not reached and step not in PHASES:
+                break  # the migration has no more steps
+            assert reached, "the migration did not reach the phase %s" % step
+            skipped += len(faults) - reached
         run.final_check()
     except AssertionError as e:
         run.checker.fail(str(e))
@@ -133,7 +366,8 @@ def main():
         if run.checker.failures:
             print(run.meta.tails(40))
         run.close()
-    print("%d passed, %d failed, 0 skipped" % (passed, len(run.checker.failures)))
+    print("%d requests; errors: %s" % (run.checker.requests, dict(run.checker.errors) or "none"))
+    print("%d passed, %d failed, %d skipped" % (passed, len(run.checker.failures), skipped))
     return 1 if run.checker.failures else 0
 
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.release_only
 class CrashRun(chaos.Run):
     """Crashes are detected immediately. A long down-after keeps a busy host from causing additional failovers."""
 
-    META_DIRECTIVES = {"down-after": 15000}
+    META_DIRECTIVES = {**chaos.Run.META_DIRECTIVES, "down-after": 15000}
 
 
 class Faults(unittest.TestCase):
