@@ -119,6 +119,7 @@ class Run(failover.Run):
     META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the transactions would start migrations of their own
 
     def __init__(self, seed, durable, network=None):
+        self.rejoined = collections.Counter()  # by address
         super().__init__(seed, durable, network)
         self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
@@ -164,6 +165,35 @@ class Run(failover.Run):
             and all(row["reachable"] == 1 and row["failed"] == 0 for row, _ in members)
             and harness.replicas_online([node for _, node in members]) == len(replicas)
         )
+
+    def is_fenced(self, node):
+        """Returns True if the node was removed because it failed as the target of an atomic handover."""
+        return sum(meta.log().count("migration: Removed node %s " % node.addr) for meta in self.meta.nodes) > self.rejoined[node.addr]
+
+    def rejoin(self, node):
+        """Empties a fenced node and adds it as a replica again, as the log message tells an operator to."""
+        wait_until(lambda: node not in [member for _, member in self.members()], 60, "the fenced node to leave the slot map")
+        while self.is_fenced(node):
+            self.rejoined[node.addr] += 1
+        node.kill()
+        for name in {"nodes.conf", "dump.rdb"} & set(os.listdir(node.dir)):
+            os.remove(os.path.join(node.dir, name))
+        node.start()
+        node.id = node("CLUSTER", "MYID").decode()
+        replicas = collections.Counter(row["primary"] for row in self.nodes() if row["role"] == "replica")
+        primary = min(self.shards(), key=lambda row: replicas[row["id"]])
+        self.run_with_retries(["node", "add", node.addr, "--replica-of", primary["address"]])
+
+    def wait_healthy(self):
+        def fenced():
+            return [node for node in self.cluster.nodes if self.is_fenced(node)]
+
+        while True:
+            wait_until(lambda: fenced() or self.healthy(), 60, "each shard to have a primary and its replicas in sync")
+            if not fenced():
+                return
+            for node in fenced():
+                self.rejoin(node)
 
     def has_spares(self):
         return len(self.nodes()) > self.initial_nodes

@@ -8,7 +8,7 @@ import time
 import data
 from harness import ReplyError
 
-PAUSE_S = 0.005
+PAUSE_S = 0.01
 
 
 class RegisterWriter(data.Client):

@@ -62,11 +62,6 @@ PHASES = {
 Roles = collections.namedtuple("Roles", "source target leader")
 
 
-def has_atomic_migration():
-    product, release = harness.server_release().split("-")
-    return tuple(map(int, release.split("."))) >= {"redis": (8, 4), "valkey": (9, 0)}[product]
-
-
 class Breakpoint:
     """Uses gdb to halt a process at a call of a function, until release() is called.
 
@@ -79,7 +74,8 @@ class Breakpoint:
         commands += ["continue", "shell echo halted; read line", "detach"]
         argv = ["gdb", "-batch", "-nx", "-iex", "set auto-solib-add off", os.readlink("/proc/%d/exe" % process.pid)]
         argv += [arg for command in commands for arg in ("-ex", command)]
-        self.gdb = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        # In its own session, gdb does not have to share its CPU time with the load while the process is stopped.
+        self.gdb = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True)
         self.output = ""
         self.read_until("attached")
         assert "Breakpoint 1 at" in self.output and "ptrace" not in self.output, self.output
@@ -178,6 +174,10 @@ class Run(moves.Run):
         log = pathlib.Path(node.log_path)
         logged = log.stat().st_size
         resume()
+        if self.is_fenced(node):
+            wait_until(lambda: node("PING"), 60, "the fenced primary to resume")
+            time.sleep(2)  # lets it try to claim the slots
+            return
         wait_until(lambda: node.info("replication")["role"] == "slave", 60, "the old primary to step down")
         self.check_stale_primary(log.read_bytes()[logged:])
 
@@ -230,7 +230,10 @@ class Run(moves.Run):
             try:
                 next(injection)
                 c.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"])
-                wait_until(lambda: halt.reached() or leader.log().count("migration: Finished") > finished, 60, "the breakpoint")
+                try:
+                    wait_until(lambda: halt.reached() or leader.log().count("migration: Finished") > finished, 60, "the breakpoint")
+                except harness.WaitTimeout as e:
+                    raise AssertionError("%s\n%s" % (e, self.meta.tails(20)))
                 reached = halt.reached()
                 if reached:
                     next(injection)
@@ -329,7 +332,7 @@ def main():
     parser.add_argument("--busy", action="store_true", help="Use the slot while it migrates key by key, too")
     parser.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options = parser.parse_args()
-    atomic = has_atomic_migration() and not options.durable
+    atomic = harness.has_atomic_migration() and not options.durable
     run_class = AtomicRun if atomic else BusyRun if options.busy else Run
     last_step = len(STEPS) if run_class is Run else STEPS_MAX
     options.only = options.only or (ATOMIC_FAULTS if atomic else FAULTS)
