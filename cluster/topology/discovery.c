@@ -273,6 +273,7 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
         if (d->peers[i]->view) views[count++] = d->peers[i]->view;
     }
     if (d->hint) {
+        count = (unsigned)kw_disc_hint_drop_removed(d->hint, views, count);
         /* A different cluster was attached and its nodes respond, so the current topology is obsolete. */
         bool replaced =
             current && kw_disc_hint_is_foreign(d->hint, current) && kw_disc_hint_is_confirmed(d->hint, views, count);

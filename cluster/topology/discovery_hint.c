@@ -84,6 +84,34 @@ static bool listed_by_any(const struct kw_topo_view *const *views, size_t n, con
     return false;
 }
 
+/* Returns true if the other members have forgotten the view's node, and its claim to slots is newer than the hint. */
+static bool is_removed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
+                       const struct kw_topo_view *view) {
+    const struct kw_topo_view_node *self = &view->nodes[view->self];
+    const struct kw_topo_view_node *hinted = find_node(hint->nodes, hint->node_count, self->id);
+    bool has_witness = false;
+    if (!hinted || self->slot_count == 0 || (hinted->slot_count > 0 && self->epoch <= hinted->epoch)) return false;
+    for (size_t i = 0; i < n; i++) {
+        if (strcmp(kw_topo_view_self_id(views[i]), self->id) == 0) continue;
+        if (find_node(views[i]->nodes, views[i]->node_count, self->id)) return false;
+        has_witness |= confirms_hint(hint, views[i]);
+    }
+    return has_witness;
+}
+
+size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct kw_topo_view **views, size_t n) {
+    for (size_t i = 0; i < n;) {
+        const struct kw_topo_view *view = views[i];
+        if (is_removed(hint, views, n, view)) {
+            views[i] = views[--n];
+            views[n] = view;
+        } else {
+            i++;
+        }
+    }
+    return n;
+}
+
 void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
                         const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]) {
     bool confirmed = kw_disc_hint_is_confirmed(hint, views, n);

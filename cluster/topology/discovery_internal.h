@@ -102,6 +102,12 @@ void kw_disc_locator_free(struct kw_disc_locator *locator);
 struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view);
 void kw_disc_hint_free(struct kw_disc_hint *hint); /* accepts NULL */
 
+/*
+ * Moves the views of nodes that were removed from the cluster but still claim slots to the end of `views`. Returns the
+ * number of other views. The merge cannot recognize such a node while the hint still lists it.
+ */
+size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct kw_topo_view **views, size_t n);
+
 enum { KW_DISC_HINT_VIEWS = 2 };
 /* Returns the hint as views that must precede the nodes' `views` in a merge. Valid until the next call. */
 void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,

@@ -1171,8 +1171,9 @@ static struct kw_topology *merge_with_hint(const char *hint_text, const char *co
     struct kw_disc_hint *hint = kw_disc_hint_new(view_of(hint_text));
     unsigned count = KW_DISC_HINT_VIEWS;
     for (; texts && *texts; texts++) all[count++] = view_of(*texts);
-    kw_disc_hint_views(hint, all + KW_DISC_HINT_VIEWS, count - KW_DISC_HINT_VIEWS, all);
-    struct kw_topology *topo = kw_topology_merge(all, count, current);
+    size_t kept = kw_disc_hint_drop_removed(hint, all + KW_DISC_HINT_VIEWS, count - KW_DISC_HINT_VIEWS);
+    kw_disc_hint_views(hint, all + KW_DISC_HINT_VIEWS, kept, all);
+    struct kw_topology *topo = kw_topology_merge(all, KW_DISC_HINT_VIEWS + kept, current);
     for (unsigned i = KW_DISC_HINT_VIEWS; i < count; i++) kw_topo_view_free((struct kw_topo_view *)all[i]);
     kw_disc_hint_free(hint);
     return topo;
@@ -1259,6 +1260,23 @@ static void test_stale_hint_does_not_revert_topology(void **state KW_UNUSED) {
     kw_topo_view_free(view);
 }
 
+/* A was replaced by C and then forgotten. It wakes up, raises its epoch and claims its former slots. */
+static void test_hint_does_not_bring_back_a_removed_node(void **state KW_UNUSED) {
+#define PRIMARY_C(flags) ID_C " 10.0.0.3:7000@17000 " flags " - 0 0 3 connected 0-8191\n"
+    static const char replaced[] =
+        NODE_A("master", "1", "") NODE_B("myself,master", "2", " 8192-16383") PRIMARY_C("master");
+    const char *const hints[] = {replaced, both_shards};
+    const char *const views[] = {NODE_A("myself,master", "4", " 0-8191") NODE_B("master", "2", " 8192-16383")
+                                     REPLICA_C(ID_A, "1"),
+                                 NODE_B("myself,master", "2", " 8192-16383") PRIMARY_C("master"),
+                                 NODE_B("master", "2", " 8192-16383") PRIMARY_C("myself,master"), NULL};
+    for (unsigned i = 0; i < 2; i++) {
+        struct kw_topology *topo = merge_with_hint(hints[i], views, NULL);
+        assert_string_equal(owner_of(topo, 0), ID_C);
+        kw_topology_unref(topo);
+    }
+}
+
 static void test_detects_hint_from_other_cluster(void **state KW_UNUSED) {
     static const char other[] = ID_D " 10.0.9.1:7000@17000 myself,master - 0 0 1 connected 0-16383\n";
     struct kw_topo_view *view = view_of(other), *of_a = view_of(both_shards);
@@ -1335,6 +1353,7 @@ int main(void) {
         cmocka_unit_test(test_self_report_overrides_hint),
         cmocka_unit_test(test_hint_does_not_revive_removed_node),
         cmocka_unit_test(test_stale_hint_does_not_revert_topology),
+        cmocka_unit_test(test_hint_does_not_bring_back_a_removed_node),
         cmocka_unit_test(test_detects_hint_from_other_cluster),
     };
     signal(SIGPIPE, SIG_IGN);
