@@ -267,7 +267,7 @@ class BusyRun(Run):
 class AtomicRun(BusyRun):
     """The servers migrate the slot."""
 
-    META_DIRECTIVES = {**Run.META_DIRECTIVES, "down-after": 2000}  # the nodes are also paused while gdb attaches
+    META_DIRECTIVES = {**Run.META_DIRECTIVES, "down-after": 2000}
     DURABLE = 0
     STEP_DELAY_S = 0.1  # lets the servers make progress, so that few of the leader's steps are polls
 
@@ -277,7 +277,12 @@ class AtomicRun(BusyRun):
             return super().breakpoint(step, roles)
         who, functions = PHASES[step]
         self.halted = getattr(roles, who)
-        return Breakpoint(self.halted.proc, functions[harness.server_release().split("-")[0]])
+        roles.leader.keyway("FAILOVER", "PAUSE")  # the node does not respond while gdb attaches
+        halt = Breakpoint(self.halted.proc, functions[harness.server_release().split("-")[0]])
+        self.halted("PING")
+        wait_until(self.healthy, 60, "the leader to see the node again")
+        self.meta.leader().keyway("FAILOVER", "RESUME")
+        return halt
 
     def check_stale_primary(self, log):
         """A stale target raises its epoch without being told to. Only the data shows whether that did harm."""
