@@ -33,6 +33,8 @@ enum {
     BLOCKED_US = 10000, /* about as long as the fork and the handover block the source */
     REPLICA_LAG_MAX_MS = 2000,
     EMPTY_TARGET_GRACE_MS = 30000, /* before fencing a target that no failover will replace, because it has no slots */
+    FORGET_MS = 200,               /* for all nodes to close their links to a fenced node */
+    FENCE_BUMPS = 8,               /* see outbid_fenced() */
     HOLD_MS = 1000000000,          /* added to the pause timeout, so that any leader can restore the original value */
 };
 
@@ -357,8 +359,40 @@ static void on_fenced(void *ctx, const redisReply *reply) {
                "could still claim the slots. Restart it with an empty data directory, and add it again.",
                node->host, node->port);
     }
-    if (fenced) abandon(mig);
+    if (fenced && strcmp(source->peer, mig->to.id) != 0) {
+        mig->atomic_state.window.bumps_left = FENCE_BUMPS;
+        mig->progress.quiet_ms = kw_clock_ms() + FORGET_MS;
+    } else if (fenced) {
+        abandon(mig);
+    }
     kw_migration_reply_done(mig, ok);
+}
+
+static void on_bumped(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    struct kw_atomic_window *window = &mig->atomic_state.window;
+    const char *status = kw_redis_text(reply);
+    bool ok = kw_migration_check_reply(mig, reply);
+    if (ok && status && strncmp(status, "BUMPED", 6) == 0 && window->bumps_left > 0 && --window->bumps_left == 0 &&
+        kw_migration_can_continue(mig, &mig->from))
+        abandon(mig);
+    kw_migration_reply_done(mig, ok);
+}
+
+/*
+ * A forgotten Valkey node joins the cluster again by itself, so its claims must also lose. It has heard no epoch since
+ * it was forgotten, and raises its own by one for the takeover and by one for a collision. The source and the successor
+ * therefore raise theirs further. They take turns, because a node cannot raise an epoch that is already the highest.
+ */
+static void outbid_fenced(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    struct kw_migration_peer *peer = mig->atomic_state.window.bumps_left % 2 ? &mig->to : &mig->from;
+    if (mig->failover || !is_reachable(mig, peer)) {
+        kw_migration_record_stall(mig, false, unreachable_reason);
+        return;
+    }
+    kw_migration_start_script(mig, peer, &call, KW_SCRIPT_BUMP);
+    kw_migration_send_call(mig, peer, &call, on_bumped);
 }
 
 /*
@@ -375,7 +409,8 @@ static void resolve_handover(struct kw_migration *mig) {
     kw_migration_record_stall(mig, false, handover_reason);
     if (mig->failover || window->target.owns) return;
     if (!window->target.received) {
-        if (!replaced && !kw_map_owns_slots(map, kw_map_find(map, peer)) &&
+        /* Without a successor, nothing could outbid a Valkey node. */
+        if (!replaced && !kw_migration_is_valkey(mig, &mig->from) && !kw_map_owns_slots(map, kw_map_find(map, peer)) &&
             kw_clock_ms() - window->doubt_ms >= EMPTY_TARGET_GRACE_MS)
             send_action(mig, &mig->from, "forget", peer, on_fenced);
     } else if (!replaced) {
@@ -522,7 +557,9 @@ static void on_source_status(void *ctx, const redisReply *reply) {
 
 void kw_atomic_poll(struct kw_migration *mig) {
     mig->atomic_state.window.source = mig->atomic_state.window.target = (struct kw_atomic_report){0};
-    if (is_reachable(mig, &mig->from)) {
+    if (mig->atomic_state.window.bumps_left) {
+        outbid_fenced(mig);
+    } else if (is_reachable(mig, &mig->from)) {
         query_timeout(mig);
         send_action(mig, &mig->from, "status", mig->to.id, on_source_status);
     } else {

@@ -40,6 +40,7 @@ struct kw_atomic_window {
     uint64_t checkpoint_ms;     /* when it was set; 0 if there is none */
     bool replicated;            /* a replica has reached a checkpoint since the start, or since the move */
     uint64_t doubt_ms;          /* since when the outcome of the handover has been unknown; or 0 */
+    unsigned bumps_left;        /* of the epochs, after the target was fenced */
     char problem[160];          /* why the job failed, or "" */
 };
 

@@ -127,6 +127,9 @@ class AtomicTest(unittest.TestCase):
         wait_until(lambda: (granted if self.is_valkey else committed)() or self.target.thaw(), 120, "the handover")
         self.delay_handover(False)
 
+    def claims_nothing(self, node):
+        return not any("myself" in flags and ranges for _, flags, _, ranges in self.cluster.node_table(node))
+
     def replica_of(self, primary):
         return self.cluster.nodes[3 + self.cluster.nodes.index(primary)]
 
@@ -160,9 +163,13 @@ class Faults:
         self.assertIn("Removed node %s from the cluster" % self.target.addr, self.meta.leader().log())
 
         self.target.thaw()
-        self.target("CLUSTER", "BUMPEPOCH")
-        self.target("PUBLISH", "wake", "up")
-        wait_until(lambda: self.target.addr not in [pairs(row)["address"] for row in self.meta.leader().keyway("NODES")], 30, "the map to drop it")
+        if self.is_valkey:
+            self.target("CONFIG", "SET", "cluster-node-timeout", 1000)  # it joins the cluster again after this long
+            wait_until(lambda: self.claims_nothing(self.target), 60, "the target to give up its slots")
+        else:
+            self.target("CLUSTER", "BUMPEPOCH")
+            self.target("PUBLISH", "wake", "up")
+            wait_until(lambda: self.target.addr not in [pairs(row)["address"] for row in self.meta.leader().keyway("NODES")], 30, "the map to drop it")
         self.assertEqual([self.c("GET", key) for key in (self.tag, other)], [b"acknowledged"] * 2)
         self.assertEqual([successor("GET", key) for key in (self.tag, other)], [b"acknowledged"] * 2)
 
