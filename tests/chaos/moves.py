@@ -172,10 +172,19 @@ class Run(failover.Run):
 
     def rejoin(self, node):
         """Empties a fenced node and adds it as a replica again, as the log message tells an operator to."""
-        wait_until(lambda: node not in [member for _, member in self.members()], 60, "the fenced node to leave the slot map")
         while self.is_fenced(node):
             self.rejoined[node.addr] += 1
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), COMMAND_TIMEOUT_S, "the migration to finish")
+        old_id = node("CLUSTER", "MYID")
         node.kill()
+
+        def forgotten():
+            for other in self.cluster.live_nodes():
+                with other.client() as c:
+                    c("CLUSTER", "FORGET", old_id)  # a Valkey node may have joined again
+            return node not in [member for _, member in self.members()]
+
+        wait_until(forgotten, 60, "the fenced node to leave the slot map")
         for name in {"nodes.conf", "dump.rdb"} & set(os.listdir(node.dir)):
             os.remove(os.path.join(node.dir, name))
         node.start()

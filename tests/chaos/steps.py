@@ -46,7 +46,6 @@ FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "cut")
 FAULTS += ["replace_source", "replace_target"]
 ATOMIC_FAULTS = FAULTS + ["stall_source", "stall_target", "cut_link", "lose_target"]
 STEPS_MAX = 40  # while clients use the slot, the number of the leader's steps varies
-PAUSE_TIMEOUT_S = 10  # by default, both servers resume writes on the source if the handover takes longer
 EPOLL_CALLS = {"x86_64": ("232", "281"), "aarch64": ("22",)}  # the numbers of epoll_wait and epoll_pwait
 
 # The phases of an atomic migration: the node that is halted, and the function of each server at which it halts.
@@ -175,8 +174,9 @@ class Run(moves.Run):
         logged = log.stat().st_size
         resume()
         if self.is_fenced(node):
-            wait_until(lambda: node("PING"), 60, "the fenced primary to resume")
-            time.sleep(2)  # lets it try to claim the slots
+            # Valkey joins the cluster again after this timeout.
+            wait_until(lambda: node("CONFIG", "SET", "cluster-node-timeout", 1000), 60, "the fenced primary to resume")
+            time.sleep(4)  # lets it try to claim the slots
             return
         wait_until(lambda: node.info("replication")["role"] == "slave", 60, "the old primary to step down")
         self.check_stale_primary(log.read_bytes()[logged:])
@@ -269,6 +269,7 @@ class AtomicRun(BusyRun):
 
     META_DIRECTIVES = {**Run.META_DIRECTIVES, "down-after": 2000}
     DURABLE = 0
+    STALL_S = 12  # by default, both servers resume writes on the source if the handover takes 10 seconds
     STEP_DELAY_S = 0.1  # lets the servers make progress, so that few of the leader's steps are polls
 
     def breakpoint(self, step, roles):
@@ -293,7 +294,7 @@ class AtomicRun(BusyRun):
         self.suspend(node)
         replica.freeze()
         yield
-        time.sleep(PAUSE_TIMEOUT_S + 2)
+        time.sleep(self.STALL_S)
         node.thaw()
         # The replica resumes last, because a failover could lose what the primary acknowledges from now on.
         wait_until(lambda: any(row["address"] == node.addr and row["reachable"] for row in self.nodes()), 30, "the primary to respond")
@@ -304,7 +305,7 @@ class AtomicRun(BusyRun):
         yield
         self.partition(shard, self.cluster.nodes)
         yield
-        time.sleep(PAUSE_TIMEOUT_S + 2)
+        time.sleep(self.STALL_S)
         self.net.cut()
 
     def lose(self, node, _):

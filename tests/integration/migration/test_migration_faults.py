@@ -1,6 +1,7 @@
 """Slot migration while primaries and the metadata leader die: bounded runs of the migration and step chaos tests."""
 
 import os
+import shutil
 import unittest
 
 import pytest
@@ -17,6 +18,41 @@ class CrashRun(chaos.Run):
     """Crashes are detected immediately. A long down-after keeps a busy host from causing additional failovers."""
 
     META_DIRECTIVES = {**chaos.Run.META_DIRECTIVES, "down-after": 15000}
+
+
+class AtomicCrashRun(steps.AtomicRun):
+    """Like CrashRun. The sources' pause timeout is short, so that a stall outlasts it sooner."""
+
+    META_DIRECTIVES = {**steps.AtomicRun.META_DIRECTIVES, "down-after": 60000}
+    STALL_S = 4
+
+    def __init__(self):
+        super().__init__()
+        is_valkey = harness.server_release().startswith("valkey")
+        setting = "cluster-manual-failover-timeout" if is_valkey else "cluster-slot-migration-write-pause-timeout"
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", setting, 1000)
+
+
+@pytest.mark.core
+class AtomicFaults(unittest.TestCase):
+    """Runs in the stages of the newer servers. `./dev chaos steps` has every combination of step and fault."""
+
+    def test_faults_during_the_handover(self):
+        if not harness.has_atomic_migration():
+            self.skipTest("the server has no atomic slot migration")
+        if os.geteuid() != 0 or not shutil.which("gdb"):
+            self.skipTest("needs gdb, and permission to halt the nodes")
+        cases = [("granted", "stall_target"), ("paused", "kill_leader"), ("claimed", "kill_source"), ("announced", "kill_target")]
+        run = AtomicCrashRun()
+        try:
+            run.start_load()
+            for phase, fault in cases:
+                self.assertTrue(run.fault_after(phase, fault), "the migration did not reach the phase " + phase)
+            run.final_check()
+        finally:
+            run.close()
+        self.assertEqual(run.checker.failures, [])
 
 
 class Faults(unittest.TestCase):
