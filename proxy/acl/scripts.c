@@ -110,14 +110,15 @@ static const struct kw_restricted_script *find_row(struct kw_session *session, c
     if (memcmp(&row->source, &source, sizeof(source)) == 0) return row;
 
     struct kw_str found = {0}, rewritten = {0};
-    bool known = text || find_text(scripts, sha1, &found);
     if (text) kw_scripts_register(scripts, text->data, text->len);
+    /* Calls run the registry's text, which is not the client's if two scripts have the same SHA-1. */
+    bool registered = find_text(scripts, sha1, &found), known = registered || text;
     if (known) {
-        struct kw_arg script = text ? *text : (struct kw_arg){found.data, found.len};
+        struct kw_arg script = registered ? (struct kw_arg){found.data, found.len} : *text;
         add_preambles(session, &script, &rewritten);
         (void)kw_scripts_add(scripts, rewritten.data, rewritten.len, row->sha1);
         row->source = source;
-        row->approval = session->user->restricts_scripts && !needs_node_guard(session, &script)
+        row->approval = registered && session->user->restricts_scripts && !needs_node_guard(session, &script)
                             ? kw_acl_approve(session->user, acl_database(session), &script)
                             : (struct kw_acl_approval){0};
     }
@@ -134,6 +135,12 @@ static bool is_approved(const struct kw_session *session, const struct kw_restri
            kw_acl_approval_covers(row->approval, session->user, argv + 3, (size_t)key_count);
 }
 
+/* Returns the SHA-1 of the script that the current call must run, without a NUL. */
+static const char *choose_script(const struct kw_session *session, const struct kw_restricted_script *row,
+                                 size_t argc) {
+    return is_approved(session, row, argc) ? row->source.sha1 : row->sha1;
+}
+
 /* Writes the replacement for the call's first argument. Returns true if it is source code instead of a SHA-1. */
 static bool replace_script(struct kw_session *session, const struct kw_command *cmd, size_t argc, struct kw_str *out) {
     const struct kw_arg *arg = &session->worker->argv[1];
@@ -142,11 +149,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
         char original_sha1[KW_SHA1_HEX + 1];
         kw_sha1_hex(arg->data, arg->len, original_sha1);
         const struct kw_restricted_script *row = find_row(session, original_sha1, arg);
-        if (is_approved(session, row, argc)) {
-            kw_str_append(out, arg->data, arg->len);
-        } else if (!find_text(scripts, row->sha1, out)) {
-            add_preambles(session, arg, out);
-        }
+        if (!find_text(scripts, choose_script(session, row, argc), out)) add_preambles(session, arg, out);
         return true;
     }
     bool function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;
@@ -154,7 +157,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
     if (function) sha1 = kw_functions_script(session->worker->scripts.functions, arg, scripts);
     const struct kw_restricted_script *row = sha1 ? find_row(session, sha1, NULL) : NULL;
     if (row) {
-        kw_str_append(out, is_approved(session, row, argc) ? row->source.sha1 : row->sha1, KW_SHA1_HEX);
+        kw_str_append(out, choose_script(session, row, argc), KW_SHA1_HEX);
         return false;
     }
     /* Raise the error from a script, so that it keeps its position in a transaction and argument errors come first. */
