@@ -70,7 +70,7 @@ do
         reply = native.pcall(...)
       else
         local args = { ... }
-        -- The metadata service's select() does not accept many arguments.
+        -- The metadata service's select() rejects large numbers, such as timestamps, among its arguments.
         local argc = string.find and select('#', ...) or #args
         local message = argc > 0 and check_command(args, argc)
         reply = message and { err = message } or native.pcall(unpack(args, 1, argc))
