@@ -102,6 +102,10 @@ static bool fences_in_advance(const struct kw_migration *mig) {
     return mig->sending.bystander[0] && kw_migration_is_valkey(mig, &mig->from);
 }
 
+static void lift_advance_fence(struct kw_migration *mig) {
+    if (fences_in_advance(mig)) kw_migration_set_slots(mig, &mig->from, &mig->sending.batch, "MIGRATING", mig->to.id);
+}
+
 /* A fence in advance makes the source save its configuration twice, which would cost more than a short batch. */
 static unsigned batch_keys(const struct kw_migration *mig) {
     unsigned keys = kw_pace_keys(&mig->pace) * (fences_in_advance(mig) ? FENCED_BATCH_FACTOR : 1);
@@ -145,7 +149,7 @@ static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
     adapt_slot_count(mig);
     release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
     if (sent[SENT_EXPIRIES]->elements) fix_expiries(mig, sent[SENT_EXPIRIES]);
-    if (fences_in_advance(mig)) kw_migration_set_slots(mig, &mig->from, &mig->sending.batch, "MIGRATING", mig->to.id);
+    lift_advance_fence(mig);
 }
 
 /* Restarts the window at once, because clients wait at the fence. None of the leader's commands is in flight. */
@@ -182,7 +186,8 @@ static void on_executed(void *ctx, const redisReply *reply) {
     } else {
         mig->sending.stops_compression = false; /* nothing has run */
         release_notifications(mig, kw_arg_of(""));
-        kw_migration_reply_done(mig, reply != NULL && !fences_in_advance(mig)); /* a restart lifts the fence */
+        if (reply && kw_migration_can_continue(mig, &mig->from)) lift_advance_fence(mig);
+        kw_migration_reply_done(mig, reply != NULL);
     }
 }
 
