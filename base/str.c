@@ -82,8 +82,9 @@ KW_INLINE size_t kw_resp_header(char *out, char type, unsigned long long number)
     } else {
         at += write_digits(at, number);
     }
-    memcpy(at, "\r\n", 2);
-    return (size_t)(at - out) + 2;
+    *at++ = '\r';
+    *at++ = '\n';
+    return (size_t)(at - out);
 }
 
 static void header(struct kw_str *str, char type, size_t count) {
