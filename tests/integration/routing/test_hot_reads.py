@@ -9,6 +9,7 @@ import re
 import signal
 import socket
 import struct
+import time
 
 import pytest
 
@@ -329,6 +330,21 @@ class Faults(HotReadTest):
         self.assertEqual(self.read_all(), [b"1"] * CLIENTS)
         self.assertEqual(self.proxy.wait(), 0)
         self.proxy.proc = None
+
+
+class Timeouts(HotReadTest):
+    @pytest.mark.timing
+    def test_a_member_times_out_before_a_newer_read(self):
+        """The member is resent after half of the timeout, so it then follows the newer read on the link."""
+        member, newer = self.clients[:2]
+        self.admin.ok("CONFIG", "SET", "request-timeout", 3000)
+        self.heat(self.get)
+        with frozen(self.node):
+            self.send(self.get, [member])
+            time.sleep(1.1)
+            self.send(("STRLEN", self.key), [newer])
+            self.assertError(member.read(), "TIMEOUT")
+        self.assertEqual(newer.read(), 1)
 
 
 class Replicas(HotReadTest):
