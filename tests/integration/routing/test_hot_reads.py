@@ -251,9 +251,9 @@ class Exclusions(HotReadTest):
     def test_random_commands_and_scripts_are_not_shared(self):
         self.admin.ok("SADD", self.key + ":set", *range(100))
         self.assertNeverCoalesced(("SRANDMEMBER", self.key + ":set"))
-        script = ("EVAL_RO", "return math.random(1000)", 1, self.key)
-        self.admin.ok(*script)  # the proxy seeds the generator with a script of its own
-        self.assertNeverCoalesced(script)
+        # Not EVAL_RO: the proxy seeds each new link with it, and opens one if a script waits for 200 ms.
+        sha1 = self.admin.ok("SCRIPT", "LOAD", "return math.random(1000)")
+        self.assertNeverCoalesced(("EVALSHA_RO", sha1, 1, self.key))
 
     def test_clients_with_connection_state_read_for_themselves(self):
         watching = self.connect(("WATCH", self.key))
