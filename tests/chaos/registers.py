@@ -3,12 +3,19 @@
 They need `durable`, or faults that leave no write unreplicated.
 """
 
+import collections
+import datetime
 import time
 
 import data
 from harness import ReplyError
 
 PAUSE_S = 0.01
+
+
+def now():
+    """Returns the time as the logs show it."""
+    return datetime.datetime.now(datetime.timezone.utc).strftime("%H:%M:%S.%f")[:-3]
 
 
 class RegisterWriter(data.Client):
@@ -22,21 +29,26 @@ class RegisterWriter(data.Client):
         self.sequence = 0
         self.values = dict.fromkeys(self.new_key() for _ in range(self.KEYS))
         self.in_doubt = {}  # key: the values that it may have
+        self.history = collections.defaultdict(lambda: collections.deque(maxlen=3))  # by key, for failure messages
 
     def new_key(self):
         self.sequence += 1
         return "{%s}register%d.%d" % (self.tags[self.sequence % len(self.tags)], self.number, self.sequence)
 
+    def excuses_resurrection(self):
+        return False
+
     def compare(self, key, found, allowed):
-        if found not in allowed:
+        if found not in allowed and not (None in allowed and self.excuses_resurrection()):
             what = "came back after it was deleted" if allowed == [None] else "lost an acknowledged write"
-            self.checker.fail("%s %s: it is %r instead of %r" % (key, what, found, allowed))
+            self.checker.fail("%s %s: it is %r instead of %r (%s)" % (key, what, found, allowed, "; ".join(self.history[key])))
 
     def step(self):
         self.sequence += 1
         key = self.rng.choice(list(self.values))
         value = self.rng.choice((None, b"%d" % self.sequence))
-        replies = self.send(("SET", key, value, "GET") if value else ("GETDEL", key))
+        sent, replies = now(), self.send(("SET", key, value, "GET") if value else ("GETDEL", key))
+        self.history[key].append("%s to %s: wrote %r, found %r" % (sent, now(), value, replies))
         if replies and not isinstance(replies[0], ReplyError):
             self.compare(key, replies[0], [self.values[key]])
             self.values[key] = value

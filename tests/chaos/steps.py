@@ -141,6 +141,9 @@ class Run(moves.Run):
 
         wait_until(frozen_while_idle, 30, "the node to be idle")
 
+    def restart(self, node, _):
+        node.start()
+
     def resume(self, node):
         return node.cont() if node in self.meta.nodes else node.thaw()
 
@@ -159,7 +162,7 @@ class Run(moves.Run):
         node.proc.wait()
         if node is not roles.leader:
             self.wait_replaced(node)
-        node.start()
+        self.restart(node, roles)
 
     def outlast(self, node, roles, resume):
         """Calls resume() once the node was replaced and the migration has finished. The node then has stale commands."""
@@ -235,10 +238,14 @@ class Run(moves.Run):
                 except harness.WaitTimeout as e:
                     raise AssertionError("%s\n%s" % (e, self.meta.tails(20)))
                 reached = halt.reached()
+                if step in PHASES and who == "leader":
+                    leader.keyway("FAILOVER", "RESUME")
                 if reached:
                     next(injection)
             finally:
                 halt.release()
+            if step in PHASES and who != "leader":
+                self.meta.leader().keyway("FAILOVER", "RESUME")
             if reached:
                 next(injection, None)
             injection.close()
@@ -260,6 +267,7 @@ class BusyRun(Run):
         clients += [moves.TransactionWriter(self, 2 + number, counters) for number in range(2)]
         clients.append(moves.RegisterWriter(self, 4, [self.cluster.tag(shard, 1) for shard in range(3)]))
         for client in clients:
+            client.strict = not self.DURABLE  # atomic migration never brings back a key
             client.allowed_errors = client.allowed_errors | {"CLUSTERDOWN", "TIMEOUT"}  # some faults outlast request-timeout
         return clients
 
@@ -278,15 +286,19 @@ class AtomicRun(BusyRun):
             return super().breakpoint(step, roles)
         who, functions = PHASES[step]
         self.halted = getattr(roles, who)
-        roles.leader.keyway("FAILOVER", "PAUSE")  # the node does not respond while gdb attaches
+        roles.leader.keyway("FAILOVER", "PAUSE")  # only the fault may cause a failover, not gdb
         halt = Breakpoint(self.halted.proc, functions[harness.server_release().split("-")[0]])
         self.halted("PING")
         wait_until(self.healthy, 60, "the leader to see the node again")
-        self.meta.leader().keyway("FAILOVER", "RESUME")
         return halt
 
     def check_stale_primary(self, log):
         """A stale target raises its epoch without being told to. Only the data shows whether that did harm."""
+
+    def restart(self, node, roles):
+        if node is roles.target:
+            self.wait_moved()  # it must not return between its failover and its fencing; see limitations.md
+        node.start()
 
     def stall(self, node, _):
         replica = self.replica_of(node)
@@ -308,7 +320,7 @@ class AtomicRun(BusyRun):
         time.sleep(self.STALL_S)
         self.net.cut()
 
-    def lose(self, node, _):
+    def lose(self, node, roles):
         replica = self.replica_of(node)
         replica("CONFIG", "SET", "masterauth", "wrong")
         replica("CLIENT", "KILL", "TYPE", "master")
@@ -325,7 +337,7 @@ class AtomicRun(BusyRun):
             replica("CONFIG", "SET", "masterauth", "")
         node.proc.wait()
         self.wait_replaced(node)
-        node.start()
+        self.restart(node, roles)
 
 
 def main():
@@ -375,7 +387,7 @@ def main():
         if run.checker.failures:
             print(run.meta.tails(40))
         run.close()
-    print("%d requests; errors: %s" % (run.checker.requests, dict(run.checker.errors) or "none"))
+    print("%d requests; errors: %s; deleted keys that came back: %d" % (run.checker.requests, dict(run.checker.errors) or "none", run.checker.resurrected))
     print("%d passed, %d failed, %d skipped" % (passed, len(run.checker.failures), skipped))
     return 1 if run.checker.failures else 0
 
