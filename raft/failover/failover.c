@@ -536,8 +536,11 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
     const char *argv[] = {"PUBLISH", channel->data, text->data};
     const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
     if (!failover || !failover->prober) return;
+    /* A paused node postpones PUBLISH and the probes behind it, so it would look unresponsive. */
+    int pausing = kw_handover_pausing_primary(kw_failover_state(failover));
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const char *id = failover->map->nodes[i].id;
+        if ((int)i == pausing) continue;
         if (kw_prober_command(failover->prober, id, NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
     }
 }

@@ -67,6 +67,14 @@ bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct
     return blocks;
 }
 
+int kw_handover_pausing_primary(const struct kw_meta_state *state) {
+    struct kw_migration_op op = {0};
+    bool atomic = kw_handover_read(&op, state) && op.step == KW_MIGRATION_ATOMIC;
+    int source = atomic ? kw_handover_primary(kw_meta_state_map(state), op.transfers[0].from) : -1;
+    kw_migration_op_deinit(&op);
+    return source;
+}
+
 unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard) {
     struct kw_migration_op op = {0};
     unsigned long long bytes = 0;

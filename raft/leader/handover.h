@@ -39,6 +39,9 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
  */
 bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover);
 
+/* Returns the index of the primary that an atomic migration may pause for an unlimited time, or -1. */
+int kw_handover_pausing_primary(const struct kw_meta_state *state);
+
 /* Returns how long a large key's migration may block the primary with this index, in milliseconds. Usually 0. */
 unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard);
 
