@@ -34,9 +34,14 @@ static bool is_atomic(const struct kw_migration *mig) {
     return mig->op.step == KW_MIGRATION_READY ? mig->atomic : mig->op.step == KW_MIGRATION_ATOMIC;
 }
 
+/* Returns true if MEASURE has set `atomic`. A reset in the middle of its last call leaves only `measured` set. */
+static bool has_chosen(const struct kw_migration *mig) {
+    return mig->progress.ready || mig->progress.measured;
+}
+
 /* Returns true if the source has a window or is choosing one. */
 static bool is_active(const struct kw_migration *mig) {
-    return mig->op.transfer_count > 0 && (kw_migration_op_has_window(&mig->op) || mig->busy || mig->progress.ready);
+    return mig->op.transfer_count > 0 && (kw_migration_op_has_window(&mig->op) || mig->busy || has_chosen(mig));
 }
 
 /* Further sources would add to the load that throttling reduces, so they join only at full speed. */
@@ -45,7 +50,7 @@ static bool may_open_window(const struct kw_migration *mig) {
     for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
         if (other == mig || !is_active(other)) continue;
         if (!can_overlap(kw_migration_map(mig), mig->op.transfers, other->op.transfers)) return false;
-        if (is_atomic(other) || (mig->progress.ready && mig->atomic)) return false;
+        if (is_atomic(other) || (has_chosen(mig) && mig->atomic)) return false;
         active++;
     }
     return active == 0 || (active < max_sources(mig) && kw_migration_pace(mig->migrator) == 100);
