@@ -26,6 +26,7 @@
 enum {
     FIRST_REDIS = 804, /* major * 100 + minor */
     FIRST_VALKEY = 900,
+    FIRST_LEVEL = 8, /* an older leader could not resume a Redis job, or restore the source's pause timeout */
     FAILURES_MAX = 5,
     BACKOFF_MS = 100, /* doubles with each failure */
     POLL_MIN_MS = 2,
@@ -184,6 +185,10 @@ static bool servers_support_it(const struct kw_migration *mig) {
     return true;
 }
 
+static bool has_durable_writes(const struct kw_migration *mig) {
+    return kw_durability_weakest(kw_raft_node_state(mig->options.raft_node)) != 0;
+}
+
 static void on_ability(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     struct kw_atomic_report report;
@@ -222,7 +227,7 @@ static void check_subscribers(struct kw_migration *mig) {
  */
 void kw_atomic_check(struct kw_migration *mig) {
     mig->atomic = mig->atomic_state.failures < FAILURES_MAX && servers_support_it(mig) &&
-                  kw_durability_weakest(kw_raft_node_state(mig->options.raft_node)) == 0 &&
+                  kw_raft_node_level(mig->options.raft_node) >= FIRST_LEVEL && !has_durable_writes(mig) &&
                   kw_slot_set_count(&mig->automatic) == 0;
     if (!mig->atomic) return;
     query_timeout(mig);
@@ -466,6 +471,7 @@ static const char *find_hazard(const struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
     if (!is_held(mig) || has_other_peer(&window->source, &mig->to) || has_other_peer(&window->target, &mig->from))
         return "a primary was replaced";
+    if (has_durable_writes(mig)) return "durable writes were enabled";
     if (window->target.full) return "the target primary is low on memory";
     if (kw_clock_ms() - window->checkpoint_ms >= REPLICA_LAG_MAX_MS) return "the target's replicas do not keep up";
     return NULL;
@@ -524,8 +530,8 @@ static void act_on_reports(struct kw_migration *mig) {
         kw_migration_record_stall(mig, false, unreachable_reason);
         if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", mig->to.id, on_report);
         if (target->state != KW_JOB_NONE) send_action(mig, &mig->to, "cancel", mig->to.id, on_report);
-    } else if (!source->owns) {
-        finish_job(mig);
+    } else if (!source->owns || strcmp(mig->from.id, mig->to.id) == 0) {
+        finish_job(mig); /* a source that gives its only slot to an empty shard becomes a replica there */
     } else if (target->owns) {
         kw_migration_record_stall(mig, false, "the nodes do not agree on the new owner of some slots");
     } else {

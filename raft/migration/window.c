@@ -28,10 +28,26 @@ enum {
     ATOMIC_CHUNK_SLOTS = 2048,
 };
 
+/*
+ * If an empty primary claims all slots of another at once, Redis takes that for a failover. The source and its replicas
+ * would then replicate the target, even with 'cluster-allow-replica-migration no'.
+ */
+static unsigned max_slots_at_once(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int source = kw_map_find(map, mig->from.id);
+    unsigned owned = 0;
+    if (kw_map_owns_slots(map, kw_map_find(map, mig->to.id))) return KW_SLOT_COUNT;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) owned += map->owner[slot] == source;
+    return owned > 1 ? owned - 1 : 1;
+}
+
 /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
 static unsigned max_slots(const struct kw_migration *mig) {
     unsigned share = (unsigned)mig->options.limits->share_percent;
-    if (mig->atomic) return share * share;
+    if (mig->atomic) {
+        unsigned limit = max_slots_at_once(mig);
+        return share * share < limit ? share * share : limit;
+    }
     return kw_migration_is_valkey(mig, &mig->to) ? SLOTS_VALKEY : SLOTS_MAX;
 }
 
@@ -60,10 +76,10 @@ static void on_counted(void *ctx, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
     bool full = false;
     long long max_keys = ok ? max_atomic_keys(mig) : 0;
-    unsigned slots = kw_slot_set_count(&mig->next_window);
+    unsigned slots = kw_slot_set_count(&mig->next_window), slot_limit = ok ? max_slots(mig) : 0;
     for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
         long long keys = reply->element[i + 1]->integer;
-        full = slots >= max_slots(mig) || (mig->window_keys > 0 && mig->window_keys + keys > max_keys);
+        full = slots >= slot_limit || (mig->window_keys > 0 && mig->window_keys + keys > max_keys);
         if (full) break;
         mig->measure_cursor = (unsigned)reply->element[i]->integer % KW_SLOT_COUNT + 1;
         mig->window_keys += (unsigned)keys;

@@ -13,7 +13,7 @@ static const uint32_t first_version[] = {
     [5] = 0x000100,                 /* the users table */
     [6] = 0x000100, /* grant withdrawal, owners, work budgets, the token floor, and the node-config table */
     [7] = 0x000100, /* MERGE records, and the cluster and events tables (shard IDs and the event history) */
-    [8] = 0x000100, /* a slot migration's record can have several windows */
+    [8] = 0x000100, /* a slot migration's record can have several windows, and a source's pause can be held */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 

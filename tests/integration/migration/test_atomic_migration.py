@@ -1,6 +1,7 @@
 """The servers' own atomic slot migration, on Redis and on Valkey: what moves with a slot, and failures during a job."""
 
 import collections
+import os
 import time
 import unittest
 
@@ -23,15 +24,21 @@ class AtomicTest(unittest.TestCase):
     release = None
     replicas = 1
 
-    def start(self, meta_nodes=1, password=None, module=True):
+    def start(self, meta_nodes=1, password=None, module=True, user=None, format_level=None):
         self.is_valkey = self.release.startswith("valkey")
         self.timeout_setting = "cluster-manual-failover-timeout" if self.is_valkey else "cluster-slot-migration-write-pause-timeout"
         config = {self.timeout_setting: PAUSE_TIMEOUT_MS}
         self.cluster = Cluster(3, self.replicas, 60000, config, password, program=newer_server(self.release), module=module)
         self.addCleanup(self.cluster.stop)
         login = {"cluster-password": password} if password else {}
-        self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login})
+        if user:
+            login["cluster-username"] = user
+            for node in self.cluster.nodes:
+                node("ACL", "SETUSER", user, "on", ">" + password, "~*", "&*", "+@all")
+                node("CONFIG", "SET", "masteruser", user)
+        self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login}, env=format_level and {**os.environ, "KEYWAY_META_FORMATS": format_level})
         self.addCleanup(self.meta.close)
+        self.meta.wait_format_level()
         self.source, self.target = self.cluster.nodes[:2]
         self.meta.leader().keyway("ATTACH", self.source("CLUSTER", "NODES"))
         self.proxy = Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 600000, **login})
@@ -246,6 +253,18 @@ class Contents:
         self.assertEqual(self.c("FENCED", "lock", token, "GET", self.tag), b"locked")
         self.finish()
 
+    def test_without_the_default_user(self):
+        self.start(password="secret", user="keyway")
+        admins = [node.client(timeout=120) for node in self.cluster.nodes]
+        for admin in admins:
+            self.addCleanup(admin.close)
+            admin.ok("ACL", "SETUSER", "default", "off")
+        self.begin()
+        self.finish()
+        for admin in admins:
+            admin.ok("ACL", "SETUSER", "default", "on")
+        self.assert_moved_atomically(self.target)
+
     def move_with_subscriber(self, module):
         self.start(module=module)
         for node in self.cluster.nodes:
@@ -338,9 +357,47 @@ class OnRedis(Faults, Contents, AtomicTest):
         self.assertIn("Keys are migrated individually instead", self.meta.leader().log())
         self.assert_idle(self.source, self.target)
 
+    def test_whole_shard_moves_to_an_empty_one(self):
+        """Redis takes a node that claims exactly the slots of another for its successor, and makes that one its replica."""
+        self.start()
+        third = self.cluster.nodes[2]
+        self.meta.leader().keyway("RESHARD", "SLOTS", "5461-10921", "FROM", self.target.id, "TO", third.id)
+        self.finish(moved=5461)
+        self.begin("0-5460")
+        self.finish(moved=5461)
+        self.assert_moved_atomically(self.target)
+        self.assert_idle(self.source, self.target)
+        self.assertEqual(self.source.info("replication")["role"], "master")
+        self.assertEqual(self.replica_of(self.source).info("replication")["master_port"], str(self.source.port))
+
+    def test_only_slot_moves_to_an_empty_shard(self):
+        """The source may become a replica of the target."""
+        self.start()
+        third = self.cluster.nodes[2]
+        others = ",".join("%d-%d" % (first, last) for first, last in ((0, self.slot - 1), (self.slot + 1, 5460)) if first <= last)
+        self.meta.leader().keyway("RESHARD", "SLOTS", "5461-10921", "FROM", self.target.id, "TO", third.id, "SLOTS", others, "FROM", self.source.id, "TO", third.id)
+        self.finish(moved=10921)
+        self.begin()
+        self.finish()
+
     def test_subscribers_need_the_module(self):
         self.move_with_subscriber(module=False)
         self.assertEqual(self.jobs(self.source), [])
+
+    def test_older_metadata_nodes_need_keys_to_move_individually(self):
+        self.start(format_level="7")
+        self.begin()
+        self.finish()
+        self.assertEqual(self.jobs(self.target), [])
+
+    def test_enabling_durable_writes_cancels_the_job(self):
+        self.start()
+        self.begin_and_stop_before_handover()
+        self.c.ok("CONFIG", "SET", "durable", 1)
+        wait_until(lambda: self.c("SET", self.tag, 1) == b"OK", 30, "a durable write")
+        self.finish()
+        self.assertNotIn("completed", self.jobs(self.target))
+        self.assert_idle(self.source, self.target)
 
     def test_durable_writes_move_individually(self):
         self.start()
