@@ -334,12 +334,12 @@ static bool is_ready(const struct kw_session *session) {
 /* Runs commands from the input until it is empty or flow control stops the session. */
 static KW_NOINLINE void process(struct kw_session *session, struct input *in) {
     while ((in->len > 0 || is_ready(session)) && !kw_flow_full(session)) {
-        if (KW_LIKELY(!session->intake || !session->intake->partial)) {
-            step_fresh(session, in);
-        } else if (is_ready(session)) {
+        if (KW_UNLIKELY(is_ready(session))) {
             run_carried(session);
-        } else {
+        } else if (KW_UNLIKELY(session->intake && session->intake->partial)) {
             step_carried(session, in);
+        } else {
+            step_fresh(session, in);
         }
     }
 }
