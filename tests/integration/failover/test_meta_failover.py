@@ -184,6 +184,9 @@ class PrimaryFailure(Base):
         old, leader = self.primary(0), self.meta.leader()
         files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
         before = set(glob.glob(files))  # left by an earlier failover
+        for node in self.cluster.nodes:  # the harness turns this delay off, so a resync could replace the old data first
+            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "repl-diskless-sync-delay"))
+            node("CONFIG", "SET", "repl-diskless-sync-delay", 600)
         with old.client() as c:
             c("PING")
             old.freeze()
