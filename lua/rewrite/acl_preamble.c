@@ -102,7 +102,7 @@ static void put_lua_pattern(struct kw_str *out, const char *glob, size_t len) {
     kw_str_deinit(&pattern);
 }
 
-/* Returns the selector's key or channel patterns, with "*" in place of allkeys and allchannels. */
+/* Returns the selector's key or channel patterns, with "*" for allkeys and allchannels. */
 static const struct kw_acl_list *patterns_of(const struct kw_selector *selector, bool channels) {
     static char star[] = "*";
     static struct kw_acl_item any_name = {star, 1, KW_ACCESS_BOTH};

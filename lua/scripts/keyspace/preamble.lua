@@ -8,7 +8,7 @@
 -- luacheck: ignore 211 231 311 411 431, globals KEYS ARGV
 
 --#if direct
--- Direct calls use these in place of `redis` and the script's own name for redis.call. `__kw_` gives stored names.
+-- Direct calls use these instead of `redis` and the script's own name for redis.call. `__kw_` gives stored names.
 --#keep __kw_redis __kw_
 local __kw_redis, PROXY_ALIAS, __kw_ = redis, redis.call
 --#end
