@@ -136,7 +136,10 @@ if needs_election() then
   redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
   return redis.status_reply('ELECTION')
 end
+-- A promotion deletes the keys of an unfinished import. The server would then replicate the command as a write.
+redis.set_repl(redis.REPL_NONE)
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
+redis.set_repl(redis.REPL_ALL)
 local added = add_missing_slots()
 if step == 'open' then
   reopen_window()

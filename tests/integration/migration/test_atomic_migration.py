@@ -197,6 +197,29 @@ class Faults:
         self.assert_moved_atomically(self.target)
         self.assert_idle(successor, self.target)
 
+    def test_promotion_is_not_replicated(self):
+        """The target's successor drops the imported keys when it is promoted, which the server counts as a write."""
+        self.start()
+        self.begin_and_stop_before_handover()
+        successor = self.replica_of(self.target)
+        imported = int(self.target.info("replication")["master_repl_offset"])
+        wait_until(lambda: int(successor.info("replication")["master_repl_offset"]) >= imported, 30, "the replica to have the keys")
+        before = successor.info("replication")
+        self.target.kill()
+        wait_until(lambda: successor.info("replication")["role"] == "master", 60, "the failover")
+        successor("SET", self.cluster.key(1), "promoted")
+        stream = b""
+        with successor.client(timeout=60) as replica:
+            replica.cmd("PSYNC", before["master_replid"], int(before["master_repl_offset"]) + 1)
+            while b"promoted" not in stream:
+                received = replica.sock.recv(65536)
+                self.assertTrue(received, stream)
+                stream += received
+        self.assertRegex(stream, rb"(?s)^\+CONTINUE.*(TRIMSLOTS|%s)" % self.names[0].encode())
+        self.assertNotIn(b"FAILOVER", stream)
+        self.delay_handover(False)
+        self.finish()
+
     def test_new_leader_cancels_the_job_on_both_nodes(self):
         self.start(meta_nodes=3)
         self.begin_and_stop_before_handover()
