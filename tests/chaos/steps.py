@@ -15,7 +15,7 @@ Faults:
   replace   Run a planned failover
   stall     Freeze a primary and its replica for longer than a source pauses its writes
   cut_link  Partition the source's shard from the other Redis nodes for that long
-  lose      Kill the target, whose replica was disconnected for a while when the migration began
+  lose      Kill the target, whose replica was disconnected for a while when the migration began (phases only)
 
 The run ends with "N passed, N failed, N skipped".
 """
@@ -144,6 +144,9 @@ class Run(moves.Run):
     def restart(self, node, _):
         node.start()
 
+    def reconnect(self, *_):
+        self.net.cut()
+
     def resume(self, node):
         return node.cont() if node in self.meta.nodes else node.thaw()
 
@@ -203,7 +206,7 @@ class Run(moves.Run):
         self.partition([node], cuts.all_processes(self))
         self.resume(node)
         yield
-        self.outlast(node, roles, self.net.cut)
+        self.outlast(node, roles, lambda: self.reconnect(node, roles))
 
     def replace(self, node, roles):
         with roles.leader.raw() as leader:
@@ -300,6 +303,14 @@ class AtomicRun(BusyRun):
             self.wait_moved()  # it must not return between its failover and its fencing; see limitations.md
         node.start()
 
+    def reconnect(self, node, roles):
+        """Restarts a replaced source, as limitations.md advises. The fault `freeze` lets it return with its state."""
+        if node is roles.source:
+            node.kill()
+        self.net.cut()
+        if node is roles.source:
+            node.start()
+
     def stall(self, node, _):
         replica = self.replica_of(node)
         yield
@@ -368,7 +379,9 @@ def main():
         run.start_load()
         for step in options.steps:
             reached = 0
-            for fault in faults:
+            # Before a job starts, the replica may still be disconnected, so a failover loses the target's other writes.
+            applicable = [fault for fault in faults if fault != "lose_target" or step in PHASES]
+            for fault in applicable:
                 name = "%d, %s" % (step, STEPS[step - 1]) if run_class is Run and step <= last_step else step
                 print("%8.1f %s after step %s" % (time.monotonic() - run.began, fault, name), flush=True)
                 reached += run.fault_after(step, fault)
@@ -379,13 +392,16 @@ def main():
             if not reached and step not in PHASES:
                 break  # the migration has no more steps
             assert reached, "the migration did not reach the phase %s" % step
-            skipped += len(faults) - reached
+            skipped += len(applicable) - reached
         run.final_check()
-    except AssertionError as e:
+    except (AssertionError, OSError) as e:
         run.checker.fail(str(e))
     finally:
         if run.checker.failures:
             print(run.meta.tails(40))
+            for node in run.cluster.nodes:
+                if not node.alive():
+                    print("--- Redis node %s has exited\n%s" % (node.addr, node.log_tail(500)))
         run.close()
     print("%d requests; errors: %s; deleted keys that came back: %d" % (run.checker.requests, dict(run.checker.errors) or "none", run.checker.resurrected))
     print("%d passed, %d failed, %d skipped" % (passed, len(run.checker.failures), skipped))
