@@ -380,6 +380,8 @@ static void on_mode_set(void *ctx, const redisReply *reply) {
 static void change_mode(struct node *node, const redisReply *config) {
     struct kw_node_config_plan plan;
     if (node->target_mode == MODE_MANAGED) {
+        /* A frozen primary may reply only after its failover. A hold that is out of date would delay its resync. */
+        node->target_held = kw_failover_wants_hold(node->maint->failover, node->id);
         kw_node_config_plan_manage(&plan, node->info.data, config, node->target_held);
         node->process.rewrite_pending = false;
         /* `keyway-cli node remove` restores a node, and deletes its marker, before the node leaves the map. */
@@ -413,12 +415,12 @@ static void on_info(void *ctx, const redisReply *reply) {
     after_reply(node);
 }
 
-static void begin_mode_change(struct node *node, enum mode mode, bool held) {
+static void begin_mode_change(struct node *node, enum mode mode) {
     const char *info[] = {"INFO", "server", "commandstats"}, *query[KW_NODE_CONFIG_QUERY_ARGS];
     kw_node_config_query(query);
     begin_step(node, finish_mode_change);
     node->target_mode = mode;
-    node->target_held = held;
+    node->target_held = false;
     send_command(node, on_info, KW_ARRAY_LEN(info), info, NULL);
     send_command(node, on_config, KW_ARRAY_LEN(query), query, NULL);
     complete_command(node);
@@ -542,7 +544,7 @@ static void advance(struct node *node) {
     recheck |= held != node->process.held;
     bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending || recheck);
     if (change && now_ms >= node->process.mode_retry_ms) {
-        begin_mode_change(node, mode, held);
+        begin_mode_change(node, mode);
     } else if (held) {
         return; /* a stored setting could undo the hold */
     } else if (needs_stored(node, probe, now_ms)) {

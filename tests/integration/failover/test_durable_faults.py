@@ -239,6 +239,24 @@ class Quorum(Base):
         self.assertIsNone(self.read(0))
 
 
+class ResumedPrimary(Base):
+    PRIMARIES = 3
+
+    def test_no_hold_after_its_failover(self):
+        """A late hold can delay the node's resync, and with it all durable writes, for `repl-timeout`."""
+        primary = self.primary(0)
+        self.write(0, "kept")
+        wait_until(lambda: not is_held(primary), 30, "any earlier hold to end")
+        primary("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 100000)
+        self.addCleanup(primary.thaw)
+        primary.freeze()
+        wait_until(lambda: self.primary(0) is not primary and not self.meta.leader().keyway("OPS"), 30, "the failover")
+        primary.thaw()
+        wait_until(lambda: primary.info("replication").get("master_link_status") == "up", 30, "the resync")
+        commands = [entry[3] for entry in primary("SLOWLOG", "GET", -1)]
+        self.assertEqual([args for args in commands if args[:2] == [b"CONFIG", b"SET"] and b"masteruser" in args], [])
+
+
 class PowerFailure(Base):
     def test_two_of_three_primaries_return_empty(self):
         primaries, leader = [self.primary(0), self.primary(1)], self.meta.leader()
