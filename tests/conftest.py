@@ -4,6 +4,8 @@ Connects the test harness to pytest: process supervision, per-class cleanup, tim
 The markers are listed in pytest.ini, and tests/run selects the tiers. See docs/internals/testing.md.
 """
 
+import os
+import re
 import signal
 import threading
 
@@ -13,6 +15,13 @@ import harness
 import processes
 
 DEFAULT_TIMEOUT_S = 300
+
+# The variables that control the tests. Any other KEYWAY_ variable may be a directive, an address or a password that is
+# meant for the developer's own cluster. Start the name of a new one with KEYWAY_TEST_.
+TEST_VARIABLES = re.compile(
+    r"KEYWAY_(TEST_\w+|BIN_DIR|KEEP|TIME_SCALE|NO_APT|(REDIS|VALKEY)_(SERVER|\d+_\d+)|REDIS_(CLI|BENCHMARK|PY)|(RANDOM|EVERY|IMAGE)_\w+"
+    r"|HOSTS(_RELEASE)?|BACKLOG_SCALE|MOVES|OLD_META|PROBE_CFLAGS|SERVERS_COMMANDS|SHAPES_SERVERS|TRANSFER_KEYS)"
+)
 
 
 def pytest_addoption(parser):
@@ -64,7 +73,24 @@ def pytest_runtest_makereport():
 
 
 @pytest.fixture(scope="session", autouse=True)
-def cluster_pool():
+def hide_own_cluster():
+    """Hides the variables, the credentials files and the .keyway directory that lead to the developer's own cluster."""
+    directory = harness.temp_dir("cwd")
+    os.chmod(directory, 0o755)  # Some tests run programs as another user.
+    # An empty file of the user takes precedence over the system's file.
+    os.mkdir(os.path.join(directory, "keyway"))
+    os.close(os.open(os.path.join(directory, "keyway", "cli.conf"), os.O_CREAT, 0o644))
+    with pytest.MonkeyPatch.context() as patch:
+        for name in list(os.environ):
+            if name.startswith(("KEYWAY_", "REDISCLI_", "VALKEYCLI_")) and not TEST_VARIABLES.fullmatch(name):
+                patch.delenv(name)
+        patch.setenv("XDG_CONFIG_HOME", directory)
+        patch.chdir(directory)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cluster_pool(hide_own_cluster):
     """Lets the test classes of one worker reuse idle clusters."""
     harness.CLUSTER_POOL = harness.ClusterPool()
     yield harness.CLUSTER_POOL

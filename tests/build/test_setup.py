@@ -182,7 +182,7 @@ def test_other_distributions_with_everything_present(system):
 
 def test_groups(system):
     run, test = (set(system.run(f"packages_list {group}").stdout.split()) for group in ("run", "test"))
-    assert test - run == set("libcmocka-dev openssl python3-pytest python3-pytest-timeout python3-pytest-xdist python3-redis".split())
+    assert test - run == {"libcmocka-dev", "openssl", *("python3-" + name for name in "prometheus-client pytest pytest-timeout pytest-xdist redis".split())}
     assert system.run("packages_ensure nonsense").returncode == 1
 
 

@@ -34,6 +34,7 @@ from processes import HOST, add_cleanup, stop_process, free_port, hold_port, spa
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
+_START_DIRECTORY = os.getcwd()  # The tests run in another one.
 
 
 # ---------------------------------------------------------------------------------------------- processes and time
@@ -42,7 +43,7 @@ SLOTS = 16384
 def bin_path(name):
     """Returns the path of a program in the build under test."""
     directory = os.environ.get("KEYWAY_BIN_DIR") or os.path.join(REPO, "build", "bin")
-    return os.path.join(directory, name)
+    return os.path.join(_START_DIRECTORY, directory, name)
 
 
 def redis_server():

@@ -19,6 +19,10 @@ import os, signal, subprocess, unittest
 import pytest
 import harness, meta_harness
 
+@pytest.fixture(autouse=True)
+def in_own_directory(monkeypatch):
+    monkeypatch.chdir(os.path.dirname(__file__))
+
 def crash(process, sig=signal.SIGSEGV):
     os.kill(process.pid, sig)
     os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)

@@ -8,6 +8,8 @@ import select
 import signal
 import subprocess
 
+from prometheus_client.openmetrics import parser
+
 import harness
 
 
@@ -35,8 +37,6 @@ class Scrape:
     """One scrape of /metrics, parsed with the strict OpenMetrics parser of the official Prometheus client."""
 
     def __init__(self, port, login=None):
-        from prometheus_client.openmetrics import parser  # Imported lazily, because `./dev test` does not install it.
-
         self.text = get(port, "/metrics", login, Accept="application/openmetrics-text").text
         self.families = list(parser.text_string_to_metric_families(self.text))
         self.samples = [sample for family in self.families for sample in family.samples]

@@ -9,7 +9,7 @@
 packages_run=(gcc libc6-dev make cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
     libssl-dev libjansson-dev libxxhash-dev liblua5.1-0-dev libraft-dev redis-server redis-tools)
 packages_test=("${packages_run[@]}" libcmocka-dev python3-pytest python3-pytest-xdist python3-pytest-timeout
-    python3-redis openssl)
+    python3-redis python3-prometheus-client openssl)
 packages_format=(clang-format)
 packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-dev)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
@@ -24,7 +24,7 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     php-symfony-redis-messenger python3 python3-celery python3-django python3-django-redis python3-flask
     python3-flask-session python3-kombu python3-rq ruby-redis ruby-sidekiq
     # Consumers of the metrics and the status page
-    chromium prometheus prometheus-redis-exporter python3-prometheus-client
+    chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
     ansible-core ansible-lint ansible-mitogen iproute2 mmdebstrap openssh-client)
 packages_containers=("${packages_ci[@]}" podman runc)
@@ -90,6 +90,7 @@ packages_probe() {
         python3-pytest) packages_need_python pytest pytest ;;
         python3-pytest-xdist) packages_need_python pytest-xdist xdist ;;
         python3-pytest-timeout) packages_need_python pytest-timeout pytest_timeout ;;
+        python3-prometheus-client) packages_need_python prometheus-client prometheus_client ;;
         python3-pygal) packages_need_python pygal pygal ;;
         python3-redis) packages_need_python redis redis ;;
     esac
