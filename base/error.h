@@ -22,8 +22,7 @@
     X(CONFLICT, "modified concurrently")                                                                               \
     X(NOTLEADER, "not the leader")                                                                                     \
     X(INDOUBT, "outcome unknown")                                                                                      \
-    X(CLOSED, "closed")                                                                                                \
-    X(OLDMEMBER, "not supported by every metadata node")
+    X(CLOSED, "closed")
 
 enum kw_error {
     KW_OK = 0,

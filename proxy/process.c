@@ -93,12 +93,6 @@ static void watch_proxies(struct kw_process *process) {
 }
 
 static void settings_changed(struct kw_process *process) {
-    if (process->settings->cluster_emulation == KW_EMULATION_AUTO) {
-        kw_log(KW_LOG_WARNING,
-               "'cluster-emulation auto' is treated as 'no'. Set 'cluster-port' to serve cluster clients.");
-        process->settings->cluster_emulation = KW_EMULATION_NO;
-    }
-    process->settings->cross_slot %= 2; /* "off" and "on" are aliases of "no" and "yes" */
     /* The old limits stay allocated because a worker may be reading them. They are few and small. */
     struct kw_limits *limits = kw_limits_new(process->settings, atomic_load(&process->server.limits));
     atomic_store_explicit(&process->server.limits, limits, memory_order_release);

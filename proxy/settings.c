@@ -18,10 +18,8 @@
 #include "cluster/topology/discovery.h"
 
 static const char *const no_yes[] = {"no", "yes", NULL};
-static const char *const no_yes_off_on[] = {"no", "yes", "off", "on", NULL};
 static const char *const certificate_fields[] = {"off", "CN", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
-static const char *const cluster_emulation_names[] = {"no", "yes", "auto", NULL};
 static const char *const sentinel_spread_names[] = {"connection", "address", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", "nothing", NULL};
 static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
@@ -147,7 +145,7 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_cluster_username),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, kw_apply_limits),
     TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, 0, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates or resets this user, without administrative permissions, so it cannot be 'default' or 'cluster-username'. Set it to \"\" to run client commands as 'cluster-username'", valid_username, NULL),
-    ENUM("cluster-emulation", cluster_emulation, "no", cluster_emulation_names, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'. 'auto' is a deprecated alias for 'no'", kw_apply_limits),
+    ENUM("cluster-emulation", cluster_emulation, "no", no_yes, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'", kw_apply_limits),
     TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, kw_apply_limits),
     INT("sentinel-port", sentinel.port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients, on the 'bind' addresses. On this port, the proxy acts as a Redis Sentinel that reports a live proxy as the master. 0 disables it. See docs/migrate/from-sentinel.md", NULL),
     INT("tls-sentinel-port", sentinel.tls_port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients that use TLS. They are directed to 'tls-port'. 0 disables it", NULL),
@@ -165,7 +163,7 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", kw_apply_limits),
     ENUM("coalesce-reads", coalesce_reads, "yes", no_yes, "Send identical, concurrent reads of a hot key to the node as one request. Nothing is cached, so replies are never stale. See docs/develop/hot-reads.md", kw_apply_limits),
     INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "Number of replicas that must acknowledge a write before the client receives the reply, which protects the write in a failover and adds a round trip to the replicas. The write fails with INDOUBT if too few acknowledge it within 'request-timeout', and is rejected with NOREPLICAS if too few are available. 0 disables the wait", kw_apply_limits),
-    ENUM("cross-slot", cross_slot, "yes", no_yes_off_on, "Run scripts, transactions and multi-key commands atomically when their keys are in different slots. Writes to several shards also require 'meta-nodes' and the Keyway module on the nodes. With 'no', such commands fail with CROSSSLOT. See docs/develop/cross-slot.md", kw_apply_limits),
+    ENUM("cross-slot", cross_slot, "yes", no_yes, "Run scripts, transactions and multi-key commands atomically when their keys are in different slots. Writes to several shards also require 'meta-nodes' and the Keyway module on the nodes. With 'no', such commands fail with CROSSSLOT. See docs/develop/cross-slot.md", kw_apply_limits),
     BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Maximum size of a value that a command copies to another slot, as RENAME, COPY and the set operations do. Other commands, transactions and scripts work on values of any size"),
     INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", kw_apply_limits),
     ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET or MGET atomic. Requires 'cross-slot'. With 'no', they are split by slot, which is much faster", kw_apply_limits),
@@ -272,7 +270,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .certificate_names_user = settings->tls_auth_clients_user != 0,
         .mset_atomic = settings->cross_slot && settings->mset_atomic,
         .coalesce_reads = settings->coalesce_reads,
-        .cluster_emulation = settings->cluster_emulation == KW_EMULATION_YES,
+        .cluster_emulation = settings->cluster_emulation,
         .acllog_max_len = (size_t)settings->acllog_max_len,
         .slowlog_slower_us = settings->slowlog_slower_us,
         .slowlog_max_len = (size_t)settings->slowlog_max_len,

@@ -17,8 +17,6 @@
 #include "base/tls/settings.h"
 #include "cluster/topology/proxies.h"
 
-/* Whether `port` presents a cluster. KW_EMULATION_AUTO is a deprecated alias of "no". */
-enum { KW_EMULATION_NO, KW_EMULATION_YES, KW_EMULATION_AUTO };
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 
 /* Bits that identify a client port. 0 is `port`. KW_PORT_CLUSTER and KW_PORT_SENTINEL are never combined. */

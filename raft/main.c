@@ -87,7 +87,7 @@ static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int arg
         return kw_meta_server_check(cfg, settings) && kw_daemon_finish_check("keyway-meta", &settings->daemon)
                    ? 0
                    : KW_META_EXIT_CONFIG;
-    kw_format_cap_level(getenv("KEYWAY_META_FORMATS")); /* for tests only */
+    kw_format_simulate_level(getenv("KEYWAY_META_FORMATS")); /* for tests only */
     if (kw_daemon_open_log(&settings->daemon)) {
         fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->daemon.logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;

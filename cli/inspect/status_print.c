@@ -75,7 +75,7 @@ static void shards_rows(struct kw_cli_table *table, const redisReply *shards, co
     for (size_t last = 0, number = SIZE_MAX;; last = number, number = SIZE_MAX) {
         const redisReply *next = NULL;
         KW_CLI_FOREACH (shard, shards) {
-            size_t candidate = kw_cli_shard_number(shards, shard);
+            size_t candidate = kw_cli_shard_number(shard);
             if (candidate <= last || candidate >= number) continue;
             number = candidate;
             next = shard;
@@ -93,8 +93,8 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
         bool shown = kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "id")) != NULL ||
                      kw_cli_list_find(shards, "primary", kw_cli_map_text(node, "primary")) != NULL;
         if (!shown)
-            node_row(&table, kw_cli_node_shard_number(shards, node), kw_cli_map_text(node, "role"),
-                     kw_cli_map_text(node, "address"), node, NULL);
+            node_row(&table, kw_cli_shard_number(node), kw_cli_map_text(node, "role"), kw_cli_map_text(node, "address"),
+                     node, NULL);
     }
     kw_cli_table_print(&table, width, out);
 }
@@ -156,9 +156,9 @@ static void operations_print(const redisReply *operations, unsigned width, struc
 }
 
 static void cross_slot_print(const redisReply *map, unsigned width, struct kw_str *out) {
-    long long enabled = kw_cli_map_int(map, "cross_slot_writes", -1); /* an older service does not report it */
+    long long enabled = kw_cli_map_int(map, "cross_slot_writes", 0);
     struct kw_str text = {0};
-    if (enabled < 0 || kw_cli_map_int(map, "attached", 0) == 0) return;
+    if (kw_cli_map_int(map, "attached", 0) == 0) return;
     kw_str_printf(&text, "cross-slot writes are %s%s", enabled ? "available" : "unavailable. ",
                   kw_cli_map_text(map, "cross_slot_reason"));
     kw_cli_paragraph_print(out, "writes    ", text.data, text.len, width);

@@ -122,8 +122,8 @@ static void add_down_shards(struct kw_cli_status *status) {
         long long slots = kw_cli_map_int(shard, "slot_count", 0);
         if (kw_cli_map_int(shard, "down", 0) == 0) continue;
         reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
-                   kw_cli_shard_number(status->shards, shard), slots, KW_SLOT_COUNT,
-                   (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_cli_map_text(shard, "address"),
+                   kw_cli_shard_number(shard), slots, KW_SLOT_COUNT, (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT,
+                   kw_cli_map_text(shard, "address"),
                    recovery_advice(status->nodes, kw_cli_map_text(shard, "primary")));
     }
 }

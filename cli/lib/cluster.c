@@ -33,18 +33,8 @@ long long kw_cli_shard_first_slot(const redisReply *shard) {
     return kw_cli_reply_int(kw_cli_list_at(kw_cli_list_at(kw_cli_map_get(shard, "slots"), 0), 0), KW_SLOT_COUNT);
 }
 
-size_t kw_cli_shard_number(const redisReply *shards, const redisReply *shard) {
-    if (kw_cli_map_get(shard, "shard") != NULL) return (size_t)kw_cli_map_int(shard, "shard", 0);
-    size_t number = 1; /* an older service has no shard IDs */
-    KW_CLI_FOREACH (other, shards) number += kw_cli_shard_first_slot(other) < kw_cli_shard_first_slot(shard);
-    return number;
-}
-
-size_t kw_cli_node_shard_number(const redisReply *shards, const redisReply *node) {
-    if (kw_cli_map_get(node, "shard") != NULL) return (size_t)kw_cli_map_int(node, "shard", 0);
-    const char *primary = kw_cli_map_text(node, kw_cli_cluster_is_primary(node) ? "id" : "primary");
-    const redisReply *shard = kw_cli_list_find(shards, "primary", primary);
-    return shard != NULL ? kw_cli_shard_number(shards, shard) : 0;
+size_t kw_cli_shard_number(const redisReply *shard_or_node) {
+    return (size_t)kw_cli_map_int(shard_or_node, "shard", 0);
 }
 
 /* Accepts an ID or an unambiguous prefix of one. */
@@ -65,8 +55,7 @@ static const redisReply *by_number(const struct kw_cli_cluster *cluster, const c
     if (len > NUMBER_DIGITS_MAX || strspn(text, "0123456789") != len) return NULL;
     unsigned long number = strtoul(text, NULL, 10);
     KW_CLI_FOREACH (node, cluster->nodes) {
-        if (number > 0 && kw_cli_cluster_is_primary(node) && kw_cli_node_shard_number(cluster->shards, node) == number)
-            return node;
+        if (number > 0 && kw_cli_cluster_is_primary(node) && kw_cli_shard_number(node) == number) return node;
     }
     return NULL;
 }

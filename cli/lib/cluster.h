@@ -43,10 +43,9 @@ bool kw_cli_cluster_is_primary(const redisReply *node);
 long long kw_cli_cluster_first_slot(const struct kw_cli_cluster *cluster, const redisReply *primary);
 const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long first_slot);
 
-/* For an element of KEYWAY SHARDS, these return its lowest slot, and its shard ID. */
+/* Returns the lowest slot of an element of KEYWAY SHARDS. */
 long long kw_cli_shard_first_slot(const redisReply *shard);
-size_t kw_cli_shard_number(const redisReply *shards, const redisReply *shard);
-/* Returns the shard ID of an element of KEYWAY NODES, or 0 if it is not in a shard. */
-size_t kw_cli_node_shard_number(const redisReply *shards, const redisReply *node);
+/* Returns the shard ID of an element of KEYWAY SHARDS or KEYWAY NODES, or 0 for a node that is not in a shard. */
+size_t kw_cli_shard_number(const redisReply *shard_or_node);
 
 #endif

@@ -7,8 +7,8 @@
  *     layout 3 1                        shards, replicas per shard
  *     formed 1
  *     proxy 7379 1234 55667788          port, PID, start time
- *     cluster-port 7479                 the proxy's port for cluster clients; missing in older files
- *     metadata 3 1                      metadata nodes, whether they ever had a leader; missing in older files
+ *     cluster-port 7479                 the proxy's port for cluster clients
+ *     metadata 3 1                      metadata nodes, whether they ever had a leader
  *     meta 7380 1240 55667801           port, PID, start time; in ID order
  *     node 18000 1235 55667790          port, PID, start time; in index order
  *
@@ -77,7 +77,6 @@ static bool metadata_parse(const char *text, struct kw_cli_local_state *state) {
     unsigned formed;
     char rest;
     if (sscanf(text, "%u %u%c", &state->meta_count, &formed, &rest) != 2) return false;
-    state->meta_known = true;
     state->meta_formed = formed == 1;
     return state->meta_count <= KW_CLI_LOCAL_META_MAX;
 }
@@ -176,7 +175,7 @@ static void state_print(const struct kw_cli_local_state *state, struct kw_str *o
     kw_str_printf(out, "proxy %u %d %" PRIu64 "\n", (unsigned)state->proxy_port, (int)state->proxy.pid,
                   state->proxy.start);
     if (state->cluster_port != 0) kw_str_printf(out, "cluster-port %u\n", (unsigned)state->cluster_port);
-    if (state->meta_known) kw_str_printf(out, "metadata %u %d\n", state->meta_count, state->meta_formed);
+    kw_str_printf(out, "metadata %u %d\n", state->meta_count, state->meta_formed);
     for (unsigned i = 0; i < state->meta_count; i++) {
         const struct kw_cli_local_node *meta = &state->metas[i];
         kw_str_printf(out, "meta %u %d %" PRIu64 "\n", (unsigned)meta->port, (int)meta->process.pid,

@@ -34,7 +34,6 @@ struct kw_cli_local_state {
     uint16_t cluster_port;   /* the proxy's port for cluster clients; 0 until chosen */
     bool formed;             /* the cluster was bootstrapped, and must not be again */
     struct kw_process proxy; /* the most recently started process */
-    bool meta_known;         /* `meta_count` is valid; false for older files */
     bool meta_formed;        /* a leader was elected, so an empty node must not start */
     unsigned meta_count;     /* may be 0 */
     struct kw_cli_local_node metas[KW_CLI_LOCAL_META_MAX];

@@ -316,7 +316,7 @@ static void load_families(struct kw_cli_node_pool *pool) {
     freeReplyObject(reply);
 }
 
-/* Without a registry, as from an older service, the shards are numbered in slot order. */
+/* Without a registry, the shards are numbered in slot order. */
 static void load_shard_registry(struct kw_cli_node_pool *pool) {
     redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
     kw_str_append_text(&pool->shard_registry, kw_cli_reply_text(reply));

@@ -117,7 +117,6 @@ static int create_state(struct kw_cli_local_state *state, const struct kw_cli_lo
     state->shards = options->shards;
     state->replicas = options->replicas;
     state->node_count = state->shards * (1 + state->replicas);
-    state->meta_known = true;
     state->meta_formed = false;
     state->meta_count = options->meta;
     memset(state->metas, 0, sizeof(state->metas));
@@ -152,11 +151,10 @@ static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
 }
 
 /*
- * Adds metadata nodes to a cluster that was created by an older version or with --meta 0. The cluster must be stopped,
+ * Adds metadata nodes to a cluster that was created with --meta 0. The cluster must be stopped,
  * because a running proxy would not use them. Returns 0 or an error that was reported.
  */
 static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
-    bool wanted = options->meta > 0 && (options->meta_given || !state->meta_known);
     if (state->meta_count > 0) {
         if (!options->meta_given || options->meta == state->meta_count) return 0;
         kw_report_error("%s already contains a cluster with %u metadata node%s. Use another --dir, or delete that "
@@ -164,17 +162,15 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
                         state->dir, state->meta_count, state->meta_count == 1 ? "" : "s");
         return KW_EINVALID;
     }
-    if (wanted && (kw_process_alive(&state->proxy) || kw_cli_local_nodes_alive(state) > 0)) {
+    if (!options->meta_given || options->meta == 0) return 0;
+    if (kw_process_alive(&state->proxy) || kw_cli_local_nodes_alive(state) > 0) {
         (void)printf("This cluster is running without metadata nodes. To add them, run `keyway-cli local down`, then "
-                     "`keyway-cli local up");
-        if (state->meta_known) (void)printf(" --meta %u", options->meta);
-        (void)printf("`.\n");
+                     "`keyway-cli local up --meta %u`.\n",
+                     options->meta);
         return 0;
     }
-    if (!wanted && state->meta_known) return 0;
-    state->meta_known = true;
     state->meta_count = options->meta;
-    if (wanted) (void)printf("This cluster has no metadata nodes. Adding %u.\n", options->meta);
+    (void)printf("This cluster has no metadata nodes. Adding %u.\n", options->meta);
     int rc = meta_ports_choose(state);
     return rc == 0 ? kw_cli_local_record(state) : rc;
 }

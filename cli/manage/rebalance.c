@@ -178,7 +178,7 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
             if (strcmp(leg->to, plan->shards[i].id) == 0) after += cost_of(plan, &leg->slots);
             if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
         }
-        size_t number = kw_cli_node_shard_number(cluster->shards, kw_cli_cluster_by_id(cluster, plan->shards[i].id));
+        size_t number = kw_cli_shard_number(kw_cli_cluster_by_id(cluster, plan->shards[i].id));
         kw_cli_table_format(&table, number > 0 ? "%zu" : "new", number);
         kw_cli_table_text(&table, plan->addresses[i]);
         kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);

@@ -31,8 +31,7 @@ enum kw_migration_step {
 enum {
     KW_MIGRATION_WHY_SIZE = 256,
     KW_MIGRATION_SPARE_SIZE = 40,
-    KW_MIGRATION_SOURCES_MAX = 8,   /* transfers that may have a window at once */
-    KW_MIGRATION_SOURCES_LEVEL = 8, /* the format level that more than one needs */
+    KW_MIGRATION_SOURCES_MAX = 8, /* transfers that may have a window at once */
 };
 
 struct kw_migration_transfer {

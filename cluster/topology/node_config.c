@@ -79,7 +79,7 @@ static bool has_managed_values(const redisReply *config) {
     return true;
 }
 
-/* An older version of Keyway managed the node, or the marker was overwritten. */
+/* Returns true if the node is managed, but its marker was overwritten. */
 static bool lost_marker(const redisReply *config) {
     return !find_marker(config) && has_managed_values(config);
 }

@@ -35,7 +35,7 @@ enum {
     LEADERLESS_MS = 2000, /* an election takes less time */
     CONFIRMED_MS = 1,     /* replicas usually acknowledge sooner */
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
-    UNDECIDED_MS = 10000, /* the leader decides on cross-slot writes sooner, unless it is an older version */
+    UNDECIDED_MS = 10000, /* the leader decides on cross-slot writes sooner, unless it is stalled */
 };
 
 static const char service[] = "metadata service";
@@ -154,10 +154,9 @@ static void read_cross_slot(struct kw_meta_sync *sync) {
 
 /* ---- shard IDs ---- */
 
-/* An older service rejects the table, and has no registry. */
 static void on_shard_registry(void *ctx, int err, const char *reply, size_t len) {
     struct kw_meta_sync *sync = ctx;
-    if (err || (reply[0] == '-' && !kw_resp_is_error(reply, len, "ERR"))) {
+    if (err || reply[0] == '-') {
         sync->shard_registry_stale = true; /* retried with the next heartbeat */
         return;
     }

@@ -57,7 +57,7 @@ KW_PRINTF(1, 2) static int fail(const char *format, ...) {
     return EXIT_FAILURE;
 }
 
-/* SIGUSR2 terminates a process that does not handle it, such as an older proxy. Returns 0 or the exit code. */
+/* SIGUSR2 terminates a process that does not handle it. Returns 0 or the exit code. */
 static int check_target(pid_t pid) {
     static const char field[] = "\nSigCgt:";
     char path[64], status[8192];
@@ -67,8 +67,7 @@ static int check_target(pid_t pid) {
     const char *caught = strstr(status, field);
     bool handles_signal = caught && strtoull(caught + strlen(field), NULL, 16) >> (SIGUSR2 - 1) & 1;
     if (handles_signal && kw_starts_with(status, strlen(status), "Name:\tkeyway-proxy")) return 0;
-    fail("Process %d is not a keyway-proxy that supports hot restart. If it is an older version, restart it.",
-         (int)pid);
+    fail("Process %d is not a keyway-proxy that is ready for a hot restart.", (int)pid);
     return EXIT_UNSUPPORTED;
 }
 

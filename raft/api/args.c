@@ -61,7 +61,7 @@ bool kw_api_parse_expect(struct kw_str *out, const struct kw_arg *args, size_t c
 }
 
 bool kw_api_table_find(struct kw_str *out, const struct kw_arg *arg, enum kw_meta_table *table) {
-#define X(name, text, key, value, count, level) " " text
+#define X(name, text, key, value, count) " " text
     static const char names[] = KW_META_TABLES(X);
 #undef X
     *table = kw_meta_table_find(arg->data, arg->len);

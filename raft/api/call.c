@@ -47,10 +47,6 @@ void kw_api_raft_error(struct kw_api *api, struct kw_str *out, int code) {
         kw_str_resp_error(
             out, "BUSY the write queue or the disk of the metadata node is full. Nothing was written. Try again later");
         break;
-    case KW_EOLDMEMBER:
-        kw_str_resp_error(out, "ERR this command requires a newer version on all metadata nodes. Check their format "
-                               "levels with KEYWAY STATUS");
-        break;
     case KW_EINVALID: kw_str_resp_error(out, "ERR the command exceeds the maximum size of a Raft log entry"); break;
     case KW_EINDOUBT:
         kw_str_resp_error(out, "INDOUBT the leader changed, so the write may or may not have been applied. It is safe "
@@ -70,10 +66,6 @@ void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code) {
     if (code == KW_ENOTLEADER && leaderless) {
         kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
                                "here or on another metadata node");
-    } else if (code == KW_EOLDMEMBER) {
-        kw_str_resp_error(
-            out, "NOQUORUM locks are unavailable until every metadata node has connected with a version that supports "
-                 "them. No changes were made. Check the format levels with KEYWAY STATUS, then retry");
     } else if (code == KW_EINDOUBT || code == KW_ECLOSED) {
         kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
                                "safe to retry with the same REQ");

@@ -173,7 +173,6 @@ static void send_register(struct kw_meta_client *c) {
     if (c->address[0] == ':') kw_meta_link_local_host(c->link, host, sizeof(host));
     snprintf(address, sizeof(address), strchr(host, ':') ? "[%s]%s" : "%s%s", host, c->address);
     c->register_sent = true;
-    /* These are items of the report, because older metadata nodes store and skip items that they do not know. */
     struct kw_str report = {0};
     if (c->draining) kw_str_append_text(&report, "draining;");
     if (c->sentinel_port) kw_str_printf(&report, "sentinel %u;", c->sentinel_port);

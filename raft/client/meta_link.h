@@ -18,7 +18,7 @@
  * grant locks that are still held, and would report that there are no users, key families or settings.
  *
  * Every connection sends KEYWAY INITIALIZED in its greeting, and treats an empty node as unreachable. A node cannot
- * lose its data without a restart, so one check per connection is enough. An older node without the command passes.
+ * lose its data without a restart, so one check per connection is enough.
  */
 enum kw_meta_guard {
     KW_META_GUARD_OFF,       /* an empty service is acceptable; the default */

@@ -71,33 +71,20 @@ static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
     kw_api_pending_done(pending);
 }
 
-/* Returns true unless a connected member is too old for `level`. A new service reaches it once all have connected. */
-static bool may_reach_level(const struct kw_api *api, unsigned level) {
-    struct kw_raft_node_stats stats;
-    kw_raft_node_stats(api->raft_node, &stats);
-    for (unsigned i = 0; i < stats.member_count; i++) {
-        if (stats.members[i].level != 0 && stats.members[i].level < level) return false;
-    }
-    return true;
-}
-
 /* Validates a backup by loading it into a scratch state. Returns false after writing an error. */
 static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes) {
     char why[256] = "";
     struct kw_meta_state *scratch = kw_meta_state_new();
     int err = kw_meta_state_load(scratch, bytes->data, bytes->len, why, sizeof(why));
-    unsigned level = kw_meta_state_level(scratch);
-    bool ahead = err == 0 && level > kw_meta_state_level(kw_api_state(call->api));
+    bool ahead = err == 0 && kw_meta_state_level(scratch) > kw_meta_state_level(kw_api_state(call->api));
     kw_meta_state_free(scratch);
     if (err == KW_EUNKNOWN) {
         kw_str_resp_error(call->out, "ERR cannot read this backup: %s", why);
     } else if (err) {
         kw_str_resp_error(call->out, "ERR the backup is invalid or corrupt: %s", why);
-    } else if (ahead && may_reach_level(call->api, level)) {
-        kw_str_resp_error(call->out, "BUSY a restore needs all metadata nodes to be connected. Nothing was written. "
-                                     "Start any that are down, and try again");
     } else if (ahead) {
-        kw_api_raft_error(call->api, call->out, KW_EOLDMEMBER);
+        kw_str_resp_error(call->out, "ERR this backup requires a newer version on all metadata nodes. Check their "
+                                     "format levels with KEYWAY STATUS");
     }
     return err == 0 && !ahead;
 }

@@ -66,11 +66,7 @@ static void handle_history(struct kw_api_call *call) {
         if (!kw_api_parse_number(call, i + 1, INT64_MAX, is_after ? &after : &count)) return;
         has_after |= is_after;
     }
-    if (kw_meta_state_level(kw_api_state(call->api)) < KW_HISTORY_LEVEL) {
-        kw_str_resp_error(call->out,
-                          "ERR events are recorded from format level %d on. Start or upgrade all metadata nodes",
-                          KW_HISTORY_LEVEL);
-    } else if (has_after) {
+    if (has_after) {
         put_events(call, after, count);
     } else {
         kw_api_recent_events(call, count);
@@ -98,7 +94,7 @@ static bool is_in_use(const struct kw_api *api) {
 static void record_service(struct kw_api *api) {
     struct kw_raft_node_stats stats;
     struct kw_str leader = {0}, members = {0};
-    if (!api->leading || kw_meta_state_level(kw_api_state(api)) < KW_HISTORY_LEVEL || !is_in_use(api)) return;
+    if (!api->leading || !is_in_use(api)) return;
     kw_raft_node_stats(api->raft_node, &stats);
     kw_str_printf(&leader, "%llu %llu", (unsigned long long)stats.id, (unsigned long long)stats.term);
     store_if_changed(api, KW_META_LEADER_KEY, &leader);

@@ -196,10 +196,6 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
 
 static kw_raft_node_done on_confirmed;
 
-static bool tracks_attempts(const struct kw_api *api) {
-    return kw_meta_state_level(kw_api_state(api)) >= KW_LOCK_ATTEMPT_LEVEL;
-}
-
 /* Returns false after writing an error. A repeated request stores nothing, and must get its first reply. */
 static bool reserve_quota(struct kw_api_pending *pending) {
     struct lock_call *lock = pending->data;
@@ -221,10 +217,7 @@ static void submit(struct kw_api_pending *pending) {
     }
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
     memcpy(record.request_id, lock->id, sizeof(record.request_id));
-    /* Older format levels have no CHECK record. A NOP orders the read after the connection's earlier writes. */
-    bool barrier = lock->op == KW_LOCK_CHECK && !tracks_attempts(pending->api);
-    if (barrier) record.type = KW_RECORD_NOP;
-    int err = kw_raft_node_submit(pending->api->raft_node, &record, barrier ? on_confirmed : on_submitted, pending);
+    int err = kw_raft_node_submit(pending->api->raft_node, &record, on_submitted, pending);
     if (err) on_submitted(pending, err, NULL);
 }
 
@@ -274,7 +267,6 @@ static uint64_t attempt_id(const struct kw_api_call *call) {
 }
 
 static void identify_sender(const struct kw_api_call *call, struct kw_lock_request *request) {
-    if (!tracks_attempts(call->api)) return;
     if (request->op == KW_LOCK_ACQUIRE) request->attempt = attempt_id(call);
     if (request->session || request->op == KW_SESSION_OPEN) request->user = call->user ? call->user : KW_LOCK_ADMIN;
 }

@@ -134,8 +134,7 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_result *resul
         publish(api, &stored);
         append_reply(&pending->reply, &stored.reply, pending->resp);
         bool canceled = pending->client_left && call->has_id;
-        bool safe = kw_meta_state_level(kw_api_state(api)) >= KW_EMULATION_CONFIRM_LEVEL;
-        if (canceled && safe && stored.revocable) submit_internal(api, KW_EMULATION_ROLLBACK, call->id);
+        if (canceled && stored.revocable) submit_internal(api, KW_EMULATION_ROLLBACK, call->id);
     }
     finish(pending);
 }
@@ -218,7 +217,6 @@ static struct kw_arg strip_user(struct kw_api_call *call) {
 
 static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
     const struct kw_meta_settings *settings = api->options.settings;
-    if (kw_raft_node_level(api->raft_node) < KW_EMULATION_LIMITS_LEVEL) return;
     request.user = *user;
     request.quota =
         (struct kw_emulation_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};

@@ -68,9 +68,8 @@ static void handle_set(struct kw_api_call *call) {
         return;
     }
     if (!kw_api_require_leader(call)) return;
-    if (map->node_count == 0 || map->standalone ||
-        kw_meta_state_level(state) < kw_meta_tables[KW_META_NODE_CONFIG].level) {
-        kw_str_resp_int(call->out, 0); /* CONFIG SET must keep working without a cluster, and during an upgrade */
+    if (map->node_count == 0 || map->standalone) {
+        kw_str_resp_int(call->out, 0); /* CONFIG SET must keep working without a cluster */
     } else {
         write_settings(call, KW_RECORD_PUT);
     }

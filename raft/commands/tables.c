@@ -153,14 +153,13 @@ static bool parse_write(struct kw_api_call *call, const struct kw_arg *args, siz
 
 /* Appends the records of all writes. Returns false after writing an error. */
 static bool parse_group(struct kw_api_call *call, struct kw_str *group) {
-    unsigned level = kw_meta_state_level(kw_api_state(call->api));
     for (size_t at = 0; at < call->arg_count;) {
         struct kw_record record;
         uint64_t argc;
         if (!kw_api_u64(&call->args[at++], &argc) || argc == 0 || argc > call->arg_count - at)
             return kw_api_syntax_error(call);
         if (!parse_write(call, &call->args[at], (size_t)argc, &record)) return false;
-        kw_record_encode(group, &record, level);
+        kw_record_encode(group, &record);
         at += (size_t)argc;
     }
     return true;
@@ -170,7 +169,7 @@ static void handle_group(struct kw_api_call *call) {
     struct kw_str group = {0};
     if (parse_group(call, &group)) {
         struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
-        if (kw_record_allowed(&record, kw_meta_state_level(kw_api_state(call->api))) && kw_record_check(&record)) {
+        if (kw_record_check(&record)) {
             kw_str_resp_error(call->out, "ERR a group is limited to %d writes, each to a different record",
                               KW_GROUP_MAX);
         } else {

@@ -8,13 +8,10 @@
 #include "cluster/topology/lock_module.h"
 #include "raft/failover/internal.h"
 
-enum {
-    FORMAT_LEVEL = 6,   /* an older metadata node would promote a replica that lacks the module */
-    UNDECIDED_MS = 3000 /* how long proxies hold cross-slot writes while a node has not reported */
-};
+enum { UNDECIDED_MS = 3000 }; /* how long proxies hold cross-slot writes while a node has not reported */
 
-/* The reasons why the latch cannot turn on. The last two often resolve within moments. */
-enum obstacle { NO_OBSTACLE, NO_CLUSTER, TURNED_OFF, NO_MODULE, NOT_REPORTED, OLD_SERVICE };
+/* The reasons why the latch cannot turn on. The last one often resolves within moments. */
+enum obstacle { NO_OBSTACLE, NO_CLUSTER, TURNED_OFF, NO_MODULE, NOT_REPORTED };
 
 static bool has_value(const struct kw_ptable_item *item, const char *lowercase) {
     return kw_arg_is(&(struct kw_arg){item->value, item->value_len}, lowercase);
@@ -28,8 +25,7 @@ bool kw_cross_slot_is_enabled(const struct kw_meta_state *state) {
 
 static bool is_turned_off(const struct kw_meta_state *state) {
     struct kw_ptable_item item;
-    return kw_meta_state_get(state, KW_META_CONFIG, "cross-slot", &item) &&
-           (has_value(&item, "no") || has_value(&item, "off"));
+    return kw_meta_state_get(state, KW_META_CONFIG, "cross-slot", &item) && has_value(&item, "no");
 }
 
 static bool lacks_module(const struct kw_probe *probe) {
@@ -51,7 +47,7 @@ unsigned kw_cross_slot_count_missing(const struct kw_failover *failover) {
 static enum obstacle find_obstacle(const struct kw_failover *failover, const struct kw_map_node **node) {
     if (!failover || !failover->prober) return NO_CLUSTER;
     const struct kw_meta_state *state = kw_failover_state(failover);
-    enum obstacle found = kw_meta_state_level(state) < FORMAT_LEVEL ? OLD_SERVICE : NO_OBSTACLE;
+    enum obstacle found = NO_OBSTACLE;
     if (is_turned_off(state)) return TURNED_OFF;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
@@ -82,7 +78,6 @@ void kw_cross_slot_explain(const struct kw_failover *failover, struct kw_str *ou
                       failover->map->node_count);
         break;
     case NOT_REPORTED: kw_str_printf(out, "Cannot check node %s:%u for the module.", node->host, node->port); break;
-    case OLD_SERVICE: kw_str_append_text(out, "Start or upgrade all metadata nodes."); break;
     }
 }
 

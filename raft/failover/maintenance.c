@@ -212,7 +212,7 @@ static void load_progress(struct node *node, const struct kw_probe *probe) {
     kw_str_deinit(&text);
 }
 
-/* Writes the record if it is out of date. A write that fails, as it does below format level 6, is repeated later. */
+/* Writes the record if it is out of date. A write that fails is repeated later. */
 static void save_progress(struct node *node) {
     const struct process_state *process = &node->process;
     char key[PROGRESS_KEY_SIZE];

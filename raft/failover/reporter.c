@@ -48,7 +48,6 @@ void kw_reporter_send(struct kw_reporter *reporter, const struct kw_str *vote) {
     (void)kw_reporter_command(reporter, NULL, NULL, KW_ARRAY_LEN(argv), argv);
 }
 
-/* This is not part of the vote, because an older leader would count any node that a vote lists as down. */
 void kw_reporter_send_problem(struct kw_reporter *reporter, unsigned inaccessible, const char *text) {
     char count[16];
     snprintf(count, sizeof(count), "%u", inaccessible);

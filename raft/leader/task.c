@@ -17,20 +17,16 @@ void kw_task_schedule(struct kw_task *task, uint64_t ms) {
     uv_timer_start(&task->timer, task->run, ms, 0);
 }
 
-/* An older member cannot read a group. Until it is upgraded, both records go into one log entry instead. */
 static int submit_with_map(struct kw_raft_node *node, const struct kw_record *record, const struct kw_map *map,
                            uint64_t map_version, kw_raft_node_done *done, void *ctx) {
     struct kw_str bytes = {0}, both = {0};
-    unsigned level = kw_raft_node_level(node);
     kw_map_encode(&bytes, map);
     struct kw_record change = {
         .type = KW_RECORD_MAP, .expect = map_version, .value = bytes.data, .value_len = bytes.len};
-    kw_record_encode(&both, &change, level);
-    kw_record_encode(&both, record, level);
+    kw_record_encode(&both, &change);
+    kw_record_encode(&both, record);
     struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    bool grouped = kw_record_allowed(&group, level);
-    int err = grouped ? 0 : kw_raft_node_submit(node, &change, NULL, NULL);
-    if (!err) err = kw_raft_node_submit(node, grouped ? &group : record, done, ctx);
+    int err = kw_raft_node_submit(node, &group, done, ctx);
     kw_str_deinit(&bytes);
     kw_str_deinit(&both);
     return err;

@@ -26,7 +26,6 @@
 enum {
     FIRST_REDIS = 804, /* major * 100 + minor */
     FIRST_VALKEY = 900,
-    FIRST_LEVEL = 8, /* an older leader could not resume a Redis job, or restore the source's pause timeout */
     FAILURES_MAX = 5,
     BACKOFF_MS = 100, /* doubles with each failure */
     POLL_MIN_MS = 2,
@@ -226,8 +225,7 @@ static void check_subscribers(struct kw_migration *mig) {
  * of an automatic migration are not worth a fork.
  */
 void kw_atomic_check(struct kw_migration *mig) {
-    mig->atomic = mig->atomic_state.failures < FAILURES_MAX && servers_support_it(mig) &&
-                  kw_raft_node_level(mig->options.raft_node) >= FIRST_LEVEL && !has_durable_writes(mig) &&
+    mig->atomic = mig->atomic_state.failures < FAILURES_MAX && servers_support_it(mig) && !has_durable_writes(mig) &&
                   kw_slot_set_count(&mig->automatic) == 0;
     if (!mig->atomic) return;
     query_timeout(mig);

@@ -16,12 +16,6 @@
 
 enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };
 
-/* Returns how many transfers may be in progress. Older metadata nodes would overlook all windows but the first. */
-static unsigned max_sources(const struct kw_migration *mig) {
-    bool allowed = kw_raft_node_level(mig->options.raft_node) >= KW_MIGRATION_SOURCES_LEVEL;
-    return allowed ? (unsigned)*mig->options.max_sources : 1;
-}
-
 static bool can_overlap(const struct kw_map *map, const struct kw_migration_transfer *one,
                         const struct kw_migration_transfer *other) {
     return kw_handover_primary(map, one->to) == kw_handover_primary(map, other->to) &&
@@ -53,7 +47,7 @@ static bool may_open_window(const struct kw_migration *mig) {
         if (is_atomic(other) || (has_chosen(mig) && mig->atomic)) return false;
         active++;
     }
-    return active == 0 || (active < max_sources(mig) && kw_migration_pace(mig->migrator) == 100);
+    return active == 0 || (active < (unsigned)*mig->options.max_sources && kw_migration_pace(mig->migrator) == 100);
 }
 
 /* Returns true if the action sends keys to the target, or interferes with such a batch. */
@@ -140,7 +134,7 @@ static bool fits(const struct kw_migrator *migrator, const struct assignment *as
         if (other >= 0 && !can_overlap(kw_migration_map(migrator->sources), &transfers[transfer], &transfers[other]))
             return false;
     }
-    return assignment->count < max_sources(migrator->sources);
+    return assignment->count < (unsigned)*migrator->sources->options.max_sources;
 }
 
 /* Assigns the transfers that have a window, or else those that fit. `known` selects those that already had a source. */

@@ -7,13 +7,7 @@
 #include "base/base.h"
 
 static const uint32_t first_version[] = {
-    [1] = 0,        [2] = 0x000100, /* GROUP and LEVEL records; snapshots store their level */
-    [3] = 0x000100,                 /* LOCK records and the claims table; only LOCK writes locks and sessions */
-    [4] = 0x000100,                 /* lock emulation records and tables */
-    [5] = 0x000100,                 /* the users table */
-    [6] = 0x000100, /* grant withdrawal, owners, work budgets, the token floor, and the node-config table */
-    [7] = 0x000100, /* MERGE records, and the cluster and events tables (shard IDs and the event history) */
-    [8] = 0x000100, /* a slot migration's record can have several windows, and a source's pause can be held */
+    [1] = 0, /* every version reads it */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 
@@ -23,9 +17,9 @@ unsigned kw_format_level(void) {
     return supported_level;
 }
 
-void kw_format_cap_level(const char *level) {
+void kw_format_simulate_level(const char *level) {
     long wanted = level ? strtol(level, NULL, 10) : 0;
-    if (wanted >= 1 && wanted <= KW_FORMAT_LEVEL) supported_level = (unsigned)wanted;
+    if (wanted >= 1 && wanted <= KW_FORMAT_LEVEL + 1) supported_level = (unsigned)wanted;
 }
 
 uint32_t kw_format_since(unsigned level) {

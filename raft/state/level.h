@@ -9,16 +9,16 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KW_FORMAT_LEVEL = 8 }; /* highest level that this build supports; each has a row in level.c */
+enum { KW_FORMAT_LEVEL = 1 }; /* highest level that this build supports; each has a row in level.c */
 
 /* Returns the highest level that this process supports. */
 unsigned kw_format_level(void);
 
 /*
- * Caps the supported level to simulate an older build in upgrade tests. Call it before reading any data. Ignores NULL
- * and unknown levels.
+ * Sets the supported level, to simulate another build in upgrade tests. Call it before reading any data. Ignores NULL,
+ * and anything but 1 to KW_FORMAT_LEVEL + 1.
  */
-void kw_format_cap_level(const char *level);
+void kw_format_simulate_level(const char *level);
 
 /*
  * Returns the first Keyway version that supports a level (0x010203 is 1.2.3), or 0 for level 1 and unknown levels. It

@@ -55,19 +55,10 @@ static bool is_repeated(const struct kw_claim *claim, const struct kw_record *re
     return kw_record_has_id(record) && memcmp(of.request_id, claim->request_id, sizeof(of.request_id)) == 0;
 }
 
-static bool tracks_attempts(const struct kw_meta_state *state) {
-    return state->level >= KW_LOCK_ATTEMPT_LEVEL;
-}
-
 /* Returns the claim that follows the nth one in the ring of a request, or 0 if the request has one lock. */
 static uint64_t sibling_of(const struct kw_lock_request *request, unsigned nth) {
     return request->name_count == 1 ? 0
                                     : kw_claim_id(&request->names[(nth + 1) % request->name_count], &request->owner);
-}
-
-/* The rule below KW_LOCK_ATTEMPT_LEVEL, which old logs need. */
-static void extend_legacy(struct kw_claim *claim, const struct kw_lock_request *request) {
-    if (claim->token == 0 || (claim->ttl_ms && claim->ttl_ms < request->ttl_ms)) claim->ttl_ms = request->ttl_ms;
 }
 
 /* Makes the claim last as long as this request and every earlier one expects. The order of arrival says nothing about
@@ -110,10 +101,7 @@ static void confirm_others(struct kw_meta_state *state, const struct kw_lock_req
 
 static void reacquire_claim(struct kw_meta_state *state, struct kw_claim *claim, const struct kw_lock_request *request,
                             unsigned nth, bool repeated) {
-    if (tracks_attempts(state))
-        extend(state, claim, request);
-    else
-        extend_legacy(claim, request);
+    extend(state, claim, request);
     if (claim->token == 0) {
         claim->wait_ms = request->wait_ms;
     } else if (!repeated) {
@@ -138,7 +126,7 @@ static void acquire_again(struct kw_meta_state *state, const struct kw_record *r
         return;
     }
     if (waits && request->wait_ms == 0) return; /* a non-waiting attempt leaves the wait unchanged */
-    if (tracks_attempts(state)) result->code = check_extend(state, request);
+    result->code = check_extend(state, request);
     if (result->code) return;
     confirm_others(state, request, repeated);
     uint64_t version = kw_meta_next_version(state);
@@ -265,7 +253,7 @@ static uint64_t check(struct kw_meta_state *state, const struct kw_lock_request 
 static void release_once(struct kw_meta_state *state, const struct kw_record *record, struct kw_claim *claim) {
     kw_grant_confirm(state, claim);
     claim->count--;
-    if (tracks_attempts(state)) set_request_id(claim, record);
+    set_request_id(claim, record);
     kw_claim_write(state, claim);
 }
 
@@ -277,7 +265,7 @@ static uint64_t release(struct kw_meta_state *state, const struct kw_record *rec
         if (!kw_claim_find(state, &request->names[i], &request->owner, &claim)) continue;
         kw_meta_next_version(state);
         count += claim.token != 0;
-        if (tracks_attempts(state) && is_repeated(&claim, record)) continue;
+        if (is_repeated(&claim, record)) continue;
         if (claim.token && claim.count > 1 && !request->release_all)
             release_once(state, record, &claim);
         else
@@ -379,15 +367,14 @@ static uint64_t end_all(struct kw_meta_state *state, const struct kw_lock_reques
 
 /* ---- state machine entry points ---- */
 
-/* Returns false and sets the error if the request is above the format level or names another user's session. */
+/* Returns false and sets the error if the request names another user's session. */
 static bool admit(const struct kw_meta_state *state, const struct kw_lock_request *request,
                   struct kw_meta_result *result) {
     struct kw_lock_session session;
-    bool too_new = !tracks_attempts(state) && (request->op >= KW_LOCK_CHECK || request->attempt || request->user);
     bool denied = request->user && request->session && kw_lock_session_read(state, request->session, &session) &&
                   !kw_lock_session_allows(&session, request->user);
-    if (!too_new && !denied) return true;
-    *result = (struct kw_meta_result){.code = KW_EINVALID, .version = denied ? KW_LOCK_DENIED : 0};
+    if (!denied) return true;
+    *result = (struct kw_meta_result){.code = KW_EINVALID, .version = KW_LOCK_DENIED};
     return false;
 }
 
@@ -426,34 +413,12 @@ static void resume(struct kw_meta_state *state, const struct kw_record *record, 
     acquire_again(state, record, request, &existing, !queued || is_repeated(&existing.first, record), result);
 }
 
-/* The rule below KW_LOCK_ATTEMPT_LEVEL, which old logs need. */
-static void resume_legacy(struct kw_meta_state *state, const struct kw_record *record,
-                          const struct kw_lock_request *request) {
-    struct kw_meta_result ignored = {0};
-    struct existing existing;
-    if (!admit(state, request, &ignored) || find_existing(state, request, &existing) != 0 || existing.claims == 0)
-        return;
-    if (is_repeated(&existing.first, record)) acquire_again(state, record, request, &existing, true, &ignored);
-}
-
 bool kw_lock_apply_retry(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     struct kw_lock_request request;
     if (!kw_lock_request_read(&request, record->value, record->value_len) || request.op != KW_LOCK_ACQUIRE) return true;
-    if (!tracks_attempts(state)) {
-        resume_legacy(state, record, &request);
-        return true;
-    }
     if (result->code) return false;
     if (result->version) resume(state, record, &request, result);
     return true;
-}
-
-void kw_lock_clear_tables(struct kw_meta_state *state) {
-    static const enum kw_meta_table tables[] = {KW_META_LOCKS, KW_META_SESSIONS};
-    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
-        kw_ptable_free(state->tables[tables[i]]);
-        state->tables[tables[i]] = kw_ptable_new();
-    }
 }
 
 void kw_lock_notify_replaced(const struct kw_meta_state *state) {
@@ -490,7 +455,6 @@ bool kw_lock_is_noop(const struct kw_meta_state *state, const struct kw_lock_req
     struct kw_lock_session session;
     uint64_t queue;
     if (request->op == KW_LOCK_CHECK) return !has_provisional_grant(state, request);
-    if (state->level < KW_LOCK_LEVEL) return false;
     switch (request->op) {
     case KW_LOCK_ACQUIRE:
         return request->wait_ms == 0 && !all_free(state, request, &queue) && !has_claim(state, request);

@@ -28,8 +28,6 @@
 #include "raft/state/state.h"
 
 enum {
-    KW_LOCK_LEVEL = 3,            /* the format level that adds locks */
-    KW_LOCK_ATTEMPT_LEVEL = 6,    /* the format level that adds attempts, standby sessions and session owners */
     KW_CLAIM_STANDBY_MAX = 7,     /* standby sessions of one claim */
     KW_LOCK_NAME_MAX = 512,       /* bytes */
     KW_LOCK_OWNER_MAX = 128,      /* bytes */
@@ -89,7 +87,7 @@ struct kw_lock_request {
     uint64_t queue_max;   /* maximum waiters per lock */
     uint64_t release_all; /* RELEASE: 1 releases every reentrant acquisition */
     uint64_t attempt;     /* ACQUIRE: identifies the attempt; 0: the grant cannot be withdrawn */
-    uint64_t user;        /* hash of the ACL user's name, or KW_LOCK_ADMIN; 0 below KW_LOCK_ATTEMPT_LEVEL */
+    uint64_t user;        /* hash of the ACL user's name, or KW_LOCK_ADMIN; 0 without a session */
     struct kw_arg owner;
     struct kw_arg names[KW_LOCK_NAMES_MAX];
     unsigned name_count;
@@ -144,7 +142,7 @@ struct kw_lock_session {
     uint64_t ttl_ms;
     uint64_t claims, newest;
     uint64_t standby; /* claims that list it as a standby; they count toward KW_SESSION_CLAIMS_MAX */
-    uint64_t user;    /* of the request that opened it; 0: it predates session owners, and anyone may use it */
+    uint64_t user;    /* of the request that opened it */
 };
 
 /* Returns true if `user` (see struct kw_lock_request) may renew, close, list or acquire locks in the session. */

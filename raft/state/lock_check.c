@@ -98,7 +98,6 @@ static bool check_sessions(const struct kw_meta_state *state, uint64_t *in_sessi
 
 bool kw_lock_state_valid(const struct kw_meta_state *state) {
     uint64_t of_sessions, in_sessions, in_lists;
-    if (state->level < KW_LOCK_LEVEL) return kw_ptable_count(state->tables[KW_META_CLAIMS]) == 0;
     return check_claims(state, &of_sessions) && check_locks(state, &in_lists) && check_sessions(state, &in_sessions) &&
            in_lists == kw_ptable_count(state->tables[KW_META_CLAIMS]) && in_sessions == of_sessions;
 }

@@ -91,17 +91,11 @@ bool kw_lock_session_decode(struct kw_lock_session *session, uint64_t *id, const
     return !reader.bad && kw_reader_left(&reader) == 0;
 }
 
-/* Below KW_LOCK_LEVEL, these tables can hold arbitrary user data, which is ignored. */
-static bool find(const struct kw_meta_state *state, enum kw_meta_table table, const void *key, size_t len,
-                 struct kw_ptable_item *item) {
-    return state->level >= KW_LOCK_LEVEL && kw_ptable_get(state->tables[table], key, len, item);
-}
-
 static bool find_id(const struct kw_meta_state *state, enum kw_meta_table table, uint64_t id,
                     struct kw_ptable_item *item) {
     unsigned char key[ID_SIZE];
     kw_put64(key, id);
-    return find(state, table, key, sizeof(key), item);
+    return kw_ptable_get(state->tables[table], key, sizeof(key), item);
 }
 
 bool kw_claim_read(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim) {
@@ -125,7 +119,7 @@ bool kw_claim_find(const struct kw_meta_state *state, const struct kw_arg *name,
 bool kw_lock_read(const struct kw_meta_state *state, const struct kw_arg *name, struct kw_lock *lock) {
     struct kw_ptable_item item;
     *lock = (struct kw_lock){0};
-    if (!find(state, KW_META_LOCKS, name->data, name->len, &item)) return false;
+    if (!kw_ptable_get(state->tables[KW_META_LOCKS], name->data, name->len, &item)) return false;
     bool ok = kw_lock_decode(lock, &item);
     KW_ASSERT(ok);
     return true;
@@ -140,22 +134,17 @@ bool kw_lock_session_read(const struct kw_meta_state *state, uint64_t id, struct
 }
 
 bool kw_lock_session_allows(const struct kw_lock_session *session, uint64_t user) {
-    return session->user == 0 || session->user == user || user == KW_LOCK_ADMIN;
-}
-
-static bool next(const struct kw_meta_state *state, enum kw_meta_table table, uint64_t *cursor,
-                 struct kw_ptable_item *item) {
-    return state->level >= KW_LOCK_LEVEL && kw_ptable_next(state->tables[table], cursor, item);
+    return session->user == user || user == KW_LOCK_ADMIN;
 }
 
 bool kw_claim_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_claim *claim) {
     struct kw_ptable_item item;
-    return next(state, KW_META_CLAIMS, cursor, &item) && kw_claim_decode(claim, &item);
+    return kw_ptable_next(state->tables[KW_META_CLAIMS], cursor, &item) && kw_claim_decode(claim, &item);
 }
 
 bool kw_lock_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_arg *name, struct kw_lock *lock) {
     struct kw_ptable_item item;
-    if (!next(state, KW_META_LOCKS, cursor, &item)) return false;
+    if (!kw_ptable_next(state->tables[KW_META_LOCKS], cursor, &item)) return false;
     *name = (struct kw_arg){item.key, item.key_len};
     return kw_lock_decode(lock, &item);
 }
@@ -163,7 +152,7 @@ bool kw_lock_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw
 bool kw_lock_session_next(const struct kw_meta_state *state, uint64_t *cursor, uint64_t *id,
                           struct kw_lock_session *session) {
     struct kw_ptable_item item;
-    return next(state, KW_META_SESSIONS, cursor, &item) && kw_lock_session_decode(session, id, &item);
+    return kw_ptable_next(state->tables[KW_META_SESSIONS], cursor, &item) && kw_lock_session_decode(session, id, &item);
 }
 
 bool kw_lock_owns_table(unsigned table) {

@@ -5,8 +5,8 @@
  *   [16-byte request ID, if flagged]
  *   [u64 expect] [u16 table, u16 key length, key] [value: the remaining bytes]
  *
- * Each row of `layouts` lists the parts of a type and the format level required to write it (level.h). A new type or
- * version adds a row with a new level. Rows are never removed. Decoding does not copy.
+ * `layouts` lists the parts of each type. A new type or version needs a new format level (level.h). Decoding does not
+ * copy.
  */
 #include "raft/state/record.h"
 
@@ -22,7 +22,7 @@
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
 
 const struct kw_meta_table_limits kw_meta_tables[KW_META_TABLE_COUNT] = {
-#define X(id, text, key, value, count, level) {text, key, value, count, level},
+#define X(id, text, key, value, count) {text, key, value, count},
     KW_META_TABLES(X)
 #undef X
 };
@@ -30,39 +30,33 @@ const struct kw_meta_table_limits kw_meta_tables[KW_META_TABLE_COUNT] = {
 enum part { PART_EXPECT = 1, PART_KEY = 2, PART_VALUE = 4 };
 
 struct layout {
-    unsigned char type, version, level;
+    unsigned char type, version;
     unsigned parts;
 };
 
 /* One row per type and version. The newest version of a type comes last. */
 static const struct layout layouts[] = {
-    {KW_RECORD_PUT, 1, 1, PART_EXPECT | PART_KEY | PART_VALUE},
-    {KW_RECORD_DELETE, 1, 1, PART_EXPECT | PART_KEY},
-    {KW_RECORD_MAP, 1, 1, PART_EXPECT | PART_VALUE},
-    {KW_RECORD_DETACH, 1, 1, PART_EXPECT},
-    {KW_RECORD_RESTORE, 1, 1, PART_VALUE},
-    {KW_RECORD_NOP, 1, 1, PART_VALUE},
-    {KW_RECORD_GROUP, 1, 2, PART_VALUE},
-    {KW_RECORD_LEVEL, 1, 2, PART_VALUE},
-    {KW_RECORD_LOCK, 1, 3, PART_VALUE},
-    {KW_RECORD_EMULATION, 1, 4, PART_VALUE},
-    {KW_RECORD_MERGE, 1, 7, PART_VALUE},
+    {KW_RECORD_PUT, 1, PART_EXPECT | PART_KEY | PART_VALUE},
+    {KW_RECORD_DELETE, 1, PART_EXPECT | PART_KEY},
+    {KW_RECORD_MAP, 1, PART_EXPECT | PART_VALUE},
+    {KW_RECORD_DETACH, 1, PART_EXPECT},
+    {KW_RECORD_RESTORE, 1, PART_VALUE},
+    {KW_RECORD_NOP, 1, PART_VALUE},
+    {KW_RECORD_GROUP, 1, PART_VALUE},
+    {KW_RECORD_LEVEL, 1, PART_VALUE},
+    {KW_RECORD_LOCK, 1, PART_VALUE},
+    {KW_RECORD_EMULATION, 1, PART_VALUE},
+    {KW_RECORD_MERGE, 1, PART_VALUE},
 };
 
-/* Returns the layout for a type and version (0: the newest) at a format level, or NULL. */
-static const struct layout *layout_find(unsigned type, unsigned version, unsigned level) {
+/* Returns the layout for a type and version (0: the newest), or NULL. */
+static const struct layout *layout_find(unsigned type, unsigned version) {
     const struct layout *found = NULL;
     for (size_t i = 0; i < KW_ARRAY_LEN(layouts); i++) {
         const struct layout *row = &layouts[i];
-        if (row->type == type && row->level <= level && (version == 0 || row->version == version)) found = row;
+        if (row->type == type && (version == 0 || row->version == version)) found = row;
     }
     return found;
-}
-
-unsigned kw_meta_table_count(unsigned level) {
-    unsigned count = 0;
-    while (count < KW_META_TABLE_COUNT && kw_meta_tables[count].level <= level) count++;
-    return count;
 }
 
 enum kw_meta_table kw_meta_table_find(const char *name, size_t len) {
@@ -98,10 +92,10 @@ static int check_value(const struct kw_record *record) {
 }
 
 int kw_record_check(const struct kw_record *record) {
-    const struct layout *layout = layout_find((unsigned)record->type, 0, kw_format_level());
+    const struct layout *layout = layout_find((unsigned)record->type, 0);
     if (!layout) return KW_EINVALID;
     if (layout->parts & PART_KEY) {
-        if (record->table >= kw_meta_table_count(kw_format_level())) return KW_EINVALID;
+        if (record->table >= KW_META_TABLE_COUNT) return KW_EINVALID;
         const struct kw_meta_table_limits *limits = &kw_meta_tables[record->table];
         if (record->key_len == 0 || record->key_len > limits->key_max) return KW_EINVALID;
         if ((layout->parts & PART_VALUE) && record->value_len > limits->value_max) return KW_EINVALID;
@@ -110,25 +104,8 @@ int kw_record_check(const struct kw_record *record) {
     return fits ? check_value(record) : KW_EINVALID;
 }
 
-/* A `version` of 0 means the newest. */
-static bool part_allowed(const struct kw_record *record, unsigned version, unsigned level) {
-    const struct layout *layout = layout_find((unsigned)record->type, version, level);
-    return layout && (!(layout->parts & PART_KEY) || record->table < kw_meta_table_count(level));
-}
-
-bool kw_record_allowed(const struct kw_record *record, unsigned level) {
-    const unsigned char *bytes = record->value;
-    struct kw_record part;
-    if (!part_allowed(record, 0, level)) return false;
-    if (record->type != KW_RECORD_GROUP) return true;
-    for (size_t at = 0, next = 0; kw_group_next(record, &next, &part) > 0; at = next) {
-        if (!part_allowed(&part, bytes[at + 1], level)) return false;
-    }
-    return true;
-}
-
-void kw_record_encode(struct kw_str *out, const struct kw_record *record, unsigned level) {
-    const struct layout *layout = layout_find((unsigned)record->type, 0, level);
+void kw_record_encode(struct kw_str *out, const struct kw_record *record) {
+    const struct layout *layout = layout_find((unsigned)record->type, 0);
     size_t start = out->len;
     bool id = kw_record_has_id(record);
     KW_ASSERT(layout && (!(layout->parts & PART_KEY) || record->key_len <= UINT16_MAX));
@@ -203,7 +180,7 @@ int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_
     const unsigned char *body = kw_reader_take(&reader, body_len);
 
     if (!body || type == 0 || version == 0 || body_len > KW_RECORD_BYTES_MAX - HEADER) return KW_EPROTOCOL;
-    const struct layout *layout = layout_find(type, version, kw_format_level());
+    const struct layout *layout = layout_find(type, version);
     if (!layout || (flags & ~(unsigned)FLAGS_KNOWN) != 0) return KW_EUNKNOWN;
     *out = (struct kw_record){.type = (enum kw_record_type)type};
     *used = HEADER + body_len;

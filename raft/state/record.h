@@ -21,29 +21,26 @@ enum {
     KW_GROUP_MAX = 32                       /* records per GROUP */
 };
 
-/*
- * The tables and their limits: X(NAME, "name", key bytes, value bytes, records, format level). Add new tables at the
- * end, with a new level.
- */
+/* The tables and their limits: X(NAME, "name", key bytes, value bytes, records). Add new tables at the end. */
 #define KW_META_TABLES(X)                                                                                              \
-    X(CONFIG, "config", 256, 64 * 1024, 10000, 1)               /* cluster-wide settings */                            \
-    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000, 1)      /* sha1 -> text, and function libraries */             \
-    X(FAMILIES, "families", 256, 64 * 1024, 1000000, 1)         /* co-location rules */                                \
-    X(PROXIES, "proxies", 64, 4096, 10000, 1)                   /* proxy id -> address, version */                     \
-    X(OPERATIONS, "operations", 64, 64 * 1024, 1000, 1)         /* running failovers and migrations */                 \
-    X(SESSIONS, "sessions", 128, 4096, 10000000, 1)             /* leases */                                           \
-    X(LOCKS, "locks", 1024, 4096, 10000000, 1)                  /* name -> holders and queue (lock.h) */               \
-    X(CLAIMS, "claims", 8, 1024, 20000000, 3)                   /* one per owner and lock */                           \
-    X(EMULATION_KEYS, "recipe-keys", 1025, 65801, 2000000, 4)   /* keys of lock libraries (emulation/emulation.h) */   \
-    X(EMULATION_SCRIPTS, "recipe-scripts", 40, 65536, 512, 4)   /* sha1 -> script */                                   \
-    X(EMULATION_REPLIES, "recipe-answers", 8, 524288, 65537, 4) /* the reply cache */                                  \
-    X(USERS, "users", 64, 1024 * 1024, 1, 5)                    /* ACL rules and password hashes */                    \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000, 6)     /* Redis settings (failover/maintenance.c) */          \
-    X(CLUSTER, "cluster", 64, 256 * 1024, 100, 7)               /* shard IDs, failover pause (history/history.h) */    \
-    X(EVENTS, "events", 48, 2048, 10000, 7)                     /* the event history (history/store.c) */
+    X(CONFIG, "config", 256, 64 * 1024, 10000)               /* cluster-wide settings */                               \
+    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000)      /* sha1 -> text, and function libraries */                \
+    X(FAMILIES, "families", 256, 64 * 1024, 1000000)         /* co-location rules */                                   \
+    X(PROXIES, "proxies", 64, 4096, 10000)                   /* proxy id -> address, version */                        \
+    X(OPERATIONS, "operations", 64, 64 * 1024, 1000)         /* running failovers and migrations */                    \
+    X(SESSIONS, "sessions", 128, 4096, 10000000)             /* leases */                                              \
+    X(LOCKS, "locks", 1024, 4096, 10000000)                  /* name -> holders and queue (lock.h) */                  \
+    X(CLAIMS, "claims", 8, 1024, 20000000)                   /* one per owner and lock */                              \
+    X(EMULATION_KEYS, "recipe-keys", 1025, 65801, 2000000)   /* keys of lock libraries (emulation/emulation.h) */      \
+    X(EMULATION_SCRIPTS, "recipe-scripts", 40, 65536, 512)   /* sha1 -> script */                                      \
+    X(EMULATION_REPLIES, "recipe-answers", 8, 524288, 65537) /* the reply cache */                                     \
+    X(USERS, "users", 64, 1024 * 1024, 1)                    /* ACL rules and password hashes */                       \
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000)     /* Redis settings (failover/maintenance.c) */             \
+    X(CLUSTER, "cluster", 64, 256 * 1024, 100)               /* shard IDs, failover pause (history/history.h) */       \
+    X(EVENTS, "events", 48, 2048, 10000)                     /* the event history (history/store.c) */
 
 enum kw_meta_table {
-#define X(name, text, key, value, count, level) KW_META_##name,
+#define X(name, text, key, value, count) KW_META_##name,
     KW_META_TABLES(X)
 #undef X
         KW_META_TABLE_COUNT
@@ -96,24 +93,19 @@ static inline struct kw_record kw_record_set(enum kw_meta_table table, const cha
  * an empty or oversized key, or an oversized or malformed value.
  */
 int kw_record_check(const struct kw_record *record);
-/* Returns true if the record may be written at this format level. */
-bool kw_record_allowed(const struct kw_record *record, unsigned level);
 bool kw_record_has_id(const struct kw_record *record);
 
 /* The name and limits of a table. */
 struct kw_meta_table_limits {
     const char *name;
     size_t key_max, value_max, count_max;
-    unsigned level;
 };
 extern const struct kw_meta_table_limits kw_meta_tables[KW_META_TABLE_COUNT];
 /* Returns the table with this name (case-insensitive), or KW_META_TABLE_COUNT. */
 enum kw_meta_table kw_meta_table_find(const char *name, size_t len);
-/* Returns the number of tables that exist at a format level. They are always the first ones. */
-unsigned kw_meta_table_count(unsigned level);
 
-/* Appends the record in the newest version that `level` allows. It must pass kw_record_check and kw_record_allowed. */
-void kw_record_encode(struct kw_str *out, const struct kw_record *record, unsigned level);
+/* Appends the record, which must pass kw_record_check. */
+void kw_record_encode(struct kw_str *out, const struct kw_record *record);
 
 /*
  * Decodes one record, whose fields then point into `bytes`, and sets `*used`. Returns 0, KW_EPROTOCOL if it is
@@ -137,7 +129,7 @@ bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint3
 /*
  * To build an entry, call begin (which clears `entry`), append encoded records, and call end. That pads to a multiple
  * of 8 bytes for libraft, and fills in the count and checksum. `time_ms` is the leader's wall clock, which is the floor
- * for versions when the format level rises or a backup is restored.
+ * for versions when a service is created or a backup is restored.
  */
 void kw_entry_begin(struct kw_str *entry, uint64_t time_ms);
 void kw_entry_end(struct kw_str *entry, unsigned record_count);

@@ -101,7 +101,6 @@ size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
 uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
     /* The year 2223. Even with an absurd clock, 10^15 versions remain below 2^53, the limit of JavaScript and Lua. */
     const uint64_t latest_ms = UINT64_C(8000000000000);
-    if (state->level < KW_RECOVERY_LEVEL) return 0;
     return (state->entry_ms < latest_ms ? state->entry_ms : latest_ms) * 1000;
 }
 
@@ -109,8 +108,7 @@ uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
  * Returns true for a PUT or DELETE that happens without an operator: the leader's record of itself, and the proxies'
  * registrations, cached scripts, key families, and initial settings and users, which they write only if absent.
  */
-static bool is_automatic(const struct kw_meta_state *state, const struct kw_record *record) {
-    if (state->level < KW_RECOVERY_LEVEL) return record->table == KW_META_PROXIES;
+static bool is_automatic(const struct kw_record *record) {
     switch (record->table) {
     case KW_META_CLUSTER:
     case KW_META_PROXIES:
@@ -148,8 +146,8 @@ static bool expectation_holds(const struct kw_meta_state *state, const struct kw
     struct kw_ptable_item item;
     bool found = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &item);
     result->version = found ? item.version : 0;
-    if ((state->level >= KW_LOCK_LEVEL && kw_lock_owns_table(record->table)) ||
-        kw_emulation_owns_table(record->table) || record->table == KW_META_EVENTS) {
+    if (kw_lock_owns_table(record->table) || kw_emulation_owns_table(record->table) ||
+        record->table == KW_META_EVENTS) {
         *result = (struct kw_meta_result){.code = KW_EINVALID};
         return false;
     }
@@ -170,7 +168,7 @@ static void write_put(struct kw_meta_state *state, const struct kw_record *recor
     kw_history_on_write(state, record);
     kw_ptable_put(state->tables[record->table], record->key, record->key_len, record->value, record->value_len,
                   result->version);
-    note_write(state, !is_automatic(state, record));
+    note_write(state, !is_automatic(record));
 }
 
 static void check_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
@@ -183,7 +181,7 @@ static void write_delete(struct kw_meta_state *state, const struct kw_record *re
     kw_history_on_write(state, record);
     kw_ptable_delete(state->tables[record->table], record->key, record->key_len);
     result->version = kw_meta_next_version(state);
-    note_write(state, !is_automatic(state, record));
+    note_write(state, !is_automatic(record));
 }
 
 /* ---- slot map ---- */
@@ -244,11 +242,8 @@ static void write_level(struct kw_meta_state *state, const struct kw_record *rec
     unsigned level = 0;
     uint32_t since;
     kw_record_level_read(record, &level, &since);
-    if (state->level < KW_LOCK_LEVEL && level >= KW_LOCK_LEVEL) kw_lock_clear_tables(state);
     if (state->level < level) {
         state->level = level;
-        uint64_t floor = kw_meta_version_floor(state);
-        if (state->clock < floor) state->clock = floor;
         kw_history_on_level(state);
     }
     result->version = state->level;
@@ -315,12 +310,6 @@ static void write_group(struct kw_meta_state *state, const struct kw_record *rec
 
 /* ---- entries ---- */
 
-/* Rejects records above the active level, except LEVEL, to match members that do not know them. */
-static int check_record(const struct kw_meta_state *state, const struct kw_record *record) {
-    bool allowed = record->type == KW_RECORD_LEVEL || kw_record_allowed(record, state->level);
-    return allowed ? kw_record_check(record) : KW_EINVALID;
-}
-
 static void repeat_lock(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
     if (kw_lock_apply_retry(state, record, result)) return;
     *result = (struct kw_meta_result){0};
@@ -335,14 +324,14 @@ static void apply_record(struct kw_meta_state *state, const struct kw_record *re
     *result = (struct kw_meta_result){0};
     if (id && kw_requests_find(&state->requests, record->request_id, result)) {
         result->duplicate = true;
-        if (record->type == KW_RECORD_LOCK && state->level >= KW_LOCK_LEVEL) repeat_lock(state, record, result);
+        if (record->type == KW_RECORD_LOCK) repeat_lock(state, record, result);
         return;
     }
     if (record->type == KW_RECORD_EMULATION && kw_emulation_must_wait(state, record)) {
         result->code = KW_ELIMIT;
         return;
     }
-    result->code = check_record(state, record);
+    result->code = kw_record_check(record);
     if (result->code == 0 && action->check) action->check(state, record, 1, result);
     if (result->code == 0 && action->write) action->write(state, record, result);
     /* A restored backup can contain the ID of the record that restored it. */
@@ -372,8 +361,9 @@ int kw_meta_state_apply(struct kw_meta_state *state, uint64_t index, const void 
     struct kw_record record;
     struct kw_meta_result result;
     kw_entry_open(&reader, entry, len);
-    state->index = index;
     state->entry_ms = reader.time_ms;
+    if (state->index == 0) state->clock = kw_meta_version_floor(state); /* a new service */
+    state->index = index;
     state->entry_work = 0;
     for (unsigned nth = 0; kw_entry_next(&reader, &record) > 0; nth++) {
         apply_record(state, &record, &result);

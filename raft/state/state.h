@@ -90,7 +90,7 @@ int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t le
  * A backup is a snapshot image. It is restored by submitting RESTORE records of up to 512 KiB, in order, to an empty
  * service. The last one activates the backup and increments its recovery epoch. Clients and proxies may still hold
  * versions that the old service issued after the backup, so record and map versions continue from the leader's wall
- * clock in microseconds. If that clock is older than the backup, or below format level 6, they rise by
+ * clock in microseconds. If that clock is older than the backup, they rise by
  * KW_META_RESTORE_GAP instead. kw_meta_restore_part encodes part `nth` of an image, and returns false after the last.
  *
  * The same parts as MERGE records restore only the application's metadata, into any service. See state_restore.c.

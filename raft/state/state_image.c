@@ -6,9 +6,8 @@
  *           u32 first version that supports the level, u64 header checksum
  *   body:   the map (map.h), the parts of that backup, the tables in order (table.h), the request pages (pages.h)
  *
- * The header is the same at every level, so an older version can report which version it needs. Tables that are missing
- * from a lower-level snapshot are empty. Loading builds a separate state and swaps it in at the end, so a failure
- * changes nothing.
+ * The header is the same at every level, so an older version can report which version it needs. Loading builds a
+ * separate state and swaps it in at the end, so a failure changes nothing.
  */
 #include <string.h>
 
@@ -27,7 +26,6 @@ static const char magic[6] = {'K', 'W', 'M', 'E', 'T', 'A'};
 struct kw_meta_image {
     struct kw_str head; /* header and map */
     struct kw_ptable_image *tables[TABLES];
-    unsigned table_count;
     struct kw_pages_image requests;
     struct kw_pattern_part *pieces; /* owned */
     size_t piece_count;
@@ -37,10 +35,6 @@ struct kw_meta_image {
 /* Returns the field that holds table `nth` of a snapshot. */
 static struct kw_ptable **table_field(struct kw_meta_state *state, unsigned nth) {
     return nth == 0 ? &state->parts : &state->tables[nth - 1];
-}
-
-static unsigned tables_at(unsigned level) {
-    return kw_meta_table_count(level) + 1;
 }
 
 static void write_head(struct kw_str *out, const struct kw_meta_state *state) {
@@ -53,7 +47,7 @@ static void write_head(struct kw_str *out, const struct kw_meta_state *state) {
     kw_str_append_number(out, 8, state->requests.added);
     kw_str_append_number(out, 8, state->parts_total);
     kw_str_append_number(out, 4, state->touched ? FLAG_TOUCHED : 0);
-    kw_str_append_number(out, 4, tables_at(state->level));
+    kw_str_append_number(out, 4, TABLES);
     kw_str_append_number(out, 4, 0); /* map size, filled in later */
     kw_str_append_number(out, 4, kw_format_since(state->level));
     kw_str_append_number(out, 8, 0); /* the checksum */
@@ -64,11 +58,11 @@ static void write_head(struct kw_str *out, const struct kw_meta_state *state) {
 /* Lists the image's pieces in order. Done only once, because the list can take megabytes. */
 static void collect_pieces(struct kw_meta_image *image) {
     image->piece_count = 1 + image->requests.count;
-    for (unsigned i = 0; i < image->table_count; i++) image->piece_count += kw_ptable_image_count(image->tables[i]);
+    for (unsigned i = 0; i < TABLES; i++) image->piece_count += kw_ptable_image_count(image->tables[i]);
     image->pieces = kw_malloc(image->piece_count * sizeof(*image->pieces));
     struct kw_pattern_part *at = image->pieces;
     *at++ = (struct kw_pattern_part){image->head.data, image->head.len};
-    for (unsigned i = 0; i < image->table_count; i++) {
+    for (unsigned i = 0; i < TABLES; i++) {
         kw_ptable_image_pieces(image->tables[i], at);
         at += kw_ptable_image_count(image->tables[i]);
     }
@@ -79,8 +73,7 @@ static void collect_pieces(struct kw_meta_image *image) {
 struct kw_meta_image *kw_meta_state_freeze(struct kw_meta_state *state) {
     struct kw_meta_image *image = kw_calloc(1, sizeof(*image));
     write_head(&image->head, state);
-    image->table_count = tables_at(state->level);
-    for (unsigned i = 0; i < image->table_count; i++) image->tables[i] = kw_ptable_freeze(*table_field(state, i));
+    for (unsigned i = 0; i < TABLES; i++) image->tables[i] = kw_ptable_freeze(*table_field(state, i));
     kw_pages_freeze(&state->requests.pages, &image->requests);
     collect_pieces(image);
     char *head = image->head.data;
@@ -100,7 +93,7 @@ size_t kw_meta_image_bytes(const struct kw_meta_image *image) {
 
 void kw_meta_image_free(struct kw_meta_image *image) {
     if (!image) return;
-    for (unsigned i = 0; i < image->table_count; i++) kw_ptable_image_free(image->tables[i]);
+    for (unsigned i = 0; i < TABLES; i++) kw_ptable_image_free(image->tables[i]);
     kw_pages_image_deinit(&image->requests);
     kw_str_deinit(&image->head);
     kw_free(image->pieces);
@@ -112,7 +105,6 @@ void kw_meta_image_free(struct kw_meta_image *image) {
 struct loader {
     struct kw_meta_state *state;
     struct kw_reader reader;
-    unsigned tables;
     size_t map_len;
     char *why;
     size_t why_size;
@@ -146,12 +138,13 @@ static int load_head(struct loader *l, size_t len) {
     state->requests.added = kw_reader_number(&fields, 8);
     state->parts_total = kw_reader_number(&fields, 8);
     unsigned flags = (unsigned)kw_reader_number(&fields, 4);
-    l->tables = (unsigned)kw_reader_number(&fields, 4);
+    unsigned tables = (unsigned)kw_reader_number(&fields, 4);
     l->map_len = (size_t)kw_reader_number(&fields, 4);
     state->touched = flags & FLAG_TOUCHED;
-    if (l->tables > tables_at(state->level) || flags > FLAG_TOUCHED) return reject_newer(l, 0);
-    bool valid = state->index <= KW_META_NUMBER_MAX && state->recovery_epoch <= KW_META_NUMBER_MAX &&
-                 state->clock <= KW_META_NUMBER_MAX && since == kw_format_since(state->level);
+    if (tables > TABLES || flags > FLAG_TOUCHED) return reject_newer(l, 0);
+    bool valid = tables == TABLES && state->index <= KW_META_NUMBER_MAX &&
+                 state->recovery_epoch <= KW_META_NUMBER_MAX && state->clock <= KW_META_NUMBER_MAX &&
+                 since == kw_format_since(state->level);
     return valid ? 0 : reject(l, KW_EPROTOCOL, "invalid values in the header");
 }
 
@@ -192,7 +185,7 @@ static int load_requests(struct loader *l) {
 static int load_all(struct loader *l, size_t len) {
     int rc = load_head(l, len);
     if (rc == 0) rc = load_map(l);
-    for (unsigned i = 0; rc == 0 && i < l->tables; i++) rc = load_table(l, i);
+    for (unsigned i = 0; rc == 0 && i < TABLES; i++) rc = load_table(l, i);
     if (rc == 0 && !kw_meta_parts_valid(l->state)) rc = reject(l, KW_EPROTOCOL, "invalid backup parts");
     if (rc == 0 && !kw_lock_state_valid(l->state)) rc = reject(l, KW_EPROTOCOL, "invalid lock state");
     if (rc == 0 && !kw_emulation_state_valid(l->state))

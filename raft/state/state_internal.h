@@ -12,9 +12,6 @@
 /* Snapshots with higher counters are rejected, so that no counter can overflow. */
 #define KW_META_NUMBER_MAX (UINT64_MAX / 4)
 
-/* The format level from which versions start at the wall clock, and writes that proxies make do not block a restore. */
-enum { KW_RECOVERY_LEVEL = 6 };
-
 struct kw_meta_state {
     struct kw_ptable *tables[KW_META_TABLE_COUNT];
     struct kw_ptable *parts; /* backup being restored: u32 part number -> bytes */
@@ -50,8 +47,7 @@ static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
 
 /*
  * Returns a version above all that an earlier service can have issued: the current entry's time in microseconds since
- * 1970. That holds if the clocks agree and a service averages fewer than a million versions per second. Returns 0 below
- * KW_RECOVERY_LEVEL.
+ * 1970. That holds if the clocks agree and a service averages fewer than a million versions per second.
  */
 uint64_t kw_meta_version_floor(const struct kw_meta_state *state);
 
@@ -67,8 +63,6 @@ void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, 
 /* Handles a record whose request ID is cached. `result` holds the cached result, and is updated to what the owner has
  * now. Returns false if the request was rejected or withdrawn, and must be applied again. */
 bool kw_lock_apply_retry(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result);
-/* Clears the lock tables, which users could write directly below KW_LOCK_LEVEL. */
-void kw_lock_clear_tables(struct kw_meta_state *state);
 /* Adds `delta` to the token and the version of every claim. The state's clock must have advanced by as much. */
 void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta);
 /* Notifies the listener that another state was loaded. */

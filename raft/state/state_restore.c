@@ -139,15 +139,13 @@ static void swap_tables(struct kw_ptable **a, struct kw_ptable **b) {
 static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *backup) {
     swap_tables(&state->tables[KW_META_PROXIES], &backup->tables[KW_META_PROXIES]);
     backup->index = state->index;
-    if (backup->level < KW_LOCK_LEVEL && state->level >= KW_LOCK_LEVEL) kw_lock_clear_tables(backup);
     backup->level = state->level;
     backup->recovery_epoch++;
     uint64_t floor = kw_meta_version_floor(state), saved_clock = backup->clock;
-    if (floor == 0 && backup->clock < state->clock) backup->clock = state->clock; /* as lower levels compute it */
     backup->clock = skip_lost_versions(backup->clock, floor);
     if (backup->clock < state->clock) backup->clock = state->clock;
     /* A lock may have changed owners after the backup, so its old token must not become valid again. */
-    if (state->level >= KW_RECOVERY_LEVEL) kw_lock_reissue_tokens(backup, backup->clock - saved_clock);
+    kw_lock_reissue_tokens(backup, backup->clock - saved_clock);
     /* The map was just loaded, so it has no other references. */
     if (backup->map->version > 0) backup->map->version = skip_lost_versions(backup->map->version, floor);
     backup->touched = true;

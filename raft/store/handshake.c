@@ -94,17 +94,12 @@ static void compute_proof(const struct kw_handshake *shake, bool dialer, const u
             mac);
 }
 
-/* Level 1 is sent as 0, like versions that predate levels and ignore this field. */
-static unsigned advertised_level(void) {
-    return kw_format_level() > 1 ? kw_format_level() : 0;
-}
-
 /* Writes the verdict and its HMAC, which are adjacent in both the proof and the welcome. */
 static void put_proof(const struct kw_handshake *shake, bool dialer, unsigned char *at,
                       enum kw_handshake_reason verdict) {
     memset(at, 0, VERDICT);
     at[0] = (unsigned char)verdict;
-    at[1] = (unsigned char)advertised_level();
+    at[1] = (unsigned char)kw_format_level();
     compute_proof(shake, dialer, at, at + VERDICT);
 }
 
@@ -234,7 +229,7 @@ static enum kw_handshake_step on_welcome(struct kw_handshake *shake) {
     shake->proved = verify_proof(shake, false, at);
     if (!shake->proved) return reject(shake, KW_REASON_SECRET);
     if (at[0] != KW_REASON_NONE) return rejected_by_peer(shake, at[0]);
-    shake->peer_level = at[1] ? at[1] : 1;
+    shake->peer_level = at[1];
     enum kw_handshake_reason verdict = check_incarnation(shake, true);
     if (verdict != KW_REASON_NONE) return reject(shake, verdict);
     shake->stage = ENDED;

@@ -97,7 +97,7 @@ enum kw_handshake_step {
 struct kw_handshake {
     /* The peer's identity. On the acceptor, it is unverified until the handshake is done. */
     uint64_t peer_id, peer_incarnation;
-    unsigned peer_level;                     /* dialer only: the peer's format level, at least 1 */
+    unsigned peer_level;                     /* dialer only: the peer's format level */
     char peer_address[KW_META_ADDRESS_SIZE]; /* acceptor only */
     char peer_cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     enum kw_handshake_purpose purpose;

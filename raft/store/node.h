@@ -83,8 +83,7 @@ typedef void kw_raft_node_done(void *ctx, int code, const struct kw_meta_result 
 
 /*
  * Submits a copy of `record`. If it returns 0, `done` (may be NULL) runs once, later. Otherwise returns KW_ENOTLEADER,
- * KW_ELIMIT (queue full), KW_EINVALID (larger than KW_RAFT_NODE_RECORD_MAX) or KW_EOLDMEMBER (the record needs a format
- * level that is not active yet).
+ * KW_ELIMIT (queue full) or KW_EINVALID (larger than KW_RAFT_NODE_RECORD_MAX).
  */
 int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx);
 
@@ -107,9 +106,6 @@ void kw_raft_node_listen(struct kw_raft_node *node, kw_lock_event_fn *fn, void *
  * requests.
  */
 bool kw_raft_node_applying_local(const struct kw_raft_node *node);
-
-/* Returns the active format level as known to this node (raft/state/level.h). */
-unsigned kw_raft_node_level(const struct kw_raft_node *node);
 
 /* Returns the leader's ID, or 0 if unknown, and stores its address in `out` (may be NULL). */
 uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out);

@@ -232,9 +232,6 @@ void kw_raft_node_fsm_init(struct kw_raft_node *node);
 bool kw_raft_node_is_leader(const struct kw_raft_node *node);
 /* Returns true during a leadership transfer, when libraft accepts no entries. */
 bool kw_raft_node_is_transferring(const struct kw_raft_node *node);
-/* Like kw_raft_node_submit, but encodes for `level` and does not check the active level. */
-int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *record, unsigned level,
-                           kw_raft_node_done *done, void *ctx);
 void kw_raft_node_submit_flush(struct kw_raft_node *node);
 /* Fails all unsent records with `code`. */
 void kw_raft_node_submit_fail(struct kw_raft_node *node, int code);

@@ -49,14 +49,13 @@ static struct kw_batch *batch_for_record(struct kw_raft_node *node, size_t len) 
     return batch;
 }
 
-static void batch_add(struct kw_batch *batch, const struct kw_record *record, unsigned level, kw_raft_node_done *done,
-                      void *ctx) {
+static void batch_add(struct kw_batch *batch, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
     if (batch->count == batch->cap) {
         batch->cap = batch->cap ? batch->cap * 2 : 8;
         batch->waiters = kw_realloc(batch->waiters, batch->cap * sizeof(*batch->waiters));
     }
     size_t before = batch->entry.len;
-    kw_record_encode(&batch->entry, record, level);
+    kw_record_encode(&batch->entry, record);
     batch->waiters[batch->count++] = (struct kw_batch_waiter){.done = done, .ctx = ctx};
     batch->bytes += batch->entry.len - before;
     batch->node->bytes += batch->entry.len - before;
@@ -164,8 +163,7 @@ void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
     }
 }
 
-int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *record, unsigned level,
-                           kw_raft_node_done *done, void *ctx) {
+int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
     size_t len = record->key_len + record->value_len + RECORD_OVERHEAD;
     int code = 0;
     if (!kw_raft_node_is_leader(node))
@@ -178,20 +176,9 @@ int kw_raft_node_submit_at(struct kw_raft_node *node, const struct kw_record *re
         node->stats.rejected++;
         return code;
     }
-    batch_add(batch_for_record(node, len), record, level, done, ctx);
+    batch_add(batch_for_record(node, len), record, done, ctx);
     node->records++;
     node->stats.submitted++;
     kw_raft_node_wake(node);
     return 0;
-}
-
-int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
-    unsigned level = kw_raft_node_level(node);
-    if (!kw_raft_node_is_leader(node) || kw_record_allowed(record, level)) {
-        return kw_raft_node_submit_at(node, record, level, done, ctx);
-    }
-    node->stats.rejected++;
-    /* Right after an election the entry that raised the level may not be applied yet. */
-    bool known = node->committed_term == node->raft.current_term;
-    return known ? KW_EOLDMEMBER : KW_ENOTLEADER;
 }

@@ -78,30 +78,17 @@ static void pump(struct kw_api *api) {
     }
 }
 
-/* Raises the format level, as the first leader does once all members are reachable. */
-static void raise_level(void) {
-    unsigned char value[KW_LEVEL_VALUE];
-    struct kw_record record = kw_record_level(value, KW_FORMAT_LEVEL);
-    struct kw_str entry = {0};
-    kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
-    kw_entry_end(&entry, 1);
-    KW_ASSERT(kw_meta_state_apply(fake.state, ++fake.index, entry.data, entry.len, NULL, NULL) == 0);
-    kw_str_deinit(&entry);
-}
-
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
                                void *ctx);
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
                                void *ctx) {
     (void)r;
     if (!fake.leads) return KW_ENOTLEADER;
-    if (!kw_record_allowed(record, kw_meta_state_level(fake.state))) return KW_EOLDMEMBER;
     struct job *job = job_add(done, ctx);
     /* The number of no-ops depends on fragmentation, so they must not consume a log index. */
     if (record->type == KW_RECORD_NOP) return 0;
     kw_entry_begin(&job->entry, 0);
-    kw_record_encode(&job->entry, record, KW_FORMAT_LEVEL);
+    kw_record_encode(&job->entry, record);
     kw_entry_end(&job->entry, 1);
     return 0;
 }
@@ -269,7 +256,6 @@ static void run_session(const uint8_t *bytes, size_t len, unsigned flags, size_t
     fake.head = NULL;
     fake.tail = &fake.head;
     fake.index = 0;
-    raise_level();
     fake.leads = !(flags & FOLLOWER);
     KW_ASSERT(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, fds) == 0);
     fake.accept_fd = fds[1];

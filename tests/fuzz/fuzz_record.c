@@ -7,7 +7,9 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/error.h"
 #include "base/str.h"
+#include "raft/state/lock.h"
 #include "raft/state/state.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -59,6 +61,14 @@ static unsigned count_records(const uint8_t *data, size_t size, size_t *len) {
     return count;
 }
 
+/* A repeated ACQUIRE reports the current state of its claims. A command that had to wait has not run yet. */
+static bool has_final_result(const struct kw_record *record, const struct kw_meta_result *result) {
+    struct kw_lock_request request;
+    if (record->type == KW_RECORD_EMULATION) return result->code != KW_ELIMIT;
+    return record->type != KW_RECORD_LOCK || !kw_lock_request_read(&request, record->value, record->value_len) ||
+           request.op != KW_LOCK_ACQUIRE;
+}
+
 static void apply_records(const uint8_t *data, size_t size) {
     static struct results first, again;
     struct kw_meta_state *meta = kw_meta_state_new();
@@ -81,7 +91,7 @@ static void apply_records(const uint8_t *data, size_t size) {
     KW_ASSERT(kw_entry_open(&reader, entry.data, entry.len) == 0);
     for (unsigned i = 0; kw_entry_next(&reader, &record) > 0; i++) {
         static const unsigned char none[KW_REQUEST_ID_SIZE];
-        if (memcmp(record.request_id, none, sizeof(none)) == 0) continue;
+        if (memcmp(record.request_id, none, sizeof(none)) == 0 || !has_final_result(&record, &first.row[i])) continue;
         if (kw_meta_state_recovery_epoch(meta) > 0) break; /* a restore replaces the cached results */
         KW_ASSERT(first.row[i].code == again.row[i].code && first.row[i].version == again.row[i].version);
     }
@@ -93,9 +103,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct kw_record record;
     struct kw_str bytes = {0};
     size_t used;
+    kw_format_simulate_level("2"); /* so that a LEVEL record can be valid */
     if (kw_record_decode(&record, data, size, &used) == 0) {
         KW_ASSERT(used <= size);
-        kw_record_encode(&bytes, &record, KW_FORMAT_LEVEL);
+        kw_record_encode(&bytes, &record);
         KW_ASSERT(bytes_equal(&bytes, data, used));
         (void)kw_record_check(&record);
     }

@@ -97,7 +97,7 @@ static void mutate(struct kw_meta_state *meta) {
             record.key_len = item.key_len;
             record.value = "changed";
             record.value_len = 7;
-            kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+            kw_record_encode(&entry, &record);
             count++;
         }
         for (int n = 0; n < 20; n++) {
@@ -106,7 +106,7 @@ static void mutate(struct kw_meta_state *meta) {
             record.type = KW_RECORD_PUT;
             record.key = record.value = key.data;
             record.key_len = record.value_len = key.len;
-            kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+            kw_record_encode(&entry, &record);
             count++;
         }
     }
@@ -122,9 +122,7 @@ static void check(struct kw_meta_state *meta, const uint8_t *data, size_t size) 
     struct kw_meta_state *fresh = kw_meta_state_new();
     char why[128];
     write_image(&bytes, meta);
-    if (kw_get32(data + 60) == TABLES) { /* older formats have fewer tables */
-        KW_ASSERT(same(&bytes, data, size));
-    }
+    KW_ASSERT(same(&bytes, data, size));
     walk(meta);
     mutate(meta);
     walk(meta);

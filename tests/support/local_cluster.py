@@ -87,9 +87,3 @@ class LocalCluster:
     def meta_leader(self):
         """Returns the metadata leader's entry in `status`. Waits if an election is in progress."""
         return wait_until(lambda: next((m for m in self.status()["meta"] if m.get("role") == "leader"), None), what="a leader")
-
-    def edit_state(self, pattern, replacement):
-        with open(self.path("local.state")) as f:
-            text = f.read()
-        with open(self.path("local.state"), "w") as f:
-            f.write(re.sub(pattern, replacement, text, flags=re.M))

@@ -233,7 +233,7 @@ class MetaCluster:
         return self
 
     def wait_format_level(self):
-        """Waits for the level that all members support. Until it is active, a new service rejects locks and other features."""
+        """Waits until all members are connected, and the level that they all support is active."""
 
         def active():
             status = self.leader().status()

@@ -71,8 +71,7 @@ bool kw_emulation_owns_table(unsigned table) {
 static void run_init(struct kw_emulation_run *run, const struct kw_meta_state *state, struct kw_meta_state *to,
                      const struct kw_emulation_request *request) {
     *run = (struct kw_emulation_run){.state = state, .writable = to, .db = request->db, .head = head_read(state)};
-    run->metered = state->level >= KW_EMULATION_LIMITS_LEVEL;
-    if (run->metered) run->user = request->user;
+    run->user = request->user;
     if (run->head.clock_ms < request->now_ms) run->head.clock_ms = request->now_ms;
     run->now_ms = run->head.clock_ms;
 }
@@ -124,7 +123,7 @@ static uint64_t reply_store(struct kw_emulation_run *run, const struct kw_str *r
     struct kw_str *bytes = &run->writable->scratch;
     bool revocable = run->acquires && !run->releases && run->undo.len <= UNDO_MAX;
     unsigned char key[8];
-    if (revocable && run->state->level >= KW_EMULATION_CONFIRM_LEVEL) kw_emulation_mark_provisional(run);
+    if (revocable) kw_emulation_mark_provisional(run);
     kw_str_clear(bytes);
     kw_str_append_number(bytes, 8, run->version);
     kw_str_append_number(bytes, 1, revocable);
@@ -172,7 +171,7 @@ static void apply_rollback(struct kw_emulation_run *run, const struct kw_emulati
     uint64_t version;
     if (!kw_requests_find(&run->state->requests, request->id, &known) || known.code) return;
     if (!reply_read(run->state, known.version, &cached, &version, &undo) || !cached.revocable) return;
-    if (run->state->level >= KW_EMULATION_CONFIRM_LEVEL && !kw_emulation_is_provisional(run, &undo, version)) return;
+    if (!kw_emulation_is_provisional(run, &undo, version)) return;
     result->version = kw_emulation_undo(run, &undo, version);
     reply_evict(run, known.version);
 }
@@ -192,7 +191,7 @@ void kw_emulation_apply(struct kw_meta_state *state, const struct kw_record *rec
 }
 
 bool kw_emulation_must_wait(const struct kw_meta_state *state, const struct kw_record *record) {
-    if (state->level < KW_EMULATION_LIMITS_LEVEL || state->entry_work < KW_EMULATION_BATCH_WORK) return false;
+    if (state->entry_work < KW_EMULATION_BATCH_WORK) return false;
     return record->value_len > 0 && *(const unsigned char *)record->value == KW_EMULATION_RUN;
 }
 
@@ -201,7 +200,7 @@ bool kw_emulation_dry_run(const struct kw_meta_state *state, const struct kw_emu
     struct kw_emulation_run run;
     size_t start = out->len;
     *work = 0;
-    if (state->level < KW_EMULATION_LEVEL || request->op != KW_EMULATION_RUN) return false;
+    if (request->op != KW_EMULATION_RUN) return false;
     run_init(&run, state, NULL, request);
     kw_emulation_execute(&run, request->argv, request->argc, out);
     if (run.rejection.len > 0) {

@@ -23,8 +23,6 @@
 #include "raft/state/state.h"
 
 enum {
-    KW_EMULATION_LEVEL = 4,              /* the format level that adds lock emulation */
-    KW_EMULATION_CONFIRM_LEVEL = 6,      /* the format level from which reading a grant prevents its rollback */
     KW_EMULATION_ARGS_MAX = 1024,        /* arguments per command */
     KW_EMULATION_BYTES_MAX = 128 * 1024, /* total size of a request */
     KW_EMULATION_NAME_MAX = 1024,        /* key name, in bytes */
@@ -33,7 +31,6 @@ enum {
     KW_EMULATION_CACHE_MAX = 65536,      /* cached replies */
     KW_EMULATION_SCRIPTS_MAX = 512,      /* cached scripts; evicted in LRU order */
     KW_EMULATION_DATABASES = 16,
-    KW_EMULATION_LIMITS_LEVEL = 6,     /* the format level from which work is metered and quotas apply */
     KW_EMULATION_WORK_MAX = 4000000,   /* work units of one command (meter.c) */
     KW_EMULATION_BATCH_WORK = 2000000, /* work units after which a log entry starts no more commands */
     KW_EMULATION_USER_MAX = 255,       /* bytes of a user name that identify it for quotas */
@@ -66,7 +63,7 @@ struct kw_emulation_request {
     unsigned char id[KW_REQUEST_ID_SIZE];
     unsigned argc;
     struct kw_arg argv[KW_EMULATION_ARGS_MAX];
-    /* RUN, from KW_EMULATION_LIMITS_LEVEL: the ACL user to charge (borrowed; empty for none) and the quotas. */
+    /* RUN: the ACL user to charge (borrowed; empty for none) and the quotas. */
     struct kw_arg user;
     struct kw_emulation_usage quota;
 };

@@ -42,7 +42,6 @@ struct kw_emulation_run {
     unsigned db;
     struct kw_arg user;      /* borrowed from the request */
     uint64_t work;           /* units used so far */
-    bool metered;            /* KW_EMULATION_WORK_MAX applies */
     bool scripted;           /* the command comes from a script */
     bool blind;              /* the reply does not depend on the value of a key, so it cannot confirm a grant */
     bool changes;            /* it wrote, or would have in a dry run */
@@ -137,8 +136,7 @@ struct kw_emulation_script {
     unsigned key_count, arg_count;
     struct kw_str *out;
     char sha1[41];
-    long steps;           /* left; used only below KW_EMULATION_LIMITS_LEVEL */
-    size_t arena_bytes;   /* used only from KW_EMULATION_LIMITS_LEVEL */
+    size_t arena_bytes;   /* taken from the arena */
     size_t sandbox_bytes; /* the part of `used` that the sandbox and the compiled script need */
     size_t constant_work; /* surcharge per instruction for the script's constants */
     size_t used, total;   /* bytes in use; cumulative bytes allocated */
@@ -147,8 +145,8 @@ struct kw_emulation_script {
 };
 /* Returns the script that owns the Lua state. */
 struct kw_emulation_script *kw_emulation_script_of(struct lua_State *lua);
-/* Deducts steps from the budget. Raises a Lua error and does not return if the script must stop. */
-void kw_emulation_script_spend(struct lua_State *lua, long steps);
+/* Raises a Lua error and does not return if the script must stop. */
+void kw_emulation_script_check(struct lua_State *lua);
 
 /* ---- meter.c */
 /* Adds work units to the command, and rejects it if it exceeds the limit. Returns false if the caller should stop. */

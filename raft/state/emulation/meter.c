@@ -30,7 +30,6 @@ enum {
 
 bool kw_emulation_charge(struct kw_emulation_run *run, uint64_t work) {
     run->work += work;
-    if (!run->metered) return true;
     if (run->work > KW_EMULATION_WORK_MAX) {
         kw_emulation_reject(run,
                             "ERR a %s on the lock prefix exceeded the execution limit and was aborted. No changes were "
@@ -42,10 +41,9 @@ bool kw_emulation_charge(struct kw_emulation_run *run, uint64_t work) {
 
 void kw_emulation_script_charge(struct lua_State *lua, double work) {
     struct kw_emulation_run *run = kw_emulation_script_of(lua)->run;
-    if (!run->metered) return;
     bool affordable = work <= KW_EMULATION_WORK_MAX; /* false for NaN */
     kw_emulation_charge(run, affordable ? (uint64_t)(work > 0 ? work : 0) : KW_EMULATION_WORK_MAX + 1);
-    kw_emulation_script_spend(lua, 0);
+    kw_emulation_script_check(lua);
 }
 
 double kw_emulation_access_work(struct lua_State *lua) {
@@ -137,7 +135,6 @@ static struct source_counts count_source(const struct kw_arg *source) {
 /* The compiler takes quadratic time on a chain of jumps, and when symbols collide in a hash table. */
 void kw_emulation_charge_source(struct lua_State *lua, const struct kw_arg *source) {
     struct kw_emulation_script *script = kw_emulation_script_of(lua);
-    if (!script->run->metered) return;
     struct source_counts counts = count_source(source);
     size_t linear = source->len * SOURCE_BYTE_WORK + counts.tokens * TOKEN_WORK;
     size_t quadratic = 2 * counts.jumps * counts.jumps + counts.symbols * counts.symbols / 2;

@@ -1,6 +1,6 @@
 /*
  * Encodes and decodes emulation requests: u8 operation, u8 database, u64 time, then the request ID (ROLLBACK), or u16
- * argc and each argument with a u32 length (RUN). From format level 6, RUN can end with u8 length, user name, u32 total
+ * argc and each argument with a u32 length (RUN). RUN can end with u8 length, user name, u32 total
  * quota, u32 user quota.
  */
 #include <string.h>

@@ -18,7 +18,6 @@
 #include "raft/state/emulation/internal.h"
 
 enum {
-    CALL_STEPS = 100,    /* steps charged per command argument */
     BYTE_WORK = 4,       /* work units (meter.c) to process one byte */
     NUMBER_WORK = 1000,  /* to convert a number to text */
     FORMAT_WORK = 20000, /* for one conversion of string.format, which can print 400 digits */
@@ -141,7 +140,7 @@ static void import_builtin(lua_State *lua, const struct builtin *row) {
     if (row->library) lua_getfield(lua, -1, row->library);
     lua_getfield(lua, -1, row->name);
     KW_ASSERT(row->cost);
-    if (row->arg_limit > 0 || (row->cost != cost_constant && kw_emulation_script_of(lua)->run->metered)) {
+    if (row->arg_limit > 0 || row->cost != cost_constant) {
         lua_pushinteger(lua, row - builtins);
         lua_pushcclosure(lua, guarded, 2);
     }
@@ -167,7 +166,7 @@ static int protected_call(lua_State *lua) {
     luaL_checkany(lua, 1);
     bool ok = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0) == 0;
     kw_emulation_script_charge(lua, ok ? 0 : ERROR_WORK + kw_emulation_access_work(lua));
-    kw_emulation_script_spend(lua, 0);
+    kw_emulation_script_check(lua);
     if (!ok && lua_istable(lua, -1)) {
         lua_getfield(lua, -1, "err");
         if (lua_isstring(lua, -1))
@@ -211,10 +210,10 @@ static void run_command(lua_State *lua) {
         kw_emulation_push_error(lua, why, strlen(why));
         return;
     }
-    kw_emulation_script_spend(lua, (long)CALL_STEPS * count);
+    kw_emulation_script_check(lua);
     kw_str_clear(&script->reply);
     kw_emulation_execute(script->run, argv, (unsigned)count, &script->reply);
-    kw_emulation_script_spend(lua, 0);
+    kw_emulation_script_check(lua);
     kw_emulation_push_reply(lua, &script->reply);
 }
 

@@ -17,9 +17,7 @@
 #include "raft/state/emulation/internal.h"
 
 enum {
-    STEPS_MAX = 50000,     /* instructions; the only limit on work below KW_EMULATION_LIMITS_LEVEL */
-    ALLOCATION_WORK = 100, /* work units, including the garbage collection that follows */
-    HOOK_STEPS = 100,
+    ALLOCATION_WORK = 100,  /* work units, including the garbage collection that follows */
     BLOCK_MAX = 256 * 1024, /* largest string or table, in bytes */
     USED_MAX = 1024 * 1024,
     TOTAL_MAX = 16 * 1024 * 1024, /* cumulative allocations */
@@ -30,10 +28,8 @@ enum {
 
 static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
     struct kw_emulation_script *script = ctx;
-    bool metered = script->run->metered;
     if (size == 0) {
         script->used -= old_size;
-        if (!metered) kw_free(old);
         return NULL;
     }
     size_t more = size > old_size ? size - old_size : 0;
@@ -42,7 +38,7 @@ static void *allocate(void *ctx, void *old, size_t old_size, size_t size) {
     script->run->work += ALLOCATION_WORK + size / 2; /* checked before the next instruction */
     script->used += size - old_size;
     script->total += more > 0 ? size : 0;
-    return metered ? kw_emulation_arena_resize(&script->arena_bytes, old, old_size, size) : kw_realloc(old, size);
+    return kw_emulation_arena_resize(&script->arena_bytes, old, old_size, size);
 }
 
 struct kw_emulation_script *kw_emulation_script_of(struct lua_State *lua) {
@@ -51,20 +47,17 @@ struct kw_emulation_script *kw_emulation_script_of(struct lua_State *lua) {
     return script;
 }
 
-static void on_steps(lua_State *lua, lua_Debug *at) {
+static void on_instruction(lua_State *lua, lua_Debug *at) {
     (void)at;
-    kw_emulation_script_spend(lua, HOOK_STEPS);
+    kw_emulation_script_check(lua);
 }
 
-void kw_emulation_script_spend(struct lua_State *lua, long steps) {
+void kw_emulation_script_check(struct lua_State *lua) {
     struct kw_emulation_script *script = kw_emulation_script_of(lua);
     struct kw_emulation_run *run = script->run;
-    if (!run->metered) script->steps -= steps;
-    if (script->steps < 0)
-        kw_emulation_reject(run, "ERR a script on the lock prefix exceeded the execution limit and was aborted");
     script->aborted = script->aborted || run->rejection.len > 0 || (!run->writable && run->changes);
     if (!script->aborted) return;
-    lua_sethook(lua, on_steps, LUA_MASKCOUNT, 1);
+    lua_sethook(lua, on_instruction, LUA_MASKCOUNT, 1);
     luaL_error(lua, "ended");
 }
 
@@ -188,11 +181,10 @@ static int run_protected(lua_State *lua) {
     lua_setfield(lua, NAMES, "ARGV");
     size_t argument_bytes = script->total - before;
     lua_pushcfunction(lua, on_error);
-    lua_sethook(lua, on_steps, LUA_MASKCOUNT, HOOK_STEPS);
     if (!compile(lua, script, ENV)) return 0;
     cache_script(script);
     kw_emulation_sandbox_lock(lua, ENV, NAMES);
-    if (script->run->metered) kw_emulation_meter_start(lua, argument_bytes);
+    kw_emulation_meter_start(lua, argument_bytes);
     int failed = lua_pcall(lua, 0, 1, HANDLER);
     if (failed == LUA_ERRRUN) {
         kw_str_resp_error(script->out, "%s", lua_tostring(lua, -1));
@@ -209,7 +201,6 @@ static void run_script(struct kw_emulation_run *run, struct kw_emulation_script 
     size_t start = out->len;
     script->run = run;
     script->out = out;
-    script->steps = STEPS_MAX;
     run->scripted = true;
     lua_State *lua = lua_newstate(allocate, script);
     KW_ASSERT(lua);

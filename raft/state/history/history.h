@@ -3,7 +3,7 @@
  * stored by the log entry that causes it, so it is neither lost nor repeated when the leader changes. Events hold
  * facts, not sentences, because every member must store the same bytes (raft/commands/history.c words them).
  *
- * Nothing is derived below KW_HISTORY_LEVEL. Not thread-safe. See docs/decisions/0019-shard-ids-and-events.md.
+ * Not thread-safe. See docs/decisions/0019-shard-ids-and-events.md.
  */
 #ifndef KW_RAFT_STATE_HISTORY_HISTORY_H
 #define KW_RAFT_STATE_HISTORY_HISTORY_H
@@ -13,7 +13,6 @@
 #include "raft/state/state.h"
 
 enum {
-    KW_HISTORY_LEVEL = 7,    /* the format level of the tables "cluster" and "events" */
     KW_HISTORY_MAX = 5000,   /* events kept */
     KW_EVENT_TEXT_MAX = 400, /* bytes; longer texts are truncated */
 };

@@ -19,8 +19,6 @@ void kw_history_on_map(struct kw_meta_state *state, const struct kw_map *fresh);
 /* Call before the failover record changes. Either operation is NULL if there is none. */
 void kw_history_on_failover(struct kw_meta_state *state, const struct kw_failover_op *before,
                             const struct kw_failover_op *after);
-/* Stores the shard registry for the current slot map, which may come from a lower format level. */
-void kw_history_register_shards(struct kw_meta_state *state);
 
 /* ---- table_events.c */
 /* Call before a PUT or DELETE is written. */

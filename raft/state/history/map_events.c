@@ -43,10 +43,6 @@ static unsigned *register_shards(struct kw_meta_state *state, const struct kw_ma
     return ids;
 }
 
-void kw_history_register_shards(struct kw_meta_state *state) {
-    kw_free(register_shards(state, state->map));
-}
-
 /* Returns the ID of the shard whose primary the node is, or 0. */
 static unsigned shard_led_by(const struct numbered_map *numbered, unsigned node) {
     return numbered->map->nodes[node].primary ? numbered->ids[node] : 0;
@@ -156,7 +152,6 @@ static void on_attached(struct kw_meta_state *state, const struct numbered_map *
 }
 
 void kw_history_on_map(struct kw_meta_state *state, const struct kw_map *map) {
-    if (state->level < KW_HISTORY_LEVEL) return;
     struct numbered_map old = {state->map, kw_meta_state_shard_ids(state)};
     struct numbered_map fresh = {map, register_shards(state, map)};
     if (kw_map_shares_a_node(old.map, map)) {

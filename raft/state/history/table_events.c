@@ -142,7 +142,6 @@ static void on_proxy(struct kw_meta_state *state, const struct change *change) {
 void kw_history_on_write(struct kw_meta_state *state, const struct kw_record *record) {
     struct kw_ptable_item old;
     struct change change = {{record->key, record->key_len}, {"", 0}, {"", 0}, .exists = record->type == KW_RECORD_PUT};
-    if (state->level < KW_HISTORY_LEVEL) return;
     change.existed = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &old);
     if (change.existed) change.before = (struct kw_arg){old.value, old.value_len};
     if (change.exists) change.after = (struct kw_arg){record->value, record->value_len};
@@ -172,17 +171,13 @@ void kw_history_on_write(struct kw_meta_state *state, const struct kw_record *re
 
 /* A new service raises its level too, which is not an upgrade. */
 void kw_history_on_level(struct kw_meta_state *state) {
-    if (state->level < KW_HISTORY_LEVEL) return;
-    kw_history_register_shards(state);
     if (state->touched) append_type(state, KW_EVENT_META_UPGRADED, state->level);
 }
 
 /* The maintenance that a saved pause was for is long over, and the leader and members belong to another service. */
 void kw_history_on_restore(struct kw_meta_state *state) {
     static const char *const outdated[] = {KW_FAILOVER_PAUSE_KEY, KW_META_LEADER_KEY, KW_META_MEMBERS_KEY};
-    if (state->level < KW_HISTORY_LEVEL) return;
     for (size_t i = 0; i < KW_ARRAY_LEN(outdated); i++)
         kw_ptable_delete(state->tables[KW_META_CLUSTER], outdated[i], strlen(outdated[i]));
-    kw_history_register_shards(state);
     append_type(state, KW_EVENT_META_RESTORED, state->recovery_epoch);
 }

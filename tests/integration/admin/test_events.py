@@ -308,28 +308,20 @@ class Service(EventsTest):
             self.assertExit(self.cli("events", "--type", "failovers"), USAGE, "Unknown event type")
             self.assertExit(self.cli("failover", "pause", meta=meta.addresses()), FAILED, "no cluster is attached")
 
-    def test_ids_and_history_across_an_upgrade_and_a_restore(self):
-        with MetaCluster(1, env=dict(os.environ, KEYWAY_META_FORMATS="6")) as meta:
-            (node,) = meta.nodes
+    def test_ids_and_history_across_a_restore(self):
+        shards = {1: "127.0.0.1:2", 2: "127.0.0.1:1", 3: "127.0.0.1:3"}
+        with MetaCluster(1) as meta:
             self.attach_map(meta, "100-16383", "0-99")
-            shards, old_backup = {1: "127.0.0.1:2", 2: "127.0.0.1:1"}, node.keyway("BACKUP")
-            self.assertEqual(self.primaries(meta), shards)
-            self.assertExit(self.cli("events", meta=meta.addresses()), FAILED, "format level 7")
-            self.assertExit(self.cli("failover", "pause", meta=meta.addresses()), FAILED, "newer version")
-            node.env = None
-            node.restart()
-            wait_until(lambda: meta.leader().status()["format_level"] >= 7)
             self.attach_map(meta, "100-199", "200-16383", "0-99")
-            self.assertEqual(self.primaries(meta), {**shards, 3: "127.0.0.1:3"})
-            node.keyway("FAILOVER", "PAUSE")
-            backup = node.keyway("BACKUP")
-        for image, expected, first in ((old_backup, shards, "meta-restored"), (backup, {**shards, 3: "127.0.0.1:3"}, "meta-upgraded")):
-            with MetaCluster(1) as meta:
-                meta.leader().keyway("RESTORE", image)
-                self.assertEqual(self.primaries(meta), expected)
-                types = [event["type"] for event in self.events(meta=meta.addresses())]
-                self.assertEqual((types[0], types[-1]), (first, "meta-restored"))
-                self.assertEqual(meta.leader().status()["failover_pause_ms"], 0)
+            self.assertEqual(self.primaries(meta), shards)
+            meta.leader().keyway("FAILOVER", "PAUSE")
+            backup = meta.leader().keyway("BACKUP")
+        with MetaCluster(1) as meta:
+            meta.leader().keyway("RESTORE", backup)
+            self.assertEqual(self.primaries(meta), shards)
+            types = [event["type"] for event in self.events(meta=meta.addresses())]
+            self.assertEqual((types[0], types[-1]), ("cluster-attached", "meta-restored"))
+            self.assertEqual(meta.leader().status()["failover_pause_ms"], 0)
 
     def test_every_event_type_is_documented(self):
         with open(os.path.join(harness.REPO, "raft/commands/history_text.c")) as f:

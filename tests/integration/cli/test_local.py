@@ -238,23 +238,6 @@ class Metadata(LocalTest):
         with local.client() as c:
             self.assertIn(b"meta_configured:0", c("INFO", "metadata"))
 
-    def test_state_file_from_older_version(self):
-        local = self.new_cluster()
-        self.assertSuccess(local.up("--shards", 1, "--replicas", 0, "--meta", 0))
-        local.edit_state(r"^metadata .*\n", "")
-        pids = local.running()
-        self.assertSuccess(local.up(), "running without metadata nodes", "Already running")
-        self.assertEqual(local.running(), pids)
-        self.assertEqual(local.run("status").returncode, 0)
-        with local.client() as c:
-            c.ok("SET", "key", "value")
-        self.assertSuccess(local.run("down"))
-        self.assertSuccess(local.up(), "Adding 3")
-        self.assertEqual([m["state"] for m in local.status()["meta"]], ["ok"] * 3)
-        with local.client() as c:
-            self.assertEqual(c("GET", "key"), b"value")
-        self.assertSuccess(local.up(), "Already running")
-
     def test_rejects_different_node_count(self):
         local = self.start_small_cluster()
         for number in (0, 3):

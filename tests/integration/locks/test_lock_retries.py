@@ -5,7 +5,7 @@ import signal
 
 import harness
 from harness import Client, Proxy, wait_until
-from meta_harness import SECRET, MetaCluster, MetaTest, pairs
+from meta_harness import SECRET, MetaTest, pairs
 
 LONG = 600000  # ms; a lease that no test outlives
 
@@ -134,11 +134,11 @@ class Withdrawal(RetryTest):
         self.assertEqual([holder["token"] for holder in self.holders("frozen")], [token])
 
 
-class OlderFormatLevel(MetaTest):
-    NODES = 0
+class Pipeline(MetaTest):
+    NODES = 1
 
     def test_check_sees_earlier_commands_of_its_pipeline(self):
-        with MetaCluster(1, env={**os.environ, "KEYWAY_META_FORMATS": "5"}) as meta, meta.raw() as c:
+        with self.meta.raw() as c:
             check = ("LOCK", "CHECK", "l", "OWNER", "ann")
             c.send(harness.encode("LOCK", "ACQUIRE", "l", "OWNER", "ann", "PX", LONG) + harness.encode(*check))
             token = c.read()

@@ -58,7 +58,6 @@ class RecoveryTest(unittest.TestCase):
         self.node.kill()
         self.node.wipe()
         self.meta.start()
-        wait_until(lambda: self.node.status()["format_level"] > 1, 30, "the format level to rise")
 
     def cli(self, *args):
         argv = [harness.bin_path("keyway-cli"), *args, "--meta", self.node.addr]

@@ -1,7 +1,6 @@
 """The servers' own atomic slot migration, on Redis and on Valkey: what moves with a slot, and failures during a job."""
 
 import collections
-import os
 import time
 import unittest
 
@@ -24,7 +23,7 @@ class AtomicTest(unittest.TestCase):
     release = None
     replicas = 1
 
-    def start(self, meta_nodes=1, password=None, module=True, user=None, format_level=None):
+    def start(self, meta_nodes=1, password=None, module=True, user=None):
         self.is_valkey = self.release.startswith("valkey")
         self.timeout_setting = "cluster-manual-failover-timeout" if self.is_valkey else "cluster-slot-migration-write-pause-timeout"
         config = {self.timeout_setting: PAUSE_TIMEOUT_MS}
@@ -36,7 +35,7 @@ class AtomicTest(unittest.TestCase):
             for node in self.cluster.nodes:
                 node("ACL", "SETUSER", user, "on", ">" + password, "~*", "&*", "+@all")
                 node("CONFIG", "SET", "masteruser", user)
-        self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login}, env=format_level and {**os.environ, "KEYWAY_META_FORMATS": format_level})
+        self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login})
         self.addCleanup(self.meta.close)
         self.meta.wait_format_level()
         self.source, self.target = self.cluster.nodes[:2]
@@ -406,12 +405,6 @@ class OnRedis(Faults, Contents, AtomicTest):
     def test_subscribers_need_the_module(self):
         self.move_with_subscriber(module=False)
         self.assertEqual(self.jobs(self.source), [])
-
-    def test_older_metadata_nodes_need_keys_to_move_individually(self):
-        self.start(format_level="7")
-        self.begin()
-        self.finish()
-        self.assertEqual(self.jobs(self.target), [])
 
     def test_enabling_durable_writes_cancels_the_job(self):
         self.start()

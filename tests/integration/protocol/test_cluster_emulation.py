@@ -344,13 +344,6 @@ class Announcement(Emulation):
             self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
             self.assertEqual(c("CLUSTER", "SLOTS"), ReplyError(DISABLED))
 
-    def test_legacy_auto_means_no(self):
-        proxy = self.start_proxy({"cluster-emulation": "auto"})
-        self.assertIn("'cluster-emulation auto' is treated as 'no'", proxy.log())
-        with proxy.client() as c:
-            self.assertEqual(c.ok("CONFIG", "GET", "cluster-emulation"), [b"cluster-emulation", b"no"])
-            self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
-
     def test_cluster_port_must_differ_from_port(self):
         port = free_port()
         proxy = Proxy(self.cluster, {"cluster-port": port}, port=port, wait=False)

@@ -24,7 +24,7 @@ static struct kw_meta_result next(struct kw_meta_state *meta, const struct kw_re
     struct kw_str entry = {0};
     struct kw_meta_result result = {.code = 1};
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
+    kw_record_encode(&entry, record);
     kw_entry_end(&entry, 1);
     assert_int_equal(
         kw_meta_state_apply(meta, kw_meta_state_index(meta) + 1, entry.data, entry.len, store_result, &result), 0);

@@ -111,17 +111,6 @@ static void test_mutual_authentication(void **state) {
     }
 }
 
-/* A version without format levels sends the same bytes as one that emulates level 1. */
-static void test_an_old_peer_reads_level_1(void **state) {
-    (void)state;
-    struct pair pair = pair_of("orders", "a secret", "orders", "a secret");
-    kw_format_cap_level("1");
-    start_handshake(&pair, 2, KW_PURPOSE_HINT);
-    run(&pair, 1000);
-    assert_int_equal(pair.dialer_step, KW_HANDSHAKE_DONE);
-    assert_int_equal(pair.dialer.peer_level, 1);
-}
-
 /* Uses the maximum lengths for the cluster name and the address. */
 static void test_long_names(void **state) {
     (void)state;
@@ -424,19 +413,9 @@ static void test_every_reason_has_text(void **state) {
     assert_non_null(kw_handshake_reason_text((enum kw_handshake_reason)200));
 }
 
-/* Teardown for tests that cap the format level, which applies to the whole process. */
-static int restore_level(void **state) {
-    (void)state;
-    char level[16];
-    snprintf(level, sizeof(level), "%d", KW_FORMAT_LEVEL);
-    kw_format_cap_level(level);
-    return 0;
-}
-
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_mutual_authentication),
-        cmocka_unit_test_teardown(test_an_old_peer_reads_level_1, restore_level),
         cmocka_unit_test(test_long_names),
         cmocka_unit_test(test_both_sides_learn_rejection_reason),
         cmocka_unit_test(test_rejects_wrong_acceptor_proof),

@@ -82,7 +82,7 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *r
     assert_true(fixture.leads);
     fixture.submitted++;
     if (fixture.mute) return 0;
-    kw_record_encode(&fixture.log, record, KW_FORMAT_LEVEL);
+    kw_record_encode(&fixture.log, record);
     fixture.log_count++;
     return 0;
 }
@@ -134,14 +134,9 @@ static void set_leader(bool leads) {
 static uv_loop_t *loop;
 
 static int set_up(void **state) {
-    unsigned char value[KW_LEVEL_VALUE];
-    struct kw_record level = kw_record_level(value, KW_FORMAT_LEVEL);
     (void)state;
     loop = uv_default_loop();
     fixture = (struct fixture){.state = kw_meta_state_new(), .now_ms = 5000};
-    kw_record_encode(&fixture.log, &level, KW_FORMAT_LEVEL);
-    fixture.log_count = 1;
-    apply_log();
     fixture.leases = kw_leases_new(loop, NULL);
     set_leader(true);
     return 0;
@@ -171,7 +166,7 @@ static uint64_t apply_request(const struct kw_lock_request *request) {
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    kw_record_encode(&fixture.log, &record, KW_FORMAT_LEVEL);
+    kw_record_encode(&fixture.log, &record);
     fixture.log_count++;
     kw_str_deinit(&value);
     return apply_log();

@@ -26,18 +26,6 @@
 
 enum { QUEUE_MAX = 20000, SECOND = 1000 };
 
-static void raise_to(struct kw_meta_state *meta, unsigned level) {
-    unsigned char value[KW_LEVEL_VALUE];
-    struct kw_record record = kw_record_level(value, level);
-    assert_int_equal(next(meta, &record).code, 0);
-}
-
-static struct kw_meta_state *new_state(void) {
-    struct kw_meta_state *meta = kw_meta_state_new();
-    raise_to(meta, KW_FORMAT_LEVEL);
-    return meta;
-}
-
 static struct kw_arg arg(const char *text) {
     return (struct kw_arg){text, strlen(text)};
 }
@@ -140,7 +128,7 @@ static struct kw_meta_state *reload(struct kw_meta_state *meta) {
 
 static void test_lock_is_exclusive(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t first = acquire(meta, "ann", "l");
     assert_true(first > 0);
     assert_int_equal(acquire(meta, "bob", "l"), 0);
@@ -158,7 +146,7 @@ static void test_lock_is_exclusive(void **state) {
 /* Reentrant acquisitions are counted and return the original token. */
 static void test_lock_is_reentrant(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t token = acquire(meta, "ann", "l");
     assert_int_equal(acquire(meta, "ann", "l"), token);
     assert_int_equal(acquire(meta, "ann", "l"), token);
@@ -176,7 +164,7 @@ static void test_lock_is_reentrant(void **state) {
 
 static void test_waiters_are_granted_in_order(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t last = acquire(meta, "0", "l");
     static const char *const owners[] = {"1", "2", "3", "4", "5"};
     for (size_t i = 0; i < KW_ARRAY_LEN(owners); i++) assert_true(wait_for(meta, owners[i], "l") > 0);
@@ -213,7 +201,7 @@ static struct kw_meta_result acquire_kind(struct kw_meta_state *meta, const char
 /* Readers that arrive after a waiting writer queue behind it. */
 static void test_readers_share_lock(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     assert_true(acquire_kind(meta, "r1", KW_LOCK_SHARED, 0, 0).version > 0);
     assert_true(acquire_kind(meta, "r2", KW_LOCK_SHARED, 0, 0).version > 0);
     assert_int_equal(acquire(meta, "w", "l"), 0);
@@ -235,7 +223,7 @@ static void test_readers_share_lock(void **state) {
 
 static void test_counting_lock_enforces_limit(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     assert_true(acquire_kind(meta, "1", KW_LOCK_COUNTING, 2, 0).version > 0);
     assert_true(acquire_kind(meta, "2", KW_LOCK_COUNTING, 2, 0).version > 0);
     assert_int_equal(acquire_kind(meta, "3", KW_LOCK_COUNTING, 2, 0).version, 0);
@@ -252,7 +240,7 @@ static void test_counting_lock_enforces_limit(void **state) {
 
 static void test_multi_lock_is_atomic(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     acquire(meta, "ann", "b");
     assert_int_equal(acquire(meta, "bob", "a b c"), 0);
     assert_lock(meta, "a", 0, 0);
@@ -281,7 +269,7 @@ static void test_multi_lock_is_atomic(void **state) {
 /* Canceling the wait for one lock cancels it for all, which unblocks later waiters. */
 static void test_cancel_leaves_all_queues(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     acquire(meta, "ann", "b");
     wait_for(meta, "bob", "a b");
     wait_for(meta, "cat", "a");
@@ -307,7 +295,7 @@ static uint64_t expire_claim(struct kw_meta_state *meta, const char *owner, cons
 
 static void test_renewal_overrides_stale_expiry(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t token = acquire(meta, "ann", "l");
     wait_for(meta, "bob", "l");
     assert_int_equal(lock_op(meta, KW_LOCK_RENEW, "bob", "l"), 0);
@@ -325,7 +313,7 @@ static void test_renewal_overrides_stale_expiry(void **state) {
 
 static void test_session_locks_share_one_lease(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = SECOND};
     uint64_t one = apply_ok(meta, &open), two = apply_ok(meta, &open);
     assert_true(two > one);
@@ -365,7 +353,7 @@ static void test_session_locks_share_one_lease(void **state) {
 
 static void test_acquire_is_idempotent(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, "ann", "l");
     request.ttl_ms = SECOND;
     uint64_t token = apply_with_id(meta, &request, 1).version;
@@ -421,7 +409,7 @@ static uint64_t withdraw(struct kw_meta_state *meta, const char *name) {
 }
 
 static void test_withdrawn_request_runs_again(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t token = acquire_as(meta, "a b", 1, 11);
     assert_int_equal(acquire_as(meta, "a b", 1, 11), token); /* a resend of the same attempt confirms nothing */
     struct kw_meta_state *fresh = reload(meta);
@@ -436,7 +424,7 @@ static void test_withdrawn_request_runs_again(void **state KW_UNUSED) {
 static void test_later_request_confirms_entire_grant(void **state KW_UNUSED) {
     static const enum kw_lock_op ops[] = {KW_LOCK_ACQUIRE, KW_LOCK_CHECK, KW_LOCK_RENEW, KW_LOCK_RELEASE};
     for (size_t i = 0; i < KW_ARRAY_LEN(ops); i++) {
-        struct kw_meta_state *meta = new_state();
+        struct kw_meta_state *meta = kw_meta_state_new();
         struct kw_lock_request request = request_of(ops[i], "ann", "b");
         if (ops[i] == KW_LOCK_ACQUIRE) request = attempt_of("b", 12);
         acquire_as(meta, "a b c", 1, 11);
@@ -449,7 +437,7 @@ static void test_later_request_confirms_entire_grant(void **state KW_UNUSED) {
 }
 
 static void test_withdraw_undoes_one_reentrant_acquire(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t token = acquire_as(meta, "l", 1, 11);
     acquire_as(meta, "l", 2, 12);
     assert_int_equal(withdraw(meta, "l"), 1);
@@ -469,7 +457,7 @@ static void evict_cached_results(struct kw_meta_state *meta) {
 }
 
 static void test_retry_is_safe_after_result_eviction(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_lock_request unlock = request_of(KW_LOCK_RELEASE, "ann", "l");
     uint64_t token = acquire_as(meta, "l", 1, 11);
     evict_cached_results(meta);
@@ -486,7 +474,7 @@ static void test_retry_is_safe_after_result_eviction(void **state KW_UNUSED) {
 
 static void test_claim_lasts_until_last_session_closes(void **state KW_UNUSED) {
     enum { SESSIONS = KW_CLAIM_STANDBY_MAX + 1 };
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = SECOND}, request = attempt_of("a b", 0);
     uint64_t sessions[SESSIONS + 1];
     for (unsigned i = 0; i <= SESSIONS; i++) {
@@ -506,22 +494,11 @@ static void test_claim_lasts_until_last_session_closes(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-static void test_older_levels_reject_attempts(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = kw_meta_state_new();
-    struct kw_lock_request request = attempt_of("l", 11);
-    raise_to(meta, KW_LOCK_ATTEMPT_LEVEL - 1);
-    assert_int_equal(apply(meta, &request).code, KW_EINVALID);
-    acquire(meta, "ann", "l");
-    raise_to(meta, KW_LOCK_ATTEMPT_LEVEL);
-    assert_int_equal(withdraw(meta, "l"), 0);
-    kw_meta_state_free(meta);
-}
-
 /* ---- limits and protected tables ---- */
 
 static void test_full_queue_rejects_waiter(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, "1", "l");
     request.queue_max = 1;
     request.wait_ms = SECOND;
@@ -537,7 +514,7 @@ static void test_full_queue_rejects_waiter(void **state) {
 
 static void test_rejects_invalid_requests(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     char big[KW_LOCK_NAME_MAX + 2];
     memset(big, 'x', sizeof(big));
     big[KW_LOCK_NAME_MAX + 1] = '\0';
@@ -586,15 +563,9 @@ static struct kw_meta_result write_directly(struct kw_meta_state *meta, enum kw_
                                           .value_len = 4});
 }
 
-/* Raising the format level discards entries that clients wrote to the lock tables before locks existed. */
 static void test_rejects_direct_writes_to_lock_tables(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
-    raise_to(meta, 2);
-    assert_int_equal(write_directly(meta, KW_RECORD_PUT, KW_META_LOCKS).code, 0);
-    assert_int_equal(write_directly(meta, KW_RECORD_PUT, KW_META_SESSIONS).code, 0);
-    assert_lock(meta, "l", 0, 0);
-    raise_to(meta, KW_FORMAT_LEVEL);
     assert_true(acquire(meta, "ann", "l") > 0);
     static const enum kw_meta_table tables[] = {KW_META_LOCKS, KW_META_CLAIMS, KW_META_SESSIONS};
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
@@ -611,7 +582,7 @@ static void test_rejects_direct_writes_to_lock_tables(void **state) {
 /* The old cluster may have granted more locks after the backup was taken. */
 static void test_tokens_increase_across_restore(void **state) {
     (void)state;
-    struct kw_meta_state *old = new_state(), *meta = new_state();
+    struct kw_meta_state *old = kw_meta_state_new(), *meta = kw_meta_state_new();
     uint64_t held = acquire(old, "ann", "l");
     struct kw_str backup = {0}, scratch = {0};
     struct kw_record part;
@@ -707,7 +678,7 @@ static uint64_t highest_token(const struct kw_meta_state *meta) {
 
 static void test_random_requests_keep_invariants(void **state) {
     (void)state;
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     uint64_t sessions[4] = {0}, granted = 0;
     seed = 5;
     for (unsigned i = 0; i < 30000; i++) {
@@ -758,7 +729,7 @@ static uint64_t measure(struct kw_meta_state *meta, unsigned waiters) {
 
 static void test_cost_is_independent_of_queue_length(void **state) {
     (void)state;
-    struct kw_meta_state *few = new_state(), *many = new_state();
+    struct kw_meta_state *few = kw_meta_state_new(), *many = kw_meta_state_new();
     fill_queue(few, 10);
     fill_queue(many, 10000);
     uint64_t short_us = UINT64_MAX, long_us = UINT64_MAX;
@@ -782,7 +753,7 @@ static void test_cost_is_independent_of_queue_length(void **state) {
 static void test_memory_per_lock_is_bounded(void **state) {
     (void)state;
     enum { LOCKS = 100000 };
-    struct kw_meta_state *meta = new_state();
+    struct kw_meta_state *meta = kw_meta_state_new();
     size_t before = kw_meta_state_bytes(meta);
     char name[32], owner[40];
     for (unsigned i = 0; i < LOCKS; i++) {
@@ -813,7 +784,6 @@ int main(void) {
         cmocka_unit_test(test_withdraw_undoes_one_reentrant_acquire),
         cmocka_unit_test(test_retry_is_safe_after_result_eviction),
         cmocka_unit_test(test_claim_lasts_until_last_session_closes),
-        cmocka_unit_test(test_older_levels_reject_attempts),
         cmocka_unit_test(test_full_queue_rejects_waiter),
         cmocka_unit_test(test_rejects_invalid_requests),
         cmocka_unit_test(test_rejects_direct_writes_to_lock_tables),

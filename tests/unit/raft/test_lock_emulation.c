@@ -27,16 +27,13 @@ static struct kw_str reply;
 
 static struct kw_meta_state *new_state(const char *prefix) {
     struct kw_meta_state *meta = kw_meta_state_new();
-    unsigned char value[KW_LEVEL_VALUE];
-    struct kw_record record = kw_record_level(value, KW_FORMAT_LEVEL);
-    assert_int_equal(next(meta, &record).code, 0);
-    record = (struct kw_record){.type = KW_RECORD_PUT,
-                                .table = KW_META_CONFIG,
-                                .expect = KW_EXPECT_ANY,
-                                .key = KW_EMULATION_PREFIX_SETTING,
-                                .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
-                                .value = prefix,
-                                .value_len = strlen(prefix)};
+    struct kw_record record = {.type = KW_RECORD_PUT,
+                               .table = KW_META_CONFIG,
+                               .expect = KW_EXPECT_ANY,
+                               .key = KW_EMULATION_PREFIX_SETTING,
+                               .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
+                               .value = prefix,
+                               .value_len = strlen(prefix)};
     assert_int_equal(next(meta, &record).code, 0);
     now_ms = START;
     return meta;

@@ -25,18 +25,15 @@ enum { USER_QUOTA = 8000, TOTAL_QUOTA = 20000, BATCH = 8 };
 static struct kw_emulation_request request;
 static struct kw_str value, reply;
 
-static struct kw_meta_state *new_state(unsigned level) {
+static struct kw_meta_state *new_state(void) {
     struct kw_meta_state *meta = kw_meta_state_new();
-    unsigned char bytes[KW_LEVEL_VALUE];
-    struct kw_record record = kw_record_level(bytes, level);
-    assert_int_equal(next(meta, &record).code, 0);
-    record = (struct kw_record){.type = KW_RECORD_PUT,
-                                .table = KW_META_CONFIG,
-                                .expect = KW_EXPECT_ANY,
-                                .key = KW_EMULATION_PREFIX_SETTING,
-                                .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
-                                .value = "k",
-                                .value_len = 1};
+    struct kw_record record = {.type = KW_RECORD_PUT,
+                               .table = KW_META_CONFIG,
+                               .expect = KW_EXPECT_ANY,
+                               .key = KW_EMULATION_PREFIX_SETTING,
+                               .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
+                               .value = "k",
+                               .value_len = 1};
     assert_int_equal(next(meta, &record).code, 0);
     request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = 1000, .quota = {TOTAL_QUOTA, USER_QUOTA}};
     return meta;
@@ -105,7 +102,7 @@ static void fill_sorted_set(struct kw_meta_state *meta) {
 }
 
 static void test_expensive_scripts_are_rolled_back(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     char script[256];
     fill_sorted_set(meta);
     for (size_t i = 0; i < KW_ARRAY_LEN(expensive); i++) {
@@ -151,7 +148,7 @@ static void test_library_functions_are_charged_by_size(void **state KW_UNUSED) {
         {"unpack", "t", LIST_WORK},          {"table.concat", "t", LIST_WORK}, {"table.insert", "t, 1, 0", LIST_WORK},
         {"table.remove", "t, 1", LIST_WORK},
     };
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     char call[64], baseline[64];
     for (size_t i = 0; i < KW_ARRAY_LEN(calls); i++) {
         snprintf(call, sizeof(call), "%s(%s)", calls[i].function, calls[i].arguments);
@@ -163,7 +160,7 @@ static void test_library_functions_are_charged_by_size(void **state KW_UNUSED) {
 }
 
 static void test_operators_are_charged_by_operand_size(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     int64_t small = work_of(meta, "local c = t[1] < t[1]"), text = work_of(meta, "local c = A.s < A.s");
     assert_true(text - small >= TEXT_BYTES / 8);
     assert_true(work_of(meta, "local c = A.z < A.z") - text >= 20 * (int64_t)TEXT_BYTES);
@@ -172,7 +169,7 @@ static void test_operators_are_charged_by_operand_size(void **state KW_UNUSED) {
 }
 
 static void test_compilation_is_charged(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     struct kw_str script = {0};
     kw_str_append_text(&script, "-- a comment also ends at a carriage return\rreturn ARGV");
     for (unsigned i = 0; i < 2000; i++) kw_str_append_text(&script, " or ARGV");
@@ -181,17 +178,11 @@ static void test_compilation_is_charged(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-static void test_old_logs_keep_their_results(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL - 1);
-    assert_string_equal(RUN(meta, "", "eval", "for i = 1, 40000 do end return #string.rep('', 1e6)", "0"), ":0\r\n");
-    kw_meta_state_free(meta);
-}
-
 /* Reusing the slot of a deleted key depends on the new key's hash, which for a table is its address. */
 static void test_work_does_not_depend_on_addresses(void **state KW_UNUSED) {
     static const char script[] = "local t, keys = {}, {} for i = 1, 150 do keys[i] = {} t[keys[i]] = 1 "
                                  "if i > 3 then t[keys[i - 3]] = nil end end";
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
     void *padding[BATCH];
     uint64_t work = next(meta, &record).work;
@@ -208,14 +199,14 @@ static void collect(void *ctx, unsigned nth, const struct kw_meta_result *result
 }
 
 static void test_entry_skips_commands_after_limit(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     struct kw_meta_result results[BATCH];
     struct kw_str entry = {0};
     struct kw_record record = record_of("", (const char *const[]){"eval", "for i = 1, 100000 do end", "0", NULL});
     kw_entry_begin(&entry, 0);
     for (unsigned i = 0; i < BATCH; i++) {
         kw_put64(record.request_id, i + 1);
-        kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &record);
     }
     kw_entry_end(&entry, BATCH);
     assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, collect, results), 0);
@@ -240,7 +231,7 @@ static unsigned fill(struct kw_meta_state *meta, const char *user) {
 }
 
 static void test_user_quotas_are_separate_within_total(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     unsigned count = fill(meta, "ann");
     assert_non_null(strstr(reply.data, "'lock-prefix-user-quota'"));
     assert_int_equal(fill(meta, "bob"), count);
@@ -253,7 +244,7 @@ static void test_user_quotas_are_separate_within_total(void **state KW_UNUSED) {
 static void test_renew_and_release_work_over_quota(void **state KW_UNUSED) {
     static const char with_marker[] =
         "redis.call('del', 'k:ann:001') return redis.call('set', 'k:marker', ('x'):rep(200))";
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     fill(meta, "ann");
     assert_string_equal(RUN(meta, "ann", "eval", with_marker, "0"), "+OK\r\n");
     request.quota = (struct kw_emulation_usage){100, 100};
@@ -266,7 +257,7 @@ static void test_renew_and_release_work_over_quota(void **state KW_UNUSED) {
 }
 
 static void test_usage_survives_snapshot_until_expiry(void **state KW_UNUSED) {
-    struct kw_meta_state *meta = new_state(KW_EMULATION_LIMITS_LEVEL);
+    struct kw_meta_state *meta = new_state();
     struct kw_str bytes = {0};
     struct kw_arg user;
     char why[128];
@@ -300,7 +291,6 @@ int main(void) {
         cmocka_unit_test(test_library_functions_are_charged_by_size),
         cmocka_unit_test(test_operators_are_charged_by_operand_size),
         cmocka_unit_test(test_compilation_is_charged),
-        cmocka_unit_test(test_old_logs_keep_their_results),
         cmocka_unit_test(test_work_does_not_depend_on_addresses),
         cmocka_unit_test(test_entry_skips_commands_after_limit),
         cmocka_unit_test(test_user_quotas_are_separate_within_total),

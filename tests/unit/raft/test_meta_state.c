@@ -42,7 +42,7 @@ static struct kw_meta_result apply(struct kw_meta_state *meta, uint64_t index, c
     struct kw_str entry = {0};
     struct results results = {0};
     kw_entry_begin(&entry, wall_clock_ms);
-    kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
+    kw_record_encode(&entry, record);
     kw_entry_end(&entry, 1);
     assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, store_result, &results), 0);
     assert_int_equal(results.count, 1);
@@ -148,7 +148,7 @@ static void test_compare_and_set(void **state) {
     assert_result(put(meta, KW_META_CONFIG, "b", "6", 5), KW_ECONFLICT, 0);
     assert_value(meta, KW_META_CONFIG, "a", "5");
     assert_value(meta, KW_META_CONFIG, "b", NULL);
-    assert_value(meta, KW_META_LOCKS, "a", NULL);
+    assert_value(meta, KW_META_NODE_CONFIG, "a", NULL);
 
     assert_result(del(meta, KW_META_CONFIG, "a", 4), KW_ECONFLICT, 5);
     assert_result(del(meta, KW_META_CONFIG, "a", KW_EXPECT_ABSENT), KW_ECONFLICT, 5);
@@ -190,7 +190,7 @@ static void test_full_table_rejects_new_keys(void **state) {
     }
     assert_result(put(meta, KW_META_OPERATIONS, "one more", "step", KW_EXPECT_ANY), KW_ELIMIT, 0);
     assert_result(put(meta, KW_META_OPERATIONS, "op 7", "over", KW_EXPECT_ANY), 0, 1002);
-    assert_result(put(meta, KW_META_LOCKS, "another table", "x", KW_EXPECT_ANY), 0, 1003);
+    assert_result(put(meta, KW_META_NODE_CONFIG, "another table", "x", KW_EXPECT_ANY), 0, 1003);
     assert_result(del(meta, KW_META_OPERATIONS, "op 8", KW_EXPECT_ANY), 0, 1004);
     assert_result(put(meta, KW_META_OPERATIONS, "one more", "step", KW_EXPECT_ANY), 0, 1005);
     assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, KW_META_OPERATIONS)), 1000);
@@ -203,18 +203,18 @@ static void test_writes_in_one_entry_get_distinct_versions(void **state) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str entry = {0};
     struct results results = {0};
-    struct kw_record first = put_of(KW_META_LOCKS, "k", "first", KW_EXPECT_ANY),
-                     second = put_of(KW_META_LOCKS, "k", "second", KW_EXPECT_ANY);
+    struct kw_record first = put_of(KW_META_NODE_CONFIG, "k", "first", KW_EXPECT_ANY),
+                     second = put_of(KW_META_NODE_CONFIG, "k", "second", KW_EXPECT_ANY);
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &first, KW_FORMAT_LEVEL);
-    kw_record_encode(&entry, &second, KW_FORMAT_LEVEL);
+    kw_record_encode(&entry, &first);
+    kw_record_encode(&entry, &second);
     kw_entry_end(&entry, 2);
     assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, store_result, &results), 0);
     assert_int_equal(results.count, 2);
     assert_result(results.row[0], 0, 10);
     assert_result(results.row[1], 0, 11);
-    assert_result(put(meta, KW_META_LOCKS, "k", "third", results.row[0].version), KW_ECONFLICT, 11);
-    assert_result(put(meta, KW_META_LOCKS, "k", "third", results.row[1].version), 0, 12);
+    assert_result(put(meta, KW_META_NODE_CONFIG, "k", "third", results.row[0].version), KW_ECONFLICT, 11);
+    assert_result(put(meta, KW_META_NODE_CONFIG, "k", "third", results.row[1].version), 0, 12);
     kw_str_deinit(&entry);
     kw_meta_state_free(meta);
 }
@@ -236,16 +236,16 @@ static void test_unreadable_entries_change_nothing(void **state) {
     } cases[] = {{99, 1, 2, KW_EUNKNOWN}, {1, 2, 2, KW_EUNKNOWN}, {0, 1, 2, KW_EPROTOCOL}, {1, 1, 3, KW_EPROTOCOL}};
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) { /* only the second record is invalid */
         kw_entry_begin(&entry, 0);
-        kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &record);
         size_t second = entry.len;
-        kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &record);
         entry.data[second] = (char)cases[i].type;
         entry.data[second + 1] = (char)cases[i].version;
         kw_entry_end(&entry, cases[i].count);
         assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, store_result, &results), cases[i].code);
     }
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+    kw_record_encode(&entry, &record);
     kw_entry_end(&entry, 1);
     assert_int_equal(kw_meta_state_apply(meta, 1, entry.data, entry.len, store_result, &results), KW_ERANGE);
     assert_int_equal(kw_meta_state_apply(meta, 0, entry.data, entry.len, store_result, &results), KW_ERANGE);
@@ -335,7 +335,7 @@ static struct kw_meta_result raise_level(struct kw_meta_state *meta, unsigned le
 
 static struct kw_record group_of(struct kw_str *scratch, const struct kw_record *parts, size_t count) {
     kw_str_clear(scratch);
-    for (size_t i = 0; i < count; i++) kw_record_encode(scratch, &parts[i], KW_FORMAT_LEVEL);
+    for (size_t i = 0; i < count; i++) kw_record_encode(scratch, &parts[i]);
     return (struct kw_record){.type = KW_RECORD_GROUP, .value = scratch->data, .value_len = scratch->len};
 }
 
@@ -350,14 +350,10 @@ static struct kw_meta_result put_group(struct kw_meta_state *meta, const struct 
 static void test_format_level_never_decreases(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
-    struct kw_record put_k = put_of(KW_META_CONFIG, "k", "v", KW_EXPECT_ANY);
     assert_int_equal(kw_meta_state_level(meta), 1);
-    assert_result(put_group(meta, &put_k, 1), KW_EINVALID, 0); /* groups require level 2 */
-    assert_value(meta, KW_META_CONFIG, "k", NULL);
     assert_result(raise_level(meta, 2), 0, 2);
     assert_result(raise_level(meta, 1), KW_EINVALID, 0);
     assert_int_equal(kw_meta_state_level(meta), 2);
-    assert_result(put_group(meta, &put_k, 1), 0, 4);
     struct kw_meta_state *fresh = reload(meta);
     assert_int_equal(kw_meta_state_level(fresh), 2);
     assert_same_bytes(meta, fresh);
@@ -435,16 +431,16 @@ static void set_id(struct kw_record *record, uint64_t number) {
 static void test_request_is_idempotent(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
-    struct kw_record record = put_of(KW_META_LOCKS, "k", "mine", KW_EXPECT_ABSENT);
+    struct kw_record record = put_of(KW_META_NODE_CONFIG, "k", "mine", KW_EXPECT_ABSENT);
     set_id(&record, 1);
     assert_result(next(meta, &record), 0, 1);
-    assert_result(del(meta, KW_META_LOCKS, "k", KW_EXPECT_ANY), 0, 2);
+    assert_result(del(meta, KW_META_NODE_CONFIG, "k", KW_EXPECT_ANY), 0, 2);
     assert_result(next(meta, &record), 0, 1); /* cached result, no write */
-    assert_value(meta, KW_META_LOCKS, "k", NULL);
+    assert_value(meta, KW_META_NODE_CONFIG, "k", NULL);
     set_id(&record, 2);
     record.expect = 44;
     assert_result(next(meta, &record), KW_ECONFLICT, 0); /* rejections are cached too */
-    put(meta, KW_META_LOCKS, "k", "x", KW_EXPECT_ANY);
+    put(meta, KW_META_NODE_CONFIG, "k", "x", KW_EXPECT_ANY);
     record.expect = KW_EXPECT_ANY;
     assert_result(next(meta, &record), KW_ECONFLICT, 0);
     struct kw_meta_state *fresh = reload(meta);
@@ -463,9 +459,9 @@ static void apply_ids(struct kw_meta_state *meta, uint64_t first, unsigned count
     results->count = 0;
     kw_entry_begin(&entry, 0);
     for (unsigned i = 0; i < count; i++) {
-        struct kw_record record = put_of(KW_META_LOCKS, "counter", "x", KW_EXPECT_ANY);
+        struct kw_record record = put_of(KW_META_NODE_CONFIG, "counter", "x", KW_EXPECT_ANY);
         set_id(&record, first + i);
-        kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &record);
     }
     kw_entry_end(&entry, count);
     uint64_t index = kw_meta_state_index(meta) + 1;
@@ -512,7 +508,7 @@ static void test_oldest_results_are_evicted(void **state) {
         apply_ids(meta, first, BATCH, &results);
         for (unsigned i = 0; i < BATCH; i++) assert_result(results.row[i], 0, first + i + 1);
     }
-    struct kw_record record = put_of(KW_META_LOCKS, "counter", "x", KW_EXPECT_ANY);
+    struct kw_record record = put_of(KW_META_NODE_CONFIG, "counter", "x", KW_EXPECT_ANY);
     set_id(&record, last);
     assert_result(next(meta, &record), 0, last + 1);
     set_id(&record, oldest);
@@ -542,7 +538,7 @@ static void random_parts(struct kw_str *out) {
         snprintf(key, sizeof(key), "key %u", pick(20));
         struct kw_record part = put_of(pick(KW_META_TABLE_COUNT), key, "together", pick(3) ? KW_EXPECT_ANY : pick(100));
         if (pick(4) == 0) part.type = pick(4) ? KW_RECORD_DELETE : KW_RECORD_DETACH;
-        kw_record_encode(out, &part, KW_FORMAT_LEVEL);
+        kw_record_encode(out, &part);
     }
 }
 
@@ -588,7 +584,7 @@ static void random_entry(struct kw_str *entry, const struct kw_meta_state *meta)
     kw_entry_begin(entry, pick(1000));
     for (unsigned i = 0; i < count; i++) {
         struct kw_record record = random_record(&scratch, meta);
-        kw_record_encode(entry, &record, KW_FORMAT_LEVEL);
+        kw_record_encode(entry, &record);
     }
     kw_entry_end(entry, count);
     kw_str_deinit(&scratch);
@@ -659,7 +655,7 @@ static void test_rejects_corrupt_snapshots(void **state) {
     struct kw_str bytes = {0}, before = {0}, after = {0};
     char why[128];
     serialize(&bytes, meta);
-    put(other, KW_META_LOCKS, "kept", "x", KW_EXPECT_ANY);
+    put(other, KW_META_NODE_CONFIG, "kept", "x", KW_EXPECT_ANY);
     serialize(&before, other);
     for (size_t len = 0; len < bytes.len; len++) {
         why[0] = '\0';
@@ -694,9 +690,9 @@ static void test_rejects_forged_headers(void **state) {
         const char *why;
     } forgeries[] = {
         {0, 1, 'X', KW_EPROTOCOL, "not a keyway-meta snapshot"},
-        {6, 2, KW_FORMAT_LEVEL + 1, KW_EUNKNOWN, "newer version"},
+        {6, 2, 99, KW_EUNKNOWN, "newer version"},
         {6, 2, 0, KW_EUNKNOWN, "newer version"},
-        {6, 2, 2, KW_EPROTOCOL, "invalid values"}, /* minimum version is missing */
+        {68, 4, 7, KW_EPROTOCOL, "invalid values"}, /* the wrong minimum version */
         {8, 8, 7, KW_EPROTOCOL, "truncated"},
         {16, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
         {24, 8, UINT64_MAX, KW_EPROTOCOL, "invalid values"},
@@ -708,7 +704,7 @@ static void test_rejects_forged_headers(void **state) {
         {48, 8, 1, KW_EPROTOCOL, "backup parts"},
         {56, 4, 2, KW_EUNKNOWN, "newer version"},
         {60, 4, 99, KW_EUNKNOWN, "newer version"},
-        {60, 4, 3, KW_EPROTOCOL, "request history"},
+        {60, 4, 3, KW_EPROTOCOL, "invalid values"},
         {64, 4, UINT32_MAX, KW_EPROTOCOL, "map"},
         {64, 4, 0, KW_EPROTOCOL, "map"},
         {68, 4, 1, KW_EPROTOCOL, "invalid values"},
@@ -780,7 +776,7 @@ static void assert_restored(const struct kw_meta_state *meta, struct kw_meta_sta
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
         if (i == KW_META_PROXIES) continue;
         assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, (enum kw_meta_table)i)),
-                         kw_ptable_count(kw_meta_state_table(from, (enum kw_meta_table)i)));
+                         kw_ptable_count(kw_meta_state_table(from, (enum kw_meta_table)i)) + (i == KW_META_EVENTS));
     }
     assert_value(meta, KW_META_CONFIG, "a", "1");
     assert_true(kw_map_equal(kw_meta_state_map(meta), kw_meta_state_map(from)));
@@ -821,7 +817,7 @@ static void test_backup_round_trip(void **state) {
     set_id(&known, 5); /* cached results are restored too */
     assert_result(next(meta, &known), 0, 5);
     assert_value(meta, KW_META_CONFIG, "with an id", "x");
-    assert_result(put(meta, KW_META_LOCKS, "k", "v", KW_EXPECT_ANY), 0,
+    assert_result(put(meta, KW_META_NODE_CONFIG, "k", "v", KW_EXPECT_ANY), 0,
                   KW_META_RESTORE_GAP + 86); /* versions are never reused */
     kw_str_deinit(&image);
     kw_str_deinit(&scratch);
@@ -872,11 +868,10 @@ static void test_restore_increments_recovery_epoch(void **state) {
     kw_meta_state_free(meta);
 }
 
-/* Returns the first version that a new service issues at that level and time, after restoring `backup` if not NULL. */
-static uint64_t first_version(unsigned level, uint64_t now_ms, const struct kw_str *backup, struct kw_str *image) {
+/* Returns the first version that a new service issues at that time, after restoring `backup` if not NULL. */
+static uint64_t first_version(uint64_t now_ms, const struct kw_str *backup, struct kw_str *image) {
     struct kw_meta_state *meta = kw_meta_state_new();
     wall_clock_ms = now_ms;
-    raise_level(meta, level);
     if (backup) assert_result(restore_part(meta, backup, 0, 0), 0, 1);
     uint64_t version = put(meta, KW_META_CONFIG, "a", "1", KW_EXPECT_ANY).version;
     if (image) serialize(image, meta);
@@ -888,12 +883,11 @@ static uint64_t first_version(unsigned level, uint64_t now_ms, const struct kw_s
 static void test_versions_start_at_wall_clock(void **state) {
     (void)state;
     struct kw_str backup = {0};
-    assert_int_equal(first_version(5, 7000, NULL, NULL), 2); /* older logs replay as before */
-    assert_int_equal(first_version(6, 7000, NULL, &backup), 7000001);
-    assert_int_equal(first_version(6, 8000, &backup, NULL), 8000001);
-    assert_int_equal(first_version(6, 9000, &backup, NULL), 9000001);
-    assert_int_equal(first_version(6, 6000, &backup, NULL), 7000002 + KW_META_RESTORE_GAP); /* the clock is behind */
-    assert_true(first_version(6, UINT64_MAX, NULL, NULL) < UINT64_C(1) << 53);
+    assert_int_equal(first_version(7000, NULL, &backup), 7000001);
+    assert_int_equal(first_version(8000, &backup, NULL), 8000001);
+    assert_int_equal(first_version(9000, &backup, NULL), 9000001);
+    assert_int_equal(first_version(6000, &backup, NULL), 7000002 + KW_META_RESTORE_GAP); /* the clock is behind */
+    assert_true(first_version(UINT64_MAX, NULL, NULL) < UINT64_C(1) << 53);
     kw_str_deinit(&backup);
 }
 
@@ -913,14 +907,13 @@ static void test_merge_keeps_cluster_and_raises_versions(void **state) {
     struct kw_str backup = {0};
     struct kw_ptable_item item;
     wall_clock_ms = 1000;
-    raise_level(meta, 7);
     put_map(meta, 2, 5, 0);
     put(meta, KW_META_CONFIG, "b", "2", KW_EXPECT_ANY);
     put(meta, KW_META_USERS, "of-all-proxies", "user ann", KW_EXPECT_ANY);
     put(meta, KW_META_FAMILIES, "of-all-proxies", "cart cart:{*}", KW_EXPECT_ANY);
     put(meta, KW_META_FAMILIES, "expired", "kept", KW_EXPECT_ANY);
     put(meta, KW_META_FAMILIES, "migration", "of the previous families", KW_EXPECT_ANY);
-    uint64_t last = first_version(7, 7000, NULL, &backup);
+    uint64_t last = first_version(7000, NULL, &backup);
 
     /* The wall clock is ahead of the backup, then behind it twice. */
     static const uint64_t times_ms[] = {9000, 2000, 2000};
@@ -1061,6 +1054,7 @@ static void test_restore_with_request_id_in_backup(void **state) {
 }
 
 int main(void) {
+    kw_format_simulate_level("2"); /* so that the level can rise */
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_compare_and_set),
         cmocka_unit_test(test_rejects_invalid_writes),

@@ -236,21 +236,10 @@ static struct kw_raft_node_stats stats_of(const struct node *node) {
     return stats;
 }
 
-/* Returns true if the leader has no format upgrade pending. It upgrades only when all members are running. */
-static bool has_final_level(const struct node *head) {
-    struct kw_raft_node_stats stats = stats_of(head);
-    bool all = true;
-    for (unsigned i = 0; i < stats.member_count; i++) {
-        uint64_t id = stats.members[i].peer.id;
-        all = all && id <= NODES_MAX && t.nodes[id].raft_node;
-    }
-    return !all || kw_raft_node_level(head->raft_node) == KW_FORMAT_LEVEL;
-}
-
 /* Returns true if all running nodes agree on a leader that has committed in its term. */
 static bool is_settled(void *ctx KW_UNUSED) {
     struct node *head = leader();
-    if (!head || !has_final_level(head)) return false;
+    if (!head) return false;
     for (uint64_t id = 1; id <= NODES_MAX; id++) {
         if (t.nodes[id].raft_node && kw_raft_node_leader(t.nodes[id].raft_node, NULL) != id_of(head)) return false;
     }
@@ -395,62 +384,6 @@ static void test_elects_and_commits(void **state KW_UNUSED) {
     assert_int_equal(stats.leader.port, peer_of(id_of(head)).address.port);
     assert_int_equal(stats.queue_records, 0);
     assert_int_equal(stats.queue_bytes, 0);
-}
-
-static int put_group(struct node *node, struct tally *tally) {
-    struct kw_record part = {
-        .type = KW_RECORD_PUT, .table = KW_META_FAMILIES, .expect = KW_EXPECT_ANY, .key = "k", .key_len = 1};
-    struct kw_str group = {0};
-    kw_record_encode(&group, &part, KW_FORMAT_LEVEL);
-    struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
-    int code = kw_raft_node_submit(node->raft_node, &record, on_done, tally);
-    kw_str_deinit(&group);
-    return code;
-}
-
-/* An offline member may return with an older version, so the format level rises only when all members are online. */
-static void test_level_waits_for_all(void **state KW_UNUSED) {
-    struct tally tally = {0};
-    start(1, 3);
-    start(2, 3);
-    struct node *head = settle();
-    put_sequentially(0, 3);
-    assert_int_equal(kw_raft_node_level(head->raft_node), 1);
-    assert_int_equal(put_group(head, &tally), KW_EOLDMEMBER);
-    start(3, 3);
-    settle();
-    assert_int_equal(kw_raft_node_level(leader()->raft_node), KW_FORMAT_LEVEL);
-    assert_int_equal(put_group(leader(), &tally), 0);
-    await(&tally, 1);
-    assert_int_equal(tally.succeeded, 1);
-    assert_converged();
-    uint64_t gone = id_of(follower());
-    stop(gone);
-    assert_int_equal(put_group(leader(), &tally), 0); /* the level does not drop */
-    await(&tally, 2);
-    struct kw_raft_node_stats stats = stats_of(leader());
-    for (unsigned i = 0; i < stats.member_count; i++) {
-        assert_int_equal(stats.members[i].level, stats.members[i].peer.id == gone ? 0 : KW_FORMAT_LEVEL);
-    }
-}
-
-static bool group_is_accepted(void *ctx) {
-    struct node *head = leader();
-    int code = head ? put_group(head, ctx) : KW_ENOTLEADER;
-    if (code) assert_int_equal(code, KW_ENOTLEADER); /* retryable, unlike KW_EOLDMEMBER */
-    return code == 0;
-}
-
-static void test_level_after_a_restart(void **state KW_UNUSED) {
-    struct tally tally = {0};
-    start_three();
-    settle();
-    for (uint64_t id = 1; id <= 3; id++) stop(id);
-    start_three();
-    if (!wait_for(group_is_accepted, &tally)) fail_msg("the format level was lost");
-    raise_election_timeouts();
-    await(&tally, 1);
-    assert_int_equal(tally.succeeded, 1);
 }
 
 static void test_follower_rejects_requests(void **state KW_UNUSED) {
@@ -997,8 +930,6 @@ static void test_measures_longest_iteration(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         CLUSTER_TEST(test_elects_and_commits),
-        CLUSTER_TEST(test_level_waits_for_all),
-        CLUSTER_TEST(test_level_after_a_restart),
         CLUSTER_TEST(test_follower_rejects_requests),
         CLUSTER_TEST(test_reads_share_quorum_rounds),
         CLUSTER_TEST(test_read_fails_without_quorum),

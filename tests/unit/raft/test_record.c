@@ -26,7 +26,7 @@
 
 #define SAMPLES "tests/unit/raft/records"
 
-enum { FIRST_TABLES = 7 }; /* tables in format level 1 */
+enum { PLAIN_TABLES = KW_META_SESSIONS }; /* the first tables, which accept any record */
 
 static const struct kw_record put_record = {.type = KW_RECORD_PUT,
                                             .request_id = "sixteen bytes id",
@@ -54,7 +54,7 @@ static void assert_round_trip(const struct kw_record *record) {
     struct kw_str bytes = {0};
     struct kw_record read;
     size_t used = 0;
-    kw_record_encode(&bytes, record, KW_FORMAT_LEVEL);
+    kw_record_encode(&bytes, record);
     kw_str_append(&bytes, "more", 4);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
     assert_int_equal(used, bytes.len - 4);
@@ -85,9 +85,6 @@ static void test_record_round_trip(void **state) {
     assert_round_trip(&(struct kw_record){.type = KW_RECORD_NOP});
     assert_round_trip(&(struct kw_record){.type = KW_RECORD_NOP, .value = "pad", .value_len = 3});
     assert_round_trip(&(struct kw_record){.type = KW_RECORD_GROUP, .value = "checked later", .value_len = 13});
-    unsigned char value[KW_LEVEL_VALUE];
-    record = kw_record_level(value, KW_FORMAT_LEVEL);
-    assert_round_trip(&record);
     assert_round_trip(&(struct kw_record){.type = KW_RECORD_LOCK, .value = "checked later", .value_len = 13});
 }
 
@@ -112,17 +109,17 @@ static void test_rejects_invalid_records(void **state) {
     size_t used;
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         kw_str_clear(&bytes);
-        kw_record_encode(&bytes, &put_record, KW_FORMAT_LEVEL);
+        kw_record_encode(&bytes, &put_record);
         bytes.data[cases[i].at] = (char)cases[i].value;
         assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), cases[i].code);
     }
     kw_str_clear(&bytes);
-    kw_record_encode(&bytes, &put_record, KW_FORMAT_LEVEL);
+    kw_record_encode(&bytes, &put_record);
     memset(bytes.data + 8, 0, KW_REQUEST_ID_SIZE); /* all-zero request ID */
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
 
     kw_str_clear(&bytes);
-    kw_record_encode(&bytes, &(struct kw_record){.type = KW_RECORD_DETACH}, KW_FORMAT_LEVEL);
+    kw_record_encode(&bytes, &(struct kw_record){.type = KW_RECORD_DETACH});
     kw_put32(bytes.data + 4, kw_get32(bytes.data + 4) + 1); /* trailing byte */
     kw_str_append(&bytes, "x", 1);
     assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
@@ -164,7 +161,7 @@ static void test_enforces_table_limits(void **state) {
 
 static void part_add(struct kw_str *group, enum kw_record_type type, unsigned table, const char *key) {
     struct kw_record part = {.type = type, .table = table, .key = key, .key_len = strlen(key)};
-    kw_record_encode(group, &part, KW_FORMAT_LEVEL);
+    kw_record_encode(group, &part);
 }
 
 static int group_check(const struct kw_str *group) {
@@ -202,7 +199,7 @@ static void test_group_requires_distinct_writes(void **state) {
     part_add(&group, KW_RECORD_DETACH, 0, "");
     assert_int_equal(group_check(&group), KW_EINVALID); /* two map writes */
     kw_str_clear(&group);
-    kw_record_encode(&group, &put_record, KW_FORMAT_LEVEL);
+    kw_record_encode(&group, &put_record);
     assert_int_equal(group_check(&group), KW_EINVALID); /* nested request ID */
     kw_str_clear(&group);
     for (unsigned i = 0; i <= KW_GROUP_MAX; i++) {
@@ -223,8 +220,7 @@ static void group_with(struct kw_str *out, unsigned char type) {
     struct kw_str group = {0};
     part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
     group.data[0] = (char)type;
-    kw_record_encode(out, &(struct kw_record){.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len},
-                     KW_FORMAT_LEVEL);
+    kw_record_encode(out, &(struct kw_record){.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len});
     kw_str_deinit(&group);
 }
 
@@ -243,20 +239,6 @@ static void test_group_with_unknown_record_is_unknown(void **state) {
     kw_str_deinit(&bytes);
 }
 
-static void test_level_gates_record_types(void **state) {
-    (void)state;
-    struct kw_str group = {0};
-    part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
-    struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
-    assert_true(kw_record_allowed(&put_record, 1));
-    assert_false(kw_record_allowed(&record, 1));
-    assert_true(kw_record_allowed(&record, 2));
-    assert_int_equal(kw_meta_table_count(0), 0);
-    assert_int_equal(kw_meta_table_count(1), FIRST_TABLES);
-    assert_int_equal(kw_meta_table_count(KW_FORMAT_LEVEL), KW_META_TABLE_COUNT);
-    kw_str_deinit(&group);
-}
-
 /* The record that raises the format level includes the minimum Keyway version. */
 static void test_reports_required_version(void **state) {
     (void)state;
@@ -265,13 +247,13 @@ static void test_reports_required_version(void **state) {
     struct kw_record level = kw_record_level(value, KW_FORMAT_LEVEL), read;
     struct kw_str entry = {0};
     for (unsigned ahead = 0; ahead < 2; ahead++) {
-        kw_put32(value, KW_FORMAT_LEVEL + ahead);
+        kw_put32(value, kw_format_level() + ahead);
         kw_put32(value + 4, 0x010203);
         kw_entry_begin(&entry, 1);
-        kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
-        kw_record_encode(&entry, &level, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &put_record);
+        kw_record_encode(&entry, &level);
         size_t last = entry.len;
-        kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &put_record);
         entry.data[last] = 99;
         kw_entry_end(&entry, 3);
         struct kw_entry_reader reader;
@@ -287,30 +269,12 @@ static void test_reports_required_version(void **state) {
     kw_str_deinit(&entry);
 }
 
-/* A process that emulates level 1 behaves like a build of that level. */
-static void test_emulates_older_level(void **state) {
-    (void)state;
-    struct kw_str bytes = {0};
-    struct kw_record read;
-    size_t used;
-    group_with(&bytes, KW_RECORD_PUT);
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
-    kw_format_cap_level("1");
-    assert_int_equal(kw_format_level(), 1);
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
-    assert_int_equal(kw_record_check(&read), KW_EINVALID);
-    static const char *const none[] = {NULL, "", "0", "99", "x"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(none); i++) kw_format_cap_level(none[i]);
-    assert_int_equal(kw_format_level(), 1);
-    kw_str_deinit(&bytes);
-}
-
 /* ---- entries ---- */
 
 static void sample_entry(struct kw_str *entry) {
     kw_entry_begin(entry, UINT64_C(1700000000123));
-    kw_record_encode(entry, &put_record, KW_FORMAT_LEVEL);
-    kw_record_encode(entry, &(struct kw_record){.type = KW_RECORD_NOP}, KW_FORMAT_LEVEL);
+    kw_record_encode(entry, &put_record);
+    kw_record_encode(entry, &(struct kw_record){.type = KW_RECORD_NOP});
     kw_entry_end(entry, 2);
 }
 
@@ -322,10 +286,9 @@ static void test_entry_round_trip(void **state) {
     kw_str_append(&entry, "left over", 9);
     for (unsigned extra = 0; extra < 20; extra++) { /* covers every padding length */
         kw_entry_begin(&entry, extra);
-        kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &put_record);
         kw_record_encode(
-            &entry, &(struct kw_record){.type = KW_RECORD_NOP, .value = "12345678901234567890", .value_len = extra},
-            KW_FORMAT_LEVEL);
+            &entry, &(struct kw_record){.type = KW_RECORD_NOP, .value = "12345678901234567890", .value_len = extra});
         kw_entry_end(&entry, 2);
         assert_int_equal(entry.len % 8, 0);
         assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), 0);
@@ -374,8 +337,8 @@ static void test_rejects_wrong_record_count(void **state) {
     struct kw_record record;
     for (unsigned count = 0; count < 4; count++) {
         kw_entry_begin(&entry, 1);
-        kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
-        kw_record_encode(&entry, &put_record, KW_FORMAT_LEVEL);
+        kw_record_encode(&entry, &put_record);
+        kw_record_encode(&entry, &put_record);
         kw_entry_end(&entry, count);
         assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), 0);
         int rc = 1;
@@ -421,8 +384,8 @@ static void diff_bytes(struct kw_str *out) {
 
 static void apply_one(struct kw_meta_state *meta, uint64_t index, const struct kw_record *record) {
     struct kw_str entry = {0};
-    kw_entry_begin(&entry, index);
-    kw_record_encode(&entry, record, KW_FORMAT_LEVEL);
+    kw_entry_begin(&entry, 0);
+    kw_record_encode(&entry, record);
     kw_entry_end(&entry, 1);
     assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, NULL, NULL), 0);
     kw_str_deinit(&entry);
@@ -490,13 +453,13 @@ static void add_emulated_lock(struct kw_meta_state *meta, uint64_t index) {
     kw_str_deinit(&scratch);
 }
 
-/* Serializes a state that uses every feature of format `level`. */
-static void snapshot_at(struct kw_str *out, unsigned level) {
+/* Serializes a state that has records, a slot map, locks and an emulated lock. */
+static void snapshot_bytes(struct kw_str *out) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str map = {0};
     static char large[3000];
     uint64_t index = 1;
-    for (unsigned i = 0; i < FIRST_TABLES; i++) {
+    for (unsigned i = 0; i < PLAIN_TABLES; i++) {
         for (unsigned k = 0; k < 20; k++) {
             char key[32], value[32];
             struct kw_record record = {.type = KW_RECORD_PUT, .table = i, .expect = KW_EXPECT_ANY};
@@ -519,13 +482,7 @@ static void snapshot_at(struct kw_str *out, unsigned level) {
                                   .value_len = sizeof(large)});
     map_bytes(&map, 0, 3);
     apply_one(meta, index++, &(struct kw_record){.type = KW_RECORD_MAP, .value = map.data, .value_len = map.len});
-    if (level > 1) {
-        unsigned char value[KW_LEVEL_VALUE];
-        struct kw_record record = kw_record_level(value, level);
-        apply_one(meta, index++, &record);
-    }
-    if (level > 2) index = add_locks(meta, index);
-    if (level > 3) add_emulated_lock(meta, index);
+    add_emulated_lock(meta, add_locks(meta, index));
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
     const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
@@ -533,34 +490,6 @@ static void snapshot_at(struct kw_str *out, unsigned level) {
     kw_meta_image_free(image);
     kw_meta_state_free(meta);
     kw_str_deinit(&map);
-}
-
-static void snapshot_bytes(struct kw_str *out) {
-    snapshot_at(out, 1);
-}
-
-static void snapshot_2_bytes(struct kw_str *out) {
-    snapshot_at(out, 2);
-}
-
-static void snapshot_3_bytes(struct kw_str *out) {
-    snapshot_at(out, 3);
-}
-
-static void snapshot_4_bytes(struct kw_str *out) {
-    snapshot_at(out, 4);
-}
-
-static void snapshot_5_bytes(struct kw_str *out) {
-    snapshot_at(out, 5);
-}
-
-static void snapshot_6_bytes(struct kw_str *out) {
-    snapshot_at(out, 6);
-}
-
-static void snapshot_7_bytes(struct kw_str *out) {
-    snapshot_at(out, 7);
 }
 
 /* Returns the sample record of a type. The record points into `scratch`. */
@@ -597,8 +526,8 @@ static struct kw_record record_of(enum kw_record_type type, struct kw_str *scrat
     case KW_RECORD_GROUP: {
         struct kw_record put = put_record, detach = {.type = KW_RECORD_DETACH, .expect = 4};
         memset(put.request_id, 0, sizeof(put.request_id));
-        kw_record_encode(scratch, &put, 2);
-        kw_record_encode(scratch, &detach, 2);
+        kw_record_encode(scratch, &put);
+        kw_record_encode(scratch, &detach);
         record.value = scratch->data;
         record.value_len = scratch->len;
         break;
@@ -635,16 +564,15 @@ static const struct {
     const char *file;
     void (*write)(struct kw_str *out);
 } other_samples[] = {
-    {"entry-1", sample_entry},        {"mapdiff-1", diff_bytes},        {"snapshot-1", snapshot_bytes},
-    {"snapshot-2", snapshot_2_bytes}, /* format level 2 */
-    {"snapshot-3", snapshot_3_bytes}, {"snapshot-4", snapshot_4_bytes}, {"snapshot-5", snapshot_5_bytes},
-    {"snapshot-6", snapshot_6_bytes}, {"snapshot-7", snapshot_7_bytes},
+    {"entry-1", sample_entry},
+    {"mapdiff-1", diff_bytes},
+    {"snapshot-1", snapshot_bytes},
 };
 
 static void sample_bytes(struct kw_str *out, enum kw_record_type type) {
     struct kw_str scratch = {0};
     struct kw_record record = record_of(type, &scratch);
-    kw_record_encode(out, &record, KW_FORMAT_LEVEL);
+    kw_record_encode(out, &record);
     kw_str_deinit(&scratch);
 }
 
@@ -732,11 +660,11 @@ static void test_reads_map_samples(void **state) {
 
 /* Set `backup` if the state was restored from a backup, which omits the proxies. */
 static void check_snapshot_content(const struct kw_meta_state *meta, bool backup) {
-    for (unsigned i = 0; i < FIRST_TABLES; i++) {
+    for (unsigned i = 0; i < PLAIN_TABLES; i++) {
         const struct kw_ptable *table = kw_meta_state_table(meta, (enum kw_meta_table)i);
         struct kw_ptable_item item;
         bool present = !backup || i != KW_META_PROXIES;
-        assert_int_equal(kw_ptable_count(table), present ? 20U + (i == KW_META_SCRIPTS) : 0);
+        assert_int_equal(kw_ptable_count(table), present ? 20U + (i == KW_META_SCRIPTS || i == KW_META_CONFIG) : 0);
         assert_int_equal(kw_ptable_get(table, "key 7", 5, &item), present);
         if (!present) continue;
         char value[32];
@@ -758,10 +686,10 @@ static void test_reads_locks_from_snapshot(void **state) {
     struct kw_claim claim;
     struct kw_arg name = {"m", 1}, ann = {"ann", 3}, bob = {"bob", 3};
     char why[128] = "";
-    read_sample(&bytes, "snapshot-3");
+    read_sample(&bytes, "snapshot-1");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
     assert_true(kw_claim_find(meta, &name, &ann, &claim));
-    assert_true(claim.token == 145 && claim.session == 144);
+    assert_true(claim.token == 104 && claim.session == 103);
     assert_true(kw_claim_find(meta, &name, &bob, &claim));
     assert_true(claim.token == 0 && claim.wait_ms == 1000);
     kw_meta_state_free(meta);
@@ -775,20 +703,8 @@ static void test_reads_snapshot_samples(void **state) {
     char why[128] = "";
     read_sample(&bytes, "snapshot-1");
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
-    assert_int_equal(kw_meta_state_index(meta), 142);
+    assert_int_equal(kw_meta_state_index(meta), 107);
     assert_int_equal(kw_meta_state_level(meta), 1);
-    check_snapshot_content(meta, false);
-    kw_meta_state_free(meta);
-
-    meta = kw_meta_state_new();
-    kw_str_clear(&bytes);
-    read_sample(&bytes, "snapshot-2");
-    kw_format_cap_level("1");
-    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), KW_EUNKNOWN);
-    assert_non_null(strstr(why, "requires Keyway 0.1.0 or later"));
-    kw_format_cap_level("3");
-    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
-    assert_int_equal(kw_meta_state_level(meta), 2);
     check_snapshot_content(meta, false);
     kw_meta_state_free(meta);
 
@@ -833,25 +749,15 @@ static int write_samples(const char *dir) {
     return failed;
 }
 
-/* Teardown for tests that cap the format level, which applies to the whole process. */
-static int restore_level(void **state) {
-    (void)state;
-    char level[16];
-    snprintf(level, sizeof(level), "%d", KW_FORMAT_LEVEL);
-    kw_format_cap_level(level);
-    return 0;
-}
-
 int main(int argc, char **argv) {
+    kw_format_simulate_level("2"); /* a LEVEL record is valid only above level 1 */
     if (argc > 1) return write_samples(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_record_round_trip),
         cmocka_unit_test(test_rejects_invalid_records),
         cmocka_unit_test(test_group_requires_distinct_writes),
         cmocka_unit_test(test_group_with_unknown_record_is_unknown),
-        cmocka_unit_test(test_level_gates_record_types),
         cmocka_unit_test(test_reports_required_version),
-        cmocka_unit_test_teardown(test_emulates_older_level, restore_level),
         cmocka_unit_test(test_enforces_table_limits),
         cmocka_unit_test(test_entry_round_trip),
         cmocka_unit_test(test_rejects_corrupt_entries),
@@ -860,7 +766,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_current_formats_have_samples),
         cmocka_unit_test(test_reads_entry_sample),
         cmocka_unit_test(test_reads_map_samples),
-        cmocka_unit_test_teardown(test_reads_snapshot_samples, restore_level),
+        cmocka_unit_test(test_reads_snapshot_samples),
         cmocka_unit_test(test_reads_locks_from_snapshot),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

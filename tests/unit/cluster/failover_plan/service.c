@@ -305,7 +305,7 @@ static int submit(struct kw_raft_node *raft_node, const struct kw_record *record
         sim_post(META(raft_node->nth), 0, send_batch, (int)batch_count++, 0, 0);
     }
     KW_ASSERT(batch->count < WAITERS_MAX);
-    kw_record_encode(&batch->entry, record, KW_FORMAT_LEVEL);
+    kw_record_encode(&batch->entry, record);
     batch->waiters[batch->count++] = (struct waiter){done, ctx};
     return 0;
 }
@@ -346,12 +346,6 @@ const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node 
 enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node);
 enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node) {
     return raft_node->leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
-}
-
-unsigned __wrap_kw_raft_node_level(const struct kw_raft_node *raft_node);
-unsigned __wrap_kw_raft_node_level(const struct kw_raft_node *raft_node) {
-    (void)raft_node;
-    return KW_FORMAT_LEVEL;
 }
 
 void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_node_stats *out);
@@ -943,12 +937,9 @@ static void submit_first_map(void) {
     struct kw_str bytes = {0}, entry = {0};
     kw_map_encode(&bytes, map);
     struct kw_record record = {.type = KW_RECORD_MAP, .value = bytes.data, .value_len = bytes.len};
-    unsigned char value[KW_LEVEL_VALUE];
-    struct kw_record level = kw_record_level(value, KW_FORMAT_LEVEL);
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &level, KW_FORMAT_LEVEL);
-    kw_record_encode(&entry, &record, KW_FORMAT_LEVEL);
-    kw_entry_end(&entry, 2);
+    kw_record_encode(&entry, &record);
+    kw_entry_end(&entry, 1);
     commit(&entry);
     kw_str_deinit(&bytes);
     kw_str_deinit(&entry);
