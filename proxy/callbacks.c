@@ -4,6 +4,7 @@
  */
 #include "proxy/acl/scripts.h"
 #include "proxy/commands/monitor.h"
+#include "proxy/commands/wait.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/run.h"
@@ -28,6 +29,7 @@ const struct kw_link_user kw_link_user = {
     .release_read_buffer = kw_session_flush_large,
     .lost = kw_reply_link_lost,
     .confirmed = kw_durable_confirmed,
+    .writes_lost = kw_wait_on_writes_lost,
     .tick = kw_reply_tick,
 };
 

@@ -69,6 +69,27 @@ bool kw_node_info_is_follower(const char *line, size_t len) {
     return kw_starts_with(line, len, "slave") && memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL;
 }
 
+bool kw_node_info_next_replica(struct kw_arg *rest, struct kw_online_replica *out) {
+    while (rest->len > 0) {
+        struct kw_arg line = kw_arg_cut(rest, '\n');
+        if (!kw_starts_with(line.data, line.len, "slave") || kw_node_info_is_follower(line.data, line.len)) continue;
+        bool online = false;
+        *out = (struct kw_online_replica){0};
+        (void)kw_arg_cut(&line, ':');
+        while (line.len > 0) {
+            struct kw_arg value = kw_arg_cut(&line, ','), name = kw_arg_cut(&value, '=');
+            uint64_t number = 0;
+            (void)kw_arg_uint(value, INT64_MAX, &number);
+            if (kw_arg_equals(name, "ip")) out->host = value;
+            if (kw_arg_equals(name, "port")) out->port = (unsigned)number;
+            if (kw_arg_equals(name, "offset")) out->offset = number;
+            if (kw_arg_equals(name, "state")) online = kw_arg_equals(value, "online");
+        }
+        if (online) return true;
+    }
+    return false;
+}
+
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
     static const char keys[] = "db0:keys=", module[] = KW_MODULE_INFO_LINE "ver=";
     *out = (struct kw_node_info){.link_down_s = -1};

@@ -6,6 +6,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/arg.h"
+
 enum kw_health {
     KW_HEALTH_UNKNOWN,      /* no reply yet */
     KW_HEALTH_UP,           /* it replies, even if with an error such as BUSY or LOADING */
@@ -48,6 +50,16 @@ struct kw_node_info {
  * such as `keyway-cli export`. It never confirms a write.
  */
 bool kw_node_info_is_follower(const char *line, size_t len);
+
+/* A replica that receives a primary's writes, as INFO lists it. */
+struct kw_online_replica {
+    struct kw_arg host; /* borrowed from the text; as the primary sees it, unless the replica announces another */
+    unsigned port;
+    uint64_t offset; /* acknowledged */
+};
+
+/* Finds the next such replica in a primary's INFO output, and advances `*rest` past it. Returns false at the end. */
+bool kw_node_info_next_replica(struct kw_arg *rest, struct kw_online_replica *out);
 
 /* Parses INFO output. Returns false if it has no role. Missing fields are 0, except link_down_s, which is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);

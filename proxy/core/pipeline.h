@@ -53,6 +53,7 @@ struct kw_pipeline {
     struct kw_request *queue_head, *queue_tail;
     struct kw_request *active_head, *active_tail;
     uint64_t id;              /* CLIENT ID */
+    uint64_t written;         /* the slot ranges that it has written to; see commands/wait.c */
     size_t held_bytes;        /* size of the replies that wait for earlier ones */
     uint32_t waiting_index;   /* 1-based index in worker->dispatch.waiting; 0: nothing is parked */
     uint32_t pass_due_ms;     /* latest time for the next retry of parked requests */
@@ -81,6 +82,8 @@ struct kw_pipeline {
     bool no_touch : 1;        /* CLIENT NO-TOUCH is on */
     bool stalls_link : 1;     /* a link is paused until this client reads */
     bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
+    bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
+    bool loss_reported : 1;   /* the last WAIT has reported it */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

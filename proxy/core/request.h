@@ -68,12 +68,13 @@ enum kw_request_flag {
     KW_REQF_ABANDONED = 1 << 19, /* its client disconnected while blocked; see abandoned.h */
     KW_REQF_IN_DOUBT = 1 << 20,  /* in doubt: the link failed after it was sent */
     KW_REQF_ADMIN = 1 << 21,     /* uses a link of the admin user; see upstream/login.h */
-    KW_REQF_RUN = 1 << 22,       /* valid for one node process only; see upstream/node_run.c */
+    KW_REQF_RUN = 1 << 22,       /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_WATCH = 1 << 23,     /* WATCH or its EXEC; uses the watching link */
     KW_REQF_PUBLISH = 1 << 24,   /* its reply counts receivers: see publish.h */
     KW_REQF_DURABLE = 1 << 25,   /* a write that replicas must have: see request/durable.h */
     KW_REQF_NAMES = 1 << 26,     /* its reply may contain key names: see request/names.h */
     KW_REQF_FCALL = 1 << 27,     /* a transaction that calls functions */
+    KW_REQF_PROBE = 1 << 28,     /* kw_node_history_probe() precedes it */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA, /* a mask */
 };
 

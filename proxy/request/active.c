@@ -8,6 +8,7 @@
 #include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/node_history.h"
 
 /* Counts a multi-key command, which later requests for its slot may have to wait for. */
 static KW_NOINLINE void count_multikey(struct kw_pipeline *pipeline, const struct kw_request *req, int delta) {
@@ -58,6 +59,15 @@ static void request_pass(struct kw_pipeline *pipeline) {
     kw_pipeline_wake(pipeline);
 }
 
+static KW_INLINE void finish_write(struct kw_pipeline *pipeline, const struct kw_request *req) {
+    pipeline->writes--;
+    if (KW_LIKELY(req->slot >= 0)) {
+        pipeline->written |= kw_slot_range_bit((unsigned)req->slot);
+    } else if (req->skip_total || (req->cmd && req->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) {
+        pipeline->written = UINT64_MAX;
+    }
+}
+
 KW_INLINE void kw_dispatch_remove(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return;
@@ -74,7 +84,7 @@ KW_INLINE void kw_dispatch_remove(struct kw_request *req) {
     }
     req->active_prev = req->active_next = NULL;
     if (KW_UNLIKELY(req->flags & KW_REQF_MULTIKEY)) count_multikey(pipeline, req, -1);
-    if (kw_request_is_write(req)) pipeline->writes--;
+    if (kw_request_is_write(req)) finish_write(pipeline, req);
     if (KW_UNLIKELY(pipeline->parked > 0)) request_pass(pipeline);
 }
 

@@ -47,10 +47,7 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
                            why + 1);
 }
 
-/* Cancels the other blocking parts after one has failed, by making them time out on the next tick. */
-static void cancel_blocking_parts(struct kw_group *group, struct kw_request *part) {
-    if (group->cause) return;
-    group->cause = part;
+void kw_group_cancel(struct kw_group *group) {
     for (uint32_t i = 0; i < group->part_count; i++) {
         group->parts[i]->start_us = 0;
         group->parts[i]->until_us = 1;
@@ -61,7 +58,10 @@ void kw_group_part_done(struct kw_worker *worker, struct kw_request *part) {
     struct kw_request *parent = part->parent;
     struct kw_group *group = parent->group;
     KW_ASSERT(group->pending > 0);
-    if (KW_UNLIKELY(part->flags & KW_REQF_UNBOUNDED && part->reply_type == '-')) cancel_blocking_parts(group, part);
+    if (KW_UNLIKELY(part->flags & KW_REQF_UNBOUNDED && part->reply_type == '-') && !group->cause) {
+        group->cause = part;
+        kw_group_cancel(group);
+    }
     if (--group->pending > 0) return;
     struct kw_pipeline *pipeline = parent->pipeline;
     for (uint32_t i = 0; i < group->part_count; i++) {

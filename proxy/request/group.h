@@ -13,6 +13,9 @@
 /* Completes a part. The last one merges the replies and completes the parent. */
 void kw_group_part_done(struct kw_worker *worker, struct kw_request *part);
 
+/* Cancels the parts of a blocking broadcast, by making them time out on the next tick. */
+void kw_group_cancel(struct kw_group *group);
+
 /* Splits a command as planned and sends the parts. `bigs` holds its large values, by argument index. */
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
                       const struct kw_arg *argv, struct kw_outq *bigs);
@@ -36,6 +39,7 @@ struct kw_broadcast_options {
     bool blocks;        /* the command blocks, as do later ones; requires private_links */
     uint64_t block_us;  /* its own timeout; 0: none */
     bool needs_run_id;  /* merge needs the replying process: part->link->run */
+    bool probes;        /* update each node's history first: see upstream/node_history.h */
     uint32_t skip;      /* replies to discard before the real one (MULTI) */
     bool private_links; /* so that a script does not hold up a shared link */
     bool admin;         /* send as the admin user; implied if the restricted user is denied */

@@ -60,6 +60,7 @@ static const struct error_rule error_rules[] = {
     {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_busy.h limits the retries */
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
+    {"-ERR WAIT cannot be used with replica instances", ACT_WAIT, 10},
     {"-UNBLOCKED force unblock from blocking operation, instance state changed", ACT_WAIT, 5},
     {"-NOAUTH Authentication required", ACT_NOAUTH, 0},
     {"-NOSCRIPT No matching script", ACT_LOAD_SCRIPT, 0},

@@ -284,8 +284,9 @@ void kw_dispatch_expire(struct kw_worker *worker) {
             next = req->active_next;
             if (req->state != KW_REQ_PARKED || req->flags & KW_REQF_ASYNC) continue;
             bool late = now_us - req->start_us >= timeout_us;
-            /* It must block on this node, which no longer serves any slots. */
-            bool gone = req->target && !req->asking && req->flags & KW_REQF_UNBOUNDED && !req->target->serves_slots;
+            /* It must block on this node, which no longer serves any slots and has no successor. */
+            bool gone = req->target && !req->asking && req->flags & KW_REQF_UNBOUNDED && !req->target->serves_slots &&
+                        !(req->flags & KW_REQF_SHARD && req->target->successor);
             bool no_replicas = req->flags & KW_REQF_DURABLE && kw_durable_must_reject(worker, req);
             if (late || gone || stranded || no_replicas) expire_request(worker, req);
         }

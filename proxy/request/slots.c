@@ -84,6 +84,21 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
     }
 }
 
+/* Updates the nodes' histories. Call it while worker->routes still has the previous owners. */
+static void mark_histories(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
+                           struct kw_node **by_index) {
+    for (unsigned slot = 0; old && slot < KW_SLOT_COUNT; slot++) {
+        struct kw_node *previous = kw_worker_owner(worker, slot);
+        if (topology->owner[slot] < 0 || by_index[topology->owner[slot]] == previous) continue;
+        /* One topology can show both the new primary and the end of the failover. */
+        bool was_leaving = old->owner[slot] >= 0 && old->nodes[old->owner[slot]].leaving;
+        bool planned = previous && !previous->failed && (previous->leaving || was_leaving);
+        kw_node_history_on_new_owner(by_index[topology->owner[slot]], previous, planned);
+    }
+    for (unsigned i = 0; i < topology->node_count; i++)
+        kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots);
+}
+
 /* Resets the migrating slots to those in the topology. */
 static void reset_open_slots(struct kw_worker *worker) {
     if (worker->topology)
@@ -100,6 +115,7 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
     struct kw_node **by_index = kw_calloc(topology->node_count ? topology->node_count : 1, sizeof(*by_index));
     mark_nodes(worker, topology, by_index);
     if (old) mark_successors(worker, old, topology, by_index);
+    mark_histories(worker, old, topology, by_index);
     kw_topology_unref(old);
     bool moved = false;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
@@ -124,7 +140,9 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
 }
 
 void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
-    if (worker->routes.owner[slot] == node->index) return;
+    struct kw_node *previous = kw_worker_owner(worker, slot);
+    if (previous == node) return;
+    kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
     worker->routes.owner[slot] = node->index;
     kw_topology_listener.slots_moved(worker);
     worker->routes.seq++;

@@ -137,6 +137,7 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
     if (!options->by_slot) part->flags |= KW_REQF_ANY_SLOT;
     if (options->only || options->to == KW_TO_SHARDS) part->flags |= KW_REQF_SHARD;
     if (options->needs_run_id) part->flags |= KW_REQF_RUN;
+    if (options->probes) part->flags |= KW_REQF_PROBE;
     if (options->private_links) part->flags |= KW_REQF_EXCLUSIVE;
     if (options->admin || !kw_client_user_allows(part->cmd)) part->flags |= KW_REQF_ADMIN;
     if (options->blocks) {

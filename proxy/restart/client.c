@@ -11,6 +11,7 @@
 #include "base/record.h"
 #include "cluster/slot.h"
 #include "proxy/commands/monitor.h"
+#include "proxy/commands/wait.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -154,6 +155,9 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
     kw_record_put_flag(record, "monitor", session->monitor);
     if (kw_watch_is_open(&session->pipeline))
         kw_record_put_number(record, "lost-watch", watch_slot < 0 ? 0 : (unsigned)watch_slot);
+    kw_record_put_number(record, "written", session->pipeline.written);
+    kw_record_put_flag(record, "writes-lost", kw_wait_may_have_lost(&session->pipeline));
+    kw_record_put_flag(record, "loss-reported", session->pipeline.loss_reported);
     put_tracking(record, session);
     kw_lock_each_session(session, put_lease, record);
     kw_intake_copy(session, &bytes);
@@ -272,6 +276,10 @@ void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *f
     }
     session->last_s = (uint32_t)kw_record_number(record, "active");
     session->moving_endpoint = kw_record_number(record, "moving-endpoint") & 3;
+    session->pipeline.written = kw_record_number(record, "written");
+    session->pipeline.writes_lost = kw_record_find(record, "writes-lost") != NULL;
+    session->pipeline.loss_reported = kw_record_find(record, "loss-reported") != NULL;
+    kw_wait_watch_primaries(&session->pipeline);
     if (kw_record_find(record, "monitor")) kw_monitor_start(session);
     if (kw_record_find(record, "lost-watch")) {
         struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;

@@ -164,7 +164,7 @@ void kw_txn_transfers_flush(struct kw_txn_engine *engine) {
         struct kw_txn_replication *replication = engine->replications;
         struct kw_link *link = replication->link;
         engine->replications = replication->next;
-        if (link->closing || (replication->needs_barrier && kw_confirm_barrier(link)) ||
+        if (link->closing || (replication->needs_barrier && kw_confirm_send_wait(link, NULL, true, 0, 0)) ||
             kw_link_call_command(link, &replication->call, "WAIT %u %d", replication->replicas, WAIT_MS)) {
             kw_link_close(link, "out of memory");
             finish_replication(replication, false);
@@ -280,6 +280,9 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
 
 static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
     struct kw_txn_run *run = transfer->run;
+    struct kw_pipeline *pipeline = run->client ? run->client->pipeline : NULL;
+    if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only)
+        pipeline->written |= kw_slot_range_bit(transfer->call->slot);
     struct kw_txn_time time = kw_txn_now(run->engine->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) {
         kw_txn_on_validation(run->txn, transfer->call, transfer->unchanged, &time);

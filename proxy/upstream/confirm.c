@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "base/str.h"
@@ -17,12 +18,6 @@ enum {
     UNREACHABLE_COUNT = 9999, /* a WAIT for this many replicas always blocks, which makes them report their offsets */
     POLL_GROWTH = 2,
     ERROR_SHOWN_MAX = 160,
-};
-
-enum result {
-    COUNTED, /* the number of replicas that have the writes is known */
-    PENDING, /* another reply will follow */
-    FAILED,  /* the node did not report its replication status */
 };
 
 /* The payload is what FUNCTION DUMP returns on Redis 7.0 without functions: the RDB version and a checksum. */
@@ -42,67 +37,34 @@ static uint64_t timeout_ms(const struct kw_link *link, uint64_t now_us) {
     return (left_us > total_us / MIN_TIMEOUT_DIVISOR ? left_us : total_us / MIN_TIMEOUT_DIVISOR) / 1000;
 }
 
-int kw_confirm_barrier(struct kw_link *link) {
-    return kw_link_send_internal(link, NULL, barrier, sizeof(barrier) - 1);
-}
-
 void kw_confirm_append_barrier(struct kw_str *frame) {
     kw_str_append(frame, barrier, sizeof(barrier) - 1);
 }
 
-/* Reads the number after the next `label` and advances `*at`. Returns false if there is none. */
-static bool next_number(const char **at, const char *end, const char *label, uint64_t *number) {
-    const char *found = memmem(*at, (size_t)(end - *at), label, strlen(label));
-    if (!found) return false;
-    *at = found + strlen(label);
-    *number = kw_digits(*at, end);
-    return *number != SIZE_MAX;
+int kw_confirm_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
+                         unsigned replicas, uint64_t limit_ms) {
+    struct kw_str frame = {0};
+    if (with_barrier) kw_confirm_append_barrier(&frame);
+    kw_resp_command(&frame, "WAIT %u %llu", replicas, (unsigned long long)limit_ms);
+    int err = kw_link_send_internal(link, handler, frame.data, frame.len);
+    if (!err) link->tail->skip = with_barrier;
+    kw_str_deinit(&frame);
+    return err;
 }
 
 /* Keeps the replies waiting and compares offsets again, with more time for the replicas. */
-static enum result poll_again(struct kw_link *link) {
+static void poll_again(struct kw_link *link) {
     struct kw_confirm *confirm = &link->confirm;
     confirm->poll_ms = confirm->poll_ms ? confirm->poll_ms * POLL_GROWTH : 1;
     confirm->sent_us = 0;
     kw_confirm_schedule(link, kw_worker_now_us(link->worker), confirm->wanted);
-    return PENDING;
 }
 
-/* The first INFO has the offset that the replies depend on, and the second has the replicas' progress. */
-static enum result read_offsets(struct kw_link *link, const char *text, const char *end, size_t *count) {
+/* Reports the result of a check. `doubt` is why the count is unknown, or "". */
+static void finish_check(struct kw_link *link, size_t count, const char *doubt) {
     struct kw_confirm *confirm = &link->confirm;
-    uint64_t offset = 0;
-    if (text[0] == '-') return FAILED;
-    if (!confirm->offset) {
-        if (!next_number(&text, end, "master_repl_offset:", &offset)) return FAILED;
-        confirm->offset = offset ? offset : 1;
-        return PENDING;
-    }
-    while (next_number(&text, end, "state=online,offset=", &offset)) *count += offset >= confirm->offset;
-    uint64_t limit_ms = kw_request_timeout_us(link->worker) / 1000 / POLL_GROWTH / POLL_GROWTH;
-    if (*count < confirm->wanted && confirm->unconfirmed && confirm->poll_ms < limit_ms) return poll_again(link);
-    confirm->poll_ms = 0;
-    return COUNTED;
-}
-
-static enum result read_reply(struct kw_link *link, const struct kw_request *wait, const char *text, size_t len,
-                              size_t *count) {
-    bool first_failed = wait->flags & KW_REQF_QUEUE_ERROR;
-    *count = 0;
-    if (link->confirm.poll_ms) return first_failed ? FAILED : read_offsets(link, text, text + len, count);
-    if (text[0] != ':') return FAILED;
-    *count = kw_digits(text + 1, text + len);
-    /* Without the barrier, WAIT's count is only an upper bound. */
-    return first_failed && *count > 0 && link->confirm.unconfirmed ? poll_again(link) : COUNTED;
-}
-
-static void on_reply(struct kw_link *link, struct kw_request *wait, const char *text, size_t len) {
-    struct kw_confirm *confirm = &link->confirm;
-    char doubt[ERROR_SHOWN_MAX + 100] = "";
-    size_t count;
-    enum result result = read_reply(link, wait, text, len, &count);
-    if (result == PENDING) return;
     confirm->sent_us = 0;
+    confirm->poll_ms = 0;
     /* Writes whose replies arrived after WAIT was sent also ran before it. */
     if (link->kind >= KW_LINK_SHARED_KINDS) confirm->due_us = 0;
     if (count < confirm->wanted) {
@@ -110,13 +72,9 @@ static void on_reply(struct kw_link *link, struct kw_request *wait, const char *
     } else if (confirm->wanted >= confirm->lacking) {
         confirm->lacking = 0;
     }
-    if (result == FAILED) {
-        snprintf(doubt, sizeof(doubt), "its node did not report the replication status (%.*s)",
-                 (int)kw_resp_line_len(text, len < ERROR_SHOWN_MAX ? len : ERROR_SHOWN_MAX), text);
-    }
     kw_link_user.confirmed(link, count, doubt);
     if (link->closing) return;
-    if (result == FAILED) {
+    if (doubt[0]) {
         /* The node may have become a replica. Close the link, so that unsent requests are rerouted. */
         kw_link_close(link, "the node did not report the replication status of recent writes");
     } else if (link->out.bytes) {
@@ -124,25 +82,73 @@ static void on_reply(struct kw_link *link, struct kw_request *wait, const char *
     }
 }
 
-/* The last request has two commands, and only the second reply goes to the handler. */
-static int send_check(struct kw_link *link, uint64_t now_us) {
-    static const struct kw_reply_handler handler = {.reply = on_reply};
+static void fail_check(struct kw_link *link, const char *text, size_t len) {
+    char doubt[ERROR_SHOWN_MAX + 100];
+    snprintf(doubt, sizeof(doubt), "its node did not report the replication status (%.*s)",
+             (int)kw_resp_line_len(text, len < ERROR_SHOWN_MAX ? len : ERROR_SHOWN_MAX), text);
+    finish_check(link, 0, doubt);
+}
+
+/* Takes the INFO before WAIT, which has the offset that the replies depend on. */
+static void on_offset(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
+    struct kw_node_info info;
+    char *text = kw_request_copy_reply(req);
+    if (!kw_node_info_parse(&info, text, req->reply.bytes)) fail_check(link, head, len);
+    link->confirm.offset = info.stream_offset > 0 ? (uint64_t)info.stream_offset : 1;
+    kw_free(text);
+}
+
+static void on_count(struct kw_link *link, struct kw_request *wait, const char *text, size_t len) {
+    link->confirm.count = (unsigned)kw_digits(text + 1, text + len);
+    link->confirm.barrier_failed = wait->flags & KW_REQF_QUEUE_ERROR;
+    if (text[0] != ':') fail_check(link, text, len);
+}
+
+static size_t count_replicas_at(struct kw_arg info, uint64_t offset) {
+    size_t count = 0;
+    for (struct kw_online_replica replica; kw_node_info_next_replica(&info, &replica);)
+        count += replica.offset >= offset;
+    return count;
+}
+
+/* Takes the INFO after WAIT. */
+static void on_status(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
     struct kw_confirm *confirm = &link->confirm;
-    struct kw_str text = {0};
-    int err = 0;
+    struct kw_node_info info;
+    char *text = kw_request_copy_reply(req);
+    bool valid = kw_node_info_parse(&info, text, req->reply.bytes);
+    size_t count = confirm->count;
+    bool inconclusive = confirm->barrier_failed && count > 0;
     if (confirm->poll_ms) {
-        confirm->offset = 0;
-        err = kw_link_send_command(link, &handler, "INFO replication");
-        kw_resp_command(&text, "WAIT %d %u", UNREACHABLE_COUNT, confirm->poll_ms);
-        kw_resp_command(&text, "INFO replication");
-    } else {
-        kw_confirm_append_barrier(&text);
-        kw_resp_command(&text, "WAIT %u %llu", confirm->due, (unsigned long long)timeout_ms(link, now_us));
+        uint64_t limit_ms = kw_request_timeout_us(link->worker) / 1000 / POLL_GROWTH / POLL_GROWTH;
+        count = count_replicas_at((struct kw_arg){text, req->reply.bytes}, confirm->offset);
+        inconclusive = count < confirm->wanted && confirm->poll_ms < limit_ms;
     }
-    if (!err) err = kw_link_send_internal(link, &handler, text.data, text.len);
-    if (!err) link->tail->skip = 1;
-    kw_str_deinit(&text);
-    return err;
+    kw_free(text);
+    if (!valid) {
+        fail_check(link, head, len);
+    } else if (!kw_node_history_verify(link, &info)) {
+        finish_check(link, 0, "its node was demoted before its replicas confirmed it");
+    } else if (inconclusive && confirm->unconfirmed) {
+        poll_again(link);
+    } else {
+        finish_check(link, count, "");
+    }
+}
+
+static int send_check(struct kw_link *link, uint64_t now_us) {
+    static const struct kw_reply_handler offset = {.reply = on_offset, .keeps_reply = true};
+    static const struct kw_reply_handler count = {.reply = on_count};
+    static const struct kw_reply_handler status = {.reply = on_status, .keeps_reply = true};
+    const struct kw_confirm *confirm = &link->confirm;
+    int err;
+    if (confirm->poll_ms) {
+        err = kw_link_send_command(link, &offset, "INFO replication");
+        if (!err) err = kw_confirm_send_wait(link, &count, false, UNREACHABLE_COUNT, confirm->poll_ms);
+    } else {
+        err = kw_confirm_send_wait(link, &count, true, confirm->due, timeout_ms(link, now_us));
+    }
+    return err ? err : kw_link_send_command(link, &status, "INFO replication");
 }
 
 static int start_check(struct kw_link *link, uint64_t now_us) {

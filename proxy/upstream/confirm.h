@@ -7,6 +7,8 @@
  * which moves the connection's offset to the end of the replication stream. If the node rejects the barrier, as it does
  * above maxmemory, the offsets in INFO are compared instead, which is slower.
  *
+ * INFO follows each WAIT, to verify that the node was a primary throughout (node_history.h).
+ *
  * WAIT blocks everything after it on its connection. So durable writes have separate shared links (KW_LINK_DURABLE),
  * and a slow replica does not delay other clients' reads.
  */
@@ -18,6 +20,7 @@
 #include <stdint.h>
 
 struct kw_link;
+struct kw_reply_handler;
 struct kw_request;
 struct kw_str;
 
@@ -30,7 +33,10 @@ struct kw_confirm {
     unsigned wanted;                /* replicas for the current or last WAIT */
     unsigned lacking;               /* fewer than this many confirmed recently; 0: enough did */
     unsigned poll_ms;               /* time allowed for this offset comparison; 0: the barrier is used */
-    uint64_t offset;                /* the primary's offset that they must reach; 0: not reported yet */
+    uint64_t offset;                /* the primary's offset that they must reach in that comparison */
+    unsigned count;                 /* the reply to the last WAIT */
+    bool barrier_failed;            /* that count is only an upper bound */
+    bool demoted;                   /* the node was demoted while requests were in flight; see node_history.h */
 };
 
 /* Schedules a WAIT for the next flush. `since_us` is when the first write that it covers was received. */
@@ -39,8 +45,12 @@ void kw_confirm_schedule(struct kw_link *link, uint64_t since_us, unsigned repli
 /* Queues WAIT before a flush, if due_us or sent_us is set. Returns false if the link must not write now. */
 bool kw_confirm_flush(struct kw_link *link);
 
-/* Queues a barrier for a WAIT that the caller sends itself. Its reply is dropped. Returns 0 or KW_ENOMEM. */
-int kw_confirm_barrier(struct kw_link *link);
+/*
+ * Queues WAIT, whose reply goes to `handler`. Its request has KW_REQF_QUEUE_ERROR if the node has rejected the barrier.
+ * Returns 0 or KW_ENOMEM.
+ */
+int kw_confirm_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
+                         unsigned replicas, uint64_t limit_ms);
 
 /* Appends the barrier command to a frame. It has one reply. */
 void kw_confirm_append_barrier(struct kw_str *frame);

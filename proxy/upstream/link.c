@@ -84,6 +84,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     kw_upstream_remove_link(link);
     if (!node->all) { /* a restart would go unnoticed */
         node->module = KW_MODULE_UNKNOWN;
+        node->history.disconnected = true;
         kw_script_seed_forget(node);
     }
     kw_link_user.lost(link, why);
@@ -103,6 +104,7 @@ static void on_end(struct kw_stream *stream, int err) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
     link->node->module = KW_MODULE_UNKNOWN;
+    link->node->history.disconnected = true;
     kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_strerror(stream, err));
     kw_server_refresh_topology(link->worker->server);
 }
@@ -210,6 +212,7 @@ static void queue_handshake(struct kw_link *link) {
         link->locks.module = KW_MODULE_ABSENT;
     } else {
         kw_key_locks_probe(link);
+        kw_node_history_refresh(link);
     }
 }
 
@@ -402,8 +405,10 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
 
 /* Handles uncommon prerequisites: scripts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+    if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
-    if (req->flags & KW_REQF_RUN && kw_link_query_run_id(link)) return KW_ENOMEM;
+    bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
+    if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_schedule(link, req->start_us, req->replicas);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in reply.c. */
@@ -415,7 +420,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
 static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO |
-                             KW_REQF_RUN | KW_REQF_DURABLE;
+                             KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_PROBE;
     expect_reply(link, req);
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;

@@ -37,10 +37,4 @@ uint64_t kw_link_sent_offset(const struct kw_link *link);
 /* Kills the link's script or function if it exceeds `script-kill-after` and has not written. Call on every tick. */
 void kw_script_kill_if_overdue(struct kw_link *link, uint64_t now_us);
 
-/*
- * Queries the node's run_id, once per link. It is in link->run before the next reply arrives; 0 there means that the
- * node was busy. Returns 0 or KW_ENOMEM.
- */
-int kw_link_query_run_id(struct kw_link *link);
-
 #endif

@@ -312,6 +312,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     check_held(link, now_us);
     kw_script_kill_if_overdue(link, now_us);
     kw_internal_resend_setup(link);
+    if (!link->closing) kw_node_history_tick(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }
 

@@ -28,6 +28,7 @@
 #include "proxy/upstream/login.h"
 #include "proxy/upstream/node_busy.h"
 #include "proxy/upstream/node_errors.h"
+#include "proxy/upstream/node_history.h"
 #include "proxy/upstream/rtt.h"
 
 struct kw_worker;
@@ -85,6 +86,7 @@ struct kw_node {
     bool leaving; /* a planned failover is replacing it; see topology.h */
     struct kw_node_busy busy;
     struct kw_node_functions functions;
+    struct kw_node_history history;
     uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
     uint64_t rejection_us;     /* when a lock last rejected a request; 0: never */
     uint64_t rejection_rtt_us; /* the round trip time of that request */
@@ -145,7 +147,7 @@ struct kw_link {
     struct kw_script_set scripts;      /* scripts loaded through this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
-    uint32_t run;                      /* identifies the node's process; 0: unknown. See node_run.c */
+    uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
     uint64_t connect_deadline_us;
     struct kw_handshake_ticket handshake;
     uint64_t last_read_us;
@@ -186,6 +188,8 @@ struct kw_link_user {
     void (*lost)(struct kw_link *link, const char *why);
     /* Reports that `count` replicas have the link's unconfirmed writes. `doubt` is why the count is unknown, or "". */
     void (*confirmed)(struct kw_link *link, size_t count, const char *doubt);
+    /* Reports that acknowledged writes in these slot ranges may be lost: see node_history.h. Must not use a link. */
+    void (*writes_lost)(struct kw_worker *worker, uint64_t ranges);
     /* Checks the deadlines of requests in flight, about ten times per second. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
 };

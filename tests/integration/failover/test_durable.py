@@ -211,6 +211,21 @@ class Frozen(Base):
             self.assertError(c("SET", self.key("k"), 2), "INDOUBT")
 
 
+class TwoReplicas(Base):
+    PRIMARIES = 1
+    REPLICAS = 2
+    DIRECTIVES = {**Base.DIRECTIVES, "durable": 2}
+
+    def test_one_acknowledgment_is_not_enough(self):
+        self.wait_writable()
+        c = self.client()
+        self.replica(0).freeze()
+        c.ok("CONFIG", "SET", "request-timeout", self.TIMEOUT_MS)
+        reply = c("SET", self.key("k"), 1)
+        self.assertError(reply, "INDOUBT")
+        self.assertIn("only 1 of 2 replicas confirmed it", reply.text)
+
+
 class Order(harness.ReferenceTest):
     """Compares random pipelines with a single Redis, because durable writes and reads use different connections."""
 

@@ -1,0 +1,65 @@
+/*
+ * Detects that a shard may have lost acknowledged writes, so that a confirmation from its replicas proves nothing
+ * about them. There are three causes, each reported through kw_link_user.writes_lost():
+ *
+ *   - A replica takes over the slots, and the metadata service has not announced a planned failover.
+ *   - The primary has restarted. Its run ID has changed.
+ *   - The primary was demoted and promoted again between two topologies. Every promotion changes master_replid2.
+ *
+ * The IDs come from INFO, which the first connection to a node sends before any write. INFO also follows every
+ * confirmation, because Valkey 9 keeps a WAIT blocked through a demotion. Worker thread only.
+ */
+#ifndef KW_PROXY_UPSTREAM_NODE_HISTORY_H
+#define KW_PROXY_UPSTREAM_NODE_HISTORY_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "cluster/slot.h"
+#include "cluster/topology/node_info.h"
+
+struct kw_link;
+struct kw_node;
+struct kw_worker;
+
+struct kw_node_history {
+    char run_id[KW_RUN_ID_LEN + 1];  /* "": unknown */
+    char replid2[KW_RUN_ID_LEN + 1]; /* since the node became a primary; "": unknown */
+    /* A promoted replica keeps its role here until it owns a slot. */
+    enum { KW_HISTORY_UNLISTED, KW_HISTORY_REPLICA, KW_HISTORY_PRIMARY } role;
+    bool disconnected; /* it may have restarted since run_id was read */
+    bool probing;      /* INFO is in flight */
+};
+
+/* A set of slots is approximated by 64 bits, each for a range. Returns the slot's bit. */
+static inline uint64_t kw_slot_range_bit(unsigned slot) {
+    return 1ULL << slot / (KW_SLOT_COUNT / 64);
+}
+
+/* Returns the ranges in which the node, which may be NULL, owns a slot, or in which a slot has no owner. */
+uint64_t kw_node_slot_ranges(const struct kw_worker *worker, const struct kw_node *node);
+
+/* Call before a slot's owner changes from `previous`, which may be NULL. `planned`: no write can have been lost. */
+void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous, bool planned);
+/* Records the role in a new topology, after its owners. A demotion closes the links that wait for replicas. */
+void kw_node_history_on_role(struct kw_node *node, bool primary);
+
+/*
+ * Queues INFO, which updates the history and link->run before the next reply arrives. link->run stays 0 if the node is
+ * busy. Returns 0 or KW_ENOMEM.
+ */
+int kw_node_history_probe(struct kw_link *link);
+/* Does the same only if the history is incomplete. Call it before the link's first write. */
+int kw_node_history_refresh(struct kw_link *link);
+/* Completes the history of a node that was promoted or has finished loading. Call it on every tick. */
+void kw_node_history_tick(struct kw_link *link);
+
+/* Call before a write that the replicas will confirm on this link. Returns 0 or KW_ENOMEM. */
+int kw_node_history_begin_write(struct kw_link *link);
+/*
+ * Takes the reply to the INFO replication that followed a confirmation. Returns true if the node has been a primary
+ * without interruption since the link's writes were sent.
+ */
+bool kw_node_history_verify(struct kw_link *link, const struct kw_node_info *info);
+
+#endif

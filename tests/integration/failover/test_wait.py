@@ -1,0 +1,218 @@
+"""WAIT, WAITAOF and `durable` confirm only writes that the current primary has."""
+
+import signal
+
+import pytest
+
+import harness
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+from restart_harness import upgrade
+
+NEVER_MS = 600000
+
+
+def is_waiting(node):
+    return node.info("clients")["blocked_clients"] != "0"
+
+
+def wait_synced(primary, count):
+    wait_until(lambda: harness.replicas_online([primary]) == count, 30, "the replicas to be online")
+
+
+def cut_replication(primary, replicas):
+    """The replicas stay reachable, but get no more writes until resume_replication()."""
+    for replica in replicas:
+        replica("CONFIG", "SET", "masterauth", "wrong")
+    primary("CLIENT", "KILL", "TYPE", "replica")
+
+
+def resume_replication(replicas):
+    for replica in replicas:
+        replica("CONFIG", "SET", "masterauth", "")
+
+
+class Base(harness.ProxyTest):
+    PRIMARIES = 1
+    NODE_TIMEOUT = NEVER_MS
+    DIRECTIVES = {"workers": 1, "request-timeout": NEVER_MS}
+
+    def assert_lost(self, reply):
+        self.assertError(reply, "INDOUBT")
+        self.assertIn("Earlier writes may be lost", reply.text)
+
+    def take_over(self, new, old):
+        """Promotes `new` at once, and waits until `old` has discarded its own data."""
+        wait_until(self.cluster.epochs_settled, 30, "the epochs to settle")
+        new("CLUSTER", "FAILOVER", "TAKEOVER")
+        wait_until(lambda: old.info("replication").get("master_link_status") == "up", 30, "the old primary to follow")
+
+
+class Unplanned(Base):
+    """The test promotes the replicas itself, so that it decides which writes are lost."""
+
+    REPLICAS = 2
+
+    def setUp(self):
+        self.cluster.heal()
+        self.primary = self.cluster.primary_of(0)
+        self.replicas = [node for node in self.cluster.nodes if node is not self.primary]
+        wait_synced(self.primary, 2)
+        self.c = self.client()
+        wait_until(lambda: self.c.pipeline([("SET", "k", "old"), ("WAIT", 2, 100)])[1] == 2, 30, "a replicated write")
+
+    @pytest.mark.core
+    def test_failover_loses_the_write(self):
+        reader, blocked, other = self.client(), self.client(), self.client()
+        cut_replication(self.primary, self.replicas)
+        for client in (self.c, blocked, other):
+            client.ok("SET", "k", "new")
+        reader.ok("GET", "k")
+        blocked.cmd("WAIT", 3, 0)
+        wait_until(lambda: is_waiting(self.primary), what="WAIT to block")
+        self.primary.kill()
+        resume_replication(self.replicas)
+        self.replicas[0]("CLUSTER", "FAILOVER", "TAKEOVER")
+        self.assert_lost(blocked.read())
+        self.assertEqual(reader("WAIT", 1, 0), 1)
+        for _ in range(2):
+            self.assert_lost(self.c("WAIT", 1, 0))
+        self.assertEqual(self.c("GET", "k"), b"old")
+        self.assertEqual(self.c.pipeline([("SET", "k", "again"), ("WAIT", 1, 0)]), [b"OK", 1])
+        other.ok("SET", "later", 1)
+        has_waitaof = harness.server_release() != "redis-7.0"
+        self.assert_lost(other("WAITAOF", 0, 0, 0) if has_waitaof else other("WAIT", 0, 0))
+
+
+class Restarted(Base):
+    def test_restart_loses_the_write(self):
+        c, primary = self.client(), self.cluster.nodes[0]
+        c.ok("SET", "k", 1)
+        primary("CLIENT", "KILL", "TYPE", "normal")
+        self.assertEqual(c("WAIT", 0, 0), 0, "a broken connection loses nothing")
+        primary.restart()
+        later = self.client()
+        self.assertEqual(later.pipeline([("SET", "later", 1), ("WAIT", 0, 0)]), [b"OK", 0])
+        self.assert_lost(c("WAIT", 0, 0))
+
+    def test_hot_restart_keeps_track_of_the_writes(self):
+        primary, proxy = self.cluster.nodes[0], self.start_proxy(self.DIRECTIVES)
+        with proxy.client() as before, proxy.client() as after, proxy.client() as safe:
+            before.ok("SET", "k", 1)
+            primary.restart()
+            for client in (after, safe):
+                client.ok("SET", "k", 2)
+            self.assertEqual(upgrade(proxy).wait(60 * harness.TIME_SCALE), 0)
+            self.assert_lost(before("WAIT", 0, 0))
+            self.assertEqual(safe("WAIT", 0, 0), 0)
+            primary.restart()
+            self.assert_lost(after("WAIT", 0, 0))
+
+    def test_first_replica_changes_only_the_replication_id(self):
+        c, primary = self.client(), self.cluster.nodes[0]
+        c.ok("SET", "k", 1)
+        primary("DEBUG", "CHANGE-REPL-ID")
+        self.assertEqual(c("WAIT", 0, 0), 0)
+
+
+class Repromoted(Base):
+    """The primary is demoted and promoted again during a WAIT. Valkey 9 keeps it blocked, and then counts the replica."""
+
+    REPLICAS = 1
+
+    def lose_write(self, send, proxy_notices):
+        primary = self.cluster.primary_of(0)
+        replica = next(node for node in self.cluster.nodes if node is not primary)
+        wait_synced(primary, 1)
+        proxy = self.start_proxy({**self.DIRECTIVES, "durable": 1})
+        with proxy.client() as c:
+            wait_until(lambda: c("SET", "k", "old") == b"OK", 30, "a durable write")
+            cut_replication(primary, [replica])
+            send(c)
+            wait_until(lambda: is_waiting(primary), what="WAIT to block")
+            if not proxy_notices:
+                proxy.proc.send_signal(signal.SIGSTOP)
+            try:
+                self.take_over(replica, primary)
+                resume_replication([replica])
+                self.take_over(primary, replica)
+                # The replica must acknowledge an offset beyond that of the lost write.
+                primary("SET", "filler", "x" * 10000)
+                wait_until(lambda: not is_waiting(primary), what="the node to end the WAIT")
+            finally:
+                proxy.proc.send_signal(signal.SIGCONT)
+            reply = c.read()
+        self.assertEqual(primary("GET", "k"), b"old")
+        return reply
+
+    @pytest.mark.core
+    def test_durable(self):
+        for proxy_notices in (False, True):
+            self.assertError(self.lose_write(lambda c: c.cmd("SET", "k", "new"), proxy_notices), "INDOUBT")
+
+    @pytest.mark.core
+    def test_wait(self):
+        def send(c):
+            c.ok("CONFIG", "SET", "durable", 0)
+            c.ok("SET", "k", "new")
+            c.cmd("WAIT", 1, 0)
+
+        for proxy_notices in (False, True):
+            self.assert_lost(self.lose_write(send, proxy_notices))
+
+
+class Managed(Base):
+    PRIMARIES = 2
+    REPLICAS = 1
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = cls.pooled_cluster()
+        cls.meta = MetaCluster(1, {"down-after": 60000, "move-together-for": 0})
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.proxy = harness.Proxy(None, {**cls.DIRECTIVES, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses()})
+
+    def setUp(self):
+        def healthy():
+            nodes = [pairs(fields) for fields in self.meta.leader().keyway("NODES")]
+            return all(node["reachable"] and not node["failed"] for node in nodes)
+
+        self.cluster.heal()
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2 and healthy(), 30, "a healthy cluster")
+
+    def fail_over(self, shard):
+        primary = self.cluster.primary_of(shard)
+        wait_until(lambda: self.meta.leader().keyway("FAILOVER", primary.addr) == b"OK", 30, "a planned failover")
+        self.assertIsNot(self.cluster.primary_of(shard), primary)
+
+    def test_planned_failovers_lose_nothing(self):
+        c, blocked = self.client(), self.client()
+        for client in (c, blocked):
+            client.ok("SET", self.cluster.key(0), 1)
+        blocked.cmd("WAIT", 2, 3000)
+        wait_until(lambda: is_waiting(self.cluster.primary_of(0)), what="WAIT to block")
+        for _ in range(2):
+            self.fail_over(0)
+            self.assertEqual(c.pipeline([("INCR", self.cluster.key(0)), ("WAIT", 1, 0)])[1], 1)
+        self.assertIn(blocked.read(), (0, 1))
+
+    def test_slot_migration_loses_nothing(self):
+        c, key = self.client(), self.cluster.key(0, n=5)
+        c.ok("SET", key, 1)
+        self.cluster.migrate_slot(harness.slot_of(key), self.cluster.primary_of(1))
+        self.assertEqual(c.pipeline([("INCR", key), ("WAIT", 1, 0)]), [2, 1])
+
+    def test_crash_concerns_only_the_writers_of_that_shard(self):
+        keys = [self.cluster.key(shard) for shard in range(2)]
+        elsewhere, transaction, flush = self.client(), self.client(), self.client()
+        commands = [("MULTI",), ("SET", keys[0], 1), ("SET", keys[1], 1), ("EXEC",)]
+        flush.ok("FLUSHALL")
+        wait_until(lambda: transaction.pipeline(commands)[-1] == [b"OK", b"OK"], 30, "a cross-slot write")
+        elsewhere.ok("SET", keys[0], 2)
+        primary = self.cluster.primary_of(1)
+        primary.kill()
+        self.assertEqual(elsewhere("GET", keys[1]), b"1")
+        self.assertEqual(elsewhere("WAIT", 0, 0), 0)
+        for client in (transaction, flush):
+            self.assert_lost(client("WAIT", 0, 0))
