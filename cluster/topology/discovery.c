@@ -295,6 +295,7 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
     if (!topo) return NULL;
     describe_server(d, topo);
     mark_fenced(d, topo);
+    kw_disc_hint_mark_in_sync(d->hint, topo);
     return topo;
 }
 

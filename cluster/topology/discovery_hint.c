@@ -129,6 +129,16 @@ void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *co
     out[1] = hint->echo;
 }
 
+void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topology *topo) {
+    for (unsigned i = 0; i < topo->node_count; i++) topo->nodes[i].sync = KW_SYNC_UNKNOWN;
+    for (unsigned i = 0; hint && i < hint->node_count; i++) {
+        int index = kw_topology_find_id(topo, hint->nodes[i].id);
+        int primary = index < 0 ? -1 : topo->nodes[index].primary_index;
+        if (primary >= 0 && strcmp(topo->nodes[primary].id, hint->nodes[i].primary_id) == 0)
+            topo->nodes[index].sync = hint->nodes[i].sync;
+    }
+}
+
 bool kw_disc_hint_is_foreign(const struct kw_disc_hint *hint, const struct kw_topology *topo) {
     for (unsigned i = 0; i < hint->node_count; i++) {
         if (kw_topology_find_id(topo, hint->nodes[i].id) >= 0) return false;

@@ -115,6 +115,8 @@ void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *co
 
 /* Returns true if the hint has no node in common with `topo`, which must not be NULL. */
 bool kw_disc_hint_is_foreign(const struct kw_disc_hint *hint, const struct kw_topology *topo);
+/* Sets `sync` for every node of an unpublished topology. `hint` may be NULL. */
+void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topology *topo);
 /* Returns true if any view comes from a node in the hint, and includes other nodes or slots. */
 bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n);
 /* Gets the address of the nth node; `*host` is NULL if it is unknown. Returns false past the end. */

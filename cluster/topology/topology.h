@@ -21,6 +21,20 @@ enum {
     KW_TOPO_ADDR_SIZE = 264,  /* "host:port" including the NUL */
 };
 
+/* A replica's place in its shard's in-sync set, which the metadata service keeps (cluster/failover/in_sync.h). */
+enum kw_sync {
+    KW_SYNC_UNKNOWN, /* only in a topology: no slot map lists the node as a replica of this primary */
+    KW_SYNC_OUT,     /* it may lack writes of any age; also the value of a primary in a slot map */
+    KW_SYNC_JOINING, /* transactions already wait for it, but it cannot be promoted yet */
+    KW_SYNC_IN,      /* a member: it can be promoted automatically */
+};
+
+/* Returns a static word for logs and replies. */
+static inline const char *kw_sync_name(enum kw_sync sync) {
+    static const char *const names[] = {"unknown", "out-of-sync", "joining", "in-sync"};
+    return names[sync];
+}
+
 struct kw_topo_node {
     char id[KW_TOPO_ID_LEN + 1];
     char host[KW_TOPO_HOST_MAX + 1];
@@ -37,6 +51,7 @@ struct kw_topo_node {
     bool fenced;            /* a failover is reassigning its slots; send it nothing */
     bool leaving;           /* planned failover; only durable writes wait for the new primary */
     bool reachable;         /* the control link is up, and the node has sent a view */
+    enum kw_sync sync;      /* from the latest slot map; unknown while the metadata service is unreachable */
     int primary_index;      /* index of a replica's primary; its own for a primary; -1 if unknown */
     unsigned slot_count;    /* number of slots owned */
     unsigned replica_first; /* index of its first replica in kw_topology.replicas */

@@ -15,6 +15,7 @@ struct kw_topo_view_node {
     bool fail;
     bool nofailover;
     bool unusable_address; /* see kw_topo_view_unusable_address() */
+    enum kw_sync sync;     /* known only in the view of a slot map */
     uint64_t epoch;
     unsigned slot_count;
 };

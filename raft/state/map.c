@@ -61,6 +61,7 @@ struct kw_map *kw_map_from_topology(const struct kw_topology *topo) {
         node->port = from->port;
         node->primary = from->primary;
         node->failed = from->failed;
+        node->sync = KW_SYNC_OUT;
         node->primary_index = from->primary_index;
         node->config_epoch = from->config_epoch;
         if (node->config_epoch > map->highest_epoch) map->highest_epoch = node->config_epoch;
@@ -71,7 +72,8 @@ struct kw_map *kw_map_from_topology(const struct kw_topology *topo) {
 bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b) {
     return strcmp(a->id, b->id) == 0 && strcmp(a->host, b->host) == 0 && a->port == b->port &&
            a->primary == b->primary && a->failed == b->failed && a->primary_index == b->primary_index &&
-           a->config_epoch == b->config_epoch;
+           a->config_epoch == b->config_epoch && a->history == b->history && a->left_ms == b->left_ms &&
+           (a->sync == b->sync || (a->sync <= KW_SYNC_OUT && b->sync <= KW_SYNC_OUT));
 }
 
 bool kw_map_equal(const struct kw_map *a, const struct kw_map *b) {
@@ -158,6 +160,10 @@ static struct kw_map *copy_map(const struct kw_map *map, uint64_t epoch) {
     return fresh;
 }
 
+struct kw_map *kw_map_clone(const struct kw_map *map) {
+    return copy_map(map, 0);
+}
+
 /* Passes the slots and the replicas of `from` to `to`, and makes `from` a replica too. */
 static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -180,6 +186,8 @@ struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, u
     if (from >= 0 && fresh->nodes[from].primary) replace_primary(fresh, from, to, epoch, dead);
     fresh->nodes[to].primary = true;
     fresh->nodes[to].failed = false;
+    fresh->nodes[to].sync = KW_SYNC_OUT;
+    fresh->nodes[to].history = fresh->nodes[to].left_ms = 0;
     return fresh;
 }
 

@@ -22,6 +22,9 @@ struct kw_map_node {
     bool failed;
     int primary_index; /* a primary's own index; -1 if unknown */
     uint64_t config_epoch;
+    enum kw_sync sync; /* never KW_SYNC_UNKNOWN in a decoded map */
+    uint64_t history;  /* of a member: kw_sync_history() of the replication ID that it follows; otherwise 0 */
+    uint64_t left_ms;  /* of another replica: the Unix time until which it had its shard's writes; 0 if unknown */
 };
 
 struct kw_map {
@@ -43,7 +46,7 @@ bool kw_map_shares_a_node(const struct kw_map *a, const struct kw_map *b);
 struct kw_map *kw_map_empty(void);
 /* Builds a map with version 0 from a topology. The caller owns the only reference. */
 struct kw_map *kw_map_from_topology(const struct kw_topology *topo);
-/* Compares nodes, roles, slot owners and config epochs. Ignores `version` and `highest_epoch`. */
+/* Compares nodes, roles, in-sync sets, slot owners and config epochs. Ignores `version` and `highest_epoch`. */
 bool kw_map_equal(const struct kw_map *a, const struct kw_map *b);
 
 /* A portable, checksummed encoding. Decoding untrusted input returns 0, KW_EPROTOCOL, KW_EUNKNOWN or KW_ENOMEM. */
@@ -62,9 +65,13 @@ bool kw_map_owns_slots(const struct kw_map *map, int node);
 /*
  * Returns a new map after a failover. Replica `to` gets its primary's slots and a new epoch, and the rest of the shard
  * replicates from it. `from` is the replaced primary, or -1 if it is unknown. If `dead`, it is marked as failed until
- * it is seen again. The result is the same if `map` already shows a part of the promotion.
+ * it is seen again. The other members of the in-sync set stay members. The result is the same if `map` already shows a
+ * part of the promotion.
  */
 struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead);
+
+/* Returns a copy with version 0, which the caller may change until it shares it. */
+struct kw_map *kw_map_clone(const struct kw_map *map);
 
 /* Returns a new map in which the primary `to` owns `slots` and has a new epoch. */
 struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch);

@@ -2,8 +2,9 @@
  * Encodes and decodes slot maps:
  *
  *   "KWMP", u8 format, u8 flags (1: standalone), u16 nodes, u64 version, u64 highest epoch
- *   nodes: 40-byte ID, u8 flags (1: primary, 2: failed), u16 port, u16 primary index + 1 (0: unknown), u64 epoch,
- *          u8 host length, host
+ *   nodes: 40-byte ID, u8 flags (1: primary, 2: failed, 4: joining, 8: in sync, 16: has left), u16 port,
+ *          u16 primary index + 1 (0: unknown), u64 epoch, u8 host length, host, u64 history if it is in sync,
+ *          u64 time if it has left
  *   slots, run-length encoded: u16 slots, u16 owner + 1 (0: none)
  *   u64 checksum
  *
@@ -16,7 +17,8 @@
 #include "raft/state/hash.h"
 #include "raft/state/map_internal.h"
 
-enum { FORMAT = 1, FLAG_STANDALONE = 1, FLAG_PRIMARY = 1, FLAG_FAILED = 2, SEED = 0x6d6170 /* "map" */ };
+enum { FORMAT = 1, FLAG_STANDALONE = 1, SEED = 0x6d6170 /* "map" */ };
+enum { FLAG_PRIMARY = 1, FLAG_FAILED = 2, FLAG_JOINING = 4, FLAG_IN_SYNC = 8, FLAG_LEFT = 16, NODE_FLAGS = 31 };
 
 static const char magic[4] = {'K', 'W', 'M', 'P'};
 
@@ -36,13 +38,19 @@ int kw_map_open(struct kw_reader *reader, const void *bytes, size_t len, const c
 
 void kw_map_encode_node(struct kw_str *out, const struct kw_map_node *node) {
     size_t host_len = strlen(node->host);
+    unsigned flags = (node->primary ? FLAG_PRIMARY : 0U) | (node->failed ? FLAG_FAILED : 0U);
+    if (node->sync == KW_SYNC_JOINING) flags |= FLAG_JOINING;
+    if (node->sync == KW_SYNC_IN) flags |= FLAG_IN_SYNC;
+    if (node->left_ms) flags |= FLAG_LEFT;
     kw_str_append(out, node->id, KW_TOPO_ID_LEN);
-    kw_str_append_number(out, 1, (node->primary ? FLAG_PRIMARY : 0U) | (node->failed ? FLAG_FAILED : 0U));
+    kw_str_append_number(out, 1, flags);
     kw_str_append_number(out, 2, node->port);
     kw_str_append_number(out, 2, (uint64_t)node->primary_index + 1);
     kw_str_append_number(out, 8, node->config_epoch);
     kw_str_append_number(out, 1, host_len);
     kw_str_append(out, node->host, host_len);
+    if (flags & FLAG_IN_SYNC) kw_str_append_number(out, 8, node->history);
+    if (flags & FLAG_LEFT) kw_str_append_number(out, 8, node->left_ms);
 }
 
 bool kw_map_decode_node(struct kw_map_node *node, struct kw_reader *reader) {
@@ -54,7 +62,11 @@ bool kw_map_decode_node(struct kw_map_node *node, struct kw_reader *reader) {
     node->config_epoch = kw_reader_number(reader, 8);
     size_t host_len = (size_t)kw_reader_number(reader, 1);
     const unsigned char *host = kw_reader_take(reader, host_len);
-    if (!id || !host || flags > (FLAG_PRIMARY | FLAG_FAILED)) return false;
+    if (flags & FLAG_IN_SYNC) node->history = kw_reader_number(reader, 8);
+    if (flags & FLAG_LEFT) node->left_ms = kw_reader_number(reader, 8);
+    if (!id || !host || reader->bad || flags > NODE_FLAGS) return false;
+    if ((flags & FLAG_JOINING && flags & FLAG_IN_SYNC) || (flags & FLAG_LEFT && !node->left_ms)) return false;
+    node->sync = flags & FLAG_IN_SYNC ? KW_SYNC_IN : flags & FLAG_JOINING ? KW_SYNC_JOINING : KW_SYNC_OUT;
     memcpy(node->id, id, KW_TOPO_ID_LEN);
     memcpy(node->host, host, host_len);
     node->primary = flags & FLAG_PRIMARY;

@@ -40,9 +40,11 @@ void kw_map_nodes_text(struct kw_str *out, const struct kw_map *map, unsigned se
         const struct kw_map_node *node = &map->nodes[i];
         bool follows = !node->primary && node->primary_index >= 0;
         unsigned bus = node->port + 10000 <= UINT16_MAX ? node->port + 10000 : 0;
-        kw_str_printf(out, "%s %s:%u@%u %s%s%s %s 0 0 %llu connected", node->id, node->host, node->port, bus,
-                      i == self ? "myself," : "", node->primary ? "master" : "slave", node->failed ? ",fail" : "",
-                      follows ? map->nodes[node->primary_index].id : "-", (unsigned long long)node->config_epoch);
+        kw_str_printf(out, "%s %s:%u@%u %s%s%s", node->id, node->host, node->port, bus, i == self ? "myself," : "",
+                      node->primary ? "master" : "slave", node->failed ? ",fail" : "");
+        if (follows && node->sync) kw_str_printf(out, ",%s", kw_sync_name(node->sync));
+        kw_str_printf(out, " %s 0 0 %llu connected", follows ? map->nodes[node->primary_index].id : "-",
+                      (unsigned long long)node->config_epoch);
         write_slots(out, runs, head[i]);
         kw_str_append_text(out, "\n");
     }
