@@ -502,6 +502,9 @@ static int start_meta_sync(struct kw_process *process) {
         .id = process->server.info.run_id,
         .address = process->server.address,
         .workers = worker_count(settings),
+        .user = settings->client_username[0]    ? settings->client_username
+                : settings->cluster_username[0] ? settings->cluster_username
+                                                : "default",
         .sentinel_port = (unsigned)(settings->sentinel.port ? settings->sentinel.port : settings->sentinel.tls_port),
         .has_seeds = seeds(process) != NULL,
         .discovery = process->discovery,

@@ -23,7 +23,8 @@ const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node
 static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxies) {
     doctor->proxies = (unsigned)kw_cli_list_len(proxies);
     KW_CLI_FOREACH (proxy, proxies) {
-        const char *version = kw_cli_map_text(proxy, "version");
+        const char *version = kw_cli_map_text(proxy, "version"), *user = kw_cli_map_text(proxy, "user");
+        kw_str_append(&doctor->users, user, strlen(user) + 1);
         if (strcmp(version, KW_VERSION) != 0)
             kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_cli_map_text(proxy, "address"), version, NULL);
     }
@@ -116,7 +117,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_settings(doctor);
     kw_cli_doctor_check_resync_delay(doctor);
-    kw_cli_doctor_check_scripts(doctor);
+    kw_cli_doctor_probe_primaries(doctor);
     check_module(doctor);
     kw_cli_doctor_sort(doctor);
 }
@@ -130,6 +131,7 @@ static void doctor_deinit(struct kw_cli_doctor *doctor) {
     }
     kw_free(doctor->samples);
     kw_free(doctor->findings);
+    kw_str_deinit(&doctor->users);
     kw_str_deinit(&doctor->skipped);
 }
 

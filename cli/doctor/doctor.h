@@ -14,6 +14,7 @@
 /* In the order of the report: faults that lose data or block clients come first. */
 enum kw_cli_fault {
     KW_FAULT_DOWN,
+    KW_FAULT_WRITES,
     KW_FAULT_METADATA,
     KW_FAULT_FAILOVER_PAUSED,
     KW_FAULT_NO_OWNER,
@@ -75,6 +76,7 @@ struct kw_cli_doctor {
     struct kw_str skipped; /* checks that could not run, one per line */
     unsigned long long keys, sampled;
     unsigned proxies;
+    struct kw_str users; /* that the proxies run client commands as, each terminated by NUL */
     unsigned unavailable_slots;
     bool cross_slot_writes; /* the metadata service has enabled them */
 };
@@ -95,7 +97,7 @@ void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_keys(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor);
-void kw_cli_doctor_check_scripts(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_probe_primaries(struct kw_cli_doctor *doctor);
 
 /* Sorts the findings by subject, so that the output is stable. */
 void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);

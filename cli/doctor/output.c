@@ -19,6 +19,7 @@ static const struct fault_texts {
     [KW_FAULT_DOWN] = {"down", "", "",
                        "Commands on keys in these slots fail. If a whole shard is down, restart its primary first, "
                        "because it has the most recent data."},
+    [KW_FAULT_WRITES] = {"writes-rejected", "", "", "Clients cannot write to the keys of this shard."},
     [KW_FAULT_METADATA] =
         {"metadata", "", "",
          "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},

@@ -100,8 +100,8 @@ static void check_members(struct kw_cli_status *status, const struct kw_cli_meta
     }
 }
 
-static void add_failover_problems(struct kw_cli_status *status) {
-    KW_CLI_FOREACH (problem, kw_cli_map_get(status->status, "problems"))
+static void add_problems(struct kw_cli_status *status, const char *field) {
+    KW_CLI_FOREACH (problem, kw_cli_map_get(status->status, field))
         reason_add(status, "%s", kw_cli_reply_text(problem));
 }
 
@@ -167,7 +167,7 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
     kw_cli_status_read_members(status, link);
     if (!status->reached) return;
     status->proxies = fetch_list(status, link, "PROXIES");
-    add_failover_problems(status);
+    add_problems(status, "problems");
     check_proxies(status);
 }
 
@@ -183,7 +183,8 @@ void kw_cli_status_read(struct kw_cli_status *status, struct kw_cli_meta_link *l
     status->proxies = fetch_list(status, link, "PROXIES");
     status->operations = fetch_list(status, link, "OPS");
     add_down_shards(status);
-    add_failover_problems(status);
+    add_problems(status, "shard_problems");
+    add_problems(status, "problems");
     check_cluster(status);
     check_proxies(status);
 }

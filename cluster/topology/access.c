@@ -66,6 +66,8 @@ static const struct {
     {"EXEC", "", KW_CAN_MIGRATE},
     {"CLIENT LIST", "", KW_CAN_MIGRATE},
     {"CLIENT KILL", "ID 1", KW_CAN_MIGRATE},
+    {"SETRANGE", "key 0 value", KW_CAN_PROBE},
+    {"ACL DRYRUN", "user command", KW_CAN_PROBE},
 };
 _Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_access.denied has one bit per command");
 

@@ -22,6 +22,7 @@ enum kw_capability {
     KW_CAN_PAUSE = 1 << 3,  /* hold writes during a planned failover */
     KW_CAN_REJOIN = 1 << 4, /* turn a former primary into a replica */
     KW_CAN_MIGRATE = 1 << 5,
+    KW_CAN_PROBE = 1 << 6, /* find out whether a primary accepts writes */
     KW_CAN_FAIL_OVER = KW_CAN_MONITOR | KW_CAN_CONFIGURE | KW_CAN_PROMOTE,
 };
 

@@ -1,4 +1,4 @@
-/* Builds the scripting probe and classifies its errors. */
+/* Builds the probes and classifies their errors. */
 #include "lua/rewrite/probe.h"
 
 #include <stdio.h>
@@ -9,17 +9,43 @@
 #include "cluster/topology/lock_module.h"
 #include "lua/scripts/embedded.h"
 
-void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot) {
-    *probe = (struct kw_script_probe){.argv = {"EVAL", kw_lua_checks_probe, "1", probe->key}};
+void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user) {
+    *probe = (struct kw_script_probe){
+        .argv = {"EVAL", kw_lua_checks_probe, "1", probe->key},
+        /* An empty range passes every check that a write must pass, and neither creates nor changes the key. */
+        .write_argv = {"SETRANGE", probe->key, "0", ""},
+        .user_argv = {"ACL", "DRYRUN", user, "SET", probe->key, ""},
+    };
     snprintf(probe->key, sizeof(probe->key), "keyway:probe:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
 }
 
 bool kw_script_probe_is_inconclusive(const char *error) {
     static const char *const codes[] = {"MOVED ",   "ASK ",        "TRYAGAIN ", "CLUSTERDOWN ",
                                         "LOADING ", "MASTERDOWN ", "BUSY ",     "NOAUTH "};
+    if (strstr(error, "MISCONF ")) return true;     /* the node rejects the script's PING along with all writes */
     if (strstr(error, "user_script")) return false; /* the node accepted the key, and then the script failed */
     for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
         if (strncmp(error, codes[i], strlen(codes[i])) == 0) return true;
     }
     return kw_module_is_rejection(error);
+}
+
+const char *kw_write_probe_explain(const char *error) {
+    static const struct {
+        const char *prefix, *text;
+    } causes[] = {
+        {"NOREPLICAS ", "It has fewer good replicas than 'min-replicas-to-write'. Restore its replicas, or lower that "
+                        "setting. `keyway-cli export --switch` raises it to make the cluster read-only."},
+        {"MISCONF ", "It cannot write to disk. Check its log and the free space, then run `BGSAVE` on it."},
+        {"OOM ", "It has reached 'maxmemory' and cannot evict keys. Raise the limit, or delete keys."},
+        {"CLUSTERDOWN ", "It considers the cluster down. Restart the nodes that its `CLUSTER NODES` lists as failed, "
+                         "and check that the nodes can reach each other's cluster bus port."},
+        {"BUSY ", "A script is blocking it. Run `SCRIPT KILL` or `FUNCTION KILL` on it."},
+        {"NOPERM for the proxies' ", "Restore that user's permissions on the node with `ACL SETUSER`."},
+        {KW_WRITE_PROBE_TIMEOUT, "Its writes are probably paused. Run `CLIENT UNPAUSE` on it."},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(causes); i++) {
+        if (strncmp(error, causes[i].prefix, strlen(causes[i].prefix)) == 0) return causes[i].text;
+    }
+    return NULL;
 }

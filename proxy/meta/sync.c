@@ -484,6 +484,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         .version = KW_VERSION,
         .workers = opts->workers,
         .sentinel_port = opts->sentinel_port,
+        .user = opts->user,
     };
     struct kw_meta_sync *sync = kw_calloc(1, sizeof(*sync));
     sync->discovery = opts->discovery;

@@ -24,6 +24,7 @@ struct kw_meta_sync_options {
     const char *id;                  /* ID of this process */
     const char *address;             /* "host:port" that this proxy listens on; the host may be a wildcard */
     unsigned workers;                /* number of worker threads */
+    const char *user;                /* the ACL user that runs client commands on the nodes; copied */
     unsigned sentinel_port;          /* at which other proxies check this one; 0: none */
     bool has_seeds;                  /* discovery can find the Redis nodes without the service */
     struct kw_discovery *discovery;  /* borrowed; must outlive this */

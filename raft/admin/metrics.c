@@ -97,6 +97,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
         {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
         {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
+        {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
         {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},

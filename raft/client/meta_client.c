@@ -53,9 +53,9 @@ enum state { WAITING, CONNECTING, GREETING, FOLLOWING, LEAVING, CLOSED };
 
 struct kw_meta_client {
     uv_loop_t *loop;
-    struct kw_meta_client_options opts; /* its strings are not used */
-    char *secret;                       /* owned; may be NULL */
-    char *id, *address, *proxy_version; /* owned; id is NULL if it does not register */
+    struct kw_meta_client_options opts;        /* its strings are not used */
+    char *secret;                              /* owned; may be NULL */
+    char *id, *address, *proxy_version, *user; /* owned; id is NULL if it does not register */
     unsigned workers, sentinel_port;
     char *settings; /* owned; report on cluster-wide settings, or NULL */
     struct kw_meta_nodes nodes;
@@ -176,6 +176,7 @@ static void send_register(struct kw_meta_client *c) {
     struct kw_str report = {0};
     if (c->draining) kw_str_append_text(&report, "draining;");
     if (c->sentinel_port) kw_str_printf(&report, "sentinel %u;", c->sentinel_port);
+    if (c->user) kw_str_printf(&report, "user %s;", c->user);
     if (c->settings) kw_str_append_text(&report, c->settings);
     send_internal(c, KW_META_CALL_REGISTER,
                   report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
@@ -630,6 +631,7 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
         c->id = kw_strdup(opts->identity->id);
         c->address = kw_strdup(opts->identity->address);
         c->proxy_version = kw_strdup(opts->identity->version);
+        if (opts->identity->user) c->user = kw_strdup(opts->identity->user);
         c->workers = opts->identity->workers;
         c->sentinel_port = opts->identity->sentinel_port;
     }
@@ -739,6 +741,7 @@ static void on_timer_closed(uv_handle_t *handle) {
     kw_free(c->id);
     kw_free(c->address);
     kw_free(c->proxy_version);
+    kw_free(c->user);
     kw_free(c->settings);
     kw_free(c);
     if (closed) closed(ctx);

@@ -35,6 +35,7 @@ struct kw_meta_client_identity {
     const char *version;
     unsigned workers;
     unsigned sentinel_port; /* at which other proxies check this one; 0: none */
+    const char *user;       /* the ACL user that runs its clients' commands on the Redis nodes; may be NULL */
 };
 
 /* The state of the connection. Unknown strings are "". */

@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "raft/failover/maintenance.h"
 
 enum { CHECK_TIMEOUT_MS = 2000 };
 
@@ -19,6 +20,7 @@ static const struct {
     {KW_CAN_PAUSE, "Planned failover is disabled for its shard"},
     {KW_CAN_REJOIN, "Keyway cannot make it a replica if it returns as a primary after a failover"},
     {KW_CAN_MIGRATE, "Slot migration is disabled"},
+    {KW_CAN_PROBE, "Keyway may not notice if it rejects writes"},
 };
 
 static const char advice[] = "Allow these commands for 'cluster-username', and do not rename them.";
@@ -47,6 +49,15 @@ void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list
         if (text.len) kw_api_list_printf(list, "%s. %s. %s", text.data, features[i].impact, advice);
         kw_str_deinit(&text);
     }
+}
+
+struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {
+    struct kw_api_list list = {0};
+    struct kw_str text = {0};
+    if (kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, &text))
+        kw_api_list_printf(&list, "%s", text.data);
+    kw_str_deinit(&text);
+    return list;
 }
 
 /* ---- KEYWAY CHECK */

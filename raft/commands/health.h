@@ -13,6 +13,9 @@ void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list
 /* Appends a message for each maintenance step that Redis nodes keep rejecting. */
 void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list);
 
+/* Returns what keeps shards from accepting writes or from failing over safely. The caller frees the list. */
+struct kw_api_list kw_api_shard_problems(const struct kw_api *api);
+
 /* Returns the warnings about the whole cluster. The caller frees the list. */
 struct kw_api_list kw_api_warnings(const struct kw_api *api);
 

@@ -80,7 +80,7 @@ static void handle_del(struct kw_api_call *call) {
 }
 
 void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list) {
-    for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_KINDS; kind++) {
+    for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_WRITES; kind++) {
         struct kw_str message = {0};
         if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
             kw_api_list_printf(list, "%s", message.data);

@@ -1,8 +1,8 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see cluster_config.c for settings, which may start with
- * "draining;" and "sentinel PORT;"). The leader tracks when it last saw each proxy, in memory, and deletes the record
- * after 30 seconds. A new leader counts from its election.
+ * "draining;", "sentinel PORT;" and "user NAME;"). The leader tracks when it last saw each proxy, in memory, and
+ * deletes the record after 30 seconds. A new leader counts from its election.
  *
  * Proxies also renew their family lease every second (proxy/meta/family_lease.c).
  */
@@ -15,6 +15,7 @@
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
 #include "raft/state/bytes.h"
+#include "raft/state/proxy_record.h"
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
 enum { OVERDUE_MS = 3000 }; /* a proxy that has not renewed its lease for this long is probably gone */
@@ -207,14 +208,6 @@ static long long number_of(struct kw_arg token) {
     return kw_api_int(&token, &value) ? value : 0;
 }
 
-/* Returns the Sentinel port at the start of a proxy's report, or 0. */
-static long long sentinel_port(struct kw_arg report) {
-    (void)kw_arg_cut(&report, ' ');
-    struct kw_arg item = kw_arg_cut(&report, ';');
-    if (kw_arg_equals(item, "draining")) item = kw_arg_cut(&report, ';');
-    return kw_arg_equals(kw_arg_cut(&item, ' '), "sentinel") ? number_of(item) : 0;
-}
-
 void kw_api_proxies(struct kw_api_call *call) {
     struct kw_api *api = call->api;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
@@ -226,7 +219,7 @@ void kw_api_proxies(struct kw_api_call *call) {
         struct kw_arg address = kw_api_next_token(&at, end), version = kw_api_next_token(&at, end);
         struct kw_arg workers = kw_api_next_token(&at, end), map_version = kw_api_next_token(&at, end);
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
-        kw_str_resp_map(call->out, call->resp, 8);
+        kw_str_resp_map(call->out, call->resp, 9);
         kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_pair_bulk(call->out, "address", address.data, address.len);
         kw_api_pair_bulk(call->out, "version", version.data, version.len);
@@ -234,7 +227,9 @@ void kw_api_proxies(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "map_version", number_of(map_version));
         kw_str_resp_named_int(call->out, "idle_ms", state && state->registered ? (long long)(now - state->at_ms) : -1);
         kw_str_resp_named_int(call->out, "draining", kw_starts_with(at, (size_t)(end - at), " draining;"));
-        kw_str_resp_named_int(call->out, "sentinel_port", sentinel_port((struct kw_arg){at, (size_t)(end - at)}));
+        kw_str_resp_named_int(call->out, "sentinel_port", number_of(kw_proxy_record_item(&item, "sentinel")));
+        struct kw_arg user = kw_proxy_record_item(&item, "user");
+        kw_api_pair_bulk(call->out, "user", user.data, user.len);
     }
 }
 

@@ -51,7 +51,7 @@ static void status_cross_slot(struct kw_api_call *call) {
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 24);
+    kw_str_resp_map(call->out, call->resp, 25);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_api_pair_text(call->out, "role",
                      kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -71,6 +71,9 @@ void kw_api_status(struct kw_api_call *call) {
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};
     problems.count = kw_failover_problems(call->api->failover, &problems.items);
+    kw_api_list_write(&problems, call->out);
+    kw_str_resp_text(call->out, "shard_problems");
+    problems = kw_api_shard_problems(call->api);
     kw_api_list_write(&problems, call->out);
     kw_str_resp_text(call->out, "warnings");
     struct kw_api_list warnings = kw_api_warnings(call->api);

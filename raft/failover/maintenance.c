@@ -3,7 +3,7 @@
  *
  *   managed settings: INFO and CONFIG GET, then CONFIG SET, then CONFIG REWRITE if the file needs to be restored
  *   stored settings:  one CONFIG SET per setting, so that a rejected setting does not block the others
- *   script probe:     one EVAL
+ *   probe:            a write that changes nothing, ACL DRYRUN for the proxies' users, and one EVAL
  *
  * Every step is idempotent. Repeating the stored settings would still overwrite values that an operator has set on the
  * node since, so the leader keeps a progress record for each node in the node-config table:
@@ -29,6 +29,7 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/node_config.h"
 #include "lua/rewrite/probe.h"
+#include "raft/state/proxy_record.h"
 #include "raft/store/node.h"
 
 enum {
@@ -38,6 +39,7 @@ enum {
     MODE_CHECK_MS = 5000,
     PROBE_INTERVAL_MS = 5000,
     PROBE_RETRY_MS = 1000,
+    PROBE_RECOVERY_MS = 250, /* while a primary rejects writes */
     RELEASE_TIMEOUT_MS = 3000,
     RELEASE_HOLD_MS = 5000,
     CATCH_UP_MS = 10000, /* for this long, a proxy's CONFIG SET may miss a node that has restarted or joined */
@@ -67,7 +69,7 @@ struct process_state {
     struct due_setting *due; /* owned; in the order in which they are sent */
     size_t due_count;
     uint64_t mode_retry_ms, mode_check_ms, stored_retry_ms, probe_due_ms;
-    unsigned probe_failures; /* consecutive */
+    unsigned script_failures, write_failures; /* consecutive probes */
 };
 
 struct node {
@@ -88,6 +90,9 @@ struct node {
     unsigned pending;                  /* outstanding replies */
     bool interrupted;                  /* the connection failed or the node was busy */
     char error[ERROR_SIZE];            /* the first error reply */
+    char write_error[ERROR_SIZE];      /* why the probe's write was rejected */
+    char probed_user[ERROR_SIZE / 2];
+    uint64_t probe_sent_ms;
     enum mode target_mode;
     bool target_held;
     struct kw_str info; /* owned */
@@ -137,13 +142,18 @@ static const struct {
     [KW_PROBLEM_REJOIN] = {"cannot rejoin its shard as a replica",
                            "The shard has one less replica. Fix the error, or run `FLUSHALL` and `CLUSTER REPLICATE` "
                            "on the node."},
+    [KW_PROBLEM_WRITES] = {"rejects writes", NULL},
 };
+
+static const char *remedy_for(enum kw_node_problem kind, const char *error) {
+    return kind == KW_PROBLEM_WRITES ? kw_write_probe_explain(error) : problem_texts[kind].remedy;
+}
 
 static void set_problem(struct node *node, enum kw_node_problem kind, const char *error) {
     struct kw_str *problem = &node->problems[kind];
     if (error && !problem->len) {
         kw_log(KW_LOG_WARNING, "maintenance: Redis node %s %s (%s). %s", node->address, problem_texts[kind].what, error,
-               problem_texts[kind].remedy);
+               remedy_for(kind, error));
     } else if (!error && problem->len) {
         kw_log(KW_LOG_NOTICE, "maintenance: Resolved: Redis node %s %s.", node->address, problem_texts[kind].what);
     }
@@ -164,7 +174,7 @@ unsigned kw_maintenance_problem(const struct kw_maintenance *maint, enum kw_node
     }
     if (!first || !message) return count;
     kw_str_printf(message, "Redis node %s %s (%s). %s", first->address, problem_texts[kind].what,
-                  first->problems[kind].data, problem_texts[kind].remedy);
+                  first->problems[kind].data, remedy_for(kind, first->problems[kind].data));
     if (count > 1) kw_str_printf(message, " %u nodes have this problem.", count);
     return count;
 }
@@ -499,25 +509,74 @@ static bool needs_stored(const struct node *node, const struct kw_probe *probe, 
     return now_ms < node->catch_up_until_ms && kw_ptable_newest(stored_settings(node->maint)) > process->stored_version;
 }
 
-/* ---- script probe */
+/* ---- probe */
 
 /* One failure can be a race with a change of roles or slots, so only the second one counts. */
+static void record_probe(struct node *node, enum kw_node_problem kind, unsigned *failures, const char *error) {
+    *failures = error[0] ? *failures + 1 : 0;
+    if (*failures == 1) {
+        node->process.probe_due_ms = kw_clock_ms() + PROBE_RETRY_MS;
+    } else {
+        set_problem(node, kind, error[0] ? error : NULL);
+    }
+}
+
 static void finish_probe(struct node *node) {
     struct process_state *process = &node->process;
     process->probe_due_ms = kw_clock_ms() + PROBE_INTERVAL_MS;
-    if (node->interrupted || kw_script_probe_is_inconclusive(node->error)) return;
-    process->probe_failures = node->error[0] ? process->probe_failures + 1 : 0;
-    if (process->probe_failures == 1) {
-        process->probe_due_ms = kw_clock_ms() + PROBE_RETRY_MS;
-    } else {
-        set_problem(node, KW_PROBLEM_SCRIPTS, node->error[0] ? node->error : NULL);
+    if (!node->interrupted && !kw_script_probe_is_inconclusive(node->error))
+        record_probe(node, KW_PROBLEM_SCRIPTS, &process->script_failures, node->error);
+    if (!node->interrupted || node->write_error[0])
+        record_probe(node, KW_PROBLEM_WRITES, &process->write_failures, node->write_error);
+    if (node->problems[KW_PROBLEM_WRITES].len) process->probe_due_ms = kw_clock_ms() + PROBE_RECOVERY_MS;
+}
+
+static void on_write_probed(void *ctx, const redisReply *reply) {
+    struct node *node = ctx;
+    if (reply && reply->type == REDIS_REPLY_ERROR && kw_write_probe_explain(reply->str)) {
+        snprintf(node->write_error, sizeof(node->write_error), "%s", reply->str);
+    } else if (!reply && kw_clock_ms() - node->probe_sent_ms >= COMMAND_TIMEOUT_MS / 2) {
+        snprintf(node->write_error, sizeof(node->write_error), KW_WRITE_PROBE_TIMEOUT);
     }
+    after_reply(node);
+}
+
+/* An error means that no proxy has created the user yet, or that the access check reports ACL DRYRUN as denied. */
+static void on_user_probed(void *ctx, const redisReply *reply) {
+    struct node *node = ctx;
+    if (reply && reply->type == REDIS_REPLY_STRING && !node->write_error[0]) {
+        snprintf(node->write_error, sizeof(node->write_error), KW_USER_PROBE_DENIED "%.90s", node->probed_user,
+                 reply->str);
+    }
+    after_reply(node);
+}
+
+/* Selects the next user in alphabetical order, in case the proxies differ. A user that is denied stays selected. */
+static void select_user(struct node *node) {
+    const struct kw_meta_state *state = kw_raft_node_state(node->maint->options->raft_node);
+    char user[sizeof(node->probed_user)], first[sizeof(user)] = "", next[sizeof(user)] = "";
+    struct kw_ptable_item proxy;
+    for (uint64_t cursor = 0; kw_ptable_next(kw_meta_state_table(state, KW_META_PROXIES), &cursor, &proxy);) {
+        struct kw_arg name = kw_proxy_record_item(&proxy, "user");
+        if (name.len == 0) continue;
+        snprintf(user, sizeof(user), "%.*s", (int)name.len, name.data);
+        int order = strcmp(user, node->probed_user);
+        if (order == 0 && node->process.write_failures > 0) return;
+        if (!first[0] || strcmp(user, first) < 0) memcpy(first, user, sizeof(user));
+        if (order > 0 && (!next[0] || strcmp(user, next) < 0)) memcpy(next, user, sizeof(user));
+    }
+    memcpy(node->probed_user, next[0] ? next : first, sizeof(user));
 }
 
 static void begin_probe(struct node *node) {
     struct kw_script_probe probe;
-    kw_script_probe_init(&probe, (unsigned)node->slot);
+    select_user(node);
+    kw_script_probe_init(&probe, (unsigned)node->slot, node->probed_user);
     begin_step(node, finish_probe);
+    node->write_error[0] = '\0';
+    node->probe_sent_ms = kw_clock_ms();
+    send_command(node, on_write_probed, KW_WRITE_PROBE_ARGS, probe.write_argv, NULL);
+    if (node->probed_user[0]) send_command(node, on_user_probed, KW_USER_PROBE_ARGS, probe.user_argv, NULL);
     send_command(node, on_plain_reply, KW_SCRIPT_PROBE_ARGS, probe.argv, NULL);
     complete_command(node);
 }
@@ -582,6 +641,7 @@ static void connect_to(struct node *node, const struct kw_probe *probe) {
 static void on_new_process(struct node *node, const struct kw_probe *probe) {
     if (node->process.run_id[0]) node->catch_up_until_ms = kw_clock_ms() + CATCH_UP_MS;
     kw_free(node->process.due);
+    set_problem(node, KW_PROBLEM_WRITES, NULL);
     node->process = (struct process_state){.probe_due_ms = kw_clock_ms() + PROBE_INTERVAL_MS};
     memcpy(node->process.run_id, probe->info.run_id, sizeof(node->process.run_id));
     load_progress(node, probe);
@@ -703,7 +763,9 @@ static void sync_nodes(struct kw_maintenance *maint, const struct kw_map *map) {
         if (map->owner[slot] >= 0) nodes[map->owner[slot]]->slot = slot;
     }
     for (unsigned i = 0; i < map->node_count; i++) {
-        if (nodes[i]->slot < 0) set_problem(nodes[i], KW_PROBLEM_SCRIPTS, NULL);
+        if (nodes[i]->slot >= 0) continue;
+        set_problem(nodes[i], KW_PROBLEM_SCRIPTS, NULL);
+        set_problem(nodes[i], KW_PROBLEM_WRITES, NULL);
     }
     kw_free((void *)nodes);
 }

@@ -4,7 +4,7 @@
  * - Applies the settings that failover needs, and restores the previous values (cluster/topology/node_config.h).
  * - Holds back resynchronization in a shard whose primary may have lost durable writes.
  * - Applies the stored settings to nodes that restart or join. A leader change alone applies nothing.
- * - Checks that every primary can run scripts.
+ * - Checks that every primary accepts writes and can run scripts.
  *
  * A step that fails is retried, and is reported as a problem until it succeeds. Each node gets its own connection, so
  * that a slow step never delays failure detection. Loop thread only.
@@ -26,6 +26,7 @@ enum kw_node_problem {
     KW_PROBLEM_STORED_SETTINGS,
     KW_PROBLEM_SCRIPTS,
     KW_PROBLEM_REJOIN,
+    KW_PROBLEM_WRITES, /* the only kind that makes the cluster degraded */
     KW_PROBLEM_KINDS,
 };
 

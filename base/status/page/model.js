@@ -73,6 +73,7 @@ function findProblems({ unready, service, nodes, served }) {
   return [
     unready && ["bad", `Not ready: ${unready}.`],
     nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
+    ...(service?.status.shard_problems ?? []).map((text) => ["bad", text]),
     ...(service?.status.problems ?? []).map((text) => ["bad", text]),
     down.length && ["warn", `Unreachable or failed: ${named(down)}.`],
     unlinked.length && ["warn", `Replication link down: ${named(unlinked)}.`],

@@ -156,6 +156,15 @@ groups:
           description: >-
             Commands on keys in these slots fail. Run `keyway-cli status` to find the shard, then restart its primary.
 
+      - alert: KeywayWritesRejected
+        expr: max by (job) (keyway_meta_primaries_rejecting_writes) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A Redis primary rejects writes"
+          description: >-
+            Clients cannot write to the keys of its shard. Run `keyway-cli status` to see the node, the cause and the fix.
+
       - alert: KeywayFailoverImpaired
         expr: max by (job) (keyway_meta_failover_problems) > 0
         for: 1m

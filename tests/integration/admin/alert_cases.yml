@@ -36,13 +36,14 @@ tests:
       - {series: 'keyway_meta_disk_free_bytes', values: 9000000000x60 1000x90}
       - {series: 'keyway_meta_warnings', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_scripts', values: 0x60 1x90}
+      - {series: 'keyway_meta_primaries_rejecting_writes', values: 0x60 1x90}
       - {series: 'keyway_meta_redis_nodes_without_module', values: 1x150}
       - {series: 'keyway_meta_cross_slot_writes_enabled', values: 0x60 1x90}
       - {series: 'keyway_meta_slots_to_move', values: 100-1x60 40x90}
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 25}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 26}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywaySlotMoveStalled

@@ -1,6 +1,7 @@
-"""A cluster is reported as healthy only if failover works, and as down if any slot is unavailable."""
+"""A cluster is reported as healthy only if writes and failover work, and as down if any slot is unavailable."""
 
 import json
+import os
 
 import pytest
 
@@ -254,6 +255,71 @@ class DeniedCommands(HealthTest):
         with open(path, "w", encoding="utf-8") as file:
             file.write(text + "\n")
         return path
+
+
+class RejectedWrites(HealthTest):
+    """One cluster has a different cause on each primary, because the leader probes only every 5 seconds."""
+
+    def wait_causes(self, causes):
+        """`causes` maps each node to the texts of its error and its fix."""
+        (meta,) = self.meta.nodes
+        wait_until(lambda: metric(meta, "keyway_meta_primaries_rejecting_writes") == len(causes), 30, "the probes to fail")
+        self.assertExit(self.cli("status"), DEGRADED, "rejects writes (")
+        findings = json.loads(self.cli("doctor", "--json", env=LOGIN).stdout)["findings"]
+        self.assertNotIn("scripts-rejected", [finding["code"] for finding in findings])
+        for node, (error, fix) in causes.items():
+            for lines in (meta.log().splitlines(), [f["text"] for f in findings if f["code"] == "writes-rejected"]):
+                self.assertTrue(any("%s rejects writes (%s" % (node.addr, error) in line and fix in line for line in lines), lines)
+
+    @pytest.mark.core
+    def test_each_cause_is_reported_with_its_fix(self):
+        self.start_meta()
+        few, full, broken, denied, paused = nodes = self.start_cluster(primaries=5, replicas=0)
+        self.attach_and_wait()
+        login = {"cluster-password": PASSWORD, "cluster-client-username": "apps"}
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, **login})
+        self.addCleanup(proxy.stop)
+        with proxy.client() as client:
+            wait_until(lambda: client("DBSIZE") == 0 and denied("ACL", "GETUSER", "apps"), what="the proxy's user")
+        wait_until(lambda: self.status()["proxies"], what="the proxy to register")
+
+        few("CONFIG", "SET", "min-replicas-to-write", 1000000)
+        full("CONFIG", "SET", "maxmemory", 1)
+        obstacle = os.path.join(setting(broken, "dir"), setting(broken, "dbfilename"))
+        os.mkdir(obstacle)
+        broken("CONFIG", "SET", "save", "3600 1")
+        broken("BGSAVE")
+        denied("ACL", "SETUSER", "apps", "-@write")
+        paused("CLIENT", "PAUSE", 600000, "WRITE")
+        self.wait_causes(
+            {
+                few: ("NOREPLICAS", "min-replicas-to-write"),
+                full: ("OOM", "Raise the limit"),
+                broken: ("MISCONF", "BGSAVE"),
+                denied: ("NOPERM for the proxies' user 'apps'", "ACL SETUSER"),
+                paused: ("TIMEOUT", "CLIENT UNPAUSE"),
+            }
+        )
+
+        few("CONFIG", "SET", "min-replicas-to-write", 0)
+        full("CONFIG", "SET", "maxmemory", 0)
+        os.rmdir(obstacle)
+        broken("BGSAVE")
+        denied("ACL", "SETUSER", "apps", "+@write")
+        paused("CLIENT", "UNPAUSE")
+        self.wait_status(HEALTHY)
+        for node in nodes:
+            self.assertIn("cmdstat_setrange", node.info("commandstats"))
+            self.assertEqual((node("DBSIZE"), node.info("persistence")["rdb_changes_since_last_save"]), (0, "0"))
+            self.assertEqual(node.info("stats")["keyspace_misses"], "0")
+
+    def test_a_node_that_considers_the_cluster_down(self):
+        self.start_meta()
+        first, second = self.start_cluster(primaries=2, replicas=0, config={"cluster-require-full-coverage": "yes"})
+        self.attach_and_wait()
+        second.kill()
+        first("CONFIG", "SET", "cluster-node-timeout", 500)
+        self.wait_status(DOWN, first.addr + " rejects writes (CLUSTERDOWN", "cluster bus")
 
 
 class Down(HealthTest):

@@ -1,0 +1,19 @@
+/* Reads a record of the proxies table: "address version workers map_version item;item;...". Thread-safe. */
+#ifndef KW_RAFT_STATE_PROXY_RECORD_H
+#define KW_RAFT_STATE_PROXY_RECORD_H
+
+#include "base/arg.h"
+#include "raft/state/table.h"
+
+/* Returns the value of the item "name value", borrowed from the record. It is empty if there is no such item. */
+static inline struct kw_arg kw_proxy_record_item(const struct kw_ptable_item *proxy, const char *name) {
+    struct kw_arg rest = {proxy->value, proxy->value_len};
+    for (int i = 0; i < 4; i++) (void)kw_arg_cut(&rest, ' ');
+    while (rest.len > 0) {
+        struct kw_arg item = kw_arg_cut(&rest, ';');
+        if (kw_arg_equals(kw_arg_cut(&item, ' '), name)) return item;
+    }
+    return kw_arg_of("");
+}
+
+#endif
