@@ -7,6 +7,11 @@
 /* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
 unsigned kw_api_unavailable_slots(const struct kw_api *api);
 
+/* Returns a replica's place in the in-sync set. It is unknown with 'failover no', because the leader keeps no sets. */
+static inline enum kw_sync kw_api_sync(const struct kw_api *api, const struct kw_map_node *node) {
+    return api->options.settings->failover ? node->sync : KW_SYNC_UNKNOWN;
+}
+
 /* Appends a message for each feature that is disabled because a node denies a command. */
 void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 

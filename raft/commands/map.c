@@ -137,7 +137,7 @@ void kw_api_nodes(struct kw_api_call *call) {
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
-        kw_str_resp_map(call->out, call->resp, 11);
+        kw_str_resp_map(call->out, call->resp, 12);
         kw_api_pair_text(call->out, "id", node->id);
         kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
         kw_api_pair_text(call->out, "role", node->primary ? "primary" : "replica");
@@ -145,6 +145,7 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
         kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
         kw_str_resp_named_int(call->out, "failed", node->failed);
+        kw_api_pair_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
         add_observed(call, summary.map, node);
         kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);
     }
