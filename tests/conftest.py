@@ -19,8 +19,8 @@ DEFAULT_TIMEOUT_S = 300
 # The variables that control the tests. Any other KEYWAY_ variable may be a directive, an address or a password that is
 # meant for the developer's own cluster. Start the name of a new one with KEYWAY_TEST_.
 TEST_VARIABLES = re.compile(
-    r"KEYWAY_(TEST_\w+|BIN_DIR|KEEP|TIME_SCALE|NO_APT|(REDIS|VALKEY)_(SERVER|\d+_\d+)|REDIS_(CLI|BENCHMARK|PY)|(RANDOM|EVERY|IMAGE)_\w+"
-    r"|HOSTS(_RELEASE)?|BACKLOG_SCALE|MOVES|OLD_META|PROBE_CFLAGS|SERVERS_COMMANDS|SHAPES_SERVERS|TRANSFER_KEYS)"
+    r"KEYWAY_(TEST_\w+|BIN_DIR|KEEP|TIME_SCALE|NO_APT|(REDIS|VALKEY)_(SERVER|\d+_\d+)|REDIS_(CLI|BENCHMARK|PY)|IMAGE_\w+"
+    r"|HOSTS(_RELEASE)?|EVERY_LIMIT|MOVES|OLD_META|PROBE_CFLAGS|SERVERS_COMMANDS|SHAPES_SERVERS|TRANSFER_KEYS)"
 )
 
 
@@ -40,6 +40,9 @@ def pytest_report_header():
 
 
 def pytest_collection_modifyitems(config, items):
+    if hasattr(config, "workerinput"):
+        # A class with a long timeout is slow. Start it first, so that the other workers do not wait for it at the end.
+        items.sort(key=lambda item: getattr(item.cls, "TEST_TIMEOUT", 0) <= DEFAULT_TIMEOUT_S)
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         if "timing" in markers and markers & {"core", "asan", "tsan"}:

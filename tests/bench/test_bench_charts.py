@@ -50,6 +50,7 @@ def assert_matches_results(directory, chart):
 
 
 @pytest.mark.core
+@pytest.mark.once
 @pytest.mark.parametrize("chart", charts.CHARTS, ids=lambda chart: chart.name)
 def test_committed_chart_matches_the_tables(chart):
     assert_matches_results(charts.IMAGES, chart)
@@ -57,6 +58,7 @@ def test_committed_chart_matches_the_tables(chart):
 
 
 @pytest.mark.core
+@pytest.mark.once
 def test_readme_table_matches_the_tables():
     columns = ("keyway", "predixy", "nutcracker", "haproxy")
     published = [

@@ -10,6 +10,7 @@ Environment variables:
     KEYWAY_BIN_DIR        Directory of the programs under test (default: build/bin)
     KEYWAY_REDIS_SERVER   Server program for the shards (default: redis-server)
     KEYWAY_TEST_SEED      Seed for the randomized tests (default: a random seed)
+    KEYWAY_TEST_SIZE      Factor applied to the number of random commands and queued jobs (default: 1)
     KEYWAY_TIME_SCALE     Factor applied to every timeout (default: 1, or 5 with a sanitizer)
     KEYWAY_KEEP=1         Keep the temporary directories and their logs
 """
@@ -99,6 +100,7 @@ def sanitizer_of(path):
 SANITIZER = sanitizer_of(bin_path("keyway-proxy"))
 TIME_SCALE = float(os.environ.get("KEYWAY_TIME_SCALE", "5" if SANITIZER else "1"))
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
+SIZE = int(os.environ.get("KEYWAY_TEST_SIZE", "1"))
 
 # Lua: busy(seconds) blocks a node for about that long. Since Redis 7.2, TIME is frozen during a script. Newer servers
 # provide os.clock(). If neither clock advances, an iteration limit stops the loop.
@@ -451,6 +453,7 @@ class Server:
     """A redis-server process, standalone unless it belongs to a Cluster. By default, only cluster nodes load keyway.so.
 
     In an ASan build, module="instrumented" loads a sanitized build of the module, which slows down the entire server.
+    Mark such a test `asan`, because the core tests run on Valkey in that build, and get the plain module there.
     """
 
     def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=None):
@@ -498,7 +501,8 @@ class Server:
         return argv
 
     def _instrumented(self):
-        return self.module == "instrumented" and SANITIZER == "address"
+        # Valkey loads modules with RTLD_DEEPBIND, which the sanitizer runtime rejects.
+        return self.module == "instrumented" and SANITIZER == "address" and "valkey" not in os.path.basename(self.program)
 
     def spawn(self):
         """Starts the process without waiting for it. The first call allocates the ports, and restarts reuse them."""

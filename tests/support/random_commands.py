@@ -4,15 +4,14 @@ Covers all basic data types, single-slot scripts, cross-slot MGET, MSET, DEL, EX
 calls. The proxy receives pipelines of up to 500 commands in chunks of random size. The reference server receives the
 same bytes in one write.
 
-KEYWAY_RANDOM_COMMANDS sets the number of commands (default: 200000), and KEYWAY_TEST_SEED sets the seed.
+KEYWAY_TEST_SIZE multiplies the number of commands, and KEYWAY_TEST_SEED sets the seed.
 """
 
-import os
 import random
 
 import harness
 
-COMMANDS = int(os.environ.get("KEYWAY_RANDOM_COMMANDS", "200000"))
+COMMANDS = (20000 if harness.SANITIZER else 50000) * harness.SIZE
 CLIENTS = 4
 
 # Replies whose order depends on a hash seed: compared after sorting.

@@ -3,8 +3,8 @@
 #
 # The build directories and their CMake options. Sourced by ./dev and tests/run.
 
-# Let ccache share objects between build directories and between clones.
-export CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD
+# Let ccache share objects between build directories and between clones, whatever the locale.
+export CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD CCACHE_SLOPPINESS=locale
 
 build_gcc_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 build_clang_options=(-DCMAKE_C_COMPILER=clang -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)

@@ -2,7 +2,7 @@
 
 Creates users from random valid and invalid rules, then runs commands directly, in transactions, in scripts and in
 functions. All replies must match, including ACL GETUSER, ACL LIST and ACL LOG.
-KEYWAY_TEST_SEED sets the seed (default 1) and KEYWAY_RANDOM_USERS the number of user changes (default 100).
+KEYWAY_TEST_SEED sets the seed (default 1) and KEYWAY_TEST_SIZE multiplies the number of user changes.
 """
 
 import os
@@ -13,7 +13,7 @@ import harness
 from harness import ReplyError
 
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", 1))
-ROUNDS = int(os.environ.get("KEYWAY_RANDOM_USERS", 100))
+ROUNDS = 100 * harness.SIZE
 KEYS = ["{t}a", "{t}ab", "{t}b:1", "{t}b:2", "{t}c.]", "{t}%\0", "{t}*"]
 GLOBS = ["*", "{t}*", "{t}a", "{t}a*", "{t}b:?", "*:1", "{t}[a-b]*", "{t}[^a]*", "*.\\]", "{t}%?", "{t}\\*", "{t}[ab", "*[]", ""]
 FLAGS = "allkeys resetkeys allchannels resetchannels allcommands nocommands +@ALL +select|0 +get|{t}a".split()

@@ -6,7 +6,7 @@ import pytest
 
 import docs
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.once]
 
 
 def test_every_alert_has_a_runbook():

@@ -9,7 +9,7 @@ import pytest
 import docs
 from harness import bin_path
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.once]
 
 # A program at the start of a command or after a wrapper, with its arguments up to the next shell operator.
 INVOCATION = re.compile(

@@ -4,7 +4,7 @@ import pytest
 
 import check_pages
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.once]
 
 
 def test_reports_broken_links_and_anchors(tmp_path):

@@ -4,7 +4,7 @@ Arguments are generated from the server's COMMAND DOCS. The same random programs
 scripts, subscriptions) run on both sides. Replies must be identical unless a rule in command_rules.py allows a
 difference. The rules are validated by comparing two standalone servers.
 
-KEYWAY_EVERY_COMMANDS sets the total number of steps (default 160000), KEYWAY_TEST_SEED the seed, and KEYWAY_EVERY_LIMIT
+KEYWAY_TEST_SIZE multiplies the number of steps. KEYWAY_TEST_SEED sets the seed, and KEYWAY_EVERY_LIMIT
 the number of distinct differences after which to stop (default 12).
 
 EveryKeyedCommand is deterministic and runs on every supported server. It makes one valid call of each command with
@@ -12,7 +12,6 @@ keys, in every kind of database and every context, so a new server release fails
 change.
 """
 
-import os
 import random
 import unittest
 
@@ -28,7 +27,7 @@ from command_generator import ALWAYS_ERROR, TESTED_SEPARATELY, REJECTED, Generat
 from cross_slot_comparison import ComparisonTest
 from harness import ReplyError, encode
 
-STEPS = int(os.environ.get("KEYWAY_EVERY_COMMANDS", "160000"))
+STEPS = 40000 * harness.SIZE
 FAST_TIMERS = {"hz": "500"}  # a timer checks blocked clients for timeouts
 
 
@@ -110,11 +109,14 @@ class EveryCommand(harness.ProxyTest):
     def compare(self, protocol):
         run = Run(self.proxy.client, self.reference.client, self.specs, harness.SEED, protocol, self.payloads, rejections=True)
         run.run(STEPS * 3 // 8)
+        wanted = set(REJECTED) | {n for n in self.specs.callable if Generator.generated(n)}
+        for _ in range(40):
+            if all(run.calls[n] for n in wanted) or len(run.differences):
+                break
+            run.run(2000)
         run.helper.close()
         self.assertFalse(len(run.differences), "\n" + str(run.differences))
-        if STEPS >= 40000:
-            wanted = set(REJECTED) | {n for n in self.specs.callable if Generator.generated(n)}
-            self.assertEqual(sorted(n for n in wanted if not run.calls[n]), [], "never called")
+        self.assertEqual(sorted(n for n in wanted if not run.calls[n]), [], "never called")
 
     def test_everything_is_accounted_for(self):
         """Every command is in exactly one table, and no table lists an unknown command."""

@@ -1,9 +1,8 @@
 """
 Random cross-slot commands, transactions and scripts get the same replies as on one plain server, and cause the same
-notifications and invalidations. KEYWAY_RANDOM_COMMANDS sets the number of commands, and KEYWAY_TEST_SEED selects them.
+notifications and invalidations. KEYWAY_TEST_SIZE multiplies the number of commands, and KEYWAY_TEST_SEED selects them.
 """
 
-import os
 import re
 import threading
 
@@ -14,7 +13,7 @@ import random_commands
 from cross_slot_comparison import ComparisonTest, EventLog, take_invalidations
 from harness import slot_of
 
-COMMANDS = int(os.environ.get("KEYWAY_RANDOM_COMMANDS", "4000"))
+COMMANDS = 4000 * harness.SIZE
 
 # The proxy's own errors use the wording of Redis 7.0.
 VERSION_SPECIFIC = re.compile(rb", with args beginning with: (?=\r)| Please use EVAL\.")

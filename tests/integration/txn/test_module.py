@@ -12,7 +12,7 @@ import pytest
 import harness
 from harness import Cluster, ReplyError, Server, encode, slot_of, wait_until
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.asan]
 
 FAR_FUTURE_MS = 2**63 - 1
 RESTRICTED_USER = ("ACL", "SETUSER", "restricted", "on", "nopass", "~*", "&*", "+@all", "-@admin", "-@dangerous")

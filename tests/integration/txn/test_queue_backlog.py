@@ -3,8 +3,8 @@ Job queue libraries with their default key names in database 0, on three shards.
 it with one worker on each of two proxies, and checks that every job ran exactly once.
 
 The programs are in tests/compat/backlog/. `PROGRAM enqueue PORT JOBS` adds jobs that are numbered from 0, and
-`PROGRAM work PORT JOBS` prints the number of each job that it runs, until it is killed. Set KEYWAY_BACKLOG_SCALE to
-multiply the job counts.
+`PROGRAM work PORT JOBS` prints the number of each job that it runs, until it is killed. KEYWAY_TEST_SIZE
+multiplies the job counts.
 """
 
 import collections
@@ -22,8 +22,7 @@ pytestmark = pytest.mark.release_only
 
 PROGRAMS = Path(harness.REPO, "tests/compat/backlog")
 INTERPRETERS = {".js": "node", ".php": "php", ".py": sys.executable, ".rb": "ruby"}
-SCALE = int(os.environ.get("KEYWAY_BACKLOG_SCALE", "1"))
-TIMEOUT_S = 120 * SCALE
+TIMEOUT_S = 120 * harness.SIZE
 
 
 class QueueBacklog(harness.ProxyTest):
@@ -50,7 +49,7 @@ class QueueBacklog(harness.ProxyTest):
 
         `during` is called once the first job has run.
         """
-        jobs *= SCALE
+        jobs *= harness.SIZE
         c = self.client()
         c.ok("FLUSHALL")
         self.assertGreater(len({self.cluster.owner(harness.slot_of(key)) for key in pending_keys}), 1)
