@@ -14,6 +14,7 @@ typedef struct rm_key rm_key;
 typedef struct rm_dict rm_dict;
 typedef struct rm_reply rm_reply;
 typedef struct rm_info rm_info;
+typedef struct rm_info_context rm_info_context;
 typedef struct rm_command rm_command; /* the command that a filter is inspecting */
 
 typedef struct {
@@ -50,11 +51,16 @@ typedef int rm_command_fn(rm_context *context, rm_string **argv, int argc);
 typedef int rm_key_event_fn(rm_context *context, int type, const char *event, rm_string *key);
 typedef void rm_event_fn(rm_context *context, rm_event event, uint64_t phase, void *data);
 typedef void rm_filter_fn(rm_command *command);
+typedef void rm_message_fn(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
+                           uint32_t length);
+typedef void rm_timer_fn(rm_context *context, void *data);
+typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
 enum { RM_OK, RM_ERROR };
 enum { RM_IN_SCRIPT = 1 << 0, RM_IS_REPLICA = 1 << 3, RM_IS_CLUSTER = 1 << 5, RM_IS_LOADING = 1 << 13 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LOADED = 1 << 12 };
+enum { RM_NODE_REPLICA = 1 << 2, RM_REPLY_ERROR = 1 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_CRON = 8 };
 enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16, RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
 enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
@@ -120,8 +126,20 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
 #define RM_OPTIONAL_API(X)                                                                                             \
     X(unsigned long long, CommandFilterGetClientId, rm_command *)  /* Redis 7.2 and later */                           \
     X(int, GetModuleOptionsAll, void)                              /* Redis 7.2 and later */                           \
-    X(int, PublishMessage, rm_context *, rm_string *, rm_string *) /* both used only for atomic slot migration */      \
+    X(int, PublishMessage, rm_context *, rm_string *, rm_string *) /* used only for atomic slot migration */           \
+    /* Every supported server has the next group, which is used only in cluster mode. */                               \
+    X(int, RegisterInfoFunc, rm_context *, rm_info_fn *)                                                               \
+    X(int, InfoAddSection, rm_info_context *, const char *)                                                            \
+    X(int, InfoAddFieldCString, rm_info_context *, const char *, const char *)                                         \
+    X(int, InfoAddFieldLongLong, rm_info_context *, const char *, long long)                                           \
     X(const char *, GetMyClusterID, void)                                                                              \
+    X(int, GetClusterNodeInfo, rm_context *, const char *, char *, char *, int *, int *)                               \
+    X(int, SendClusterMessage, rm_context *, const char *, uint8_t, const char *, uint32_t)                            \
+    X(void, RegisterClusterMessageReceiver, rm_context *, uint8_t, rm_message_fn *)                                    \
+    X(uint64_t, CreateTimer, rm_context *, long long, rm_timer_fn *, void *)                                           \
+    X(void, GetRandomBytes, unsigned char *, size_t)                                                                   \
+    X(const char *, CallReplyStringPtr, rm_reply *, size_t *)                                                          \
+    X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(int, ClusterCanAccessKeysInSlot, int) /* Redis with atomic slot migration */
 
 #define RM_DECLARE(result, name, ...) result (*name)(__VA_ARGS__);

@@ -262,6 +262,12 @@ static int call_ro_command(rm_context *context, rm_string **argv, int argc) {
     return call_frame(context, argv, argc, "3CSEWv");
 }
 
+/* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat this error as temporary, and retry. */
+static int unleased_command(rm_context *context, rm_string **argv, int argc) {
+    (void)argv, (void)argc;
+    return rm.ReplyWithError(context, "LOADING this primary has no lease, so its data may be out of date");
+}
+
 bool kw_commands_register(rm_context *context) {
     static const struct {
         const char *name;
@@ -278,6 +284,8 @@ bool kw_commands_register(rm_context *context) {
         {"kw.reject", reject_command, "fast", 0},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth", 0},
+        {"kw.unleased", unleased_command, "fast no-auth allow-stale allow-loading", 0},
+        {"kw.lease", kw_lease_command, "admin deny-script allow-stale allow-loading allow-busy", 0},
         {"kw.expireat", expireat_command, "write fast", 1},
         {"kw.slots", slots_command, "", 0},
         {"kw.call", call_command, "write", 0},

@@ -19,6 +19,8 @@ typedef enum {
     DISCARD,
     WATCH,
     FLUSH,
+    SYNC,
+    REPLCONF,
     CLUSTER,
 } command_kind;
 
@@ -26,13 +28,21 @@ static const struct {
     const char *name;
     command_kind kind;
 } special_commands[] = {
-    {"evalsha", WHOLE_SLOT}, {"evalsha_ro", WHOLE_SLOT}, {"eval", WHOLE_SLOT},     {"eval_ro", WHOLE_SLOT},
-    {"fcall", WHOLE_SLOT},   {"fcall_ro", WHOLE_SLOT},   {"sort", WHOLE_SLOT},     {"sort_ro", WHOLE_SLOT},
-    {"migrate", WHOLE_SLOT}, {"multi", MULTI},           {"exec", EXEC},           {"discard", DISCARD},
-    {"reset", DISCARD},      {"watch", WATCH},           {"blpop", BLOCKING},      {"brpop", BLOCKING},
-    {"blmove", BLOCKING},    {"blmpop", BLOCKING},       {"brpoplpush", BLOCKING}, {"bzpopmin", BLOCKING},
-    {"bzpopmax", BLOCKING},  {"bzmpop", BLOCKING},       {"xread", BLOCKING},      {"xreadgroup", BLOCKING},
-    {"flushall", FLUSH},     {"flushdb", FLUSH},         {"cluster", CLUSTER},
+    {"evalsha", WHOLE_SLOT},  {"evalsha_ro", WHOLE_SLOT},
+    {"eval", WHOLE_SLOT},     {"eval_ro", WHOLE_SLOT},
+    {"fcall", WHOLE_SLOT},    {"fcall_ro", WHOLE_SLOT},
+    {"sort", WHOLE_SLOT},     {"sort_ro", WHOLE_SLOT},
+    {"migrate", WHOLE_SLOT},  {"multi", MULTI},
+    {"exec", EXEC},           {"discard", DISCARD},
+    {"reset", DISCARD},       {"watch", WATCH},
+    {"blpop", BLOCKING},      {"brpop", BLOCKING},
+    {"blmove", BLOCKING},     {"blmpop", BLOCKING},
+    {"brpoplpush", BLOCKING}, {"bzpopmin", BLOCKING},
+    {"bzpopmax", BLOCKING},   {"bzmpop", BLOCKING},
+    {"xread", BLOCKING},      {"xreadgroup", BLOCKING},
+    {"psync", SYNC},          {"sync", SYNC},
+    {"replconf", REPLCONF},   {"flushall", FLUSH},
+    {"flushdb", FLUSH},       {"cluster", CLUSTER},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -111,7 +121,8 @@ static bool keys_conflict(request *r) {
         rm_string *key = r->argv[positions[i]];
         int slot = kw_text_slot(kw_text_of(key));
         if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
-        if (!kw_locks_in_slot(slot)) continue;
+        if (kw_fenced) r->slot = slot;
+        if (kw_fenced || !kw_locks_in_slot(slot)) continue;
         if (r->kind == WHOLE_SLOT || in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
     }
     rm.Free(positions);
@@ -146,8 +157,23 @@ static bool exec_conflicts(request *r) {
     return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
 }
 
-/* Returns true if the command conflicts with a lock. */
+/* Returns true if the command would expose the data of a primary without a lease, although it names no key. */
+static bool exposes_unleased_data(command_kind kind, kw_text name) {
+    if (kind == SYNC) return !kw_lease_allows_copy();
+    return kw_fenced && (kw_text_is(name, "scan") || kw_text_is(name, "keys") || kw_text_is(name, "randomkey") ||
+                         kw_text_is(name, "dbsize"));
+}
+
+/* A primary without a lease must not use its keys, or give slots to itself. */
+static bool fence_conflicts(request *r) {
+    if (r->kind == EXEC) return r->multi && r->multi->slot != KW_NO_SLOT;
+    if (r->kind == CLUSTER) return r->argc > 1 && kw_text_is(kw_text_of(r->argv[1]), "setslot");
+    return r->kind != WATCH && keys_conflict(r);
+}
+
+/* Returns true if the command conflicts with a lock, or with the fence, which acts like a lock on every key. */
 static bool conflicts(request *r) {
+    if (kw_fenced) return fence_conflicts(r);
     switch (r->kind) {
     case ORDINARY:
     case WHOLE_SLOT:
@@ -214,7 +240,7 @@ __attribute__((noinline)) static void inspect(rm_command *command, command_kind 
         id = rm.CommandFilterGetClientId(command);
         r.multi = kw_multi_find(id);
     }
-    bool rejected = !entered && enforce(&r, tag_slot, overtakes);
+    bool rejected = (!entered || kw_fenced) && enforce(&r, tag_slot, overtakes);
     if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
@@ -237,6 +263,9 @@ void kw_filter(rm_command *command) {
     }
     /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
     command_kind kind = kind_of(name);
-    if (kind == ORDINARY && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command)))) return;
+    if (kind == ORDINARY && !kw_fenced && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
+        return;
+    if (kind == REPLCONF) kw_identity_check(command);
+    if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     inspect(command, kind, tag_slot, overtakes);
 }

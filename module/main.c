@@ -5,7 +5,7 @@
 #include <string.h>
 
 /* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 2, API_VERSION = 1 };
+enum { MODULE_VERSION = 3, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
@@ -48,8 +48,18 @@ static void on_valkey_migration(rm_context *context, rm_event event, uint64_t ph
     }
 }
 
+/* A node that loads its data reads the cluster bus, but does not run its event loop. */
+static void update_lease(uint64_t event) {
+    if (event == RM_EVENT_ROLE) kw_lease_on_role_change();
+    if (event == RM_EVENT_ROLE || event == RM_EVENT_CONFIG) kw_identity_invalidate();
+    if (event == RM_EVENT_LOOP || event == RM_EVENT_LOADING) kw_lease_enforce();
+    if (event == RM_EVENT_LOADING) kw_fence_recheck();
+    if (event == RM_EVENT_LOOP) kw_identity_announce();
+}
+
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)context;
+    update_lease(event.id);
     switch (event.id) {
     case RM_EVENT_LOOP:
         if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
@@ -117,6 +127,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
                                      (valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));
 
     kw_context = rm.GetDetachedThreadSafeContext(context);
+    kw_lease_init(context);
     kw_clients_init();
     kw_filter_init();
     bool ready = kw_commands_register(context) && subscribe(context) && rm.RegisterCommandFilter(context, kw_filter, 0);

@@ -1,5 +1,6 @@
 /*
- * keyway.so, the server module that enforces the key locks of cross-slot transactions. See docs/internals/module.md.
+ * keyway.so, the server module that enforces the key locks of cross-slot transactions and the primary's lease. See
+ * docs/internals/module.md.
  *
  * Everything runs on the server's main thread. A `slot` parameter must be between 0 and KW_SLOTS - 1. The server's
  * allocator aborts when memory runs out, so allocations are not checked.
@@ -8,6 +9,7 @@
 #define KW_MODULE_MODULE_H
 
 #include "module/api.h"
+#include "module/lease_rule.h"
 
 #include <stdbool.h>
 
@@ -111,6 +113,48 @@ long long kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key);
 void kw_queue_leave(uint64_t client_id, uint64_t ticket, kw_text key);
 /* Removes all of the client's tickets. */
 void kw_queues_forget_client(uint64_t client_id);
+
+/* lease.c: the primary's lease */
+
+extern kw_node_id kw_own_id;     /* empty outside of a cluster, and until the first server event */
+extern kw_node_id kw_primary_id; /* empty unless the node is a replica */
+
+void kw_lease_init(rm_context *context);
+rm_command_fn kw_lease_command;
+void kw_lease_on_role_change(void);
+/* Applies or lifts the fence. Call it before the server reads its sockets, and never during a command. */
+void kw_lease_enforce(void);
+/* Returns true if a replica may synchronize with this node. */
+bool kw_lease_allows_copy(void);
+
+/* fence.c: a primary without a lease. The functions that return bool return false if the file cannot be updated. */
+
+extern bool kw_fenced;           /* the filter must reject commands that use keys */
+extern long long kw_fence_count; /* how often this process has rejected clients for lack of a lease */
+
+/* Reads the node's lease file. Returns true if there is one, which means that the lease is enabled. */
+bool kw_fence_load(void);
+/* Enables the lease across restarts. `epoch` is the node's configuration epoch, as the metadata service knows it. */
+bool kw_fence_enable(uint64_t epoch);
+bool kw_fence_disable(void);
+/* Disables the lease without restoring any slots, because the node has left its cluster. */
+void kw_fence_forget(void);
+/* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */
+void kw_fence_apply(bool after_stall, uint64_t now_ms);
+/* Lifts the fence, if any. A primary takes back the dropped slots that no other node has claimed. */
+void kw_fence_lift(bool replica);
+void kw_fence_on_role_change(void);
+/* Makes the next kw_fence_apply() look for new claims. */
+void kw_fence_recheck(void);
+
+/* identity.c: which primary a replica expects */
+
+/* Requests kw_identity_announce() to run again, because the role or the configuration has changed. */
+void kw_identity_invalidate(void);
+/* Adds the primary's ID to the replication handshake, if requested. Call it after kw_lease_enforce(). */
+void kw_identity_announce(void);
+/* Inspects a REPLCONF, and rewrites it. */
+void kw_identity_check(rm_command *replconf);
 
 /* filter.c */
 

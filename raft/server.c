@@ -278,7 +278,8 @@ static void start_leader_work(struct kw_meta_server *server) {
         .enabled = &settings->failover,
         .keep_lost = &settings->keep_lost,
         .down_after_ms = &settings->down_after_ms,
-        .election_ms = (unsigned)settings->election_timeout_ms,
+        .lease = &settings->primary_lease,
+        .unclean = &settings->unclean_failover,
         .fenced = proxies_are_fenced,
         .ctx = server,
     };

@@ -37,7 +37,7 @@ struct kw_meta_settings {
     long long snapshot_entries;
     long long maxclients;
     long long lock_quota, prefix_quota, prefix_user_quota; /* bytes */
-    bool failover, keep_lost;
+    bool failover, keep_lost, primary_lease, unclean_failover;
     long long down_after_ms;
     struct kw_pace_limits migration;
     long long move_max_sources;

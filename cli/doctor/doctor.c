@@ -116,7 +116,6 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_check_nodes(doctor);
     kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_settings(doctor);
-    kw_cli_doctor_check_resync_delay(doctor);
     kw_cli_doctor_probe_primaries(doctor);
     check_module(doctor);
     kw_cli_doctor_sort(doctor);

@@ -37,7 +37,6 @@ enum kw_cli_fault {
     KW_FAULT_CLIENTS,
     KW_FAULT_CLOCK,
     KW_FAULT_SAME_HOST, /* this one and the rest are recommendations */
-    KW_FAULT_EARLY_RESYNC,
     KW_FAULT_MODULE_ADVISED,
     KW_FAULT_EVICTS,
     KW_FAULT_NO_LIMIT,
@@ -96,7 +95,6 @@ void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_keys(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor);
-void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_probe_primaries(struct kw_cli_doctor *doctor);
 
 /* Sorts the findings by subject, so that the output is stable. */

@@ -6,11 +6,8 @@
 #include "base/alloc.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/reply.h"
-#include "cluster/failover/witness.h"
 #include "cluster/topology/node_config.h"
 #include "lua/rewrite/probe.h"
-
-enum { SAFE_SYNC_DELAY_S = 5 };
 
 static void check_setting(struct kw_cli_doctor *doctor, const char *name, const char *stored) {
     struct kw_cli_node_pool *pool = doctor->pool;
@@ -44,45 +41,6 @@ void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor) {
         check_setting(doctor, kw_cli_reply_text(stored->element[i]), kw_cli_reply_text(stored->element[i + 1]));
     }
     freeReplyObject(stored);
-}
-
-static bool uses_durable(struct kw_cli_meta_link *meta) {
-    bool found = false;
-    for (unsigned level = 1; level <= KW_DURABLE_MAX && !found; level++) {
-        char key[KW_DURABLE_KEY_SIZE];
-        snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
-        redisReply *reply = kw_cli_meta_call(meta, KW_CLI_META_ANY, "GET", "families", key, NULL);
-        if (reply == NULL) return false;
-        found = reply->type == REDIS_REPLY_STRING;
-        freeReplyObject(reply);
-    }
-    return found;
-}
-
-static bool ends_delay_early(const char *name, const char *value) {
-    if (strcmp(name, "repl-diskless-sync") == 0) return strcmp(value, "yes") != 0;
-    if (strcmp(name, "repl-diskless-sync-delay") == 0) return strtoll(value, NULL, 10) < SAFE_SYNC_DELAY_S;
-    return strcmp(name, "repl-diskless-sync-max-replicas") == 0 && strcmp(value, "0") != 0;
-}
-
-void kw_cli_doctor_check_resync_delay(struct kw_cli_doctor *doctor) {
-    struct kw_cli_node_pool *pool = doctor->pool;
-    if (pool->meta == NULL || !uses_durable(pool->meta)) return;
-    redisReply **replies = kw_cli_node_pool_broadcast(pool, "CONFIG GET repl-diskless-sync*");
-    for (unsigned i = 0; i < pool->count; i++) {
-        const redisReply *reply = replies[i];
-        bool early = false;
-        for (size_t at = 0; at + 1 < kw_cli_list_len(reply); at += 2) {
-            early |= ends_delay_early(kw_cli_reply_text(reply->element[at]), kw_cli_reply_text(reply->element[at + 1]));
-        }
-        if (early) {
-            kw_cli_doctor_add_node(
-                doctor, KW_FAULT_EARLY_RESYNC, i, "",
-                "CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay %d repl-diskless-sync-max-replicas 0",
-                SAFE_SYNC_DELAY_S);
-        }
-    }
-    kw_cli_node_pool_free_replies(pool, replies);
 }
 
 static redisReply *send_probe(struct kw_cli_pool_node *node, int argc, const char **argv) {

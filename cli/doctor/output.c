@@ -66,10 +66,6 @@ static const struct fault_texts {
     [KW_FAULT_SETTING_DRIFT] = {"setting-drift", "differs from a stored setting", "differ from the stored settings",
                                 "The shard's behavior will change after a failover or restart. Apply the stored value, "
                                 "or run `KEYWAY NODECONFIG DEL name` on a proxy to forget it."},
-    [KW_FAULT_EARLY_RESYNC] = {"early-resync", "starts a full synchronization too soon",
-                               "start a full synchronization too soon",
-                               "If a primary restarts while the metadata service has no leader, its replicas can copy "
-                               "its incomplete data and lose durable writes. Also change the configuration file."},
     [KW_FAULT_FULL_SYNC] =
         {"replica-copying", "is still synchronizing with its primary", "are still synchronizing with their primaries",
          "A replica cannot be promoted until its full synchronization finishes. Wait for it to finish."},

@@ -11,6 +11,7 @@
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/topology/lock_module.h"
 #include "cluster/topology/node_config.h"
 
 enum { HINT_SIZE = 192 };
@@ -255,11 +256,14 @@ static bool restore_step_succeeds(const struct kw_cli_redis_node *node, int argc
 }
 
 bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
-    const char *info_argv[] = {"INFO", "server", "commandstats"}, *rewrite[] = {"CONFIG", "REWRITE"};
+    const char *info_argv[] = {"INFO", "server", "commandstats", "modules"}, *rewrite[] = {"CONFIG", "REWRITE"};
+    const char *lease_off[] = {KW_LEASE_COMMAND, "OFF"};
     const char *query[KW_NODE_CONFIG_QUERY_ARGS];
     kw_node_config_query(query);
     redisReply *info = restore_step(node, KW_ARRAY_LEN(info_argv), info_argv);
-    redisReply *config = info != NULL ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
+    bool unleased = info != NULL && (!kw_module_is_listed(kw_cli_reply_text(info)) ||
+                                     restore_step_succeeds(node, KW_ARRAY_LEN(lease_off), lease_off));
+    redisReply *config = unleased ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
     bool restored = config != NULL;
     if (restored) {
         struct kw_node_config_plan plan;

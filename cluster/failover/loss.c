@@ -32,7 +32,7 @@ bool kw_loss_estimate(struct kw_loss *loss, const struct kw_node_info *last, con
     if (!now->role[0]) return false;
     if (equal(now->replid, history)) {
         set_loss(loss, KW_LOSS_EXACT, now->stream_offset, successor);
-        return kw_node_info_is_replica(now);
+        return kw_node_info_is_replica(now) || kw_node_info_is_fenced(now);
     }
     if (equal(now->replid, successor->replid)) { /* already resynchronized from the successor */
         if (equal(now->replid2, history)) *loss = (struct kw_loss){.accuracy = KW_LOSS_EXACT};

@@ -2,7 +2,8 @@
  * Plans failovers. These sequences were verified to be safe on real servers:
  *
  *   dead:          query replicas - RECORD promote - TAKEOVER - VIEW - FINISH
- *   unresponsive:  RECORD fence - proxies stop - query replicas - RECORD promote - TAKEOVER - VIEW - FINISH
+ *   unresponsive:  RECORD fence - REVOKE until the lease has ended - query replicas - RECORD promote - REVOKE -
+ *                  TAKEOVER - VIEW - FINISH
  *   planned:       RECORD promote - proxies hold durable writes - PAUSE the old primary - the replica catches up -
  *                  TAKEOVER - VIEW - RESUME - FINISH
  *
@@ -18,24 +19,24 @@
 
 #include <string.h>
 
+#include "cluster/failover/in_sync.h"
 #include "cluster/failover/witness.h"
 
 enum {
-    SETTLE_MS = 50,          /* gap between failovers, so that all nodes learn of the first */
-    REPLY_WAIT_MS = 100,     /* how long to wait for a replica's offset before ignoring it */
-    DETECTION_SKEW_MS = 150, /* simultaneous failures are all detected within this time */
-    CORRELATION_MS = 5000,   /* failures further apart are considered unrelated */
-    RETRY_MS = 200,          /* before resending a TAKEOVER that had no effect */
-    EPOCH_POLL_MS = 20,      /* between polls of a replica's highest known epoch */
-    VOTE_WAIT_MS = 600,      /* for votes on a node that this leader cannot reach */
-    OFFSET_POLL_MS = 2,      /* between polls of a node that is catching up */
-    CATCH_UP_MS = 1500,      /* a planned failover is canceled if the replica has not caught up by then */
-    CONFIRM_MS = 100,        /* how long to wait for proxies to confirm their last durable writes */
-    GOSSIP_MS = 500,         /* for the last failover to propagate to all nodes */
-    PAUSE_MS = 1000,         /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
-    GIVE_UP_MS = 5000,       /* before lifting a useless fence, or abandoning an unresponsive replica */
-    ELECTION_MS = 5000,      /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
-    FLAP_GRACE_MS = 10000    /* grace period for a primary that replaced an unresponsive one */
+    SETTLE_MS = 50,       /* gap between failovers, so that all nodes learn of the first */
+    REPLY_WAIT_MS = 100,  /* how long to wait for a replica's offset before ignoring it */
+    REVOKE_POLL_MS = 50,  /* between polls of a promise that is running out */
+    REVOKED_MS = 500,     /* the end of a promise is this recent at a TAKEOVER; see kw_rule_revoke() */
+    JOIN_MS = 3000,       /* a planned failover waits this long for a replica to join the in-sync set */
+    RETRY_MS = 200,       /* before resending a TAKEOVER that had no effect */
+    EPOCH_POLL_MS = 20,   /* between polls of a replica's highest known epoch */
+    OFFSET_POLL_MS = 2,   /* between polls of a node that is catching up */
+    CATCH_UP_MS = 1500,   /* a planned failover is canceled if the replica has not caught up by then */
+    GOSSIP_MS = 500,      /* for the last failover to propagate to all nodes */
+    PAUSE_MS = 1000,      /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
+    GIVE_UP_MS = 5000,    /* before lifting a useless fence, or abandoning an unresponsive replica */
+    ELECTION_MS = 5000,   /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
+    FLAP_GRACE_MS = 10000 /* grace period for a primary that replaced an unresponsive one */
 };
 
 static void set_action(struct kw_failover_next *next, enum kw_failover_action action, int node, const char *why) {
@@ -67,10 +68,42 @@ static int find_node(const struct kw_failover_input *input, const char *id) {
 
 /* ---- replica selection */
 
-/* Returns why the replica must not be promoted, or NULL if it is eligible. */
-static const char *check_candidate(const struct kw_failover_node *node) {
+static bool is_forced(const struct kw_failover_input *input) {
+    return input->op && input->op->reason == KW_FAILOVER_FORCED;
+}
+
+static bool is_planned(const struct kw_failover_input *input) {
+    return input->op && input->op->reason == KW_FAILOVER_PLANNED;
+}
+
+/* Returns true if the replica may have writes that its primary lost in a restart. */
+static bool is_ahead(const struct kw_failover_input *input, const struct kw_node_info *replica,
+                     const struct kw_node_info *primary) {
+    if (replica->keys > 0 && primary->keys == 0) return true;
+    if (strcmp(replica->replid, primary->replid2) == 0) return replica->offset >= primary->second_offset; /* an RDB */
+    if (kw_witness_is_valid(replica)) return !primary->aof_enabled || input->durable;
+    return replica->aof_enabled && !primary->aof_enabled && replica->keys > 0;
+}
+
+/* A member that has restarted has only what it saved. That is enough if its primary has restarted with less. */
+static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    const struct kw_failover_node *primary = &input->nodes[node->primary_index];
     const struct kw_node_info *info = node->info;
-    if (!info || !kw_node_info_is_replica(info)) return "its replicas do not report the replica role";
+    if (is_forced(input) || (input->unclean && !is_planned(input))) return NULL;
+    if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
+    if (!kw_witness_is_valid(info)) {
+        bool has_more = primary->restarted && !primary->info->loading && is_ahead(input, info, primary->info);
+        return has_more ? NULL : "its in-sync replicas have restarted, and may have lost data";
+    }
+    bool same = node->history == kw_sync_history(info->replid) || node->history == kw_sync_history(info->replid2);
+    return same ? NULL : "its replicas have copied another node";
+}
+
+/* Returns why the replica must not be promoted, or NULL if it is eligible. */
+static const char *check_candidate(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    const struct kw_node_info *info = node->info;
+    if (!info || !kw_node_info_is_replica(info) || node->primary_index < 0)
+        return "its replicas do not report the replica role";
     if (node->restricted) return "its nodes deny commands that a safe failover needs";
     if (node->needs_module && !info->has_module) {
         return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
@@ -78,36 +111,34 @@ static const char *check_candidate(const struct kw_failover_node *node) {
     }
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
-    if (strcmp(info->link, "up") != 0 && info->link_down_s < 0) return "its replicas have never been in sync";
+    if (!kw_witness_is_valid(info) && info->keys == 0) return "its replicas have never been in sync";
     if (info->maxmemory && info->used_memory > info->maxmemory) {
         return "its replicas exceed their maxmemory and would evict keys if promoted";
     }
-    return NULL;
+    return check_membership(input, node);
 }
 
-static bool is_better(const struct kw_failover_node *primary, const struct kw_node_info *one,
-                      const struct kw_node_info *than) {
-    bool covers = kw_witness_covers(primary, one, than);
-    if (covers != kw_witness_covers(primary, than, one)) return covers;
-    if (one->offset != than->offset) return one->offset > than->offset;
-    if (one->aof_rewriting != than->aof_rewriting) return than->aof_rewriting;
-    return one->priority < than->priority;
+static bool is_better(const struct kw_failover_node *one, const struct kw_failover_node *than) {
+    bool covers = kw_witness_covers(one, than);
+    if (covers != kw_witness_covers(than, one)) return covers;
+    if (one->info->offset != than->info->offset) return one->info->offset > than->info->offset;
+    if (one->info->aof_rewriting != than->info->aof_rewriting) return than->info->aof_rewriting;
+    return one->info->priority < than->info->priority;
 }
 
 /* A planned failover waits for the replica to catch up, and a forced one accepts the loss. */
 static bool needs_quorum(const struct kw_failover_input *input) {
-    const struct kw_failover_op *op = input->op;
-    if (op && op->reason == KW_FAILOVER_FORCED) return false;
-    return input->durable && !(op && op->reason == KW_FAILOVER_PLANNED && op->step == KW_FAILOVER_FENCE);
+    return input->durable && !is_forced(input) && !(is_planned(input) && input->op->step == KW_FAILOVER_FENCE);
 }
 
 /*
- * Chooses the reachable, fully synchronized replica with the highest offset, ignoring INFO from before `since_ms`.
+ * Chooses the reachable, eligible replica with the highest offset, ignoring INFO from before `since_ms`.
  * Returns -1 if there is none yet, and sets `next` to the prerequisite action or an alarm.
  */
 static int choose_replica(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned primary,
                           uint64_t since_ms) {
     const char *why = "it has no replica";
+    bool member_failed = false;
     int best = -1;
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
@@ -124,10 +155,11 @@ static int choose_replica(struct kw_failover_next *next, const struct kw_failove
             }
             problem = "its replicas have not reported their replication offsets";
         }
-        if (!problem) problem = check_candidate(node);
+        if (!problem) problem = check_candidate(input, node);
         if (problem) {
-            why = problem;
-        } else if (best < 0 || is_better(&input->nodes[primary], node->info, input->nodes[best].info)) {
+            if (!member_failed) why = problem; /* a member's problem is the one to fix */
+            member_failed |= node->sync == KW_SYNC_IN;
+        } else if (best < 0 || is_better(node, &input->nodes[best])) {
             best = (int)i;
         }
     }
@@ -166,15 +198,6 @@ static bool took_over_recently(const struct kw_failover_input *input, const stru
     return node->took_over_ms && input->now_ms - node->took_over_ms < FLAP_GRACE_MS;
 }
 
-/* Returns true if another primary may have become unresponsive too. */
-static bool has_undecided_primary(const struct kw_failover_input *input) {
-    for (unsigned i = 0; i < input->count; i++) {
-        bool unknown = is_primary(input, i) && input->nodes[i].health == KW_HEALTH_UNKNOWN;
-        if (unknown && input->now_ms - input->nodes[i].health_ms < VOTE_WAIT_MS) return true;
-    }
-    return false;
-}
-
 /*
  * Starts a failover. An unresponsive primary is fenced before its replicas' offsets are read, so here they only show
  * that a candidate exists. A recently promoted primary gets a grace period, or two slow nodes would flap forever.
@@ -188,10 +211,6 @@ static void start_failover(struct kw_failover_next *next, const struct kw_failov
             "it is unresponsive, but it recently replaced another unresponsive primary and gets more time to recover");
         return;
     }
-    if (!gone && (input->now_ms - node->health_ms < DETECTION_SKEW_MS || has_undecided_primary(input))) {
-        wait_for(next, DETECTION_SKEW_MS);
-        return;
-    }
     int to = choose_replica(next, input, primary, gone ? node->health_ms : 1);
     if (to < 0) return;
     struct kw_failover_op op = {.reason = gone ? KW_FAILOVER_DEAD : KW_FAILOVER_UNRESPONSIVE,
@@ -200,44 +219,20 @@ static void start_failover(struct kw_failover_next *next, const struct kw_failov
     record(next, &op, gone ? input->nodes[to].id : NULL);
 }
 
-static bool is_down(const struct kw_failover_input *input, unsigned index) {
-    enum kw_health health = input->nodes[index].health;
-    return is_primary(input, index) && (health == KW_HEALTH_GONE || health == KW_HEALTH_UNRESPONSIVE);
-}
-
 /*
- * Returns true if more than a third of the shards failed at about the same time as this one. Older failures are not
- * counted, because they do not suggest that the metadata nodes are partitioned.
- */
-static bool is_mass_failure(const struct kw_failover_input *input, unsigned primary) {
-    uint64_t when = input->nodes[primary].health_ms;
-    unsigned shards = 0, down = 0;
-    for (unsigned i = 0; i < input->count; i++) {
-        uint64_t then = input->nodes[i].health_ms;
-        shards += is_primary(input, i);
-        down += is_down(input, i) && then < when + CORRELATION_MS && when < then + CORRELATION_MS;
-    }
-    return down > 1 && down * 3 > shards;
-}
-
-/*
- * Starts the first possible failover, skipping shards that cannot be recovered. With durable writes, a mass failure is
- * not waited out: after a power failure, the primaries would return without their last writes and overwrite their
- * replicas. An unnecessary failover, by contrast, loses no durable write.
+ * Starts the first possible failover, skipping shards that cannot be recovered. Any number of primaries may be down.
+ * If the metadata nodes are merely cut off from one, its lease ends before a replica takes over.
  *
- * A pause does not cover a primary that has restarted while durable writes are in use, because only its replicas may
- * still have them.
+ * A pause does not cover a restarted primary that has lost data, because only its replicas still have that.
  */
 static void start_first_failover(struct kw_failover_next *next, const struct kw_failover_input *input,
                                  enum kw_health health) {
     for (unsigned i = 0; i < input->count; i++) {
-        if (!is_primary(input, i) || input->nodes[i].health != health) continue;
-        if (input->paused && !input->nodes[i].restarted) {
+        const struct kw_failover_node *node = &input->nodes[i];
+        if (!is_primary(input, i) || node->health != health) continue;
+        if (node->restarted && kw_failover_may_keep(input, i)) continue;
+        if (input->paused && (!node->restarted || node->info->loading)) {
             raise_alarm(next, i, "automatic failover is paused");
-        } else if (!input->durable && is_mass_failure(input, i)) {
-            raise_alarm(next, i,
-                        "more than a third of the primaries appear to be down, so the metadata nodes may be "
-                        "partitioned from them");
         } else {
             start_failover(next, input, i);
         }
@@ -245,36 +240,55 @@ static void start_first_failover(struct kw_failover_next *next, const struct kw_
     }
 }
 
-/* A restarted primary that cannot be replaced yet must not serve its incomplete data in the meantime. */
-static void fence_restarted(struct kw_failover_next *next, const struct kw_failover_input *input) {
-    for (unsigned i = 0; i < input->count; i++) {
-        if (!is_down(input, i) || !input->nodes[i].restarted) continue;
-        struct kw_failover_op op = {.reason = KW_FAILOVER_DEAD, .step = KW_FAILOVER_FENCE};
-        memcpy(op.from, input->nodes[i].id, KW_TOPO_ID_LEN);
-        record(next, &op, NULL);
-        return;
-    }
-}
-
-static unsigned count_failed(const struct kw_failover_input *input) {
-    unsigned down = 0;
-    for (unsigned i = 0; i < input->count; i++) down += is_down(input, i);
-    return down;
-}
-
 static void detect(struct kw_failover_next *next, const struct kw_failover_input *input) {
-    if (count_failed(input) == 0) return;
     if (input->ended_ms && input->now_ms - input->ended_ms < SETTLE_MS) {
         wait_for(next, SETTLE_MS);
-    } else {
-        start_first_failover(next, input, KW_HEALTH_GONE);
-        if (next->action == KW_DO_NOTHING || next->action == KW_DO_ALARM)
-            start_first_failover(next, input, KW_HEALTH_UNRESPONSIVE);
-        if (next->action == KW_DO_ALARM) fence_restarted(next, input);
+        return;
     }
+    start_first_failover(next, input, KW_HEALTH_GONE);
+    if (next->action == KW_DO_NOTHING || next->action == KW_DO_ALARM)
+        start_first_failover(next, input, KW_HEALTH_UNRESPONSIVE);
+}
+
+/* ---- restarted primaries */
+
+/* Returns true if the restarted primary must wait for this replica, or be replaced by it. */
+static bool outranks(const struct kw_failover_input *input, const struct kw_failover_node *replica,
+                     const struct kw_failover_node *primary) {
+    const struct kw_node_info *own = primary->info, *info = replica->info;
+    bool member = replica->sync == KW_SYNC_IN;
+    if (replica->health == KW_HEALTH_GONE) {
+        return member && !replica->volatile_only && (own->keys == 0 || (replica->has_aof && !own->aof_enabled));
+    }
+    if (replica->health == KW_HEALTH_UNRESPONSIVE)
+        return member && (own->keys == 0 || !own->aof_enabled || input->durable);
+    if (!info || info->loading || replica->info_ms < primary->health_ms) return member || own->keys == 0;
+    if (!member) return info->keys > 0 && own->keys == 0;
+    return !kw_node_info_is_replica(info) || is_ahead(input, info, own) ||
+           (!input->paused && !input->durable && !check_candidate(input, replica));
+}
+
+/* A primary without slots cannot be replaced. */
+bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary) {
+    const struct kw_failover_node *node = &input->nodes[primary];
+    for (unsigned i = 0; i < input->count && node->slots > 0; i++) {
+        if (i != primary && input->nodes[i].primary_index == (int)primary && outranks(input, &input->nodes[i], node))
+            return false;
+    }
+    return !node->info->loading;
 }
 
 /* ---- step FENCE */
+
+/* Returns true if the replica `to`, or any replica if that is -1, is running but is not a member yet. */
+static bool awaits_member(const struct kw_failover_input *input, unsigned from, int to) {
+    for (unsigned i = 0; i < input->count && is_planned(input); i++) {
+        const struct kw_failover_node *node = &input->nodes[i];
+        bool wanted = to < 0 ? i != from && node->primary_index == (int)from : (int)i == to;
+        if (wanted && node->sync != KW_SYNC_IN && node->health == KW_HEALTH_UP) return true;
+    }
+    return false;
+}
 
 /* Handles a requested failover, which may specify the replica. */
 static void start_requested(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
@@ -295,20 +309,55 @@ static void start_requested(struct kw_failover_next *next, const struct kw_failo
         query_node(next, input, (unsigned)to); /* older INFO may date from when it was the primary */
         return;
     }
-    if (to < 0) to = choose_replica(next, input, from, input->progress.since_ms);
-    if (to >= 0) {
-        const char *problem = input->nodes[to].health == KW_HEALTH_UP ? check_candidate(&input->nodes[to])
-                                                                      : "the chosen replica is unreachable";
-        if (problem) {
-            set_action(next, KW_DO_CANCEL, (int)from, problem);
-        } else {
-            record(next, op, input->nodes[to].id);
-        }
-    } else if (next->action == KW_DO_ALARM && input->now_ms - input->progress.since_ms >= GOSSIP_MS) {
-        next->action = KW_DO_CANCEL;
-    } else if (next->action == KW_DO_ALARM) {
-        wait_for(next, REPLY_WAIT_MS); /* the slot map may not yet reflect the previous failover */
+    bool named = to >= 0;
+    if (!named) to = choose_replica(next, input, from, input->progress.since_ms);
+    if (named) {
+        bool up = input->nodes[to].health == KW_HEALTH_UP;
+        const char *problem = up ? check_candidate(input, &input->nodes[to]) : "the chosen replica is unreachable";
+        if (problem) raise_alarm(next, from, problem);
     }
+    if (next->action != KW_DO_ALARM) {
+        if (to >= 0) record(next, op, input->nodes[to].id);
+    } else if (input->now_ms - input->progress.since_ms < (awaits_member(input, from, to) ? JOIN_MS : GOSSIP_MS)) {
+        wait_for(next, REPLY_WAIT_MS); /* the slot map may not yet reflect the previous failover */
+    } else {
+        next->action = KW_DO_CANCEL;
+    }
+}
+
+/*
+ * Returns true once the old primary has no lease, because `member` has stopped renewing it. Without the module there
+ * is no lease, and only the proxies are fenced.
+ */
+static bool is_unleased(struct kw_failover_next *next, const struct kw_failover_input *input, int member) {
+    const struct kw_failover_progress *progress = &input->progress;
+    const struct kw_failover_node *node = member < 0 ? NULL : &input->nodes[member];
+    uint64_t age_ms = input->now_ms - progress->revoke_ms;
+    if (!node || node->sync != KW_SYNC_IN || node->info->lease == KW_LEASE_OFF) return true;
+    if (progress->revoke_ms && progress->unleased_ms && age_ms < REVOKED_MS) return true;
+    if (progress->revoke_ms && age_ms < REVOKE_POLL_MS) {
+        wait_for(next, REVOKE_POLL_MS);
+    } else {
+        set_action(next, KW_DO_REVOKE, member, NULL);
+    }
+    return false;
+}
+
+/* Returns a member that can end the primary's lease, or -1. It is the same one for as long as it responds. */
+static int find_member(const struct kw_failover_input *input, unsigned primary) {
+    for (unsigned i = 0; i < input->count; i++) {
+        const struct kw_failover_node *node = &input->nodes[i];
+        bool member = node->primary_index == (int)primary && node->sync == KW_SYNC_IN;
+        if (member && node->health == KW_HEALTH_UP && node->info) return (int)i;
+    }
+    return -1;
+}
+
+/* Returns the time from which the offsets of the replicas are final. */
+static uint64_t stopped_ms(const struct kw_failover_input *input, unsigned from) {
+    const struct kw_failover_progress *progress = &input->progress;
+    if (input->nodes[from].health == KW_HEALTH_GONE) return input->nodes[from].health_ms;
+    return progress->unleased_ms > progress->fenced_ms ? progress->unleased_ms : progress->fenced_ms;
 }
 
 static void fence(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
@@ -327,12 +376,13 @@ static void fence(struct kw_failover_next *next, const struct kw_failover_input 
         wait_for(next, REPLY_WAIT_MS);
         return;
     }
-    int to = choose_replica(next, input, from, gone ? old->health_ms : progress->fenced_ms);
+    bool unleased = gone || is_unleased(next, input, find_member(input, from));
+    int to = unleased ? choose_replica(next, input, from, stopped_ms(input, from)) : -1;
     if (to >= 0) {
         record(next, input->op, input->nodes[to].id);
-    } else if (next->action == KW_DO_ALARM && input->now_ms - progress->since_ms >= GIVE_UP_MS) {
-        /* A restarted primary stays fenced, unless another shard needs the only failover slot. */
-        if (!old->restarted || count_failed(input) > 1) next->action = KW_DO_CANCEL;
+    } else if ((!unleased || next->action == KW_DO_ALARM) && input->now_ms - progress->since_ms >= GIVE_UP_MS) {
+        set_action(next, KW_DO_CANCEL, (int)from,
+                   unleased ? next->why : "its replicas cannot confirm the end of its lease");
     }
 }
 
@@ -385,8 +435,8 @@ static bool is_demoted(const struct kw_failover_input *input, const struct kw_fa
 
 /*
  * Returns true if no client can get a reply from the old primary anymore. Until it learns of the new primary, it would
- * run its paused writes and those in its sockets. If it becomes unresponsive during a planned failover, the proxies
- * must therefore fence it first, as in an unplanned one.
+ * run its paused writes once the pause ends. If it becomes unresponsive during a planned failover, it is therefore
+ * left paused until its lease has ended, and the proxies fence it as in an unplanned one.
  */
 static bool is_isolated(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
     const struct kw_failover_progress *progress = &input->progress;
@@ -446,8 +496,8 @@ static bool caught_up(struct kw_failover_next *next, const struct kw_failover_in
         cancel_when_safe(next, input, from, to, "the replica did not catch up in time");
     } else if (input->awaits_migration) {
         wait_for(next, REPLY_WAIT_MS); /* both were recorded at the same time */
-    } else if (!progress->fenced_ms && !progress->paused_ms && input->now_ms - progress->since_ms < CONFIRM_MS) {
-        wait_for(next, CONFIRM_MS); /* a paused primary does not poll its replicas' offsets */
+    } else if (!progress->fenced_ms && !progress->paused_ms) {
+        wait_for(next, REPLY_WAIT_MS); /* a paused primary does not poll its replicas' offsets */
     } else if (!progress->paused_ms || input->now_ms - progress->paused_ms >= PAUSE_MS) {
         set_action(next, KW_DO_PAUSE, (int)from, NULL);
     } else if (!old->info || old->info_ms <= progress->pause_confirmed_ms) { /* the same millisecond may be too early */
@@ -528,17 +578,38 @@ static bool knows_highest_epoch(struct kw_failover_next *next, const struct kw_f
     return false;
 }
 
+/*
+ * Returns true if an unresponsive primary still has no lease. It may have got one back during a change of leaders. Its
+ * other replicas may then have confirmed durable writes since `to` was chosen.
+ */
+static bool is_still_unleased(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
+                              unsigned to) {
+    enum kw_health health = input->nodes[from].health;
+    if (input->op->reason != KW_FAILOVER_UNRESPONSIVE || health == KW_HEALTH_GONE) return true;
+    if (!is_unleased(next, input, (int)to)) {
+        bool renewed = input->progress.revoke_ms && !input->progress.unleased_ms;
+        if (renewed && health == KW_HEALTH_UP)
+            cancel_when_safe(next, input, from, to, "the primary is reachable again");
+        return false;
+    }
+    if (!input->durable) return true;
+    if (choose_replica(next, input, from, stopped_ms(input, from)) < 0 && next->action != KW_DO_ALARM) return false;
+    if (kw_witness_has_quorum(input, from, to, stopped_ms(input, from))) return true;
+    cancel_when_safe(next, input, from, to, "another replica may have durable writes that the chosen one lacks");
+    return false;
+}
+
 /* Promotes `to`, which reports that it is a replica. It may have restarted and lost its data since it was chosen. */
 static void take_over(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                       unsigned to) {
     const struct kw_failover_node *candidate = &input->nodes[to];
-    const char *problem = check_candidate(candidate);
+    const char *problem = check_candidate(input, candidate);
     if (!candidate->info) {
         query_node(next, input, to);
     } else if (problem) {
         cancel_when_safe(next, input, from, to, problem);
     } else if (knows_highest_epoch(next, input, from, to) &&
-               (input->op->reason != KW_FAILOVER_PLANNED || caught_up(next, input, from, to))) {
+               (is_planned(input) ? caught_up(next, input, from, to) : is_still_unleased(next, input, from, to))) {
         set_action(next, KW_DO_TAKEOVER, (int)to, NULL);
     }
 }
@@ -546,7 +617,9 @@ static void take_over(struct kw_failover_next *next, const struct kw_failover_in
 static void promote(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from, unsigned to) {
     const struct kw_failover_progress *progress = &input->progress;
     enum kw_health health = input->nodes[to].health;
-    if (progress->view_ms && progress->primary && progress->slots) {
+    /* Without a leader to extend its first lease, a promoted node drops its slots. */
+    bool dropped = input->nodes[to].info && kw_node_info_is_fenced(input->nodes[to].info);
+    if (progress->view_ms && progress->primary && (progress->slots || dropped)) {
         complete_promotion(next, input, from, to);
     } else if (is_lost(input, to)) {
         choose_again(next, input, from, to);

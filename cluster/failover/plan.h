@@ -25,16 +25,19 @@ struct kw_failover_node {
     const struct kw_node_info *info; /* borrowed; latest INFO; NULL if there is none or the process exited */
     uint64_t info_ms;                /* when that INFO was requested */
     uint64_t queried_ms;             /* send time of the pending INFO request; 0 if none */
-    const char *history;             /* borrowed; a primary's replication ID from before any restart; may be NULL */
-    bool restarted;                  /* a primary whose new process may lack writes that its replicas have */
+    enum kw_sync sync;               /* a replica's place in the in-sync set */
+    uint64_t history;                /* of a member; see kw_map_node */
+    bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
+    bool volatile_only;              /* when it last reported, it had no keys or saved none to disk */
+    bool has_aof;                    /* when it last reported */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
     bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
 };
 
 enum {
     /*
-     * How long a PAUSE blocks writes on `from` unless it is resumed. If the node freezes, this is long enough to detect
-     * that and fence it before it can reply to the proxies.
+     * How long a PAUSE blocks writes on `from` unless it is resumed. If the node is cut off, its lease ends before
+     * the pause does.
      */
     KW_FAILOVER_HOLD_MS = 7000,
     /* A TAKEOVER that arrives later than this has no effect. */
@@ -55,7 +58,9 @@ struct kw_failover_progress {
     unsigned slots;
     uint64_t epoch, highest_epoch; /* its own epoch, and the highest that it has seen */
     uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
-    uint64_t fenced_ms;            /* when all proxies stopped sending to `from` (if planned: durable writes); or 0 */
+    uint64_t fenced_ms;            /* when the proxies stopped sending to `from` (if planned: durable writes); or 0 */
+    uint64_t revoke_ms;            /* send time of the last REVOKE that got a reply; 0 if none */
+    uint64_t unleased_ms;          /* since when `from` has had no lease, as of that reply; 0 if it may have one */
 };
 
 struct kw_failover_input {
@@ -68,6 +73,7 @@ struct kw_failover_input {
     const struct kw_failover_op *op; /* NULL if no failover is running */
     bool awaits_migration;           /* a planned failover is waiting for a slot migration */
     bool paused;                     /* an operator has paused automatic failover */
+    bool unclean;                    /* replicas outside the in-sync set may be promoted automatically */
     struct kw_failover_progress progress;
 };
 
@@ -79,6 +85,7 @@ enum kw_failover_action {
     KW_DO_RECORD,         /* commit `op`, replacing the current record */
     KW_DO_PAUSE,          /* block client writes on `node` */
     KW_DO_RESUME,         /* unblock them; blocked writes are redirected to the new primary */
+    KW_DO_REVOKE,         /* stop the replica `node` from renewing its primary's lease */
     KW_DO_TAKEOVER,       /* promote `node` */
     KW_DO_VIEW,           /* query the role, slots and epoch of `node` */
     KW_DO_BUMP,           /* raise the epoch of `node` */
@@ -95,5 +102,11 @@ struct kw_failover_next {
 };
 
 void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input);
+
+/*
+ * Returns true if the restarted primary at that index may serve again, and be copied: no replica is about to replace
+ * it, and none may have data that it has lost.
+ */
+bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary);
 
 #endif

@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "cluster/failover/in_sync.h"
+
 static bool is_replica_of(const struct kw_failover_input *input, unsigned index, unsigned primary) {
     return index != primary && input->nodes[index].primary_index == (int)primary;
 }
@@ -14,41 +16,27 @@ static unsigned quorum_size(const struct kw_failover_input *input, unsigned prim
     return replicas > input->durable ? replicas - input->durable + 1 : 1;
 }
 
-bool kw_witness_is_valid(const struct kw_failover_node *primary, const struct kw_node_info *replica) {
+bool kw_witness_is_valid(const struct kw_node_info *replica) {
     if (!kw_node_info_is_replica(replica) || replica->syncing || replica->loading) return false;
-    if (strcmp(replica->link, "up") != 0 && replica->link_down_s < 0) return false;
-    return !primary->restarted || !primary->info || strcmp(replica->replid, primary->info->replid) != 0;
+    return strcmp(replica->link, "up") == 0 || replica->link_down_s >= 0;
 }
 
-bool kw_witness_covers(const struct kw_failover_node *primary, const struct kw_node_info *one,
-                       const struct kw_node_info *other) {
-    if (strcmp(one->replid, other->replid) == 0) return one->offset >= other->offset;
+bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failover_node *other) {
+    if (strcmp(one->info->replid, other->info->replid) == 0) return one->info->offset >= other->info->offset;
     /* A replica that is still in an earlier history has confirmed nothing to this primary, whatever its offset. */
-    if (strcmp(one->replid2, other->replid) == 0) return true;
-    if (strcmp(other->replid2, one->replid) == 0) return false;
-    return primary->history && strcmp(one->replid, primary->history) == 0;
+    if (strcmp(one->info->replid2, other->info->replid) == 0) return true;
+    if (strcmp(other->info->replid2, one->info->replid) == 0) return false;
+    return one->sync == KW_SYNC_IN && one->history == kw_sync_history(one->info->replid);
 }
 
 bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms) {
-    const struct kw_failover_node *old = &input->nodes[primary];
     unsigned covered = 0;
-    if (!kw_witness_is_valid(old, input->nodes[candidate].info)) return false;
+    if (!kw_witness_is_valid(input->nodes[candidate].info)) return false;
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
         if (!is_replica_of(input, i, primary) || !node->info || node->info_ms < since_ms) continue;
-        covered +=
-            kw_witness_is_valid(old, node->info) && kw_witness_covers(old, input->nodes[candidate].info, node->info);
+        covered += kw_witness_is_valid(node->info) && kw_witness_covers(&input->nodes[candidate], node);
     }
     return covered >= quorum_size(input, primary);
-}
-
-bool kw_witness_quorum_is_possible(const struct kw_failover_input *input, unsigned primary) {
-    unsigned possible = 0;
-    for (unsigned i = 0; i < input->count; i++) {
-        const struct kw_failover_node *node = &input->nodes[i];
-        if (!is_replica_of(input, i, primary) || node->health == KW_HEALTH_GONE) continue;
-        possible += !node->info || kw_witness_is_valid(&input->nodes[primary], node->info);
-    }
-    return possible >= quorum_size(input, primary);
 }

@@ -15,12 +15,11 @@
 #define KW_DURABLE_KEY_FORMAT "durable-%u"
 enum { KW_DURABLE_KEY_SIZE = 24, KW_DURABLE_MAX = 5 };
 
-/* Returns false if the replica has restarted, is resynchronizing, or has copied its restarted primary. */
-bool kw_witness_is_valid(const struct kw_failover_node *primary, const struct kw_node_info *replica);
+/* Returns false if the replica has restarted or is resynchronizing. */
+bool kw_witness_is_valid(const struct kw_node_info *replica);
 
-/* Returns true if replica `one` is known to have every write of `primary` that replica `other` has. */
-bool kw_witness_covers(const struct kw_failover_node *primary, const struct kw_node_info *one,
-                       const struct kw_node_info *other);
+/* Returns true if replica `one` is known to have every write of their primary that `other` has. Both need `info`. */
+bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failover_node *other);
 
 /*
  * Returns true if `candidate` covers n - d + 1 witnesses, including itself. Only reports from `since_ms` onward count.
@@ -28,8 +27,5 @@ bool kw_witness_covers(const struct kw_failover_node *primary, const struct kw_n
  */
 bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms);
-
-/* Returns true if a quorum could still form, assuming that every unresponsive replica turns out to be a witness. */
-bool kw_witness_quorum_is_possible(const struct kw_failover_input *input, unsigned primary);
 
 #endif

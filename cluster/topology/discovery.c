@@ -21,13 +21,11 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/topology/discovery_internal.h"
-#include "cluster/topology/lease.h"
 #include "cluster/topology/topology_internal.h"
 
 enum {
     REFRESH_MS = 1000,
     DEGRADED_MS = 100,       /* round interval while a slot has no working owner */
-    FENCE_MAX_MS = 30000,    /* lifetime of a fence after the metadata service is lost */
     SOON_MS = 50,            /* minimum interval between rounds */
     SETTLE_MS = 2,           /* from the last reply to the merge */
     GRACE_MS = 20,           /* from the first change to the merge, while a reply is outstanding */
@@ -131,9 +129,8 @@ static void sync_peers(struct kw_discovery *d, bool connect) {
 
 /* ---- rounds ---- */
 
-/* Without the metadata service, only the nodes can report that a primary was replaced, so poll faster then too. */
 static bool is_degraded(const struct kw_discovery *d) {
-    return !d->current || d->majority || kw_topology_is_degraded(d->current);
+    return !d->current || kw_topology_is_degraded(d->current);
 }
 
 static void schedule_round(struct kw_discovery *d) {
@@ -157,10 +154,6 @@ static void on_round(uv_timer_t *timer) {
 
     d->round++;
     d->round_began_ms = kw_clock_ms();
-    /* The leader that requested the fence appears to be gone permanently. */
-    bool expired = d->fenced[0] && d->majority && d->round_began_ms - d->majority_ms >= FENCE_MAX_MS;
-    if (expired) kw_discovery_fence(d, NULL, false, NULL, NULL);
-    if (d->unconfirmed) schedule_merge(d);
     d->soon = false;
     d->waiting = 0;
     if (count_views(d) == 0) ensure_seeds(d);
@@ -224,42 +217,12 @@ static struct kw_topology *build_standalone(const struct kw_discovery *d) {
     return topo;
 }
 
-static bool has_replied_since(const struct kw_discovery *d, const struct kw_topo_node *node, uint64_t since_ms) {
-    for (unsigned i = 0; i < d->peer_count; i++) {
-        const struct kw_disc_peer *peer = d->peers[i];
-        if (peer->view && peer->replied_ms >= since_ms && strcmp(kw_topo_view_self_id(peer->view), node->id) == 0)
-            return true;
-    }
-    return false;
-}
-
-/* Returns true if a required majority is missing. A link timeout is too slow for the lease, so fresh replies count. */
-static bool is_partitioned(struct kw_discovery *d, const struct kw_topology *topo) {
-    unsigned reachable = 0, confirmed = 0;
-    d->unconfirmed = false;
-    if (!d->majority) return false;
-    for (unsigned i = 0; i < topo->node_count; i++) {
-        if (topo->nodes[i].slot_count == 0 || !topo->nodes[i].reachable) continue;
-        reachable++;
-        confirmed += topo->standalone || has_replied_since(d, &topo->nodes[i], d->majority_ms);
-    }
-    if (2 * reachable <= topo->primary_count) return true;
-    d->unconfirmed = 2 * confirmed <= topo->primary_count;
-    return d->unconfirmed && kw_clock_ms() - d->majority_ms >= KW_LEASE_CONFIRM_MS;
-}
-
-static void mark_fenced(struct kw_discovery *d, struct kw_topology *topo) {
-    bool partitioned = is_partitioned(d, topo);
+static void mark_fenced(const struct kw_discovery *d, struct kw_topology *topo) {
     for (unsigned i = 0; i < topo->node_count; i++) {
         bool named = strcmp(topo->nodes[i].id, d->fenced) == 0;
-        topo->nodes[i].fenced = partitioned || (named && !d->leaving);
+        topo->nodes[i].fenced = named && !d->leaving;
         topo->nodes[i].leaving = named && d->leaving;
     }
-    if (!partitioned) return;
-    static struct kw_log_limit limit;
-    kw_log_limited(&limit, KW_LOG_WARNING,
-                   "Cannot reach the metadata service or a majority of the primaries. Requests wait until one of them "
-                   "responds. Check this proxy's network connectivity.");
 }
 
 /* Builds a topology from the current views, or returns NULL if there are none. The caller owns the reference. */
@@ -450,14 +413,6 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, vo
     d->leaving = leaving;
     d->fence_done = done;
     d->fence_ctx = ctx;
-    start_timer(&d->merge_timer, on_merge, 0);
-}
-
-void kw_discovery_require_majority(struct kw_discovery *d, bool on) {
-    if (d->closing || d->majority == on) return;
-    d->majority = on;
-    d->majority_ms = kw_clock_ms();
-    d->dirty = true;
     start_timer(&d->merge_timer, on_merge, 0);
 }
 

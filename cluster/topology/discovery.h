@@ -67,17 +67,10 @@ void kw_discovery_refresh_soon(struct kw_discovery *d);
 void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view);
 
 /*
- * Marks a node as fenced (or only as `leaving`) until the next call, or until a majority has been required for 30
- * seconds. `id` may be NULL. `done` (may be NULL) runs once, later, when the published topology reflects the fence.
+ * Marks a node as fenced (or only as `leaving`) until the next call. `id` may be NULL. `done` (may be NULL) runs once,
+ * later, when the published topology reflects the fence.
  */
 void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, void (*done)(void *ctx), void *ctx);
-
-/*
- * While `on`, all nodes are fenced unless a majority of the primaries responds, so that the proxy cannot keep using a
- * replaced primary. Use this while the metadata service is unreachable. The first replies must arrive within
- * KW_LEASE_CONFIRM_MS (lease.h).
- */
-void kw_discovery_require_majority(struct kw_discovery *d, bool on);
 
 /* Sends INFO to a node on its control link. Returns the same values as kw_control_link_command(). */
 int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn, void *ctx);

@@ -24,7 +24,6 @@ struct kw_disc_peer {
     bool warned;     /* the current failure was logged */
     bool closing;
     uint64_t polled_round;
-    uint64_t replied_ms;        /* time of the last reply to CLUSTER NODES */
     uint64_t unlisted_since_ms; /* when it left the topology; 0 while it is listed */
     struct kw_topo_view *view;  /* owned; latest view, or NULL while the link is down */
     char server_name[16];
@@ -51,9 +50,6 @@ struct kw_discovery {
     struct kw_disc_locator *locator; /* owned; NULL without `names` */
     char fenced[KW_TOPO_ID_LEN + 1]; /* ID of the fenced node, or "" */
     bool leaving;                    /* that node is only leaving, not fenced */
-    bool majority;                   /* see kw_discovery_require_majority */
-    uint64_t majority_ms;            /* when `majority` last changed */
-    bool unconfirmed;                /* no majority has replied since then, so every round merges */
     void (*fence_done)(void *ctx);   /* may be NULL */
     void *fence_ctx;
     uint64_t version;

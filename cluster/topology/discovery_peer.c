@@ -124,7 +124,6 @@ static void on_nodes(void *ctx, const redisReply *reply) {
     if (peer->polled_round == peer->d->round) peer->d->waiting--;
     if (!reply) return; /* the link is down: on_down reports it, or we are closing */
     peer->decided = true;
-    peer->replied_ms = kw_clock_ms();
     if (peer->ignored) return;
     bool changed = handle_nodes_reply(peer, reply);
     kw_disc_peer_done(peer, changed);

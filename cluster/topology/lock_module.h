@@ -16,6 +16,9 @@
 /* The first version of the module that marks the notifications of an atomic slot import (lua/rewrite/events.h). */
 enum { KW_MODULE_MARKS_IMPORTS = 2 };
 
+/* The command that controls a primary's lease. See module/lease.c. */
+#define KW_LEASE_COMMAND "KW.LEASE"
+
 /* The fix for a node without the module, as a sentence. */
 #define KW_MODULE_FIX                                                                                                  \
     "Install the keyway-module package, add 'loadmodule /usr/lib/keyway/keyway.so' to the Redis configuration, and "   \

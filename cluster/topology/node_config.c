@@ -6,8 +6,6 @@
  *
  * One atomic CONFIG SET writes this marker and the managed values. CONFIG REWRITE saves both, and a restart without it
  * loses both. A marker with the run ID of an earlier process therefore came from the configuration file.
- *
- * The resync hold needs no marker, because each held value contains the previous one.
  */
 #include "cluster/topology/node_config.h"
 
@@ -26,9 +24,8 @@
 
 #define MARKER_SETTING "ignore-warnings"
 #define MARKER_PREFIX  "keyway:run="
-#define HOLD_PREFIX    "keyway-hold:"
 
-enum { RUN_ID_CHARS = 8, FIELD_SIZE = 64, HOLD_DELAY_S = 1000000 };
+enum { RUN_ID_CHARS = 8, FIELD_SIZE = 64 };
 
 static const struct managed_setting {
     const char *name, *value;
@@ -51,9 +48,6 @@ void kw_node_config_query(const char *argv[KW_NODE_CONFIG_QUERY_ARGS]) {
     argv[1] = "GET";
     argv[2] = MARKER_SETTING;
     for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) argv[3 + i] = managed[i].name;
-    argv[3 + KW_MANAGED_SETTINGS] = "masteruser";
-    argv[4 + KW_MANAGED_SETTINGS] = "masterauth";
-    argv[5 + KW_MANAGED_SETTINGS] = "repl-diskless-sync-delay";
 }
 
 /* Returns NULL if the server does not have the setting. */
@@ -106,26 +100,7 @@ static void plan_add(struct kw_node_config_plan *plan, const char *name, const c
     plan->argv[plan->argc++] = value;
 }
 
-/* A held replica logs in as a user that does not exist. Without a password, it would not log in at all. */
-static void plan_hold(struct kw_node_config_plan *plan, const redisReply *config, bool hold) {
-    const char *user = current_value(config, "masteruser"), *password = current_value(config, "masterauth");
-    const char *delay = current_value(config, "repl-diskless-sync-delay");
-    if (!user || !password || !delay) return;
-    if (hold != (strncmp(user, HOLD_PREFIX, strlen(HOLD_PREFIX)) == 0)) {
-        kw_str_printf(&plan->user, "%s%s", hold ? HOLD_PREFIX : "", hold ? user : user + strlen(HOLD_PREFIX));
-        plan_add(plan, "masteruser", plan->user.len ? plan->user.data : "");
-    }
-    if (strcmp(password, hold ? "" : HOLD_PREFIX) == 0) plan_add(plan, "masterauth", hold ? HOLD_PREFIX : "");
-    long long delay_s = strtoll(delay, NULL, 10);
-    if (hold != (delay_s >= HOLD_DELAY_S)) {
-        snprintf(plan->sync_delay, sizeof(plan->sync_delay), "%lld",
-                 hold ? delay_s + HOLD_DELAY_S : delay_s % HOLD_DELAY_S);
-        plan_add(plan, "repl-diskless-sync-delay", plan->sync_delay);
-    }
-}
-
-void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *info, const redisReply *config,
-                                bool hold) {
+void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *info, const redisReply *config) {
     const char *ignored = current_value(config, MARKER_SETTING);
     *plan = (struct kw_node_config_plan){0};
     read_saved_values(plan, config);
@@ -133,7 +108,6 @@ void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *in
         const char *value = current_value(config, managed[i].name);
         if (value && strcmp(value, managed[i].value) != 0) plan_add(plan, managed[i].name, managed[i].value);
     }
-    plan_hold(plan, config, hold);
     if (!ignored || find_marker(config)) return;
     kw_str_printf(&plan->marker, "%s%s" MARKER_PREFIX "%.*s", ignored, ignored[0] ? " " : "", RUN_ID_CHARS,
                   lost_marker(config) ? "unknown" : run_id_of(info));
@@ -161,7 +135,6 @@ void kw_node_config_plan_restore(struct kw_node_config_plan *plan, const char *i
         bool unchanged = value && strcmp(value, managed[i].value) == 0;
         if (unchanged && strcmp(value, plan->saved[i]) != 0) plan_add(plan, managed[i].name, plan->saved[i]);
     }
-    plan_hold(plan, config, false);
     if (!marker || !ignored) return;
     if (marker > ignored) kw_str_append(&plan->marker, ignored, (size_t)(marker - ignored) - 1);
     plan_add(plan, MARKER_SETTING, plan->marker.len ? plan->marker.data : "");
@@ -169,7 +142,6 @@ void kw_node_config_plan_restore(struct kw_node_config_plan *plan, const char *i
 
 void kw_node_config_plan_deinit(struct kw_node_config_plan *plan) {
     kw_str_deinit(&plan->marker);
-    kw_str_deinit(&plan->user);
 }
 
 /* ---- stored settings */

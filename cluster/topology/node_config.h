@@ -5,10 +5,6 @@
  * itself, so that they can be restored without the service. Stored settings are those that clients change with CONFIG
  * SET through a proxy. See docs/decisions/0010-failover.md.
  *
- * The resync hold keeps replicas from copying a primary that may have lost data. A held node fails every new
- * replication handshake as a replica, and starts no diskless transfer as a primary. Established replication links are
- * not affected.
- *
  * No I/O; thread-safe.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_NODE_CONFIG_H
@@ -24,8 +20,7 @@ struct redisReply;
 
 enum {
     KW_MANAGED_SETTINGS = 4,
-    KW_HOLD_SETTINGS = 3,
-    KW_NODE_CONFIG_QUERY_ARGS = 2 + KW_MANAGED_SETTINGS + KW_HOLD_SETTINGS + 1,
+    KW_NODE_CONFIG_QUERY_ARGS = 2 + KW_MANAGED_SETTINGS + 1,
     KW_NODE_CONFIG_VALUE_SIZE = 24, /* bytes for the value of a managed setting, with the terminator */
 };
 
@@ -34,11 +29,10 @@ enum {
 /* A CONFIG SET command. `argv` points into the struct, so do not copy it. Free it with kw_node_config_plan_deinit. */
 struct kw_node_config_plan {
     int argc; /* 0 if nothing needs to change */
-    const char *argv[2 + 2 * (KW_MANAGED_SETTINGS + KW_HOLD_SETTINGS + 1)];
+    const char *argv[2 + 2 * (KW_MANAGED_SETTINGS + 1)];
     bool file_affected; /* the node's configuration file may contain the managed values */
     char saved[KW_MANAGED_SETTINGS][KW_NODE_CONFIG_VALUE_SIZE];
-    char sync_delay[KW_NODE_CONFIG_VALUE_SIZE];
-    struct kw_str marker, user; /* owned */
+    struct kw_str marker; /* owned */
 };
 
 /* Fills `argv` with the CONFIG GET command whose reply the planners need. The strings are static. */
@@ -46,11 +40,9 @@ void kw_node_config_query(const char *argv[KW_NODE_CONFIG_QUERY_ARGS]);
 
 /*
  * Plan the command that applies the managed values, or that restores the previous ones. `info` is the text of
- * `INFO server commandstats`, and `config` is the reply to the query. Both are borrowed for the call. `hold` applies
- * or releases the resync hold. Restoring always releases it.
+ * `INFO server commandstats`, and `config` is the reply to the query. Both are borrowed for the call.
  */
-void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *info, const struct redisReply *config,
-                                bool hold);
+void kw_node_config_plan_manage(struct kw_node_config_plan *plan, const char *info, const struct redisReply *config);
 void kw_node_config_plan_restore(struct kw_node_config_plan *plan, const char *info, const struct redisReply *config);
 void kw_node_config_plan_deinit(struct kw_node_config_plan *plan);
 

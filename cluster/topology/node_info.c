@@ -52,7 +52,18 @@ static const struct field fields[] = {
     NUMBER("expired_keys", expired_keys),
     NUMBER("keyspace_hits", hits),
     NUMBER("keyspace_misses", misses),
+    NUMBER("keyway_lease_serial", lease_serial),
+    NUMBER("keyway_lease_tag", lease_tag),
+    NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
+    NUMBER("keyway_lease_overdue_mask", lease_overdue),
 };
+
+/* A status that this version does not know counts as expired. */
+static enum kw_lease_status parse_lease(struct kw_arg value) {
+    if (kw_arg_equals(value, "off")) return KW_LEASE_OFF;
+    if (kw_arg_equals(value, "held")) return KW_LEASE_HELD;
+    return kw_arg_equals(value, "waiting") ? KW_LEASE_WAITING : KW_LEASE_EXPIRED;
+}
 
 static void set_field(struct kw_node_info *out, const struct field *field, const char *value, size_t len) {
     char *to = (char *)out + field->at;
@@ -103,6 +114,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
             out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
         out->replicas -= kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
+        if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
             if (!second && kw_arg_equals(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);

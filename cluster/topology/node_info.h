@@ -15,6 +15,17 @@ enum kw_health {
     KW_HEALTH_GONE,         /* the process exited: connections are refused, or a new process replies */
 };
 
+/* The lease that keyway.so enforces on a primary (module/lease_rule.h). */
+enum kw_lease_status {
+    KW_LEASE_OFF,     /* the node serves without one, or lacks the module */
+    KW_LEASE_HELD,    /* also the status of a replica whose lease is enabled */
+    KW_LEASE_EXPIRED, /* an in-sync replica has stopped renewing it */
+    KW_LEASE_WAITING, /* the process has restarted as a primary, and may have lost data */
+};
+
+/* The arguments of INFO that return everything in struct kw_node_info. */
+#define KW_NODE_INFO_COMMAND "INFO", "default", "keyway"
+
 enum { KW_RUN_ID_LEN = 40 };
 
 struct kw_node_info {
@@ -43,7 +54,15 @@ struct kw_node_info {
     long long hits, misses;                        /* key lookups */
     long long module_version;                      /* of keyway.so, or 0 */
     bool has_module;                               /* keyway.so is loaded */
+    enum kw_lease_status lease;
+    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
+    long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
 };
+
+/* Returns true if the node is a primary that rejects commands with keys, because it has no lease. */
+static inline bool kw_node_info_is_fenced(const struct kw_node_info *info) {
+    return info->lease == KW_LEASE_EXPIRED || info->lease == KW_LEASE_WAITING;
+}
 
 /*
  * Returns true if this line of INFO lists a replica without a port. That is a tool that follows the replication stream,

@@ -144,11 +144,11 @@ static void on_pong(void *ctx, const redisReply *reply) {
     update_health(monitor);
 }
 
-/* Detects a restart, which loses the data that the old process had not saved. */
+/* Detects a restart, which loses the data that the old process had not saved. A node with a lease reports it itself. */
 static void detect_restart(struct monitor *monitor, const struct kw_node_info *info) {
     const char *before = monitor->probe.info.run_id;
     if (before[0] && strcmp(before, info->run_id) != 0) monitor->restarted_ms = kw_clock_ms();
-    if (kw_node_info_is_replica(info)) monitor->restarted_ms = 0;
+    if (kw_node_info_is_replica(info) || info->lease != KW_LEASE_OFF) monitor->restarted_ms = 0;
 }
 
 static void store_info(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
@@ -174,9 +174,10 @@ static void on_info(void *ctx, const redisReply *reply) {
     if (reply) record_reply(monitor);
     bool valid = reply && !monitor->displaced && reply->type == REDIS_REPLY_STRING &&
                  kw_node_info_parse(&info, reply->str, reply->len);
+    bool notify = valid && (info_request->wanted || info.lease != monitor->probe.info.lease);
     if (valid) store_info(monitor, &info, info_request->sent_ms);
     if (reply) update_health(monitor);
-    if (valid && info_request->wanted) monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
+    if (notify) monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
     kw_free(info_request);
 }
 
@@ -190,11 +191,11 @@ static void on_id(void *ctx, const redisReply *reply) {
 }
 
 static void send_info(struct monitor *monitor, bool wanted) {
-    const char *argv[] = {"INFO"}, *id_argv[] = {"CLUSTER", "MYID"};
+    const char *argv[] = {KW_NODE_INFO_COMMAND}, *id_argv[] = {"CLUSTER", "MYID"};
     if (!monitor->identified) (void)kw_control_link_command(monitor->link, on_id, monitor, 2, id_argv, NULL);
     struct info_request *info_request = kw_calloc(1, sizeof(*info_request));
     *info_request = (struct info_request){monitor, kw_clock_ms(), wanted};
-    if (kw_control_link_command(monitor->link, on_info, info_request, 1, argv, NULL)) {
+    if (kw_control_link_command(monitor->link, on_info, info_request, KW_ARRAY_LEN(argv), argv, NULL)) {
         kw_free(info_request);
         return;
     }
@@ -310,11 +311,11 @@ static void tick_monitor(struct monitor *monitor, uint64_t now) {
     if (up && !monitor->pending_ms) {
         if (now - monitor->info_sent_ms >= INFO_MS) {
             send_info(monitor, false);
-            if (now - monitor->saves_queried_ms >= SAVE_POINTS_MS) query_save_points(monitor, now);
         } else if (now - monitor->pinged_ms >= PING_MS) {
             send_ping(monitor);
         }
     }
+    if (up && now - monitor->saves_queried_ms >= SAVE_POINTS_MS) query_save_points(monitor, now);
     uint64_t access_ms = monitor->probe.access_pending ? INFO_MS : ACCESS_MS;
     if (up && now - monitor->access_checked_ms >= access_ms) check_access(monitor, now);
     bool late = !up || (monitor->pending_ms && now - monitor->pending_ms >= LATE_MS);

@@ -50,7 +50,7 @@ struct kw_probe {
 struct kw_prober_options {
     const struct kw_control_link_auth *auth; /* borrowed until the prober is closed */
     const long long *down_after_ms;          /* borrowed and reread on each check; timeout for UNRESPONSIVE */
-    /* Called when a node's health or access changes, or a reply to kw_prober_query() arrives. */
+    /* Called when a node's health, access or lease changes, or a reply to kw_prober_query() arrives. */
     void (*on_update)(void *ctx, const struct kw_probe *probe);
     void *ctx;
 };

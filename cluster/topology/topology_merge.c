@@ -7,8 +7,8 @@
  *      the one with the most slots. A node that no other node lists has been removed, and is ignored.
  *   2. Slots. The claim with the highest configuration epoch wins, as in Redis Cluster, so a stale minority cannot
  *      undo a change. Ties go to the owner's own view, then to the most views, then to the smaller ID. A claim is
- *      void if the node itself denies it at the same or a later epoch. Without views from a majority of the current
- *      shards, claims older than the current topology are ignored, because only stale nodes may be reachable.
+ *      void if the node itself names another owner at the same or a later epoch. Without views from a majority of the
+ * current shards, claims older than the current topology are ignored, because only stale nodes may be reachable.
  *   3. Roles. A slot owner is a primary. For other nodes, the view with the highest epoch decides, preferring the
  *      node's own. A node that calls itself a replica is always believed, because it reports its primary's epoch,
  *      which may be lower than its earlier one.
@@ -211,12 +211,15 @@ static void drop_forgotten(struct merge *m) {
 
 /* ---- 2. slots ---- */
 
-/* Returns true if the node's own view, at that epoch or later, denies owning the slot. */
+/*
+ * Returns true if the node's own view, at that epoch or later, has another owner for the slot. A primary that has only
+ * dropped the slot for lack of a lease still has its keys.
+ */
 static bool denied(const struct merge_node *node, unsigned slot, uint64_t epoch) {
     const struct entry *own = node->self_view;
     if (!own || !own->used || own->epoch[own->view->self] < epoch) return false;
     int16_t claimant = own->view->owner[slot];
-    return claimant < 0 || own->global[claimant] != own->self;
+    return claimant >= 0 && own->global[claimant] != own->self;
 }
 
 static unsigned claim_votes(const struct merge *m, unsigned slot, uint16_t node, uint64_t epoch) {

@@ -213,7 +213,7 @@ static void on_map(void *ctx, struct kw_map *map) {
 static void on_fence_timer(uv_timer_t *timer);
 
 static void on_fence_acked(void *ctx KW_UNUSED, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-    /* Without the acknowledgment, the leader continues after a few seconds. */
+    /* Without the acknowledgment, the leader continues after a moment. */
     if (err) kw_log(KW_LOG_VERBOSE, "Cannot acknowledge a fence to the metadata leader: %s.", kw_error_text(err));
 }
 
@@ -384,8 +384,6 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     bool found_empty = status->empty && !sync->status.empty;
     watch_leader(status);
     if (found_empty) log_empty_service(status->node);
-    /* A node without a leader does not receive fences either. */
-    kw_discovery_require_majority(sync->discovery, !status->up || status->overdue || status->leader_id == 0);
     uv_mutex_lock(&sync->lock);
     sync->status = *status;
     uv_mutex_unlock(&sync->lock);
@@ -421,7 +419,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
                status->auth_failed ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
     }
     kw_families_unreachable(sync->families);
-    /* Keep any fence, because the leader may be relying on it. */
+    on_fence(sync, &(struct kw_meta_push){.kind = KW_META_PUSH_FENCE, .bytes = {"", 0}}); /* no push would lift it */
     if (sync->hinted) kw_discovery_hint(sync->discovery, NULL);
     sync->hinted = false;
 }

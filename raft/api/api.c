@@ -170,7 +170,7 @@ void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_
     if (leases) kw_leases_listen(leases, kw_api_lock_event, api);
     uv_prepare_start(&api->flush, on_prepare);
     uv_timer_start(&api->tick, on_tick, TICK_MS, TICK_MS);
-    uv_timer_start(&api->heartbeat, on_heartbeat, KW_LEASE_ALIVE_MS, KW_LEASE_ALIVE_MS);
+    uv_timer_start(&api->heartbeat, on_heartbeat, KW_HEARTBEAT_MS, KW_HEARTBEAT_MS);
     kw_api_on_applied(api);
     kw_api_on_role_change(api);
 }

@@ -637,7 +637,7 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
     }
     if (opts->secret && opts->secret[0]) c->secret = kw_strdup(opts->secret);
     or_default(&c->opts.connect_timeout_ms, CONNECT_TIMEOUT_MS);
-    or_default(&c->opts.overdue_ms, KW_LEASE_OVERDUE_MS);
+    or_default(&c->opts.overdue_ms, KW_HEARTBEAT_OVERDUE_MS);
     or_default(&c->opts.alive_timeout_ms, ALIVE_TIMEOUT_MS);
     or_default(&c->opts.register_ms, REGISTER_MS);
     or_default(&c->opts.request_timeout_ms, REQUEST_TIMEOUT_MS);

@@ -117,7 +117,8 @@ bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *
     const struct kw_probe *probe = kw_failover_probe(failover, id);
     if (!probe) return false;
     int node = kw_map_find(failover->map, id);
-    if (node >= 0 && failover->node_states[node].process.restarted) return true;
+    if (node >= 0 && failover->map->nodes[node].primary && probe->info_ms && kw_node_info_is_fenced(&probe->info))
+        return true;
     if (probe->health == KW_HEALTH_UNRESPONSIVE && probe->never_replied) return !find_protocol_mismatch(failover);
     return is_down(probe) || (probe->info_ms && probe->info.loading);
 }

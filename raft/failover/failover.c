@@ -18,13 +18,13 @@
 #include "base/log.h"
 #include "base/warning.h"
 #include "cluster/failover/witness.h"
-#include "cluster/topology/lease.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
 #include "raft/state/history/history.h"
 
 enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, STUCK_STEP_MS = 10000 };
 enum {
+    CONFIRM_MS = 100,          /* for the proxies to acknowledge a fence, and to confirm their last durable writes */
     VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
     BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
     TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
@@ -80,6 +80,12 @@ static void excuse_migration(struct kw_failover *failover, unsigned index, uint6
     if (until_ms > now) node_state->excused_ms = until_ms < now + VOTE_LAG_MS ? until_ms : now + VOTE_LAG_MS;
 }
 
+/* Returns true if the node is a primary in the map, and its new process has not had a lease yet. */
+static bool has_restarted(const struct kw_failover *failover, unsigned index) {
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    return failover->map->nodes[index].primary && probe && probe->info_ms && probe->info.lease == KW_LEASE_WAITING;
+}
+
 /* Updates each node's health from the majority vote. */
 static void update_health(struct kw_failover *failover, uint64_t now) {
     static const char *const names[] = {
@@ -94,7 +100,7 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         enum kw_health health = kw_votes_verdict(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
-        if (node_state->process.restarted) health = KW_HEALTH_GONE;
+        if (has_restarted(failover, i)) health = KW_HEALTH_GONE;
         if (health == node_state->health) continue;
         node_state->health = health;
         node_state->health_ms = now;
@@ -104,32 +110,11 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
     kw_free(counts);
 }
 
-/*
- * Returns true if a replica has the data of another shard. That happens if the other shard's primary took over an
- * address that the replica was still connecting to.
- */
-static bool has_copied_other_shard(const struct kw_failover *failover, unsigned index, const struct kw_probe *probe) {
-    int primary = failover->map->nodes[index].primary_index;
-    if (primary < 0 || primary == (int)index || !probe->info.replid[0]) return false;
-    const struct kw_probe *own = kw_failover_probe_at(failover, (unsigned)primary);
-    if (own && !kw_node_info_is_replica(&own->info) && strcmp(own->info.replid, probe->info.replid) == 0) return false;
-    for (unsigned i = 0; i < failover->map->node_count; i++) {
-        if ((int)i == primary || !failover->node_states[i].slots) continue;
-        const struct kw_probe *other = kw_failover_probe_at(failover, i);
-        if (other && other->info_ms && !kw_node_info_is_replica(&other->info) &&
-            strcmp(other->info.replid, probe->info.replid) == 0)
-            return true;
-    }
-    return false;
-}
-
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         const struct kw_failover_node_state *node_state = &failover->node_states[i];
-        bool usable =
-            probe && probe->info_ms && !node_state->wrong_shard && !has_copied_other_shard(failover, i, probe);
         bool excused = node_state->health == KW_HEALTH_UNRESPONSIVE && kw_clock_ms() < node_state->excused_ms;
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
@@ -139,44 +124,33 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .health_ms = node_state->health_ms,
             .took_over_ms = node_state->relieved_ms,
             .queried_ms = probe ? probe->queried_ms : 0,
-            .info = usable ? &probe->info : NULL,
+            .info = probe && probe->info_ms ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
-            .history = node_state->process.run_id[0] ? node_state->process.history : NULL,
-            .restarted = node_state->process.restarted,
+            .sync = map->nodes[i].sync,
+            .history = map->nodes[i].history,
+            .restarted = has_restarted(failover, i),
+            .volatile_only = probe && probe->info.role[0] && !probe->info.loading &&
+                             (probe->info.keys == 0 || (!probe->info.aof_enabled && probe->save_points < 0)),
+            .has_aof = probe && probe->info.aof_enabled,
         };
         kw_failover_restrict(failover, i, &nodes[i]);
     }
 }
 
-/*
- * A restarted primary stays once too few replicas have its earlier data to form a quorum. Until then it has too few
- * replicas of its own to acknowledge a durable write, so the two outcomes exclude each other.
- */
-static void accept_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
+/* Decides which restarted primaries may serve again. in_sync.c then empties their sets and starts their leases. */
+static void review_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
     for (unsigned i = 0; i < world->count; i++) {
-        const struct kw_failover_node *node = &world->nodes[i];
-        if (!node->restarted || !node->info || kw_witness_quorum_is_possible(world, i)) continue;
-        if (kw_failover_is_replacing(failover, node->id)) continue;
-        kw_failover_accept_restart(failover, i);
-        kw_log(KW_LOG_WARNING,
-               "failover: Primary %s restarted, and too few replicas still have its earlier data to replace it. Any "
-               "writes that it had not saved to disk are lost.",
-               node_name(&failover->map->nodes[i]));
+        struct kw_failover_node_state *node_state = &failover->node_states[i];
+        node_state->forced &= world->nodes[i].restarted;
+        bool kept = world->nodes[i].restarted && (node_state->forced || kw_failover_may_keep(world, i));
+        if (kept && !node_state->kept) {
+            kw_log(KW_LOG_WARNING,
+                   "failover: Primary %s has restarted, and stays the primary. Its replicas will copy it. Any writes "
+                   "that it had not saved to disk are lost.",
+                   node_name(&failover->map->nodes[i]));
+        }
+        node_state->kept = kept;
     }
-}
-
-static void review_restarts(struct kw_failover *failover) {
-    bool any = false;
-    kw_failover_track_processes(failover);
-    for (unsigned i = 0; i < failover->map->node_count; i++) any |= failover->node_states[i].process.restarted;
-    if (!any || !failover->is_leader || !failover->prober) return;
-    struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
-    struct kw_failover_input world = {.nodes = nodes,
-                                      .count = failover->map->node_count,
-                                      .durable = kw_durability_weakest(kw_failover_state(failover))};
-    fill_nodes(failover, nodes);
-    accept_restarts(failover, &world);
-    kw_free(nodes);
 }
 
 static void execute_step(struct kw_failover *failover, const struct kw_failover_next *next) {
@@ -211,21 +185,30 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
     case KW_DO_TAKEOVER: failover->busy = kw_failover_take_over(failover); break;
     case KW_DO_PAUSE:
     case KW_DO_RESUME:
+    case KW_DO_REVOKE:
     case KW_DO_VIEW:
     case KW_DO_BUMP: failover->busy = kw_failover_send_step(failover, node->id, next->action); break;
     }
     if (next->wait_ms) kw_task_schedule(&failover->task, next->wait_ms);
 }
 
-/*
- * The fence holds once all proxies have acknowledged it, or once the lease of an unreachable proxy must have expired.
- */
+/* A fence spares the proxies' clients from writes in doubt. A proxy that does not respond must not delay a failover. */
 static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
     bool acknowledged = failover->options.fenced(failover->options.ctx, failover->op_version);
-    if (!acknowledged && now - progress->since_ms < kw_lease_ms(failover->options.election_ms)) return;
+    if (!acknowledged && now - progress->since_ms < CONFIRM_MS) return;
     progress->fenced_ms = now;
+}
+
+unsigned kw_durability_weakest(const struct kw_meta_state *state) {
+    for (unsigned level = 1; level <= KW_DURABLE_MAX; level++) {
+        char key[KW_DURABLE_KEY_SIZE];
+        struct kw_ptable_item item;
+        snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+        if (kw_meta_state_get(state, KW_META_FAMILIES, key, &item)) return level;
+    }
+    return 0;
 }
 
 long long kw_failover_pause_left_ms(const struct kw_meta_state *state) {
@@ -256,8 +239,10 @@ static void evaluate(struct kw_failover *failover) {
         .awaits_migration =
             failover->op_version && kw_handover_blocks_failover(kw_failover_state(failover), &failover->op),
         .paused = kw_failover_pause_left_ms(kw_failover_state(failover)) != 0,
+        .unclean = *failover->options.unclean,
         .progress = failover->progress,
     };
+    review_restarts(failover, &world);
     kw_failover_plan(&next, &world);
     execute_step(failover, &next);
     if (next.action != KW_DO_ALARM) {
@@ -303,8 +288,7 @@ static void on_op_ended(struct kw_failover *failover) {
         track_lost_writes(failover, from, to);
     } else {
         /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
-        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED)
-            kw_failover_accept_restart(failover, (unsigned)from);
+        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED) failover->node_states[from].forced = true;
         kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
@@ -313,12 +297,6 @@ static void on_op_ended(struct kw_failover *failover) {
     kw_failover_complete_requests(failover, failover->op.from, failover->op_version, why.data);
     kw_str_deinit(&why);
     failover->cancel_reason = NULL;
-}
-
-/* Returns the fence time to carry over. Proxies stay fenced from the old primary across steps. */
-static uint64_t still_fenced(const struct kw_failover *failover, const struct kw_failover_op *before) {
-    bool same = strcmp(before->from, failover->op.from) == 0;
-    return same && before->reason != KW_FAILOVER_PLANNED ? failover->progress.fenced_ms : 0;
 }
 
 /*
@@ -349,8 +327,13 @@ void kw_failover_load_op(struct kw_failover *failover) {
         log_begin(failover);
     }
     kw_str_clear(&failover->step_error);
-    failover->progress = (struct kw_failover_progress){
-        .since_ms = kw_clock_ms(), .fenced_ms = had_op && !ended ? still_fenced(failover, &before) : 0};
+    /* The old primary stays fenced from one step to the next. */
+    struct kw_failover_progress progress = {.since_ms = kw_clock_ms()};
+    if (had_op && !ended && before.reason != KW_FAILOVER_PLANNED) {
+        progress.fenced_ms = failover->progress.fenced_ms;
+        progress.unleased_ms = failover->progress.unleased_ms;
+    }
+    failover->progress = progress;
 }
 
 /* ---- events */
@@ -408,7 +391,6 @@ static void report_stuck_step(struct kw_failover *failover) {
 
 static void on_task_timer(uv_timer_t *timer) {
     struct kw_failover *failover = timer->data;
-    review_restarts(failover);
     if (failover->is_leader) {
         check_reachability(failover);
         kw_failover_mark_delegated(failover);
@@ -417,6 +399,7 @@ static void on_task_timer(uv_timer_t *timer) {
         report_stuck_step(failover);
         kw_failover_rejoin_nodes(failover, kw_clock_ms());
         evaluate(failover);
+        kw_failover_review_in_sync(failover);
     } else {
         send_vote(failover);
     }
@@ -443,6 +426,7 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
 
 static void on_tick(uv_timer_t *timer) {
     kw_failover_log_access(timer->data);
+    kw_failover_poll_replication(timer->data);
     kw_failover_on_probe(timer->data, NULL);
 }
 
@@ -459,7 +443,7 @@ void kw_failover_update(struct kw_failover *failover) {
         failover->op_unsupported = false;
         for (unsigned i = 0; i < failover->map->node_count; i++) {
             struct kw_failover_node_state *node_state = &failover->node_states[i];
-            *node_state = (struct kw_failover_node_state){.slots = node_state->slots, .process = node_state->process};
+            *node_state = (struct kw_failover_node_state){.slots = node_state->slots};
         }
         kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
         if (!is_leader) kw_lost_writes_prune(failover->lost_writes, NULL);

@@ -25,10 +25,9 @@ struct kw_failover_options {
     struct kw_raft_node *raft_node;          /* borrowed */
     const char *secret;                      /* of the metadata service; borrowed */
     const struct kw_control_link_auth *auth; /* for the Redis nodes; borrowed */
-    const bool *enabled;                     /* this and the next two are borrowed, mutable settings */
-    const bool *keep_lost;
+    const bool *enabled;                     /* this and the next four are borrowed, mutable settings */
+    const bool *keep_lost, *lease, *unclean;
     const long long *down_after_ms;
-    unsigned election_ms; /* see store/node.h */
     /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);
     void *ctx;
@@ -85,12 +84,9 @@ enum kw_failover_mode {
 /* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
 enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
 
-/* Returns true if Redis node `id` needs a resync hold (node_config.h), because its primary may have lost data. */
-bool kw_failover_wants_hold(const struct kw_failover *failover, const char *id);
-
 /*
- * Returns true if the Redis node is down, is loading, or is a restarted primary that waits to be replaced. A node that
- * only rejects this metadata node is available.
+ * Returns true if the Redis node is down, is loading, or is a primary without a lease. A node that only rejects
+ * this metadata node is available.
  */
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
 

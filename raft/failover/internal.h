@@ -4,6 +4,7 @@
 
 #include <sys/queue.h>
 
+#include "cluster/failover/in_sync.h"
 #include "cluster/failover/plan.h"
 #include "raft/failover/failover.h"
 #include "raft/failover/lost_writes.h"
@@ -14,28 +15,22 @@
 #include "raft/state/map.h"
 #include "raft/store/node.h"
 
-/* The process of a primary (restart.c). Followers track it too. */
-struct kw_failover_process {
-    char run_id[KW_RUN_ID_LEN + 1];  /* "": not known, or the node is not a primary */
-    char history[KW_RUN_ID_LEN + 1]; /* the replication ID of that run */
-    bool restarted;                  /* another run has replaced it, and has not been accepted yet */
-    bool suspect;                    /* it is down or has restarted, or has not reported its run ID since it returned */
-    uint64_t down_ms;                /* when it was last seen down */
-    uint64_t version;                /* of the replicated record that was last loaded; 0: there is none */
-    uint64_t save_ms;                /* when this node last submitted that record */
-};
-
 /* The leader's in-memory state for one Redis node. */
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     uint64_t health_ms, relieved_ms;
-    uint64_t excused_ms; /* until then, a large key that it migrates explains why it is unresponsive */
-    struct kw_failover_process process;
+    uint64_t excused_ms;                /* until then, a large key that it migrates explains why it is unresponsive */
+    struct kw_sync_watch watch;         /* of a replica */
+    uint64_t granted_ms;                /* send time of this leader's last grant that the node accepted; 0 if none */
+    uint64_t grant_retry_ms;            /* no grant is sent before then */
+    uint64_t serial;                    /* of its lease, from before the quorum read */
+    bool grant_due;                     /* when that read completes */
+    bool kept;                          /* a restarted primary may serve again */
+    bool forced;                        /* an operator has accepted that it may have lost data */
     unsigned slots;                     /* number of slots that it owns in the map */
     uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */
     uint64_t reconnect_ms;              /* when a replica was last told to check its primary's address */
     char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has synced from that shard, or "" */
-    bool wrong_shard;                   /* it has followed another shard since, and may hold that shard's keys */
     bool delegated;                     /* failover of its shard is left to Redis Cluster (failover/access.c) */
 };
 
@@ -70,6 +65,8 @@ struct kw_failover {
     uint64_t leader_since_ms;
     uint64_t cross_slot_undecided_ms; /* since when the cross-slot record has been absent; 0: it exists */
     bool saving_cross_slot;           /* a write of that record is in flight */
+    bool saving_sets;                 /* so is a change of the in-sync sets */
+    bool confirming_grants;           /* so is the quorum read that precedes grants */
     bool is_leader;
 };
 
@@ -99,14 +96,17 @@ void kw_failover_load_map(struct kw_failover *failover);
 /* Turns replaced primaries that have returned into replicas (rejoin.c). */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
 
-/* ---- restarted primaries (restart.c) */
+/* ---- in-sync sets and leases (failover/in_sync.c) */
 
-/* Updates `process` for every node. The leader also stores it in the replicated state. */
-void kw_failover_track_processes(struct kw_failover *failover);
-/* Lets the current process of the primary at `index` serve, even if it has restarted. */
-void kw_failover_accept_restart(struct kw_failover *failover, unsigned index);
-/* Returns true if the running failover has chosen a replica to replace the primary `id`. */
-bool kw_failover_is_replacing(const struct kw_failover *failover, const char *id);
+/* Requests the INFO that the review needs. Call it four times per second. */
+void kw_failover_poll_replication(struct kw_failover *failover);
+/* Commits the changes to the sets, and brings the nodes' leases up to date. Leader only. */
+void kw_failover_review_in_sync(struct kw_failover *failover);
+/*
+ * Tells the chosen replica on whom its lease will depend. That includes the old primary, so a promotion that the leader
+ * never records ends by itself. Call it just before the promotion.
+ */
+void kw_failover_prepare_lease(const struct kw_failover *failover);
 
 /* ---- access to the Redis nodes (failover/access.c) */
 

@@ -1,6 +1,6 @@
 /*
  * Each case has two connections. The new primary reports where its replication history begins. The old primary is
- * polled until it becomes a replica. It then accepts no more writes, and its data can be preserved.
+ * polled until it is fenced or a replica. It then accepts no more writes, and its data can be preserved.
  *
  * A case is freed when its timer has closed.
  */
@@ -152,8 +152,8 @@ static void on_info(void *ctx, const redisReply *reply) {
 }
 
 static void request_info(struct peer *peer) {
-    const char *argv[] = {"INFO"};
-    if (peer->link) (void)kw_control_link_command(peer->link, on_info, peer, 1, argv, NULL);
+    const char *argv[] = {KW_NODE_INFO_COMMAND};
+    if (peer->link) (void)kw_control_link_command(peer->link, on_info, peer, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
 static void on_poll_timer(uv_timer_t *timer) {

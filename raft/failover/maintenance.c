@@ -27,6 +27,7 @@
 #include "base/secret.h"
 #include "base/table.h"
 #include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
 #include "cluster/topology/node_config.h"
 #include "lua/rewrite/probe.h"
 #include "raft/state/proxy_record.h"
@@ -60,7 +61,6 @@ struct due_setting {
 struct process_state {
     char run_id[KW_RUN_ID_LEN + 1];
     enum mode mode;
-    bool held; /* the resync hold is applied */
     bool rewrite_pending;
     bool configured;         /* this or an earlier leader has applied the managed settings */
     bool stored_applied;     /* the last step for the stored settings succeeded */
@@ -94,7 +94,6 @@ struct node {
     char probed_user[ERROR_SIZE / 2];
     uint64_t probe_sent_ms;
     enum mode target_mode;
-    bool target_held;
     struct kw_str info; /* owned */
 };
 
@@ -124,6 +123,12 @@ static struct node *find_node(const struct kw_maintenance *maint, const char *id
     return entry ? KW_CONTAINER_OF(entry, struct node, entry) : NULL;
 }
 
+/* Returns NULL if the node is not known to be running. */
+static const struct kw_probe *running_probe(const struct node *node) {
+    const struct kw_probe *probe = kw_failover_probe(node->maint->failover, node->id);
+    return probe && probe->info_ms ? probe : NULL;
+}
+
 /* ---- problems */
 
 static const struct {
@@ -139,6 +144,9 @@ static const struct {
                             "Scripts, slot migration and cross-slot operations fail on its shard. If an ACL denies "
                             "the script, grant the permission. Otherwise, run `keyway-cli failover` for the shard, "
                             "then restart the node."},
+    [KW_PROBLEM_LEASE] = {"rejects its lease",
+                          "A replaced or restarted primary could overwrite its shard's data. Allow the "
+                          "'cluster-username' user to run KW.LEASE, and check the node's log."},
     [KW_PROBLEM_REJOIN] = {"cannot rejoin its shard as a replica",
                            "The shard has one less replica. Fix the error, or run `FLUSHALL` and `CLUSTER REPLICATE` "
                            "on the node."},
@@ -282,6 +290,11 @@ static bool await_state(struct kw_maintenance *maint) {
     return maint->state == STATE_CURRENT;
 }
 
+bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *id) {
+    const struct node *node = find_node(maint, id);
+    return !maint->released && (!node || kw_clock_ms() >= node->hold_until_ms);
+}
+
 bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const struct kw_probe *probe) {
     const struct node *node = find_node(maint, probe->id);
     struct kw_str text = {0};
@@ -362,7 +375,6 @@ static void finish_mode_change(struct node *node) {
     if (record_outcome(node, KW_PROBLEM_MANAGED_SETTINGS, &process->mode_retry_ms)) {
         process->mode = node->target_mode;
         process->configured = !restoring;
-        process->held = node->target_held;
         process->mode_check_ms = kw_clock_ms() + MODE_CHECK_MS;
         process->rewrite_pending = false;
     }
@@ -390,13 +402,10 @@ static void on_mode_set(void *ctx, const redisReply *reply) {
 static void change_mode(struct node *node, const redisReply *config) {
     struct kw_node_config_plan plan;
     if (node->target_mode == MODE_MANAGED) {
-        /* A frozen primary may reply only after its failover. A hold that is out of date would delay its resync. */
-        node->target_held = kw_failover_wants_hold(node->maint->failover, node->id);
-        kw_node_config_plan_manage(&plan, node->info.data, config, node->target_held);
+        kw_node_config_plan_manage(&plan, node->info.data, config);
         node->process.rewrite_pending = false;
         /* `keyway-cli node remove` restores a node, and deletes its marker, before the node leaves the map. */
-        if (node->process.mode == MODE_MANAGED && plan.marker.len && node->target_held == node->process.held)
-            plan.argc = 0;
+        if (node->process.mode == MODE_MANAGED && plan.marker.len) plan.argc = 0;
     } else {
         kw_node_config_plan_restore(&plan, node->info.data, config);
         if (plan.argc > 0 && plan.file_affected) node->process.rewrite_pending = true;
@@ -427,10 +436,12 @@ static void on_info(void *ctx, const redisReply *reply) {
 
 static void begin_mode_change(struct node *node, enum mode mode) {
     const char *info[] = {"INFO", "server", "commandstats"}, *query[KW_NODE_CONFIG_QUERY_ARGS];
+    const char *lease_off[] = {KW_LEASE_COMMAND, "OFF"};
     kw_node_config_query(query);
     begin_step(node, finish_mode_change);
     node->target_mode = mode;
-    node->target_held = false;
+    if (mode == MODE_RESTORED && running_probe(node)->info.has_module)
+        send_command(node, on_plain_reply, KW_ARRAY_LEN(lease_off), lease_off, NULL);
     send_command(node, on_info, KW_ARRAY_LEN(info), info, NULL);
     send_command(node, on_config, KW_ARRAY_LEN(query), query, NULL);
     complete_command(node);
@@ -583,29 +594,19 @@ static void begin_probe(struct node *node) {
 
 /* ---- choosing the next step */
 
-/* Returns NULL if the node is not known to be running. */
-static const struct kw_probe *running_probe(const struct node *node) {
-    const struct kw_probe *probe = kw_failover_probe(node->maint->failover, node->id);
-    return probe && probe->info_ms ? probe : NULL;
-}
-
 static void advance(struct node *node) {
     const struct kw_maintenance *maint = node->maint;
     const struct kw_probe *probe = running_probe(node);
     if (!probe || node->finish || node->reconnect || !node->link || !kw_control_link_is_up(node->link)) return;
     uint64_t now_ms = kw_clock_ms();
-    bool releasing = maint->released || now_ms < node->hold_until_ms;
+    bool releasing = !kw_maintenance_may_manage(maint, node->id);
     enum kw_failover_mode wanted = releasing ? KW_FAILOVER_BY_REDIS : kw_failover_wanted_mode(maint->failover, probe);
     enum mode mode = wanted == KW_FAILOVER_BY_KEYWAY ? MODE_MANAGED : MODE_RESTORED;
     /* Anyone with CONFIG SET can undo a managed setting, even through a proxy. */
     bool recheck = mode == MODE_MANAGED && now_ms >= node->process.mode_check_ms;
-    bool held = mode == MODE_MANAGED && kw_failover_wants_hold(maint->failover, node->id);
-    recheck |= held != node->process.held;
     bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending || recheck);
     if (change && now_ms >= node->process.mode_retry_ms) {
         begin_mode_change(node, mode);
-    } else if (held) {
-        return; /* a stored setting could undo the hold */
     } else if (needs_stored(node, probe, now_ms)) {
         begin_stored(node, probe);
     } else if (node->slot >= 0 && now_ms >= node->process.probe_due_ms) {

@@ -2,7 +2,6 @@
  * Maintains the Redis nodes while this metadata node is the leader:
  *
  * - Applies the settings that failover needs, and restores the previous values (cluster/topology/node_config.h).
- * - Holds back resynchronization in a shard whose primary may have lost durable writes.
  * - Applies the stored settings to nodes that restart or join. A leader change alone applies nothing.
  * - Checks that every primary accepts writes and can run scripts.
  *
@@ -25,6 +24,7 @@ enum kw_node_problem {
     KW_PROBLEM_MANAGED_SETTINGS,
     KW_PROBLEM_STORED_SETTINGS,
     KW_PROBLEM_SCRIPTS,
+    KW_PROBLEM_LEASE,
     KW_PROBLEM_REJOIN,
     KW_PROBLEM_WRITES, /* the only kind that makes the cluster degraded */
     KW_PROBLEM_KINDS,
@@ -42,10 +42,11 @@ void kw_maintenance_set_map(struct kw_maintenance *maint, const struct kw_map *m
 void kw_maintenance_tick(struct kw_maintenance *maint);
 
 /*
- * Restores the previous settings on all nodes, within 3 seconds. `done` runs once, possibly before this returns.
- * `failures` is a RESP array with a message for each node that was not restored, borrowed for the call. It is NULL if
- * the leadership was lost or another release is running. If the cluster stays attached, the nodes are managed again a
- * few seconds later. Unless `wait_for_all` is set, a node that is not known to be running fails without a wait.
+ * Restores the previous settings on all nodes and turns their leases off, within 3 seconds. `done` runs once, possibly
+ * before this returns. `failures` is a RESP array with a message for each node that was not restored, borrowed for the
+ * call. It is NULL if the leadership was lost or another release is running. If the cluster stays attached, the nodes
+ * are managed again a few seconds later. Unless `wait_for_all` is set, a node that is not known to be running fails
+ * without a wait.
  */
 typedef void kw_maintenance_released_fn(void *ctx, const struct kw_str *failures);
 void kw_maintenance_release(struct kw_maintenance *maint, bool wait_for_all, kw_maintenance_released_fn *done,
@@ -62,6 +63,9 @@ unsigned kw_maintenance_problem(const struct kw_maintenance *maint, enum kw_node
 
 /* Returns true if node `id` has the problem. */
 bool kw_maintenance_has_problem(const struct kw_maintenance *maint, const char *id, enum kw_node_problem kind);
+
+/* Returns false during and shortly after kw_maintenance_release(), when nothing may be applied to node `id`. */
+bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *id);
 
 /* Returns true if a leader has applied the settings that failover needs to the node's current process. */
 bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const struct kw_probe *probe);

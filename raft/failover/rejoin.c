@@ -1,8 +1,8 @@
 /*
- * Returns a replaced primary to its shard. Redis normally makes it a replica of its successor. If its slots have since
- * moved to several shards, it stays a primary without slots, so the leader makes it a replica. If it follows a new
- * shard that received some of its slots, the leader redirects it. So it does with a replica that keeps connecting to
- * its primary's former address.
+ * Returns a replaced primary to its shard. Redis normally makes it a replica of its successor. If it has dropped its
+ * slots for lack of a lease, or they have moved to several shards, it stays a primary, so the leader makes it a
+ * replica. If it follows a new shard that received some of its slots, the leader redirects it. So it does with a
+ * replica that keeps connecting to its primary's former address.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -22,12 +22,13 @@ static bool is_primary(const struct kw_probe *probe) {
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && !kw_node_info_is_replica(&probe->info);
 }
 
-/* Returns true if the map lists the node as a replica of a reachable primary, but it reports the primary role. */
+/* Returns true if the map lists the node as a replica of a serving primary, but it reports the primary role. */
 static bool is_stray_primary(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (node->primary || node->primary_index < 0) return false;
-    return is_primary(kw_failover_probe(failover, node->id)) &&
-           is_primary(kw_failover_probe_at(failover, (unsigned)node->primary_index));
+    const struct kw_probe *primary = kw_failover_probe_at(failover, (unsigned)node->primary_index);
+    return is_primary(kw_failover_probe(failover, node->id)) && is_primary(primary) &&
+           !kw_node_info_is_fenced(&primary->info);
 }
 
 struct attempt {
@@ -96,7 +97,6 @@ static int find_redirect_target(struct kw_failover *failover, unsigned index) {
     int target = kw_handover_primary(map, node_state->successor), follows = map->nodes[index].primary_index;
     if (target < 0 || node_state->slots > 0 || has_synced(failover, index, (unsigned)target)) {
         node_state->successor[0] = '\0';
-        node_state->wrong_shard = false;
         return -1;
     }
     return follows >= 0 && follows != target && follows != (int)index ? target : -1;
@@ -134,7 +134,6 @@ void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now) {
             node_state->detached_ms = now;
         } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS && target >= 0) {
             node_state->detached_ms = now;
-            node_state->wrong_shard = true;
             redirect(failover, i, (unsigned)target);
         } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS && !*failover->options.keep_lost) {
             node_state->detached_ms = now;

@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "cluster/topology/lock_module.h"
 #include "lua/scripts/embedded.h"
 #include "raft/failover/internal.h"
 #include "raft/leader/expiry.h"
@@ -85,6 +86,11 @@ static void on_reply(void *ctx, const redisReply *reply) {
         progress->pause_confirmed_ms = kw_clock_ms();
         break;
     case KW_DO_RESUME: progress->resumed = true; break;
+    case KW_DO_REVOKE:
+        progress->revoke_ms = failover->step_started_ms;
+        if (!progress->unleased_ms) progress->unleased_ms = kw_clock_ms();
+        if (reply->type != REDIS_REPLY_INTEGER || reply->integer > 0) progress->unleased_ms = 0;
+        break;
     case KW_DO_VIEW: record_view(failover, reply); break;
     case KW_DO_TAKEOVER:
         if (reply->type == REDIS_REPLY_STATUS && strcmp(reply->str, "ELECTION") == 0) progress->electing = true;
@@ -109,6 +115,7 @@ static bool send_bump(struct kw_failover *failover, const char *id) {
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
     const char *pause[] = {"CLIENT", "PAUSE", "7000", "WRITE"}; /* KW_FAILOVER_HOLD_MS */
     const char *resume[] = {"CLIENT", "UNPAUSE"}, *view[] = {"CLUSTER", "NODES"};
+    const char *revoke[] = {KW_LEASE_COMMAND, "REVOKE", failover->op.from};
     struct kw_failover_progress *progress = &failover->progress;
     failover->step_started_ms = kw_clock_ms();
     failover->step_op_version = failover->op_version;
@@ -116,8 +123,11 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_TAKEOVER) progress->takeover_ms = failover->step_started_ms;
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
     if (action == KW_DO_BUMP) return send_bump(failover, id);
-    if (action == KW_DO_TAKEOVER)
+    if (action == KW_DO_REVOKE) return kw_failover_command(failover, id, on_reply, failover, 3, revoke) == 0;
+    if (action == KW_DO_TAKEOVER) {
+        kw_failover_prepare_lease(failover);
         return kw_takeover_send(failover->prober, id, kw_failover_state(failover), on_reply, failover) == 0;
+    }
     const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;
     return kw_failover_command(failover, id, on_reply, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
 }

@@ -15,6 +15,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
+#include "cluster/failover/operation.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/seeds.h"
 #include "raft/store/node.h"
@@ -85,8 +86,8 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
 }
 
 /*
- * A replaced primary that returns may briefly report its old role and epoch. Keep it as the replica that the map
- * records. rejoin.c enforces that role.
+ * A replaced primary that returns reports its old role, and any epoch if it has dropped its slots. Keep it as the
+ * replica that the map records. rejoin.c enforces that role.
  */
 static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
     for (unsigned i = 0; i < fresh->node_count; i++) {
@@ -95,11 +96,42 @@ static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
         if (!node->primary || before < 0 || map->nodes[before].primary) continue;
         const struct kw_map_node *recorded = &map->nodes[before];
         int successor = recorded->primary_index >= 0 ? kw_map_find(fresh, map->nodes[recorded->primary_index].id) : -1;
-        if (successor < 0 || !fresh->nodes[successor].primary || node->config_epoch >= recorded->config_epoch) continue;
+        if (successor < 0 || !fresh->nodes[successor].primary) continue;
+        if (node->config_epoch >= recorded->config_epoch && !kw_map_owns_slots(fresh, successor)) continue;
         if (kw_map_owns_slots(fresh, (int)i)) continue;
         node->primary = false;
         node->primary_index = successor;
         node->config_epoch = recorded->config_epoch;
+    }
+}
+
+/* A primary without a lease drops its slots. Only the other nodes still list it as their owner, if they respond. */
+static void keep_owners(const struct kw_map *map, const struct kw_topology *seen, struct kw_map *fresh) {
+    bool complete = true;
+    for (unsigned i = 0; i < seen->node_count; i++) complete &= seen->nodes[i].reachable;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT && !complete; slot++) {
+        if (fresh->owner[slot] >= 0 || map->owner[slot] < 0) continue;
+        int owner = kw_map_find(fresh, map->nodes[map->owner[slot]].id);
+        if (owner >= 0 && fresh->nodes[owner].primary) fresh->owner[slot] = (int16_t)owner;
+    }
+}
+
+/* A replica keeps its place in the in-sync set while it has the same primary, or the one that a failover chose. */
+static void keep_in_sync(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
+    struct kw_failover_op op = {0};
+    struct kw_ptable_item item;
+    if (kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item))
+        (void)kw_failover_op_parse(&op, item.value, item.value_len);
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        struct kw_map_node *node = &fresh->nodes[i];
+        int before = kw_map_find(map, node->id);
+        if (node->primary || node->primary_index < 0 || before < 0 || map->nodes[before].primary_index < 0) continue;
+        const struct kw_map_node *recorded = &map->nodes[before];
+        const char *from = map->nodes[recorded->primary_index].id, *to = fresh->nodes[node->primary_index].id;
+        if (strcmp(from, to) != 0 && (strcmp(from, op.from) != 0 || strcmp(to, op.to) != 0)) continue;
+        node->sync = recorded->sync;
+        node->history = recorded->history;
+        node->left_ms = recorded->left_ms;
     }
 }
 
@@ -173,7 +205,9 @@ static void reconcile(struct kw_observer *observer) {
     if (map == observer->compared_map && seen == observer->compared_seen) return;
     set_compared(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
+    keep_owners(map, seen, fresh);
     keep_replaced(map, fresh);
+    keep_in_sync(kw_raft_node_state(observer->raft_node), map, fresh);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
     if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
         kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */

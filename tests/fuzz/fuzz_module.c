@@ -27,7 +27,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 16, MAX_EVENTS = 32 };
+enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 32, MAX_EVENTS = 32 };
 
 struct rm_context {
     int (*look_up)(const char *, void *);

@@ -325,6 +325,20 @@ class MetaCluster:
 
         wait_until(caught_up, timeout, "all nodes to have applied index %d" % target)
 
+    def in_sync(self):
+        """Maps the ID of each Redis replica to whether it is in its shard's in-sync set."""
+        nodes = [pairs(node) for node in self.leader().keyway("NODES")]
+        return {node["id"]: node["sync"] == "in-sync" for node in nodes if node["role"] == "replica"}
+
+    def wait_in_sync(self, *replicas, timeout=30):
+        """Waits until the given Redis nodes, by default all replicas, can be promoted automatically."""
+
+        def joined():
+            members = self.in_sync()
+            return all(members.get(node.id) for node in replicas) if replicas else all(members.values())
+
+        wait_until(joined, timeout, "the replicas to join the in-sync sets")
+
     def client(self, node=None, **kw):
         """Returns a redis-py connection to a node, by default the leader."""
         return (node or self.leader()).client(**kw)

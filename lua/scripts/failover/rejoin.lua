@@ -20,7 +20,7 @@ end
 -- not empty them, so it waits for its next replication PING instead. The caller tries again.
 local replication_id, offset = info:match('master_replid:(%x+).*master_repl_offset:(%d+)')
 if replication_id == ARGV[3] and tonumber(offset) < tonumber(ARGV[4]) then
-  return info:find('connected_slaves:0') and redis.call('FLUSHALL')
+  return info:find('connected_slaves:0') and redis.call('FLUSHALL', 'ASYNC')
 end
-redis.call('FLUSHALL')
+redis.call('FLUSHALL', 'ASYNC')
 return redis.call('CLUSTER', 'REPLICATE', ARGV[2])

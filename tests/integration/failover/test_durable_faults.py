@@ -1,8 +1,6 @@
 """`durable` keeps every acknowledged write: after retries, with lagging replicas, and when primaries restart empty."""
 
-import json
 import select
-import subprocess
 
 import pytest
 
@@ -11,15 +9,6 @@ from harness import wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
 BLOCKED = b"may have durable writes that the others lack"
-HOLD_SETTINGS = ("masteruser", "masterauth", "repl-diskless-sync-delay")
-
-
-def hold_settings(node):
-    return [node("CONFIG", "GET", name)[1] for name in HOLD_SETTINGS]
-
-
-def is_held(node):
-    return hold_settings(node)[0].startswith(b"keyway-hold:")
 
 
 class Retries(harness.ProxyTest):
@@ -100,6 +89,7 @@ class Base(harness.ProxyTest):
         self.proxy = harness.Proxy(None, {**settings, "durable": self.DURABLE})
         self.addCleanup(self.proxy.stop)
         wait_until(self.healthy, 30, "the service to reach every node")
+        self.meta.wait_in_sync()
 
     def healthy(self):
         nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]
@@ -119,18 +109,16 @@ class Base(harness.ProxyTest):
         with self.proxy.client() as c:
             return c("GET", self.cluster.key(shard, "w"))
 
-    def cli(self, *args):
-        argv = [harness.bin_path("keyway-cli"), *args, "--meta", self.meta.leader().addr]
-        return subprocess.run(argv, env={"KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=120)
-
     def blocked(self):
         return any(BLOCKED in text for text in pairs(self.meta.leader().keyway("STATUS"))["warnings"])
 
 
 class Quorum(Base):
+    """The quorum must hold whether or not the lagging replica has left the in-sync set yet."""
+
     PRIMARIES = 1
     REPLICAS = 2
-    META_DIRECTIVES = {"down-after": 60000}
+    META_DIRECTIVES = {"down-after": 60000, "unclean-failover": "yes"}
 
     def diverge(self):
         """Acknowledges a write that only one replica has. Returns the primary, that replica and the frozen other one."""
@@ -174,11 +162,8 @@ class Quorum(Base):
         self.assertIs(self.primary(0), lagging)
 
     def restart_empty(self, primary):
-        primary.kill()
-        primary.config = {**primary.config, "repl-diskless-sync-delay": 600}  # the replicas keep their data
-        primary.start()
-        wait_until(lambda: b"cluster_state:ok" in primary("CLUSTER", "INFO"), 30, "the empty primary to accept commands")
-        wait_until(lambda: self.meta.leader().keyway("OPS"), 30, "the restarted primary to be fenced")
+        primary.restart()
+        self.assertEqual(primary.info("keyway")["keyway_lease"], "waiting")
 
     def test_a_restarted_primary_is_replaced_once_its_replicas_respond(self):
         primary, ahead, lagging = self.diverge()
@@ -193,40 +178,19 @@ class Quorum(Base):
 
     @pytest.mark.core
     def test_replicas_do_not_copy_a_restarted_primary(self):
-        """The primary is configured to start a full sync immediately. The hold also survives a leader change."""
+        """The primary is configured to start a full sync immediately, and the leader restarts in the meantime."""
         primary, ahead, lagging = self.diverge()
         ahead.freeze()
-        primary.kill()
+        self.restart_empty(primary)
         lagging.thaw()
-        wait_until(lambda: is_held(lagging), 30, "the reachable replica to be held")
-        primary.start()
-        wait_until(lambda: primary.error_count("WRONGPASS"), 30, "the held replica to be turned away")
-        wait_until(lambda: is_held(primary), 30, "the restarted primary to be held")
+        wait_until(lambda: "has no lease" in lagging.log_tail(100), 30, "the reachable replica to be turned away")
         self.meta.leader().kill()
         ahead.thaw()
-        wait_until(lambda: primary.info("stats")["sync_full"] != "0", 30, "the other replica to request a copy")
+        wait_until(lambda: "has no lease" in ahead.log_tail(100), 30, "the other replica to be turned away")
         self.meta.heal()
         wait_until(lambda: self.primary(0) is ahead, 30, "the up-to-date replica to be promoted")
         self.assertEqual(self.read(0), b"new")
         wait_until(self.healthy, 60, "the shard to recover")
-        wait_until(lambda: all(hold_settings(node) == [b"", b"", b"0"] for node in self.cluster.nodes), 30, "the previous settings")
-
-    def test_detach_releases_the_hold(self):
-        primary = self.primary(0)
-        replica, other = self.cluster.replicas_of(primary)
-        self.write(0, "value")
-        findings = json.loads(self.cli("doctor", "--json").stdout)["findings"]
-        self.assertIn("early-resync", [finding["code"] for finding in findings])
-        replica("CONFIG", "SET", "masteruser", "app", "masterauth", "secret", "repl-diskless-sync-delay", 7)
-        other.freeze()
-        primary.kill()
-        wait_until(lambda: is_held(replica), 30, "the replica to be held")
-        self.assertEqual(hold_settings(replica), [b"keyway-hold:app", b"secret", b"1000007"])
-        self.meta.leader().kill()
-        other.kill()
-        subprocess.run([harness.bin_path("keyway-cli"), "detach", "--nodes", replica.addr, "--yes"], env={}, capture_output=True, timeout=120)
-        self.assertEqual(hold_settings(replica), [b"app", b"secret", b"7"])
-        self.meta.heal()
 
     def test_force_releases_a_restarted_primary_without_reachable_replicas(self):
         primary, ahead, _ = self.diverge()
@@ -239,36 +203,14 @@ class Quorum(Base):
         self.assertIsNone(self.read(0))
 
 
-class ResumedPrimary(Base):
-    PRIMARIES = 3
-
-    def test_no_hold_after_its_failover(self):
-        """A late hold can delay the node's resync, and with it all durable writes, for `repl-timeout`."""
-        primary = self.primary(0)
-        self.write(0, "kept")
-        wait_until(lambda: not is_held(primary), 30, "any earlier hold to end")
-        primary("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 100000)
-        self.addCleanup(primary.thaw)
-        primary.freeze()
-        wait_until(lambda: self.primary(0) is not primary and not self.meta.leader().keyway("OPS"), 30, "the failover")
-        primary.thaw()
-        wait_until(lambda: primary.info("replication").get("master_link_status") == "up", 30, "the resync")
-        commands = [entry[3] for entry in primary("SLOWLOG", "GET", -1)]
-        self.assertEqual([args for args in commands if args[:2] == [b"CONFIG", b"SET"] and b"masteruser" in args], [])
-
-
 class PowerFailure(Base):
     def test_two_of_three_primaries_return_empty(self):
-        primaries, leader = [self.primary(0), self.primary(1)], self.meta.leader()
+        primaries = [self.primary(0), self.primary(1)]
         for shard in (0, 1):
             self.write(shard, "kept")
         for node in primaries:
             node.freeze()
-
-        def decided():
-            return "more than a third" in leader.log() or not {self.primary(0), self.primary(1)} & set(primaries)
-
-        wait_until(decided, 30, "the leader to decide")
+        wait_until(lambda: self.meta.leader().keyway("OPS"), 30, "the first failover to start")
         for node in primaries:
             node.kill()
         for node in primaries:
@@ -284,15 +226,11 @@ class MetadataRestart(Base):
     def test_primary_restart_is_detected_after_service_restart(self):
         primary = self.primary(0)
         self.write(0, "kept")
-        wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id), 30, "the run ID to be stored")
         self.meta.leader().kill()
-        primary.kill()
-        primary.config = {**primary.config, "repl-diskless-sync-delay": 600}  # no leader is running to hold the replica
-        primary.start()
+        primary.restart()
         self.meta.heal()
         wait_until(lambda: self.primary(0) is not primary, 30, "the replica to be promoted")
         self.assertEqual(self.read(0), b"kept")
-        wait_until(lambda: self.meta.leader().keyway("GET", "families", "primary-" + primary.id) is None, 30, "the record to be deleted")
 
 
 class Registration(Base):

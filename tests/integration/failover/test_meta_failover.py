@@ -6,7 +6,6 @@ import glob
 import os
 import re
 import signal
-import socket
 import threading
 import time
 
@@ -93,7 +92,8 @@ class Base(harness.ProxyTest):
         nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]
         replicas = [node for node in nodes if node["role"] == "replica"]
         return (
-            len(replicas) == harness.replicas_online(self.cluster.nodes) == self.PRIMARIES * self.REPLICAS
+            all(node["sync"] == "in-sync" for node in replicas)
+            and len(replicas) == harness.replicas_online(self.cluster.nodes) == self.PRIMARIES * self.REPLICAS
             and all(node["reachable"] == 1 and node["failed"] == 0 for node in nodes)
             and all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in self.cluster.nodes)
             and all(
@@ -173,14 +173,14 @@ class PrimaryFailure(Base):
         wait_until(lambda: old.info("replication")["role"] == "slave", 20, "the old primary to become a replica")
         writer.wait_more()
         writer.stop()
-        self.assertLess(writer.gap, 1 + FAILOVER_LIMIT_S, "the leader had to wait for a proxy that did not confirm the fence")
+        self.assertLess(writer.gap, 1 + FAILOVER_LIMIT_S, "a frozen primary must be replaced within 3 seconds")
         values = [value for _, value in writer.good]
         self.assertEqual(values, sorted(set(values)))
         with self.proxy.client() as c:
             self.assertEqual(int(c.ok("GET", writer.key)), values[-1])
 
     def test_lost_writes_are_reported(self):
-        """A resumed primary executes the commands in its socket buffers and then discards the results."""
+        """The primary stalls before it has replicated a write, and is replaced in the meantime."""
         old, leader = self.primary(0), self.meta.leader()
         files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
         before = set(glob.glob(files))  # left by an earlier failover
@@ -188,9 +188,9 @@ class PrimaryFailure(Base):
             self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "repl-diskless-sync-delay"))
             node("CONFIG", "SET", "repl-diskless-sync-delay", 600)
         with old.client() as c:
-            c("PING")
+            c.send(harness.encode("SET", self.cluster.key(0, "w"), "x" * 5000) + harness.encode("DEBUG", "SLEEP", 2))
+            wait_until(lambda: leader.keyway("OPS"), 20, "the failover to start")
             old.freeze()
-            c.cmd("SET", self.cluster.key(0, "w"), "x" * 5000)
             wait_until(lambda: self.primary(0).port != old.port, 20, "the frozen primary to be replaced")
             old.thaw()
             self.assertEqual(c.read(), b"OK")
@@ -307,125 +307,9 @@ class Settings(Base):
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         wait_until(self.healthy, 20, "the nodes to be taken over again")
 
-    def test_no_failover_when_over_a_third_of_primaries_are_down(self):
-        """With two of three down, a partition is more likely. No replica is promoted, and the log explains why."""
-        frozen = [self.primary(0), self.primary(1)]
-        leader = self.meta.leader()
-        for node in frozen:
-            node.freeze()
-        wait_until(lambda: "more than a third of the primaries appear to be down" in leader.log(), 20, "the alarm")
-        self.assertEqual([self.primary(0).port, self.primary(1).port], [node.port for node in frozen])
-        frozen[0].thaw()
-        wait_until(lambda: self.primary(1).port != frozen[1].port, 20, "the other to be replaced, once one is back")
 
-
-class Partition(Base):
-    @staticmethod
-    def wait_until_held(c, key):
-        """Waits until a GET gets no reply. The proxy logs the hold before its workers apply it."""
-        def held():
-            c.cmd("GET", key)
-            try:
-                c.read(0.5)
-            except socket.timeout:
-                return True
-            return False
-
-        wait_until(held, 20, "requests to be held")
-
-    def test_possibly_partitioned_proxy_holds_writes(self):
-        """The proxy reaches only one of three primaries and no metadata node, so that primary may have been replaced.
-        """
-        with self.proxy.client() as c:
-            key = self.cluster.key(0, "alone")
-            c.ok("SET", key, 1)
-            for node in self.meta.nodes:
-                node.kill()
-            self.assertEqual(c.ok("INCR", key), 2, "losing only the service must not block writes")
-            others = [self.cluster.primary_of(shard) for shard in (1, 2)]
-            for node in others:
-                node.freeze()
-            wait_until(lambda: "a majority of the primaries" in self.proxy.log(), 20, "the proxy to notice")
-            self.wait_until_held(c, key)
-            c.cmd("INCR", key)
-            with self.assertRaises(socket.timeout):
-                c.read(0.5)
-            self.assertEqual(self.cluster.primary_of(0)("GET", key), b"2")
-            others[0].thaw()
-            self.assertEqual((c.read(20), c.read(20)), (b"2", 3))
-
-    def test_leaderless_metadata_node_does_not_extend_lease(self):
-        """The proxy follows a metadata node on the minority side, so neither learns of the majority's decisions."""
-        proxy = self.new_proxy()
-        self.addCleanup(proxy.stop)
-        with proxy.client() as c:
-            key = self.cluster.key(0, "minority")
-            c.ok("SET", key, 1)
-            for node in self.meta.nodes[1:]:
-                node.stop()
-            others = [self.cluster.primary_of(shard) for shard in (1, 2)]
-            for node in others:
-                node.freeze()
-            wait_until(lambda: "a majority of the primaries" in proxy.log(), 20, "the proxy to notice")
-            wait_until(lambda: proxy.info()["meta_node"] == self.meta.nodes[0].addr, 20, "it to follow the node that is left")
-            self.wait_until_held(c, key)
-            c.cmd("INCR", key)
-            with self.assertRaises(socket.timeout):
-                c.read(1)
-            self.assertEqual(self.cluster.primary_of(0)("GET", key), b"1")
-            others[0].thaw()
-            self.assertEqual((c.read(20), c.read(20)), (b"1", 2))
-
-    def test_a_fence_outlives_the_service(self):
-        """The next leader may complete the failover, so the old primary must stay fenced when it resumes."""
-        old = self.primary(0)
-        frozen = self.new_proxy()
-        self.addCleanup(frozen.stop)
-        wait_until(lambda: len(self.meta.leader().keyway("PROXIES")) >= 2, 10, "the second proxy to be registered")
-        with self.proxy.client() as c:
-            key = self.cluster.key(0, "fenced")
-            c.ok("SET", key, 1)
-            frozen.proc.send_signal(signal.SIGSTOP)  # the leader also waits for this proxy's acknowledgment
-            self.addCleanup(frozen.proc.send_signal, signal.SIGCONT)
-            old.freeze()
-            wait_until(lambda: any("fence" in str(op) for op in self.meta.leader().keyway("OPS")), 20, "the fence")
-            lost = self.proxy.log().count("Cannot connect to any metadata node")
-            for node in self.meta.nodes:
-                node.kill()
-            wait_until(lambda: self.proxy.log().count("Cannot connect to any metadata node") > lost, 20, "the proxy to lose the service")
-            c.cmd("INCR", key)
-            old.thaw()
-            with self.assertRaises(socket.timeout):
-                c.read(1)
-            self.assertEqual(old("GET", key), b"1")
-            self.meta.heal()
-            self.assertEqual(c.read(20), 2)
-
-
-class Lease(Base):
-    """Both sides of cluster/topology/lease.h. The bounds tolerate a busy host; test_playbooks.py has the exact one."""
-
-    META_DIRECTIVES = {"election-timeout": 300}  # the default; the lease scales with it
-
-    @pytest.mark.timing
-    def test_a_proxy_stops_writing_soon_after_it_is_cut_off(self):
-        """Simulates a partition that closes no connections and leaves one primary reachable."""
-        writer = self.writer(0, "leased")
-        writer.wait_more()
-        others = [self.cluster.primary_of(shard) for shard in (1, 2)]
-        for node in self.meta.nodes:
-            node.stop()
-        for node in others:
-            node.freeze()
-        cut = time.monotonic()
-        try:
-            wait_until(lambda: time.monotonic() - writer.good[-1][0] > 1, 10, "writes to be held")
-            self.assertLess(writer.good[-1][0] - cut, 1.9)
-        finally:
-            for node in others:
-                node.thaw()
-            self.meta.heal()
-        writer.wait_more()
+class HostLoss(Base):
+    META_DIRECTIVES = {"election-timeout": 300}  # the default
 
     @pytest.mark.timing
     def test_loss_of_host_with_primary_proxy_and_leader(self):
@@ -441,8 +325,8 @@ class Lease(Base):
         old.freeze()
         writer.wait_more(200)
         print("note: a machine is gone: %.2f s without a write" % writer.gap)
-        self.assertGreater(writer.gap, 2.0, "expected down-after plus the frozen proxy's lease")
-        self.assertLess(writer.gap, 5.0)
+        self.assertGreater(writer.gap, 1.5, "the replica must wait for the end of its primary's lease")
+        self.assertLess(writer.gap, 3.0)
 
 
 def cluster_info(node, field):

@@ -1,0 +1,53 @@
+/*
+ * Decides which replicas belong to a shard's in-sync set, as in Kafka. Only members are promoted automatically, and
+ * cross-slot transactions wait for them. The set is stored in the slot map (enum kw_sync).
+ *
+ * A replica is removed only on evidence from its primary: that node still takes writes, and the replica has not had
+ * them for about a second. The failure of a primary therefore never shrinks its set. A replica joins in two steps, so
+ * that the proxies and the primary's lease depend on it before it can be promoted.
+ *
+ * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
+ */
+#ifndef KW_CLUSTER_FAILOVER_IN_SYNC_H
+#define KW_CLUSTER_FAILOVER_IN_SYNC_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "cluster/topology/node_info.h"
+#include "cluster/topology/topology.h"
+
+enum {
+    KW_SYNC_MEMBERS_MAX = 15, /* a promoted replica's lease also lists the old primary */
+    KW_SYNC_LAG_MS = 1000,
+};
+
+/* What a leader remembers about a replica. Zeroed for a new leader. */
+struct kw_sync_watch {
+    enum kw_sync sync;       /* as last seen in the map */
+    uint64_t since_ms;       /* when that changed */
+    uint64_t primary_ms;     /* of the primary's latest INFO */
+    uint64_t target_ms;      /* of the INFO whose offset the replica has yet to reach; 0 if none */
+    long long target_offset; /* that offset */
+    uint64_t reached_ms;     /* of the latest INFO whose offset it has reached */
+};
+
+struct kw_sync_input {
+    uint64_t now_ms;
+    enum kw_sync sync;                  /* in the committed map */
+    const struct kw_node_info *primary; /* borrowed; latest INFO */
+    const struct kw_node_info *replica; /* borrowed; NULL if there is none */
+    uint64_t primary_ms, replica_ms;    /* when they were requested */
+    uint64_t unlinked_ms;               /* when the replica lost its link; otherwise 0 */
+    bool leased;                        /* the primary has a lease, or is about to get one */
+    uint64_t granted_ms;                /* send time of the grant that the next two fields refer to; 0 if none */
+    bool confirmed, overdue;            /* the primary's verdict on this member */
+};
+
+/* Returns the place that the replica should have, and updates `watch`. */
+enum kw_sync kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input);
+
+/* Returns the short form of a replication ID that the slot map stores for a member. */
+uint64_t kw_sync_history(const char *replication_id);
+
+#endif

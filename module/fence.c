@@ -1,0 +1,239 @@
+/*
+ * Fences a primary that has no lease. It keeps its keys, but must neither serve them nor win its slots back:
+ *
+ * - The filter rejects commands with keys. After a stall, clients are paused instead, because the lease usually returns
+ *   within milliseconds.
+ * - The node drops its slots. With the epoch that the leader knows, its claims lose to those of any successor, and make
+ *   the server follow that successor with its data. The drop then waits a few seconds. With any other epoch, it happens
+ *   before the node reads another message.
+ *
+ * The file keyway-<node ID>.lease holds that epoch and the dropped slots, and tells a new process that it needs a
+ * lease.
+ */
+#include "module/module.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+enum { DROP_AFTER_MS = 3000, RECHECK_MS = 1000 };
+
+typedef struct {
+    uint8_t bits[KW_SLOTS / 8];
+} slot_set;
+
+/* What CLUSTER NODES says about the slots. */
+typedef struct {
+    uint64_t epoch;
+    slot_set own, assigned, migrating;
+} node_table;
+
+bool kw_fenced;
+long long kw_fence_count;
+
+static struct {
+    uint64_t epoch;
+    slot_set dropped;
+} saved;
+static char file_name[sizeof "keyway-.lease" + KW_RULE_ID_LEN];
+static bool enabled, has_file;
+static bool paused;         /* this module has paused the clients */
+static uint64_t drop_ms;    /* when the slots are dropped at the latest */
+static uint64_t dropped_ms; /* when that was last done; 0 if they may have returned since */
+
+static bool has_slot(const slot_set *set, long slot) {
+    return set->bits[slot / 8] >> slot % 8 & 1;
+}
+
+static void add_slot(slot_set *set, long slot) {
+    if (slot >= 0 && slot < KW_SLOTS) set->bits[slot / 8] |= (uint8_t)(1 << slot % 8);
+}
+
+static bool has_dropped_slots(void) {
+    return memcmp(&saved.dropped, &(slot_set){0}, sizeof(slot_set)) != 0;
+}
+
+/* Logs the error, if any, and frees the reply. */
+static bool succeeded(rm_reply *reply, const char *action) {
+    size_t length = 0;
+    bool ok = reply && rm.CallReplyType(reply) != RM_REPLY_ERROR;
+    const char *text = reply ? rm.CallReplyStringPtr(reply, &length) : "";
+    if (!ok) rm.Log(kw_context, "warning", "Cannot %s: %.*s", action, (int)length, text);
+    if (reply) rm.FreeCallReply(reply);
+    return ok;
+}
+
+/* ---- the file */
+
+static bool write_file(bool durably) {
+    int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
+    bool written = fd >= 0 && write(fd, &saved, sizeof saved) == sizeof saved && (!durably || fsync(fd) == 0);
+    if (!written) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
+    if (fd >= 0) close(fd);
+    has_file |= written;
+    return written;
+}
+
+/* The file of a disabled lease stays until the dropped slots are back. */
+static bool update_file(void) {
+    if (enabled || has_dropped_slots()) return write_file(!has_file);
+    has_file = unlink(file_name) != 0 && errno != ENOENT;
+    return !has_file;
+}
+
+/* A file that cannot be read still counts, and its epoch is then unknown. */
+bool kw_fence_load(void) {
+    snprintf(file_name, sizeof file_name, "keyway-%s.lease", kw_own_id.bytes);
+    int fd = open(file_name, O_RDONLY | O_CLOEXEC);
+    enabled = has_file = fd >= 0 || errno != ENOENT;
+    if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved) memset(&saved, 0, sizeof saved);
+    if (fd >= 0) close(fd);
+    if (kw_primary_id.bytes[0]) saved.dropped = (slot_set){0};
+    return enabled;
+}
+
+bool kw_fence_enable(uint64_t epoch) {
+    bool current = enabled && has_file && epoch == saved.epoch;
+    enabled = true;
+    saved.epoch = epoch;
+    return current || update_file();
+}
+
+bool kw_fence_disable(void) {
+    enabled = false;
+    return update_file();
+}
+
+void kw_fence_forget(void) {
+    saved.dropped = (slot_set){0};
+    (void)kw_fence_disable();
+}
+
+/* ---- slots */
+
+/* `fields` starts at a node's flags: flags, primary, ping, pong, epoch, link state, slots. */
+static void read_node(node_table *table, char *fields) {
+    char *rest;
+    bool self = strncmp(fields, "myself", strlen("myself")) == 0;
+    int nth = 0;
+    for (char *field = strtok_r(fields, " ", &rest); field; field = strtok_r(NULL, " ", &rest), nth++) {
+        if (nth == 4 && self) table->epoch = strtoull(field, NULL, 10);
+        if (nth < 6) continue;
+        if (field[0] == '[') {
+            if (strstr(field, "->-")) add_slot(&table->migrating, strtol(field + 1, NULL, 10));
+            continue;
+        }
+        char *end;
+        long first = strtol(field, &end, 10), last = *end == '-' ? strtol(end + 1, NULL, 10) : first;
+        for (long slot = first; slot <= last && slot < KW_SLOTS; slot++) {
+            add_slot(&table->assigned, slot);
+            if (self) add_slot(&table->own, slot);
+        }
+    }
+}
+
+static bool read_table(node_table *table) {
+    size_t length = 0;
+    rm_reply *reply = rm.Call(kw_context, "CLUSTER", "c", "NODES");
+    const char *bytes = reply ? rm.CallReplyStringPtr(reply, &length) : NULL;
+    char *text = rm.Calloc(length + 1, 1), *rest;
+    if (bytes) memcpy(text, bytes, length);
+    bool ok = succeeded(reply, "read the node table");
+    *table = (node_table){0};
+    for (char *line = strtok_r(text, "\n", &rest); ok && line; line = strtok_r(NULL, "\n", &rest)) {
+        char *address = strchr(line, ' '), *flags = address ? strchr(address + 1, ' ') : NULL;
+        if (flags) read_node(table, flags + 1);
+    }
+    rm.Free(text);
+    return ok;
+}
+
+/* Runs the CLUSTER subcommand for each range of `slots` that is not in `except`. Returns false on failure. */
+static bool change_slots(const char *verb, const slot_set *slots, const slot_set *except) {
+    bool ok = true;
+    for (long long first = 0, end; first < KW_SLOTS; first = end + 1) {
+        for (end = first; end < KW_SLOTS && has_slot(slots, end) && !has_slot(except, end);) end++;
+        if (end > first) ok &= succeeded(rm.Call(kw_context, "CLUSTER", "cll", verb, first, end - 1), "change slots");
+    }
+    return ok;
+}
+
+/* A migrating slot is kept. On Valkey, its target would otherwise take it without the rest of its keys. */
+static void drop_slots(const node_table *table) {
+    bool any = false;
+    for (long slot = 0; slot < KW_SLOTS; slot++) {
+        if (!has_slot(&table->own, slot) || has_slot(&table->migrating, slot)) continue;
+        add_slot(&saved.dropped, slot);
+        any = true;
+    }
+    if (!any) return;
+    rm.Log(kw_context, "warning", "Dropping this node's slots until it has a lease again. Its keys are kept.");
+    (void)write_file(true); /* even if this fails, the node must not win its slots back */
+    (void)change_slots("DELSLOTSRANGE", &table->own, &table->migrating);
+}
+
+/* Slots that another node has claimed in the meantime stay there. */
+static bool restore_slots(void) {
+    node_table table;
+    return read_table(&table) && change_slots("ADDSLOTSRANGE", &saved.dropped, &table.assigned) &&
+           succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
+}
+
+/* ---- the fence */
+
+/* No other pause can have begun during this one, because it blocks every command. */
+static void resume_clients(void) {
+    if (paused) (void)succeeded(rm.Call(kw_context, "CLIENT", "c", "UNPAUSE"), "resume the clients");
+    paused = false;
+}
+
+/* The filter has already passed the paused commands, so the slots must be gone before a pause ends without a lease. */
+void kw_fence_apply(bool after_stall, uint64_t now_ms) {
+    node_table table;
+    if (!kw_fenced && !paused) {
+        /* The pause outlasts the wait, so that this module is the one that ends it. */
+        paused =
+            after_stall && !rm.AvoidReplicaTraffic() &&
+            succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", 2LL * KW_RULE_WAKE_MS, "ALL"), "pause clients");
+        drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
+        dropped_ms = 0;
+    }
+    if (paused && !after_stall) drop_ms = now_ms;
+    if ((!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table) &&
+        (now_ms >= drop_ms || table.epoch != saved.epoch)) {
+        drop_ms = dropped_ms = now_ms;
+        drop_slots(&table);
+    }
+    if (kw_fenced || (paused && now_ms < drop_ms)) return;
+    kw_fenced = true;
+    kw_fence_count++;
+    rm.Log(kw_context, "warning",
+           "This primary has no lease, so it rejects commands with keys. It needs its in-sync replicas or the metadata "
+           "service. Run `keyway-cli status` for details.");
+    resume_clients();
+}
+
+void kw_fence_lift(bool replica) {
+    if (!kw_fenced && !paused) return;
+    bool dropped = has_dropped_slots();
+    if (dropped && !replica && !restore_slots()) return; /* repeated in the next iteration of the event loop */
+    saved.dropped = (slot_set){0};
+    if (dropped) (void)update_file();
+    if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
+    kw_fenced = false;
+    resume_clients();
+}
+
+/* The leader does not know the epoch of a promoted node yet. */
+void kw_fence_on_role_change(void) {
+    saved.epoch = 0;
+    if (has_file) (void)write_file(false);
+}
+
+/* After loading, the server takes the unassigned slots in which it has keys. */
+void kw_fence_recheck(void) {
+    dropped_ms = 0;
+}

@@ -1,0 +1,241 @@
+/*
+ * Runs the lease (lease_rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
+ * has no lease, fence.c keeps it from serving and from claiming its slots.
+ *
+ *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
+ *   KW.LEASE PREPARE [member ...]                  before a promotion
+ *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
+ *   KW.LEASE OFF
+ */
+#include "module/module.h"
+
+#include <endian.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+/* Modules whose names do not have nine characters share their message types, so these are unusual ones. */
+enum { MESSAGE_REPORT = 183, MESSAGE_STAMP = 184 };
+
+/* Numbers on the bus are little-endian. */
+typedef struct {
+    uint64_t echo, offset;
+    char history[KW_RULE_ID_LEN]; /* the replication ID */
+} report;
+
+kw_node_id kw_own_id, kw_primary_id;
+
+static kw_lease_rule rule;
+static bool is_cluster, loaded;
+static bool role_changed;
+static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
+
+/* This clock also counts the time during which the host was suspended. */
+static uint64_t now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_BOOTTIME, &now);
+    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000 + 1;
+}
+
+/* Reads the role from the node table, because a replica that has just started does not replicate yet. */
+static bool read_role(void) {
+    int flags = 0;
+    kw_own_id = kw_primary_id = (kw_node_id){0};
+    memcpy(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN);
+    rm.GetClusterNodeInfo(kw_context, kw_own_id.bytes, NULL, kw_primary_id.bytes, NULL, &flags);
+    return flags & RM_NODE_REPLICA;
+}
+
+/* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
+static uint64_t refresh(void) {
+    uint64_t now = now_ms();
+    if (!loaded) {
+        uint64_t serial;
+        bool replica = read_role();
+        rm.GetRandomBytes((unsigned char *)&serial, sizeof serial);
+        kw_rule_init(&rule, kw_fence_load(), replica, serial >> 2, now);
+        loaded = true;
+    } else if (role_changed) {
+        kw_rule_change_role(&rule, read_role(), now);
+        granted_tag = 0;
+        kw_fence_on_role_change();
+    }
+    role_changed = false;
+    kw_rule_run(&rule, now);
+    return now;
+}
+
+static void read_replication(report *out) {
+    rm_info *info = rm.GetServerInfo(NULL, "replication");
+    const char *offset = rm.ServerInfoGetFieldC(info, rule.replica ? "slave_repl_offset" : "master_repl_offset");
+    out->offset = offset ? strtoull(offset, NULL, 10) : 0;
+    const char *history = rm.ServerInfoGetFieldC(info, "master_replid");
+    if (history && strlen(history) == sizeof out->history) memcpy(out->history, history, sizeof out->history);
+    rm.FreeServerInfo(NULL, info);
+}
+
+/* ---- the cluster bus */
+
+static void send_report(uint64_t now) {
+    report message = {.echo = htole64(kw_rule_promise(&rule, now))};
+    read_replication(&message);
+    message.offset = htole64(message.offset);
+    rm.SendClusterMessage(kw_context, kw_primary_id.bytes, MESSAGE_REPORT, (const char *)&message, sizeof message);
+}
+
+/* The replicas start each exchange, because a primary that runs a long script reads the bus but runs no timers. */
+static void on_report(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
+    report theirs, own = {0};
+    uint64_t stamp = htole64(now);
+    memcpy(&theirs, payload, sizeof theirs);
+    read_replication(&own);
+    bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
+    kw_rule_sample(&rule, (long long)own.offset, now);
+    kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
+    rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
+}
+
+/* The first stamp after a silence is echoed at once, because the primary may be waiting for it. */
+static void on_stamp(const unsigned char *payload, uint64_t now) {
+    uint64_t stamp;
+    bool after_silence = !rule.stamp || now - rule.stamp_ms >= KW_RULE_WAKE_MS;
+    memcpy(&stamp, payload, sizeof stamp);
+    kw_rule_on_stamp(&rule, le64toh(stamp), now);
+    if (after_silence && rule.stamp) send_report(now);
+}
+
+static void on_message(rm_context *context, const char *sender_id, uint8_t type, const unsigned char *payload,
+                       uint32_t length) {
+    (void)context;
+    kw_node_id sender = {0};
+    uint64_t now = refresh();
+    memcpy(sender.bytes, sender_id, KW_RULE_ID_LEN);
+    bool from_primary = strcmp(sender.bytes, kw_primary_id.bytes) == 0;
+    if (type == MESSAGE_REPORT && length == sizeof(report) && !rule.replica) on_report(&sender, payload, now);
+    if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
+}
+
+static void on_tick(rm_context *context, void *data) {
+    (void)context, (void)data;
+    uint64_t now = refresh();
+    rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
+    if (strncmp(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0) { /* CLUSTER RESET HARD */
+        kw_fence_forget();
+        loaded = false;
+    } else if (rule.enabled && rule.replica) {
+        send_report(now);
+    } else if (rule.member_count > 0) {
+        report own = {0};
+        read_replication(&own);
+        kw_rule_sample(&rule, (long long)own.offset, now);
+    }
+}
+
+/* ---- server events */
+
+void kw_lease_on_role_change(void) {
+    role_changed = true;
+}
+
+void kw_lease_enforce(void) {
+    if (!is_cluster) return;
+    if (loaded && !role_changed && (rule.replica || (rule.started && rule.member_count == 0))) {
+        kw_fence_lift(rule.replica); /* without reading the clock */
+        return;
+    }
+    uint64_t now = refresh();
+    kw_rule_status status = kw_rule_status_at(&rule, now);
+    if (status == KW_RULE_EXPIRED || status == KW_RULE_WAITING) {
+        kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
+    } else {
+        kw_fence_lift(rule.replica);
+    }
+}
+
+bool kw_lease_allows_copy(void) {
+    return !is_cluster || kw_rule_may_be_copied(&rule, refresh());
+}
+
+/* ---- commands */
+
+static bool read_ids(kw_node_id *ids, rm_string **argv, int count) {
+    for (int i = 0; i < count; i++) {
+        kw_text id = kw_text_of(argv[i]);
+        if (i == KW_RULE_MEMBERS_MAX || id.length != KW_RULE_ID_LEN) return false;
+        ids[i] = (kw_node_id){0};
+        memcpy(ids[i].bytes, id.bytes, KW_RULE_ID_LEN);
+    }
+    return true;
+}
+
+static int reply_saved(rm_context *context, bool saved) {
+    if (saved) return rm.ReplyWithSimpleString(context, "OK");
+    return rm.ReplyWithError(context, "ERR cannot update the lease file in the data directory");
+}
+
+static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) {
+    kw_node_id ids[KW_RULE_MEMBERS_MAX];
+    uint64_t serial, tag, epoch;
+    if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], INT64_MAX, &tag) ||
+        !kw_string_to_number(argv[4], UINT64_MAX, &epoch) || !read_ids(ids, argv + 5, argc - 5))
+        return rm.ReplyWithError(context, "ERR syntax error");
+    if (!kw_rule_grant(&rule, serial, ids, (unsigned)argc - 5, now))
+        return rm.ReplyWithError(context, "TRYAGAIN the grant is out of date");
+    bool saved = kw_fence_enable(epoch);
+    granted_tag = saved ? tag : 0;
+    return reply_saved(context, saved);
+}
+
+/* A replica that does not follow this primary yet has promised it nothing, although its first lease may be running. */
+static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) {
+    bool follows_other = rule.replica && strcmp(primary->bytes, kw_primary_id.bytes) != 0;
+    return rm.ReplyWithLongLong(context, follows_other ? KW_RULE_LEASE_MS : (long long)kw_rule_revoke(&rule, now));
+}
+
+int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
+    kw_node_id ids[KW_RULE_MEMBERS_MAX];
+    if (argc < 2) return rm.WrongArity(context);
+    if (!is_cluster) return rm.ReplyWithError(context, "ERR This instance has cluster support disabled");
+    kw_text verb = kw_text_of(argv[1]);
+    uint64_t now = refresh();
+    if (kw_text_is(verb, "grant") && argc >= 5) return grant(context, argv, argc, now);
+    if (kw_text_is(verb, "revoke") && argc == 3 && read_ids(ids, argv + 2, 1)) return revoke(context, ids, now);
+    if (kw_text_is(verb, "prepare") && read_ids(ids, argv + 2, argc - 2)) {
+        kw_rule_prepare(&rule, ids, (unsigned)argc - 2);
+        return rm.ReplyWithSimpleString(context, "OK");
+    }
+    if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
+    kw_rule_disable(&rule);
+    granted_tag = 0;
+    return reply_saved(context, kw_fence_disable());
+}
+
+/* Bit i of a mask stands for the ith member of the grant. */
+static void print_info(rm_info_context *info, int for_crash_report) {
+    static const char *const names[] = {
+        [KW_RULE_OFF] = "off", [KW_RULE_HELD] = "held", [KW_RULE_EXPIRED] = "expired", [KW_RULE_WAITING] = "waiting"};
+    if (for_crash_report) return;
+    uint64_t now = refresh();
+    long long confirmed = 0, overdue = 0;
+    for (unsigned i = 0; i < rule.member_count && !rule.replica; i++) {
+        confirmed |= (long long)rule.members[i].confirmed << i;
+        overdue |= (long long)kw_rule_is_overdue(&rule, i, now) << i;
+    }
+    rm.InfoAddSection(info, "");
+    rm.InfoAddFieldCString(info, "lease", names[kw_rule_status_at(&rule, now)]);
+    rm.InfoAddFieldLongLong(info, "lease_serial", (long long)rule.serial);
+    rm.InfoAddFieldLongLong(info, "lease_tag", (long long)granted_tag);
+    rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
+    rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
+    rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
+    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
+}
+
+void kw_lease_init(rm_context *context) {
+    is_cluster = rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.GetClusterNodeInfo;
+    if (!is_cluster) return;
+    rm.RegisterClusterMessageReceiver(context, MESSAGE_REPORT, on_message);
+    rm.RegisterClusterMessageReceiver(context, MESSAGE_STAMP, on_message);
+    rm.RegisterInfoFunc(context, print_info);
+    rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
+}

@@ -1,0 +1,240 @@
+"""The in-sync set, the primary's lease and the identity of a shard, on real servers."""
+
+import glob
+import os
+import re
+import shutil
+import signal
+import time
+
+import pytest
+
+import harness
+from harness import ReplyError, wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+LEASE_S = 1.8
+WRITES = 200
+
+
+class Base(harness.ProxyTest):
+    """Each test has its own cluster. Redis Cluster's failure detection is too slow to play a part."""
+
+    PRIMARIES, REPLICAS = 2, 1
+    CONFIG = {}
+
+    @classmethod
+    def setUpClass(cls):
+        pass
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def setUp(self):
+        self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000, self.CONFIG)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1)
+        self.addCleanup(self.meta.close)
+        self.service = self.meta.leader()
+        self.service.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 20000})
+        self.addCleanup(self.proxy.stop)
+        self.primary, self.replica = self.cluster.nodes[0], self.cluster.nodes[self.PRIMARIES]
+        self.key = self.cluster.key(0)
+        self.c = self.client()
+        self.meta.wait_in_sync()
+        self.write()
+        self.wait_copied(self.replica, WRITES)
+
+    def write(self):
+        self.assertNoErrors(self.c.pipeline([("INCR", self.key)] * WRITES))
+
+    def value_on(self, node):
+        with node.client() as c:
+            c.ok("READONLY")
+            return c("GET", self.key)
+
+    def wait_copied(self, node, count):
+        wait_until(lambda: self.value_on(node) == b"%d" % count, 30, "the replica to have the writes")
+
+    def assertWrites(self, count):
+        self.assertEqual(self.c("GET", self.key), b"%d" % count)
+
+    def lease(self, node, field=""):
+        return node.info("keyway")["keyway_lease" + field]
+
+    def wait_lease(self, node, status):
+        wait_until(lambda: self.lease(node) == status, 30, "the lease to be " + status)
+
+    def owns_slots(self, node):
+        return len(next(line for line in harness.cluster_nodes_lines(node) if "myself" in line).split()) > 8
+
+    def wait_primary(self, node):
+        def recorded():
+            return any(n["id"] == node.id and n["slots"] for n in map(pairs, self.service.keyway("NODES")))
+
+        wait_until(recorded, 30, "the slot map to list the new primary")
+
+    def wait_log(self, process, text):
+        read = process.log if hasattr(process, "log") else lambda: process.log_tail(1000)
+        wait_until(lambda: text in read(), 30, "the log to say: " + text)
+
+    def remove_from_set(self):
+        """Leaves the replica frozen, with the first writes only."""
+        self.replica.freeze()
+        self.primary("CLIENT", "KILL", "TYPE", "replica")
+        wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the set")
+        self.write()
+
+
+class Lease(Base):
+    @pytest.mark.core
+    def test_traffic_survives_the_loss_of_the_service(self):
+        self.service.kill()
+        end = time.monotonic() + 2 * LEASE_S
+        while time.monotonic() < end:
+            self.write()
+        self.assertEqual(self.lease(self.primary, "_fences"), "0")
+
+    def test_a_primary_stops_when_it_could_be_replaced(self):
+        """Neither its replica nor the service responds. The replica alone brings it back, with all of its slots."""
+        slots = self.primary("CLUSTER", "SLOTS")[0][:2]
+        self.service.kill()
+        self.replica.freeze()
+        self.wait_lease(self.primary, "expired")
+        with self.primary.client() as direct:
+            self.assertIsInstance(direct("INCR", self.key), ReplyError)
+            self.assertError(direct("PSYNC", "?", "-1"), "LOADING")
+            self.assertError(direct("SCAN", 0), "LOADING")
+        wait_until(lambda: not self.owns_slots(self.primary), 30, "the primary to drop its slots")
+        self.replica.thaw()
+        self.write()
+        self.assertWrites(2 * WRITES)
+        self.assertEqual(self.primary("CLUSTER", "SLOTS")[0][:2], slots)
+
+    @pytest.mark.core
+    def test_a_primary_that_restarts_empty_is_not_copied(self):
+        self.service.kill()
+        self.primary.restart()
+        self.wait_log(self.replica, "this primary has no lease")
+        self.assertEqual(self.lease(self.primary), "waiting")
+        self.service.start()
+        self.assertWrites(WRITES)
+        self.wait_copied(self.primary, WRITES)
+
+    def test_a_replaced_primary_restarts_with_a_higher_epoch(self):
+        self.primary.kill()
+        self.write()
+        path = os.path.join(self.primary.dir, "nodes.conf")
+        with open(path) as f:
+            table = re.sub(r"(myself,master\S* - \d+ \d+) \d+", r"\1 100", f.read())
+        with open(path, "w") as f:
+            f.write(re.sub(r"currentEpoch \d+", "currentEpoch 100", table))
+        self.primary.start()
+        self.meta.wait_in_sync(self.primary)
+        self.assertEqual(self.replica("ROLE")[0], b"master")
+        self.assertWrites(2 * WRITES)
+
+    def test_a_replaced_primary_resumes_with_an_unheard_epoch(self):
+        with self.primary.client() as direct:
+            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 1))
+            wait_until(lambda: "BUMP" in self.primary.log_tail() or "configEpoch set" in self.primary.log_tail(1), 10, "a new epoch")
+            self.primary.freeze()
+            self.wait_primary(self.replica)
+            self.write()
+            self.primary.thaw()
+            self.meta.wait_in_sync(self.primary)
+        self.assertIn("Dropping this node's slots", self.primary.log_tail(1000))
+        self.assertWrites(2 * WRITES)
+
+    def test_long_commands_cause_no_fence(self):
+        """No leader helps. A script keeps the cluster bus open, and a stall is followed by a short pause."""
+        script = "local start = redis.call('TIME') repeat until redis.call('TIME')[1] - start[1] > 3 return redis.call('INCR', KEYS[1])"
+        self.service.kill()
+        with self.primary.client() as direct:
+            self.assertEqual(direct("EVAL", script, 1, self.key), WRITES + 1)
+            direct.ok("DEBUG", "SLEEP", LEASE_S + 0.5)
+            self.assertEqual(direct("INCR", self.key), WRITES + 2)
+        self.assertEqual(self.lease(self.primary, "_fences"), "0")
+
+    def test_turning_it_off(self):
+        self.service("CONFIG", "SET", "primary-lease", "no")
+        for node in self.cluster.nodes:
+            self.wait_lease(node, "off")
+        self.service("CONFIG", "SET", "primary-lease", "yes")
+        self.wait_lease(self.primary, "held")
+
+        # Without the service, on a node that has dropped its slots and restarted since.
+        self.service.kill()
+        self.primary.restart()
+        wait_until(lambda: not self.owns_slots(self.primary), 30, "the primary to drop its slots")
+        self.primary.restart()
+        self.primary("KW.LEASE", "OFF")
+        self.write()
+        self.assertEqual(glob.glob(os.path.join(self.primary.dir, "*.lease")), [])
+
+
+class HostFailure(Base):
+    PRIMARIES = 3
+
+    def test_two_of_three_primaries_go_silent(self):
+        for node in self.cluster.nodes[:2]:
+            node.freeze()
+        for node in self.cluster.nodes[3:5]:
+            self.wait_primary(node)
+        self.assertWrites(WRITES)
+        self.assertEqual(self.c("SET", self.cluster.key(1), 1), b"OK")
+
+
+class InSyncSet(Base):
+    CONFIG = {"appendonly": "yes"}
+
+    def crash_with_stale_replica(self):
+        self.remove_from_set()
+        self.primary.kill()
+        self.replica.thaw()
+        self.wait_log(self.service, "it has no in-sync replica")
+
+    @pytest.mark.core
+    def test_a_stale_replica_is_not_promoted(self):
+        self.crash_with_stale_replica()
+        self.primary.start()
+        self.assertWrites(2 * WRITES)
+        self.meta.wait_in_sync()
+        self.wait_copied(self.replica, 2 * WRITES)
+
+    def test_force_promotes_a_stale_replica(self):
+        self.crash_with_stale_replica()
+        self.service.keyway("FAILOVER", self.primary.id, "FORCE")
+        self.assertWrites(WRITES)
+
+    def test_unclean_failover_promotes_a_stale_replica(self):
+        self.crash_with_stale_replica()
+        self.service("CONFIG", "SET", "unclean-failover", "yes")
+        self.assertWrites(WRITES)
+
+    def test_a_shard_restarts_and_its_primary_has_lost_its_disk(self):
+        self.service.kill()
+        for node in (self.replica, self.primary):
+            node.kill(signal.SIGTERM if node is self.replica else signal.SIGKILL)
+        shutil.rmtree(os.path.join(self.primary.dir, "appendonlydir"))
+        self.primary.start()
+        self.service.start()
+        self.wait_log(self.service, "Cannot fail over")
+        self.replica.start()
+        self.assertWrites(WRITES)
+
+    def test_a_replica_does_not_copy_the_node_at_its_primarys_address(self):
+        other = self.cluster.nodes[1]
+        self.c.ok("SET", self.cluster.key(1), 1)
+        self.service.kill()
+        for node in (self.replica, self.primary, other):
+            node.kill()
+        self.primary.port, other.port = other.port, self.primary.port
+        self.primary.bus_port, other.bus_port = other.bus_port, self.primary.bus_port
+        other.start()("KW.LEASE", "OFF")  # so that only its identity keeps it from being copied
+        self.replica.start()
+        self.wait_log(other, "Rejecting a replica of node " + self.primary.id)
+        self.assertEqual(self.replica("CLUSTER", "GETKEYSINSLOT", harness.slot_of(self.key), 9), [self.key.encode()])
+        self.assertEqual(self.replica("DBSIZE"), 1)
