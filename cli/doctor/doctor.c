@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "cli/inspect/status.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/reply.h"
@@ -37,6 +38,20 @@ static void check_failover_pause(struct kw_cli_doctor *doctor, long long left_ms
     kw_cli_doctor_add(doctor, KW_FAULT_FAILOVER_PAUSED, "Automatic failover", detail, "keyway-cli failover resume");
 }
 
+static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
+    redisReply *nodes = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODES", NULL);
+    doctor->shards = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "SHARDS", NULL);
+    if (nodes == NULL || doctor->shards == NULL)
+        kw_cli_doctor_add_skipped(doctor, "In-sync sets, because the metadata service did not return them.");
+    KW_CLI_FOREACH (shard, doctor->shards) {
+        const redisReply *replica = kw_cli_list_find(nodes, "primary", kw_cli_map_text(shard, "primary"));
+        if (kw_cli_list_len(kw_cli_map_get(shard, "in_sync")) == 0 && kw_cli_node_is_out_of_sync(replica))
+            kw_cli_doctor_add(doctor, KW_FAULT_NO_IN_SYNC, kw_cli_map_text(shard, "address"), NULL,
+                              "keyway-cli status");
+    }
+    freeReplyObject(nodes);
+}
+
 /* Checks the metadata nodes and the proxies. */
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
@@ -62,6 +77,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     doctor->cross_slot_writes = kw_cli_map_int(status.status, "cross_slot_writes", 0) != 0;
     check_failover_pause(doctor, kw_cli_map_int(status.status, "failover_pause_ms", 0));
     check_proxies(doctor, status.proxies);
+    check_in_sync_sets(doctor);
     kw_str_deinit(&line);
     kw_cli_status_deinit(&status);
 }
@@ -128,6 +144,7 @@ static void doctor_deinit(struct kw_cli_doctor *doctor) {
         kw_free(doctor->findings[i].detail);
         kw_free(doctor->findings[i].command);
     }
+    freeReplyObject(doctor->shards);
     kw_free(doctor->samples);
     kw_free(doctor->findings);
     kw_str_deinit(&doctor->users);

@@ -20,6 +20,7 @@ enum kw_cli_fault {
     KW_FAULT_NO_OWNER,
     KW_FAULT_UNREACHABLE,
     KW_FAULT_NO_REPLICA,
+    KW_FAULT_NO_IN_SYNC,
     KW_FAULT_NOT_SAVED,
     KW_FAULT_SAVE_FAILED,
     KW_FAULT_NO_LINK,
@@ -74,6 +75,7 @@ struct kw_cli_doctor {
     size_t count, capacity;
     struct kw_str skipped; /* checks that could not run, one per line */
     unsigned long long keys, sampled;
+    redisReply *shards; /* owned; the reply to KEYWAY SHARDS, or NULL */
     unsigned proxies;
     struct kw_str users; /* that the proxies run client commands as, each terminated by NUL */
     unsigned unavailable_slots;

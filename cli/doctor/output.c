@@ -6,7 +6,9 @@
 
 #include "base/alloc.h"
 #include "cli/doctor/doctor.h"
+#include "cli/inspect/status.h"
 #include "cli/lib/json.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/text.h"
 #include "cluster/topology/lock_module.h"
@@ -35,6 +37,9 @@ static const struct fault_texts {
     [KW_FAULT_NO_REPLICA] =
         {"no-replica", "has no replica", "have no replica",
          "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a replica."},
+    [KW_FAULT_NO_IN_SYNC] =
+        {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
+         "A failover would lose writes of any age. Wait for a replica to catch up, or restart one that is down."},
     [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
                             "A restart loses all keys, and a primary that restarts empty also empties its replicas. "
                             "Enable persistence unless the data is only a cache."},
@@ -274,6 +279,10 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, str
         kw_str_printf(out, ", %u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
     kw_str_printf(out, " and %llu of %llu key%s.\n", doctor->sampled, doctor->keys, KW_CLI_PLURAL(doctor->keys));
     for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, width, out);
+    if (kw_cli_list_len(doctor->shards) > 0) {
+        kw_str_append_text(out, "\n");
+        kw_cli_status_exposure_print(doctor->shards, width, out);
+    }
     if (doctor->skipped.len > 0) kw_str_append_text(out, "\nNot checked:\n");
     kw_cli_paragraphs_print(out, "  ? ", &doctor->skipped, width);
 }
@@ -296,8 +305,9 @@ json_t *kw_cli_doctor_json(const struct kw_cli_doctor *doctor) {
     json_t *findings = json_array();
     for (struct group group = {0}; next_group(doctor, &group);)
         json_array_append_new(findings, fault_json(doctor, &group));
-    return json_pack("{si si si sI sI so si so}", "faults", kw_cli_doctor_count_problems(doctor), "shards",
+    return json_pack("{si si si sI sI so si so so}", "faults", kw_cli_doctor_count_problems(doctor), "shards",
                      doctor->pool->shard_count, "nodes", doctor->pool->count, "keys", doctor->keys, "sampled",
                      doctor->sampled, "findings", findings, "unavailable_slots", doctor->unavailable_slots,
-                     "not_looked_at", kw_cli_json_lines(&doctor->skipped));
+                     "not_looked_at", kw_cli_json_lines(&doctor->skipped), "failover",
+                     kw_cli_json_maps(doctor->shards));
 }

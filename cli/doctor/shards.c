@@ -8,9 +8,9 @@
 #include "cli/lib/text.h"
 
 enum {
-    MAX_LAG_BYTES = 8 * 1024 * 1024, /* bytes; matches raft/commands/warnings.c */
-    UNEVEN_PERCENT = 150,            /* of the average shard */
-    UNEVEN_KEYS = 10000,             /* this and the next two: the smallest excess to report */
+    MAX_LAG_BYTES = 8 * 1024 * 1024,
+    UNEVEN_PERCENT = 150, /* of the average shard */
+    UNEVEN_KEYS = 10000,  /* this and the next two: the smallest excess to report */
     UNEVEN_BYTES = 256 * 1024 * 1024,
     UNEVEN_SLOTS = 512,
     TEXT_SIZE = 96,

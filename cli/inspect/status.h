@@ -60,6 +60,8 @@ json_t *kw_cli_status_json(const struct kw_cli_status *status); /* returns a new
 json_t *kw_cli_status_members_json(const struct kw_cli_status *status); /* returns a new reference */
 void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out);
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out);
+/* Formats each shard's in-sync set, and what a crash of its primary would lose. */
+void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, struct kw_str *out);
 void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out);
 
 #endif

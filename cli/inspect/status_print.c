@@ -41,7 +41,11 @@ static void ranges_print(const redisReply *ranges, struct kw_str *out) {
 static const char *node_state_name(const redisReply *node) {
     if (kw_cli_map_int(node, "failed", 0) != 0) return "failed";
     long long reachable = kw_cli_map_int(node, "reachable", -1);
-    return reachable == 1 ? "ok" : reachable == 0 ? "unreachable" : "?";
+    const char *sync = kw_cli_map_text(node, "sync");
+    if (reachable != 1) return reachable == 0 ? "unreachable" : "?";
+    const char *lease = kw_cli_map_text(node, "lease");
+    if (strcmp(lease, "expired") == 0 || strcmp(lease, "waiting") == 0) return "no lease";
+    return kw_cli_node_is_out_of_sync(node) ? sync : "ok";
 }
 
 /* Adds a node's row. `shard` is NULL for a node that owns no slots. */
@@ -95,6 +99,20 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
         if (!shown)
             node_row(&table, kw_cli_shard_number(node), kw_cli_map_text(node, "role"), kw_cli_map_text(node, "address"),
                      node, NULL);
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {"#", "IN-SYNC REPLICAS", "IF THE PRIMARY CRASHES"}};
+    KW_CLI_FOREACH (shard, shards) {
+        struct kw_str members = {0};
+        KW_CLI_FOREACH (member, kw_cli_map_get(shard, "in_sync"))
+            kw_str_printf(&members, "%s%s", members.len > 0 ? " " : "", kw_cli_reply_text(member));
+        kw_cli_table_format(&table, "%zu", kw_cli_shard_number(shard));
+        kw_cli_table_text(&table, members.len > 0 ? members.data : "none");
+        kw_cli_table_text(&table, kw_cli_map_text(shard, "on_crash"));
+        kw_str_deinit(&members);
     }
     kw_cli_table_print(&table, width, out);
 }
@@ -212,6 +230,8 @@ void kw_cli_status_print(const struct kw_cli_status *status, unsigned width, str
     if (kw_cli_list_len(status->shards) + kw_cli_list_len(status->nodes) > 0) {
         kw_str_append_text(out, "\nSHARDS\n");
         kw_cli_status_shards_print(status->shards, status->nodes, width, out);
+        kw_str_append_text(out, "\nFAILOVER\n");
+        kw_cli_status_exposure_print(status->shards, width, out);
     }
     if (kw_cli_list_len(status->proxies) > 0) {
         kw_str_append_text(out, "\nPROXIES\n");

@@ -105,26 +105,49 @@ static void add_problems(struct kw_cli_status *status, const char *field) {
         reason_add(status, "%s", kw_cli_reply_text(problem));
 }
 
-static const char *recovery_advice(const redisReply *nodes, const char *primary_id) {
-    bool replica_up = false;
-    KW_CLI_FOREACH (node, nodes) {
-        if (kw_cli_map_int(node, "reachable", -1) != 1) continue;
-        if (strcmp(kw_cli_map_text(node, "id"), primary_id) == 0) return "is loading its data. Wait for it to finish.";
-        replica_up = replica_up || strcmp(kw_cli_map_text(node, "primary"), primary_id) == 0;
+static void describe_outage(const struct kw_cli_status *status, const redisReply *shard, struct kw_str *out) {
+    const char *id = kw_cli_map_text(shard, "primary");
+    const redisReply *primary = kw_cli_list_find(status->nodes, "id", id);
+    bool up = kw_cli_map_int(primary, "reachable", -1) == 1, replica_up = false, stale = false;
+    KW_CLI_FOREACH (node, status->nodes) {
+        if (kw_cli_map_int(node, "reachable", -1) != 1 || strcmp(kw_cli_map_text(node, "primary"), id) != 0) continue;
+        replica_up = true;
+        stale = kw_cli_node_is_out_of_sync(node) && kw_cli_list_len(kw_cli_map_get(shard, "in_sync")) == 0;
     }
-    return replica_up ? "is unreachable, and no replica has replaced it yet. If this persists, restart it."
-                      : "is unreachable, and it has no reachable replica. Restart the primary first, because it has "
-                        "the most recent data.";
+    if (strcmp(kw_cli_map_text(primary, "lease"), "waiting") == 0) {
+        kw_str_append_text(out,
+                           "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
+                           "compared it with its in-sync replicas. If this persists, restart those that are down.");
+    } else if (strcmp(kw_cli_map_text(primary, "lease"), "expired") == 0) {
+        kw_str_append_text(out,
+                           "has lost its lease, because an in-sync replica has stopped renewing it. If this persists, "
+                           "check that the metadata service has a leader, and that the replicas can reach the "
+                           "primary's cluster bus port.");
+    } else if (up) {
+        kw_str_append_text(out, "is loading its data. Wait for it to finish.");
+    } else if (stale) {
+        kw_str_printf(out,
+                      "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
+                      "--force` promotes a replica, and loses the writes that it lacks. The age of its data is %s.",
+                      kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
+    } else {
+        kw_str_append_text(
+            out, replica_up ? "is unreachable, and no replica has replaced it yet. If this persists, restart it."
+                            : "is unreachable, and it has no reachable replica. Restart the primary "
+                              "first, because it has the most recent data.");
+    }
 }
 
 static void add_down_shards(struct kw_cli_status *status) {
     KW_CLI_FOREACH (shard, status->shards) {
         long long slots = kw_cli_map_int(shard, "slot_count", 0);
+        struct kw_str outage = {0};
         if (kw_cli_map_int(shard, "down", 0) == 0) continue;
+        describe_outage(status, shard, &outage);
         reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
                    kw_cli_shard_number(shard), slots, KW_SLOT_COUNT, (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT,
-                   kw_cli_map_text(shard, "address"),
-                   recovery_advice(status->nodes, kw_cli_map_text(shard, "primary")));
+                   kw_cli_map_text(shard, "address"), outage.data);
+        kw_str_deinit(&outage);
     }
 }
 

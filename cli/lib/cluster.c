@@ -8,10 +8,12 @@
 #include <sys/socket.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
+#include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
-enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5 };
+enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5, IN_SYNC_WAIT_MS = 10000, IN_SYNC_POLL_MS = 25 };
 
 bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *command) {
     kw_cli_cluster_deinit(cluster);
@@ -136,4 +138,40 @@ const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster
         if (other != node && kw_cli_cluster_primary(cluster, other) == node) return other;
     }
     return NULL;
+}
+
+bool kw_cli_node_is_out_of_sync(const redisReply *node) {
+    const char *sync = kw_cli_map_text(node, "sync");
+    return strcmp(sync, kw_sync_name(KW_SYNC_OUT)) == 0 || strcmp(sync, kw_sync_name(KW_SYNC_JOINING)) == 0;
+}
+
+struct kw_cli_age kw_cli_data_age(const redisReply *entry) {
+    struct kw_cli_age age = {"unknown"};
+    long long ms = kw_cli_map_int(entry, "stale_ms", -1);
+    if (ms >= 0) (void)snprintf(age.text, sizeof(age.text), "%llds", (ms + 999) / 1000);
+    return age;
+}
+
+static const redisReply *find_out_of_sync(const redisReply *nodes, const char *id) {
+    KW_CLI_FOREACH (node, nodes) {
+        bool selected = id == NULL || strcmp(kw_cli_map_text(node, "id"), id) == 0 ||
+                        strcmp(kw_cli_map_text(node, "primary"), id) == 0;
+        if (selected && kw_cli_node_is_out_of_sync(node) && kw_cli_map_int(node, "reachable", -1) != 0) return node;
+    }
+    return NULL;
+}
+
+bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) {
+    for (uint64_t deadline_ms = kw_clock_ms() + IN_SYNC_WAIT_MS;; kw_process_pause_ms(IN_SYNC_POLL_MS)) {
+        redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
+        const redisReply *behind = find_out_of_sync(nodes, id);
+        bool done = nodes != NULL && behind == NULL, expired = kw_clock_ms() >= deadline_ms;
+        if (!done && expired)
+            kw_report_error("Warning: %s %s is not in sync yet, so it cannot replace its primary automatically. Run "
+                            "`keyway-cli status` to follow its progress.",
+                            behind != NULL ? "Replica" : "A",
+                            behind != NULL ? kw_cli_map_text(behind, "address") : "replica");
+        freeReplyObject(nodes);
+        if (done || expired) return done;
+    }
 }

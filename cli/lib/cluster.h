@@ -39,6 +39,18 @@ const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster
 bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self);
 bool kw_cli_cluster_is_primary(const redisReply *node);
 
+/* Returns true for a replica that is not in its shard's in-sync set, unless the service keeps no sets. */
+bool kw_cli_node_is_out_of_sync(const redisReply *node);
+/* Formats the `stale_ms` of a node or a shard as "12s" or "unknown". */
+struct kw_cli_age {
+    char text[24];
+} kw_cli_data_age(const redisReply *entry);
+/*
+ * Waits up to 10 seconds until the reachable replicas are in their in-sync sets. `id` selects one replica, or those of
+ * a primary. NULL selects all. Returns false after printing a warning.
+ */
+bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id);
+
 /* These return a primary's lowest slot (or KW_SLOT_COUNT), and the address of the primary with that slot (or ""). */
 long long kw_cli_cluster_first_slot(const struct kw_cli_cluster *cluster, const redisReply *primary);
 const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long first_slot);

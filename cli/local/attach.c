@@ -1,5 +1,6 @@
 /*
- * Attaches the local cluster to its metadata service, and waits for the proxy to register.
+ * Attaches the local cluster to its metadata service, and waits for the proxy to register and the replicas to be in
+ * sync.
  *
  * If no cluster is attached, sends the first node's CLUSTER NODES output to the leader and waits until the slot map is
  * complete. An attached cluster is left alone, because the service tracks its changes.
@@ -11,6 +12,7 @@
 
 #include "base/clock.h"
 #include "base/error.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/meta_link.h"
 #include "cli/lib/reply.h"
@@ -98,6 +100,7 @@ static int poll_step(const struct kw_cli_local_state *state, bool attach, uint64
         done = attach ? attach_step(state, link, why) : registered_step(state, link, since_ms, why);
         if (done || kw_clock_ms() >= deadline_ms) break;
     }
+    if (done && !attach) (void)kw_cli_cluster_wait_in_sync(link, NULL);
     kw_cli_meta_close(link);
     if (!done)
         kw_report_error(attach ? "Timed out attaching the cluster to the metadata service: %s"

@@ -82,7 +82,8 @@ unsigned kw_cli_local_metas_alive(const struct kw_cli_local_state *state);
 /* Attaches the cluster unless one is attached, and waits until the slot map is complete. */
 int kw_cli_local_attach(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
-/* Waits until the proxy has contacted the metadata service at or after `since_ms` (kw_clock_ms). */
+/* Waits until the proxy has contacted the metadata service at or after `since_ms` (kw_clock_ms), and then for the
+ * in-sync sets. */
 int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms);
 
 /* ---- proxy.c */

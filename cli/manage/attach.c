@@ -9,6 +9,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "cli/inspect/status.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
@@ -53,6 +54,7 @@ static int probe_cluster(const struct kw_cli_context *cli, struct kw_str *text) 
 
 static int shards_show(struct kw_cli_meta_link *link, long long version) {
     struct kw_str out = {0};
+    (void)kw_cli_cluster_wait_in_sync(link, NULL);
     redisReply *shards = kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL);
     redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
     (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_cli_list_len(shards),

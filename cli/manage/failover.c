@@ -80,14 +80,21 @@ static int report_rejection(struct kw_cli_meta_link *link, const char *primary, 
 }
 
 /* `took_ms` covers the entire request, so it is an upper bound on the write pause. */
-static void report_success(bool json, const char *old, const char *promoted, unsigned long long took_ms) {
-    if (json) {
-        kw_cli_json_print(json_pack("{so so sI}", "primary", kw_json_text(promoted), "old_primary", kw_json_text(old),
-                                    "took_ms", took_ms));
-    } else {
-        (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", promoted, old,
-                     took_ms + 1);
+static void report_success(const struct kw_cli_context *cli, const char *old, const char *promoted,
+                           unsigned long long took_ms) {
+    const redisReply *before = kw_cli_list_find(cli->cluster.nodes, "address", promoted);
+    bool stale = cli->force && kw_cli_node_is_out_of_sync(before);
+    if (cli->json) {
+        kw_cli_json_print(json_pack("{so so sI sb sI}", "primary", kw_json_text(promoted), "old_primary",
+                                    kw_json_text(old), "took_ms", took_ms, "stale", stale, "stale_ms",
+                                    stale ? kw_cli_map_int(before, "stale_ms", -1) : -1));
+        return;
     }
+    (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", promoted, old,
+                 took_ms + 1);
+    if (stale)
+        (void)printf("It was not in sync, so the writes that it lacked are lost. The age of its data was %s.\n",
+                     kw_cli_data_age(before).text);
 }
 
 /* ---- Request */
@@ -114,8 +121,10 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
     freeReplyObject(reply);
     int code = KW_EXIT_FAILED;
     if (kw_cli_cluster_read(&now, cli->meta, "failover")) {
-        report_success(cli->json, old, kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary)),
-                       took_ms);
+        const char *promoted = kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary));
+        const char *id = kw_cli_map_text(kw_cli_list_find(now.nodes, "address", promoted), "id");
+        if (!cli->force) (void)kw_cli_cluster_wait_in_sync(cli->meta, id);
+        report_success(cli, old, promoted, took_ms);
         code = KW_EXIT_OK;
     } else {
         kw_report_error("The failover itself completed. Run `keyway-cli status` to find the new primary.");

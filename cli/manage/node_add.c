@@ -320,7 +320,9 @@ static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
     if (!join(add) || (!add->has_role && !start_replication(add)) || !wait_for_sync(add) ||
         !wait_until_listed(add, link))
         return false;
-    kw_report_progress("Node %s is now a replica of %s and is in sync.", add->node.name, primary_address(add));
+    bool in_sync = kw_cli_cluster_wait_in_sync(link, add->id);
+    kw_report_progress("Node %s is now a replica of %s%s.", add->node.name, primary_address(add),
+                       in_sync ? " and is in sync" : "");
     return true;
 }
 

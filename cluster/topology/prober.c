@@ -160,7 +160,6 @@ static void store_info(struct monitor *monitor, const struct kw_node_info *info,
     } else if (!probe->unlinked_ms) {
         probe->unlinked_ms = sent_ms;
     }
-    probe->previous_offset = probe->info.offset;
     probe->info = *info;
     probe->info_ms = sent_ms;
     probe->replied_ms = kw_clock_ms();

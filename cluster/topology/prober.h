@@ -35,16 +35,15 @@ struct kw_probe {
     char host[KW_TOPO_HOST_MAX + 1];
     unsigned port;
     enum kw_health health;
-    struct kw_node_info info;  /* as of info_ms or later */
-    uint64_t info_ms;          /* monotonic; 0 if there was no reply yet, or the process has exited since */
-    uint64_t replied_ms;       /* when that reply arrived */
-    uint64_t unlinked_ms;      /* when a replica lost its replication link; otherwise 0 */
-    long long previous_offset; /* info.offset of the previous INFO, about a second earlier */
-    int save_points;           /* 1 if configured, -1 if not, 0 if unknown */
-    uint64_t queried_ms;       /* send time of the pending kw_prober_query(); 0 if none */
-    struct kw_access access;   /* the result of the last conclusive check; rechecked every two seconds */
-    bool access_pending;       /* no check has concluded on the current connection */
-    bool never_replied;        /* it accepts connections, but has never replied to this process */
+    struct kw_node_info info; /* as of info_ms or later */
+    uint64_t info_ms;         /* monotonic; 0 if there was no reply yet, or the process has exited since */
+    uint64_t replied_ms;      /* when that reply arrived */
+    uint64_t unlinked_ms;     /* when a replica lost its replication link; otherwise 0 */
+    int save_points;          /* 1 if configured, -1 if not, 0 if unknown */
+    uint64_t queried_ms;      /* send time of the pending kw_prober_query(); 0 if none */
+    struct kw_access access;  /* the result of the last conclusive check; rechecked every two seconds */
+    bool access_pending;      /* no check has concluded on the current connection */
+    bool never_replied;       /* it accepts connections, but has never replied to this process */
 };
 
 struct kw_prober_options {

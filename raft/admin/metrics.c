@@ -63,6 +63,38 @@ static void write_failovers(const struct kw_meta_state *state, struct kw_exposit
     kw_free(shard_ids);
 }
 
+/* An unknown value has no sample. */
+static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
+    enum { REPLICAS, IN_SYNC, LOSS, AGE, FAMILIES };
+    /* clang-format off */
+    static const char *const families[FAMILIES][2] = {
+        {"keyway_meta_shard_replicas", "Replicas of the shard, in any state."},
+        {"keyway_meta_shard_in_sync_replicas", "Replicas in the shard's in-sync set. Absent if Redis Cluster handles failover."},
+        {"keyway_meta_shard_failover_loss_bytes", "Writes that a crash of the primary would lose now: the lag of the best in-sync replica."},
+        {"keyway_meta_shard_replica_age_seconds", "While the in-sync set is empty, the age of the best reachable replica's data."},
+    };
+    /* clang-format on */
+    const struct kw_map *map = kw_api_slot_map(api);
+    unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
+    for (unsigned family = 0; family < FAMILIES; family++) {
+        kw_expose_family(e, families[family][0], KW_GAUGE, families[family][1]);
+        for (unsigned i = 0; i < map->node_count; i++) {
+            if (!map->nodes[i].primary || shard_ids[i] == 0) continue;
+            struct kw_api_exposure shard = kw_api_exposure(api, i);
+            const long long values[FAMILIES] = {
+                [REPLICAS] = shard.replicas,
+                [IN_SYNC] = api->options.settings->failover ? (long long)shard.in_sync : -1,
+                [LOSS] = shard.loss_bytes,
+                [AGE] = shard.stale_ms < 0 ? -1 : shard.stale_ms / 1000,
+            };
+            if (values[family] < 0) continue;
+            kw_expose_label_number(e, "shard", shard_ids[i]);
+            kw_expose_value(e, (uint64_t)values[family]);
+        }
+    }
+    kw_free(shard_ids);
+}
+
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
@@ -107,6 +139,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     /* clang-format on */
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
     write_failovers(state, e);
+    write_exposure(api, e);
     kw_quota_metrics(api, e);
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
                      "Time from submitting the first record of a log entry until a majority has it on disk.");

@@ -50,11 +50,8 @@ void kw_api_overview(struct kw_api_call *call) {
     static const struct {
         const char *name;
         kw_api_handler *put;
-    } parts[] = {{"status", kw_api_status},
-                 {"operations", kw_api_ops},
-                 {"proxies", kw_api_proxies},
-                 {"locks", put_locks},
-                 {"events", put_events}};
+    } parts[] = {{"status", kw_api_status},   {"shards", kw_api_shards}, {"operations", kw_api_ops},
+                 {"proxies", kw_api_proxies}, {"locks", put_locks},      {"events", put_events}};
     kw_str_resp_map(call->out, call->resp, KW_ARRAY_LEN(parts));
     for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {
         kw_str_resp_text(call->out, parts[i].name);
@@ -64,7 +61,7 @@ void kw_api_overview(struct kw_api_call *call) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|overview", 2, KW_API_LOCAL, 0, kw_api_overview, 0, "", "Return this node's data for the status page: STATUS, OPS, PROXIES, the locks with the most waiters and the latest events."},
+    {"keyway|overview", 2, KW_API_LOCAL, 0, kw_api_overview, 0, "", "Return this node's data for the status page: STATUS, SHARDS, OPS, PROXIES, the locks with the most waiters and the latest events."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_overview_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -8,7 +8,10 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/clock.h"
+#include "raft/commands/history.h"
 #include "raft/failover/maintenance.h"
+#include "raft/state/history/history.h"
 
 enum { CHECK_TIMEOUT_MS = 2000 };
 
@@ -51,12 +54,96 @@ void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list
     }
 }
 
+/* ---- in-sync sets */
+
+long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node) {
+    const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
+    return probe && probe->health == KW_HEALTH_UP && probe->info_ms ? probe->info.offset : -1;
+}
+
+long long kw_api_lag(const struct kw_api *api, const struct kw_map_node *node) {
+    long long offset = kw_api_offset(api, node);
+    long long ahead =
+        node->primary_index < 0 ? -1 : kw_api_offset(api, &kw_api_slot_map(api)->nodes[node->primary_index]);
+    if (offset < 0 || ahead < 0) return -1;
+    return ahead > offset ? ahead - offset : 0; /* the offsets are sampled at different times */
+}
+
+long long kw_api_stale_ms(const struct kw_map_node *node) {
+    uint64_t now_ms = kw_clock_wall_us() / 1000;
+    if (node->primary || node->sync == KW_SYNC_IN || node->left_ms == 0) return -1;
+    return now_ms > node->left_ms ? (long long)(now_ms - node->left_ms) : 0;
+}
+
+struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primary) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    struct kw_api_exposure result = {.loss_bytes = -1, .stale_ms = -1};
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (node->primary || node->primary_index != (int)primary) continue;
+        result.replicas++;
+        if (kw_api_sync(api, node) == KW_SYNC_IN) {
+            long long lag = kw_api_lag(api, node);
+            result.in_sync++;
+            if (lag >= 0 && (result.loss_bytes < 0 || lag < result.loss_bytes)) result.loss_bytes = lag;
+        } else if (!kw_failover_is_unavailable(api->failover, node->id) &&
+                   (!result.best || node->left_ms > result.best->left_ms)) {
+            result.best = node;
+        }
+    }
+    if (result.in_sync > 0 || !api->options.settings->failover) result.best = NULL;
+    if (result.best) result.stale_ms = kw_api_stale_ms(result.best);
+    return result;
+}
+
+void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_exposure *exposure, struct kw_str *out) {
+    if (exposure->replicas == 0) {
+        kw_str_append_text(out, "no failover; there is no replica");
+    } else if (!api->options.settings->failover) {
+        kw_str_append_text(out, "Redis Cluster promotes a replica, whose data may be of any age");
+    } else if (exposure->in_sync == 0 && !exposure->best) {
+        kw_str_append_text(out, "no automatic failover; no replica is available");
+    } else if (exposure->in_sync == 0) {
+        const char *outcome = api->options.settings->unclean_failover ? "an unclean failover" : "no automatic failover";
+        kw_str_printf(out, "%s; the data of %s is ", outcome, kw_api_node_address(exposure->best).text);
+        if (exposure->stale_ms >= 0) kw_api_append_duration(out, (uint64_t)exposure->stale_ms);
+        kw_str_append_text(out, exposure->stale_ms >= 0 ? " old" : "of unknown age");
+    } else {
+        bool paused = kw_failover_pause_left_ms(kw_api_state(api)) != 0;
+        kw_str_append_text(out, paused ? "failover is paused; a forced one loses " : "a failover loses ");
+        if (exposure->loss_bytes < 0)
+            kw_str_append_text(out, "an unknown number of bytes");
+        else
+            kw_str_printf(out, "%lld byte%s", exposure->loss_bytes, exposure->loss_bytes == 1 ? "" : "s");
+    }
+}
+
+/* A shard whose primary is down is reported as down instead. */
+static void add_empty_sets(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
+    for (unsigned i = 0; i < map->node_count && api->options.settings->failover; i++) {
+        if (!map->nodes[i].primary || kw_failover_is_unavailable(api->failover, map->nodes[i].id)) continue;
+        struct kw_api_exposure exposure = kw_api_exposure(api, i);
+        struct kw_str text = {0};
+        if (exposure.replicas == 0 || exposure.in_sync > 0 || !kw_map_owns_slots(map, (int)i)) continue;
+        kw_api_describe_exposure(api, &exposure, &text);
+        kw_api_list_printf(
+            list,
+            "Shard %u has no in-sync replica. If its primary %s crashes: %s. Wait for a replica to catch "
+            "up, or restart one that is down.",
+            shard_ids[i], kw_api_node_address(&map->nodes[i]).text, text.data);
+        kw_str_deinit(&text);
+    }
+    kw_free(shard_ids);
+}
+
 struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {
     struct kw_api_list list = {0};
     struct kw_str text = {0};
     if (kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, &text))
         kw_api_list_printf(&list, "%s", text.data);
     kw_str_deinit(&text);
+    if (!kw_api_slot_map(api)->standalone) add_empty_sets(api, &list);
     return list;
 }
 

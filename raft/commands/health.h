@@ -12,6 +12,24 @@ static inline enum kw_sync kw_api_sync(const struct kw_api *api, const struct kw
     return api->options.settings->failover ? node->sync : KW_SYNC_UNKNOWN;
 }
 
+/* Returns the last replication offset that a node reported, or -1 if it is unknown or the node is down. */
+long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node);
+/* Returns the bytes by which a node trails its primary, or -1 if that is unknown. */
+long long kw_api_lag(const struct kw_api *api, const struct kw_map_node *node);
+/* Returns the age in milliseconds of the data of a replica outside the in-sync set. Otherwise, or if unknown, -1. */
+long long kw_api_stale_ms(const struct kw_map_node *node);
+
+/* What a crash of a shard's primary would lose right now. */
+struct kw_api_exposure {
+    unsigned replicas, in_sync;
+    long long loss_bytes;           /* the lag of the best member; -1 if there is none or it is unknown */
+    const struct kw_map_node *best; /* if the set is empty, the replica with the newest data; may be NULL */
+    long long stale_ms;             /* the age of its data, or -1 */
+};
+struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primary);
+/* Appends a phrase that completes "If the primary crashes: ". */
+void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_exposure *exposure, struct kw_str *out);
+
 /* Appends a message for each feature that is disabled because a node denies a command. */
 void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 

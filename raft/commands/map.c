@@ -58,9 +58,25 @@ static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
     return !node->primary && node->primary_index == (int)primary;
 }
 
+static void add_exposure(struct kw_api_call *call, const struct kw_map *map, unsigned primary) {
+    struct kw_api_exposure exposure = kw_api_exposure(call->api, primary);
+    struct kw_str text = {0};
+    kw_str_resp_text(call->out, "in_sync");
+    kw_str_resp_array(call->out, exposure.in_sync);
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (is_replica_of(node, primary) && kw_api_sync(call->api, node) == KW_SYNC_IN)
+            kw_str_resp_text(call->out, kw_api_node_address(node).text);
+    }
+    kw_str_resp_named_int(call->out, "loss_bytes", exposure.loss_bytes);
+    kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
+    kw_api_describe_exposure(call->api, &exposure, &text);
+    kw_api_pair_text(call->out, "on_crash", text.data);
+    kw_str_deinit(&text);
+}
+
 static void add_shard(struct kw_api_call *call, const struct map_summary *summary, unsigned index) {
     const struct kw_map_node *node = &summary->map->nodes[index];
-    kw_str_resp_map(call->out, call->resp, 9);
+    kw_str_resp_map(call->out, call->resp, 13);
     kw_api_pair_text(call->out, "primary", node->id);
     kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
@@ -79,6 +95,7 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
         if (!is_replica_of(&summary->map->nodes[i], index)) continue;
         kw_str_resp_text(call->out, kw_api_node_address(&summary->map->nodes[i]).text);
     }
+    add_exposure(call, summary->map, index);
     kw_str_resp_text(call->out, "warnings");
     kw_api_shard_warnings(call->api, index, call->out);
     kw_str_resp_named_int(call->out, "down", kw_failover_is_unavailable(call->api->failover, node->id));
@@ -106,27 +123,19 @@ void kw_api_shards(struct kw_api_call *call) {
     summary_deinit(&summary);
 }
 
-/* Returns the last replication offset that a node reported, or -1 if it is unknown or the node is down. */
-static long long offset_of(const struct kw_api *api, const struct kw_map_node *node) {
-    const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
-    return probe && probe->health == KW_HEALTH_UP && probe->info_ms ? probe->info.offset : -1;
-}
-
 /* Writes the fields that this metadata node observes directly. */
-static void add_observed(struct kw_api_call *call, const struct kw_map *map, const struct kw_map_node *node) {
+static void add_observed(struct kw_api_call *call, const struct kw_map_node *node) {
+    static const char *const leases[] = {[KW_LEASE_OFF] = "off",
+                                         [KW_LEASE_HELD] = "held",
+                                         [KW_LEASE_EXPIRED] = "expired",
+                                         [KW_LEASE_WAITING] = "waiting"};
     const struct kw_probe *probe = kw_failover_probe(call->api->failover, node->id);
-    long long offset = offset_of(call->api, node), lag = -1;
-    if (offset >= 0 && !node->primary && node->primary_index >= 0) {
-        long long ahead = offset_of(call->api, &map->nodes[node->primary_index]);
-        /* The offsets are sampled at different times, so the replica's may be higher. */
-        if (ahead >= 0) lag = ahead > offset ? ahead - offset : 0;
-    } else if (offset >= 0 && node->primary) {
-        lag = 0;
-    }
     bool known = probe && (probe->health == KW_HEALTH_UP || kw_failover_is_unavailable(call->api->failover, node->id));
+    kw_api_pair_text(call->out, "lease",
+                     probe && kw_api_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
     kw_str_resp_named_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
-    kw_str_resp_named_int(call->out, "offset", offset);
-    kw_str_resp_named_int(call->out, "lag", lag);
+    kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
+    kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
 }
 
 void kw_api_nodes(struct kw_api_call *call) {
@@ -137,7 +146,7 @@ void kw_api_nodes(struct kw_api_call *call) {
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
-        kw_str_resp_map(call->out, call->resp, 12);
+        kw_str_resp_map(call->out, call->resp, 14);
         kw_api_pair_text(call->out, "id", node->id);
         kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
         kw_api_pair_text(call->out, "role", node->primary ? "primary" : "replica");
@@ -146,7 +155,8 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
         kw_str_resp_named_int(call->out, "failed", node->failed);
         kw_api_pair_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
-        add_observed(call, summary.map, node);
+        kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(node));
+        add_observed(call, node);
         kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);
     }
     summary_deinit(&summary);

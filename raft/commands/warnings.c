@@ -5,8 +5,9 @@
  *
  * Unknown state is not a fault. A replica is not checked while its primary is down, because failover reports that.
  */
+#include <string.h>
+
 #include "base/alloc.h"
-#include "base/clock.h"
 #include "cluster/failover/operation.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
@@ -15,11 +16,7 @@
 #include "raft/commands/quota.h"
 #include "raft/failover/cross_slot.h"
 
-enum {
-    LAG_BYTES_MAX = 8 * 1024 * 1024, /* bytes behind the primary's offset of a second earlier */
-    UNLINKED_MS = 10000,             /* every sync starts with a shorter link outage */
-    LISTED_MAX = 4,                  /* nodes listed per message; the rest are counted */
-};
+enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
 
 enum fault {
     NO_REPLICA,
@@ -49,10 +46,9 @@ static const struct fault_text {
     [SYNCING] = {"is still syncing from its primary", "are still syncing from their primaries",
                  "A replica cannot be promoted until the sync completes."},
     [NO_LINK] = {"has no replication link to its primary", "have no replication link to their primaries",
-                 "New writes will be lost if the primary fails. Check the replica's log. A common cause is a wrong "
-                 "'masterauth'."},
-    [LAGGING] = {"is far behind its primary", "are far behind their primaries",
-                 "Unreplicated writes will be lost if the primary fails. Check the replica's CPU, disk and network."},
+                 "Such a replica receives no writes. Check its log. A common cause is a wrong 'masterauth'."},
+    [LAGGING] = {"has not caught up with its primary", "have not caught up with their primaries",
+                 "Such a replica is not in the in-sync set. If this persists, check its CPU, disk and network."},
     [NO_PERSISTENCE] =
         {"has persistence disabled", "have persistence disabled",
          "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node."},
@@ -85,14 +81,15 @@ static bool is_up(const struct kw_probe *probe) {
 
 static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
-    if (!is_up(probe) || !is_up(primary)) return;
+    enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
+    if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary)) return;
     if (!kw_node_info_is_replica(&probe->info)) {
         add(all, NOT_REPLICATING, node);
     } else if (probe->info.syncing || probe->info.loading) {
         add(all, SYNCING, node);
-    } else if (probe->unlinked_ms) {
-        if (kw_clock_ms() - probe->unlinked_ms >= UNLINKED_MS) add(all, NO_LINK, node);
-    } else if (primary->previous_offset - probe->info.offset > LAG_BYTES_MAX) {
+    } else if (strcmp(probe->info.link, "up") != 0) {
+        add(all, NO_LINK, node);
+    } else if (sync == KW_SYNC_OUT) {
         add(all, LAGGING, node);
     }
 }

@@ -12,8 +12,9 @@ const highest = (list, field) => list.sort((a, b) => b[field] - a[field]).slice(
 export const byAddress = (a, b) => a.address.localeCompare(b.address, "en", { numeric: true });
 
 // A color follows the shard ID, so it is stable too.
-function readCluster(cluster) {
-  const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 }));
+function readCluster(cluster, serviceShards) {
+  const down = new Set(serviceShards.filter((shard) => shard.down).map((shard) => shard.primary));
+  const nodes = cluster.nodes.map((node) => ({ ...node, up: !node.failed && node.reachable !== 0 && !down.has(node.id) }));
   const shards = cluster.shards
     .sort((a, b) => a.shard - b.shard)
     .map(({ shard, primary, slots }) => (
@@ -68,7 +69,7 @@ function readOperation({ kind, step, detail }, nodes) {
 // Returns a list of [severity, message], most severe first.
 function findProblems({ unready, service, nodes, served }) {
   const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
-  const down = nodes.filter((node) => !node.up);
+  const down = nodes.filter((node) => node.failed || node.reachable === 0);
   const unlinked = nodes.filter((node) => node.up && node.linked === 0);
   return [
     unready && ["bad", `Not ready: ${unready}.`],
@@ -89,7 +90,7 @@ export const isAbsent = (member, status) => status.role === "leader" && !member.
 
 export function readModel(status) {
   const reports = status.reports.filter((report) => report?.history);
-  const cluster = readCluster(status.cluster);
+  const cluster = readCluster(status.cluster, status.service?.shards ?? []);
   const model = {
     ...status,
     ...cluster,

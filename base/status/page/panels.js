@@ -48,8 +48,17 @@ export const traffic = (model, chart) => [
     ["p99", model.reports.length > 1 ? "p99 latency, slowest proxy" : "p99 latency", hue(2)], ["p50", "Median", hue(1)]),
 ];
 
+export function failover(model) {
+  if (!model.service) return noService(model);
+  if (!model.service.shards?.length) return empty("No cluster is attached.");
+  return table(model.service.shards,
+    ["Shard", "", ({ shard }) => shardMark({ number: shard, color: hue(shard - 1) })],
+    ["In-sync replicas", "wrap", (shard) => shard.in_sync.join(", ") || "none"],
+    ["If the primary crashes", "fill wrap", (shard) => state(shard.in_sync.length ? "good" : "warn", shard.on_crash)]);
+}
+
 function nodeState(node) {
-  if (!node.up) return state("bad", node.failed ? "failed" : "unreachable");
+  if (!node.up) return state("bad", node.failed ? "failed" : node.reachable === 0 ? "unreachable" : "not serving");
   if (node.reachable < 0) return state("muted", "unknown");
   return node.linked === 0 ? state("warn", "not replicating") : state("good", "up");
 }

@@ -165,6 +165,27 @@ groups:
           description: >-
             Clients cannot write to the keys of its shard. Run `keyway-cli status` to see the node, the cause and the fix.
 
+      - alert: KeywayNoInSyncReplica
+        expr: max by (job, shard) (keyway_meta_shard_in_sync_replicas == 0 and keyway_meta_shard_replicas > 0
+          and on (job, instance) keyway_meta_is_leader == 1) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Shard {{ $labels.shard }} has no in-sync replica"
+          description: >-
+            If its primary crashes, a failover would lose data. The age of the best replica's data is
+            {{ with printf "min(keyway_meta_shard_replica_age_seconds{job='%s', shard='%s'})" $labels.job $labels.shard | query -}}
+            {{ . | first | value | humanizeDuration }}{{ else }}unknown{{ end }}. Run `keyway-cli status` for the cause.
+
+      - alert: KeywayFailoverLossHigh
+        expr: max by (job, shard) (keyway_meta_shard_failover_loss_bytes) > 16 * 1024 * 1024
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A crash of the primary of shard {{ $labels.shard }} would lose {{ $value | humanize1024 }}B of writes"
+          description: >-
+            Even its best in-sync replica is that far behind. Check the replicas' CPU, disk and network, or add a shard.
+
       - alert: KeywayFailoverImpaired
         expr: max by (job) (keyway_meta_failover_problems) > 0
         for: 1m

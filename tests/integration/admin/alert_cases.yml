@@ -37,14 +37,29 @@ tests:
       - {series: 'keyway_meta_warnings', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_scripts', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_writes', values: 0x60 1x90}
+      - {series: 'keyway_meta_shard_replicas{shard="1"}', values: 1x150}
+      - {series: 'keyway_meta_shard_in_sync_replicas{shard="1"}', values: 1x60 0x90}
+      - {series: 'keyway_meta_shard_replica_age_seconds{shard="1"}', values: _x60 90x90}
+      - {series: 'keyway_meta_shard_replicas{shard="2"}', values: 0x150}
+      - {series: 'keyway_meta_shard_in_sync_replicas{shard="2"}', values: 0x150}
+      - {series: 'keyway_meta_shard_failover_loss_bytes{shard="3"}', values: 500x60 50000000x90}
       - {series: 'keyway_meta_redis_nodes_without_module', values: 1x150}
       - {series: 'keyway_meta_cross_slot_writes_enabled', values: 0x60 1x90}
       - {series: 'keyway_meta_slots_to_move', values: 100-1x60 40x90}
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 26}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 28}]}
     alert_rule_test:
+      - eval_time: 140m
+        alertname: KeywayNoInSyncReplica
+        exp_alerts:
+          - exp_labels: {severity: critical, shard: "1"}
+            exp_annotations:
+              summary: "Shard 1 has no in-sync replica"
+              description: >-
+                If its primary crashes, a failover would lose data. The age of the best replica's data is 1m 30s.
+                Run `keyway-cli status` for the cause.
       - eval_time: 140m
         alertname: KeywaySlotMoveStalled
         exp_alerts:

@@ -150,10 +150,10 @@ class Warnings(FailoverTest):
         try:
             for i in range(12):
                 self.node(primary)("SET", self.cluster.key(shard, "large%d" % i), "x" * 1000000)
-            self.wait_warning("%s is far behind its primary" % address)
+            self.wait_warning("%s has not caught up with its primary" % address)
         finally:
             self.node(address)("CLIENT", "UNPAUSE")
-        self.wait_no_warning("behind")
+        self.wait_no_warning("caught up")
 
     def test_shard_without_reachable_replica(self):
         primary, (address,) = self.primary(2)

@@ -322,6 +322,70 @@ class RejectedWrites(HealthTest):
         self.wait_status(DOWN, first.addr + " rejects writes (CLUSTERDOWN", "cluster bus")
 
 
+class InSyncSets(HealthTest):
+    def shard(self):
+        (shard,) = self.status()["shards"]
+        return shard
+
+    @pytest.mark.core
+    def test_an_empty_set_is_degraded_and_force_reports_the_age(self):
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        (meta,) = self.meta.nodes
+        self.assertSuccess(self.attach(env=LOGIN))
+        self.assertEqual(self.shard()["in_sync"], [replica.addr])
+        wait_until(lambda: self.shard()["loss_bytes"] == 0, what="equal offsets")
+        for command in ("status", "doctor"):
+            self.assertRegex(self.cli(command, env=LOGIN).stdout, r"\n1 +%s +a failover loses \d+ bytes" % replica.addr)
+        self.assertEqual(metric(meta, 'keyway_meta_shard_in_sync_replicas{shard="1"}'), 1)
+
+        replica("CONFIG", "SET", "masterauth", "wrong")
+        replica("CLIENT", "KILL", "TYPE", "master")
+        outcome = "no automatic failover; the data of %s is " % replica.addr
+        (shard,) = self.wait_status(DEGRADED, "Shard 1 has no in-sync replica", outcome)["shards"]
+        self.assertEqual((shard["in_sync"], shard["loss_bytes"]), ([], -1))
+        self.assertGreaterEqual(shard["stale_ms"], 0)
+        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, primary.addr + " has no in-sync replica", outcome)
+        self.assertEqual(metric(meta, 'keyway_meta_shard_in_sync_replicas{shard="1"}'), 0)
+        self.assertGreaterEqual(metric(meta, 'keyway_meta_shard_replica_age_seconds{shard="1"}'), 0)
+
+        primary.kill()
+        self.wait_status(DOWN, "no replica is in sync", "keyway-cli failover 1 --force")
+        self.assertRegex(self.cli("status").stdout, r"The age of its data is \d+s")
+        self.assertRegex(self.cli("failover", 1, "--force").stdout, r"The age of its data was \d+s")
+        self.assertTrue(is_primary(replica))
+
+    def test_a_primary_without_a_lease_is_down(self):
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        self.assertSuccess(self.attach(env=LOGIN))
+        self.assertSuccess(self.cli("failover", "pause"))
+        replica.freeze()
+        self.addCleanup(replica.thaw)
+        primary.kill()
+        primary.start()
+        status = self.wait_status(DOWN, "has restarted. It has no lease")
+        self.assertIn("waiting", [node["lease"] for node in status["nodes"]])
+        self.assertRegex(self.cli("status").stdout, r"primary +%s +\w+ +no lease" % primary.addr)
+
+    def test_commands_return_when_the_replicas_are_in_sync(self):
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        self.assertSuccess(self.attach(env=LOGIN))
+        added = Server(password=PASSWORD, cluster=True).start()
+        self.addCleanup(added.kill)
+        self.assertSuccess(self.cli("node", "add", added.addr, "--replica-of", 1, env=LOGIN), "is in sync")
+        self.assertCountEqual(self.shard()["in_sync"], [replica.addr, added.addr])
+        self.assertSuccess(self.cli("failover", 1, "--to", replica.addr))
+        self.assertCountEqual(self.shard()["in_sync"], [primary.addr, added.addr])
+
+    def test_no_sets_are_expected_if_redis_handles_failover(self):
+        self.start_meta(directives={"failover": "no"})
+        self.start_cluster()
+        self.assertNotIn("Warning", self.attach(env=LOGIN).stdout)
+        self.wait_status(HEALTHY, "Redis Cluster promotes a replica")
+
+
 class Down(HealthTest):
     @pytest.mark.core
     def test_a_dead_shard_is_down(self):
