@@ -8,6 +8,7 @@
 --                          slot, it is also the transaction record: program, protocol, resp, heartbeat, waits_for,
 --                          and the text of each script under its SHA1.
 --   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
+--   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
 --   keyway:{TAG}tmp:N      Exists only during one step.
 --
 -- An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE". DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key

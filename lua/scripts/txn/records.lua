@@ -1,11 +1,24 @@
 -- The steps that wait for a lock, maintain a transaction's record, and recover a transaction.
 
 local TOMBSTONE_MS = 30000
+local MAX_PRUNED = 100
 local SHA1_LENGTH = 40
 
--- Returns the name of the slot's tombstone, and how long it must last in milliseconds.
-local function tombstone_of(slot)
-  return slot .. 'ended:' .. request.id, format('%.0f', math.max(match(request.id, '^%d+') - now_ms(), 0) + TOMBSTONE_MS)
+-- A volatile-* policy could evict a tombstone that expires. It then gets no expiry, and a later one deletes it.
+local function leave_tombstone(slot, outcome)
+  local index, now = slot .. 'ended:', now_ms()
+  local tombstone, lifetime_ms = index .. request.id, math.max(match(request.id, '^%d+') - now, 0) + TOMBSTONE_MS
+  local memory = try('INFO', 'memory')
+  if not is_error(memory) and (find(memory, '\nmaxmemory:0\r') or not find(memory, '\nmaxmemory_policy:volatile')) then
+    call('SET', tombstone, outcome, 'PX', format('%.0f', lifetime_ms))
+    return
+  end
+  for _, expired in ipairs(call('ZRANGEBYSCORE', index, 0, format('%.0f', now), 'LIMIT', 0, MAX_PRUNED)) do
+    call('DEL', expired)
+    call('ZREM', index, expired)
+  end
+  call('SET', tombstone, outcome)
+  call('ZADD', index, format('%.0f', now + lifetime_ms), tombstone)
 end
 
 -- After the commit point: locks an undeclared key and returns the lock's nonce. The lock is tentative, because the
@@ -17,8 +30,7 @@ function steps.acquire()
   if refusal then
     return refusal
   elseif request.leaves_tombstone then
-    local tombstone, lifetime_ms = tombstone_of(slot)
-    call('SET', tombstone, 'GONE', 'PX', lifetime_ms)
+    leave_tombstone(slot, 'GONE')
   end
   local owner, detail = lock_of(slot, key)
   if owner and owner ~= request.id then
@@ -67,13 +79,15 @@ function steps.resolve()
   if not record then
     return refusal
   end
-  local tombstone, lifetime_ms = tombstone_of(request.home_slot)
   if call('HEXISTS', record, 'program') == 0 then
-    call('SET', tombstone, 'ABORTED', 'NX', 'PX', lifetime_ms)
-    return { call('GET', tombstone) }
+    local outcome = call('GET', request.home_slot .. 'ended:' .. request.id)
+    if not outcome then
+      leave_tombstone(request.home_slot, 'ABORTED')
+    end
+    return { outcome or 'ABORTED' }
   end
   if request.take_over then
-    call('SET', tombstone, 'GONE', 'PX', lifetime_ms)
+    leave_tombstone(request.home_slot, 'GONE')
   end
   local program = request.take_over and call('HMGET', record, 'protocol', 'resp', 'program') or {}
   for _, field in ipairs(request.take_over and call('HKEYS', record) or {}) do

@@ -248,6 +248,24 @@ class HeldTransactions(FaultTest):
         self.home("CLIENT", "UNPAUSE")
         self.assertEqual(self.balances(), [100, 100])
 
+    def test_tombstone_is_not_evicted(self):
+        index = lock_hash(self.a).replace(b"locks", b"ended:")
+        self.home("CONFIG", "SET", "maxmemory-policy", "volatile-ttl", "maxmemory", "1gb")
+        self.addCleanup(self.home, "CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 0)
+        self.home("SET", index + b"expired", "GONE")
+        self.home("ZADD", index, 1, index + b"expired")
+        self.hold_after_commit(self.transfers["MULTI"], self.coordinator_client())
+        self.kill_coordinator()
+        self.thaw(self.home)
+        self.assertEqual(self.balances(), [70, 130])
+        tombstones = self.home("ZRANGE", index, 0, -1)
+        self.home("SET", self.a, 1, "EX", 3600)
+        self.home("CONFIG", "SET", "maxmemory", 1)
+        wait_until(lambda: not self.home("EXISTS", self.a), what="the node to evict keys")
+        self.assertIn(b"GONE", self.home("MGET", *tombstones))
+        self.assertEqual(self.home("EXISTS", index + b"expired", *tombstones), len(tombstones))
+        self.assertNotIn(index + b"expired", tombstones)
+
     def test_committed_transaction_finishes_on_full_shards(self):
         self.hold_after_commit(self.transfers["undeclared key"], self.coordinator_client())
         self.kill_coordinator()

@@ -108,6 +108,10 @@ local function call(...)
   return reply
 end
 
+function keyless.INFO()
+  return '\nmaxmemory:0\r\n'
+end
+
 function keyed.GET(key)
   return data[key] or false
 end
