@@ -259,6 +259,9 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
     describe_server(d, topo);
     mark_fenced(d, topo);
     kw_disc_hint_mark_in_sync(d->hint, topo);
+    for (unsigned i = 0; d->hint_is_stale && i < topo->node_count; i++) {
+        if (topo->nodes[i].sync == KW_SYNC_OUT) topo->nodes[i].sync = KW_SYNC_UNKNOWN;
+    }
     return topo;
 }
 
@@ -413,6 +416,13 @@ void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, vo
     d->leaving = leaving;
     d->fence_done = done;
     d->fence_ctx = ctx;
+    start_timer(&d->merge_timer, on_merge, 0);
+}
+
+void kw_discovery_set_hint_stale(struct kw_discovery *d, bool stale) {
+    if (d->closing || d->hint_is_stale == stale) return;
+    d->hint_is_stale = stale;
+    d->dirty = true;
     start_timer(&d->merge_timer, on_merge, 0);
 }
 

@@ -66,6 +66,9 @@ void kw_discovery_refresh_soon(struct kw_discovery *d);
  */
 void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view);
 
+/* While the hint may be stale, any replica may have joined its in-sync set, so none is reported as KW_SYNC_OUT. */
+void kw_discovery_set_hint_stale(struct kw_discovery *d, bool stale);
+
 /*
  * Marks a node as fenced (or only as `leaving`) until the next call. `id` may be NULL. `done` (may be NULL) runs once,
  * later, when the published topology reflects the fence.

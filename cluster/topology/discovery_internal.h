@@ -49,6 +49,7 @@ struct kw_discovery {
     struct kw_disc_hint *hint;       /* owned; may be NULL */
     struct kw_disc_locator *locator; /* owned; NULL without `names` */
     char fenced[KW_TOPO_ID_LEN + 1]; /* ID of the fenced node, or "" */
+    bool hint_is_stale;              /* see kw_discovery_set_hint_stale() */
     bool leaving;                    /* that node is only leaving, not fenced */
     void (*fence_done)(void *ctx);   /* may be NULL */
     void *fence_ctx;

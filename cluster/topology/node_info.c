@@ -101,6 +101,13 @@ bool kw_node_info_next_replica(struct kw_arg *rest, struct kw_online_replica *ou
     return false;
 }
 
+unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset) {
+    unsigned count = 0;
+    for (struct kw_online_replica replica; kw_node_info_next_replica(&text, &replica);)
+        count += replica.offset >= offset;
+    return count;
+}
+
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
     static const char keys[] = "db0:keys=", module[] = KW_MODULE_INFO_LINE "ver=";
     *out = (struct kw_node_info){.link_down_s = -1};

@@ -79,6 +79,8 @@ struct kw_online_replica {
 
 /* Finds the next such replica in a primary's INFO output, and advances `*rest` past it. Returns false at the end. */
 bool kw_node_info_next_replica(struct kw_arg *rest, struct kw_online_replica *out);
+/* Returns how many of those replicas have acknowledged `offset`. */
+unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset);
 
 /* Parses INFO output. Returns false if it has no role. Missing fields are 0, except link_down_s, which is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);

@@ -75,7 +75,7 @@ struct kw_txn_call {
     size_t argc;
     bool read_only;
     bool runs_commands;        /* runs client commands, so it can be slow and can read tracked keys */
-    bool replicate;            /* the outcome is final only once a replica, if any, has its writes */
+    bool replicate;            /* the outcome is final only once the in-sync replicas have its writes */
     bool needs_barrier;        /* it may depend on writes of another connection, which must then be replicated too */
     struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
     size_t watch_count;

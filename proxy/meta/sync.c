@@ -384,6 +384,8 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     bool found_empty = status->empty && !sync->status.empty;
     watch_leader(status);
     if (found_empty) log_empty_service(status->node);
+    /* A node without a leader does not receive new maps either. */
+    kw_discovery_set_hint_stale(sync->discovery, !status->up || status->overdue || status->leader_id == 0);
     uv_mutex_lock(&sync->lock);
     sync->status = *status;
     uv_mutex_unlock(&sync->lock);

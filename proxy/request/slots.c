@@ -31,7 +31,10 @@ static void mark_replicas(const struct kw_topology *topology, unsigned index, st
     if (count) node->replicas = kw_realloc(node->replicas, count * sizeof(*node->replicas));
     for (unsigned nth = 0; nth < count; nth++) {
         int at = kw_topology_replica(topology, index, nth);
-        if (at >= 0) node->replicas[node->replica_count++] = by_index[at];
+        if (at < 0) continue;
+        node->replicas[node->replica_count++] = by_index[at];
+        /* Redis Cluster's own failover ignores the in-sync set. */
+        by_index[at]->sync = topology->failover_disabled ? topology->nodes[at].sync : KW_SYNC_UNKNOWN;
     }
 }
 

@@ -361,7 +361,7 @@ void kw_txn_engine_process(struct kw_worker *worker) {
         engine->due = run->next_due;
         drive(run);
     }
-    kw_txn_transfers_flush(engine);
+    kw_txn_replication_flush(engine);
 }
 
 /* Applies SCRIPT KILL and 'script-kill-after', and publishes the state of long scripts for the next SCRIPT KILL. */

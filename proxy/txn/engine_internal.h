@@ -25,7 +25,7 @@ struct kw_txn_run {
     void *ctx;
     struct kw_watch_set *client_watches, *read_watches; /* owned; either may be NULL */
     unsigned read_attempt;                              /* the attempt that created `read_watches` */
-    unsigned replicas;                                  /* required acks; 0 means one, if available */
+    unsigned replicas;                                  /* required acks, apart from the in-sync set */
     uint64_t start_us;
     bool due; /* queued in engine->due */
 
@@ -52,7 +52,8 @@ struct kw_txn_engine {
     struct kw_worker *worker;
     struct kw_txn_run *runs, *due;
     struct kw_txn_transfer *completed, **completed_tail;
-    struct kw_txn_replication *replications; /* batches whose WAIT has not been sent */
+    struct kw_txn_replication *replications; /* owned list, by link; their WAIT has not been sent */
+    struct kw_txn_replication *confirming;   /* owned list; their WAIT is in flight */
     uv_timer_t timer;
     uint64_t timer_us; /* expiry time, or UINT64_MAX if the timer is stopped */
     bool timer_fired, waits_due;
@@ -84,11 +85,18 @@ void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 /* Reports all outcomes to their coordinators. */
 void kw_txn_transfers_collect(struct kw_txn_engine *engine);
-/* Sends one WAIT per link, after all the steps that need it. */
-void kw_txn_transfers_flush(struct kw_txn_engine *engine);
+/* Queues the transfer's outcome for kw_txn_transfers_collect(). */
+void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
 /* Queues a script call on the link, after SCRIPT LOAD if `loads_script`. Returns false if out of memory. */
 bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
                         struct kw_internal_call *own);
+
+/* replication.c: returns how many of a primary's replicas a step must wait for. */
+unsigned kw_txn_awaited_replicas(const struct kw_node *node);
+/* Completes a step that was just queued on the link once those replicas have its writes, or as lost if in doubt. */
+void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link);
+/* Sends one WAIT per link, after all the steps that need it. */
+void kw_txn_replication_flush(struct kw_txn_engine *engine);
 
 /* Schedules the run for the end of this loop iteration. */
 void kw_txn_run_wake(struct kw_txn_run *run);

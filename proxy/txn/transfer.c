@@ -2,7 +2,8 @@
  * Sends the coordinators' calls to the nodes. Replies are queued on arrival and reported at the end of the loop
  * iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
  *
- * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link.
+ * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link (see
+ * replication.c).
  */
 #include <string.h>
 
@@ -20,21 +21,7 @@
 #include "proxy/upstream/script_seed.h"
 #include "proxy/upstream/upstream.h"
 
-enum { WAIT_MS = 200, RESYNC_PROBE_VALID_US = 500 * 1000 };
-
-/* The steps that share one WAIT. */
-struct kw_txn_replication {
-    struct kw_internal_call call;
-    struct kw_txn_replication *next;
-    struct kw_txn_engine *engine;
-    struct kw_link *link; /* borrowed; its loss is reported before it is freed */
-    struct kw_txn_transfer *transfers;
-    unsigned replicas;
-    bool durable, needs_barrier;
-    uint64_t start_us;
-};
-
-static void mark_completed(struct kw_txn_transfer *transfer) {
+void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {
     struct kw_txn_engine *engine = transfer->run->engine;
     transfer->next = NULL;
     *engine->completed_tail = transfer;
@@ -45,131 +32,13 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     transfer->reply = text;
     transfer->reply_len = len;
-    if (transfer->state != KW_TRANSFER_REPLICATING) mark_completed(transfer);
+    if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);
 }
 
 static void on_watch_set(void *ctx, bool unchanged) {
     struct kw_txn_transfer *transfer = ctx;
     transfer->unchanged = unchanged;
-    mark_completed(transfer);
-}
-
-/* ---- Replication */
-
-struct resync_probe {
-    struct kw_internal_call call;
-    struct kw_node *replica; /* borrowed; outlives its links */
-};
-
-static void on_resync_probe(struct kw_internal_call *own, char *text, size_t len) {
-    /* The last one matches a replica that has not synchronized since it started or was demoted. */
-    static const char *const patterns[] = {"\nloading:1\r", "\nmaster_sync_in_progress:1\r",
-                                           "\nmaster_link_down_since_seconds:-1\r"};
-    struct resync_probe *probe = KW_CONTAINER_OF(own, struct resync_probe, call);
-    struct kw_node *replica = probe->replica;
-    replica->resync_probe_pending = false;
-    replica->resync_until_us = 0;
-    for (size_t i = 0; text && i < KW_ARRAY_LEN(patterns); i++) {
-        if (memmem(text, len, patterns[i], strlen(patterns[i])))
-            replica->resync_until_us = kw_worker_now_us(replica->worker) + RESYNC_PROBE_VALID_US;
-    }
-    kw_free(text);
-    kw_free(probe);
-}
-
-/* Updates replica->failures and replica->resync_until_us in the background. */
-static void probe_replica(struct kw_node *replica) {
-    struct kw_link *link = kw_link_pick(replica, KW_LINK_SHARED, 0);
-    if (!link || replica->resync_probe_pending) return;
-    struct resync_probe *probe = kw_malloc(sizeof(*probe));
-    *probe = (struct resync_probe){{on_resync_probe}, replica};
-    replica->resync_probe_pending = kw_link_call_command(link, &probe->call, "INFO persistence replication") == 0;
-    if (!replica->resync_probe_pending) kw_free(probe);
-}
-
-/*
- * Returns true if a replica is worth waiting for. That excludes one that rejects connections, which the cluster
- * declares failed only after its node timeout, and one in a full resynchronization, which can take minutes. Probes the
- * excluded replicas, or with `probes`, all of them.
- */
-static bool has_live_replica(const struct kw_node *node, bool probes) {
-    bool found = false;
-    for (unsigned i = 0; i < node->replica_count; i++) {
-        struct kw_node *replica = node->replicas[i];
-        if (replica->failed) continue;
-        bool resyncing = kw_worker_now_us(node->worker) < replica->resync_until_us;
-        if (probes || replica->failures || resyncing) probe_replica(replica);
-        found |= replica->failures == 0 && !resyncing;
-    }
-    return found;
-}
-
-static void finish_replication(struct kw_txn_replication *replication, bool confirmed) {
-    while (replication->transfers) {
-        struct kw_txn_transfer *transfer = replication->transfers;
-        replication->transfers = transfer->next;
-        if (!confirmed && transfer->reply && transfer->reply[0] != '-') {
-            kw_free(transfer->reply);
-            transfer->reply = NULL;
-        }
-        mark_completed(transfer);
-    }
-    kw_free(replication);
-}
-
-/* Repeats WAIT until a slow replica catches up or is down. Only durable writes keep waiting when it is down. */
-static void on_wait_reply(struct kw_internal_call *own, char *text, size_t len) {
-    struct kw_txn_replication *replication = KW_CONTAINER_OF(own, struct kw_txn_replication, call);
-    struct kw_txn_engine *engine = replication->engine;
-    size_t count = text && text[0] == ':' ? kw_digits(text + 1, text + len) : SIZE_MAX;
-    uint64_t waited_us = kw_worker_now_us(engine->worker) - replication->start_us;
-    kw_free(text);
-    if (count == SIZE_MAX) {
-        finish_replication(replication, false);
-    } else if (count >= replication->replicas) {
-        finish_replication(replication, true);
-    } else if (!replication->link->node->serves_slots || replication->link->node->failed) {
-        finish_replication(replication, false); /* its replica may have replaced it, without these writes */
-    } else if (!replication->durable && !has_live_replica(replication->link->node, true)) {
-        finish_replication(replication, true);
-    } else if (waited_us >= kw_server_limits(engine->worker->server)->request_timeout_us) {
-        finish_replication(replication, false);
-    } else {
-        replication->next = engine->replications;
-        engine->replications = replication;
-    }
-}
-
-static void await_replicas(struct kw_txn_transfer *transfer, struct kw_link *link) {
-    struct kw_txn_engine *engine = transfer->run->engine;
-    struct kw_txn_replication *replication = engine->replications;
-    while (replication && replication->link != link) replication = replication->next;
-    if (!replication) {
-        replication = kw_malloc(sizeof(*replication));
-        *replication = (struct kw_txn_replication){
-            .call = {on_wait_reply}, .next = engine->replications, .engine = engine, .link = link, .replicas = 1};
-        replication->start_us = kw_worker_now_us(engine->worker);
-        engine->replications = replication;
-    }
-    transfer->state = KW_TRANSFER_REPLICATING;
-    transfer->next = replication->transfers;
-    replication->transfers = transfer;
-    replication->durable |= transfer->run->replicas > 0;
-    replication->needs_barrier |= transfer->call->needs_barrier;
-    if (replication->replicas < transfer->run->replicas) replication->replicas = transfer->run->replicas;
-}
-
-void kw_txn_transfers_flush(struct kw_txn_engine *engine) {
-    while (engine->replications) {
-        struct kw_txn_replication *replication = engine->replications;
-        struct kw_link *link = replication->link;
-        engine->replications = replication->next;
-        if (link->closing || (replication->needs_barrier && kw_confirm_send_wait(link, NULL, true, 0, 0)) ||
-            kw_link_call_command(link, &replication->call, "WAIT %u %d", replication->replicas, WAIT_MS)) {
-            kw_link_close(link, "out of memory");
-            finish_replication(replication, false);
-        }
-    }
+    kw_txn_transfer_complete(transfer);
 }
 
 /* ---- Sending */
@@ -260,8 +129,9 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
                               node->addr, run->replicas);
         return false;
     }
-    bool replicates = durable || (transfer->call->replicate && has_live_replica(node, false));
+    bool replicates = durable || (transfer->call->replicate && kw_txn_awaited_replicas(node) > 0);
     struct kw_link *link = choose_link(transfer, node, replicates);
+    if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
         kw_script_seed_prepare(link, run->client && run->client->sets_seed);
         kw_script_marker_send(link, run->client, KW_MARKER_STEP);
@@ -274,7 +144,7 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
         return false;
     }
     transfer->state = KW_TRANSFER_SENT;
-    if (replicates) await_replicas(transfer, link);
+    if (replicates) kw_txn_replication_add(transfer, link);
     return true;
 }
 

@@ -104,13 +104,6 @@ static void on_count(struct kw_link *link, struct kw_request *wait, const char *
     if (text[0] != ':') fail_check(link, text, len);
 }
 
-static size_t count_replicas_at(struct kw_arg info, uint64_t offset) {
-    size_t count = 0;
-    for (struct kw_online_replica replica; kw_node_info_next_replica(&info, &replica);)
-        count += replica.offset >= offset;
-    return count;
-}
-
 /* Takes the INFO after WAIT. */
 static void on_status(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
     struct kw_confirm *confirm = &link->confirm;
@@ -121,7 +114,7 @@ static void on_status(struct kw_link *link, struct kw_request *req, const char *
     bool inconclusive = confirm->barrier_failed && count > 0;
     if (confirm->poll_ms) {
         uint64_t limit_ms = kw_request_timeout_us(link->worker) / 1000 / POLL_GROWTH / POLL_GROWTH;
-        count = count_replicas_at((struct kw_arg){text, req->reply.bytes}, confirm->offset);
+        count = kw_node_info_replicas_at((struct kw_arg){text, req->reply.bytes}, confirm->offset);
         inconclusive = count < confirm->wanted && confirm->poll_ms < limit_ms;
     }
     kw_free(text);

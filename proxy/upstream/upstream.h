@@ -18,6 +18,7 @@
 #include "base/net/stream.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
+#include "cluster/topology/topology.h"
 #include "lua/registry/sent_scripts.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -43,7 +44,7 @@ enum kw_link_kind {
     KW_LINK_ADMIN3,
     KW_LINK_DURABLE, /* for durable writes; see confirm.h */
     KW_LINK_DURABLE3,
-    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/transfer.c */
+    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/replication.c */
     KW_LINK_TXN3,
     KW_LINK_SHARED_KINDS,
     KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
@@ -87,12 +88,12 @@ struct kw_node {
     struct kw_node_busy busy;
     struct kw_node_functions functions;
     struct kw_node_history history;
-    uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
-    uint64_t rejection_us;     /* when a lock last rejected a request; 0: never */
-    uint64_t rejection_rtt_us; /* the round trip time of that request */
-    uint64_t resync_until_us;  /* a replica counts as resynchronizing until then: see txn/transfer.c */
-    bool resync_probe_pending;
-    unsigned failures; /* consecutive failed connects */
+    uint8_t module;               /* enum kw_module_state: the last probe's result, until the node may have restarted */
+    uint64_t rejection_us;        /* when a lock last rejected a request; 0: never */
+    uint64_t rejection_rtt_us;    /* the round trip time of that request */
+    enum kw_sync sync;            /* a replica's place in the in-sync set */
+    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replication.c */
+    unsigned failures;            /* consecutive failed connects */
     enum kw_client_user client_user;
     unsigned credentials_version; /* credentials version when client_user was set */
     uint64_t connect_not_before_us;

@@ -2,7 +2,8 @@
 Cross-slot transactions finish exactly once and stay isolated when proxies and primaries fail.
 
 The tests stop a transaction at a known step. A frozen replica holds it after a step on that shard, because every step
-must be replicated before the next one. CLIENT PAUSE holds it before a step.
+must be replicated before the next one. CLIENT PAUSE holds it before a step. The metadata service would remove that replica
+from the in-sync set, so most tests set `failover no` and promote replicas themselves.
 """
 
 import os
@@ -70,11 +71,12 @@ class FaultTest(harness.ProxyTest):
 
     REPLICAS = 1
     NODE_TIMEOUT = NEVER_MS
+    FAILOVER = "no"
 
     @classmethod
     def setUpClass(cls):
         cls.cluster = cls.pooled_cluster()
-        cls.meta = MetaCluster(1, {"down-after": 60000, "move-together-for": 0})
+        cls.meta = MetaCluster(1, {"failover": cls.FAILOVER, "down-after": 60000, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
         cls.DIRECTIVES = {"workers": 1, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses(), "request-timeout": NEVER_MS}
@@ -133,6 +135,11 @@ class FaultTest(harness.ProxyTest):
         for primary in primaries:
             if self.replicas[primary].frozen:
                 self.replicas[primary].thaw()
+
+    def cut_replication(self, primary):
+        """The replica stays reachable, but gets no more writes."""
+        self.replicas[primary]("CONFIG", "SET", "masterauth", "wrong")
+        primary("CLIENT", "KILL", "TYPE", "replica")
 
     def hold_before_commit(self, commands):
         client = self.coordinator_client()
@@ -427,17 +434,12 @@ class HeldTransactions(FaultTest):
 
 
 class Failovers(FaultTest):
-    def cut_replication(self, primary):
-        """The replica stays reachable, but gets no more writes."""
-        self.replicas[primary]("CONFIG", "SET", "masterauth", "wrong")
-        primary("CLIENT", "KILL", "TYPE", "replica")
-
     def fail_over(self, primary):
         replica = self.replicas[primary]
         primary.kill()
         replica("CONFIG", "SET", "masterauth", "")
         self.addCleanup(self.rejoin, primary)
-        wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the replica to be promoted")
+        replica("CLUSTER", "FAILOVER", "TAKEOVER")
 
     def test_lagging_replica_is_promoted(self):
         reply = self.hold_after_commit(self.transfers["script"])
@@ -460,6 +462,91 @@ class Failovers(FaultTest):
         self.fail_over(self.participant)
         self.assertEqual(self.balances(), [70, 130])
 
+    def test_acknowledgment_of_a_non_member_does_not_count(self):
+        outsider = harness.Server(config={"repl-diskless-load": "disabled"}).start()
+        self.addCleanup(outsider.kill)
+        outsider("REPLICAOF", harness.HOST, self.home.port)
+        wait_until(lambda: harness.replicas_online([self.home]) == 2, 30, "the other replica to be online")
+        reply = self.hold_after_commit(self.transfers["MULTI"])
+        waits = self.home.calls("wait")
+        wait_until(lambda: self.home.calls("wait") >= waits + 2, what="the step to keep waiting for the member")
+        self.assertEqual(self.participant("EVAL", PEEK, 0, self.b), b"100")
+        self.thaw(self.home)
+        self.assertEqual(reply(), [70, 130])
+        outsider.freeze()
+        self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [40, 160])
+
+    def test_member_behind_nat(self):
+        """The primary lists the replica under an address that the proxy does not know."""
+        replica = self.replicas[self.home]
+        for port in (1, 0):
+            replica("CONFIG", "SET", "replica-announce-port", port)
+            self.home("CLIENT", "KILL", "TYPE", "replica")
+            wait_until(lambda: harness.replicas_online([self.home]) == 1, 30, "the replica to reconnect")
+            self.reset()
+            self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
+
+    def test_home_shard_loses_the_commit(self):
+        self.cut_replication(self.home)
+        reply = send(self.client(), self.transfers["MULTI"])
+        wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
+        self.fail_over(self.home)
+        self.assertEqual(reply(), [70, 130])
+        self.assertEqual(self.balances(), [70, 130])
+
+
+class InSyncSet(FaultTest):
+    FAILOVER = "yes"
+
+    def setUp(self):
+        super().setUp()
+        self.wait_for_members(3)
+
+    def wait_for_members(self, count):
+        def members():
+            return [pairs(fields)["sync"] for fields in self.meta.leader().keyway("NODES")].count("in-sync")
+
+        wait_until(lambda: members() == count, 30, "%d replicas to be in sync" % count)
+
+    @pytest.mark.core
+    def test_replica_without_a_link_does_not_hold_up_transactions(self):
+        self.cut_replication(self.participant)
+        self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", "")
+        reply = send(self.client(), self.transfers["MULTI"])
+        self.assertIn(self.c("GET", self.a), (b"100", b"70"))
+        self.assertEqual(reply(), [70, 130])
+        self.wait_for_members(2)
+        self.assertEqual(self.c("GET", self.a), b"70")
+        self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [40, 160])
+
+    def test_steps_wait_until_a_frozen_member_is_removed(self):
+        self.freeze(self.participant)
+        keys = [[self.cluster.key(shard, "n%d" % i) for shard in (HOME, PARTICIPANT)] for i in range(20)]
+        replies = [send(self.client(), multi(("INCR", first), ("INCR", second))) for first, second in keys]
+        self.assertEqual([reply() for reply in replies], [[1, 1]] * len(keys))
+        self.assertIn("out-of-sync", [pairs(fields)["sync"] for fields in self.meta.leader().keyway("NODES")])
+
+    def test_proxy_without_the_service_does_not_trust_its_set(self):
+        """A leader that the proxy cannot reach may have added the replica again."""
+        leader, stop = self.meta.leader(), threading.Event()
+        self.cut_replication(self.participant)
+        self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", "")
+        self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
+
+        def transfer():
+            while not stop.is_set():
+                self.c.pipeline(self.transfers["MULTI"])
+
+        leader.stop()
+        writer = harness.Worker(transfer)
+        try:
+            wait_until(lambda: blocked_clients(self.participant), what="a step to wait for the replica")
+        finally:
+            stop.set()
+            leader.cont()
+        writer.finish()
+        self.assertEqual(sum(self.balances()), 200)
+
     def test_crashed_replica_does_not_hold_up_transactions(self):
         self.replicas[self.participant].kill()
         self.addCleanup(self.rejoin, self.replicas[self.participant])
@@ -479,14 +566,6 @@ class Failovers(FaultTest):
         finally:
             primary("CONFIG", "SET", "repl-diskless-sync-delay", delay)
             wait_until(lambda: replica.info("replication")["master_link_status"] == "up", 60, "the replica to catch up")
-
-    def test_home_shard_loses_the_commit(self):
-        self.cut_replication(self.home)
-        reply = send(self.client(), self.transfers["MULTI"])
-        wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
-        self.fail_over(self.home)
-        self.assertEqual(reply(), [70, 130])
-        self.assertEqual(self.balances(), [70, 130])
 
 
 class DurableFamily(FaultTest):

@@ -159,6 +159,20 @@ static struct kw_node_info parse_info(const char *text) {
     return info;
 }
 
+static void test_lists_online_replicas(void **state) {
+    (void)state;
+    struct kw_arg text = kw_arg_of("role:master\r\nconnected_slaves:4\r\n"
+                                   "slave0:ip=10.0.0.2,port=7000,state=wait_bgsave,offset=0,lag=0\r\n"
+                                   "slave1:ip=fd00::3,port=7001,state=online,offset=98,lag=1,type=replica\r\n"
+                                   "slave2:ip=10.0.0.4,port=0,state=online,offset=200,lag=1\r\n"
+                                   "slave3:ip=10.0.0.5,port=7000,state=online,offset=112,lag=0\r\n");
+    struct kw_online_replica replica;
+    assert_int_equal(kw_node_info_replicas_at(text, 0), 2);
+    assert_int_equal(kw_node_info_replicas_at(text, 112), 1);
+    assert_true(kw_node_info_next_replica(&text, &replica));
+    assert_true(kw_arg_equals(replica.host, "fd00::3") && replica.port == 7001 && replica.offset == 98);
+}
+
 static void test_parses_primary_info(void **state) {
     (void)state;
     struct kw_node_info info =
@@ -453,6 +467,7 @@ int main(void) {
         cmocka_unit_test(test_operation_ignores_unknown_fields),
         cmocka_unit_test(test_rejects_malformed_operations),
         cmocka_unit_test(test_only_safe_transitions_are_allowed),
+        cmocka_unit_test(test_lists_online_replicas),
         cmocka_unit_test(test_parses_primary_info),
         cmocka_unit_test(test_parses_replica_info),
         cmocka_unit_test(test_parses_syncing_replica_info),
