@@ -379,6 +379,19 @@ class InSyncSets(HealthTest):
         self.assertSuccess(self.cli("failover", 1, "--to", replica.addr))
         self.assertCountEqual(self.shard()["in_sync"], [primary.addr, added.addr])
 
+    def test_a_replica_of_a_replica_is_pointed_at_the_primary(self):
+        """Redis 7.0 can leave such a chain after a failover. Its end cannot renew the primary's lease."""
+        self.start_meta()
+        (primary,) = self.start_cluster(replicas=0)
+        self.assertSuccess(self.attach(env=LOGIN))
+        middle, end = (Server(password=PASSWORD, cluster=True).start() for _ in range(2))
+        self.addCleanup(middle.kill)
+        self.addCleanup(end.kill)
+        self.assertSuccess(self.cli("shard", "add", middle.addr, "--empty", "--replica", end.addr, env=LOGIN), "is in sync")
+        middle("CLUSTER", "REPLICATE", primary.id)
+        wait_until(lambda: end.info("replication")["master_port"] == str(primary.port), 30, "the chain to be undone")
+        wait_until(lambda: len(self.shard()["in_sync"]) == 2, 30, "both replicas to be in sync")
+
     def test_no_sets_are_expected_if_redis_handles_failover(self):
         self.start_meta(directives={"failover": "no"})
         self.start_cluster()
