@@ -67,7 +67,7 @@ enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM
 enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
-enum { RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
+enum { RM_TYPE_EMPTY = 0, RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
 enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
 
 #define RM_REQUIRED_API(X)                                                                                             \
@@ -112,6 +112,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(rm_key *, OpenKey, rm_context *, rm_string *, int)                                                               \
     X(int, KeyType, rm_key *)                                                                                          \
     X(int, HashGet, rm_key *, int, ...)                                                                                \
+    X(int, HashSet, rm_key *, int, ...)                                                                                \
     X(long long, GetAbsExpire, rm_key *)                                                                               \
     X(int, SetAbsExpire, rm_key *, long long)                                                                          \
     X(void, CloseKey, rm_key *)                                                                                        \

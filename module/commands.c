@@ -157,6 +157,21 @@ static int expireat_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, exists);
 }
 
+/* KW.CREATE name. It declares no key, because the server lets no command create one in a migrating slot. */
+static int create_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 2) return rm.WrongArity(context);
+    if (!in_script(context)) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
+    kw_text name = kw_text_of(argv[1]);
+    if (!kw_text_skip(&name, "keyway:{") && !kw_text_skip(&name, "keyway:fence:{"))
+        return rm.ReplyWithError(context, "ERR not an internal key");
+    rm_key *key = rm.OpenKey(context, argv[1], RM_OPEN_WRITE);
+    bool is_new = rm.KeyType(key) == RM_TYPE_EMPTY;
+    if (is_new) rm.HashSet(key, 0, argv[1], argv[1], NULL);
+    rm.CloseKey(key);
+    if (is_new) rm.Replicate(context, "HSET", "sss", argv[1], argv[1], argv[1]);
+    return rm.ReplyWithLongLong(context, is_new);
+}
+
 /* KW.SLOTS min_age_ms */
 static int slots_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
@@ -166,7 +181,8 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
     int count = 0;
     int slot = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOTS : kw_locks_next_slot(0);
     for (; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot = kw_locks_next_slot(slot + 1))
-        if (kw_locks_age_ms(slot) >= min_age_ms && kw_locks_slot_is_served(slot)) found[count++] = (uint16_t)slot;
+        if (kw_locks_of_transactions(slot) && kw_locks_age_ms(slot) >= min_age_ms && kw_locks_slot_is_served(slot))
+            found[count++] = (uint16_t)slot;
     rm.ReplyWithArray(context, count);
     for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, found[i]);
     return RM_OK;
@@ -287,6 +303,8 @@ bool kw_commands_register(rm_context *context) {
         {"kw.unleased", unleased_command, "fast no-auth allow-stale allow-loading", 0},
         {"kw.lease", kw_lease_command, "admin deny-script allow-stale allow-loading allow-busy", 0},
         {"kw.expireat", expireat_command, "write fast", 1},
+        {"kw.create", create_command, "write fast", 0},
+        {"kw.import", kw_import_command, "fast", 0},
         {"kw.slots", slots_command, "", 0},
         {"kw.call", call_command, "write", 0},
         {"kw.call_ro", call_ro_command, "", 0},

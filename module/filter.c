@@ -22,6 +22,7 @@ typedef enum {
     SYNC,
     REPLCONF,
     CLUSTER,
+    SELECT,
 } command_kind;
 
 static const struct {
@@ -43,6 +44,7 @@ static const struct {
     {"psync", SYNC},          {"sync", SYNC},
     {"replconf", REPLCONF},   {"flushall", FLUSH},
     {"flushdb", FLUSH},       {"cluster", CLUSTER},
+    {"select", SELECT},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -138,7 +140,7 @@ static bool setslot_conflicts(request *r) {
         !kw_string_to_number(r->argv[2], KW_SLOTS - 1, &slot) || !kw_text_is(kw_text_of(r->argv[3]), "migrating"))
         return false;
     if (r->multi) r->multi->needs_node = true;
-    if (!kw_locks_in_slot((int)slot)) return false;
+    if (!kw_locks_of_transactions((int)slot)) return false;
     r->slot = (int)slot;
     kw_reservation_add(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     return true;
@@ -265,6 +267,7 @@ void kw_filter(rm_command *command) {
     command_kind kind = kind_of(name);
     if (kind == ORDINARY && !kw_fenced && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
         return;
+    if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
     if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     inspect(command, kind, tag_slot, overtakes);

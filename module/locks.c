@@ -1,5 +1,6 @@
 /*
- * Tracks which slots have a lock hash, keyway:{TAG}locks, and holds the reservations.
+ * Tracks which slots have a lock hash, and holds the reservations. Transactions use keyway:{TAG}locks. A slot migration
+ * uses keyway:{TAG}batch, and only in a migrating slot, where no transaction runs.
  *
  * Keyspace events set and clear a slot's bit. They never look a key up, because newer servers would search the slot of
  * the running command instead of the key's own. Keys can also disappear without an event, so the known hashes are
@@ -36,6 +37,12 @@ bool kw_locks_in_slot(int slot) {
     return (bitmap[slot / 64] >> (slot % 64)) & 1;
 }
 
+bool kw_locks_of_transactions(int slot) {
+    if (!kw_locks_in_slot(slot)) return false;
+    kw_text name = kw_text_of(hashes[slot].name);
+    return memcmp(name.bytes + name.length - strlen("locks"), "locks", strlen("locks")) == 0;
+}
+
 int kw_locks_next_slot(int first) {
     for (int slot = first; slot < KW_SLOTS && kw_locked_slots > 0; slot = (slot / 64 + 1) * 64) {
         uint64_t bits = bitmap[slot / 64] >> (slot % 64);
@@ -62,7 +69,7 @@ static bool is_lock_hash(kw_text key) {
     const char *close = memchr(key.bytes, '}', key.length);
     if (!close || close == key.bytes) return false;
     kw_text rest = {close, key.length - (size_t)(close - key.bytes)};
-    return kw_text_skip(&rest, "}locks") && rest.length == 0;
+    return (kw_text_skip(&rest, "}locks") || kw_text_skip(&rest, "}batch")) && rest.length == 0;
 }
 
 static bool is_removal(int type, const char *event) {

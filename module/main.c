@@ -70,7 +70,10 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         kw_client_forget(((const rm_client_info *)data)->id);
         kw_queues_forget_client(((const rm_client_info *)data)->id);
         break;
-    case RM_EVENT_ROLE: kw_locks_set_importing(0, KW_SLOTS - 1, false); break;
+    case RM_EVENT_ROLE:
+        kw_locks_set_importing(0, KW_SLOTS - 1, false);
+        kw_imports_revoke();
+        break;
     case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;
     default: /* a flush, a load, or the periodic timer */
         if (kw_locked_slots > 0) kw_locks_invalidate();

@@ -57,6 +57,8 @@ void kw_locks_invalidate(void);
 /* Runs the requested check, if any. Call it only from a server event between commands. */
 void kw_locks_verify(void);
 bool kw_locks_in_slot(int slot);
+/* Returns true if the slot has locks, and they are not those of a slot migration's batch. */
+bool kw_locks_of_transactions(int slot);
 /* Returns the lowest slot with locks that is at least `first`, or KW_SLOTS if there is none. */
 int kw_locks_next_slot(int first);
 /* Returns true if the slot has locks and its hash has changed since kw_lock_changes had the value `changes`. */
@@ -155,6 +157,13 @@ void kw_identity_invalidate(void);
 void kw_identity_announce(void);
 /* Inspects a REPLCONF, and rewrites it. */
 void kw_identity_check(rm_command *replconf);
+
+/* imports.c: the tickets of MIGRATE on the target of a slot migration */
+
+rm_command_fn kw_import_command; /* KW.IMPORT ticket */
+void kw_imports_revoke(void);
+/* Rewrites a SELECT that carries a ticket. A valid one selects database 0, and any other closes the connection. */
+void kw_imports_filter_select(rm_command *command);
 
 /* filter.c */
 

@@ -1,18 +1,21 @@
 /*
  * Plans slot migrations. Each window goes through these actions:
  *
- *   MEASURE - RECORD open - BEGIN - ACCEPT - MARK - SEND, CONFIRM, SEND, CONFIRM ... - CLEAR -
- *   RECORD claim - TAKE - NOTIFY - SETTLE - RECORD ready
+ *   MEASURE - RECORD open - BEGIN - MARK* - ACCEPT* - batches - CLEAR - RECORD claim - TAKE - NOTIFY - SETTLE -
+ *   RECORD ready
+ *
+ * A batch is LOCK* - SEND* - FORGET* - UNLOCK. CONFIRM follows each action with a star.
  *
  * If the nodes support atomic migration:
  *
  *   MEASURE - RECORD atomic - POLL, POLL ... - SETTLE - RECORD ready
  *
  * Failure handling:
- *   - A batch fails, but its keys may still reach the target. The source stops redirecting clients in that slot until
- *     ACCEPT has deleted the copies (raft/migration/send.c).
+ *   - A batch is interrupted. Its keys are locked on the source and its replicas, so no client has seen or changed a
+ *     copy. ACCEPT deletes those of unsent keys and restores lost ones, and the batch continues with FORGET.
+ *   - A transaction takes a lock while the window is being marked, or a promoted replica has an old one. ACCEPT has not
+ *     run then, so the target has no keys, and the slots can be unmarked until the transaction ends.
  *   - A large key blocks both nodes. Its size is recorded first, so that no leader mistakes that for a failure.
- *   - The target dies with unreplicated keys. The source keeps copies until CONFIRM; BEGIN and ACCEPT restore them.
  *   - The source dies. Its successor is promoted and marked as migrating atomically (raft/failover/takeover.c).
  *   - The source dies after TAKE. An uninformed successor would reclaim the slots, and the target would drop their
  *     keys, so the promotion also removes those slots from the successor.
@@ -67,17 +70,21 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
         set_action(next, KW_MIGRATION_RECORD);
     } else if (!progress->begun) {
         set_action(next, KW_MIGRATION_BEGIN);
-    } else if (!progress->opened) {
-        set_action(next, KW_MIGRATION_ACCEPT);
     } else if (!progress->marked) {
         set_action(next, KW_MIGRATION_MARK);
     } else if (progress->unconfirmed) {
         set_action(next, KW_MIGRATION_CONFIRM);
         next->why = "the source or target shard has no replica with the latest keys yet";
+    } else if (!progress->opened) {
+        set_action(next, KW_MIGRATION_ACCEPT);
+    } else if (progress->batch == KW_BATCH_LOCKED) {
+        set_action(next, KW_MIGRATION_SEND);
+    } else if (progress->batch != KW_BATCH_NONE) {
+        set_action(next, progress->batch == KW_BATCH_SENT ? KW_MIGRATION_FORGET : KW_MIGRATION_UNLOCK);
     } else if (progress->large_bytes > input->op->large_bytes) {
         set_action(next, KW_MIGRATION_RECORD);
     } else if (!progress->empty) {
-        set_action(next, KW_MIGRATION_SEND);
+        set_action(next, KW_MIGRATION_LOCK);
     } else {
         set_action(next, progress->cleared ? KW_MIGRATION_RECORD : KW_MIGRATION_CLEAR);
     }
@@ -131,6 +138,30 @@ void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration
     } else {
         plan_claim(next, input);
     }
-    bool blocks_source = next->action == KW_MIGRATION_SEND || next->action == KW_MIGRATION_MEASURE;
+    /* No keys are locked during a pause. */
+    bool blocks_source = next->action == KW_MIGRATION_LOCK || next->action == KW_MIGRATION_MEASURE;
     if (blocks_source && input->pause_ms) wait_for(next, input->pause_ms, NULL);
+}
+
+void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migration_action action) {
+    progress->unconfirmed = action != KW_MIGRATION_CONFIRM;
+    switch (action) {
+    case KW_MIGRATION_BEGIN: /* a step that was in flight during a reset may have set other fields */
+        *progress = (struct kw_migration_progress){.quiet_ms = progress->quiet_ms, .begun = true};
+        break;
+    case KW_MIGRATION_MARK: progress->marked = true; break;
+    case KW_MIGRATION_ACCEPT: progress->opened = true; break;
+    case KW_MIGRATION_LOCK: progress->batch = KW_BATCH_LOCKED; break;
+    case KW_MIGRATION_SEND: progress->batch = KW_BATCH_SENT; break;
+    case KW_MIGRATION_FORGET: progress->batch = KW_BATCH_FORGOTTEN; break;
+    case KW_MIGRATION_UNLOCK:
+        progress->batch = KW_BATCH_NONE;
+        progress->unconfirmed = progress->empty; /* nobody would remove a replica's locks once the slots have moved */
+        break;
+    default: break;
+    }
+}
+
+bool kw_migration_confirms_target(const struct kw_migration_progress *progress) {
+    return progress->opened && (progress->batch == KW_BATCH_NONE || progress->batch == KW_BATCH_SENT);
 }

@@ -15,21 +15,30 @@ enum {
     KW_MIGRATION_EXPIRE_MS = 300,
 };
 
+/* How far the batch in flight has come. Its keys are locked on the source until it is NONE again. */
+enum kw_migration_batch {
+    KW_BATCH_NONE,
+    KW_BATCH_LOCKED,    /* the source has the keys */
+    KW_BATCH_SENT,      /* the target has the keys, or an interrupted batch was repaired; the source has a backup */
+    KW_BATCH_FORGOTTEN, /* the source has dropped the backup */
+};
+
 /* This leader's knowledge of the committed step. Zeroed for a new leader and after an uncertain result. */
 struct kw_migration_progress {
     uint64_t quiet_ms;  /* earlier commands may take effect until then; 0 if none */
     bool ready;         /* READY: the target is serving clients */
     bool measured;      /* the next window is chosen */
     bool begun;         /* OPEN, and below: the keys that the target may have lost are known */
-    bool opened;        /* the target is importing the window, and lost keys are restored */
     bool marked;        /* the source redirects clients to the target for missing keys */
-    bool unconfirmed;   /* some moved keys are not confirmed on a replica of the target */
+    bool opened;        /* the target is importing the window, and lost keys are restored */
+    bool unconfirmed;   /* the replicas may lack the last step */
     bool empty;         /* the source has no keys left */
     bool cleared;       /* the source has no backup copies left */
     bool atomic_failed; /* ATOMIC: the window has not moved, and no node has a job for it */
     bool claimed;       /* CLAIM, and below: the target reports that it owns the window */
     bool notified;      /* the source and the other primaries were notified */
     bool settled;       /* no node has a higher epoch */
+    enum kw_migration_batch batch;
     /* OPEN: the key size to record before the next key may be sent; 0 if none */
     unsigned long long large_bytes;
 };
@@ -52,11 +61,14 @@ enum kw_migration_action {
     KW_MIGRATION_WAIT,    /* wait for a change, or for `wait_ms` */
     KW_MIGRATION_MEASURE, /* measure the number and size of the keys in the next slots */
     KW_MIGRATION_BEGIN,   /* query the source for keys that the target has not confirmed */
-    KW_MIGRATION_ACCEPT,  /* set the window to importing on the target, and restore lost keys */
     KW_MIGRATION_MARK,    /* set the window to migrating on the source */
-    KW_MIGRATION_SEND,    /* move a batch of keys */
-    KW_MIGRATION_CONFIRM, /* wait until a replica of the target has the batch */
-    KW_MIGRATION_CLEAR,   /* verify that the source is empty, and drop its backup copies */
+    KW_MIGRATION_ACCEPT,  /* set the window to importing on the target, and repair an interrupted batch */
+    KW_MIGRATION_LOCK,    /* choose a batch of keys, and lock them on the source */
+    KW_MIGRATION_SEND,    /* move the batch */
+    KW_MIGRATION_FORGET,  /* drop the source's backup of the batch */
+    KW_MIGRATION_UNLOCK,  /* let clients use the batch's keys again */
+    KW_MIGRATION_CONFIRM, /* wait until the replicas that could be promoted have the last step */
+    KW_MIGRATION_CLEAR,   /* verify that the source is empty, and delete its backup */
     KW_MIGRATION_POLL,    /* start, watch or cancel the nodes' atomic migration */
     KW_MIGRATION_TAKE,    /* assign the window to the target */
     KW_MIGRATION_NOTIFY,  /* notify the other nodes */
@@ -72,5 +84,12 @@ struct kw_migration_next {
 };
 
 void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration_input *input);
+
+/* Records that an action from BEGIN to CONFIRM has achieved its goal. The caller sets the fields that depend on
+ * replies. */
+void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migration_action action);
+
+/* Returns true if CONFIRM must wait for the target's replicas too. It always waits for those of the source. */
+bool kw_migration_confirms_target(const struct kw_migration_progress *progress);
 
 #endif

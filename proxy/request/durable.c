@@ -122,6 +122,19 @@ bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *re
 
 /* ---- Waiting for confirmation */
 
+bool kw_durable_may_ask(struct kw_link *link, const struct kw_request *req) {
+    if (!(req->flags & KW_REQF_DURABLE) || kw_request_is_blocking(req)) return true; /* a pop creates no missing key */
+    if (req->target != link->node || !kw_link_is_durable(link)) return false;
+    for (int kind = KW_LINK_DURABLE; kind <= KW_LINK_DURABLE3; kind++) {
+        for (unsigned i = 0; i < link->node->link_count[kind]; i++) {
+            struct kw_link *other = link->node->links[kind][i];
+            bool is_pending = other->confirm.sent_us && other->confirm.sent_us < req->sent_us;
+            if (is_pending || kw_confirm_is_stuck(other, req->replicas)) return false;
+        }
+    }
+    return true;
+}
+
 bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req) {
     static const char *const rejections[] = {"OOM",  "NOPERM",  "NOAUTH",   "NOREPLICAS", "MISCONF",
                                              "BUSY", "LOADING", "NOSCRIPT", "EXECABORT",  "UNBLOCKED"};

@@ -48,6 +48,13 @@ bool kw_durable_must_reject(struct kw_worker *worker, const struct kw_request *r
 bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *req);
 
 /*
+ * Returns true if a request may follow the ASK that it got on this link. Otherwise, this node must become its `target`.
+ * The key may be missing here because of a deletion that the replicas lack, and after a failover, its old value would
+ * replace the write. So a durable write follows only its second ASK, once the WAIT after the first has succeeded.
+ */
+bool kw_durable_may_ask(struct kw_link *link, const struct kw_request *req);
+
+/*
  * Returns true if the node's reply to a durable write must wait for the replicas. That includes most errors: BUSYGROUP
  * reveals an earlier write, and a script can fail after it has written. Only rejections are independent of the data.
  */

@@ -13,6 +13,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/exclusive.h"
+#include "proxy/request/slots.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -141,6 +142,8 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);
     link->node->rejection_us = now_us;
+    /* Only a slot migration locks the keys of a numbered database. */
+    if (req->slot >= 0 && !kw_locked_is_possible(link, req)) kw_slots_open(worker, (unsigned)req->slot);
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
     if (kw_watch_is_exec(req)) {
         kw_watch_reply_nil(worker, req); /* EXEC has ended the client's WATCH */

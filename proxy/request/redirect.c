@@ -18,6 +18,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
+#include "proxy/request/durable.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/functions.h"
 #include "proxy/request/locked.h"
@@ -136,10 +137,11 @@ static bool park_for_retry(struct kw_link *link, struct kw_request *req, const s
     bool asking = row->action == ACT_ASK && node && alone && !needs_entire_slot(req);
     if (req->guard) req->guard = KW_GUARD_WANTED;
     if (row->action == ACT_ASK && !asking) delay_ms = 5;
+    bool asks_again = asking && !kw_durable_may_ask(link, req);
     /* A broadcast part keeps its node. Other requests are routed again on each attempt. */
     if (!(req->flags & KW_REQF_ANY_SLOT)) {
-        req->target = asking ? node : NULL;
-        req->asking = asking;
+        req->target = asks_again ? link->node : asking ? node : NULL;
+        req->asking = asking && !asks_again;
     }
     if (row->action == ACT_MOVED && node && req->slot >= 0) {
         kw_slots_moved(worker, (unsigned)req->slot, node);

@@ -38,17 +38,15 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     *uncertain = (struct kw_slot_set){0};
     if (atomic && map->owner[kw_slot_set_next(&op.window, 0)] != target) *uncertain = op.window;
     if (atomic && target == kw_handover_primary(map, replica)) {
-        kw_str_append_text(out, "import - - ");
+        kw_str_append_text(out, "import - ");
     } else if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
                (op.step == KW_MIGRATION_CLAIM || !valkey)) {
         unsigned slot = kw_slot_set_next(&op.window, 0);
-        char spare[KW_MIGRATION_SPARE_SIZE];
-        kw_migration_spare_key(spare, slot);
-        kw_str_printf(out, "%s %s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id, spare);
+        kw_str_printf(out, "%s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id);
         for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&op.window, slot + 1)) kw_str_printf(out, " %u", slot);
         if (op.step == KW_MIGRATION_CLAIM) *uncertain = op.window;
     } else {
-        kw_str_append_text(out, "none - - ");
+        kw_str_append_text(out, "none - ");
     }
     kw_migration_op_deinit(&op);
 }

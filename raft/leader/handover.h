@@ -22,10 +22,10 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
 /*
  * Describes the migrating slots of the shard of `replica` for the promotion script:
  *
- *   "open ID SPARE SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
- *   "claim ID SPARE SLOT ..."  node ID has all keys, and may own the slots
- *   "import - - "              the shard is the target of an atomic migration
- *   "none - - "                there are no such slots
+ *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
+ *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
+ *   "import - "          the shard is the target of an atomic migration
+ *   "none - "            there are no such slots
  *
  * Sets `uncertain` to the slots whose owner may differ from the map.
  */

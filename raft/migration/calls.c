@@ -2,11 +2,9 @@
 #include "raft/migration/calls.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "raft/leader/expiry.h"
@@ -19,7 +17,8 @@ static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_REPAIR] = kw_lua_migration_repair,   [KW_SCRIPT_TAKE] = kw_lua_migration_take,
     [KW_SCRIPT_BUMP] = kw_lua_failover_bump_epoch,  [KW_SCRIPT_MARKER] = kw_lua_migration_marker,
     [KW_SCRIPT_COUNT] = kw_lua_migration_count,     [KW_SCRIPT_ATOMIC] = kw_lua_migration_atomic,
-    [KW_SCRIPT_CHOOSE] = kw_lua_migration_choose,   [KW_SCRIPT_FORGET] = kw_lua_migration_forget,
+    [KW_SCRIPT_LOCK] = kw_lua_migration_lock,       [KW_SCRIPT_UNLOCK] = kw_lua_migration_unlock,
+    [KW_SCRIPT_FORGET] = kw_lua_migration_forget,
 };
 
 /* ---- commands */
@@ -79,9 +78,7 @@ void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_
     /* A node that has paused writes postpones EVAL. */
     kw_migration_call_text(call, script == KW_SCRIPT_ATOMIC ? "EVAL_RO" : "EVAL");
     struct kw_str text = {0};
-    /* These two run before the window is marked, when the module may still reject keyed calls in its slots. */
-    if (node->info.has_module && (script == KW_SCRIPT_MEASURE || script == KW_SCRIPT_BEGIN))
-        kw_str_append_text(&text, kw_lua_migration_enter);
+    if (node->info.has_module && script != KW_SCRIPT_ATOMIC) kw_str_append_text(&text, kw_lua_migration_enter);
     kw_str_append_text(&text, scripts[script]);
     kw_migration_call_arg(call, text.data, text.len);
     kw_str_deinit(&text);
@@ -99,22 +96,4 @@ void kw_migration_call_login(struct kw_migration_call *call, const struct kw_con
     }
     kw_migration_call_arg(call, login.data, login.len);
     kw_str_deinit(&login);
-}
-
-unsigned kw_migration_call_repairs(struct kw_migration_call *call, const redisReply *spare, const char *run,
-                                   bool *failed) {
-    const redisReply *state = spare->type == REDIS_REPLY_ARRAY ? kw_redis_map_get(spare, "") : NULL;
-    const char *separator = state && state->type == REDIS_REPLY_STRING ? strchr(state->str, ' ') : NULL;
-    *failed = separator && strtol(separator + 1, NULL, 10) >= 0;
-    if (!separator) return 0;
-    bool same = strlen(run) == (size_t)(separator - state->str) && memcmp(state->str, run, strlen(run)) == 0;
-    unsigned count = 0;
-    for (size_t i = 0; i + 1 < spare->elements; i += 2) {
-        const redisReply *key = spare->element[i], *value = spare->element[i + 1];
-        if (key->len == 0 || (value->str[0] == '?' ? !*failed : same)) continue;
-        kw_migration_call_arg(call, key->str, key->len);
-        kw_migration_call_arg(call, value->str, value->len);
-        count++;
-    }
-    return count;
 }

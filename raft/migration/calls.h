@@ -3,8 +3,8 @@
  *
  * MIGRATE normally deletes a key once the target has it, so the key would be lost if the target died before replicating
  * it. Keys are therefore copied, and the source keeps each value in a hash, the spare, until a replica of the target
- * has it. The spare also lists the keys of a failed batch. It is in the window's first slot, under a name that SCAN
- * hides from clients.
+ * has it. The spare also lists the keys that are about to be sent. It is in the window's first slot, under a name that
+ * SCAN hides from clients.
  *
  * Only kw_migration_call_send() performs I/O.
  */
@@ -39,16 +39,17 @@ int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_lin
 
 enum kw_migration_script {
     KW_SCRIPT_MEASURE,    /* key limits, slots; returns each slot's key count and largest key */
-    KW_SCRIPT_BEGIN,      /* spare, target run ID; returns spare entries that the target may lack */
+    KW_SCRIPT_BEGIN,      /* spare; returns its entries if a batch was interrupted */
     KW_SCRIPT_MARK,       /* target ID or "", then slot, tag, ...: see migration/steps.c; marks all if none has locks */
     KW_SCRIPT_EMPTY,      /* on the target: slots; returns those that have no keys there */
-    KW_SCRIPT_SEND,       /* migrates a batch; see send.c */
-    KW_SCRIPT_CHOOSE,     /* key limit, slots; returns the slots of the next batch */
-    KW_SCRIPT_FORGET,     /* spare; records that the failed batch is repaired */
+    KW_SCRIPT_LOCK,       /* chooses and locks a batch; see send.c */
+    KW_SCRIPT_SEND,       /* migrates the batch; see send.c */
+    KW_SCRIPT_FORGET,     /* spare; empties it */
+    KW_SCRIPT_UNLOCK,     /* spare, tags; unlocks the batch in those slots */
     KW_SCRIPT_FIX_EXPIRY, /* on the target: tolerance in ms, then key, expiry, ... */
-    KW_SCRIPT_TOUCH,      /* on the target: spare; a write with no lasting effect */
+    KW_SCRIPT_TOUCH,      /* spare, role; a write with no lasting effect; returns INFO replication */
     KW_SCRIPT_CLEAR,      /* spare, slots; returns the number of remaining keys */
-    KW_SCRIPT_REPAIR,     /* on the target: spare, then key, value, ...; see kw_migration_call_repairs() */
+    KW_SCRIPT_REPAIR,     /* on the target: the spare's entries as key, value, ... */
     KW_SCRIPT_TAKE,       /* on the target: its ID, slots; claims and announces them */
     KW_SCRIPT_BUMP,       /* on the target: takes the highest epoch */
     KW_SCRIPT_MARKER,     /* on the target: a marker (lua/rewrite/events.h); returns 1 if a proxy has received it */
@@ -63,12 +64,5 @@ void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_
 
 /* Appends the credentials that SEND uses on the target, padded so that SLOWLOG truncates them. */
 void kw_migration_call_login(struct kw_migration_call *call, const struct kw_control_link_auth *auth);
-
-/*
- * Appends REPAIR's arguments from BEGIN's reply: the keys of a failed batch, and those that the target may have lost.
- * `run` is the target's run ID. Returns the number of keys, and sets `failed` if a batch has failed.
- */
-unsigned kw_migration_call_repairs(struct kw_migration_call *call, const redisReply *spare, const char *run,
-                                   bool *failed);
 
 #endif

@@ -15,7 +15,11 @@
 struct kw_migration_peer {
     struct kw_migration *migration;
     char id[KW_TOPO_ID_LEN + 1];
-    struct kw_control_link *link; /* owned; may be NULL */
+    struct kw_control_link *link;   /* owned; may be NULL */
+    long long offset;               /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
+    char replid[KW_RUN_ID_LEN + 1]; /* CONFIRM: the replication ID of `offset` */
+    long long replicas;             /* CONFIRM: how many are connected */
+    bool lags;                      /* CONFIRM: its in-sync set is too small, so no further batch may start */
 };
 
 /* The steps that had to be repeated since the migration last made progress. */
@@ -25,20 +29,28 @@ struct kw_migration_stall {
     char reason[KW_TOPO_HOST_MAX + 256];
 };
 
+/* A slot costs a round trip in SEND, so a batch of many small slots takes several, which share the waits for replicas.
+ */
+enum { KW_MIGRATION_BATCH_PARTS = 4 };
+
 /* What SEND keeps between batches (send.c). */
 struct kw_migration_sending {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
-    unsigned max_slots;     /* per batch; 0 before the first */
+    unsigned max_slots;     /* per SEND; 0 before the first */
     unsigned failures;      /* batches that have failed in a row */
     bool stops_compression; /* on the source, around each batch */
     bool keeps_values;      /* the target has a replica, so the spare keeps each batch until it is confirmed */
     bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
     bool shares_target;     /* no proxy did at the last batch, so other sources may send at the same time */
     bool awaits_target;     /* it needs the target to itself, and waits for the other sources' batches */
-    char bystander[KW_TOPO_ID_LEN + 1]; /* the primary that this batch's fence points to, or "" */
-    struct kw_slot_set small;           /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
-    struct kw_slot_set batch;           /* the slots of the batch in flight */
-    struct kw_str unreleased;           /* owned; the keys of a failed batch whose notifications are still held back */
+    long long ticket;       /* from ACCEPT: what the target's module expects as the database of MIGRATE, or 0 */
+    long long bytes, largest_bytes; /* of the batch in flight, without slots whose keys are all small */
+    /* Owned; the arguments of each SEND of that batch: for each slot, the number of keys and their names. */
+    struct kw_migration_call parts[KW_MIGRATION_BATCH_PARTS];
+    unsigned part_count, parts_sent;
+    struct kw_slot_set small; /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
+    struct kw_slot_set batch; /* the slots of the batch in flight */
+    struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
 };
 
 /* Migrates the windows of one transfer at a time. */
@@ -60,18 +72,17 @@ struct kw_migration {
     struct kw_pace pace;
     struct kw_migration_sending sending;
     struct kw_atomic_state atomic_state;
-    char spare[KW_MIGRATION_SPARE_SIZE]; /* key name of this window's spare */
-    struct kw_migration_call repairs;    /* owned; the arguments of REPAIR */
-    unsigned repair_count;
-    bool has_failed_batch;                   /* from BEGIN: the target may have copies of keys that did not migrate */
+    char spare[KW_MIGRATION_SPARE_SIZE];     /* key name of this window's spare */
+    struct kw_migration_call repairs;        /* owned; the arguments of REPAIR */
+    bool has_failed_batch;                   /* from BEGIN: a batch was interrupted */
     struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
     bool atomic;                             /* from MEASURE: use the servers' atomic migration */
     char why[KW_MIGRATION_WHY_SIZE];
-    long long target_replicas; /* how many replicas of the target must confirm the migrated keys */
-    bool confirmed;            /* CONFIRM, SETTLE: the replicas are up to date; MARK: no slot has locks */
-    uint64_t epoch;            /* from SETTLE: the target's epoch */
-    const char *alarm;         /* static, or stall.reason; NULL: none */
+    bool reconnected;  /* a primary may have restarted since the last evaluation */
+    bool confirmed;    /* the step has achieved its goal, and need not be repeated */
+    uint64_t epoch;    /* from SETTLE: the target's epoch */
+    const char *alarm; /* static, or stall.reason; NULL: none */
     struct kw_migration_stall stall;
     struct kw_migration_peer *replying; /* the sender of the latest reply */
     struct kw_slot_set automatic;       /* slots that are migrating automatically, for affinity */
@@ -157,7 +168,7 @@ void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *pe
 /* The reply handler for a command that only has to succeed. */
 void kw_migration_expect_success(void *ctx, const redisReply *reply);
 /* As kw_migration_send_call(), but after ASKING, for a script on the target that uses keys of the window. */
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call);
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call, kw_control_link_reply_fn *fn);
 /* Returns false if the reply is missing or an error, and records the error. */
 bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply);
 /* Returns true if a reply handler may send another command to this node. */
@@ -177,8 +188,10 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
 
 /* MEASURE (window.c). */
 void kw_migration_measure(struct kw_migration *mig);
-/* SEND, and its preparation during BEGIN (send.c). */
+/* LOCK, SEND and UNLOCK, and their preparation during BEGIN (send.c). */
+void kw_migration_lock_batch(struct kw_migration *mig);
 void kw_migration_send_keys(struct kw_migration *mig);
+void kw_migration_unlock_batch(struct kw_migration *mig);
 void kw_migration_prepare_sending(struct kw_migration *mig);
 /* Ends the hold on the target's notifications that a failed batch has left, if there is one (send.c). */
 void kw_migration_release_failed_batch(struct kw_migration *mig);

@@ -27,7 +27,9 @@ enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 /* ---- connections to the two primaries */
 
 static void on_up(void *ctx) {
-    kw_task_schedule(&((struct kw_migration *)ctx)->task, 0);
+    struct kw_migration *mig = ctx;
+    mig->reconnected = true;
+    kw_task_schedule(&mig->task, 0);
 }
 
 /* Connects to the current primary of the shard of `node`, or disconnects if that is unknown. */
@@ -292,6 +294,8 @@ static void evaluate(struct kw_migration *mig) {
     const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
     bool runs = op && op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
     struct kw_migration_next next;
+    if (mig->reconnected && mig->progress.begun) kw_migration_reset_progress(mig);
+    mig->reconnected = false;
     connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
     connect_peer(mig, &mig->to, runs ? target_of(mig) : NULL);
     set_link_limits(mig, &mig->from);
@@ -394,6 +398,7 @@ void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
 static void destroy(void *owner) {
     struct kw_migration *mig = owner;
     kw_str_deinit(&mig->sending.unreleased);
+    for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_migration_call_deinit(&mig->sending.parts[i]);
     kw_migration_call_deinit(&mig->repairs);
     kw_str_deinit(&mig->atomic_state.libraries);
     kw_str_deinit(&mig->atomic_state.latest);

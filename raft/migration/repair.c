@@ -1,13 +1,14 @@
 /*
  * BEGIN and ACCEPT: open a window on the target, and repair what an interrupted attempt has left there. The source's
- * spare (calls.h) lists the keys of a batch that failed, which are deleted from the target, and has the keys that a
- * replaced target may have lost, which are restored.
+ * spare (calls.h) lists the keys that were not sent completely, which are deleted from the target, and has the keys
+ * that a replaced target may have lost, which are restored.
  */
 #include <hiredis/hiredis.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
+#include "base/random.h"
 #include "raft/migration/internal.h"
 
 enum { LARGE_REPAIR_BYTES = 4 << 20 }; /* more than this may not arrive before the usual deadline */
@@ -16,11 +17,16 @@ enum { LARGE_REPAIR_BYTES = 4 << 20 }; /* more than this may not arrive before t
 
 static void on_begun(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    bool ok = kw_migration_check_reply(mig, reply) && target;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
     kw_migration_call_deinit(&mig->repairs);
-    mig->repair_count =
-        ok ? kw_migration_call_repairs(&mig->repairs, reply, target->info.run_id, &mig->has_failed_batch) : 0;
+    mig->has_failed_batch = ok && reply->elements > 0;
+    mig->sending.batch = mig->op.window;
+    for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
+        const redisReply *key = reply->element[i], *value = reply->element[i + 1];
+        if (kw_arg_equals((struct kw_arg){key->str, key->len}, mig->spare)) continue;
+        kw_migration_call_arg(&mig->repairs, key->str, key->len);
+        kw_migration_call_arg(&mig->repairs, value->str, value->len);
+    }
     kw_migration_reply_done(mig, ok);
 }
 
@@ -46,41 +52,26 @@ void kw_migration_begin_window(struct kw_migration *mig) {
     struct kw_migration_call call = {0};
     kw_migration_command(mig, &mig->to, on_owners, "CLUSTER NODES");
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_BEGIN);
-    kw_migration_call_text(&call, kw_migration_probe(mig, &mig->to)->info.run_id);
     kw_migration_send_call(mig, &mig->from, &call, on_begun);
     kw_migration_prepare_sending(mig);
 }
 
 /* ---- ACCEPT */
 
-/* Once MARK lets clients through to the target, they can create these keys there, so the repair must not run again. */
-static void on_repaired(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && mig->step_ok && kw_migration_can_continue(mig, &mig->from);
-    if (ok && mig->has_failed_batch) {
-        struct kw_migration_call call = {0};
-        kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_FORGET);
-        kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
-    }
-    kw_migration_reply_done(mig, ok);
-}
-
 /* Opens the slots and repairs lost keys in one write, so that no client command runs in between. */
 static void import_and_repair(struct kw_migration *mig) {
     struct kw_migration_call call = {0};
     kw_migration_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
-    if (mig->repair_count > 0 || mig->has_failed_batch) {
+    if (mig->repairs.count > 0) {
         unsigned transfer_ms =
             mig->repairs.bytes.len > LARGE_REPAIR_BYTES ? kw_migration_block_ms(mig->op.large_bytes) : 0;
         kw_log(KW_LOG_NOTICE, "migration: Repairing %u key%s that may be missing or incomplete on the target shard.",
-               mig->repair_count, mig->repair_count == 1 ? "" : "s");
+               mig->repairs.count / 2, mig->repairs.count == 2 ? "" : "s");
         kw_migration_call_script(&call, KW_SCRIPT_REPAIR, kw_migration_probe(mig, &mig->to),
                                  KW_MIGRATION_EXPIRE_MS + transfer_ms);
-        kw_migration_call_text(&call, mig->spare);
         kw_migration_call_append(&call, &mig->repairs);
         kw_migration_call_deinit(&mig->repairs);
-        kw_migration_command(mig, &mig->to, kw_migration_expect_success, "ASKING");
-        kw_migration_send_call(mig, &mig->to, &call, on_repaired);
+        kw_migration_send_asking(mig, &call, kw_migration_expect_success);
     }
     kw_migration_release_failed_batch(mig);
 }
@@ -111,7 +102,15 @@ static void on_clients(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
+/* Keeps out an earlier batch that has yet to connect (module/imports.c). Then closes the connections of the others. */
 void kw_migration_accept_window(struct kw_migration *mig) {
+    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
+    mig->sending.ticket = 0;
+    if (target->info.has_module) {
+        long long unique = (long long)((kw_random_u64() >> 16) | 1ULL << 47);
+        mig->sending.ticket = unique * KW_SLOT_COUNT + kw_slot_set_next(&mig->op.window, 0);
+        kw_migration_command(mig, &mig->to, kw_migration_expect_success, "KW.IMPORT %lld", mig->sending.ticket);
+    }
     if (mig->has_failed_batch) {
         kw_migration_command(mig, &mig->to, on_clients, "CLIENT LIST TYPE normal");
     } else {

@@ -1,5 +1,5 @@
 /*
- * SEND: migrates one batch of the window's keys to the target.
+ * LOCK, SEND and UNLOCK: migrate one batch of the window's keys to the target.
  *
  * For large values, compressing the dump (rdbcompression) takes most of the time for which the source is blocked. A
  * transaction therefore disables it around the batch, so other clients never see the change and no failure leaves it
@@ -9,33 +9,30 @@
  * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see
  * lua/rewrite/events.h).
  *
- * If MIGRATE fails, the target may have the keys all the same, or get them later. A client that deletes one on the
- * source must not be redirected to that copy. The slot is therefore fenced: it is marked as migrating to a bystander, a
- * third primary, which sends requests for missing keys back to the source. ACCEPT deletes the copies, and MARK lifts
- * the fence. On Redis, the script sets the fence when MIGRATE fails. Valkey does not allow that, so there each batch is
- * fenced in advance. Without a bystander, the source waits longer, and ACCEPT deletes only unchanged copies.
+ * If MIGRATE fails, the target may have the keys all the same, or get them later. The batch then stays locked until
+ * ACCEPT has deleted those copies.
  */
 #include <hiredis/hiredis.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "raft/migration/internal.h"
 
 enum {
-    BATCH_SLOTS_MAX = 32,    /* each nonempty slot costs a round trip to the target */
-    BATCH_SLOTS_FIRST = 4,   /* until the round-trip time is known */
-    FENCED_BATCH_FACTOR = 4, /* see batch_keys() */
-    MIGRATE_MS = 100,        /* how long the source waits for a frozen target */
-    UNFENCED_MS = 400,       /* the same without a bystander */
-    LARGE_BYTES = 1 << 20,   /* a larger key must be recorded in the operation first */
-    SIZES_VALID_MS = 5000,   /* how long the sizes from MEASURE are trusted */
-    RETRY_US = 300 * 1000,   /* after a failed batch, so that clients get through between the fences */
-    SIZE_SAMPLES = 5,        /* the default of MEMORY USAGE */
-    SAMPLED_FAILURES = 2,    /* after this many, the estimate may be what is wrong */
+    BATCH_SLOTS_MAX = 32,  /* each nonempty slot costs a round trip to the target */
+    BATCH_SLOTS_FIRST = 4, /* until the round-trip time is known */
+    MIGRATE_MS = 100,      /* how long the source waits for a frozen target */
+    LARGE_BYTES = 1 << 20, /* a larger key must be recorded in the operation first */
+    SIZES_VALID_MS = 5000, /* how long the sizes from MEASURE are trusted */
+    RETRY_US = 300 * 1000, /* after a failed batch, so that clients get through between the attempts */
+    SIZE_SAMPLES = 5,      /* the default of MEMORY USAGE */
+    SAMPLED_FAILURES = 2,  /* after this many, the estimate may be what is wrong */
 };
 
-/* The reply of KW_SCRIPT_SEND. */
-enum { SENT_KEYS, SENT_BYTES, SENT_EXPIRIES, SENT_NEXT_SLOT, SENT_NAMES, SENT_TOO_LARGE, SENT_FAILURE, SENT_FIELDS };
+/* The replies of KW_SCRIPT_LOCK and KW_SCRIPT_SEND. */
+enum { LOCKED_NEXT_SLOT, LOCKED_BYTES, LOCKED_TOO_LARGE, LOCKED_LARGEST, LOCKED_SLOTS, LOCKED_KEYS, LOCKED_FIELDS };
+enum { SENT_KEYS, SENT_EXPIRIES, SENT_NAMES, SENT_FAILURE, SENT_FIELDS };
 
 static bool is_array(const redisReply *reply, size_t elements) {
     return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
@@ -71,7 +68,7 @@ static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
     for (size_t i = 0; i < expiries->elements; i++) {
         kw_migration_call_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
     }
-    kw_migration_send_asking(mig, &call);
+    kw_migration_send_asking(mig, &call, kw_migration_expect_success);
 }
 
 static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names,
@@ -98,36 +95,6 @@ void kw_migration_release_failed_batch(struct kw_migration *mig) {
     kw_str_clear(names);
 }
 
-static bool fences_in_advance(const struct kw_migration *mig) {
-    return mig->sending.bystander[0] && kw_migration_is_valkey(mig, &mig->from);
-}
-
-static void lift_advance_fence(struct kw_migration *mig) {
-    if (fences_in_advance(mig)) kw_migration_set_slots(mig, &mig->from, &mig->sending.batch, "MIGRATING", mig->to.id);
-}
-
-/* A fence in advance makes the source save its configuration twice, which would cost more than a short batch. */
-static unsigned batch_keys(const struct kw_migration *mig) {
-    unsigned keys = kw_pace_keys(&mig->pace) * (fences_in_advance(mig) ? FENCED_BATCH_FACTOR : 1);
-    return keys < KW_PACE_KEYS_MAX ? keys : KW_PACE_KEYS_MAX;
-}
-
-/* Prefers a primary that responds, and then one with slots, which the source is sure to know. */
-static void choose_bystander(struct kw_migration *mig) {
-    const struct kw_map *map = kw_migration_map(mig);
-    int best = -1;
-    mig->sending.bystander[0] = '\0';
-    for (unsigned i = 0; i < map->node_count && best < 3; i++) {
-        const struct kw_map_node *node = &map->nodes[i];
-        if (!node->primary || strcmp(node->id, mig->from.id) == 0 || strcmp(node->id, mig->to.id) == 0) continue;
-        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, node->id);
-        int score = (probe && probe->health == KW_HEALTH_UP ? 2 : 0) + kw_map_owns_slots(map, (int)i);
-        if (score == 0 || score <= best) continue; /* a replaced target has neither, and may have copies */
-        best = score;
-        memcpy(mig->sending.bystander, node->id, sizeof(mig->sending.bystander));
-    }
-}
-
 /* With a distant target, the round trips of many slots would block the source for too long. */
 static void adapt_slot_count(struct kw_migration *mig) {
     bool slow = kw_clock_us() - mig->step_started_us > (uint64_t)mig->options.limits->max_block_ms * 1000;
@@ -136,27 +103,25 @@ static void adapt_slot_count(struct kw_migration *mig) {
 }
 
 static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
-    long long keys = sent[SENT_KEYS]->integer, weight = sent[SENT_BYTES]->integer / KW_MIGRATION_KEY_BYTES;
+    long long keys = sent[SENT_KEYS]->integer, weight = mig->sending.bytes / KW_MIGRATION_KEY_BYTES;
     if (keys > 0) {
         mig->stall = (struct kw_migration_stall){0};
         mig->sending.failures = 0;
     }
-    mig->sending.next_slot = (unsigned)sent[SENT_NEXT_SLOT]->integer;
-    mig->progress.empty = kw_slot_set_next(&mig->op.window, mig->sending.next_slot) == KW_SLOT_COUNT;
-    mig->progress.unconfirmed = keys > 0;
-    mig->progress.large_bytes = 2 * (unsigned long long)sent[SENT_TOO_LARGE]->integer; /* room to grow */
     kw_migration_record_work(mig, (unsigned)(weight > keys ? weight : keys));
+    mig->sending.bytes = 0;
+    mig->confirmed = ++mig->sending.parts_sent == mig->sending.part_count;
     adapt_slot_count(mig);
     release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
     if (sent[SENT_EXPIRIES]->elements) fix_expiries(mig, sent[SENT_EXPIRIES]);
-    lift_advance_fence(mig);
 }
 
-/* Restarts the window at once, because clients wait at the fence. None of the leader's commands is in flight. */
+/* Restarts the window at once, because clients wait for the locks. None of the leader's commands is in flight. */
 static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
     kw_str_append(&mig->sending.unreleased, sent[SENT_NAMES]->str, sent[SENT_NAMES]->len);
     mig->sending.target_holds = false;
     mig->sending.failures++;
+    mig->confirmed = false;
     mig->sending.small = (struct kw_slot_set){0};
     mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
     mig->pace.resume_us = kw_clock_us() + RETRY_US;
@@ -170,9 +135,7 @@ static void on_sent(void *ctx, const redisReply *reply) {
     if (!ok) {
         release_notifications(mig, kw_arg_of(""));
     } else if (kw_migration_check_reply(mig, reply->element[SENT_FAILURE])) {
-        kw_control_link_cork(mig->from.link, true);
         record_sent(mig, reply->element);
-        kw_control_link_cork(mig->from.link, false);
     } else {
         record_failure(mig, reply->element);
     }
@@ -186,7 +149,7 @@ static void on_executed(void *ctx, const redisReply *reply) {
     } else {
         mig->sending.stops_compression = false; /* nothing has run */
         release_notifications(mig, kw_arg_of(""));
-        if (reply && kw_migration_can_continue(mig, &mig->from)) lift_advance_fence(mig);
+        mig->confirmed = false;
         kw_migration_reply_done(mig, reply != NULL);
     }
 }
@@ -196,29 +159,16 @@ static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
     struct kw_migration_call call = {0};
     const struct kw_migration_sending *sending = &mig->sending;
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    long long keys = batch_keys(mig), bytes = keys * KW_MIGRATION_KEY_BYTES;
-    long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
-    bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
+    bool is_large = sending->largest_bytes > LARGE_BYTES;
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_SEND);
-    kw_migration_call_text(&call, target->info.run_id);
     kw_migration_call_text(&call, target->host);
     kw_migration_call_number(&call, target->port);
     kw_migration_call_login(&call, mig->options.auth);
-    kw_migration_call_number(&call, keys);
-    kw_migration_call_number(&call, bytes < max_bytes ? bytes : max_bytes);
-    kw_migration_call_number(&call, sending->bystander[0] ? MIGRATE_MS : UNFENCED_MS);
-    kw_migration_call_number(&call, LARGE_BYTES);
-    kw_migration_call_number(&call, (long long)mig->op.large_bytes);
-    kw_migration_call_number(&call, kw_migration_block_ms(mig->op.large_bytes) / 2);
-    kw_migration_call_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
+    kw_migration_call_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : MIGRATE_MS);
     kw_migration_call_number(&call, sending->keeps_values);
     kw_migration_call_number(&call, sending->target_holds);
-    kw_migration_call_text(&call, fences_in_advance(mig) ? "fenced" : sending->bystander);
-    unsigned slot = kw_slot_set_next(&sending->batch, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&sending->batch, slot + 1)) {
-        kw_migration_call_number(&call, slot);
-        kw_migration_call_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));
-    }
+    kw_migration_call_number(&call, sending->ticket);
+    kw_migration_call_append(&call, &sending->parts[sending->parts_sent]);
     kw_migration_send_call(mig, &mig->from, &call, fn);
 }
 
@@ -234,11 +184,12 @@ static void send_to_source(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->from, on_executed, "EXEC");
 }
 
-/* Sends the batch, unless a command that prepares it has failed. */
-static void on_prepared(void *ctx, const redisReply *reply) {
+static void on_held(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    bool ok =
-        reply && mig->step_ok && kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
+    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from) &&
+              kw_migration_can_continue(mig, &mig->to);
+    mig->sending.target_holds = reply && reply->integer == 1;
+    mig->sending.shares_target = ok && !mig->sending.target_holds;
     if (ok) {
         mig->step_started_us = kw_clock_us(); /* the pace measures how long the source is busy */
         kw_control_link_cork(mig->from.link, true);
@@ -250,50 +201,72 @@ static void on_prepared(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
-/* Fences only the slots that the batch will send, because each SETSLOT waits for the replicas and the disk. */
-static void on_chosen(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && reply->elements > 0 && kw_migration_can_continue(mig, &mig->from);
-    if (ok) {
-        mig->sending.batch = (struct kw_slot_set){0};
-        for (size_t i = 0; i < reply->elements; i++)
-            kw_slot_set_add(&mig->sending.batch, (unsigned)reply->element[i]->integer % KW_SLOT_COUNT);
-        kw_control_link_cork(mig->from.link, true);
-        kw_migration_set_slots(mig, &mig->from, &mig->sending.batch, "MIGRATING", mig->sending.bystander);
-        kw_migration_command(mig, &mig->from, on_prepared, "PING");
-        kw_control_link_cork(mig->from.link, false);
-    } else {
-        release_notifications(mig, kw_arg_of(""));
+void kw_migration_send_keys(struct kw_migration *mig) {
+    publish_marker(mig, "hold", kw_arg_of(""), on_held);
+}
+
+/* ---- LOCK and UNLOCK */
+
+static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
+    struct kw_migration_sending *sending = &mig->sending;
+    const redisReply *slots = locked[LOCKED_SLOTS], *keys = locked[LOCKED_KEYS];
+    sending->next_slot = (unsigned)locked[LOCKED_NEXT_SLOT]->integer;
+    sending->bytes = locked[LOCKED_BYTES]->integer;
+    sending->largest_bytes = locked[LOCKED_LARGEST]->integer;
+    sending->batch = (struct kw_slot_set){0};
+    sending->part_count = sending->parts_sent = 0;
+    for (size_t i = 0, at = 0; i < slots->elements && at < keys->elements; i++) {
+        kw_slot_set_add(&sending->batch, (unsigned)slots->element[i]->integer % KW_SLOT_COUNT);
+        if (i % sending->max_slots == 0 && sending->part_count < KW_MIGRATION_BATCH_PARTS)
+            kw_migration_call_deinit(&sending->parts[sending->part_count++]);
+        struct kw_migration_call *part = &sending->parts[sending->part_count - 1];
+        for (size_t end = at + 1 + strtoul(keys->element[at]->str, NULL, 10); at < end && at < keys->elements; at++)
+            kw_migration_call_arg(part, keys->element[at]->str, keys->element[at]->len);
     }
+    mig->confirmed = sending->part_count > 0;
+    mig->progress.empty = kw_slot_set_next(&mig->op.window, sending->next_slot) == KW_SLOT_COUNT;
+    mig->progress.unconfirmed = mig->progress.empty;                                       /* covers the last UNLOCK */
+    mig->progress.large_bytes = 2 * (unsigned long long)locked[LOCKED_TOO_LARGE]->integer; /* room to grow */
+    kw_migration_record_work(mig, 0);
+    if (!mig->confirmed) adapt_slot_count(mig);
+}
+
+static void on_locked(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, LOCKED_FIELDS);
+    if (ok) record_locked(mig, reply->element);
     kw_migration_reply_done(mig, ok);
 }
 
-static void on_held(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from);
-    mig->sending.target_holds = reply && reply->integer == 1;
-    mig->sending.shares_target = ok && !mig->sending.target_holds;
-    if (ok && fences_in_advance(mig)) {
-        struct kw_migration_call call = {0};
-        kw_migration_start_script(mig, &mig->from, &call, KW_SCRIPT_CHOOSE);
-        kw_migration_call_number(&call, batch_keys(mig));
-        kw_migration_call_slots(&call, &mig->sending.batch);
-        kw_migration_send_call(mig, &mig->from, &call, on_chosen);
-        kw_migration_reply_done(mig, true);
-    } else {
-        on_prepared(mig, ok ? reply : NULL);
-    }
-}
-
-void kw_migration_send_keys(struct kw_migration *mig) {
+/* See lua/scripts/migration/lock.lua for the arguments. */
+void kw_migration_lock_batch(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
     struct kw_migration_sending *sending = &mig->sending;
-    unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
-    choose_bystander(mig);
+    long long keys = kw_pace_keys(&mig->pace), bytes = keys * KW_MIGRATION_KEY_BYTES;
+    long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
+    bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
     if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
-    sending->batch = (struct kw_slot_set){0};
-    for (unsigned i = 0; i < sending->max_slots && slot < KW_SLOT_COUNT; i++) {
-        kw_slot_set_add(&sending->batch, slot);
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_LOCK);
+    kw_migration_call_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
+    kw_migration_call_number(&call, keys);
+    kw_migration_call_number(&call, bytes < max_bytes ? bytes : max_bytes);
+    kw_migration_call_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
+    kw_migration_call_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
+    unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
+    for (unsigned i = 0; i < sending->max_slots * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
+        kw_migration_call_number(&call, slot);
+        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+        kw_migration_call_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));
         slot = kw_slot_set_next(&mig->op.window, slot + 1);
     }
-    publish_marker(mig, "hold", kw_arg_of(""), on_held);
+    kw_migration_send_call(mig, &mig->from, &call, on_locked);
+}
+
+void kw_migration_unlock_batch(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    const struct kw_slot_set *batch = &mig->sending.batch;
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_UNLOCK);
+    for (unsigned slot = kw_slot_set_next(batch, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(batch, slot + 1))
+        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
 }

@@ -45,28 +45,37 @@ void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const ch
 /* Records the progress of a step whose commands all succeeded. */
 static void record_progress(struct kw_migration *mig) {
     struct kw_migration_progress *progress = &mig->progress;
+    enum kw_migration_action action = mig->step.action;
     unsigned pause_ms = 0;
-    switch (mig->step.action) {
+    switch (action) {
     case KW_MIGRATION_MEASURE:
         if (progress->ready) break;
         kw_migration_record_stall(mig, false, "the target primary does not report cluster_state:ok");
         pause_ms = RETRY_MS;
         break;
     case KW_MIGRATION_BEGIN:
-        progress->begun = true;
-        progress->opened = progress->marked = false; /* a step that was in flight during a reset may have set these */
-        break;
-    case KW_MIGRATION_ACCEPT:
-        progress->opened = true;
-        progress->unconfirmed = true; /* keys sent before a reset may be unconfirmed */
+        kw_migration_advance(progress, action);
+        if (mig->has_failed_batch) progress->batch = KW_BATCH_SENT;
         break;
     case KW_MIGRATION_MARK:
-        progress->marked = mig->confirmed;
-        if (mig->confirmed) break;
+        if (mig->confirmed) {
+            kw_migration_advance(progress, action);
+            break;
+        }
         kw_migration_record_stall(mig, false, locked_reason);
         pause_ms = LOCKED_MS;
         break;
-    case KW_MIGRATION_CONFIRM: progress->unconfirmed = !mig->confirmed; break;
+    case KW_MIGRATION_ACCEPT:
+    case KW_MIGRATION_LOCK:
+    case KW_MIGRATION_SEND:
+    case KW_MIGRATION_FORGET:
+    case KW_MIGRATION_CONFIRM:
+        if (mig->confirmed) kw_migration_advance(progress, action);
+        break;
+    case KW_MIGRATION_UNLOCK:
+        kw_migration_advance(progress, action);
+        progress->unconfirmed |= mig->to.lags;
+        break;
     case KW_MIGRATION_POLL: pause_ms = kw_atomic_poll_delay_ms(mig); break;
     case KW_MIGRATION_TAKE: progress->claimed = true; break;
     case KW_MIGRATION_NOTIFY: progress->notified = true; break;
@@ -200,9 +209,9 @@ void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migrati
     kw_migration_call_text(call, mig->spare);
 }
 
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call) {
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call, kw_control_link_reply_fn *fn) {
     kw_migration_command(mig, &mig->to, kw_migration_expect_success, "ASKING");
-    kw_migration_send_call(mig, &mig->to, call, kw_migration_expect_success);
+    kw_migration_send_call(mig, &mig->to, call, fn);
 }
 
 /* ---- marking the window on the source */
@@ -227,8 +236,13 @@ bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_m
     return !mig->task.closing && peer->link && kw_migration_probe(mig, peer);
 }
 
+/* Guards a command that has no deadline. After a pause of this process, another leader may have continued. */
+static bool is_prompt(const struct kw_migration *mig) {
+    return kw_clock_us() - mig->step_started_us < KW_MIGRATION_EXPIRE_MS * 1000ULL;
+}
+
 static void unmark(struct kw_migration *mig, const redisReply *slots) {
-    for (size_t i = 0; i < slots->elements; i++)
+    for (size_t i = 0; is_prompt(mig) && i < slots->elements; i++)
         kw_migration_command(mig, &mig->from, kw_migration_expect_success, "CLUSTER SETSLOT %u STABLE",
                              (unsigned)slots->element[i]->integer);
 }
@@ -241,7 +255,7 @@ static void on_empty_slots(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
-/* Unmarking a slot hides the keys that clients have created on the target, so slots with such keys stay marked. */
+/* Another tool may have left keys on the target. Unmarking would hide them, so their slots stay marked. */
 static void unmark_if_empty(struct kw_migration *mig, const redisReply *slots) {
     struct kw_migration_call call = {0};
     if (slots->elements == 0 || !kw_migration_can_continue(mig, &mig->to)) return;
@@ -254,8 +268,8 @@ static void unmark_if_empty(struct kw_migration *mig, const redisReply *slots) {
  * Returns false if the script failed. Clears `confirmed`, so that the step is repeated, if it found locks.
  *
  * A transaction can run only in stable slots, so a marked slot with locks is unmarked. If the locks stay, their holder
- * may be waiting for another slot of the window. No key has been sent yet, because that requires a window without
- * locks.
+ * may be waiting for another slot of the window. No client has reached the target, because ACCEPT requires a window
+ * without locks.
  */
 static bool read_locked_slots(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY &&
@@ -308,7 +322,6 @@ static void on_reserved(void *ctx, const redisReply *reply) {
  * and after the commands.
  */
 static void mark(struct kw_migration *mig) {
-    mig->confirmed = true;
     if (!kw_migration_probe(mig, &mig->from)->info.has_module) {
         kw_migration_set_slots(mig, &mig->from, &mig->op.window, "MIGRATING", mig->to.id);
     } else if (kw_migration_is_valkey(mig, &mig->from)) {
@@ -320,64 +333,103 @@ static void mark(struct kw_migration *mig) {
 
 /* ---- confirming and clearing */
 
-static void on_confirmed(void *ctx, const redisReply *reply) {
+static bool is_replica_of(const struct kw_map *map, unsigned node, const struct kw_migration_peer *peer) {
+    int primary = map->nodes[node].primary_index;
+    return !map->nodes[node].primary && primary >= 0 && strcmp(map->nodes[primary].id, peer->id) == 0;
+}
+
+/* Returns the number of replicas in the map, or of those that a failover may promote now or soon. */
+static long long count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                                bool only_members) {
+    const struct kw_map *map = kw_migration_map(mig);
+    long long count = 0;
+    for (unsigned i = 0; i < map->node_count; i++)
+        count += is_replica_of(map, i, peer) && (!only_members || map->nodes[i].sync != KW_SYNC_OUT);
+    return count;
+}
+
+/* On the target, even replicas that are still syncing count, because the migrated keys would be the first to be lost.
+ */
+static long long wanted_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    if (peer == &mig->from) return 0;
+    long long durable = kw_durability_weakest(kw_raft_node_state(mig->options.raft_node));
+    long long wanted = durable > 1 ? durable : 1;
+    return wanted < peer->replicas ? wanted : peer->replicas;
+}
+
+static bool parse_info(struct kw_node_info *info, const redisReply *reply) {
+    return reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(info, reply->str, reply->len);
+}
+
+static void on_member_offset(void *ctx, const redisReply *reply) {
+    struct kw_migration_peer *peer = ctx;
+    struct kw_node_info info;
+    if (!parse_info(&info, reply) || strcmp(info.replid, peer->replid) != 0 || info.offset < peer->offset)
+        peer->migration->confirmed = false;
+    kw_migration_reply_done(peer->migration, true);
+}
+
+/* WAIT does not tell which replicas have confirmed. */
+static void query_members(struct kw_migration *mig, struct kw_migration_peer *peer) {
+    const struct kw_map *map = kw_migration_map(mig);
+    const char *argv[] = {"INFO", "replication"};
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!is_replica_of(map, i, peer) || map->nodes[i].sync == KW_SYNC_OUT) continue;
+        if (kw_failover_command(mig->options.failover, map->nodes[i].id, on_member_offset, peer, 2, argv))
+            mig->confirmed = false;
+        else
+            expect_reply(mig, 0);
+    }
+}
+
+/* Clients wait for a locked batch, so it needs only the in-sync set. If that is too small, the next batch waits. */
+static void on_waited(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER;
-    if (ok && reply->integer == 0) mig->confirmed = false;
+    struct kw_migration_peer *peer = mig->replying;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER && !mig->task.closing;
+    if (ok) {
+        if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || count_replicas(mig, peer, true) > 0;
+        peer->lags = reply->integer < wanted_replicas(mig, peer);
+        if (reply->integer < count_replicas(mig, peer, true) || (peer->lags && mig->progress.batch == KW_BATCH_NONE))
+            mig->confirmed = false;
+        else if (reply->integer < peer->replicas || reply->integer < count_replicas(mig, peer, false))
+            query_members(mig, peer);
+    }
     kw_migration_reply_done(mig, ok);
 }
 
-static void on_target_confirmed(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    if (reply && reply->type == REDIS_REPLY_INTEGER && reply->integer < mig->target_replicas) mig->confirmed = false;
-    on_confirmed(ctx, reply);
-}
-
-/* A failover assumes that durable keys are on as many replicas as promised, so migrated keys must be too. */
-static long long replicas_to_confirm(const struct kw_migration *mig, long long connected) {
-    long long durable = kw_durability_weakest(kw_raft_node_state(mig->options.raft_node));
-    if (durable == 0) return 1;
-    return durable < connected ? durable : connected;
-}
-
-/* Since Redis 7.2, WAIT covers only the writes of its own connection, and the keys arrived on another. */
-static void touch_target(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
-    kw_migration_start_spare_script(mig, &mig->to, &call, KW_SCRIPT_TOUCH);
-    kw_migration_send_asking(mig, &call);
-}
-
-/*
- * Waits for replication on a node that has replicas, even if they are still syncing. The migrated keys would be the
- * last to arrive, and so the first to be lost.
- */
-static void on_replicas(void *ctx, const redisReply *reply) {
+static void on_touched(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     struct kw_migration_peer *peer = mig->replying;
     struct kw_node_info info;
-    bool ok = reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&info, reply->str, reply->len) &&
-              peer->link && kw_migration_probe(mig, peer);
-    if (ok && peer == &mig->to) mig->sending.keeps_values = info.replicas > 0;
-    if (ok && info.replicas > 0) {
-        bool target = peer == &mig->to;
-        if (target) {
-            mig->target_replicas = replicas_to_confirm(mig, info.replicas);
-            touch_target(mig);
-        }
-        kw_migration_command(mig, peer, target ? on_target_confirmed : on_confirmed, "WAIT %lld %d",
-                             target ? mig->target_replicas : 1, WAIT_MS);
+    bool ok = kw_migration_check_reply(mig, reply) && parse_info(&info, reply);
+    if (ok) {
+        if (!peer->offset) peer->offset = info.offset;
+        memcpy(peer->replid, info.replid, sizeof(peer->replid));
+        peer->replicas = info.replicas;
     }
     kw_migration_reply_done(mig, ok);
 }
 
-/* A replica that neither the map nor the last probe knows of is new, and has yet to copy everything. */
-static bool may_have_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    const struct kw_map *map = kw_migration_map(mig);
-    int primary = kw_map_find(map, peer->id);
-    for (unsigned i = 0; i < map->node_count; i++) {
-        if (!map->nodes[i].primary && map->nodes[i].primary_index == primary) return true;
-    }
-    return kw_migration_probe(mig, peer)->info.replicas > 0;
+/* Since Redis 7.2, WAIT covers only the writes of its own connection, so a write precedes it. */
+static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
+    struct kw_migration_call call = {0};
+    if (peer == &mig->from && count_replicas(mig, peer, true) == 0) return;
+    kw_migration_start_spare_script(mig, peer, &call, KW_SCRIPT_TOUCH);
+    kw_migration_call_text(&call, peer == &mig->to ? "target" : "source");
+    if (peer == &mig->to)
+        kw_migration_send_asking(mig, &call, on_touched);
+    else
+        kw_migration_send_call(mig, peer, &call, on_touched);
+    long long members = count_replicas(mig, peer, true), wanted = wanted_replicas(mig, peer);
+    if (wanted < members || (peer->lags && mig->progress.batch != KW_BATCH_NONE)) wanted = members;
+    kw_migration_command(mig, peer, on_waited, "WAIT %lld %d", wanted, WAIT_MS);
+}
+
+static void forget(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_FORGET);
+    kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
 }
 
 static void on_cleared(void *ctx, const redisReply *reply) {
@@ -400,8 +452,7 @@ static void clear(struct kw_migration *mig) {
 
 static void on_ping(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && mig->to.link &&
-              kw_clock_us() - mig->step_started_us < KW_MIGRATION_EXPIRE_MS * 1000ULL;
+    bool ok = kw_migration_check_reply(mig, reply) && mig->to.link && is_prompt(mig);
     if (ok) kw_migration_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
     kw_migration_reply_done(mig, ok);
 }
@@ -452,7 +503,6 @@ static void settle(struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     int source = kw_map_find(map, mig->from.id), target = kw_map_find(map, mig->to.id);
     const char *argv[] = {"CLUSTER", "NODES"};
-    mig->confirmed = true;
     kw_migration_command(mig, &mig->to, on_epoch, "CLUSTER NODES");
     for (unsigned i = 0; i < map->node_count; i++) {
         int primary = map->nodes[i].primary_index;
@@ -465,7 +515,8 @@ static void settle(struct kw_migration *mig) {
 /* ---- dispatch */
 
 void kw_migration_run_step(struct kw_migration *mig) {
-    mig->step_ok = true;
+    mig->step_ok = mig->confirmed = true;
+    if (mig->step.action != KW_MIGRATION_CONFIRM) mig->from.offset = mig->to.offset = 0;
     mig->step_rejected = false;
     mig->waiting = 1; /* until all commands are sent */
     mig->task.refs++;
@@ -476,12 +527,13 @@ void kw_migration_run_step(struct kw_migration *mig) {
     case KW_MIGRATION_BEGIN: kw_migration_begin_window(mig); break;
     case KW_MIGRATION_ACCEPT: kw_migration_accept_window(mig); break;
     case KW_MIGRATION_MARK: mark(mig); break;
+    case KW_MIGRATION_LOCK: kw_migration_lock_batch(mig); break;
     case KW_MIGRATION_SEND: kw_migration_send_keys(mig); break;
+    case KW_MIGRATION_FORGET: forget(mig); break;
+    case KW_MIGRATION_UNLOCK: kw_migration_unlock_batch(mig); break;
     case KW_MIGRATION_CONFIRM:
-        mig->confirmed = true;
-        /* Queried each time, because a replica may have just connected. */
-        kw_migration_command(mig, &mig->to, on_replicas, "INFO replication");
-        if (may_have_replicas(mig, &mig->from)) kw_migration_command(mig, &mig->from, on_replicas, "INFO replication");
+        confirm(mig, &mig->from);
+        if (kw_migration_confirms_target(&mig->progress)) confirm(mig, &mig->to);
         break;
     case KW_MIGRATION_CLEAR: clear(mig); break;
     case KW_MIGRATION_POLL: kw_atomic_poll(mig); break;

@@ -182,6 +182,10 @@ static int fake_HashGet(rm_key *key, int flags, ...) {
     return RM_OK;
 }
 
+static int fake_HashSet(rm_key *key, int flags, ...) {
+    return 0;
+}
+
 static void **client_entry(const void *key, size_t length) {
     uint64_t id;
     CHECK(length == sizeof id);

@@ -4,14 +4,14 @@
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
--- ARGV[3]  "STEP TARGET BACKUP SLOT SLOT ...": the window of the migration in progress
+-- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES": the highest known epoch, the shard's slots, and the slots of other shards
 --#include ../deadline
 
 if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then
   return redis.error_reply('ERR restarted')
 end
-local step, target, backup, window = ARGV[3]:match('^(%a+) (%S+) (%S+) (.*)$')
+local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')
 local known_epoch, expected_count, expected_slots, other_slots = ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*)$')
 local OWN_SLOTS = 'myself[^\n]*connected([^\n]*)'
 
@@ -81,29 +81,12 @@ local function add_missing_slots()
   return added
 end
 
--- Returns another primary than the target, preferably one with slots. See raft/migration/send.c.
-local function find_bystander()
-  local found
-  for id, slots in redis.call('CLUSTER', 'NODES'):gmatch('(%x+) %S+ master[^\n]-connected([^\n]*)') do
-    if id ~= target and (not found or slots ~= '') then
-      found = id
-    end
-  end
-  return found
-end
-
--- Marks the window as migrating again, unless it has a lock. In that case, this node still has all of the window's keys,
--- and the lock holder may need any of its slots.
---
--- A slot whose last batch has failed must not redirect clients to the target yet (see migration/send.lua). If the backup
--- cannot be read, that may be any slot.
+-- Marks the window as migrating again, unless a transaction has a lock in it. In that case, the target has never imported
+-- the window (see cluster/migration/plan.c), and the lock holder may need any of its slots.
 local function reopen_window()
-  redis.pcall('PING') -- see migration/prologue.lua
-  local locked, state = false, redis.pcall('HGET', backup, '')
-  local bystander = find_bystander()
+  local locked = false
   for slot in string.gmatch(window, '%d+') do
-    local in_doubt = type(state) == 'table' or state and state:match(' (%d+)$') == slot
-    local failure = redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', in_doubt and bystander or target).err
+    local failure = redis.pcall('CLUSTER', 'SETSLOT', slot, 'MIGRATING', target).err
     locked = locked or failure and failure:find('LOCKED')
   end
   for slot in string.gmatch(locked and window or '', '%d+') do

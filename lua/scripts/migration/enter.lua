@@ -1,2 +1,2 @@
--- Precedes a script that runs before the window is marked, when the module may still reject commands on its keys.
+-- Precedes the scripts of a migration, which must get past the locks of transactions and of their own batch.
 redis.pcall('KW.ENTER')

@@ -1,10 +1,12 @@
--- On the source: records that the target no longer has copies of the failed batch. ARGV: deadline, the backup's name.
---#include ../events
+-- On the source: empties the backup, so that no repair can undo what clients do once the batch is unlocked.
+-- ARGV: deadline, the backup's name.
+--#include prologue
 
-return with_marker('mute', function()
-  --#include prologue
-
-  local run_id = redis.call('HGET', ARGV[2], ''):match('^%S+')
-  redis.call('HDEL', ARGV[2], ARGV[2])
-  return redis.call('HSET', ARGV[2], '', run_id .. ' -1')
-end)
+local backup = ARGV[2]
+local fields = redis.pcall('HKEYS', backup)
+for i = #fields, 1, -1 do
+  if fields[i] == backup then
+    table.remove(fields, i)
+  end
+end
+return #fields > 0 and redis.call('HDEL', backup, unpack(fields)) or 0

@@ -15,10 +15,9 @@ local locked, stuck, marked = {}, {}, {}
 for i = 3, #ARGV, 2 do
   local slot, prefix = tonumber(ARGV[i]), 'keyway:{' .. ARGV[i + 1]
   local found = redis.pcall('EXISTS', prefix .. '}locks')
-  if found == 1 or type(found) == 'table' and found.err:find('LOCKED') then
+  if found == 1 then
     locked[#locked + 1] = slot
-    local missing = redis.pcall('EXISTS', prefix .. '}tmp:0')
-    if type(missing) == 'table' and not missing.err:find('LOCKED') then
+    if type(redis.pcall('EXISTS', prefix .. '}tmp:0')) == 'table' then
       stuck[#stuck + 1] = slot
     end
   elseif type(found) == 'table' then

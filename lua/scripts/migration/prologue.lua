@@ -1,23 +1,34 @@
 -- The start of the scripts that migrate a window of slots. ARGV[1] is always the deadline.
 --
--- The source keeps a backup of each key that it has sent until a replica of the target has the key. The backup is a hash
--- in the window's first slot. It has the field "EXPIRETIME DUMP" for each key, and the state "RUN_ID SLOT" in the field
--- "". RUN_ID identifies the target's process. SLOT is -1, or the slot of a batch that has failed and is not repaired yet.
--- That batch's keys have the field "?", followed by their dump if the slot could not be fenced.
+-- The source keeps two records of the batch in flight (see docs/decisions/0022-migrate-fence.md):
+--
+--   keyway:{TAG}batch    A hash in each slot of the batch. The module rejects commands on the keys that are its fields.
+--   keyway:fence:{TAG}   The backup, a hash in the window's first slot. A key's field is "?" while the source has the
+--                        key, and then "EXPIRETIME DUMP". The field with the backup's own name is "locked" or "".
 --
 -- A node above maxmemory lets a script write once it has run a deleting command, even if that deleted nothing. Scripts
--- therefore delete first. Valkey does not allow SETSLOT in scripts, because it waits for the replicas.
+-- therefore first delete the field "keyway:{}", which never exists.
+-- Valkey does not allow SETSLOT in scripts, because it waits for the replicas.
 
 -- During a migration, Redis 7.4 and 8.0 look for a key in the slot of the previous command. A PING resets that slot.
-local redis, native = redis, redis
+local native = redis
 local function after_ping(call)
-  return function(...)
-    native.call('PING')
-    return call(...)
-  end
+  return native.REDIS_VERSION_NUM < 0x70400 and call
+    or function(...)
+      native.call('PING')
+      return call(...)
+    end
 end
-if native.REDIS_VERSION_NUM >= 0x70400 then
-  redis = { call = after_ping(native.call), pcall = after_ping(native.pcall), error_reply = native.error_reply }
+local redis = { call = after_ping(native.call), error_reply = native.error_reply }
+
+-- The scripts take an error to mean that a key is missing. That is not so on a primary without a lease.
+local try = after_ping(native.pcall)
+function redis.pcall(...)
+  local reply = try(...)
+  if type(reply) == 'table' and reply.err and reply.err:find('^LOCKED') then
+    error(reply)
+  end
+  return reply
 end
 
 --#include ../deadline

@@ -214,11 +214,6 @@ class Locks(LatchTest):
         slots, target_id = [slot_of(key) for key in keys], target("CLUSTER", "MYID")
         for slot in slots[1:]:
             source("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
-        created = keys[2] + "created"
-        with target.client() as client:
-            client.ok("CLUSTER", "SETSLOT", slots[2], "IMPORTING", source("CLUSTER", "MYID"))
-            client.ok("ASKING")
-            client.ok("SET", created, "value")
         if is_valkey():
             replica = self.cluster.replicas_of(source)[0]
             replica.freeze()
@@ -233,6 +228,21 @@ class Locks(LatchTest):
             source("EVAL", "redis.call('KW.ENTER') return redis.call('CLUSTER', 'SETSLOT', ARGV[1], 'MIGRATING', ARGV[2])", 0, slots[0], target_id)
         self.assertEqual(marked_slots(source), set(slots))
 
+        self.assertEqual(self.reshard(",".join(map(str, sorted(slots))), source, target), b"OK")
+        wait_until(lambda: not marked_slots(source), 30, "the slots to be unmarked")
+        self.assertNotIn(b"-<-", target("CLUSTER", "NODES"), "a client could have created a key that is now hidden")
+        self.finish_window(source, target, keys)
+
+    def test_a_migration_does_not_unmark_a_slot_that_another_tool_has_left_with_keys_on_the_target(self):
+        source, target, keys = self.start_with_window()
+        slots, created = [slot_of(key) for key in keys], keys[2] + "created"
+        for slot in slots[1:]:
+            source("CLUSTER", "SETSLOT", slot, "MIGRATING", target("CLUSTER", "MYID"))
+        with target.client() as client:
+            client.ok("CLUSTER", "SETSLOT", slots[2], "IMPORTING", source("CLUSTER", "MYID"))
+            client.ok("ASKING")
+            client.ok("SET", created, "value")
+        lock(source, keys[0])
         self.assertEqual(self.reshard(",".join(map(str, sorted(slots))), source, target), b"OK")
         wait_until(lambda: marked_slots(source) == {slots[2]}, 30, "the slots without keys on the target to be unmarked")
         self.finish_window(source, target, [*keys, created])

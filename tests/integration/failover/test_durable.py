@@ -130,6 +130,21 @@ class Frozen(Base):
         self.assertGreater(elapsed, self.TIMEOUT_MS / 1000 * 0.8)
         self.assertIn("only 0 of 1 replicas confirmed it", reply.text)
 
+    def test_write_in_a_migrating_slot_waits_for_the_replica_of_the_source(self):
+        """The replica still has the deleted key. If it were promoted, that value would replace the write."""
+        key, source, c = self.key("moving", n=77), self.cluster.primary_of(0), self.client()
+        self.wait_writable(1)
+        c.ok("SET", key, "old")
+        move = self.cluster.move(harness.slot_of(key), self.cluster.primary_of(1)).begin()
+        self.replica(0).freeze()
+        source("DEL", key)
+        with self.short_timeout():
+            self.assertIsInstance(c("SET", key, "new"), harness.ReplyError)
+        self.assertIsNone(c("GET", key))
+        self.tearDown()
+        harness.wait_until(lambda: c("SET", key, "new") == b"OK", 10, "an acknowledged write")
+        move.move_all().finish()
+
     def test_every_kind_of_write(self):
         key, list_key = self.key("k"), self.key("list")
         c = self.client()

@@ -1,6 +1,8 @@
-"""A batch of MIGRATE fails, although the target restores some or all of its keys. Clients never see those copies."""
+"""A batch of MIGRATE is interrupted, so its keys are on both shards or in the backup. A deleted key never returns."""
 
+import contextlib
 import shutil
+import time
 import unittest
 
 import pytest
@@ -13,13 +15,11 @@ from notifications import Subscriber
 
 
 class FailedBatches(harness.ProxyTest):
-    """The script fences the slot when MIGRATE fails."""
-
     program = None
 
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(3, 1, 60000, config={"notify-keyspace-events": "KAn"}, program=cls.program)
+        cls.cluster = harness.Cluster(2, 1, 60000, config={"notify-keyspace-events": "KAn"}, program=cls.program)
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
@@ -27,26 +27,83 @@ class FailedBatches(harness.ProxyTest):
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 120000})
 
     def prepare(self, tag, count):
-        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 3, 30, "the replicas")
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas")
+        self.meta.wait_in_sync()
         self.slot, self.names = harness.slot_of(tag), [b"{%s}ok%d" % (tag.encode(), i) for i in range(count)]
         self.source = self.cluster.owner(self.slot)
-        self.target = next(node for node in map(self.cluster.primary_of, range(3)) if node is not self.source)
+        self.target = next(node for node in map(self.cluster.primary_of, range(2)) if node is not self.source)
         forbid_atomic_migration(self.cluster)
         self.c = self.client()
         self.c.ok("MSET", *(arg for name in self.names for arg in (name, "old")))
-        self.source("CONFIG", "RESETSTAT")
+        for node in (self.source, self.target):
+            node("CONFIG", "RESETSTAT")
         self.subscriber = Subscriber(self.proxy, patterns=["__keyspace@0__:{%s}*" % tag])
         self.addCleanup(self.subscriber.client.close)
         self.subscriber.drain(self.cluster.nodes)
 
     def start(self):
-        self.meta.leader().keyway("RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
+        """The leader rejects this until it has noticed that an earlier test's denial is over."""
+        with self.meta.leader().raw() as leader:
+            command = ("KEYWAY", "RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
+            wait_until(lambda: leader(*command) == b"OK", 30, "the migration to start")
 
     def wait_finished(self):
         wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration to finish")
 
     def arrived(self):
         return self.target("CLUSTER", "COUNTKEYSINSLOT", self.slot)
+
+    def start_slowly(self, tag):
+        self.prepare(tag, 5000)
+        self.addCleanup(lambda: self.meta.leader()("CONFIG", "SET", "move-share", 80))
+        self.meta.leader()("CONFIG", "SET", "move-share", 1)
+        self.start()
+        wait_until(self.arrived, 30, "the first keys")
+
+    def hurry(self):
+        self.meta.leader()("CONFIG", "SET", "move-share", 100)
+
+    def deny(self, node, command):
+        """Stops the migration at the step that needs the command, until the returned function is called."""
+        node("ACL", "SETUSER", "default", "-" + command)
+
+        def allow():
+            node("ACL", "SETUSER", "default", "+" + command)
+
+        self.addCleanup(allow)
+        return allow
+
+    def send_and_wait(self, source, *commands):
+        """Sends the commands, and waits until they have run or the source has made them wait for a lock."""
+
+        def rejections():
+            return source("EVAL", "return redis.call('KW.REJECT', 0)", 0)  # counts one more
+
+        def is_rejected():
+            before = rejections()
+            self.replies.join(0.1)
+            return rejections() > before + 1
+
+        self.c.send(b"".join(harness.encode(*command) for command in commands))
+        self.replies = harness.Worker(self.c.read_n, len(commands))
+        wait_until(lambda: is_rejected() or not self.replies.is_alive(), 30, "the commands to reach the source")
+
+    def wait_replicated(self, primary):
+        (replica,) = self.cluster.replicas_of(primary)
+        offset = int(primary.info("replication")["master_repl_offset"])
+        wait_until(lambda: int(replica.info("replication")["slave_repl_offset"]) >= offset, 30, "the replica to catch up")
+        return replica
+
+    def wait_promoted(self, replica, primary):
+        wait_until(lambda: replica.info("replication")["role"] == "master", 30, "the failover")
+        primary.start()
+
+    def check_deleted(self, names):
+        self.hurry()
+        self.wait_finished()
+        self.assertEqual(self.replies.finish(60), [1] * len(names))
+        self.assertEqual(self.c("EXISTS", *names), 0, "deleted keys have returned")
+        self.assertEqual(self.c("EXISTS", *self.names), len(self.names) - len(names))
 
     def fail_in_part(self, tag):
         """The target restores all keys but one, and rejects the repair until the returned function is called."""
@@ -65,12 +122,9 @@ class FailedBatches(harness.ProxyTest):
     def check_deletion(self, source, allow):
         """Deletes two keys that have copies on the target, and then reads one and recreates the other."""
         deleted, recreated = self.names[:2]
-        self.assertEqual(self.c("DEL", deleted, recreated), 2)
-        before = source.error_count("ASK")
-        self.c.send(harness.encode("GET", deleted) + harness.encode("APPEND", recreated, "new"))
-        wait_until(lambda: source.error_count("ASK") > before, 30, "the source to redirect the requests")
+        self.send_and_wait(source, ("DEL", deleted), ("DEL", recreated), ("GET", deleted), ("APPEND", recreated, "new"))
         allow()
-        self.assertEqual(self.c.read_n(2), [None, 3])
+        self.assertEqual(self.replies.finish(60), [1, 1, None, 3])
         self.wait_finished()
         self.assertEqual(self.c("MGET", *self.names), [None, b"new"] + [b"old"] * 8)
 
@@ -86,57 +140,124 @@ class FailedBatches(harness.ProxyTest):
         self.meta.wait_leader()
         self.check_deletion(self.source, allow)
 
-    def test_the_fence_survives_a_failover(self):
+    def test_the_locks_survive_a_failover(self):
         allow = self.fail_in_part("failover")
-        (replica,) = self.cluster.replicas_of(self.source)
-        wait_until(lambda: replica("CLUSTER", "COUNTKEYSINSLOT", self.slot) == 12, 30, "the replica to have the backup")
-        offset = int(self.source.info("replication")["master_repl_offset"])
-        wait_until(lambda: int(replica.info("replication")["slave_repl_offset"]) >= offset, 30, "the replica to catch up")
+        replica = self.wait_replicated(self.source)
         self.source.kill()
-        wait_until(lambda: replica.info("replication")["role"] == "master", 30, "the failover")
-        self.source.start()
-        self.assertEqual(self.c("GET", self.names[5]), b"old")  # the proxy has switched over
+        self.wait_promoted(replica, self.source)
         self.check_deletion(replica, allow)
 
-    def time_out_a_batch(self):
-        """Freezes the target after it has announced a batch. Returns False if the leader was in another step."""
-        with self.source.receiving(400):
-            self.source("PING")  # waits for a running batch, whose reply must not get lost
-            self.source.freeze()
-        self.target.freeze()
-        self.source.thaw()
-        try:
-            return wait_until(lambda: self.source.error_count("IOERR"), 1.5)
-        except harness.WaitTimeout:
-            self.target.thaw()
-            before = self.arrived()
-            wait_until(lambda: self.arrived() > before, 30, "more keys")
-            return False
+    @pytest.mark.timing  # the replica must stay in the in-sync set
+    def test_the_source_fails_over_before_it_has_replicated_a_batch(self):
+        self.start_slowly("unreplicated")
+        (replica,) = self.cluster.replicas_of(self.source)
+        allow = self.deny(replica, "migrate")
+        self.addCleanup(replica.thaw)
+        filler = next(key for key in map(str, range(100)) if self.cluster.owner(harness.slot_of(key)) is self.source)
+        wait_until(lambda: self.source.info("clients")["blocked_clients"] == "0", 30, "the pause after a batch")
+        deadline = time.monotonic() + 0.8
+
+        def is_late():
+            return time.monotonic() > deadline
+
+        replica.freeze()
+        self.source("SET", filler, bytes(16 << 20))  # more than the socket's buffers hold
+        wait_until(lambda: is_late() or self.source.info("clients")["blocked_clients"] != "0", 30, "the migration to wait for the replica")
+        if is_late():
+            self.doCleanups()
+            self.hurry()
+            self.wait_finished()
+            self.skipTest("the host is so slow that the replica may have left the in-sync set")
+        self.source.kill()
+        replica.thaw()
+        self.wait_promoted(replica, self.source)
+        names = self.target("KEYS", "{unreplicated}*")
+        self.send_and_wait(replica, *(("DEL", name) for name in names))
+        allow()
+        self.check_deleted(names)
+
+    def test_the_target_fails_over_before_a_batch_is_confirmed(self):
+        self.start_slowly("unconfirmed")
+        self.deny(self.target, "wait")
+        wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
+        (backup,) = self.source("KEYS", "keyway:fence:*")
+        names = [name for name in self.source("HKEYS", backup) if name.startswith(b"{unconfirmed}")]
+        self.send_and_wait(self.source, *(("DEL", name) for name in names))
+        replica = self.wait_replicated(self.target)
+        self.target.kill()
+        self.wait_promoted(replica, self.target)
+        self.check_deleted(names)
+
+    def test_no_key_is_created_on_the_target_until_the_source_has_replicated(self):
+        """Until then, a replica may have an old lock in the window, and would not redirect clients if it were promoted."""
+        self.prepare("early", 10)
+        allow = self.deny(self.source, "wait")
+        self.start()
+        wait_until(lambda: self.source.error_count("NOPERM"), 30, "the confirmation to fail")
+        with self.target.client() as c:
+            self.assertError(c.pipeline([("ASKING",), ("SET", "{early}new", 1)])[1], "MOVED")
+        allow()
+        self.wait_finished()
+
+    def test_a_replaced_source_cannot_send_its_batch(self):
+        """A source that was paused in the middle of a batch continues its MIGRATE, on a new connection if necessary."""
+        self.start_slowly("paused")
+        self.addCleanup(self.source, "CONFIG", "SET", *self.source("CONFIG", "GET", "slowlog-*"))
+        self.source("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 1000)
+        database = wait_until(lambda: next((args[4] for _, _, _, args, *_ in self.source("SLOWLOG", "GET", -1) if args[0] == b"MIGRATE"), None), 30, "a batch")
+        self.meta.leader().kill()
+        self.meta.heal()
+        self.meta.wait_leader()
+        self.hurry()
+        self.wait_finished()
+        name, dump = self.names[0], self.c("DUMP", self.names[0])
+        self.assertEqual(self.c("DEL", name), 1)
+        with self.target.client() as late:
+            late.send(harness.encode("SELECT", database) + harness.encode("RESTORE-ASKING", name, 0, dump, "REPLACE"))
+            with contextlib.suppress(harness.ConnectionClosed):
+                late.read_n(2)
+        self.assertIsNone(self.c("GET", name))
 
     def test_late_batch_is_invisible(self):
-        """The source gives up on a frozen target, which restores the batch when it resumes."""
-        self.prepare("late", 20000)
-        for cleanup in (self.source.thaw, self.target.thaw, lambda: self.meta.leader()("CONFIG", "SET", "move-share", 80)):
-            self.addCleanup(cleanup)
-        self.meta.leader()("CONFIG", "SET", "move-share", 1)
+        """The target stalls before it replies, because the batch wakes up a client whose next command is DEBUG SLEEP."""
+        self.prepare("late", 10)
+        self.c.ok("XADD", "{late}stream", "*", "field", "value")
+        self.subscriber.drain(self.cluster.nodes)
+        self.target("CLUSTER", "SETSLOT", self.slot, "IMPORTING", self.source.id)
+        sleeper = self.target.client()
+        self.addCleanup(sleeper.close)
+        sleeper.ok("ASKING")
+        sleeper.send(harness.encode("XREAD", "BLOCK", 0, "STREAMS", "{late}stream", 0) + harness.encode("DEBUG", "SLEEP", 0.6))
+        wait_until(lambda: self.target.info("clients")["blocked_clients"] != "0", 30, "the client to block")
         self.start()
-        wait_until(self.arrived, 30, "the first keys")
-        wait_until(self.time_out_a_batch, 90, "a batch to time out")
-        names = [name for name in self.source("CLUSTER", "GETKEYSINSLOT", self.slot, 100) if name.startswith(b"{late}")]
-        self.assertEqual(self.c("DEL", *names), len(names))
-        self.c.send(b"".join(harness.encode("GET", name) for name in names))
-        self.target.thaw()
-        self.assertEqual(self.c.read_n(len(names)), [None] * len(names))
-        self.meta.leader()("CONFIG", "SET", "move-share", 100)
-        self.wait_finished()
-        self.assertEqual(self.arrived(), len(self.names) - len(names))
+        wait_until(lambda: self.source.error_count("IOERR"), 30, "the batch to time out")
+        names = self.names[:5]
+        self.send_and_wait(self.source, *(("DEL", name) for name in names))
+        self.check_deleted(names)
         events = [(channel[15:], event) for *_, channel, event in self.subscriber.drain(self.cluster.nodes)]
         self.assertEqual(sorted(events), sorted((name, b"del") for name in names))
 
 
+class WithoutModule(harness.ProxyTest):
+    MODULE, PRIMARIES, REPLICAS, NODE_TIMEOUT = False, 2, 1, 60000
+
+    def test_keys_migrate(self):
+        meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000})
+        self.addCleanup(meta.close)
+        forbid_atomic_migration(self.cluster)
+        source, target = map(self.cluster.primary_of, range(2))
+        meta.leader().keyway("ATTACH", source("CLUSTER", "NODES"))
+        names = [self.cluster.key(0, "plain", n) for n in range(40)]
+        self.client().ok("MSET", *(arg for name in names for arg in (name, name)))
+        slots = ",".join(map(str, sorted(set(map(harness.slot_of, names)))))
+        meta.leader().keyway("RESHARD", "SLOTS", slots, "FROM", source.id, "TO", target.id)
+        wait_until(lambda: not meta.leader().keyway("OPS"), 60, "the migration to finish")
+        self.assertEqual((source("DBSIZE"), target("DBSIZE")), (0, len(names)))
+
+
 @unittest.skipUnless(shutil.which("valkey-server"), "needs valkey-server")
 class FailedBatchesOnValkey(FailedBatches):
-    """The leader fences the slots before each batch."""
+    """A replica inherits the marks of its primary's slots."""
 
     program = shutil.which("valkey-server")
 

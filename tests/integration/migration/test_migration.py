@@ -124,6 +124,7 @@ class Migration(harness.ProxyTest):
             if not node.alive():
                 node.start()
         wait_until(self.healthy, 30, "every shard to have a replica in sync")
+        self.meta.wait_in_sync()
 
     def healthy(self):
         nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]

@@ -24,16 +24,13 @@ class Throttling(harness.ProxyTest):
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 1})
         wait_until(lambda: harness.replicas_online(cls.cluster.nodes) == 2, 30, "the replicas")
 
-    def begin(self, tag, full=False, hashes=False):
+    def begin(self, tag, full=False):
         """Starts a slow migration of one slot and waits for the first keys to arrive."""
         self.slot = harness.slot_of(tag)
         self.source = self.cluster.owner(self.slot)
         (self.target,) = set(self.cluster.nodes[:2]) - {self.source}
         with self.source.client() as c:
             c.ok("MSET", *(arg for i in range(KEYS) for arg in ("{%s}%d" % (tag, i), "compressible" * 9)))
-            for i in range(0, KEYS, 10) if hashes else ():  # with long values, field order differs between nodes
-                c.pipeline([("DEL", "{%s}%d" % (tag, i)), ("HSET", "{%s}%d" % (tag, i), *("%70d" % n for n in range(40)))])
-        self.expected = KEYS
         self.source("CONFIG", "SET", "maxmemory", int(full))
         self.leader("CONFIG", "SET", "move-share", 1)
         self.leader.keyway("RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
@@ -43,7 +40,7 @@ class Throttling(harness.ProxyTest):
     def finish(self):
         self.leader("CONFIG", "SET", "move-share", 100)
         wait_until(lambda: not self.detail(), 60, "the migration to finish")
-        self.assertEqual(self.arrived(), self.expected)
+        self.assertEqual(self.arrived(), KEYS)
         self.assertEqual(self.source("CONFIG", "GET", "rdbcompression")[1], b"yes")
 
     def arrived(self):
@@ -82,41 +79,23 @@ class Throttling(harness.ProxyTest):
         wait_until(lambda: "no replica with the latest keys" in self.detail() or self.arrived() > before + 1000, 30, "the migration to wait")
         self.assertLessEqual(self.arrived(), before + 1000, "more than two batches have no second copy")
 
-    def test_late_batch_does_not_resurrect_deleted_keys(self):
-        """The source times out on a frozen target, which applies the batch on resuming. By then the keys are deleted.
-        """
-        self.begin("late", hashes=True)
-        self.addCleanup(self.source.thaw)
-        self.addCleanup(self.target.thaw)
-
-        def batch_timed_out():
-            # Each batch contacts the target first. Its script reaches the source only while the target responds.
-            with self.source.receiving(1000):
-                self.source.freeze()
-            self.target.freeze()
-            self.source.thaw()
-            try:
-                return wait_until(lambda: "errorstat_IOERR" in self.source.info("errorstats"), 1.5)
-            except harness.WaitTimeout:  # it was frozen in another step
-                self.target.thaw()
-                before = self.arrived()
-                wait_until(lambda: self.arrived() > before, 30, "more keys")
-                return False
-
-        self.source("CONFIG", "RESETSTAT")
-        wait_until(batch_timed_out, 60, "a batch to fail")
-        names = self.source("CLUSTER", "GETKEYSINSLOT", self.slot, KEYS)
-        self.expected -= self.source("DEL", *(name for name in names if name.startswith(b"{late}")))
+    def backed_up_values(self):
+        """Stops the migration before it confirms a batch. Returns the values in the source's backup."""
+        self.target("CONFIG", "RESETSTAT")
+        self.target("ACL", "SETUSER", "default", "-wait")
+        self.addCleanup(self.target, "ACL", "SETUSER", "default", "+wait")
+        wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
+        (spare,) = self.source("KEYS", "keyway:fence:*")
+        return b"".join(self.source("HVALS", spare))
 
     def test_values_are_sent_uncompressed(self):
         self.begin("plain")
-        (spare,) = self.source("KEYS", "keyway:*")
-        self.assertIn(b"compressible" * 9, b"".join(self.source("HVALS", spare)))
+        self.assertIn(b"compressible" * 9, self.backed_up_values())
 
     def test_full_node_can_migrate_keys(self):
         self.addCleanup(lambda: self.source("CONFIG", "SET", "maxmemory", 0))
         self.begin("full", full=True)
-        self.assertEqual(len(self.source("KEYS", "keyway:*")), 1, "it keeps no copies of what it has sent")
+        self.assertIn(b"compressible", self.backed_up_values())
 
     def test_source_that_denies_config_set(self):
         self.addCleanup(lambda: self.source("ACL", "SETUSER", "default", "+@all"))

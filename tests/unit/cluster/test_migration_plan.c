@@ -1,6 +1,7 @@
 /*
  * Deterministic simulation of a slot migration between two small shards, with lost messages and crashes of the leader
- * and the primaries. At all times, each key must be served or its clients must wait. At the end, each key must be on
+ * and the primaries. Clients delete keys, and wait for the replica as `durable` does. At all times, each key must be
+ * served as its last acknowledged write left it, or its clients must wait. At the end, each key must be on
  * exactly one shard and no slot may be open.
  *
  *   test_migration_plan SEED    traces one run
@@ -29,22 +30,21 @@ enum {
     SOURCE = 0,
     TARGET = 1
 };
-enum spare { NONE, SENT, FAILED };
+enum spare { NONE, SENT, UNSENT };
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
 
 /* The state of a primary, or its replica's lagging copy. */
 struct node_state {
-    bool has[KEYS];
+    bool has[KEYS], locked[KEYS];
     enum spare spare[KEYS];
-    int spare_run;                 /* the target's run that received them */
+    bool has_batch;
     bool owns[SLOTS], open[SLOTS]; /* open: importing or migrating */
 };
 
 struct shard {
     struct node_state now, copy;
-    int run; /* incremented on each failover */
     uint64_t dead_ms;
 };
 
@@ -55,7 +55,9 @@ static struct world {
     struct kw_migration_progress progress;
     struct kw_slot_set fit;
     enum kw_migration_action late; /* sent by a dead leader; takes effect during the quiet period */
-    bool deletes;                  /* clients delete keys and no primary dies, so deleted keys must stay deleted */
+    struct node_state begun;       /* the source as BEGIN saw it */
+    bool batch[KEYS];              /* as LOCK returned it */
+    bool replicates_marks;         /* as Valkey does */
     bool deleted[KEYS];
     int faults, failing; /* failing: the shard being failed over, or -1 */
     bool verbose;
@@ -84,11 +86,8 @@ static struct node_state *primary_of(int shard) {
 /* ---- Node behavior */
 
 static void recover_spares(void) {
-    struct node_state *source = primary_of(SOURCE), *target = primary_of(TARGET);
-    bool lost = source->spare_run != world.shards[TARGET].run;
     for (int key = 0; key < KEYS; key++) {
-        if (source->spare[key] == FAILED && in_window(key)) target->has[key] = false;
-        if (source->spare[key] == SENT && in_window(key) && lost) target->has[key] = true;
+        if (world.begun.spare[key] != NONE) primary_of(TARGET)->has[key] = world.begun.spare[key] == SENT;
     }
 }
 
@@ -100,27 +99,35 @@ static void open_window(int shard, bool open) {
     }
 }
 
-/* If `complete` is false, the target becomes unresponsive partway through. */
-static int send_keys(bool complete) {
-    struct node_state *source = primary_of(SOURCE), *target = primary_of(TARGET);
-    int sent = 0;
-    memset(source->spare, 0, sizeof(source->spare));
-    source->spare_run = world.shards[TARGET].run;
-    for (int key = 0; key < KEYS && sent < BATCH; key++) {
-        if (!in_window(key) || !source->has[key]) continue;
-        sent++;
-        if (complete || pick(2)) target->has[key] = true;
-        source->spare[key] = complete ? SENT : FAILED;
-        source->has[key] = !complete;
+/* Returns the number of keys. */
+static int lock_keys(void) {
+    struct node_state *source = primary_of(SOURCE);
+    int count = 0;
+    for (int key = 0; key < KEYS; key++) {
+        world.batch[key] = count < BATCH && in_window(key) && source->has[key];
+        if (!world.batch[key]) continue;
+        count++;
+        source->has_batch = source->locked[key] = true;
+        source->spare[key] = UNSENT;
     }
-    return sent;
+    return count;
 }
 
-static bool clear_spares(void) {
+/* If `complete` is false, the target becomes unresponsive partway through. */
+static void send_keys(bool complete) {
+    struct node_state *source = primary_of(SOURCE);
+    for (int key = 0; key < KEYS; key++) {
+        if (!world.batch[key] || !source->has[key]) continue;
+        if (complete || pick(2)) primary_of(TARGET)->has[key] = true;
+        if (complete) source->spare[key] = SENT;
+        source->has[key] = !complete;
+    }
+}
+
+static bool is_source_empty(void) {
     for (int key = 0; key < KEYS; key++) {
         if (in_window(key) && primary_of(SOURCE)->has[key]) return false;
     }
-    memset(primary_of(SOURCE)->spare, 0, sizeof(primary_of(SOURCE)->spare));
     return true;
 }
 
@@ -139,6 +146,8 @@ static void copy(int shard) {
 /* Performs the action. Returns the progress that the leader records on its reply. */
 static struct kw_migration_progress perform(enum kw_migration_action action) {
     struct kw_migration_progress after = world.progress;
+    struct node_state *source = primary_of(SOURCE);
+    if (action >= KW_MIGRATION_BEGIN && action <= KW_MIGRATION_CONFIRM) kw_migration_advance(&after, action);
     switch (action) {
     case KW_MIGRATION_MEASURE:
         world.fit = (struct kw_slot_set){0};
@@ -149,29 +158,31 @@ static struct kw_migration_progress perform(enum kw_migration_action action) {
         }
         after.measured = true;
         break;
-    case KW_MIGRATION_BEGIN: after.begun = true; break;
+    case KW_MIGRATION_BEGIN:
+        world.begun = *source;
+        if (source->has_batch) after.batch = KW_BATCH_SENT;
+        break;
+    case KW_MIGRATION_MARK: open_window(SOURCE, true); break;
     case KW_MIGRATION_ACCEPT:
         recover_spares();
         open_window(TARGET, true);
-        after.opened = after.unconfirmed = true;
         break;
-    case KW_MIGRATION_MARK:
-        open_window(SOURCE, true);
-        after.marked = true;
+    case KW_MIGRATION_LOCK:
+        after.empty = lock_keys() == 0;
+        if (after.empty) after.batch = KW_BATCH_NONE;
         break;
-    case KW_MIGRATION_SEND: {
-        int sent = send_keys(true);
-        after.empty = sent == 0;
-        after.unconfirmed = sent > 0;
+    case KW_MIGRATION_SEND: send_keys(true); break;
+    case KW_MIGRATION_FORGET: memset(source->spare, 0, sizeof(source->spare)); break;
+    case KW_MIGRATION_UNLOCK:
+        memset(source->locked, 0, sizeof(source->locked));
+        source->has_batch = false;
         break;
-    }
     case KW_MIGRATION_CONFIRM:
         copy(SOURCE);
-        copy(TARGET);
-        after.unconfirmed = false;
+        if (kw_migration_confirms_target(&world.progress)) copy(TARGET);
         break;
     case KW_MIGRATION_CLEAR:
-        after.cleared = clear_spares();
+        after.cleared = is_source_empty();
         after.empty = after.cleared;
         break;
     case KW_MIGRATION_TAKE:
@@ -194,21 +205,24 @@ static struct kw_migration_progress perform(enum kw_migration_action action) {
 
 /* ---- Invariant checks */
 
-/* Returns true if a client that reads the key now would find it missing. */
-static bool served_as_missing(int key) {
+/* Returns the shard that would serve the key now, or -1 if a client would have to wait. */
+static int server_of(int key) {
     unsigned slot = (unsigned)key % SLOTS;
     const struct node_state *source = primary_of(SOURCE), *target = primary_of(TARGET);
-    if (source->owns[slot] && !target->owns[slot]) {
-        if (world.shards[SOURCE].dead_ms || source->has[key]) return false;
-        return !source->open[slot] || (!world.shards[TARGET].dead_ms && target->open[slot] && !target->has[key]);
+    bool has_moved = target->owns[slot];
+    if (!has_moved) {
+        if (!source->owns[slot] || world.shards[SOURCE].dead_ms || source->locked[key]) return -1;
+        if (source->has[key] || !source->open[slot]) return SOURCE;
     }
-    return target->owns[slot] && !world.shards[TARGET].dead_ms && !target->has[key];
+    return !world.shards[TARGET].dead_ms && (has_moved || target->open[slot]) ? TARGET : -1;
 }
 
 static void check_invariants(void) {
     for (int key = 0; key < KEYS && !world.failure; key++) {
-        if (!world.deleted[key] && served_as_missing(key)) world.failure = "a key is missing";
-        if (world.failure) trace("missing: key", key);
+        int shard = server_of(key);
+        if (shard < 0 || primary_of(shard)->has[key] != world.deleted[key]) continue;
+        world.failure = world.deleted[key] ? "a deleted key has returned" : "a key is missing";
+        trace("wrong: key", key);
     }
 }
 
@@ -216,6 +230,7 @@ static void check_final_state(void) {
     for (int key = 0; key < KEYS && !world.failure; key++) {
         if (primary_of(SOURCE)->has[key] + primary_of(TARGET)->has[key] != !world.deleted[key])
             world.failure = "a key is not on exactly one shard";
+        if (primary_of(SOURCE)->locked[key]) world.failure = "a key is left locked";
     }
     for (int slot = 0; slot < SLOTS && !world.failure; slot++) {
         if (primary_of(SOURCE)->open[slot] || primary_of(TARGET)->open[slot]) world.failure = "a slot is left open";
@@ -251,11 +266,10 @@ static void promote(int shard) {
     struct shard *one = &world.shards[shard];
     trace("is replaced: shard", shard);
     one->now = one->copy;
-    one->run++;
     one->dead_ms = 0;
     world.failing = -1;
-    memset(one->now.open, 0, sizeof(one->now.open)); /* Redis does not replicate this state */
-    if (shard == SOURCE && world.op.step == KW_MIGRATION_OPEN) open_window(SOURCE, true);
+    if (!world.replicates_marks) memset(one->now.open, 0, sizeof(one->now.open));
+    if (!world.replicates_marks && shard == SOURCE && world.op.step == KW_MIGRATION_OPEN) open_window(SOURCE, true);
     /* it knows the new owner */
     if (shard == SOURCE && world.op.step == KW_MIGRATION_CLAIM && has_claimed()) set_owner(SOURCE, false);
     copy(shard);
@@ -289,7 +303,7 @@ static void commit(enum kw_migration_action action, const char *why) {
 
 static void inject_fault(enum kw_migration_action current) {
     world.faults--;
-    switch (pick(world.deletes ? 3 : 5)) {
+    switch (pick(5)) {
     case 0: kill_leader(current); break;
     case 3: kill_primary(SOURCE); break;
     case 4: kill_primary(TARGET); break;
@@ -298,7 +312,7 @@ static void inject_fault(enum kw_migration_action current) {
         reset_progress();
         break;
     default:
-        if (current == KW_MIGRATION_SEND) (void)send_keys(false);
+        if (current == KW_MIGRATION_SEND) send_keys(false);
         reset_progress();
         break;
     }
@@ -325,12 +339,10 @@ static void act(const struct kw_migration_next *next) {
 /* Deletes a random key on whichever shard serves it, as a client would. */
 static void delete_one(void) {
     int key = (int)pick(KEYS);
-    struct node_state *source = primary_of(SOURCE);
-    bool on_source = source->owns[key % SLOTS] && source->has[key];
-    if (!on_source && !primary_of(TARGET)->owns[key % SLOTS] &&
-        !(source->open[key % SLOTS] && primary_of(TARGET)->open[key % SLOTS]))
-        return;
-    primary_of(on_source ? SOURCE : TARGET)->has[key] = false;
+    int shard = server_of(key);
+    if (shard < 0) return;
+    primary_of(shard)->has[key] = false;
+    copy(shard);
     world.deleted[key] = true;
 }
 
@@ -351,15 +363,15 @@ static void step(void) {
     };
     kw_migration_plan(&next, &seen);
     act(&next);
-    if (world.deletes && pick(8) == 0) delete_one();
+    if (pick(30) == 0) delete_one();
     check_invariants();
 }
 
 static const char *run_seed(uint64_t seed, bool verbose) {
     world = (struct world){.random = (seed + 1) * UINT64_C(0x9e3779b97f4a7c15), .now_ms = 1000, .failing = -1};
     world.verbose = verbose;
-    world.faults = (int)pick(4);
-    world.deletes = pick(3) == 0;
+    world.faults = (int)pick(8);
+    world.replicates_marks = pick(2);
     for (int key = 0; key < KEYS; key++) primary_of(SOURCE)->has[key] = true;
     for (int slot = 0; slot < SLOTS; slot++) primary_of(SOURCE)->owns[slot] = true;
     copy(SOURCE);

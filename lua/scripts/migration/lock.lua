@@ -1,0 +1,87 @@
+-- On the source: chooses the keys of the next batch, locks them, and lists them in the backup.
+--
+-- Returns the slot to continue with, the bytes chosen, the size of a key that exceeds `allowed_bytes` or 0, the size of
+-- the largest key, the slots of the batch, and for each of those the number of its keys followed by their names.
+--#include prologue
+
+local backup, has_module = ARGV[2], ARGV[3] == '1'
+local max_keys, max_bytes, allowed_bytes, size_samples = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6]), ARGV[7]
+local FIRST_SLOT = 8 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
+
+local key_count, bytes, too_large, largest, slots, batch = 0, 0, 0, 0, {}, {}
+
+local function select_keys(candidates, lock_hash, are_small, limit)
+  local keys = {}
+  for _, key in ipairs(candidates) do
+    if #keys >= limit or bytes >= max_bytes then
+      break
+    end
+    if key ~= backup and key ~= lock_hash then
+      local size = not are_small and tonumber(redis.pcall('MEMORY', 'USAGE', key, 'SAMPLES', size_samples)) or 0
+      if size > allowed_bytes then
+        too_large = size
+        break
+      end
+      bytes, largest = bytes + size, math.max(largest, size)
+      keys[#keys + 1] = key
+    end
+  end
+  return keys
+end
+
+local function lock_keys(lock_hash, keys)
+  local fields = {}
+  for i = 1, #keys do
+    fields[2 * i - 1], fields[2 * i] = keys[i], '?'
+  end
+  redis.call('KW.CREATE', lock_hash)
+  redis.call('HSET', lock_hash, unpack(fields))
+  redis.call('HSET', backup, unpack(fields))
+end
+
+local function add_slot(slot, lock_hash, are_small, limit)
+  local candidates = redis.call('CLUSTER', 'GETKEYSINSLOT', slot, limit + 2)
+  local keys = select_keys(candidates, lock_hash, are_small, limit)
+  -- A lock hash can be left if the backup was evicted. It is deleted when this batch is unlocked.
+  if #keys == 0 and candidates[1] ~= lock_hash and candidates[2] ~= lock_hash then
+    return
+  end
+  if #slots == 0 then
+    if has_module then
+      redis.call('KW.CREATE', backup) -- a flush or an eviction may have removed it
+    end
+    redis.pcall('HDEL', backup, 'keyway:{}')
+    redis.pcall('HSET', backup, backup, 'locked')
+  end
+  if has_module and #keys > 0 then
+    lock_keys(lock_hash, keys)
+  end
+  slots[#slots + 1] = tonumber(slot)
+  batch[#batch + 1] = tostring(#keys)
+  for i = 1, #keys do
+    batch[#batch + 1] = keys[i]
+  end
+  key_count = key_count + #keys
+end
+
+local index = FIRST_SLOT
+while ARGV[index] do
+  local slot, are_small = ARGV[index], ARGV[index + 2] == '1'
+  local count = redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot)
+  -- Splitting a slot costs another batch, so small keys may exceed the limit to avoid that.
+  local fits = key_count + count <= (are_small and 2 * max_keys or max_keys)
+  if key_count > 0 and not fits then
+    break
+  end
+  if count > 0 then
+    add_slot(slot, 'keyway:{' .. ARGV[index + 1] .. '}batch', are_small, fits and count or max_keys)
+  end
+  if too_large > 0 or bytes >= max_bytes or not fits then
+    break
+  end
+  index = index + 3
+  if key_count >= max_keys then
+    break
+  end
+end
+return { tonumber(ARGV[index] or ARGV[index - 3] + 1), bytes, too_large, largest, slots, batch }
