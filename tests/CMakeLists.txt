@@ -26,6 +26,9 @@ if(KEYWAY_TESTS)
     add_test(NAME unit.${short} COMMAND ${name} WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
     set_tests_properties(unit.${short} PROPERTIES LABELS unit)
   endforeach()
+  foreach(name test_failover_plan test_lease_rule)
+    target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease_rule.c)
+  endforeach()
 endif()
 
 # The Raft simulator. It links libraft statically because it calls a function that the shared library does not export.

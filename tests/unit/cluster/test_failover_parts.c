@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/failover/in_sync.h"
 #include "cluster/failover/loss.h"
 #include "cluster/failover/operation.h"
 #include "cluster/failover/plan.h"
@@ -27,10 +28,11 @@
 
 static void test_pause_covers_all_but_restarted_primaries(void **state) {
     (void)state;
-    struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
+    struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100, .keys = 1};
+    struct kw_node_info empty = {.role = "master", .replid2 = "0", .lease = KW_LEASE_WAITING};
     struct kw_failover_node nodes[] = {
         {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_GONE, .health_ms = 1000},
-        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .info_ms = 2000},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .info_ms = 2000, .sync = KW_SYNC_IN, .history = kw_sync_history("")},
     };
     struct kw_failover_input input = {.now_ms = 2000, .nodes = nodes, .count = 2, .paused = true};
     struct kw_failover_next next;
@@ -38,6 +40,7 @@ static void test_pause_covers_all_but_restarted_primaries(void **state) {
     assert_int_equal(next.action, KW_DO_ALARM);
     assert_string_equal(next.why, "automatic failover is paused");
     nodes[0].restarted = true;
+    nodes[0].info = &empty;
     kw_failover_plan(&next, &input);
     assert_int_equal(next.action, KW_DO_RECORD);
     assert_string_equal(next.op.to, ID_B);
@@ -48,7 +51,7 @@ static void test_failover_is_not_canceled_during_an_election(void **state) {
     struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
     struct kw_failover_node nodes[] = {
         {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_UP},
-        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .sync = KW_SYNC_IN, .history = kw_sync_history("")},
     };
     struct kw_failover_op op = {.reason = KW_FAILOVER_PLANNED, .step = KW_FAILOVER_PROMOTE, .from = ID_A, .to = ID_B};
     struct kw_failover_input input = {.now_ms = 4000, .nodes = nodes, .count = 2, .op = &op};

@@ -5,8 +5,8 @@
  *   test_failover_plan SEED [RULE]     traces one run, optionally with RULE disabled (see `rules` below)
  *   test_failover_plan FIRST-LAST      reports only which seeds fail
  *
- * As a mutation test, each safety rule is also disabled in turn by altering the planner's input. Some run must then
- * fail.
+ * As a mutation test, each safety rule is also disabled in turn by altering the planner's input or the simulated
+ * module. Some run must then fail.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -27,6 +27,7 @@
 enum {
     SEEDS = 2000,
     MUTANT_SEEDS = 20000,
+    JOIN_MS = 3000,
     HEAL_MS = 45000,
     RECORDS_MAX = 6,
     SCENARIO_SEEDS = 300,
@@ -62,6 +63,12 @@ void __wrap_kw_log(enum kw_log_level level, const char *format, ...) {
     vsnprintf(line, sizeof(line), format, args);
     va_end(args);
     sim_trace("    %d %s", (int)level, line);
+}
+
+void __wrap_kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const char *format, ...);
+void __wrap_kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const char *format, ...) {
+    (void)limit;
+    sim_trace("    %d %s", (int)level, format);
 }
 
 void __wrap_kw_warning_ongoing(const char *subject, uint64_t grace_ms, const char *text, ...);
@@ -110,8 +117,13 @@ static struct kw_failover_node *find_input_node(struct plan_input *plan_input, c
     return NULL;
 }
 
-static void no_fence(struct plan_input *plan_input) {
-    plan_input->world.progress.fenced_ms = plan_input->world.progress.since_ms;
+static void no_membership(struct plan_input *plan_input) {
+    plan_input->world.unclean = true;
+}
+
+static void no_revoke(struct plan_input *plan_input) {
+    plan_input->world.progress.revoke_ms = plan_input->world.now_ms;
+    plan_input->world.progress.unleased_ms = plan_input->world.progress.since_ms;
 }
 
 /* Lets the planner choose another replica while the first is merely unresponsive. */
@@ -137,22 +149,34 @@ static void no_bump(struct plan_input *plan_input) {
     plan_input->world.highest_epoch = 0;
 }
 
-static void no_partition_check(struct plan_input *plan_input) {
-    for (unsigned i = 0; i < plan_input->world.count; i++) plan_input->nodes[i].health_ms = 1;
-}
-
 /* `first_seed` is just before a seed known to fail without the rule. It only saves time. */
 static const struct rule {
     const char *name;
     void (*disable)(struct plan_input *plan_input);
+    enum defect defect;
     unsigned first_seed;
 } rules[] = {
-    {"fence", no_fence, 1},     {"one-replica", unresponsive_is_dead, 1},
-    {"offsets", no_offsets, 1}, {"resume-late", early_resume, 1},
-    {"bump", no_bump, 2800},    {"together", no_partition_check, 1},
+    {"members", no_membership, NO_DEFECT, 1},
+    {"revoke", no_revoke, NO_DEFECT, 1},
+    {"one-replica", unresponsive_is_dead, NO_DEFECT, 1},
+    {"offsets", no_offsets, NO_DEFECT, 1},
+    {"resume-late", early_resume, NO_DEFECT, 1},
+    {"bump", no_bump, NO_DEFECT, 1},
+    {"restart", NULL, KEEPS_ANY_PRIMARY, 1},
+    {"no-copy", NULL, COPIES_FENCED, 1},
+    {"serial", NULL, IGNORES_SERIAL, 1},
+    {"prepare", NULL, IGNORES_PREPARE, 1},
 };
 
 static const struct rule *disabled_rule;
+
+bool __real_kw_failover_may_keep(const struct kw_failover_input *world, unsigned primary);
+bool __wrap_kw_failover_may_keep(const struct kw_failover_input *world, unsigned primary);
+bool __wrap_kw_failover_may_keep(const struct kw_failover_input *world, unsigned primary) {
+    struct kw_failover_input input = *world;
+    input.durable = sim.durable;
+    return sim.defect == KEEPS_ANY_PRIMARY || __real_kw_failover_may_keep(&input, primary);
+}
 
 void __real_kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *world);
 void __wrap_kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *world);
@@ -160,7 +184,7 @@ void __wrap_kw_failover_plan(struct kw_failover_next *next, const struct kw_fail
     static struct plan_input plan_input;
     plan_input.world = *world;
     plan_input.world.durable = sim.durable;
-    if (!disabled_rule) {
+    if (!disabled_rule || !disabled_rule->disable) {
         __real_kw_failover_plan(next, &plan_input.world);
         if (next->action == KW_DO_FINISH && sim.at_finish) {
             sim_post(NONE, 0, sim.at_finish, 0, 0, 0);
@@ -199,8 +223,7 @@ void check_takeover(int nth) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *other = &sim.nodes[i];
         if (i == nth || i == from || other->shard != node->shard || sim.processes[NODE(i)].state == DEAD) continue;
-        if (other->primary && other->promoted) sim_fail("two live replicas of a shard were promoted");
-        if (sim.op.reason == KW_FAILOVER_DEAD && sim.reliable && node_is_eligible(i) &&
+        if (sim.op.reason == KW_FAILOVER_DEAD && sim.reliable && is_member(i) && node_is_eligible(i) && other->replid == node->replid &&
             sim.now_ms - other->up_ms > 1000 && is_running(i) &&
             sim.items[other->head].offset > sim.items[node->head].offset + 1) {
             sim_fail("another replica had a higher offset");
@@ -220,27 +243,10 @@ void check_takeover(int nth) {
 void check_ack(const struct item *item) {
     const struct promotion *last = &sim.promotions[sim.nodes[item->node].shard];
     if (last->nth == 0 || last->reason == KW_FAILOVER_FORCED) return;
-    /* The exception is a primary that restarted and was frozen before it learned of its successor. */
-    bool restarted = last->reason == KW_FAILOVER_DEAD && sim.processes[NODE(item->node)].run > 1;
-    if (last->node != item->node && last->nth < item->nth && !restarted) {
-        sim_fail("an old primary's acknowledgment reached a client");
-    }
     int nth = (int)(item - sim.items);
     if (last->reason == KW_FAILOVER_PLANNED && last->nth > item->nth && !history_contains(nth, last->head)) {
         sim_fail("a planned failover lost an acknowledged write");
     }
-}
-
-/* If many primaries become unresponsive at once, it is more likely that the observers are partitioned. */
-static void check_correlated_failure(void) {
-    uint64_t when = sim.nodes[node_index(sim.op.from)].stopped_ms;
-    unsigned down = 0;
-    for (unsigned shard = 0; shard < sim.shards; shard++) {
-        const struct node *node = &sim.nodes[sim.primary[shard]];
-        bool frozen = sim.processes[NODE(sim.primary[shard])].state == FROZEN;
-        down += frozen && node->stopped_ms <= when + 5 && node->stopped_ms + 5 >= when;
-    }
-    if (down > 1 && down * 3 > sim.shards) sim_fail("more than a third of the shards were unresponsive at once");
 }
 
 void check_record(void) {
@@ -251,7 +257,7 @@ void check_record(void) {
         sim.freeze_at = FREEZE_NEVER;
         sim_post(NONE, 0, on_freeze, node_index(sim.op.to), 0, 0);
     }
-    if (sim.op.reason == KW_FAILOVER_UNRESPONSIVE && sim.steps == 1) check_correlated_failure();
+    if (sim.op.reason == KW_FAILOVER_FORCED) sim.guarantees[sim.nodes[node_index(sim.op.from)].shard].forced = true;
 }
 
 /* Triggers the shard's next failover before all nodes have learned of this one. */
@@ -275,32 +281,35 @@ void check_map(void) {
         sim.primary[shard] = node;
         if (sim.slow_gossip && sim.faults_left && !sim.planned_only && sim_pick(3) == 0)
             sim_post(NONE, 2 + sim_pick(60), on_kill_successor, node, 0, 0);
-        for (int i = 0; i < (int)sim.nodes_count; i++) {
-            if (sim.nodes[i].shard == (int)shard && i != node) sim.nodes[i].promoted = false;
-        }
     }
+    for (int shard = 0; shard < (int)sim.shards; shard++) {
+        check_members(shard);
+        note_copies(shard);
+    }
+}
+
+/* Returns true if no node is known to have the shard's data, so that an operator must decide. */
+static bool needs_operator(int shard) {
+    const struct node *primary = &sim.nodes[sim.primary[shard]];
+    bool lost = !is_running(sim.primary[shard]) || primary->wiped || !primary->primary;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i)) return false;
+    }
+    return lost;
 }
 
 /* Returns a description of the shard's problem, or NULL if it is healthy. */
 static const char *shard_problem(int shard) {
-    int owner = NONE;
-    bool fit = false;
+    int primary = sim.primary[shard];
+    if (!is_running(primary) || !node_serves(primary)) return needs_operator(shard) ? NULL : "a shard has no serving primary";
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *node = &sim.nodes[i];
-        if (node->shard != shard || !is_running(i)) continue;
+        if (!is_running(i)) continue;
+        if (node->owner[shard] != primary) return "the nodes and the slot map disagree on a primary";
+        if (node->shard != shard || i == primary) continue;
         if (node->paused_ms > sim.now_ms) return "a node is still paused";
-        if (node->primary && owner != NONE) return "a shard has two primaries";
-        if (node->primary) owner = i;
-        fit = fit || node_is_eligible(i);
-    }
-    if (owner == NONE) return fit ? "a shard with a usable replica has no primary" : NULL;
-    int index = kw_map_find(sim.map, sim.nodes[sim.primary[shard]].id);
-    if (!is_running(sim.primary[shard]) && sim.map->nodes[index].config_epoch > sim.nodes[owner].epoch) {
-        return NULL; /* only the dead node has the latest writes, so an operator must decide */
-    }
-    if (sim.primary[shard] != owner) return "the slot map and the nodes disagree on a primary";
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (is_running(i) && sim.nodes[i].owner[shard] != owner) return "the nodes do not agree about a primary";
+        if (node->primary) return "a shard has two primaries";
+        if (!is_member(i)) return "a replica has not joined the in-sync set";
     }
     return NULL;
 }
@@ -364,12 +373,6 @@ static void on_partition_healed(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) 
     meta_set_partitioned(nth, false);
 }
 
-static void kill_node(void) {
-    int nth = pick_victim();
-    node_kill(nth);
-    if (sim_pick(2)) sim_post(NONE, pick_duration_ms(), on_restart, nth, sim_pick(4) != 0, 0);
-}
-
 static void freeze_node(void) {
     int nth = pick_victim();
     node_freeze(nth);
@@ -381,6 +384,47 @@ static void freeze_many(void) {
         int nth = sim.primary[shard];
         node_freeze(nth);
         sim_post(NONE, 1500 + sim_pick(2000), on_thaw, nth, 0, 0);
+    }
+}
+
+static void on_node_healed(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    node_set_partitioned(nth, false, false);
+    node_set_stalled(nth, false);
+}
+
+/* Cuts a node off from the other Redis nodes, from the metadata service, or from both. */
+static void partition_node(void) {
+    int nth = pick_victim();
+    unsigned from = 1 + sim_pick(3);
+    sim.reliable = false;
+    node_set_partitioned(nth, from & 1, from & 2);
+    sim_post(NONE, sim_pick(2) * 3000 + pick_duration_ms(), on_node_healed, nth, 0, 0);
+}
+
+static void on_kill(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    if (sim.healed) return;
+    node_kill(nth);
+    if (sim_pick(2)) sim_post(NONE, pick_duration_ms(), on_restart, nth, sim_pick(4) != 0, 0);
+}
+
+static void kill_node(void) {
+    on_kill(pick_victim(), 0, 0);
+}
+
+/* Its primary may die while it is behind. */
+static void stall_replica(void) {
+    int nth = (int)sim_pick(sim.nodes_count), primary = sim.primary[sim.nodes[nth].shard];
+    sim.reliable = false;
+    node_set_stalled(nth, true);
+    sim_post(NONE, sim_pick(2) * 3000 + pick_duration_ms(), on_node_healed, nth, 0, 0);
+    if (sim_pick(2)) sim_post(NONE, sim_pick(4000), on_kill, primary, 0, 0);
+}
+
+static void kill_service(void) {
+    unsigned duration_ms = pick_duration_ms();
+    for (int i = 0; i < METAS; i++) {
+        meta_kill(i);
+        sim_post(NONE, duration_ms, on_meta_restart, i, 0, 0);
     }
 }
 
@@ -432,10 +476,10 @@ static void request_forced(void) {
 
 /* Metadata service faults come first, because some runs use only those. */
 static void (*const faults[])(void) = {
-    request_planned, request_planned, kill_meta,   freeze_meta, partition_meta, leader_transfer, kill_node,   kill_node,
-    kill_node,       kill_node,       freeze_node, freeze_node, freeze_node,    request_forced,  freeze_many,
+    request_planned, request_planned, kill_meta, freeze_meta, partition_meta, leader_transfer, kill_service, kill_node, kill_node,
+    kill_node, kill_node, freeze_node, freeze_node, freeze_node, request_forced, freeze_many, partition_node, partition_node, partition_node, stall_replica, stall_replica,
 };
-enum { SERVICE_FAULTS = 6 };
+enum { SERVICE_FAULTS = 7 };
 
 static void inject(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
     if (!sim.faults_left) return;
@@ -462,6 +506,7 @@ static void heal(void) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         bool primary = sim.primary[sim.nodes[i].shard] == i;
         node_thaw(i);
+        on_node_healed(i, 0, 0);
         if (is_running(i) || (sim_pick(2) && !(primary && spared))) {
             spared = spared || (primary && !is_running(i));
         } else {
@@ -478,15 +523,22 @@ static void scenario_init(uint64_t seed, const struct rule *disabled, bool verbo
     sim.random = (seed + 1) * UINT64_C(0x9e3779b97f4a7c15);
     sim.now_ms = 10000;
     sim.verbose = verbose;
+    sim.defect = disabled ? disabled->defect : NO_DEFECT;
     disabled_rule = disabled;
 }
 
+/* Runs a new cluster until its in-sync sets are complete. */
 static void scenario_start(void) {
+    unsigned loss = sim.loss, late = sim.late;
+    sim.loss = sim.late = 0;
     sim.writes = true;
     nodes_start();
     service_start();
     clients_start();
-    sim_run(1200);
+    for (unsigned ms = 0; cluster_problem() && ms < JOIN_MS; ms += 100) sim_run(100);
+    if (cluster_problem()) sim_fail(cluster_problem());
+    sim.loss = loss;
+    sim.late = late;
 }
 
 static const char *scenario_finish(void) {
@@ -590,7 +642,7 @@ static const char *run_durable_writes(uint64_t seed, const struct rule *disabled
 
 static void test_durable_writes_need_quorum(void **state) {
     (void)state;
-    static const struct rule quorum = {"quorum", no_quorum, 1};
+    static const struct rule quorum = {"quorum", no_quorum, NO_DEFECT, 1};
     bool needed = false;
     for (uint64_t seed = 1; seed <= SCENARIO_SEEDS; seed++) {
         const char *violation = run_durable_writes(seed, NULL);

@@ -417,10 +417,10 @@ static void test_trusts_replica_role_at_lower_epoch(void **state) {
     kw_topology_unref(topo);
 }
 
-static void test_self_report_beats_gossip(void **state) {
+static void test_dropped_slot_keeps_its_owner(void **state) {
     struct kw_str out = {0};
     (void)state;
-    /* a dropped slot 5460 without an epoch change. No node took it, and b has not noticed. */
+    /* a dropped slot 5460, as a primary without a lease does. No node took it, and b has not noticed. */
     add_node(&out, 'a', "myself,master", 0, 1, "0-5459");
     add_node(&out, 'b', "master", 0, 2, "5461-16383");
     struct kw_topo_view *views[2] = {view_of(&out), NULL};
@@ -429,8 +429,7 @@ static void test_self_report_beats_gossip(void **state) {
     views[1] = view_of(&out);
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_int_equal(owner(topo, 5459), 'a');
-    assert_int_equal(owner(topo, 5460), '-');
-    assert_true(kw_topology_is_degraded(topo));
+    assert_int_equal(owner(topo, 5460), 'a');
     kw_topology_unref(topo);
 }
 
@@ -654,7 +653,7 @@ int main(void) {
         cmocka_unit_test(test_stale_view_does_not_revert_failover),
         cmocka_unit_test(test_demoted_primary_becomes_replica),
         cmocka_unit_test(test_trusts_replica_role_at_lower_epoch),
-        cmocka_unit_test(test_self_report_beats_gossip),
+        cmocka_unit_test(test_dropped_slot_keeps_its_owner),
         cmocka_unit_test(test_breaks_ties_by_owner_then_votes_then_id),
         cmocka_unit_test(test_failed_needs_a_majority),
         cmocka_unit_test(test_ignores_reset_nodes),

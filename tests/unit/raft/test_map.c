@@ -58,6 +58,13 @@ static struct kw_map *even_map(unsigned shards, uint64_t version) {
     return map;
 }
 
+static void set_random_place(struct kw_map_node *node) {
+    if (node->primary || node->primary_index < 0) return;
+    node->sync = (enum kw_sync)(KW_SYNC_OUT + pick(3));
+    node->history = node->sync == KW_SYNC_IN ? seed : 0;
+    node->left_ms = node->sync != KW_SYNC_IN && pick(2) ? seed | 1 : 0;
+}
+
 static int random_primary(const struct kw_map *map) {
     for (int tries = 0; tries < 50; tries++) {
         int index = (int)pick(map->node_count);
@@ -81,6 +88,7 @@ static struct kw_map *random_map(uint64_t version) {
         node->failed = pick(5) == 0;
         node->config_epoch = pick(100);
         if (!node->primary) node->primary_index = random_primary(map);
+        set_random_place(node);
     }
     int owner = -1;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && count > 0; slot++) {
@@ -100,6 +108,7 @@ static struct kw_map *changed_map(const struct kw_map *from, uint64_t version) {
         struct kw_map_node *node = &map->nodes[pick(map->node_count)];
         node->failed = !node->failed;
         node->config_epoch += pick(2);
+        set_random_place(node);
     }
     for (uint32_t n = pick(6), to; n > 0 && map->node_count > 0; n--) {
         unsigned first = pick(KW_SLOT_COUNT - 20);
@@ -205,7 +214,7 @@ static void test_rejects_invalid_maps(void **state) {
         {HEAD, 1, ' ', KW_EPROTOCOL},                   /* space in an ID */
         {HEAD + 39, 1, '9', KW_EPROTOCOL},              /* unsorted IDs */
         {HEAD + 39, 1, '2', KW_EPROTOCOL},              /* duplicate ID */
-        {HEAD + 40, 1, 4, KW_EPROTOCOL},                /* unknown node flag */
+        {HEAD + 40, 1, 33, KW_EPROTOCOL},               /* unknown node flag */
         {HEAD + 40, 1, 0, KW_EPROTOCOL},                /* slot owner is not a primary */
         {HEAD + 41, 2, 0, KW_EPROTOCOL},                /* port 0 */
         {HEAD + 43, 2, 2, KW_EPROTOCOL},                /* primary replicates another node */
@@ -397,7 +406,11 @@ static void test_text_round_trip(void **state) {
         struct kw_map *map = random_map(i);
         if (map->node_count > 0) {
             struct kw_str text = {0};
-            for (unsigned j = 0; j < map->node_count; j++) map->nodes[j].failed = false; /* needs a quorum */
+            for (unsigned j = 0; j < map->node_count; j++) {
+                map->nodes[j].failed = false;     /* needs a quorum */
+                map->nodes[j].sync = KW_SYNC_OUT; /* only the leader knows the sets */
+                map->nodes[j].history = map->nodes[j].left_ms = 0;
+            }
             kw_map_nodes_text(&text, map, pick(map->node_count));
             struct kw_map *read = map_of_text(text.data, text.len);
             assert_true(kw_map_equal(map, read));
@@ -577,6 +590,35 @@ static void test_promote_demotes_old_primary_at_new_epoch(void **state KW_UNUSED
     kw_map_unref(map);
 }
 
+static void test_promotion_keeps_the_other_members(void **state KW_UNUSED) {
+    struct kw_map *map = even_map(2, 5);
+    for (unsigned i = 2; i < 4; i++) {
+        map->nodes[i].primary_index = 0;
+        map->nodes[i].sync = KW_SYNC_IN;
+        map->nodes[i].history = 77;
+    }
+    struct kw_map *fresh = kw_map_promote(map, 0, 2, 9, true);
+    assert_true(fresh->nodes[0].sync <= KW_SYNC_OUT);
+    assert_true(fresh->nodes[2].sync == KW_SYNC_OUT && fresh->nodes[2].history == 0);
+    assert_true(fresh->nodes[3].sync == KW_SYNC_IN && fresh->nodes[3].history == 77);
+    assert_round_trip(fresh);
+    kw_map_unref(fresh);
+    kw_map_unref(map);
+}
+
+static void test_equality_covers_the_in_sync_set(void **state KW_UNUSED) {
+    static const struct kw_map_node places[] = {{.sync = KW_SYNC_OUT}, {.sync = KW_SYNC_OUT, .left_ms = 1}, {.sync = KW_SYNC_JOINING}, {.sync = KW_SYNC_IN, .history = 1}, {.sync = KW_SYNC_IN, .history = 2}};
+    struct kw_map *maps[KW_ARRAY_LEN(places)];
+    for (size_t i = 0; i < KW_ARRAY_LEN(places); i++) {
+        maps[i] = even_map(1, 5);
+        maps[i]->nodes[1].sync = places[i].sync;
+        maps[i]->nodes[1].history = places[i].history;
+        maps[i]->nodes[1].left_ms = places[i].left_ms;
+        for (size_t other = 0; other < i; other++) assert_false(kw_map_equal(maps[i], maps[other]));
+    }
+    for (size_t i = 0; i < KW_ARRAY_LEN(places); i++) kw_map_unref(maps[i]);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_map_round_trip),
@@ -594,6 +636,8 @@ int main(void) {
         cmocka_unit_test(test_detects_shared_nodes),
         cmocka_unit_test(test_out_of_memory_leaks_nothing),
         cmocka_unit_test(test_promote_demotes_old_primary_at_new_epoch),
+        cmocka_unit_test(test_promotion_keeps_the_other_members),
+        cmocka_unit_test(test_equality_covers_the_in_sync_set),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,11 +1,9 @@
 /*
  * Simulated proxies, each with a client that writes to every shard. A proxy follows the slot map or the nodes,
- * whichever has the higher epoch. It disconnects from a fenced primary at some point within the lease, so that later
- * replies reach no client.
+ * whichever has the higher epoch. It disconnects from a fenced primary, but the request may reach it seconds late.
  */
 #include <string.h>
 
-#include "cluster/topology/lease.h"
 #include "sim_events.h"
 
 static event_fn write_next;
@@ -85,7 +83,7 @@ static void on_map_push(int nth, int shard, uint64_t epoch) {
 }
 
 static uint64_t push_delay_ms(void) {
-    if (sim_chance(sim.loss)) return sim_pick(kw_lease_ms(0) - 100);
+    if (sim_chance(sim.loss)) return sim_pick(4000);
     return sim_chance(50) ? sim_pick(1000) : 1 + sim_pick(8);
 }
 

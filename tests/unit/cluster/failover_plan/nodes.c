@@ -3,8 +3,8 @@
  *
  * On TAKEOVER, a replica unilaterally takes an epoch above all that it knows. The other nodes learn of it within
  * milliseconds, follow it and resynchronize. A frozen node learns of it only after serving the requests in its sockets.
- * Paused writes run when the pause ends, and a demoted node applies nothing until then. A restarted primary serves
- * after two seconds, and its replicas eventually lose the data that it had not saved.
+ * Paused writes run when the pause ends, and a demoted node applies nothing until then. Every node has an
+ * append-only file, so a restart loses the replication ID, and either all of the data or none of it.
  */
 #include <stdio.h>
 #include <string.h>
@@ -29,7 +29,9 @@ static int item_new(int before, int node) {
     sim.items[nth] = (struct item){.before = before,
                                    .offset = before < 0 ? 0 : sim.items[before].offset + 1,
                                    .node = node,
+                                   .replid = node_at(node)->replid,
                                    .at_ms = sim.now_ms,
+                                   .running_ms = sim.now_ms - node_at(node)->frozen_ms,
                                    .nth = ++sim.count};
     return sim.item_count++;
 }
@@ -39,9 +41,29 @@ bool history_contains(int item, int head) {
     return head == item;
 }
 
+bool nodes_are_connected(int one, int other) {
+    return node_at(one)->cut_off == node_at(other)->cut_off;
+}
+
+/* A replica that has not synced since its restart has no offset. */
+unsigned node_offset(int nth) {
+    const struct node *node = node_at(nth);
+    return !node->primary && node->restarted ? 0 : sim.items[node->head].offset;
+}
+
+unsigned node_replid(int nth) {
+    return node_at(nth)->misdirected ? UINT16_MAX : node_at(nth)->replid;
+}
+
+static void forget_history(int nth) {
+    node_at(nth)->replid = ++sim.replids;
+    node_at(nth)->replid2 = 0;
+}
+
 void node_catch_up(int nth) {
     struct node *node = node_at(nth);
     if (node->primary || !node->linked || state_of(nth) != RUNNING || node->paused_ms > sim.now_ms) return;
+    if (node->stalled || !nodes_are_connected(nth, node->master)) return;
     int head = node_at(node->master)->head;
     while (head > node->head && sim.items[head].at_ms + node->lag_ms > sim.now_ms) head = sim.items[head].before;
     node->head = head;
@@ -69,7 +91,7 @@ static void disconnect_replicas(int master) {
 static void sync_done(int nth, int master, uint64_t began) {
     struct node *node = node_at(nth);
     if (node->primary || node->master != master || !node->syncing || node->link_down_ms != began) return;
-    if (state_of(master) == DEAD) {
+    if (state_of(master) == DEAD || !nodes_are_connected(nth, master)) {
         unlink_replica(nth);
         sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
         return;
@@ -79,16 +101,18 @@ static void sync_done(int nth, int master, uint64_t began) {
         sim_post(NODE(nth), 1 + sim_pick(30), sync_done, nth, master, began);
         return;
     }
-    node->syncing = node->loading = false;
+    node->syncing = node->loading = node->wiped = node->restarted = false;
     node->head = node_at(master)->head;
+    node->replid = node_at(master)->replid;
+    node->replid2 = 0;
     node->linked = true;
 }
 
-/* The primary waits a few seconds for other replicas before a full sync. The replica keeps its old data until then. */
+/* The primary may wait for other replicas before a full sync. The replica keeps its old data until then. */
 static void sync_begin(int nth, int master, uint64_t began) {
     struct node *node = node_at(nth);
     if (node->primary || node->master != master || node->linked || node->syncing || node->link_down_ms != began) return;
-    if (state_of(master) == DEAD || !node_at(master)->primary) {
+    if (state_of(master) == DEAD || !node_at(master)->primary || node_at(master)->replid != node->sync_replid) {
         sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
         return;
     }
@@ -98,13 +122,20 @@ static void sync_begin(int nth, int master, uint64_t began) {
 
 static void link_up(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     struct node *node = node_at(nth);
+    const struct node *master = node_at(node->master);
     if (node->primary || node->linked || node->syncing) return;
-    if (state_of(node->master) != RUNNING || !node_at(node->master)->primary || node->paused_ms > sim.now_ms) {
+    bool continues = node->replid == master->replid ||
+                     (node->replid == master->replid2 && sim.items[node->head].offset < master->second_offset);
+    if (state_of(node->master) != RUNNING || !master->primary || node->paused_ms > sim.now_ms ||
+        !nodes_are_connected(nth, node->master) || !lease_allows_copy(node->master)) {
         sim_post(NODE(nth), 5 + sim_pick(300), link_up, nth, 0, 0);
-    } else if (history_contains(node->head, node_at(node->master)->head)) {
+    } else if (continues) {
+        if (node->replid != master->replid) node->replid2 = node->replid;
+        node->replid = master->replid;
         node->linked = true;
     } else {
-        sim_post(NODE(nth), 5000 + sim_pick(1000), sync_begin, nth, node->master, node->link_down_ms);
+        node->sync_replid = master->replid;
+        sim_post(NODE(nth), sim_pick(sim_pick(4) ? 100 : 5000), sync_begin, nth, node->master, node->link_down_ms);
     }
 }
 
@@ -113,7 +144,9 @@ static void link_up(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
 static event_fn on_gossip;
 
 static void send_gossip(int to, int nth, int shard, uint64_t in_ms) {
-    sim_post(NODE(to), in_ms, on_gossip, to, shard | node_at(nth)->owner[shard] << 8, node_at(nth)->owner_epoch[shard]);
+    const struct node *node = node_at(nth);
+    if (nodes_are_connected(nth, to) && node->owner_epoch[shard])
+        sim_post(NODE(to), in_ms, on_gossip, to, shard | node->owner[shard] << 8 | nth << 16, node->owner_epoch[shard]);
 }
 
 static void broadcast_gossip(int nth) {
@@ -131,9 +164,36 @@ static void claim(int nth, uint64_t epoch) {
     broadcast_gossip(nth);
 }
 
+bool node_has_slots(int nth) {
+    const struct node *node = node_at(nth);
+    return node->primary && node->owner[node->shard] == nth && !node->dropped;
+}
+
+/* The slots are then unassigned in the node's own view, so that any claim wins them. */
+void node_drop_slots(int nth) {
+    struct node *node = node_at(nth);
+    if (!node_has_slots(nth)) return;
+    sim_trace("  node %d drops its slots", nth);
+    node->dropped = true;
+    node->owner_epoch[node->shard] = 0;
+}
+
+void node_restore_slots(int nth) {
+    struct node *node = node_at(nth);
+    node->dropped = false;
+    if (!node->primary || node->owner[node->shard] != nth) return;
+    node->owner[node->shard] = nth;
+    node->owner_epoch[node->shard] = node->epoch;
+}
+
 /* Resolves an epoch collision: the primary with the smaller ID takes a new epoch. */
 static void resolve_collision(int nth, int a KW_UNUSED, uint64_t epoch) {
-    if (node_at(nth)->primary && node_at(nth)->epoch == epoch) claim(nth, node_at(nth)->current_epoch + 1);
+    struct node *node = node_at(nth);
+    lease_enforce(nth);
+    if (!node->primary || node->epoch != epoch) return;
+    node->epoch = ++node->current_epoch;
+    lease_enforce(nth);
+    if (node_has_slots(nth)) claim(nth, node->epoch);
 }
 
 static void follow(int nth, int master) {
@@ -147,21 +207,25 @@ static void follow(int nth, int master) {
     }
     node->primary = false;
     node->master = master;
+    lease_change_role(nth);
     sim_post(NODE(nth), 2 + sim_pick(6), link_up, nth, 0, 0);
 }
 
 static void on_gossip(int nth, int message, uint64_t epoch) {
     struct node *node = node_at(nth);
-    int shard = message & 0xff, owner = message >> 8;
+    int shard = message & 0xff, owner = message >> 8 & 0xff, sender = message >> 16;
+    lease_enforce(nth);
     if (epoch > node->current_epoch) node->current_epoch = epoch;
     if (node->primary && owner != nth && epoch == node->epoch && strcmp(node->id, node_at(owner)->id) < 0) {
         sim_post(NODE(nth), shard == node->shard ? 900 + sim_pick(3000) : sim_pick(1000), resolve_collision, nth, 0,
                  epoch);
     }
-    if (epoch <= node->owner_epoch[shard]) return;
+    /* Other nodes correct only a node that claims slots. */
+    bool slotless = shard == node->shard && node->primary && !node_has_slots(nth);
+    if (epoch <= node->owner_epoch[shard] || (slotless && sender != owner)) return;
     node->owner[shard] = owner;
     node->owner_epoch[shard] = epoch;
-    if (shard != node->shard || owner == nth) return;
+    if (shard != node->shard || owner == nth || slotless) return;
     node->epoch = epoch;
     if (node->primary || node->master != owner) follow(nth, owner);
 }
@@ -182,14 +246,25 @@ static void gossip(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
 
 /* ---- Commands from clients and the leader */
 
+static bool accepts_writes(int nth) {
+    return node_has_slots(nth) && sim.now_ms >= node_at(nth)->serves_ms && !lease_is_missing(nth);
+}
+
+bool node_serves(int nth) {
+    return state_of(nth) != DEAD && accepts_writes(nth) && node_at(nth)->paused_ms <= sim.now_ms;
+}
+
 void node_write(int nth, int proxy, uint64_t link) {
     struct node *node = node_at(nth);
-    if (!node->primary || sim.now_ms < node->serves_ms) {
+    lease_enforce(nth);
+    if (!accepts_writes(nth)) {
         sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth | 1 << 16, link);
     } else if (node->paused_ms > sim.now_ms) {
         node->held[proxy] = link;
     } else {
         node->head = item_new(node->head, nth);
+        sim.items[node->head].write = true;
+        check_write(nth);
         sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth, link | (uint64_t)node->head << 32);
     }
 }
@@ -211,12 +286,27 @@ static const char *take_over(int nth) {
     node_catch_up(nth);
     check_takeover(nth);
     unlink_replica(nth);
-    node->primary = node->promoted = true;
+    node->primary = true;
     node->serves_ms = 0;
+    node->replid2 = node->replid;
+    node->replid = ++sim.replids;
+    node->second_offset = sim.items[node->head].offset + 1;
+    sim.guarantees[node->shard].disturbed = true;
+    lease_change_role(nth);
     claim(nth, node->current_epoch + 1);
     sim.promotions[node->shard] = (struct promotion){nth, node->head, ++sim.count, sim.op.reason};
     sim_trace("  node %d is promoted, epoch %llu, offset %u", nth, (unsigned long long)node->epoch,
               sim.items[node->head].offset);
+    check_exclusion(nth);
+    return NULL;
+}
+
+static const char *rejoin(int nth, int successor) {
+    struct node *node = node_at(nth);
+    if (!node->primary || node_has_slots(nth)) return "ERR it is no primary without slots";
+    follow(nth, successor);
+    forget_history(nth);
+    node->head = item_new(-1, nth);
     return NULL;
 }
 
@@ -226,12 +316,17 @@ static void bump(int nth) {
     bool highest = true;
     for (int shard = 0; shard < (int)sim.shards; shard++) highest = highest && node->owner_epoch[shard] <= node->epoch;
     if (highest || !node->primary) return;
-    node->epoch = node->owner_epoch[node->shard] = ++node->current_epoch;
+    node->epoch = ++node->current_epoch;
+    lease_enforce(nth);
+    if (node_has_slots(nth)) node->owner_epoch[node->shard] = node->epoch;
 }
 
-const char *node_run(int nth, enum command command) {
+const char *node_run(int nth, const struct request *request, long long *result) {
     struct node *node = node_at(nth);
-    switch (command) {
+    uint64_t now = lease_enforce(nth);
+    if (request->expiry_ms && now > request->expiry_ms) return "ERR too late";
+    if (request->command >= CMD_GRANT) return lease_run(nth, request, result);
+    switch (request->command) {
     case CMD_PAUSE:
         if (node->paused_ms < sim.now_ms + PAUSED_MS) node->paused_ms = sim.now_ms + PAUSED_MS;
         sim_post(NODE(nth), PAUSED_MS, release, nth, 0, 0);
@@ -240,9 +335,9 @@ const char *node_run(int nth, enum command command) {
         node->paused_ms = 0;
         release(nth, 0, 0);
         break;
-    case CMD_TAKEOVER: return take_over(nth);
+    case CMD_TAKEOVER: return request->run == sim.processes[NODE(nth)].run ? take_over(nth) : "ERR restarted";
     case CMD_BUMP: bump(nth); break;
-    case CMD_REJOIN: return "ERR it is no primary without slots"; /* in this model, every primary has slots */
+    case CMD_REJOIN: return rejoin(nth, node_index(request->ids[0].bytes));
     default: break;
     }
     return NULL;
@@ -256,10 +351,15 @@ void node_info(int nth, struct kw_node_info *info) {
     struct node *node = node_at(nth);
     node_catch_up(nth);
     if (node->primary && sim_chance(100)) node->head = item_new(node->head, nth); /* a replication PING */
-    *info = (struct kw_node_info){.link_down_s = -1, .priority = 100, .offset = sim.items[node->head].offset};
+    *info = (struct kw_node_info){.link_down_s = -1, .priority = 100, .offset = node_offset(nth)};
+    info->keys = node->wiped ? 0 : sim.items[node->head].offset;
+    info->aof_enabled = 1;
+    info->second_offset = node->second_offset;
+    lease_info(nth, info);
     info->time_us = (long long)node_clock_ms(nth) * 1000;
     snprintf(info->run_id, sizeof(info->run_id), "%u", sim.processes[NODE(nth)].run);
-    snprintf(info->replid, sizeof(info->replid), "%d", node->misdirected ? node->shard + 1 : node->shard);
+    snprintf(info->replid, sizeof(info->replid), "%u", node_replid(nth));
+    snprintf(info->replid2, sizeof(info->replid2), "%u", node->replid2);
     memcpy(info->role, node->primary ? "master" : "slave", node->primary ? 7 : 6);
     if (node->primary) return;
     memcpy(info->link, node->linked ? "up" : "down", node->linked ? 3 : 5);
@@ -287,12 +387,35 @@ int node_confirmed(int primary, unsigned count) {
 
 /* ---- Lifecycle */
 
+/* Brings the shard's replication up to date before a fault changes it. */
+static void disturb(int nth) {
+    sim.guarantees[node_at(nth)->shard].disturbed = true;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (node_at(i)->shard == node_at(nth)->shard) node_catch_up(i);
+    }
+}
+
+void node_set_stalled(int nth, bool stalled) {
+    if (node_at(nth)->stalled == stalled) return;
+    sim_trace("* node %d %s", nth, stalled ? "stalls" : "replicates again");
+    disturb(nth);
+    node_at(nth)->stalled = stalled;
+}
+
+void node_set_partitioned(int nth, bool cut_off, bool hidden) {
+    struct node *node = node_at(nth);
+    if (node->cut_off == cut_off && node->hidden == hidden) return;
+    sim_trace("* node %d reaches %s Redis nodes and %s metadata nodes", nth, cut_off ? "no" : "the", hidden ? "no" : "the");
+    disturb(nth);
+    service_mark_last_reply(nth);
+    node->cut_off = cut_off;
+    node->hidden = hidden;
+    service_notify(nth);
+}
+
 static void stop(int nth) {
     struct node *node = node_at(nth);
-    node_catch_up(nth);
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (!node_at(i)->primary && node_at(i)->master == nth) node_catch_up(i);
-    }
+    disturb(nth);
     node->up_ms = UINT64_MAX;
     node->stopped_ms = sim.now_ms;
     service_mark_last_reply(nth);
@@ -310,6 +433,7 @@ void node_thaw(int nth) {
     if (state_of(nth) != FROZEN) return;
     sim_trace("* node %d thaws", nth);
     node_at(nth)->up_ms = sim.now_ms;
+    node_at(nth)->frozen_ms += sim.now_ms - node_at(nth)->stopped_ms;
     sim_thaw(NODE(nth), on_gossip, 3 + sim_pick(87));
     service_notify(nth);
 }
@@ -317,8 +441,6 @@ void node_thaw(int nth) {
 void node_kill(int nth) {
     struct node *node = node_at(nth);
     if (state_of(nth) == DEAD) return;
-    /* A node that is known to be dead may be replaced, even if it restarts. */
-    node->promoted = false;
     if (sim.promotions[node->shard].node == nth) sim.promotions[node->shard].nth = 0;
     sim_trace("* node %d dies%s", nth, node->primary ? ", a primary" : "");
     stop(nth);
@@ -339,8 +461,15 @@ void node_restart(int nth, bool with_data) {
     sim.processes[NODE(nth)].state = RUNNING;
     node->up_ms = sim.now_ms;
     node->link_down_ms = 0;
+    node->restarted = !node->primary;
     node->serves_ms = sim.now_ms + REJOIN_MS;
-    if (!with_data) node->head = item_new(-1, nth);
+    forget_history(nth);
+    if (!with_data) {
+        node->head = item_new(-1, nth);
+        node->wiped = true;
+        note_copies(node->shard);
+    }
+    lease_start(nth);
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         int from = (int)sim_pick(sim.nodes_count);
         if (from != nth && state_of(from) == RUNNING) send_gossip(nth, from, shard, 5 + sim_pick(15));
@@ -369,7 +498,7 @@ void nodes_start(void) {
     sim.nodes_count = 0;
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         int primary = (int)sim.nodes_count, head = item_new(-1, primary);
-        unsigned size = 2 + sim_pick(3);
+        unsigned size = 2 + sim_pick(SHARD_NODES_MAX - 1), replid = ++sim.replids;
         for (unsigned i = 0; i < size; i++) {
             *node_at((int)sim.nodes_count) = (struct node){.shard = shard,
                                                            .primary = i == 0,
@@ -377,6 +506,7 @@ void nodes_start(void) {
                                                            .epoch = (uint64_t)shard + 1,
                                                            .current_epoch = sim.shards,
                                                            .head = head,
+.replid = replid,
                                                            .lag_ms = sim_pick(4) ? sim_pick(4) : sim_pick(100),
                                                            .linked = i > 0,
                                                            .link_down_ms = 0};
@@ -384,6 +514,7 @@ void nodes_start(void) {
             sim.nodes_count++;
         }
         sim.primary[shard] = primary;
+        sim.guarantees[shard].last_write = head;
     }
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         for (int shard = 0; shard < (int)sim.shards; shard++) {
@@ -392,5 +523,6 @@ void nodes_start(void) {
         }
     }
     assign_ids();
+    for (int i = 0; i < (int)sim.nodes_count; i++) lease_start(i);
     sim_post(NONE, 500, gossip, 0, 0, 0);
 }

@@ -20,7 +20,7 @@
 #include "raft/store/node.h"
 #include "sim_events.h"
 
-enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 512, WAITERS_MAX = 8, LOG_MAX = 512 };
+enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 1024, WAITERS_MAX = 8, LOG_MAX = 1024 };
 
 /* ---- Fake Raft node and prober */
 
@@ -28,6 +28,7 @@ enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 512, 
 struct peer_state {
     struct kw_probe probe;
     bool watched, linked, refused;
+    bool broken;  /* the connection has lost a command, so it delivers no later one */
     unsigned run; /* of the connected process */
     uint64_t last_reply_ms, added_ms, restarted_ms;
     uint64_t to_ms, from_ms; /* last delivery times, which keep messages in order */
@@ -54,7 +55,7 @@ struct kw_raft_node {
     struct kw_prober prober;
     struct kw_str vote;
     uint64_t fenced[PROXIES]; /* operation version that each proxy has acknowledged */
-    struct waiter read;
+    struct waiter reads[WAITERS_MAX];
 };
 
 static struct kw_raft_node metas[METAS];
@@ -316,25 +317,26 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *
 }
 
 /* Completes a linearizable read after a round trip to a quorum. */
-static void on_read(int nth, int round, uint64_t b KW_UNUSED) {
-    struct waiter read = metas[nth].read;
+static void on_read(int nth, int round, uint64_t slot) {
+    struct waiter read = metas[nth].reads[slot];
     bool leads = sim.leader == nth;
-    if (!read.done) return;
     if (!leads && round == 0) {
-        sim_post(META(nth), sim_pick(300), on_read, nth, 1, 0);
+        sim_post(META(nth), sim_pick(300), on_read, nth, 1, slot);
         return;
     }
-    metas[nth].read.done = NULL;
+    metas[nth].reads[slot].done = NULL;
     if (leads && apply(&metas[nth], NULL)) sim_post(META(nth), 0, catch_up, nth, 1, 0);
     read.done(read.ctx, leads ? 0 : KW_ENOTLEADER, NULL);
 }
 
 int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
 int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
+    unsigned slot = 0;
     if (!raft_node->leads) return KW_ENOTLEADER;
-    KW_ASSERT(!raft_node->read.done);
-    raft_node->read = (struct waiter){done, ctx};
-    sim_post(META(raft_node->nth), sim_delay_ms(), on_read, raft_node->nth, 0, 0);
+    while (slot < WAITERS_MAX && raft_node->reads[slot].done) slot++;
+    KW_ASSERT(slot < WAITERS_MAX);
+    raft_node->reads[slot] = (struct waiter){done, ctx};
+    sim_post(META(raft_node->nth), sim_delay_ms(), on_read, raft_node->nth, 0, slot);
     return 0;
 }
 
@@ -402,16 +404,15 @@ struct call {
     kw_control_link_reply_fn *fn;
     void *ctx;
     const char *error;
+    long long result;
     struct kw_node_info info;
     struct kw_str text;
 };
 
-/* The preconditions of each TAKEOVER, indexed by call serial number. */
-enum { GUARDS = 4096 };
-static struct guard {
-    uint64_t expiry_ms; /* by the node's clock */
-    unsigned run;
-} guards[GUARDS];
+/* The arguments of recent commands, which may outlive their calls. The first entry is INFO. */
+enum { REQUESTS = 4096 };
+static struct request requests[REQUESTS];
+static unsigned request_count;
 
 static struct call calls[CALLS_MAX];
 static unsigned serial;
@@ -420,10 +421,14 @@ static struct peer_state *peer_state_of(int meta, int node) {
     return &metas[meta].prober.peer_states[node];
 }
 
+static bool is_partitioned(int meta, int node) {
+    return metas[meta].partitioned || sim.nodes[node].hidden;
+}
+
 static bool is_reachable(int meta, int node) {
     const struct peer_state *peer_state = peer_state_of(meta, node);
     const struct process *process = &sim.processes[NODE(node)];
-    return peer_state->linked && !metas[meta].partitioned && process->state == RUNNING &&
+    return peer_state->linked && !is_partitioned(meta, node) && process->state == RUNNING &&
            peer_state->run == process->run;
 }
 
@@ -455,7 +460,9 @@ static void complete_call(struct call *call, bool lost) {
     if (call->command != CMD_INFO) {
         reply.str = call->error ? (char *)(uintptr_t)call->error : call->text.data ? call->text.data : (char[]){"OK"};
         reply.len = call->text.len;
-        call->fn(call->ctx, lost ? NULL : &reply);
+        reply.integer = call->result;
+        if (call->command == CMD_REVOKE && !call->error) reply.type = REDIS_REPLY_INTEGER;
+        if (call->fn) call->fn(call->ctx, lost ? NULL : &reply);
         return;
     }
     if (call->wanted) peer_state->probe.queried_ms = 0;
@@ -465,12 +472,15 @@ static void complete_call(struct call *call, bool lost) {
         peer_state->restarted_ms = sim.now_ms;
         sim_post(META(call->meta), RESTARTED_MS + sim_pick(50), update_health, call->meta, call->node, 0);
     }
-    if (kw_node_info_is_replica(&call->info)) peer_state->restarted_ms = 0;
+    bool replica = kw_node_info_is_replica(&call->info), unlinked = replica && strcmp(call->info.link, "up") != 0;
+    bool notify = call->wanted || call->info.lease != peer_state->probe.info.lease;
+    if (replica || call->info.lease != KW_LEASE_OFF) peer_state->restarted_ms = 0;
+    if (!unlinked || !peer_state->probe.unlinked_ms) peer_state->probe.unlinked_ms = unlinked ? call->sent_ms : 0;
     peer_state->probe.info = call->info;
     peer_state->probe.info_ms = call->sent_ms;
     peer_state->probe.replied_ms = sim.now_ms;
     update_health(call->meta, call->node, 0);
-    if (call->wanted)
+    if (notify)
         metas[call->meta].prober.options.on_update(metas[call->meta].prober.options.ctx, &peer_state->probe);
 }
 
@@ -479,7 +489,7 @@ static event_fn refresh_link;
 static void lose_link(int meta, int node, uint64_t b KW_UNUSED) {
     struct peer_state *peer_state = peer_state_of(meta, node);
     if (!peer_state->linked) return;
-    peer_state->linked = false;
+    peer_state->linked = peer_state->broken = false;
     for (unsigned i = 0; i < CALLS_MAX; i++) {
         if (calls[i].used && calls[i].meta == meta && calls[i].node == node) complete_call(&calls[i], true);
     }
@@ -503,7 +513,7 @@ static void print_view(struct call *call) {
     unsigned width = KW_SLOT_COUNT / sim.shards, first = (unsigned)node->shard * width;
     kw_str_printf(&call->text, "%s 10.0.0.1:%d@%d myself,%s - 0 0 %llu connected", node->id, 7000 + call->node,
                   17000 + call->node, node->primary ? "master" : "slave", (unsigned long long)node->epoch);
-    if (node->primary) kw_str_printf(&call->text, " %u-%u", first, first + width - 1);
+    if (node_has_slots(call->node)) kw_str_printf(&call->text, " %u-%u", first, first + width - 1);
     kw_str_printf(&call->text, "\n");
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         if (node->owner[shard] == call->node) continue;
@@ -520,23 +530,18 @@ static uint64_t in_order(uint64_t *last_ms) {
     return due - sim.now_ms;
 }
 
-/* Returns the error of the script that guards TAKEOVER, or NULL. */
-static const char *guard_error(int node, unsigned nth) {
-    const struct guard *guard = &guards[nth % GUARDS];
-    if (node_clock_ms(node) > guard->expiry_ms) return "ERR too late";
-    return guard->run != sim.processes[NODE(node)].run ? "ERR restarted" : NULL;
-}
-
 /* The node runs the command even if the caller has stopped waiting for the reply. */
 static void on_command(int nth, int expected, uint64_t message) {
     struct call *call = &calls[nth];
-    int node = (int)(message >> 8);
+    const struct request *request = &requests[message >> 8];
+    int node = (int)(message & 0xff);
     bool awaited = call->used && (int)call->serial == expected;
-    if ((message & 0xff) != CMD_INFO) sim_fault_point();
-    const char *error = (message & 0xff) == CMD_TAKEOVER ? guard_error(node, (unsigned)expected) : NULL;
-    if (!error) error = node_run(node, (enum command)(message & 0xff));
-    if (!awaited) return;
+    long long result = 0;
+    if (request->command != CMD_INFO && request->command != CMD_REVOKE) sim_fault_point();
+    const char *error = node_run(node, request, &result);
+    if (!awaited || is_partitioned(call->meta, node)) return;
     call->error = error;
+    call->result = result;
     kw_str_clear(&call->text);
     if (call->command == CMD_INFO) node_info(node, &call->info);
     if (call->command == CMD_VIEW) print_view(call);
@@ -547,7 +552,9 @@ static void on_command(int nth, int expected, uint64_t message) {
     }
 }
 
-static struct call *call_new(int meta, int node, enum command command) {
+static struct call *call_new(int meta, int node, unsigned request) {
+    struct peer_state *peer_state = peer_state_of(meta, node);
+    enum command command = requests[request].command;
     unsigned nth = 0;
     while (nth < CALLS_MAX && calls[nth].used) nth++;
     KW_ASSERT(nth < CALLS_MAX);
@@ -560,18 +567,18 @@ static struct call *call_new(int meta, int node, enum command command) {
     call->wanted = false;
     call->sent_ms = sim.now_ms;
     sim_post(META(meta), 2 * DOWN_AFTER_MS, on_timeout, (int)nth, (int)serial, 0);
-    if (metas[meta].partitioned) return call;
-    if (command != CMD_INFO && sim_chance(sim.loss)) {
+    peer_state->broken |= is_partitioned(meta, node);
+    if (!peer_state->broken && command != CMD_INFO && sim_chance(sim.loss)) {
+        peer_state->broken = true;
         sim_post(META(meta), sim_delay_ms(), lose_link, meta, node, 0);
-        return call;
     }
-    sim_post(NODE(node), in_order(&peer_state_of(meta, node)->to_ms), on_command, (int)nth, (int)serial,
-             (uint64_t)command | (uint64_t)node << 8);
+    if (!peer_state->broken)
+        sim_post(NODE(node), in_order(&peer_state->to_ms), on_command, (int)nth, (int)serial, (unsigned)node | request << 8);
     return call;
 }
 
 static void poll_info(int meta, int node, uint64_t again) {
-    if (peer_state_of(meta, node)->watched && peer_state_of(meta, node)->linked) call_new(meta, node, CMD_INFO);
+    if (peer_state_of(meta, node)->watched && peer_state_of(meta, node)->linked) call_new(meta, node, 0);
     if (again) sim_post(META(meta), INFO_MS, poll_info, meta, node, 1);
 }
 
@@ -580,18 +587,21 @@ static void refresh_link(int meta, int node, uint64_t b KW_UNUSED) {
     struct peer_state *peer_state = peer_state_of(meta, node);
     const struct process *process = &sim.processes[NODE(node)];
     if (!peer_state->watched) return;
-    if (!metas[meta].partitioned && (process->state == DEAD || peer_state->run != process->run))
+    bool open = !is_partitioned(meta, node);
+    if (open && (process->state == DEAD || peer_state->run != process->run || peer_state->broken))
         lose_link(meta, node, 0);
-    if (!metas[meta].partitioned && process->state == DEAD) {
+    if (open && process->state == DEAD) {
         peer_state->refused = true;
         peer_state->probe.info_ms = 0;
-    } else if (!metas[meta].partitioned && process->state == RUNNING) {
+    } else if (open && process->state == RUNNING) {
         bool fresh = !peer_state->linked;
         peer_state->linked = true;
         peer_state->run = process->run;
         peer_state->refused = false;
         peer_state->last_reply_ms = sim.now_ms;
         if (fresh) poll_info(meta, node, 0);
+    } else if (!open) {
+        peer_state->refused = false; /* the next connect probe times out */
     }
     update_health(meta, node, 0);
 }
@@ -661,7 +671,7 @@ void __wrap_kw_prober_query(struct kw_prober *prober, const char *id);
 void __wrap_kw_prober_query(struct kw_prober *prober, const char *id) {
     int node = watched(prober, id);
     if (node == NONE || !prober->peer_states[node].linked) return;
-    call_new(prober->owner->nth, node, CMD_INFO)->wanted = true;
+    call_new(prober->owner->nth, node, 0)->wanted = true;
     prober->peer_states[node].probe.queried_ms = sim.now_ms;
 }
 
@@ -670,8 +680,28 @@ static enum command command_of(const char **argv) {
     if (strcmp(argv[1], "PAUSE") == 0) return CMD_PAUSE;
     if (strcmp(argv[1], "UNPAUSE") == 0) return CMD_RESUME;
     if (strcmp(argv[1], "NODES") == 0) return CMD_VIEW;
+    if (strcmp(argv[1], "GRANT") == 0) return CMD_GRANT;
+    if (strcmp(argv[1], "PREPARE") == 0) return CMD_PREPARE;
+    if (strcmp(argv[1], "REVOKE") == 0) return CMD_REVOKE;
+    if (strcmp(argv[1], "OFF") == 0) return CMD_OFF;
     KW_ASSERT(strstr(argv[1], "BUMPEPOCH"));
     return CMD_BUMP;
+}
+
+static void parse_request(struct request *request, int argc, const char **argv) {
+    enum command command = command_of(argv);
+    int first_id = command >= CMD_GRANT ? 2 : argc;
+    *request = (struct request){.command = command};
+    if (strncmp(argv[0], "EVAL", strlen("EVAL")) == 0) request->expiry_ms = strtoull(argv[3], NULL, 10) / 1000;
+    if (command == CMD_TAKEOVER) request->run = (unsigned)strtoul(argv[4], NULL, 10);
+    if (command == CMD_REJOIN) memcpy(request->ids[0].bytes, argv[4], KW_RULE_ID_LEN);
+    if (command == CMD_GRANT) {
+        request->serial = strtoull(argv[first_id++], NULL, 10);
+        request->tag = strtoull(argv[first_id++], NULL, 10);
+        request->epoch = strtoull(argv[first_id++], NULL, 10);
+    }
+    KW_ASSERT(argc - first_id <= SHARD_NODES_MAX);
+    for (int i = first_id; i < argc; i++) memcpy(request->ids[request->id_count++].bytes, argv[i], KW_RULE_ID_LEN);
 }
 
 typedef kw_control_link_reply_fn reply_fn;
@@ -680,17 +710,13 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
                              const size_t *lens) {
     (void)lens;
-    static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN"};
+    static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN", "GRANT", "PREPARE", "REVOKE", "OFF"};
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
-    enum command command = command_of(v);
-    sim_trace("  %d: %s to node %d", to->owner->nth, names[command], node);
-    if (command == CMD_TAKEOVER) {
-        struct guard *guard = &guards[(serial + 1) % GUARDS];
-        guard->expiry_ms = strtoull(v[3], NULL, 10) / 1000;
-        guard->run = (unsigned)strtoul(v[4], NULL, 10);
-    }
-    struct call *call = call_new(to->owner->nth, node, command);
+    unsigned request = 1 + request_count++ % (REQUESTS - 1);
+    parse_request(&requests[request], c, v);
+    sim_trace("  %d: %s to node %d", to->owner->nth, names[requests[request].command], node);
+    struct call *call = call_new(to->owner->nth, node, request);
     call->fn = fn;
     call->ctx = ctx;
     return 0;
@@ -699,6 +725,9 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 void __wrap_kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);
 void __wrap_kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx) {
     for (int i = 0; i < NODES_MAX; i++) prober->peer_states[i].watched = false;
+    for (unsigned i = 0; i < CALLS_MAX; i++) {
+        if (calls[i].used && calls[i].meta == prober->owner->nth) complete_call(&calls[i], true);
+    }
     closed(ctx);
 }
 
@@ -769,18 +798,22 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
 
 /* ---- Observer: reconciles the slot map with the nodes */
 
+/* As in raft/leader/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
+static bool keeps_place(const struct kw_map *map, unsigned index, int owner) {
+    int before = map->nodes[index].primary_index;
+    bool chosen = sim.op_version && strcmp(map->nodes[before].id, sim.op.from) == 0 && strcmp(map->nodes[owner].id, sim.op.to) == 0;
+    return (int)index != owner && (before == owner || chosen);
+}
+
 static struct kw_map *observed(const struct kw_map *map) {
-    struct kw_map *fresh = kw_map_new_try(map->node_count);
-    memcpy(fresh->nodes, map->nodes, map->node_count * sizeof(*map->nodes));
-    memcpy(fresh->owner, map->owner, sizeof(map->owner));
-    fresh->highest_epoch = map->highest_epoch;
+    struct kw_map *fresh = kw_map_clone(map);
     unsigned width = KW_SLOT_COUNT / sim.shards;
     for (unsigned shard = 0; shard < sim.shards; shard++) {
         int owner = map->owner[shard * width];
         uint64_t epoch = map->nodes[owner].config_epoch;
         for (int i = 0; i < (int)sim.nodes_count; i++) {
             const struct node *node = &sim.nodes[i];
-            if (sim.processes[NODE(i)].state != RUNNING || node->owner_epoch[shard] <= epoch) continue;
+            if (sim.processes[NODE(i)].state != RUNNING || node->hidden || node->owner_epoch[shard] <= epoch) continue;
             owner = kw_map_find(map, sim.nodes[node->owner[shard]].id);
             epoch = node->owner_epoch[shard];
         }
@@ -791,6 +824,9 @@ static struct kw_map *observed(const struct kw_map *map) {
             fresh->nodes[i].primary_index = owner;
             fresh->nodes[i].failed = sim.processes[NODE(node)].state != RUNNING;
             if ((int)i == owner) fresh->nodes[i].config_epoch = epoch;
+            if (keeps_place(map, i, owner)) continue;
+            fresh->nodes[i].sync = KW_SYNC_OUT;
+            fresh->nodes[i].history = fresh->nodes[i].left_ms = 0;
         }
         for (unsigned slot = shard * width; slot < (shard + 1) * width; slot++) fresh->owner[slot] = (int16_t)owner;
     }
@@ -819,7 +855,7 @@ static void observe(int a, int b, uint64_t c) {
 static void meta_start(int nth) {
     static const bool enabled = true;
     static const long long down_after_ms = DOWN_AFTER_MS;
-    static const bool keep_lost = false;
+    static const bool disabled = false;
     struct kw_raft_node *raft_node = &metas[nth];
     struct kw_str vote = raft_node->vote;
     memset(raft_node, 0, sizeof(*raft_node));
@@ -832,7 +868,9 @@ static void meta_start(int nth) {
                                           .secret = "",
                                           .enabled = &enabled,
                                           .down_after_ms = &down_after_ms,
-                                          .keep_lost = &keep_lost,
+                                          .keep_lost = &disabled,
+.lease = &enabled,
+.unclean = &disabled,
                                           .fenced = are_fenced,
                                           .ctx = raft_node};
     raft_node->failover = kw_failover_new((uv_loop_t *)(void *)raft_node, &options);
@@ -843,10 +881,10 @@ static void meta_start(int nth) {
 static void meta_stop(int nth) {
     struct kw_raft_node *raft_node = &metas[nth];
     if (!raft_node->failover) return;
-    struct waiter read = raft_node->read;
     kw_failover_close(raft_node->failover, NULL, NULL);
-    if (read.done) read.done(read.ctx, KW_ECLOSED, NULL);
-    for (unsigned i = 0; i < CALLS_MAX; i++) calls[i].used = calls[i].used && calls[i].meta != nth;
+    for (unsigned i = 0; i < WAITERS_MAX; i++) {
+        if (raft_node->reads[i].done) raft_node->reads[i].done(raft_node->reads[i].ctx, KW_ECLOSED, NULL);
+    }
     for (unsigned i = 0; i < batch_count; i++) {
         if (batches[i].meta == nth && batches[i].run == sim.processes[META(nth)].run && batches[i].state != SETTLED) {
             bool sent = batches[i].state == SENT;
@@ -964,7 +1002,7 @@ void service_stop(void) {
     for (unsigned i = 0; i < batch_count; i++) kw_str_deinit(&batches[i].entry);
     for (unsigned i = 0; i < CALLS_MAX; i++) kw_str_deinit(&calls[i].text);
     for (int i = 0; i < METAS; i++) kw_str_deinit(&metas[i].vote);
-    memset(batches, 0, sizeof(batches));
+    memset(batches, 0, batch_count * sizeof(*batches));
     memset(calls, 0, sizeof(calls));
     log_count = batch_count = 0;
     kw_meta_state_free(committed);

@@ -2,8 +2,8 @@
  * The failover simulator: a fake clock, processes that freeze and crash, Redis nodes (nodes.c), proxies with clients
  * (clients.c) and the metadata service (service.c). All state is in the global `sim`.
  *
- * It runs the real failover code (raft/failover/failover.c) with its votes, planner, slot map and state machine. The
- * clock, timers, log, prober and Raft node are fakes.
+ * It runs the real failover code (raft/failover/) with its votes, planner, in-sync sets, slot map and state machine, and
+ * the module's real lease rule (lease.c). The clock, timers, log, prober and Raft node are fakes.
  */
 #ifndef KW_TESTS_FAILOVER_SIM_H
 #define KW_TESTS_FAILOVER_SIM_H
@@ -13,9 +13,11 @@
 
 #include "base/base.h"
 #include "cluster/failover/plan.h"
+#include "module/lease_rule.h"
 #include "raft/state/map.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
+enum { SHARD_NODES_MAX = NODES_MAX / SHARDS_MAX };
 
 /* ---- Time and processes */
 
@@ -51,9 +53,11 @@ void sim_fault_point(void);
 struct item {
     int before;
     unsigned offset;
-    int node; /* the node that executed it */
+    int node;        /* the node that executed it */
+    unsigned replid; /* which that node had */
     uint64_t at_ms, nth;
-    bool acked;
+    uint64_t running_ms; /* at_ms without the time during which that node was frozen */
+    bool write, acked;
 };
 
 struct node {
@@ -66,17 +70,49 @@ struct node {
     uint64_t epoch, current_epoch;
     int head; /* its newest item */
     unsigned lag_ms;
+    unsigned replid, replid2, second_offset;
+    unsigned sync_replid; /* of the primary that has accepted a full sync */
+    bool stalled;         /* a replica that receives no writes, although its link is up */
+    bool cut_off, hidden; /* from the other Redis nodes; from the metadata nodes */
+    bool restarted;       /* as a replica, and it has not synced since */
+    bool wiped;           /* it has restarted without its data, and has neither synced nor served since */
+    bool dropped;         /* the fence has dropped its slots */
+    kw_lease_rule rule;
+    uint64_t granted_tag, granted_epoch;
+    uint64_t fenced_ms; /* by its own clock; 0 if it is not fenced */
+    uint64_t frozen_ms; /* total */
     bool linked, syncing, loading;
     uint64_t link_down_ms;         /* 0: never connected */
     uint64_t serves_ms, paused_ms; /* serves from, paused until */
     uint64_t held[PROXIES];        /* per proxy, the link with a paused write, or 0 */
     uint64_t up_ms;                /* when it last started or thawed */
     uint64_t stopped_ms;           /* when it last died or froze */
-    bool promoted;                 /* ran TAKEOVER, and the map has listed no other primary since */
-    bool misdirected;              /* a replica that reports the replication ID of the next shard */
+    bool misdirected;              /* a replica that reports a foreign replication ID */
 };
 
-enum command { CMD_INFO, CMD_PAUSE, CMD_RESUME, CMD_TAKEOVER, CMD_VIEW, CMD_BUMP, CMD_REJOIN };
+enum command {
+    CMD_INFO,
+    CMD_PAUSE,
+    CMD_RESUME,
+    CMD_TAKEOVER,
+    CMD_VIEW,
+    CMD_BUMP,
+    CMD_REJOIN,
+    CMD_GRANT, /* this and the rest are subcommands of KW.LEASE */
+    CMD_PREPARE,
+    CMD_REVOKE,
+    CMD_OFF,
+};
+
+/* A command with its arguments. */
+struct request {
+    enum command command;
+    uint64_t expiry_ms; /* of a script, by the node's clock; otherwise 0 */
+    unsigned run;       /* the process that TAKEOVER is for */
+    uint64_t serial, tag, epoch;
+    kw_node_id ids[SHARD_NODES_MAX];
+    unsigned id_count;
+};
 
 void nodes_start(void);
 void node_kill(int nth);
@@ -86,8 +122,19 @@ void node_restart(int nth, bool with_data);
 void node_info(int nth, struct kw_node_info *info);
 /* Returns the node's clock, which is skewed. */
 uint64_t node_clock_ms(int nth);
-/* Runs the command. Returns NULL, or an error reply. */
-const char *node_run(int nth, enum command command);
+/* Runs the command. Returns NULL, or an error reply. REVOKE sets `result`. */
+const char *node_run(int nth, const struct request *request, long long *result);
+/* Starts or heals a partition around the node. Nodes that are cut off reach each other, and the proxies reach all. */
+void node_set_partitioned(int nth, bool cut_off, bool hidden);
+void node_set_stalled(int nth, bool stalled);
+bool nodes_are_connected(int one, int other);
+unsigned node_offset(int nth);
+unsigned node_replid(int nth);
+bool node_has_slots(int nth);
+void node_drop_slots(int nth);
+void node_restore_slots(int nth);
+/* Returns true if the node would run a write now. */
+bool node_serves(int nth);
 event_fn node_write; /* a: proxy, b: its link */
 /* Brings `head` up to date. */
 void node_catch_up(int nth);
@@ -95,6 +142,17 @@ bool node_is_eligible(int nth);
 /* Returns the newest item that `count` replicas of the primary have, which is what "durable" acknowledges. */
 int node_confirmed(int primary, unsigned count);
 bool history_contains(int item, int head);
+
+/* ---- The module on a Redis node */
+
+void lease_start(int nth);
+/* Applies or lifts the fence, as the module does in each iteration of the event loop. Returns the node's clock. */
+uint64_t lease_enforce(int nth);
+bool lease_is_missing(int nth);
+bool lease_allows_copy(int nth);
+void lease_change_role(int nth);
+const char *lease_run(int nth, const struct request *request, long long *result);
+void lease_info(int nth, struct kw_node_info *info);
 
 /* ---- Proxies and their clients */
 
@@ -143,11 +201,19 @@ struct sim {
     bool slow_gossip;     /* between the nodes, and to the observer */
     bool freeze_promoted; /* the first promoted replica freezes immediately */
     enum { FREEZE_NEVER, FREEZE_CHOSEN, FREEZE_PROMOTED } freeze_at; /* when the first candidate freezes permanently */
+    enum defect { NO_DEFECT, KEEPS_ANY_PRIMARY, COPIES_FENCED, IGNORES_SERIAL, IGNORES_PREPARE } defect; /* a mutation */
     const char *violation;
     struct process processes[METAS + NODES_MAX];
     struct node nodes[NODES_MAX];
     struct proxy proxies[PROXIES];
     int item_count;
+    unsigned replids; /* the last one in use */
+    struct guarantee {
+        int last_write;
+        bool disturbed; /* by a fault of a Redis node, or by a failover */
+        bool forced;    /* a forced failover has waived the guarantee */
+        bool wiped;     /* every in-sync copy has lost its data since the last write */
+    } guarantees[SHARDS_MAX];
     /* Committed state. */
     int leader; /* or NONE */
     struct kw_map *map;
@@ -177,5 +243,15 @@ void check_takeover(int node);
 void check_ack(const struct item *item);
 void check_record(void);
 void check_map(void);
+
+/* Checks of the guarantee (guarantee.c). */
+void check_exclusion(int nth);
+void check_fence(int nth);
+void check_members(int shard);
+void check_write(int nth);
+/* Records whether the shard still has an in-sync copy of its data. */
+void note_copies(int shard);
+/* Returns true if the committed map has the node in an in-sync set. */
+bool is_member(int nth);
 
 #endif

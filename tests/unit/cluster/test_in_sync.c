@@ -1,0 +1,121 @@
+/* Tests when a replica joins or leaves the in-sync set, and when a restarted primary may serve again. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/base.h"
+#include "cluster/failover/in_sync.h"
+#include "cluster/failover/plan.h"
+
+enum { START_MS = 10000, POLL_MS = 250, NEVER = 5000 };
+
+#define REPLICA(...) (&(const struct kw_node_info){.role = "slave", .priority = 100, __VA_ARGS__})
+#define LINKED(...)  REPLICA(.link = "up", .replid = "a", __VA_ARGS__)
+
+/* The leader polls a primary whose offset is 100. */
+static void test_replica_changes_its_place(void **state KW_UNUSED) {
+    const struct kw_node_info *level = LINKED(.offset = 100, .lease = KW_LEASE_HELD);
+    const struct kw_node_info *behind = LINKED(.offset = 99, .lease = KW_LEASE_HELD);
+    const struct kw_node_info *unlinked = REPLICA(.link = "down", .replid = "a", .offset = 100);
+    const struct kw_node_info *foreign = REPLICA(.link = "up", .replid = "b", .offset = 100);
+    const struct {
+        struct kw_sync_input input;
+        enum kw_sync next;
+        unsigned after_ms;
+    } cases[] = {
+        {{.sync = KW_SYNC_OUT, .replica = level}, KW_SYNC_JOINING, 0},
+        {{.sync = KW_SYNC_OUT, .replica = behind}, KW_SYNC_OUT, NEVER},
+        {{.sync = KW_SYNC_OUT, .replica = unlinked}, KW_SYNC_OUT, NEVER},
+        {{.sync = KW_SYNC_OUT, .replica = foreign}, KW_SYNC_OUT, NEVER},
+        {{.sync = KW_SYNC_JOINING, .replica = level}, KW_SYNC_IN, 750},
+        {{.sync = KW_SYNC_JOINING, .replica = behind}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
+        {{.sync = KW_SYNC_IN, .replica = level}, KW_SYNC_IN, NEVER},
+        {{.sync = KW_SYNC_IN, .replica = behind}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
+        {{.sync = KW_SYNC_IN, .replica = NULL}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
+        /* With a lease, the primary must depend on the replica first, and is the judge of its members. */
+        {{.sync = KW_SYNC_OUT, .replica = level, .leased = true}, KW_SYNC_JOINING, 0},
+        {{.sync = KW_SYNC_OUT, .replica = LINKED(.offset = 100), .leased = true}, KW_SYNC_OUT, NEVER},
+        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS, .confirmed = true}, KW_SYNC_IN, 750},
+        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS}, KW_SYNC_JOINING, NEVER},
+        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS - 1, .confirmed = true}, KW_SYNC_JOINING, NEVER},
+        {{.sync = KW_SYNC_IN, .replica = NULL, .leased = true}, KW_SYNC_IN, NEVER},
+        {{.sync = KW_SYNC_IN, .replica = level, .leased = true, .overdue = true}, KW_SYNC_OUT, 0},
+        {{.sync = KW_SYNC_IN, .replica = unlinked, .leased = true, .unlinked_ms = START_MS}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        struct kw_sync_input input = cases[i].input;
+        struct kw_node_info primary = {.replid = "a", .offset = 100, .lease = input.leased ? KW_LEASE_HELD : KW_LEASE_OFF};
+        struct kw_sync_watch watch = {0};
+        enum kw_sync next = input.sync;
+        unsigned ms = 0;
+        input.primary = &primary;
+        for (; ms < NEVER; ms += POLL_MS) {
+            input.now_ms = input.primary_ms = input.replica_ms = START_MS + ms;
+            next = kw_sync_next(&watch, &input);
+            if (next != input.sync) break;
+        }
+        if (next != cases[i].next || ms != cases[i].after_ms) fail_msg("case %zu: %d after %u ms", i, (int)next, ms);
+    }
+}
+
+static void test_silent_primary_keeps_its_set(void **state KW_UNUSED) {
+    struct kw_node_info primary = {.replid = "a", .offset = 100};
+    struct kw_sync_input input = {.sync = KW_SYNC_IN, .primary = &primary, .primary_ms = START_MS};
+    struct kw_sync_watch watch = {0};
+    for (input.now_ms = START_MS; input.now_ms < START_MS + NEVER; input.now_ms += POLL_MS)
+        assert_int_equal(kw_sync_next(&watch, &input), KW_SYNC_IN);
+    input.primary_ms = input.now_ms;
+    assert_int_equal(kw_sync_next(&watch, &input), KW_SYNC_IN);
+}
+
+static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSED) {
+    const struct kw_node_info empty = {.aof_enabled = 1}, aof = {.keys = 5, .aof_enabled = 1};
+    const struct kw_node_info rdb = {.keys = 5, .replid2 = "a", .second_offset = 101};
+    const struct kw_node_info *intact = LINKED(.keys = 5, .offset = 100), *ahead = LINKED(.keys = 5, .offset = 101);
+    const struct kw_node_info *emptied = REPLICA(.replid = "b", .link_down_s = -1);
+    const struct kw_node_info *reloaded = REPLICA(.replid = "b", .link_down_s = -1, .keys = 5, .aof_enabled = 1);
+    const struct {
+        const struct kw_node_info *primary;
+        struct kw_failover_node replica;
+        bool paused, kept;
+    } cases[] = {
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, false},
+        {&empty, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UP, .info = intact}, false, false},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = reloaded}, false, false},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = emptied}, false, true},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP}, false, false},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE}, false, false},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE}, false, false},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .volatile_only = true}, false, true},
+        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, false, false},
+        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
+        {&aof, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UP, .info = intact}, false, true},
+        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = reloaded}, false, true},
+        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .has_aof = true}, false, true},
+        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
+        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = ahead}, true, false},
+        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = reloaded}, false, false},
+        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE}, false, false},
+        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .has_aof = true}, false, false},
+        {&(const struct kw_node_info){.loading = 1}, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE}, false, false},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        struct kw_failover_node nodes[] = {
+            {.slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = cases[i].primary}, cases[i].replica};
+        struct kw_failover_input input = {.nodes = nodes, .count = 2, .paused = cases[i].paused};
+        nodes[1].history = kw_sync_history("a");
+        if (kw_failover_may_keep(&input, 0) != cases[i].kept) fail_msg("case %zu", i);
+    }
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_replica_changes_its_place),
+        cmocka_unit_test(test_silent_primary_keeps_its_set),
+        cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
