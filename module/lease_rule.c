@@ -141,7 +141,7 @@ void kw_rule_on_report(kw_lease_rule *rule, const kw_node_id *sender, uint64_t e
     kw_rule_member *member = rule->replica ? NULL : find_member(rule, sender);
     if (!member || echo > now_ms) return;
     uint64_t copied_ms = copied_until(rule, offset, now_ms);
-    member->confirmed |= echo && copied_ms;
+    member->confirmed |= echo >= member->promised_ms && copied_ms >= member->copied_ms;
     member->promised_ms = later(member->promised_ms, echo);
     member->copied_ms = later(member->copied_ms, copied_ms);
 }
