@@ -334,7 +334,8 @@ static bool is_unleased(struct kw_failover_next *next, const struct kw_failover_
     const struct kw_failover_node *node = member < 0 ? NULL : &input->nodes[member];
     uint64_t age_ms = input->now_ms - progress->revoke_ms;
     if (!node || node->sync != KW_SYNC_IN || node->info->lease == KW_LEASE_OFF) return true;
-    if (progress->revoke_ms && progress->unleased_ms && age_ms < REVOKED_MS) return true;
+    bool remembered = progress->revoke_ms && progress->revoke_serial == node->info->lease_serial;
+    if (remembered && progress->unleased_ms && age_ms < REVOKED_MS) return true;
     if (progress->revoke_ms && age_ms < REVOKE_POLL_MS) {
         wait_for(next, REVOKE_POLL_MS);
     } else {

@@ -60,6 +60,7 @@ struct kw_failover_progress {
     uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
     uint64_t fenced_ms;            /* when the proxies stopped sending to `from` (if planned: durable writes); or 0 */
     uint64_t revoke_ms;            /* send time of the last REVOKE that got a reply; 0 if none */
+    long long revoke_serial;       /* of that replica's lease; a restart or another primary changes it */
     uint64_t unleased_ms;          /* since when `from` has had no lease, as of that reply; 0 if it may have one */
 };
 

@@ -123,7 +123,12 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     if (action == KW_DO_TAKEOVER) progress->takeover_ms = failover->step_started_ms;
     if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
     if (action == KW_DO_BUMP) return send_bump(failover, id);
-    if (action == KW_DO_REVOKE) return kw_failover_command(failover, id, on_reply, failover, 3, revoke) == 0;
+    if (action == KW_DO_REVOKE) {
+        long long serial = kw_failover_probe(failover, id)->info.lease_serial;
+        if (serial != progress->revoke_serial) progress->revoke_ms = 0;
+        progress->revoke_serial = serial;
+        return kw_failover_command(failover, id, on_reply, failover, 3, revoke) == 0;
+    }
     if (action == KW_DO_TAKEOVER) {
         kw_failover_prepare_lease(failover);
         return kw_takeover_send(failover->prober, id, kw_failover_state(failover), on_reply, failover) == 0;
